@@ -14,6 +14,7 @@ use serde::Serialize;
 use self::{cluster::ListedTargets, reads::TargetRead};
 use crate::{
     fleet::{FleetSettings, TargetProvider},
+    listing::{EngineLister, is_own, list_objects},
     state_file::SavedTrust,
     worker::build_probe_plan,
 };
@@ -132,6 +133,9 @@ pub async fn check_agent(
             }
         }
     }
+    if matches!(scope, CheckScope::Fleet) {
+        results.extend(binding.check_patterns(settings, &targets.listers()).await);
+    }
     check_selection(&listed, &targets, scope, &mut results);
     results.extend(reads::read_targets(reads).await);
     results
@@ -169,9 +173,9 @@ fn check_selection(
     results: &mut Vec<CheckResult>,
 ) {
     let next = "compare the name with the targets that `quorate status --details` lists";
-    let is_own =
+    let is_selected =
         |result: &CheckResult| result.check == CheckKind::Binding && result.outcome != CheckOutcome::Skipped;
-    if !results.iter().any(is_own) {
+    if !results.iter().any(is_selected) {
         results.push(match scope {
             CheckScope::Target(target, _) => {
                 CheckResult::failed(CheckKind::Targets, target, "no head lists this target", next)
@@ -224,6 +228,43 @@ impl Binding<'_> {
             );
             failed(&format!("key {key} is not bound"), &next)
         }
+    }
+
+    /// Checks the key of each pattern that the agent's engines serve, and lists the objects of those that it is bound to.
+    async fn check_patterns(&self, settings: &FleetSettings, listers: &[EngineLister]) -> Vec<CheckResult> {
+        let mut results = Vec::new();
+        for pattern in settings.replicas.fetch_patterns().await.unwrap_or_default() {
+            let name = &pattern.names.target;
+            if is_own(&pattern, self.key, self.owners.as_ref()) {
+                results.push(CheckResult::passed(
+                    CheckKind::Binding,
+                    name,
+                    format_args!("key {} is bound", self.key),
+                ));
+                results.push(match list_objects(listers, &pattern).await {
+                    Ok(objects) => CheckResult::passed(
+                        CheckKind::Engine,
+                        name,
+                        format_args!("objects of its kind: {}", objects.len()),
+                    ),
+                    Err(error) => CheckResult::failed(CheckKind::Engine, name, error, "see docs/patterns.md"),
+                });
+            } else if listers.iter().any(|lister| lister.serves(&pattern))
+                && self.owners.as_ref().is_none_or(|owners| owners.contains(&pattern.owner))
+            {
+                let next = format!(
+                    "an operator of {} runs `quorate agent enroll --target '{name}' --agent-key FILE.pub`",
+                    pattern.owner
+                );
+                results.push(CheckResult::failed(
+                    CheckKind::Binding,
+                    name,
+                    format_args!("key {} is not bound", self.key),
+                    next,
+                ));
+            }
+        }
+        results
     }
 
     /// Warns about a target whose plans may be waiting for this agent. Single-target agents can share a key,

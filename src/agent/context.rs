@@ -139,6 +139,8 @@ pub(crate) struct AgentContext {
     /// Whether `own_stale_after` is a default that the operator did not set. If so, the agent uses the
     /// cluster's `stale_after`, even if that is shorter than the default.
     pub(crate) is_stale_after_default: AtomicBool,
+    /// Whether the agent only simulates an engine, for `quorate dev`.
+    pub(crate) is_simulated: AtomicBool,
     pub(crate) clock_tolerance: Millis,
     pub(crate) envelopes_dir: Option<PathBuf>,
     pub(crate) status: AgentStatusHandle,
@@ -165,6 +167,7 @@ impl AgentContext {
             replicas: settings.replicas,
             own_stale_after: settings.stale_after,
             is_stale_after_default: AtomicBool::new(false),
+            is_simulated: AtomicBool::new(false),
             observations: Observations::default(),
             clock_tolerance: settings.clock_tolerance,
             envelopes_dir: settings.envelopes_dir,

@@ -24,6 +24,7 @@ use crate::{
     event_sink::AgentEventSink,
     follow::{HeadFollower, HeadSubscription},
     insight::AgentStatusHandle,
+    listing::{EngineLister, report_objects},
     pull::AgentReplicaClient,
     state_file::AgentStateDir,
     supervise::supervise,
@@ -80,6 +81,12 @@ pub trait TargetProvider {
         None
     }
 
+    /// Returns the engines in which the agent can list the objects of a pattern.
+    #[doc(hidden)]
+    fn listers(&self) -> Vec<EngineLister> {
+        Vec::new()
+    }
+
     /// Returns the configured target name patterns that have not matched any target yet.
     fn unmatched(&self) -> Vec<String>;
 }
@@ -125,6 +132,12 @@ impl FleetAgent {
         self.follower.context().is_stale_after_default.store(true, Relaxed);
     }
 
+    /// Makes the agent leave a target alone while another key is bound to it, because it only simulates an engine.
+    #[doc(hidden)]
+    pub fn yield_to_other_agents(&mut self) {
+        self.follower.context().is_simulated.store(true, Relaxed);
+    }
+
     /// Returns a handle for reading the agent's status while it runs.
     #[must_use]
     pub fn status_handle(&self) -> AgentStatusHandle {
@@ -141,7 +154,14 @@ impl FleetAgent {
         targets: impl TargetProvider,
         stop: impl Future<Output = ()>,
     ) -> Result<(), AgentError> {
-        let mut assignment = WorkerAssignment::new(Arc::clone(self.follower.context()), targets)?;
-        Box::pin(supervise(self.follower, |ended| assignment.update(ended), stop)).await
+        let context = Arc::clone(self.follower.context());
+        let listers = targets.listers();
+        let listing = Box::pin(report_objects(&context, &listers, targets.owners()));
+        let mut assignment = WorkerAssignment::new(Arc::clone(&context), targets)?;
+        tokio::select! {
+            biased;
+            ended = Box::pin(supervise(self.follower, |ended| assignment.update(ended), stop)) => ended,
+            never = listing, if !context.is_simulated.load(Relaxed) => never,
+        }
     }
 }

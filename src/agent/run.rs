@@ -105,6 +105,12 @@ impl<A: Actuator + 'static> Agent<A> {
         self.follower.context().is_stale_after_default.store(true, Relaxed);
     }
 
+    /// Makes the agent leave a target alone while another key is bound to it, because it only simulates an engine.
+    #[doc(hidden)]
+    pub fn yield_to_other_agents(&mut self) {
+        self.follower.context().is_simulated.store(true, Relaxed);
+    }
+
     /// Returns a handle for reading the agent's status while it runs.
     #[must_use]
     pub fn status_handle(&self) -> AgentStatusHandle {

@@ -42,6 +42,8 @@ routes! {
     BUNDLE = "/v1/bundles/{digest}", READER_SCOPES;
     EVIDENCE_LIST = "/v1/evidence", READER_SCOPES;
     EVIDENCE = "/v1/evidence/{digest}", READER_SCOPES;
+    AGENT_KEYS = "/v1/agent-keys", READER_SCOPES;
+    MEMBERS = "/v1/members", READER_SCOPES;
     OUTDATED_AGENTS = "/v1/outdated-agents", READER_SCOPES;
     POLICIES = "/v1/policies", READER_SCOPES;
     POLICIES_TEXT = "/v1/policies/text", READER_SCOPES;
@@ -53,11 +55,13 @@ routes! {
     REPLICA_CASE = "/v1/replicas/{replica}/case", READER_SCOPES;
     SERIES = "/v1/series", READER_SCOPES;
     HEADS = "/v1/heads", AGENT_AND_READER_SCOPES;
+    PATTERNS = "/v1/patterns", AGENT_AND_READER_SCOPES;
     PLANS = "/v1/plans", AGENT_AND_READER_SCOPES;
     ROOT = "/v1/roots/{epoch}", AGENT_AND_READER_SCOPES;
     ROSTER = "/v1/rosters/{shard}", AGENT_AND_READER_SCOPES;
     RECEIPTS = "/v1/receipts", AGENT_SCOPES;
     STATE_REPORTS = "/v1/state-reports", AGENT_SCOPES;
+    OBJECT_LISTS = "/v1/object-lists", AGENT_SCOPES;
     ENGINE_ERRORS = "/v1/engine-errors", AGENT_SCOPES;
     NEXT_ROOT = "/v1/roots", OPERATOR_SCOPES;
     OPERATOR_REQUESTS = "/v1/operator-requests", OPERATOR_SCOPES;

@@ -196,6 +196,9 @@ pub(crate) fn with_backtest_keys(genesis: &Genesis) -> Genesis {
         target.agent = agent_key(&target.id).public();
         OWNER_NAME.clone_into(&mut target.owner);
     }
+    for pattern in &mut own.governance.patterns {
+        OWNER_NAME.clone_into(&mut pattern.owner);
+    }
     own
 }
 

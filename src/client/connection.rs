@@ -12,6 +12,7 @@ use crate::{
 };
 use quorate_api::{
     ServedPolicies,
+    patterns::{ServedPattern, ServedPatterns},
     proposals::{ProposalStatus, ProposalsPage},
     routes,
     status::StatusSnapshot,
@@ -88,6 +89,17 @@ impl ClusterConnection {
         is_awaited: impl Fn(&ServedPolicies) -> bool,
     ) -> Result<ServedPolicies, ClientError> {
         Ok(self.client.await_policies(&self.root, is_awaited, self.progress.of_responses()).await?)
+    }
+
+    /// Returns the configuration that the replicas serve, with the current members of its patterns.
+    pub async fn with_members(&self, signed: Genesis) -> Result<Genesis, ClientError> {
+        Ok(self.client.with_members(signed, &self.root).await?)
+    }
+
+    /// Fetches the patterns with their keys.
+    pub async fn fetch_patterns(&self) -> Result<Vec<ServedPattern>, ClientError> {
+        let patterns = |served: Option<ServedPatterns>| Some(served.unwrap_or_default().patterns);
+        Ok(self.client.fetch_agreed(routes::PATTERNS.to_owned(), &self.root, patterns).await?)
     }
 
     /// Fetches all proposals and proposers. A replica of an earlier release has none.

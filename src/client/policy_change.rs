@@ -14,10 +14,13 @@ use std::collections::BTreeSet;
 
 use crate::{ClusterConnection, served_genesis};
 use quorate_api::ServedPolicies;
-use quorate_config::{PolicyDiff, PolicyFile, coverage::CoverageReport};
-use quorate_documents::genesis::Genesis;
+use quorate_config::{
+    PolicyDiff, PolicyFile,
+    coverage::{CoverageReport, cut_off_sources},
+};
+use quorate_documents::genesis::{Genesis, format_truncated_names};
 use quorate_knowledge::{
-    fold::requested_change_digest,
+    fold::{owners_of_affected_patterns, preview_members, requested_change_digest},
     operator_request::{
         OperatorAction,
         policy_list::PolicyList,
@@ -34,6 +37,8 @@ pub struct PolicyChange {
     file: PolicyFile,
     served: ServedPolicies,
     in_force: Genesis,
+    /// The configuration in force with its members, if it has patterns.
+    with_members: Option<Genesis>,
     pub genesis: Genesis,
     targets: Option<TargetChange>,
     /// The changes to source owners, if any.
@@ -51,7 +56,11 @@ pub struct PolicyChange {
 impl PolicyChange {
     /// Fetches the policies in force, and compares the file with them.
     pub async fn from_file(file: PolicyFile, cluster: &ClusterConnection) -> Result<Self, PolicyChangeError> {
-        Self::compare(file, cluster.await_policies(|_| true).await?, cluster).await
+        let served = cluster.await_policies(|_| true).await?;
+        let in_force = served_genesis(&served)?;
+        let bound = cluster.client.fetch_bound_keys(file.key_sources(&in_force), &cluster.root).await;
+        let file = file.with_bound_keys(&in_force, &bound.map_err(crate::ClientError::from)?)?;
+        Self::compare(file, served, cluster).await
     }
 
     /// Returns whether a signature for `owner` would count towards the change.
@@ -71,6 +80,13 @@ impl PolicyChange {
         replicas: &ClusterConnection,
     ) -> Result<Self, PolicyChangeError> {
         let wanted = Self::new(file, served)?;
+        if !wanted.in_force.patterns().is_empty() {
+            // A change is then identified without the entries of removed targets (FOLD-M1).
+            return Ok(Self {
+                with_members: Some(replicas.with_members(wanted.in_force.clone()).await?),
+                ..wanted
+            });
+        }
         let Self { file, in_force, genesis, sources, times, .. } = &wanted;
         let added: BTreeSet<_> = file.targets().filter(|id| in_force.target(id).is_none()).collect();
         if added.is_empty() {
@@ -112,6 +128,13 @@ impl PolicyChange {
         if let Some(why) = list.and_then(|list| list.apply_to(&in_force.targets).err()) {
             return Err(PolicyChangeError::InvalidTargets(why));
         }
+        for pattern in genesis.patterns() {
+            let replaced =
+                in_force.pattern(pattern.name()).map_or(Ok(()), |known| pattern.check_replaces(known));
+            replaced.map_err(|why| {
+                PolicyChangeError::InvalidTargets(format!("pattern {}: {why}", pattern.name()))
+            })?;
+        }
         let sources = SourceChange::from_geneses(&in_force, &genesis);
         let times = TimingChange::from_difference(&in_force.parameters, &genesis.parameters);
         let digest = requested_change_digest(&genesis, list, sources.as_ref(), times.as_ref(), &in_force);
@@ -123,6 +146,7 @@ impl PolicyChange {
             times,
             digest,
             in_force,
+            with_members: None,
             genesis,
             diff,
             lacks_removed: false,
@@ -131,8 +155,24 @@ impl PolicyChange {
 
     /// Returns the targets that the file's templates would cover, or `None` if there is nothing to report.
     pub fn coverage_report(&self) -> Option<CoverageReport> {
-        Some(CoverageReport::from_genesis(&self.genesis, Some(&self.in_force)))
+        let before = self.with_members.as_ref().unwrap_or(&self.in_force);
+        Some(CoverageReport::from_genesis(&preview_members(&self.genesis, before), Some(before)))
             .filter(|coverage| !coverage.is_empty())
+    }
+
+    /// Returns a message if the change leaves a source that policies read without a relay.
+    pub fn cut_off_warning(&self) -> Option<String> {
+        let sources =
+            Some(cut_off_sources(&self.in_force, &self.genesis)).filter(|sources| !sources.is_empty())?;
+        Some(format!(
+            "after this change no relay carries {}, which policies read",
+            format_truncated_names(sources)
+        ))
+    }
+
+    /// Returns a note if the cluster keeps relays or sources that the file does not mention.
+    pub fn note_on_kept_relays(&self) -> Option<String> {
+        self.file.note_on_kept_relays(&self.in_force)
     }
 
     pub fn build_request(&self) -> OperatorAction {
@@ -162,6 +202,7 @@ impl PolicyChange {
                 .governance
                 .owners_of_changed_proposers(&self.in_force.governance, &self.genesis.targets),
         );
+        of_wider.extend(owners_of_affected_patterns(&self.in_force, &self.genesis));
         let only_less = of_wider.is_empty() && !of_narrower.is_empty();
         if only_less
             && self.genesis.policies_digest() == self.in_force.policies_digest()

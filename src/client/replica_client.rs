@@ -15,11 +15,12 @@ use crate::{
 };
 use quorate_api::{
     Heads, PlanPage, Plans, ProvenOffences, SeriesList, ServedPolicies,
+    patterns::MembersPage,
     routes::STATUS,
     status::{StatusReport, StatusSnapshot, infer_problems},
 };
 use quorate_documents::{
-    genesis::{MAX_INSTANCES, MAX_POLICIES},
+    genesis::{Genesis, MAX_INSTANCES, MAX_POLICIES},
     plan::Plan,
     root::{RootError, Roots, VerifiedRoot},
 };
@@ -275,6 +276,20 @@ impl ReplicaClient {
 
     pub async fn fetch_policies(&self) -> Result<ServedPolicies, ReplicaClientError> {
         self.fetch_json("/v1/policies", MAX_SERIES_LIST_BYTES, "").await
+    }
+
+    /// Returns the configuration that the replica serves, with the current members of its patterns.
+    pub async fn with_members(&self, signed: Genesis) -> Result<Genesis, ReplicaClientError> {
+        let mut members = Vec::new();
+        let mut query = (!signed.patterns().is_empty()).then(String::new);
+        while let Some(cursor) = query.filter(|_| members.len() <= MAX_INSTANCES) {
+            let page: MembersPage =
+                self.fetch_json(&format!("/v1/members{cursor}"), MAX_SERIES_LIST_BYTES, "").await?;
+            let known = members.len();
+            members.extend(page.targets.iter().cloned());
+            query = page.next.filter(|_| members.len() > known).map(|after| format!("?after={after}"));
+        }
+        Ok(signed.with_members(members))
     }
 
     /// Fetches the series that the replica has received recently.

@@ -21,6 +21,7 @@ use crate::{
 use quorate_consensus::limits::MIN_CHECKPOINT_INTERVAL;
 use quorate_documents::{
     genesis::{Genesis, Parameters},
+    pattern::is_stand_in,
     root::{
         EpochParameters, GenesisMismatch, Root, RootError, RootOperator, RootOwner, RootReplica, VerifiedRoot,
     },
@@ -240,6 +241,8 @@ pub fn create_cluster_with_peers(
     for target in bootstrap.policies.targets_without_agent() {
         let key = match &shared {
             Some(key) => key.public(),
+            // Only an agent with a configuration file can serve a pattern, and it can serve all of them.
+            None if is_stand_in(target) => load_or_generate_key(&layout.shared_agent_key_path())?.public(),
             None => load_or_generate_key(&layout.agent_key_path(target))?.public(),
         };
         agents.insert(target.clone(), key);

@@ -14,7 +14,7 @@ use quorate_documents::{
     genesis::{Genesis, Template, format_truncated_names},
     policy::{ActionKind, PolicyMode, Selector, matches_glob},
 };
-use quorate_types::TargetId;
+use quorate_types::{SourceId, TargetId};
 
 /// The minimum number of targets that a policy template must newly cover to cause a warning about its growth.
 /// The template must also cover at least twice as many targets as before. Smaller additions need no warning,
@@ -72,6 +72,13 @@ impl CoverageReport {
             });
         }
         coverage.warnings.extend(overlap_warnings(genesis));
+        for pattern in
+            genesis.patterns().iter().filter(|pattern| genesis.templates_for(pattern).next().is_none())
+        {
+            coverage
+                .warnings
+                .push(format!("no policy's `for_each` covers the members of the pattern {}", pattern.name()));
+        }
         for (policy, _) in genesis.declarations().filter(|(policy, _)| policy.for_each.is_none()) {
             if policy.selectors().into_iter().any(Selector::has_placeholder) {
                 coverage.warnings.push(format!(
@@ -87,6 +94,28 @@ impl CoverageReport {
     pub const fn is_empty(&self) -> bool {
         self.templates.is_empty() && self.warnings.is_empty()
     }
+}
+
+/// Returns the sources that the policies of `after` may read, and that only the relays of `before` carry.
+#[must_use]
+pub fn cut_off_sources<'a>(before: &'a Genesis, after: &Genesis) -> BTreeSet<&'a SourceId> {
+    let read = || {
+        after
+            .declarations()
+            .flat_map(|(policy, _)| policy.selectors())
+            .chain(after.targets.iter().flat_map(|target| &target.seen))
+    };
+    let is_read = |source: &&SourceId| {
+        read().any(|selector| selector.source.as_ref().is_none_or(|named| named == *source))
+    };
+    let is_carried = |source: &&SourceId| after.relays.iter().any(|relay| relay.sources.contains(*source));
+    before
+        .relays
+        .iter()
+        .flat_map(|relay| &relay.sources)
+        .filter(|source| !is_carried(source))
+        .filter(is_read)
+        .collect()
 }
 
 /// Returns the targets of the declared policy with this name.
@@ -106,7 +135,8 @@ fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
     let all: Vec<&TargetId> = genesis.present_targets().map(|(_, target)| &target.id).collect();
     let matched: BTreeSet<&TargetId> =
         all.iter().copied().filter(|id| matches_glob(&each.target, id)).collect();
-    if count == 0 {
+    let may_get_members = |glob: &str| genesis.patterns().iter().any(|pattern| pattern.may_overlap(glob));
+    if count == 0 && !may_get_members(&each.target) {
         let why = match (all.len(), matched.len()) {
             (0, _) => "the file has no targets; `quorate targets discover` finds them".to_owned(),
             (targets, 0) => {
@@ -126,7 +156,8 @@ fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
         Ok(id) => !matched.contains(&id),
         Err(_) => !matched.iter().any(|id| matches_glob(pattern, id)),
     };
-    let idle = format_truncated_names(each.except.iter().filter(is_idle));
+    let idle =
+        format_truncated_names(each.except.iter().filter(is_idle).filter(|glob| !may_get_members(glob)));
     if !idle.is_empty() {
         doubts.push(format!(
             "policy {name} has `except` entries that match none of its targets: {idle}; an entry must \

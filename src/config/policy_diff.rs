@@ -157,7 +157,8 @@ fn flatten_entries(genesis: &Genesis) -> FlattenedEntries {
         for item in items {
             let mut keys = BTreeMap::new();
             flatten_toml_value("", item, &mut keys);
-            let name = ["id", "name"].iter().find_map(|key| Some(item.get(key)?.as_str()?.to_owned()));
+            let name =
+                ["id", "name", "target"].iter().find_map(|key| Some(item.get(key)?.as_str()?.to_owned()));
             entries.insert((table.clone(), name.unwrap_or_default()), keys);
         }
     }

@@ -14,16 +14,20 @@ use toml::Spanned;
 
 use self::action::check_then_clause;
 use self::expression::ParsedCondition;
-pub use self::proposal::{DiscoveredState, DiscoveryProposal, EngineListing, MetricLabel};
+use self::pattern::FilePattern;
+pub use self::proposal::{DiscoveredState, DiscoveryProposal, EngineListing};
 use self::target::FileTarget;
 use self::text::{CycleText, ForEachText, PolicyFileText, PolicyText, SeriesText, WhenText};
 pub(crate) use self::{calendar::DAY_NAMES, each::ROW_KEYS};
 use crate::values::{Decimal, SilenceLimit};
+pub use quorate_documents::pattern::MetricLabel;
 use quorate_documents::{
     genesis::{
         Genesis, GenesisError, Parameters, check_capacity, check_detection, check_event_count_period,
         check_fallback, format_truncated_names,
     },
+    governance::Governance,
+    pattern::{Pattern, display_name},
     plan::DecimalValue,
     policy::{Condition, ForEach, Indicator, Policy, Selector, ThresholdSide},
     rules::Rules,
@@ -43,26 +47,35 @@ pub struct PolicyFile {
     /// The genesis of the file, with placeholders for missing owners and keys. It uses the newest rules if
     /// the file specifies none.
     outline: Box<Genesis>,
-    has_cycle_table: bool,
+    mentions: MentionedTables,
     /// The timing parameters as rules version 1 interprets them. That version has different defaults for
     /// omitted keys.
     rules_1_parameters: Box<Parameters>,
     targets: Vec<FileTarget>,
+    patterns: Vec<FilePattern>,
+}
+
+/// Which optional tables a file has. A running cluster keeps its settings for the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct MentionedTables {
+    cycle: bool,
+    sources: bool,
+    relays: bool,
 }
 
 /// The reason why a target cannot be included in a genesis.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IncompleteTarget {
-    #[error("target {0} has no agent: the policy file has no `agent` key for it, and none was supplied")]
+    #[error("target {} has no agent: the policy file has no `agent` key for it, and none was supplied", display_name(.0))]
     Agent(TargetId),
-    #[error("target {0} has no owner: set `owner` to the name of one of the root's owners")]
+    #[error("target {} has no owner: set `owner` to the name of one of the root's owners", display_name(.0))]
     Owner(TargetId),
 }
 
 /// Default values for the settings that a policy file omits. They never override the file.
 #[derive(Clone, Debug, Default)]
 pub struct GenesisDefaults {
-    /// The agent key for each target that has none in the file.
+    /// The agent key for each of [`PolicyFile::targets_without_agent`].
     pub agents: BTreeMap<TargetId, PublicKey>,
     /// The owner of the targets that specify none.
     pub owner: Option<String>,
@@ -126,9 +139,11 @@ impl PolicyFile {
         targets.map(|target| (&target.id, target.seen.as_slice()))
     }
 
-    /// Returns the targets that have no agent key in the file.
+    /// Returns the targets that have no agent key in the file, and a name that stands for each such pattern.
     pub fn targets_without_agent(&self) -> impl Iterator<Item = &TargetId> {
-        self.targets.iter().filter(|target| target.agent.is_none()).map(|target| &target.id)
+        let patterns = self.patterns.iter().filter(|pattern| pattern.agent.is_none());
+        let targets = self.targets.iter().filter(|target| target.agent.is_none());
+        targets.map(|target| &target.id).chain(patterns.map(|pattern| &pattern.stand_in))
     }
 
     /// Returns advisory notes about the file for the operator. They are not errors.
@@ -200,12 +215,20 @@ impl PolicyFile {
     /// # Errors
     /// Returns [`IncompleteTarget`] for the first target that has no owner or no agent key.
     pub fn genesis(&self, completion: &GenesisDefaults) -> Result<Genesis, IncompleteTarget> {
-        let complete = |target: &FileTarget| {
-            let agent = target.agent.or_else(|| completion.agents.get(&target.id).copied());
-            let owner = target.owner.clone().or_else(|| completion.owner.clone());
-            let owner = owner.ok_or_else(|| IncompleteTarget::Owner(target.id.clone()))?;
-            Ok(target.to_target(owner, agent.ok_or_else(|| IncompleteTarget::Agent(target.id.clone()))?))
+        let complete = |id: &TargetId, owner: &Option<String>, agent: Option<PublicKey>| {
+            let agent = agent.or_else(|| completion.agents.get(id).copied());
+            let owner = owner.clone().or_else(|| completion.owner.clone());
+            let owner = owner.ok_or_else(|| IncompleteTarget::Owner(id.clone()))?;
+            Ok((owner, agent.ok_or_else(|| IncompleteTarget::Agent(id.clone()))?))
         };
+        let targets = self.targets.iter().map(|target| {
+            complete(&target.id, &target.owner, target.agent)
+                .map(|(owner, agent)| target.to_target(owner, agent))
+        });
+        let patterns = self.patterns.iter().map(|pattern| {
+            let (owner, agent) = complete(&pattern.stand_in, &pattern.owner, pattern.agent)?;
+            Ok(Pattern { owner, agent, ..pattern.outline.clone() })
+        });
         let rules = self.rules.unwrap_or(completion.rules);
         Ok(Genesis {
             rules,
@@ -214,50 +237,37 @@ impl PolicyFile {
             } else {
                 *self.rules_1_parameters
             },
-            targets: self.targets.iter().map(complete).collect::<Result<_, _>>()?,
+            targets: targets.collect::<Result<_, _>>()?,
+            governance: Governance {
+                patterns: patterns.collect::<Result<_, _>>()?,
+                ..self.outline.governance.clone()
+            },
             ..Genesis::clone(&self.outline)
         })
-    }
-
-    /// Builds the genesis, taking omitted timing parameters, owners and agent keys from `known`. If a
-    /// `[[target]]` table lists several targets under `each`, a new target inherits the owner that all
-    /// existing targets of that table share, if there is one. The same applies to the agent key.
-    ///
-    /// # Errors
-    /// Returns [`IncompleteTarget`] for the first target that has no owner or no agent key in either the file
-    /// or `known`.
-    pub fn genesis_with_defaults_from(&self, known: &Genesis) -> Result<Genesis, IncompleteTarget> {
-        let mut own = self.clone();
-        let mut shared = BTreeMap::new();
-        for (table, known) in
-            self.targets.iter().filter_map(|target| Some((target.table, known.target(&target.id)?)))
-        {
-            let (owner, agent) = shared.entry(table).or_insert((Some(&known.owner), Some(known.agent)));
-            owner.take_if(|owner| **owner != known.owner);
-            agent.take_if(|agent| *agent != known.agent);
-        }
-        for target in &mut own.targets {
-            let known = known.target(&target.id).map(|known| (Some(&known.owner), Some(known.agent)));
-            let (owner, agent) = known.or_else(|| shared.get(&target.table).copied()).unwrap_or_default();
-            target.owner = target.owner.take().or_else(|| owner.cloned());
-            target.agent = target.agent.or(agent);
-        }
-        let genesis = own.genesis(&GenesisDefaults { rules: known.rules, ..GenesisDefaults::default() })?;
-        let parameters = if self.has_cycle_table { genesis.parameters } else { known.parameters };
-        Ok(Genesis { parameters, ..genesis })
     }
 }
 
 impl PolicyFileText {
+    const fn mentioned_tables(&self) -> MentionedTables {
+        MentionedTables {
+            cycle: self.cycle.is_some(),
+            sources: self.source.is_some(),
+            relays: self.relay.is_some(),
+        }
+    }
+
     fn into_policy_file(self, source: ConfigText<'_>) -> Result<PolicyFile, ConfigError> {
         let rules = self.cycle.as_ref().and_then(|cycle| cycle.get_ref().rules.clone());
         let rules = rules.map(|number| check_rules(&number, source)).transpose()?;
         let times = |rules| check_cycle(self.cycle.as_ref(), rules, source);
         let (parameters, rules_1_parameters) =
             (times(rules.unwrap_or(Rules::NEWEST))?, Box::new(times(Rules::OLDEST)?));
-        let (governance, locations) = governance::check_governance(&self, source)?;
+        let (mut governance, locations) = governance::check_governance(&self, source)?;
+        let mentions = self.mentioned_tables();
+        let patterns = pattern::check_patterns(self.pattern, source)?;
+        governance.patterns = patterns.iter().map(|pattern| pattern.outline.clone()).collect();
         let targets = each::check_targets(self.target, source)?;
-        let sources = trust::check_sources(self.source, source)?;
+        let sources = trust::check_sources(self.source.unwrap_or_default(), source)?;
         let mut names = BTreeMap::new();
         let mut witnesses = Vec::new();
         let (mut policies, mut step_offsets) = (Vec::new(), Vec::new());
@@ -291,16 +301,14 @@ impl PolicyFileText {
         for (policy, written) in witnesses {
             trust::check_witnesses(&policies[policy], &written, &policies, source)?;
         }
-        let has_cycle_table = self.cycle.is_some();
-        // No limit depends on keys or owners, so one placeholder is enough for all targets.
-        let any_key = SecretKey::from_seed(&[0; 32]).public();
+        let any_key = placeholder_key();
         let completed = targets.iter().map(|target| target.to_target("owner".to_owned(), any_key)).collect();
-        let relays = trust::sorted_relays(&self.relay);
+        let relays = trust::sorted_relays(self.relay.as_deref().unwrap_or_default());
         let locate = |error: GenesisError| {
             let span = if let GenesisError::Instances { name, .. } = &error {
                 names.get(name).cloned()
             } else if let GenesisError::Relay { name, .. } = &error {
-                self.relay.iter().rfind(|it| name == it.name.get_ref()).map(|it| it.name.span())
+                self.relay.iter().flatten().rfind(|it| name == it.name.get_ref()).map(|it| it.name.span())
             } else if let GenesisError::Governance(error) = &error {
                 locations.find(error)
             } else {
@@ -315,8 +323,13 @@ impl PolicyFileText {
         let outline =
             Box::new(Genesis { relays, governance, ..plain }.with_policies(&policies).map_err(locate)?);
         outline.check().map_err(locate)?;
-        Ok(PolicyFile { rules, outline, has_cycle_table, rules_1_parameters, targets })
+        Ok(PolicyFile { rules, outline, mentions, rules_1_parameters, targets, patterns })
     }
+}
+
+/// Returns a key for targets and patterns that are only validated. No limit depends on it.
+fn placeholder_key() -> PublicKey {
+    SecretKey::from_seed(&[0; 32]).public()
 }
 
 fn check_rules(number: &Spanned<u32>, source: ConfigText<'_>) -> Result<Rules, ConfigError> {
@@ -626,12 +639,14 @@ mod calendar;
 mod candidate;
 mod conservation;
 mod controls;
+mod defaults;
 mod detection;
 mod each;
 mod expression;
 mod fallback;
 mod governance;
 mod limit;
+mod pattern;
 mod proposal;
 mod scaling;
 mod target;

@@ -1,5 +1,6 @@
 //! Serializes a genesis as a policy file. A cluster stores this file next to its root, for people to read and
-//! for replicas to load. Invariant: parsing the text produces a bit-identical genesis.
+//! for replicas to load. Invariant: parsing the text produces a bit-identical genesis, apart from the
+//! members of patterns, which it omits.
 
 use serde::Serialize;
 use std::{collections::BTreeMap, fmt::Write as _};
@@ -12,6 +13,7 @@ use quorate_documents::{
     genesis::Genesis,
     governance::{Governance, ProposalSettings},
     observation::AttributeValue,
+    pattern::{Pattern, PoolLimits, SizeLimit},
     policy::{
         ActionKind, Approvals, BoundSource, Brake, CapacityModelSpec, Condition, DetectorSpec,
         DirectionState, Fallback, Goal, IfWorse, Indicator, OwnersApproval, Policy, PolicyAction,
@@ -23,6 +25,7 @@ use quorate_types::{Digest, Millis, Quantity, format_duration};
 
 #[must_use]
 pub fn policy_text(genesis: &Genesis) -> String {
+    let genesis = &*genesis.without_members();
     let (mut tables, mut indices) = (Vec::<Vec<&Target>>::new(), BTreeMap::new());
     for (_, target) in genesis.present_targets() {
         let mut common = PolicyTextWriter::default();
@@ -38,6 +41,7 @@ pub fn policy_text(genesis: &Genesis) -> String {
 
 /// Returns the same policy file as [`policy_text`], but with a separate table for each target.
 pub(crate) fn flat_policy_text(genesis: &Genesis) -> String {
+    let genesis = &*genesis.without_members();
     render_with_targets(genesis, |lines| {
         genesis.present_targets().for_each(|(_, target)| write_target(lines, target));
     })
@@ -62,6 +66,7 @@ fn render_with_targets(genesis: &Genesis, put_tables: impl Fn(&mut PolicyTextWri
     lines.write_key("changing_at_once", format_thousandths(parameters.changing_milli));
     lines.write_key("ha_labels", Some(&genesis.governance.ha_labels).filter(|labels| !labels.is_empty()));
     put_tables(&mut lines);
+    genesis.patterns().iter().for_each(|pattern| write_pattern(&mut lines, pattern));
     for BoundSource { id, owner } in &genesis.sources {
         lines.write_line("\n[[source]]");
         lines.write_key("name", id);
@@ -87,6 +92,29 @@ fn render_with_targets(genesis: &Genesis, put_tables: impl Fn(&mut PolicyTextWri
         }
     }
     lines.0
+}
+
+fn write_pattern(lines: &mut PolicyTextWriter, pattern: &Pattern) {
+    lines.write_line("\n[[pattern]]");
+    lines.write_key("target", pattern.name());
+    lines.write_key("except", Some(&pattern.names.except).filter(|names| !names.is_empty()));
+    lines.write_key("engine", pattern.objects.engine());
+    if let Some(PoolLimits { min, max, max_step, ceiling }) = &pattern.pool {
+        let [min, max, max_step] = [min, max, max_step].map(|limit| match limit {
+            SizeLimit::Number(number) => number.to_string(),
+            SizeLimit::Formula(_) => format_toml_value(limit.formula_text()),
+        });
+        lines.write_line(format_args!(
+            "pool = {{ min = {min}, max = {max}, max_step = {max_step}, ceiling = {ceiling} }}"
+        ));
+    }
+    lines.write_key("cooldown", format_duration(pattern.cooldown));
+    lines.write_key("plans_per_hour", pattern.plans_per_hour);
+    lines.write_key("mode", pattern.mode);
+    lines.write_key("max_members", pattern.max_members);
+    lines.write_key("max_changing", pattern.max_changing);
+    lines.write_key("owner", &pattern.owner);
+    lines.write_key("agent", Digest::from_bytes(pattern.agent.to_bytes()));
 }
 
 fn write_proposers(lines: &mut PolicyTextWriter, Governance { proposals, proposers, .. }: &Governance) {

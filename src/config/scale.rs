@@ -83,6 +83,9 @@ pub fn scale_genesis(genesis: &Genesis, speed: ReplaySpeed) -> Genesis {
     for target in &mut scaled.targets {
         target.cooldown = speed.scale_duration(target.cooldown);
     }
+    for pattern in &mut scaled.governance.patterns {
+        pattern.cooldown = speed.scale_duration(pattern.cooldown);
+    }
     let mut policies = genesis.declared_policies();
     for policy in &mut policies {
         policy.over = policy.over.map(|over| speed.scale_duration(over));

@@ -8,8 +8,9 @@ use quorate_api::status::{BlockedPolicyStatus, StatusSnapshot, TargetStatus};
 use quorate_client::{health::median_status, most_frequent, status::ReplicaStatusResult};
 use quorate_types::{Digest, Epoch, TargetId, UnixMillis};
 
-/// The epoch, the policies in force and the time of the last change, which together identify a configuration.
-pub(crate) type ConfigurationKey = (Epoch, Digest, Option<UnixMillis>);
+/// The epoch, the policies in force, the time of the last change and the digest of the targets' names, which together
+/// identify a configuration.
+pub(crate) type ConfigurationKey = (Epoch, Digest, Option<UnixMillis>, Digest);
 
 /// The cluster status, combined from the responses of several replicas.
 pub(crate) struct Agreement {
@@ -69,8 +70,10 @@ impl Agreement {
         let mut times = Vec::from_iter(all.iter().map(|status| status.agreed_time_ms));
         times.sort_unstable();
         status.agreed_time_ms = times[times.len() - least];
-        let key =
-            |status: &&StatusSnapshot| (status.epoch, status.policies.in_force, status.policies.since_ms);
+        let key = |status: &&StatusSnapshot| {
+            let names = Digest::of_value(&Vec::from_iter(status.targets.iter().map(|row| &row.target)));
+            (status.epoch, status.policies.in_force, status.policies.since_ms, names)
+        };
         let configuration =
             most_frequent(&all, key).filter(|(_, count)| *count >= needed).map(|(status, _)| key(status));
         Some(Self {

@@ -186,7 +186,8 @@ impl View {
             && let Ok(served) = cluster
                 .await_policies(|served| (served.status.in_force, served.status.since_ms) == (key.1, key.2))
                 .await
-            && let Ok(genesis) = served_genesis(&served)
+            && let Ok(signed) = served_genesis(&served)
+            && let Ok(genesis) = cluster.with_members(signed).await
         {
             view.configuration = Some((key, Arc::new(genesis)));
         }

@@ -61,8 +61,8 @@ pub fn list_blocked_policies(
         by,
         detail,
     });
-    let halted = cycle.state().halted_templates().iter().map(|(policy, halt)| BlockedPolicy {
-        policy: policy.clone(),
+    let halted = cycle.state().halted_templates().iter().map(|(name, halt)| BlockedPolicy {
+        policy: quorate_documents::pattern::split_halt_name(name).0.to_owned(),
         by: REASON_TEMPLATE_HALTED,
         detail: HoldReason::Halted { since: halt.since, targets: halt.targets.clone() }.to_string(),
     });

@@ -2,7 +2,7 @@
 //! agent for many. Each target is a worker pool.
 //!
 //! This module starts nothing. Invariant: a target gets an agent only if its agent key is in the cluster's
-//! directory.
+//! directory, and that agent leaves the target alone while another key is bound to it.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -79,6 +79,7 @@ fn separate_agent(layout: &ClusterLayout, target: &Target, otlp: &str) -> DevAge
             ("--envelopes", own.join("envelopes").display().to_string()),
             ("--slots", initial_slots(target).to_string()),
             ("--otlp", otlp.to_owned()),
+            ("--simulated", true.to_string()),
         ],
         envelopes: [(id.clone(), own.join("envelopes"))].into(),
         ready: "started",
@@ -116,7 +117,7 @@ fn shared_agent(
     Ok(DevAgent {
         name: AGENT_NAME_PREFIX.to_owned(),
         serves: format!("{} targets, each with a worker pool", targets.len()),
-        flags: vec![("--config", path.display().to_string())],
+        flags: vec![("--config", path.display().to_string()), ("--simulated", true.to_string())],
         envelopes: targets
             .iter()
             .map(|target| (target.id.clone(), envelopes.join(target.id.file_name())))

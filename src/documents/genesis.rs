@@ -7,21 +7,28 @@ use std::collections::BTreeSet;
 use crate::{
     governance::{Governance, GovernanceError},
     head::SHARD_TARGETS,
-    policy::{BoundSource, Indicator, Policy, PolicyMode, Target, TargetKind, TargetLabels},
+    pattern::check_member_labels,
+    policy::{BoundSource, Indicator, Policy, PolicyMode, Target, TargetKind},
     rules::Rules,
 };
 use quorate_types::{Digest, MAX_DOCUMENT_BYTES, Millis, SourceId, TargetId};
 
 mod blast_radius;
 mod instances;
+mod limits;
+mod members;
 mod policies;
 mod relays;
 
 pub use blast_radius::ChangingTargets;
-pub use instances::{MAX_INSTANCES, Template, TemplateInstanceIndex, format_truncated_names};
+pub use instances::{Template, TemplateInstanceIndex, format_truncated_names};
+pub use limits::{
+    MAX_CHOICES_PER_TARGET, MAX_INSTANCES, MAX_PLANS_PER_HOUR, MAX_RETRIED_TASKS, MAX_UNIT_BYTES,
+    PLAN_HISTORY_RETENTION, check_labels, check_target_limits,
+};
 pub use policies::{
-    MAX_WITNESSES, check_capacity, check_detection, check_event_count_period, check_fallback, check_witness,
-    referenced_policy,
+    MAX_WITNESSES, TemplateMisfit, check_capacity, check_detection, check_event_count_period, check_fallback,
+    check_witness, referenced_policy,
 };
 pub use relays::RegisteredRelay;
 
@@ -46,21 +53,9 @@ pub const MAX_SOURCES: usize = MAX_POLICIES;
 /// sums over. The replicated state stores each of them. One hour is 360 windows, and rounding in a replay can
 /// add a few more.
 pub const MAX_CONSERVATION_WINDOWS: u64 = 512;
-/// The upper limit of a target's `plans_per_hour`. One plan per second is more than any window length
-/// produces.
-pub const MAX_PLANS_PER_HOUR: u32 = 3600;
-/// The maximum number of tasks that one plan may retry, counting both failed tasks and the downstream tasks
-/// that wait for them. That many fit on one page of a workflow engine's API, which the agent reads before and
-/// after the retry. If more tasks fail at once, a retry is unlikely to fix the cause.
-pub const MAX_RETRIED_TASKS: u32 = 100;
 /// The maximum number of series in a target's `seen` list, which names the series that measure the target's
 /// state. A workflow engine reports a pool's slots in about four series, one per slot state.
 pub const MAX_TARGET_STATE_SERIES: usize = 8;
-/// The maximum number of labels on a target. Labels are used to select the target's series, and a few are
-/// enough for that.
-const MAX_LABELS: usize = 8;
-/// The maximum length of a label's key or value. It fits the longest Airflow and Kubernetes names.
-const MAX_LABEL_BYTES: usize = 255;
 /// The size of one head entry without the target's name: field names, a digest, a sequence number and a mode.
 const HEAD_ENTRY_BYTES: usize = 140;
 /// The size of a head without its entries: field names, two digests and some numbers.
@@ -70,16 +65,8 @@ const HEAD_OVERHEAD_BYTES: usize = 512;
 pub const CHECKPOINT_INTERVAL: u64 = 256;
 /// The maximum checkpoint interval: about one day of blocks in a cluster with 10 s windows.
 const MAX_CHECKPOINT_INTERVAL: u64 = 65_536;
-/// The maximum number of values of a choice target (one that is set to one of several named values). Every
-/// plan for the target lists all of them.
-pub const MAX_CHOICES_PER_TARGET: usize = 32;
-/// The maximum length of a number target's unit, in bytes. It fits a few words.
-pub const MAX_UNIT_BYTES: usize = 64;
 /// The maximum lifetime of a plan. After a day, the observations behind a plan are out of date.
 pub const MAX_PLAN_LIFETIME: Millis = Millis::from_secs(24 * 60 * 60);
-/// How long the plan history is kept. A cooldown cannot be longer, because the plan that started it would
-/// already be dropped.
-pub const PLAN_HISTORY_RETENTION: Millis = Millis::from_secs(3600);
 
 /// The initial configuration, which must be identical on all replicas before the first command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -308,7 +295,11 @@ fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
             return Err(refused("target labels and `mode` need rules 2, but this cluster uses rules 1"));
         }
         check_target_limits(&target.kind).map_err(refused)?;
-        check_labels(&target.labels).map_err(refused)?;
+        if rules.has_patterns() && target.pattern().is_some() {
+            check_member_labels(target).map_err(refused)?;
+        } else {
+            check_labels(&target.labels).map_err(refused)?;
+        }
         if !(1..=MAX_PLANS_PER_HOUR).contains(&target.plans_per_hour) {
             return Err(refused("plans_per_hour must be 1 to 3600"));
         }
@@ -343,63 +334,6 @@ fn check_target_order(targets: &[Target], rules: Rules) -> Result<(), GenesisErr
         return Ok(());
     }
     Err(GenesisError::TargetOrder { earlier, later })
-}
-
-/// Validates a target's labels.
-pub fn check_labels(labels: &TargetLabels) -> Result<(), &'static str> {
-    let is_text =
-        |text: &String| (1..=MAX_LABEL_BYTES).contains(&text.len()) && !text.contains(char::is_control);
-    let is_key =
-        |key: &String| is_text(key) && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-    if labels.len() <= MAX_LABELS && labels.keys().all(is_key) && labels.values().all(is_text) {
-        return Ok(());
-    }
-    Err("a target may have at most 8 labels; keys may contain only letters, digits and `_`, and values \
-         must be 1 to 255 bytes without control characters")
-}
-
-/// Checks that a target's limits are consistent with each other, and that they allow a plan to change the
-/// target.
-pub fn check_target_limits(kind: &TargetKind) -> Result<(), &'static str> {
-    match kind {
-        TargetKind::Pool { initial, min, max, .. } | TargetKind::Number { initial, min, max, .. }
-            if !(min..=max).contains(&initial) =>
-        {
-            Err("min <= initial <= max must hold")
-        }
-        TargetKind::Pool { max_step: 0, .. } | TargetKind::Number { max_step: 0, .. } => {
-            Err("max_step must be at least 1")
-        }
-        TargetKind::Number { unit, .. }
-            if !(1..=MAX_UNIT_BYTES).contains(&unit.len()) || unit.chars().any(char::is_control) =>
-        {
-            Err("unit must have 1 to 64 bytes and no control characters")
-        }
-        TargetKind::Tasks { most, within }
-            if !(1..=MAX_RETRIED_TASKS).contains(most) || *within == Millis::ZERO =>
-        {
-            Err("`most` must be from 1 to 100 (the number of tasks that one plan may retry), and `within` \
-                 must be more than 0 (the maximum age of a failure to retry)")
-        }
-        TargetKind::Choice { values, .. } if !(2..=MAX_CHOICES_PER_TARGET).contains(&values.len()) => {
-            Err("`values` must list 2 to 32 names")
-        }
-        TargetKind::Choice { values, .. }
-            if (1..values.len()).any(|at| values[..at].contains(&values[at])) =>
-        {
-            Err("`values` contains a duplicate name")
-        }
-        TargetKind::Choice { initial, values } if !values.contains(initial) => {
-            Err("initial must be one of the values")
-        }
-        TargetKind::Pool { .. }
-        | TargetKind::Switch { .. }
-        | TargetKind::Tasks { .. }
-        | TargetKind::Number { .. }
-        | TargetKind::Choice { .. }
-        | TargetKind::Notice
-        | TargetKind::Removed => Ok(()),
-    }
 }
 
 /// The timings and limits of the control cycle. `quorate config example` prints the defaults and explains

@@ -16,6 +16,7 @@ pub use self::{
 };
 use crate::{
     observation::AttributeValue,
+    pattern::Pattern,
     policy::goal::goal_of_engaging_policy,
     policy::{
         Condition, Indicator, Policy, PolicyMode, Selector, SeriesAggregation, Statistic, Target, TargetKind,
@@ -52,6 +53,8 @@ pub struct Governance {
     /// The labels that identify the Prometheus server within a high-availability pair, besides [`STANDARD_HA_LABELS`]
     /// (since rules version 4).
     pub ha_labels: BTreeSet<String>,
+    /// The patterns whose members become targets, sorted by name (since rules version 4).
+    pub patterns: Vec<Pattern>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -174,7 +177,7 @@ impl Governance {
     }
 
     /// Returns the owners that must sign a change from `before`: the owner of each new or changed proposer, and the
-    /// owners of the `targets` that such a proposer may change without approval.
+    /// owners of the `targets` and patterns that such a proposer may change without approval.
     #[must_use]
     pub fn owners_of_changed_proposers(&self, before: &Self, targets: &[Target]) -> BTreeSet<String> {
         let mut owners = BTreeSet::new();
@@ -188,6 +191,10 @@ impl Governance {
             };
             let covered = targets.iter().filter(|_| acts_alone).filter(is_covered);
             owners.extend(covered.map(|target| &target.owner).chain(&proposer.owner).cloned());
+            let reaches = |pattern: &&Pattern| {
+                acts_alone && proposer.targets.iter().any(|glob| pattern.may_overlap(glob))
+            };
+            owners.extend(self.patterns.iter().filter(reaches).map(|pattern| pattern.owner.clone()));
         }
         owners
     }
@@ -195,6 +202,9 @@ impl Governance {
     /// Returns an error message if a setting needs newer rules than `rules`.
     #[must_use]
     pub fn unsupported_setting(&self, rules: Rules) -> Option<&'static str> {
+        if !self.patterns.is_empty() && !rules.has_patterns() {
+            return Some("`[[pattern]]` needs rules 4: see docs/upgrade.md");
+        }
         (!self.ha_labels.is_empty() && !rules.has_ha_labels_setting())
             .then_some("`ha_labels` needs rules 4: see docs/upgrade.md")
     }
@@ -242,7 +252,7 @@ impl Governance {
             || borsh::object_length(self).unwrap_or(usize::MAX) > MAX_ENCODED_BYTES
         {
             let why = format!(
-                "at most {MAX_CALENDARS} calendars and {MAX_PROPOSERS} proposers are allowed, with {MAX_ENCODED_BYTES} bytes in total"
+                "at most {MAX_CALENDARS} calendars and {MAX_PROPOSERS} proposers are allowed, with {MAX_ENCODED_BYTES} bytes in total including patterns"
             );
             return Err(error("calendars and proposers", "", why));
         }

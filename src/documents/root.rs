@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     genesis::{Genesis, MAX_OPERATORS},
+    pattern::display_name,
     policy::{Approvals, OwnersApproval, Policy, Target, TargetKind},
 };
 use quorate_types::{
@@ -207,6 +208,7 @@ impl Root {
         let (keys, operators) = self.validate_members(&self.validate_first_root()?)?;
         Committee::new(Digest::ZERO, self.epoch, keys).map_err(RootError::from)?;
         self.check_genesis(&operators, genesis)?;
+        let genesis = genesis.with_stand_ins();
         let mut targets = genesis.present_targets().filter(|_| genesis.rules.authenticates_by_key());
         let uncontrolled =
             targets.find(|(_, target)| !operators.can_stop_and_resume(target, &BTreeSet::new()));
@@ -279,8 +281,13 @@ impl Root {
         if self.needs_rules_3() && self.rules.is_none() && !genesis.rules.authenticates_by_key() {
             return Err(GenesisMismatch::OldRules);
         }
-        self.check_targets(genesis)?;
-        operators.check_approvals(genesis, &genesis.policies)
+        self.check_configuration(operators, genesis)
+    }
+
+    fn check_configuration(&self, operators: &Operators, genesis: &Genesis) -> Result<(), GenesisMismatch> {
+        let genesis = genesis.with_stand_ins();
+        self.check_targets(&genesis)?;
+        operators.check_approvals(&genesis, &genesis.policies)
     }
 
     /// Checks that every target and source belongs to an owner in this root, and that no agent key is also a
@@ -292,7 +299,8 @@ impl Root {
             .chain(self.operators.iter().map(|operator| operator.ed25519))
             .collect();
         let held = genesis.targets.iter().filter(|target| target.kind != TargetKind::Removed);
-        let targets = held.clone().map(|target| (format!("target {}", target.id), &target.owner));
+        let targets =
+            held.clone().map(|target| (format!("target {}", display_name(&target.id)), &target.owner));
         let sources = genesis.sources.iter().map(|source| (format!("source {}", source.id), &source.owner));
         if let Some((what, owner)) =
             targets.chain(sources).find(|(_, owner)| !owners.contains(&owner.as_str()))
@@ -393,7 +401,7 @@ impl Operators {
     /// # Errors
     /// Returns [`GenesisMismatch::TooFewOperators`] for the first policy whose plans could never be approved.
     pub fn check_approvals(&self, genesis: &Genesis, policies: &[Policy]) -> Result<(), GenesisMismatch> {
-        for policy in policies {
+        for policy in policies.iter().chain(&genesis.future_instances()) {
             let Some(action) = policy.action.as_ref().filter(|it| it.controls.approvals != Approvals::NONE)
             else {
                 continue;
@@ -408,7 +416,8 @@ impl Operators {
             let required = match of_owner {
                 OwnersApproval::Optional => None,
                 OwnersApproval::Required => {
-                    genesis.target(&action.target).map(|target| target.owner.as_str())
+                    let of_pattern = || genesis.covering_pattern(&action.target).map(|it| it.owner.as_str());
+                    genesis.target(&action.target).map(|target| target.owner.as_str()).or_else(of_pattern)
                 }
             };
             let has_owner = required.is_none_or(|owner| acting.contains(owner));
@@ -605,8 +614,7 @@ impl VerifiedRoot {
     /// Checks the current configuration like [`Self::check_genesis`], but does not compare its digest,
     /// because operators may have changed the configuration since the genesis.
     pub fn check_current_genesis(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
-        self.root.check_targets(genesis)?;
-        self.operators.check_approvals(genesis, &genesis.policies)
+        self.root.check_configuration(&self.operators, genesis)
     }
 }
 
@@ -635,8 +643,9 @@ pub enum GenesisMismatch {
         known: String,
     },
     #[error(
-        "target {target}: its agent key also belongs to a replica, an owner or an operator; give the agent \
-         a separate key"
+        "target {}: its agent key also belongs to a replica, an owner or an operator; give the agent \
+         a separate key",
+        display_name(target)
     )]
     AgentKeyTaken { target: TargetId },
     #[error(
@@ -652,8 +661,9 @@ pub enum GenesisMismatch {
     #[error("API addresses and operator scopes need rules 3")]
     OldRules,
     #[error(
-        "target {target}: its owner {owner} would have no operator who can stop and resume it; add one, or \
-         widen a scope"
+        "target {}: its owner {owner} would have no operator who can stop and resume it; add one, or \
+         widen a scope",
+        display_name(target)
     )]
     Uncontrolled { target: TargetId, owner: String },
 }

@@ -84,7 +84,7 @@ impl Rules {
             Self::One => 10,
             Self::Two => 17,
             Self::Three => 21,
-            Self::Four => 23,
+            Self::Four => 24,
         }
     }
 
@@ -268,6 +268,11 @@ capabilities! {
     /// Heads carry the `stale_after` setting, and the digest of the list of owners, agent keys and labels of
     /// their shard's targets (FOLD-H4).
     heads_carry_rosters since 3;
+
+    /// Owners may sign a pattern, and the objects that its agent lists become targets (FOLD-M1 to FOLD-M9).
+    has_patterns since 4;
+    /// A new target cannot start with an agent key that was unbound (FOLD-M10).
+    refuses_unbound_keys since 4;
 
     // Authority
 

@@ -26,7 +26,8 @@ use crate::{
     kubernetes::{KubeconfigError, KubernetesApi},
     sensitive_header,
 };
-use quorate_config::{DiscoveredState, EngineListing, MetricLabel};
+use quorate_config::{DiscoveredState, EngineListing};
+use quorate_documents::pattern::ObjectKind;
 use quorate_runtime::http::client::{HttpClient, HttpError, ResponseLimits};
 
 /// The limits on a response from an engine's API. They are generous because a page of Kubernetes Deployments
@@ -38,10 +39,6 @@ const REQUEST_LIMITS: ResponseLimits =
 const MAX_PAGES: usize = 1000;
 
 const DAGSTER_POOLS_QUERY: &str = "{ instance { concurrencyLimits { concurrencyKey limit } } }";
-
-/// The `pool_name` label, which holds an Airflow pool's name as it appears in metrics. Most pools do not need
-/// it, because `{target.pool_name}` defaults to the part of the target's name after `pool`.
-const AIRFLOW_POOL_NAME_LABEL: MetricLabel = MetricLabel { key: "pool_name", value: airflow_metric_name };
 
 type DiscoveredItems = BTreeMap<Vec<String>, DiscoveredState>;
 
@@ -58,6 +55,23 @@ pub enum EngineKind {
     /// Deployments and StatefulSets: kubernetes/deployment/{namespace}/{deployment},
     /// kubernetes/statefulset/{namespace}/{statefulset}
     Kubernetes,
+}
+
+impl From<ObjectKind> for EngineKind {
+    fn from(objects: ObjectKind) -> Self {
+        match objects {
+            ObjectKind::AirflowDag | ObjectKind::AirflowPool => Self::Airflow,
+            ObjectKind::PrefectWorkPool => Self::Prefect,
+            ObjectKind::DagsterPool => Self::Dagster,
+            ObjectKind::KubernetesDeployment | ObjectKind::KubernetesStatefulSet => Self::Kubernetes,
+        }
+    }
+}
+
+/// Returns whether discovery leaves an object out on purpose, because it is not quorate's to change.
+#[must_use]
+pub fn is_excluded(state: DiscoveredState) -> bool {
+    matches!(state, DiscoveredState::Contested(_) | DiscoveredState::Unfit(kubernetes::IN_SYSTEM_NAMESPACE))
 }
 
 /// The reason why an engine's objects could not be listed completely.
@@ -143,28 +157,24 @@ impl EngineClient {
         scope: &DiscoveryScope,
         warnings: &mut Vec<String>,
     ) -> Result<Vec<EngineListing>, ListError> {
-        let kinds: &[(&str, &'static [&str])] = match self.engine {
-            EngineKind::Airflow => &[("dag", &["dag_id"]), ("pool", &["pool"])],
-            EngineKind::Prefect => &[("work-pool", &["work_pool"])],
-            EngineKind::Dagster => &[("pool", &["pool"])],
-            EngineKind::Kubernetes => &[
-                ("deployment", &["namespace", "deployment"]),
-                ("statefulset", &["namespace", "statefulset"]),
-            ],
-        };
-        let kinds = Vec::from_iter(kinds.iter().filter(|(kind, _)| scope.may_include_kind(kind)));
+        let kinds = ObjectKind::ALL.iter().copied().filter(|kind| EngineKind::from(*kind) == self.engine);
+        let kinds = Vec::from_iter(kinds.filter(|kind| scope.may_include_kind(kind.segment())));
         let mut search = KubernetesSearch::default();
         if self.engine == EngineKind::Kubernetes && !kinds.is_empty() {
             search = self.prepare_kubernetes_search(scope.namespace.as_deref(), warnings).await?;
         }
         let mut listings = Vec::new();
-        for (kind, labels) in kinds {
-            let found = match self.engine {
-                EngineKind::Airflow if *kind == "dag" => self.list_airflow_dags().await?,
-                EngineKind::Airflow => self.list_airflow_pools().await?,
-                EngineKind::Prefect => self.list_prefect_work_pools().await?,
-                EngineKind::Dagster => self.list_dagster_pools().await?,
-                EngineKind::Kubernetes => match self.list_kubernetes_workloads(kind, &search).await {
+        for objects in kinds {
+            let kind = objects.segment();
+            let found = match objects {
+                ObjectKind::AirflowDag => self.list_airflow_dags().await?,
+                ObjectKind::AirflowPool => self.list_airflow_pools().await?,
+                ObjectKind::PrefectWorkPool => self.list_prefect_work_pools().await?,
+                ObjectKind::DagsterPool => self.list_dagster_pools().await?,
+                ObjectKind::KubernetesDeployment | ObjectKind::KubernetesStatefulSet => match self
+                    .list_kubernetes_workloads(kind, &search)
+                    .await
+                {
                     // Earlier releases needed only the permission for Deployments, which are listed first.
                     Err(ListError::Refused { status: StatusCode::FORBIDDEN, .. }) if !listings.is_empty() => {
                         warnings.push(format!("skipped {kind}s, because this account may not list them"));
@@ -173,42 +183,60 @@ impl EngineClient {
                     listed => listed?,
                 },
             };
-            let is_airflow_pool = self.engine == EngineKind::Airflow && *kind == "pool";
-            let metric_label = is_airflow_pool.then_some(AIRFLOW_POOL_NAME_LABEL);
             let prefix = format!("{}/{kind}", scope.prefix);
-            listings.push(EngineListing { prefix, labels, metric_label, found });
+            listings.push(EngineListing {
+                prefix,
+                labels: objects.labels(),
+                metric_label: objects.metric_label(),
+                found,
+            });
         }
         Ok(listings)
     }
 
     async fn list_airflow_dags(&self) -> Result<DiscoveredItems, ListError> {
         let mut found = DiscoveredItems::new();
-        for dag in self.list_airflow_resources(DAG_LIST, "/dags").await? {
+        for dag in self.list_airflow_resources(DAG_LIST, "/dags", "/dag_id").await? {
             let Some(state) = dag_state(&dag) else { continue };
-            if found.insert(vec![deserialize_field(&dag, "/dag_id")?], state).is_some() {
-                return Err(ListError::Changed);
-            }
+            found.insert(vec![deserialize_field(&dag, "/dag_id")?], state);
         }
         Ok(found)
     }
 
     async fn list_airflow_pools(&self) -> Result<DiscoveredItems, ListError> {
-        extract_pools(&self.list_airflow_resources(POOL_LIST, "/pools").await?, &["/name"], "/slots")
+        extract_pools(&self.list_airflow_resources(POOL_LIST, "/pools", "/name").await?, &["/name"], "/slots")
     }
 
-    async fn list_airflow_resources(&self, list: &str, entries: &str) -> Result<Vec<Value>, ListError> {
-        let mut all = Vec::new();
-        let mut first_total = None;
+    /// Returns every resource that exists while the pages are read. A large fleet changes too often to start over.
+    async fn list_airflow_resources(
+        &self,
+        list: &str,
+        entries: &str,
+        key: &str,
+    ) -> Result<Vec<Value>, ListError> {
+        let mut all: BTreeMap<String, Value> = BTreeMap::new();
+        let mut offset = 0_usize;
+        let mut previous_total = None;
         for _ in 0..MAX_PAGES {
-            let answer = self.call(&page_path(list, all.len()), None).await?;
+            let answer = self.call(&page_path(list, offset), None).await?;
             let total: usize = deserialize_field(&answer, "/total_entries")?;
             let page: Vec<Value> = deserialize_field(&answer, entries)?;
-            if *first_total.get_or_insert(total) != total || (total > 0 && page.is_empty()) {
-                return Err(ListError::Changed);
+            let earlier = previous_total.replace(total).unwrap_or(total);
+            if total < earlier {
+                // Deletions have moved later entries into pages that were already read.
+                offset = offset.saturating_sub(earlier - total);
+                continue;
             }
-            all.extend(page);
-            if all.len() >= total {
-                return Ok(all);
+            offset += page.len();
+            let known = all.len();
+            for entry in page {
+                all.insert(deserialize_field(&entry, key)?, entry);
+            }
+            if offset >= total && (all.len() >= total || all.len() > known) {
+                return Ok(all.into_values().collect());
+            }
+            if all.len() == known && total == earlier {
+                return Err(ListError::Changed);
             }
         }
         Err(ListError::TooManyPages)
@@ -272,12 +300,6 @@ fn dag_state(dag: &Value) -> Option<DiscoveredState> {
     })
 }
 
-/// Returns a name as Airflow reports it in metrics, where each character other than `a-z A-Z 0-9 _ . -`
-/// becomes `_`.
-fn airflow_metric_name(name: &str) -> String {
-    name.replace(|letter: char| !letter.is_ascii_alphanumeric() && !"_.-".contains(letter), "_")
-}
-
 fn deserialize_field<T: DeserializeOwned>(value: &Value, pointer: &str) -> Result<T, ListError> {
     let found = value.pointer(pointer).and_then(|found| T::deserialize(found).ok());
     found.ok_or_else(|| ListError::Malformed(pointer.to_owned()))
@@ -316,7 +338,7 @@ fn extract_pools(items: &[Value], labels: &[&str], slots: &str) -> Result<Discov
 mod tests {
     use serde_json::json;
 
-    use super::{AIRFLOW_POOL_NAME_LABEL, dag_state, extract_pools};
+    use super::{ObjectKind, dag_state, extract_pools};
     use quorate_config::{DiscoveredState, DiscoveryProposal, EngineListing, MetricLabel, PolicyFile};
     use quorate_documents::{observation::AttributeValue, policy::Policy};
     use quorate_runtime::config_file::ConfigText;
@@ -353,10 +375,10 @@ mod tests {
             (long.as_str(), long.as_str(), true),
         ];
         for (pool, in_metrics, needs_label) in rows {
-            let text = discover(POLICY_TEMPLATE, &[pool], Some(AIRFLOW_POOL_NAME_LABEL)).text;
+            let text = discover(POLICY_TEMPLATE, &[pool], ObjectKind::AirflowPool.metric_label()).text;
             assert_eq!(selected_pools(&text), [AttributeValue::Text(in_metrics.to_owned())], "{text}");
             assert_eq!(text.contains("labels = "), needs_label, "{text}");
-            let again = discover(&text, &[pool], Some(AIRFLOW_POOL_NAME_LABEL));
+            let again = discover(&text, &[pool], ObjectKind::AirflowPool.metric_label());
             assert_eq!((again.unchanged, again.passed_over.len(), again.text), (1, 0, text));
         }
     }
@@ -367,7 +389,7 @@ mod tests {
         let text = discover(POLICY_TEMPLATE, &pools, None).text;
         assert_eq!(selected_pools(&text)[0], AttributeValue::Text("extract".to_owned()));
 
-        let again = discover(&text, &pools, Some(AIRFLOW_POOL_NAME_LABEL));
+        let again = discover(&text, &pools, ObjectKind::AirflowPool.metric_label());
         let reported: Vec<_> = again.passed_over.values().flatten().collect();
         assert_eq!(reported.len(), 1, "{reported:?}");
         assert!(reported[0].as_str().starts_with("airflow/pool/nightly_etl-"), "{reported:?}");

@@ -6,7 +6,7 @@ use std::{
 };
 
 use quorate_cycle::{Cycle, CycleResult};
-use quorate_documents::{finding::Finding, policy::Condition, reading::IndicatorReading};
+use quorate_documents::{finding::Finding, genesis::Genesis, policy::Condition, reading::IndicatorReading};
 use quorate_knowledge::log::change::MergedWindow;
 use quorate_plan::{PolicyDecision, QuietReason};
 use quorate_types::CycleNumber;
@@ -29,21 +29,14 @@ pub(crate) struct Evaluation {
 }
 
 impl Evaluation {
-    /// Collects the results of the cycle that `window` started. `before` is the previous evaluation of the
-    /// same policies.
+    /// Collects the results of the cycle that `window` started. `genesis` was in force then, and `before` is the
+    /// previous evaluation of its policies.
     pub(crate) fn new(
         window: &MergedWindow,
         result: &CycleResult,
-        cycle: &Cycle,
+        (cycle, genesis): (&Cycle, &Genesis),
         before: Option<Self>,
     ) -> Self {
-        let genesis = cycle.state().genesis();
-        let mut end = genesis.policies.len();
-        let extra_readings = genesis.policies.iter().map(|policy| {
-            let start = end;
-            end += policy.condition.additional_indicators().len();
-            start..end
-        });
         let decisions =
             result.report.policies.iter().enumerate().filter(|(_, line)| line.decision != NO_SYMPTOM);
         let findings = result
@@ -59,7 +52,7 @@ impl Evaluation {
             result.report.policies.iter().any(|line| matches!(line.decision, PolicyDecision::Held { .. }));
         let mut this = Self {
             window: window.without_series(),
-            extra_readings: extra_readings.collect(),
+            extra_readings: extra_reading_ranges(genesis),
             decisions: decisions
                 .map(|(index, line)| (index, (line.decision.clone(), result.cycle)))
                 .collect(),
@@ -83,6 +76,34 @@ impl Evaluation {
             }
         }
         this
+    }
+
+    /// Returns this evaluation for the policies of `after`, which differ only in the members of patterns.
+    /// `earlier` has the previous index of each. A new instance has no reading yet.
+    pub(crate) fn for_other_members(mut self, after: &Genesis, earlier: &[Option<usize>]) -> Self {
+        fn moved<T>(mut by_index: BTreeMap<usize, T>, earlier: &[Option<usize>]) -> BTreeMap<usize, T> {
+            earlier
+                .iter()
+                .enumerate()
+                .filter_map(|(index, old)| Some((index, by_index.remove(&(*old)?)?)))
+                .collect()
+        }
+        let extra_readings = extra_reading_ranges(after);
+        let mut readings = vec![IndicatorReading::Unknown; after.indicators().count()];
+        for (index, old) in earlier.iter().enumerate() {
+            let places = std::iter::once(index).chain(extra_readings[index].clone());
+            places
+                .zip(old.iter().flat_map(|old| self.readings(*old)))
+                .for_each(|(place, reading)| readings[place] = reading);
+        }
+        self.window.readings = readings;
+        Self {
+            extra_readings,
+            decisions: moved(self.decisions, earlier),
+            findings: moved(self.findings, earlier),
+            unready: moved(self.unready, earlier),
+            ..self
+        }
     }
 
     /// Returns a policy's decision and the cycle that made it.
@@ -114,4 +135,14 @@ impl Evaluation {
         let reading = |index| self.window.readings.get(index).copied().unwrap_or(IndicatorReading::Unknown);
         self.indicator_indexes(policy).map(reading)
     }
+}
+
+fn extra_reading_ranges(genesis: &Genesis) -> Vec<Range<usize>> {
+    let mut end = genesis.policies.len();
+    let ranges = genesis.policies.iter().map(|policy| {
+        let start = end;
+        end += policy.condition.additional_indicators().len();
+        start..end
+    });
+    ranges.collect()
 }

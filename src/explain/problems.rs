@@ -8,6 +8,7 @@ mod facts;
 mod inputs;
 mod kind;
 mod merge;
+mod patterns;
 mod policies;
 mod summary;
 #[cfg(test)]
@@ -115,6 +116,8 @@ pub struct Fault {
     observed_for: Millis,
     /// Whether `lasted` alone decides, without a minute of observation by this process.
     is_settled: bool,
+    /// How long this replica must have seen the fault before it is a problem at all.
+    shown_after: Millis,
     /// The problems that cause this one if they exist, the likeliest first.
     causes: Vec<ProblemKey>,
     /// The problems that are consequences of this one if they exist.
@@ -174,6 +177,7 @@ impl Fault {
             lasted: Millis::ZERO,
             observed_for: Millis::ZERO,
             is_settled: false,
+            shown_after: Millis::ZERO,
             causes: Vec::new(),
             consequences: Vec::new(),
         }
@@ -215,6 +219,11 @@ impl Fault {
     #[must_use]
     pub fn caused_by(mut self, causes: impl IntoIterator<Item = ProblemKey>) -> Self {
         self.causes.extend(causes);
+        self
+    }
+
+    const fn shown_after(mut self, delay: Millis) -> Self {
+        self.shown_after = delay;
         self
     }
 

@@ -176,8 +176,16 @@ impl DecisionRecorder {
     ) -> BlockRecord {
         let mut history =
             HistoryBuilder { state: cycle.state(), height: folded.block.height(), entries: Vec::new() };
-        // The state has only the block's last policies, so earlier windows cannot be matched with theirs.
-        let last_change = folded.changes.iter().rposition(|it| matches!(it, FoldChange::PoliciesChanged(_)));
+        let is_change = |it: &FoldChange| matches!(it, FoldChange::PoliciesChanged(_));
+        let last_change = folded.changes.iter().rposition(is_change);
+        // The state has only the block's last policies, so earlier windows cannot be matched with theirs. A batch of
+        // members often follows a window, and changes no other policy.
+        let is_one_batch = last_change == folded.changes.iter().position(is_change)
+            && folded
+                .changes
+                .iter()
+                .any(|it| matches!(it, FoldChange::PoliciesChanged(change) if !change.is_signed()));
+        let before_batch = is_one_batch.then(|| self.follow_configuration(cycle));
         let (mut request, mut touched, mut has_cycle, mut has_request) =
             (None, BTreeSet::new(), false, false);
         let mut thresholds = None;
@@ -188,25 +196,37 @@ impl DecisionRecorder {
             }
             if let FoldChange::WindowClosed(window) = change
                 && let Some(result) = results.iter().find(|result| result.cycle == window.cycle)
-                && last_change < Some(position)
+                && (is_one_batch || last_change < Some(position))
             {
-                thresholds = thresholds.or_else(|| self.unrecorded_thresholds(window));
-                self.record_cycle(cycle, window, result, &mut history);
+                let evaluation = match before_batch.as_ref().filter(|_| Some(position) < last_change) {
+                    Some(before) => Evaluation::new(window, result, (cycle, before), None)
+                        .for_other_members(&self.genesis, &earlier_indexes(before, &self.genesis)),
+                    None => {
+                        thresholds = thresholds.or_else(|| self.unrecorded_thresholds(window));
+                        Evaluation::new(window, result, (cycle, &self.genesis), self.evaluation.take())
+                    }
+                };
+                self.record_cycle(cycle, evaluation, result, &mut history);
                 has_cycle = true;
             } else if let FoldChange::OperatorRequestLogged { request: logged, .. } = change {
                 (request, has_request) = (Some(&logged.request().request), true);
             } else if let FoldChange::PoliciesChanged(change) = change {
-                let (after, is_last) = (cycle.state().genesis(), last_change == Some(position));
-                let diff = is_last.then(|| (self.render_diff)(&self.genesis, after));
-                history.add_policy_change(change, request, &self.genesis, diff);
-                if is_last {
-                    (self.genesis, self.by_target) = (after.clone(), index_by_target(after));
+                let after = cycle.state().genesis();
+                let is_last = last_change == Some(position);
+                if change.is_signed() {
+                    let diff = is_last.then(|| (self.render_diff)(&self.genesis, after));
+                    history.add_policy_change(change, request, &self.genesis, diff);
+                    self.evaluation = None;
+                    self.repeat_all_reasons();
                     // A changed policy starts over. That is not the end of its symptom.
                     let lasting: BTreeSet<&str> = cycle.policies_with_symptom().collect();
                     self.firing.retain(|policy| lasting.contains(policy.as_str()));
+                } else {
+                    history.add_member_change(change, before_batch.as_ref().unwrap_or(&self.genesis));
                 }
-                self.evaluation = None;
-                self.repeat_all_reasons();
+                if is_last && !is_one_batch {
+                    self.follow_configuration(cycle);
+                }
             }
             touched.extend(
                 changed_target(change).and_then(|target| self.by_target.get(target)).into_iter().flatten(),
@@ -225,6 +245,25 @@ impl DecisionRecorder {
                 touched.into_iter().filter_map(|index| self.reason_if_changed(cycle, index)).collect();
         }
         record
+    }
+
+    /// Moves to the configuration in force. What is known about a policy survives a change of members, which can come
+    /// twice a minute. Returns the previous configuration.
+    fn follow_configuration(&mut self, cycle: &Cycle) -> Genesis {
+        let after = cycle.state().genesis();
+        let earlier = earlier_indexes(&self.genesis, after);
+        self.evaluation =
+            self.evaluation.take().map(|evaluation| evaluation.for_other_members(after, &earlier));
+        if self.recorded.len() == self.genesis.policies.len() {
+            let mut known = std::mem::take(&mut self.recorded);
+            let moved =
+                earlier.iter().map(|old| old.map(|old| std::mem::take(&mut known[old])).unwrap_or_default());
+            self.recorded = moved.collect();
+        }
+        self.has_recorded_thresholds = false;
+        self.by_target = index_by_target(after);
+        self.firing.retain(|policy| after.policy(policy).is_some());
+        std::mem::replace(&mut self.genesis, after.clone())
     }
 
     /// Records the end of a period in which no window closed with a quorum of reports.
@@ -251,12 +290,11 @@ impl DecisionRecorder {
     fn record_cycle(
         &mut self,
         cycle: &Cycle,
-        window: &MergedWindow,
+        evaluation: Evaluation,
         result: &CycleResult,
         history: &mut HistoryBuilder<'_>,
     ) {
-        let evaluation = Evaluation::new(window, result, cycle, self.evaluation.take());
-        let state = cycle.state();
+        let (state, window) = (cycle.state(), &evaluation.window);
         // A detector keeps its symptom through a window with an unknown reading.
         let lasting: BTreeSet<&str> = cycle.policies_with_symptom().collect();
         for (index, policy) in state.genesis().policies.iter().enumerate() {
@@ -379,6 +417,11 @@ fn may_lack_samples(policy: &Policy, evaluation: &Evaluation, index: usize) -> b
         || evaluation.readings(index).next().is_some_and(|reading| {
             matches!(reading, IndicatorReading::NoSamples { since: Some(_), .. } | IndicatorReading::Unknown)
         })
+}
+
+/// Returns the index in `before` of each policy of `after`.
+fn earlier_indexes(before: &Genesis, after: &Genesis) -> Vec<Option<usize>> {
+    after.policies.iter().map(|policy| before.policy_index(&policy.name)).collect()
 }
 
 fn index_by_target(genesis: &Genesis) -> BTreeMap<TargetId, Vec<usize>> {

@@ -53,7 +53,8 @@
 //! - **I25** Except for a rollback, the fraction of targets that are changing, including the plan's own,
 //!   stays within both the policy's and the cluster's limit. A plan whose target is the only one changing is
 //!   always allowed. Under rules 4, the limits of the target's other acting policies apply too, and for a proposal
-//!   also those in shadow mode.
+//!   also those in shadow mode. The members of each pattern are counted separately, and stay within its
+//!   `max_changing`.
 //! - **I26** A plan that is marked as a fallback comes from a policy with a fallback, and moves the target to
 //!   or towards the fallback state. No fallback plan of that policy has reached that state in the last 60
 //!   minutes.
@@ -243,9 +244,10 @@ pub struct CheckContext<'a> {
     by_digest: BTreeMap<Digest, &'a Policy>,
     by_name: BTreeMap<&'a str, &'a Policy>,
     findings: BTreeMap<&'a str, Vec<&'a Finding>>,
-    changing: u64,
+    /// The numbers of changing targets and of all targets, by pattern. Listed targets are counted under `None`.
+    group_counts: GroupCounts<'a>,
     /// The counts for each policy that a template created for one specific target: how many of the template's
-    /// targets have a change in progress, and how many targets the template has in total.
+    /// targets in that target's group have a change in progress, and how many there are in total.
     template_counts: BTreeMap<&'a str, (u64, u64)>,
     /// The policies with a `changing_at_once`, by target. It is empty before rules 4.
     limiting: BTreeMap<&'a TargetId, Vec<&'a Policy>>,
@@ -276,7 +278,7 @@ impl<'a> CheckContext<'a> {
             by_name: policies().map(|policy| (policy.name.as_str(), policy)).collect(),
             findings,
             template_counts: count_changing_targets_per_template(snapshot),
-            changing: snapshot.targets.values().filter(|state| state.changing_until.is_some()).count() as u64,
+            group_counts: count_changing_targets(snapshot, snapshot.targets.keys()),
         }
     }
 
@@ -731,9 +733,11 @@ fn has_no_planning_blockers(
     snapshot: &Snapshot<'_>,
 ) -> bool {
     let PlanningBlockers { targets, halts, answered, proposals: _, floors: _ } = &snapshot.restraints;
-    let is_halted = policy
-        .and_then(|it| it.name.split_once('@'))
-        .is_some_and(|(template, _)| halts.contains_key(template));
+    let is_halted =
+        policy.and_then(|it| it.name.split_once('@')).is_some_and(|(template, _)| match target.pattern() {
+            Some(pattern) => halts.contains_key(&format!("{template}@{pattern}")),
+            None => halts.contains_key(template),
+        });
     let is_fallback = plan.reason == PlanReason::Fallback;
     let overrules_people = policy.map_or(!is_from_proposer, |policy| {
         !is_fallback && policy.action.as_ref().is_some_and(|it| it.change == ActionKind::ResumeManualPause)
@@ -823,18 +827,37 @@ fn may_reverse_direction(
     })
 }
 
+type GroupCounts<'a> = BTreeMap<Option<&'a str>, (u64, u64)>;
+
+fn pattern_of<'a>(snapshot: &Snapshot<'a>, target: &TargetId) -> Option<&'a str> {
+    let genesis = Some(snapshot.genesis).filter(|genesis| !genesis.patterns().is_empty())?;
+    genesis.target(target)?.pattern()
+}
+
+fn count_changing_targets<'a, 'b>(
+    snapshot: &Snapshot<'a>,
+    targets: impl Iterator<Item = &'b TargetId>,
+) -> GroupCounts<'a> {
+    let mut counts = GroupCounts::new();
+    for target in targets {
+        let (changing, all) = counts.entry(pattern_of(snapshot, target)).or_default();
+        *changing +=
+            u64::from(snapshot.targets.get(target).is_some_and(|state| state.changing_until.is_some()));
+        *all += 1;
+    }
+    counts
+}
+
 fn count_changing_targets_per_template<'a>(snapshot: &Snapshot<'a>) -> BTreeMap<&'a str, (u64, u64)> {
     let mut sets = BTreeMap::new();
     for template in
         snapshot.genesis.templates().iter().filter(|template| template.policy.acts_on_each_target())
     {
-        let instances = &snapshot.genesis.policies[template.places.clone()];
-        let states =
-            instances.iter().filter_map(|policy| snapshot.targets.get(&policy.action.as_ref()?.target));
-        let changing = states.filter(|state| state.changing_until.is_some()).count() as u64;
-        sets.extend(
-            instances.iter().map(|policy| (policy.name.as_str(), (changing, instances.len() as u64))),
-        );
+        let instances = snapshot.genesis.policies[template.places.clone()].iter();
+        let instances =
+            instances.filter_map(|policy| Some((policy.name.as_str(), &policy.action.as_ref()?.target)));
+        let counts = count_changing_targets(snapshot, instances.clone().map(|(_, target)| target));
+        sets.extend(instances.map(|(name, target)| (name, counts[&pattern_of(snapshot, target)])));
     }
     sets
 }
@@ -849,7 +872,11 @@ fn is_within_blast_radius(
         return true;
     }
     let snapshot = facts.snapshot;
-    let all = (facts.changing, snapshot.targets.len() as u64);
+    let pattern = pattern_of(snapshot, &plan.target);
+    let all = facts.group_counts.get(&pattern).copied().unwrap_or_default();
+    let is_within_pattern = pattern.and_then(|name| snapshot.genesis.pattern(name)).is_none_or(|pattern| {
+        all.0 + u64::from(state.changing_until.is_none()) <= u64::from(pattern.max_changing)
+    });
     let fits = |(changing, targets): (u64, u64), share: u32| {
         let changing = changing + u64::from(state.changing_until.is_none());
         changing == 1 || changing * 1000 <= u64::from(share) * targets
@@ -866,7 +893,8 @@ fn is_within_blast_radius(
             .and_then(|action| action.controls.changing_milli)
             .is_none_or(|share| fits(counts, share))
     };
-    fits(all, snapshot.genesis.parameters.changing_milli)
+    is_within_pattern
+        && fits(all, snapshot.genesis.parameters.changing_milli)
         && policy.is_none_or(is_within_limit_of)
         && others.all(is_within_limit_of)
 }

@@ -24,7 +24,7 @@ pub(crate) fn check_restraints(
     let (restraints, now) = (restraints_for_action(snapshot, action), snapshot.now);
     let halts = &snapshot.restraints.halts;
     let template = (!halts.is_empty()).then(|| snapshot.genesis.template_for_policy(policy)).flatten();
-    if let Some(halt) = template.and_then(|template| halts.get(&template.policy.name)) {
+    if let Some(halt) = template.and_then(|template| halts.get(&target.halt_name(&template.policy.name))) {
         return Err(HoldReason::Halted { since: halt.since, targets: halt.targets.clone() }); // PLAN-30
     }
     if restraints.has_too_many_undone_plans() {

@@ -382,7 +382,11 @@ impl ControlTask {
                 }
             } else if let FoldChange::PoliciesChanged(change) = change {
                 self.metrics.drop_removed_targets(&change.targets, state.genesis());
-                self.windows.apply_policies(state);
+                if change.is_signed() {
+                    self.windows.apply_policies(state);
+                } else {
+                    self.windows.apply_members(state);
+                }
                 self.status_builder.update_parameters(state.genesis());
             }
         }
@@ -476,7 +480,11 @@ impl ControlTask {
     fn publish_status(&mut self) {
         self.status_builder.update_rejections(self.published.refused_documents());
         if !self.driver.is_replaying() {
-            self.on_call.update_problems(self.driver.cycle(), &mut self.status_builder);
+            self.on_call.update_problems(
+                self.driver.cycle(),
+                &mut self.status_builder,
+                &self.windows.unselected_series(),
+            );
         }
         self.status.send_if_modified(|shown| self.status_builder.publish_into(shown));
         self.events.flush();

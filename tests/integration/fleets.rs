@@ -32,7 +32,7 @@ const EXAMPLE_POLICY_TOML: &str = include_str!("../../examples/policies/fleet.to
 
 type QueryParameters = Query<BTreeMap<String, String>>;
 
-async fn serve(router: Router) -> String {
+pub(crate) async fn serve(router: Router) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
     let address = listener.local_addr().expect("it is bound");
     tokio::spawn(async { axum::serve(listener, router).await });
@@ -77,7 +77,7 @@ fn run_discover_command(home: &Path, arguments: &str, code: i32, words: &str) ->
 }
 
 #[track_caller]
-fn assert_contains(output: &str, words: &str) {
+pub(crate) fn assert_contains(output: &str, words: &str) {
     assert!(output.contains(words), "no {words:?} in {output}");
 }
 
@@ -335,7 +335,7 @@ fn start_next_epoch(cluster: &ManualCluster, run: impl Fn(&str) -> String) {
 }
 
 /// Posts telemetry that reports three failed runs for each of these DAGs.
-fn post_failed_runs(cluster: &ManualCluster, dags: &[&String]) {
+pub(crate) fn post_failed_runs(cluster: &ManualCluster, dags: &[&String]) {
     let sample = |dag| {
         let attributes = json!({"dag_id": dag, "run_type": "scheduled"});
         json!({"name": "airflow.dagrun.duration.failed", "kind": "increase", "value": 3, "at_ms": wall_clock(), "attributes": attributes})

@@ -29,6 +29,7 @@ mod kill_loop;
 mod on_call;
 mod operators;
 mod otlp_clients;
+mod patterns;
 mod private_postgres;
 mod proposals;
 mod relay;

@@ -25,12 +25,21 @@ use toml::Spanned;
 use self::{
     pattern::{NameCaptures, placeholder_names},
     text::{
-        RawAgentFile, RawAirflowConfig, RawEngineConfig, RawPoolMetricsConfig, RawTargetConfig, StringOrList,
+        RawAgentFile, RawAirflowConfig, RawEngineConfig, RawListingConfig, RawPoolMetricsConfig,
+        RawTargetConfig, StringOrList,
     },
 };
 use crate::actuator::{AirflowLogin, AirflowSettings, AirflowTarget, PASSWORD_VARIABLE, SecretSource};
-use quorate_engines::kubernetes::{KubernetesResource, KubernetesSettings};
-use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText};
+use crate::listing::EngineLogin;
+use quorate_documents::pattern::may_overlap;
+use quorate_engines::{
+    discovery::EngineKind,
+    kubernetes::{KubernetesResource, KubernetesSettings},
+};
+use quorate_runtime::{
+    config_file::{ConfigError, ConfigText, DurationText},
+    http::client::is_confidential,
+};
 use quorate_types::{Millis, ShortName, TargetId};
 
 /// An example config file that uses every key.
@@ -82,13 +91,15 @@ struct EngineConfig {
     reads_per_second: Option<NonZeroU16>,
     ca_file: Option<PathBuf>,
     kubernetes: Option<KubernetesSettings>,
+    /// The logins with which the objects of patterns are listed, other than in Kubernetes.
+    logins: Vec<EngineLogin>,
     pool_metrics: Option<RawPoolMetricsConfig>,
     targets: Vec<(TargetSelector, ActuatorConfig)>,
 }
 
 /// The patterns that select the targets of one `[[engine.target]]` table.
 #[derive(Clone, Debug)]
-struct TargetSelector {
+pub(crate) struct TargetSelector {
     ids: Vec<TargetPattern>,
     except: Vec<TargetPattern>,
 }
@@ -182,7 +193,11 @@ impl AgentFile {
 impl TargetSelector {
     /// Returns the index of the name pattern that matches `target`, and the text that each `{NAME}`
     /// placeholder of that pattern captured.
-    fn match_target(&self, target: &TargetId, labels: &NameCaptures) -> Option<(usize, NameCaptures)> {
+    pub(crate) fn match_target(
+        &self,
+        target: &TargetId,
+        labels: &NameCaptures,
+    ) -> Option<(usize, NameCaptures)> {
         let found = self
             .ids
             .iter()
@@ -191,6 +206,11 @@ impl TargetSelector {
         found.filter(|_| {
             !self.except.iter().any(|except| except.captures_with_labels(target, labels).is_some())
         })
+    }
+
+    /// Returns whether it could select a member of the signed pattern with this name.
+    pub(crate) fn may_overlap(&self, pattern: &str) -> bool {
+        self.ids.iter().any(|id| may_overlap(pattern, &id.to_string().replace('{', "*")))
     }
 
     /// Checks that each target name pattern defines every `{target.NAME}` placeholder in `parts`. Also checks
@@ -270,6 +290,8 @@ impl AgentFileValidator<'_> {
             ca_file,
             airflow,
             kubernetes,
+            prefect,
+            dagster,
             worker_pool_metrics,
             target,
         } = engine;
@@ -287,7 +309,11 @@ impl AgentFileValidator<'_> {
             }),
             None => None,
         };
+        let mut logins = Vec::from_iter(airflow.as_ref().and_then(|text| self.airflow_listing(text)));
+        logins.extend(prefect.map(|text| self.validate_login(EngineKind::Prefect, text)).transpose()?);
+        logins.extend(dagster.map(|text| self.validate_login(EngineKind::Dagster, text)).transpose()?);
         Ok(EngineConfig {
+            logins,
             name: name.into_inner(),
             max_concurrency: at_once.unwrap_or(DEFAULT_CONCURRENCY),
             retry,
@@ -300,6 +326,35 @@ impl AgentFileValidator<'_> {
                 .collect::<Result<_, _>>()?,
             kubernetes,
         })
+    }
+
+    /// Returns the login of the Airflow actuators, or `None` if they would refuse it. They report why.
+    fn airflow_listing(&self, text: &RawAirflowConfig) -> Option<EngineLogin> {
+        let settings = self.build_airflow_settings(text, AirflowTarget::Dag(String::new())).ok()?;
+        let (user, secret) = match settings.login {
+            AirflowLogin::Password { user, password } => (Some(user), password),
+            AirflowLogin::Token(token) => (None, token),
+        };
+        let is_allowed = settings.in_clear || is_confidential(&settings.url);
+        is_allowed.then_some(EngineLogin {
+            engine: EngineKind::Airflow,
+            url: settings.url,
+            user,
+            secret: Some(secret),
+        })
+    }
+
+    fn validate_login(&self, engine: EngineKind, text: RawListingConfig) -> Result<EngineLogin, ConfigError> {
+        let RawListingConfig { url, user, password_file, token_file, in_clear } = text;
+        let wrong = |message| Err(self.source.error(url.span(), message));
+        if user.is_some() != password_file.is_some() || user.is_some() && token_file.is_some() {
+            return wrong("give at most one login: `user` with `password_file`, or `token_file`");
+        }
+        let secret = password_file.or(token_file).map(|path| SecretSource::File(self.base_dir.join(path)));
+        if secret.is_some() && !in_clear && !is_confidential(url.get_ref()) {
+            return wrong("the login would be sent unencrypted; use https://, or set `in_clear = true`");
+        }
+        Ok(EngineLogin { engine, url: url.into_inner(), user, secret })
     }
 
     fn parse_patterns(&self, texts: &Spanned<StringOrList>) -> Result<Vec<TargetPattern>, ConfigError> {

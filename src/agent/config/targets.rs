@@ -19,6 +19,7 @@ use crate::{
     },
     engine::EngineLimiter,
     fleet::TargetProvider,
+    listing::{EngineAccess, EngineLister},
     state_file::target_file_path,
 };
 use quorate_engines::kubernetes::ResourceNameError;
@@ -29,6 +30,7 @@ use quorate_types::TargetId;
 #[derive(Debug)]
 pub struct ConfiguredTargets {
     tables: Vec<EngineTargetTable>,
+    listers: Vec<EngineLister>,
     state_dir: PathBuf,
     owners: Option<BTreeSet<String>>,
 }
@@ -57,12 +59,13 @@ impl ConfiguredTargets {
     /// Reads the files and secrets that the engines need. Sends no requests. Requires a tokio runtime.
     pub fn open(file: &AgentFile, state_directory: &Path) -> Result<Self, ConfigError> {
         let mut tables = Vec::new();
+        let mut listers = Vec::new();
         for engine in &file.engines {
             let refused =
                 |why| ConfigError::for_whole_file(&file.name, format!("engine {}: {why}", engine.name));
-            tables.extend(open_engine(engine).map_err(refused)?);
+            tables.extend(open_engine(engine, &mut listers).map_err(refused)?);
         }
-        Ok(Self { tables, state_dir: state_directory.to_owned(), owners: file.owners.clone() })
+        Ok(Self { tables, listers, state_dir: state_directory.to_owned(), owners: file.owners.clone() })
     }
 
     /// Makes the actuators free of side effects until a plan is applied: they export no metrics and store nothing.
@@ -92,7 +95,11 @@ impl ConfiguredTargets {
     }
 }
 
-fn open_engine(table: &EngineConfig) -> Result<Vec<EngineTargetTable>, String> {
+/// Returns the engine's tables, and adds the means to list its objects to `listers`.
+fn open_engine(
+    table: &EngineConfig,
+    listers: &mut Vec<EngineLister>,
+) -> Result<Vec<EngineTargetTable>, String> {
     let client = HttpClient::with_ca(table.ca_file.as_deref()).map_err(|error| error_chain(&error))?;
     let engine = table
         .reads_per_second
@@ -104,6 +111,10 @@ fn open_engine(table: &EngineConfig) -> Result<Vec<EngineTargetTable>, String> {
     });
     let cluster = table.kubernetes.as_ref().map(KubernetesCluster::open).transpose();
     let cluster = cluster.map_err(|error| error.to_string())?;
+    let selectors = Vec::from_iter(table.targets.iter().map(|(selector, _)| selector.clone()));
+    let logins = table.logins.iter().map(|login| EngineAccess::Http(client.clone(), login.clone()));
+    let accesses = logins.chain(cluster.iter().map(|cluster| EngineAccess::Kubernetes(cluster.api())));
+    listers.extend(accesses.map(|access| EngineLister { access, selectors: selectors.clone() }));
     let mut tables: Vec<EngineTargetTable> = Vec::new();
     for (cover, through) in &table.targets {
         let prototype = match through {
@@ -177,6 +188,10 @@ impl TargetProvider for ConfiguredTargets {
 
     fn owners(&self) -> Option<BTreeSet<String>> {
         self.owners.clone()
+    }
+
+    fn listers(&self) -> Vec<EngineLister> {
+        self.listers.clone()
     }
 
     fn unmatched(&self) -> Vec<String> {

@@ -39,6 +39,8 @@ pub(super) struct RawEngineConfig {
     pub(super) ca_file: Option<PathBuf>,
     pub(super) airflow: Option<RawAirflowConfig>,
     pub(super) kubernetes: Option<RawKubernetesConfig>,
+    pub(super) prefect: Option<RawListingConfig>,
+    pub(super) dagster: Option<RawListingConfig>,
     pub(super) worker_pool_metrics: Option<RawPoolMetricsConfig>,
     #[serde(default)]
     pub(super) target: Vec<RawTargetConfig>,
@@ -54,6 +56,18 @@ pub(super) struct RawAirflowConfig {
     #[serde(default)]
     pub(super) in_clear: bool,
     pub(super) timeout: Option<Spanned<DurationText>>,
+}
+
+/// The login for an engine that the agent changes through another actuator, and only lists by itself.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawListingConfig {
+    pub(super) url: Spanned<String>,
+    pub(super) user: Option<String>,
+    pub(super) password_file: Option<PathBuf>,
+    pub(super) token_file: Option<PathBuf>,
+    #[serde(default)]
+    pub(super) in_clear: bool,
 }
 
 #[derive(Deserialize)]

@@ -1,12 +1,17 @@
-//! Fetches rosters (each shard's targets with their owners and agent keys), and sends reports of the targets'
-//! observed states.
+//! Fetches rosters (each shard's targets with their owners and agent keys) and patterns, and sends object lists and
+//! reports of the targets' observed states.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::http::StatusCode;
 
 use super::{AgentReplicaClient, RESPONSE_TIMEOUT};
-use quorate_api::StateReportResponse;
+use quorate_api::{
+    StateReportResponse,
+    patterns::{ServedPattern, ServedPatterns},
+    routes,
+};
+use quorate_client::most_frequent;
 use quorate_documents::roster::{MAX_ROSTER_BYTES, Roster};
 use quorate_runtime::http::client::ResponseLimits;
 use quorate_types::{Digest, Envelope, MAX_ENVELOPE_BYTES, Shard, TargetId};
@@ -54,12 +59,50 @@ impl AgentReplicaClient {
         }
     }
 
+    /// Fetches the patterns on which f + 1 replicas agree. Replicas of earlier releases have none.
+    pub(crate) async fn fetch_patterns(&self) -> Option<Vec<ServedPattern>> {
+        let limits = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_ROSTER_BYTES };
+        let mut asked = self.ask(&self.endpoints().background, routes::PATTERNS, None, limits);
+        let mut served: Vec<ServedPatterns> = Vec::new();
+        loop {
+            let (_, Ok(answer)) = asked.next().await? else { continue };
+            if matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) {
+                served.push(ServedPatterns::default());
+            } else {
+                served.extend(serde_json::from_slice(&answer.body).ok());
+            }
+            if let Some((agreed, _)) =
+                most_frequent(&served, Clone::clone).filter(|(_, count)| *count >= self.required_responses())
+            {
+                asked.detach();
+                return Some(agreed.patterns.clone());
+            }
+        }
+    }
+
+    /// Sends an object list to all replicas. Returns whether f + 1 accepted it, so that an honest one orders it.
+    pub(crate) async fn send_object_list(&self, list: &Envelope) -> bool {
+        let limits = ResponseLimits { timeout: 5 * RESPONSE_TIMEOUT, body_bytes: MAX_ENVELOPE_BYTES };
+        let mut asked = self.ask(
+            &self.endpoints().background,
+            routes::OBJECT_LISTS,
+            Some(&list.to_json().into()),
+            limits,
+        );
+        let mut accepted = 0;
+        while accepted < self.required_responses() {
+            let Some((_, answer)) = asked.next().await else { return false };
+            accepted += usize::from(answer.as_ref().is_ok_and(|answer| answer.status.is_success()));
+        }
+        asked.detach();
+        true
+    }
+
     /// Sends a report of engine errors to all replicas, without waiting. Earlier releases refuse it.
     pub(crate) fn send_engine_errors(&self, report: &Envelope) {
         let limits = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_ENVELOPE_BYTES };
         let body = report.to_json().into();
-        self.ask(&self.endpoints().background, quorate_api::routes::ENGINE_ERRORS, Some(&body), limits)
-            .detach();
+        self.ask(&self.endpoints().background, routes::ENGINE_ERRORS, Some(&body), limits).detach();
     }
 
     /// Sends a report of observed target states to all replicas. Each replica responds with the set of

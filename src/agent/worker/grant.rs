@@ -1,6 +1,9 @@
 //! Checks before each step that a worker may still serve its target (rules AGENT-11 and AGENT-12).
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use super::TargetWorker;
 use crate::{actuator::Actuator, error::AgentError, event::AgentEvent};
@@ -49,6 +52,15 @@ impl<A: Actuator> TargetWorker<A> {
             return Ok(WorkerPermission::AwaitRoster);
         }
         let (entry, key) = (shard.roster.entry(&self.trust.target), self.context.key.public().id());
+        if self.context.is_simulated.load(Relaxed)
+            && entry.is_some_and(|entry| entry.agents.iter().any(|other| *other != key))
+        {
+            self.emit_not_served(
+                "another key is bound to the target, so the simulated agent leaves it alone".to_owned(),
+            )
+            .await?;
+            return Ok(WorkerPermission::Wait);
+        }
         Ok(match (&mut self.grant, entry) {
             (TargetAuthorization::OneTarget { .. }, None) => WorkerPermission::Act,
             (TargetAuthorization::ByName, None) if shard.roster.is_unsupported => WorkerPermission::Act,
@@ -64,9 +76,7 @@ impl<A: Actuator> TargetWorker<A> {
                      state directory and restart the agent",
                     entry.owner
                 );
-                if self.last_emitted.error.replace(error.clone()).as_ref() != Some(&error) {
-                    self.emit(AgentEvent::NotServed { error }).await?;
-                }
+                self.emit_not_served(error).await?;
                 WorkerPermission::Wait
             }
             (TargetAuthorization::ByRoster { owners, labels }, Some(entry))
@@ -84,5 +94,12 @@ impl<A: Actuator> TargetWorker<A> {
                 WorkerPermission::Exit
             }
         })
+    }
+
+    async fn emit_not_served(&mut self, error: String) -> Result<(), AgentError> {
+        if self.last_emitted.error.replace(error.clone()).as_ref() != Some(&error) {
+            self.emit(AgentEvent::NotServed { error }).await?;
+        }
+        Ok(())
     }
 }

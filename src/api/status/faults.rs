@@ -11,7 +11,12 @@ use super::{
 };
 use crate::on_call::{ReviewItem, review_items};
 use quorate_cycle::blocked_policies::{REASON_AT_MAXIMUM, REASON_METRIC_NEVER_SEEN, REASON_TEMPLATE_HALTED};
-use quorate_documents::{engine_errors::EngineError, genesis::Parameters, root::Operators};
+use quorate_documents::{
+    engine_errors::EngineError,
+    genesis::Parameters,
+    pattern::{display_name, is_stand_in},
+    root::Operators,
+};
 use quorate_explain::{
     problems::{
         DEFAULT_PAGE_AFTER, Fault, Problem, ProblemKind, Subject, TargetFacts, WindowFacts, describe_missing,
@@ -137,11 +142,12 @@ fn component_faults(status: &StatusSnapshot, context: &FaultContext<'_>) -> Vec<
         add_target_faults(row, context, &mut faults);
     }
     for (target, stops) in &context.removed.stops {
-        faults.extend(
-            stops
-                .iter()
-                .map(|stop| stop_fault(target, stop, "; the stop is kept while the target is removed")),
-        );
+        let note = if is_stand_in(target) {
+            "; the stop also applies to members that join later"
+        } else {
+            "; the stop is kept while the target is removed"
+        };
+        faults.extend(stops.iter().map(|stop| stop_fault(target, stop, note)));
     }
     faults.extend(status.hindered.iter().filter(|blocked| blocked.by == "keeps_failing").map(|blocked| {
         let subject = Subject::Policy(blocked.policy.clone());
@@ -338,7 +344,7 @@ fn add_target_faults(row: &TargetStatus, context: &FaultContext<'_>, faults: &mu
 fn stop_fault(target: &TargetId, stop: &StopStatus, note: &str) -> Fault {
     let details = describe_stop_details(stop.until_ms, stop.reason.as_deref());
     let cause = format!("by {}{details}{note}", stop.operator);
-    Fault::new(ProblemKind::Stopped, Subject::Target(target.to_string()), cause).since(stop.since_ms)
+    Fault::new(ProblemKind::Stopped, Subject::Target(display_name(target)), cause).since(stop.since_ms)
 }
 
 fn review_fault(status: &StatusSnapshot) -> Option<Fault> {

@@ -8,7 +8,7 @@ use quorate_documents::{
     root::Operators,
 };
 use quorate_knowledge::{
-    fold::{OperatorState, ReplicatedState, required_owner_count},
+    fold::{OperatorState, ReplicatedState, owners_needed_to_change},
     windows::snapshot::TrackRecord,
 };
 use quorate_plan::PlanningReport;
@@ -150,7 +150,7 @@ impl PoliciesStatus {
             count: genesis.policies.len(),
             since_ms: adopted.and_then(|adopted| adopted.at),
             signed_by: signers.filter_map(|key| Some(operators.find_by_key(*key)?.name.clone())).collect(),
-            owners_needed: required_owner_count(operators, &genesis.policies),
+            owners_needed: owners_needed_to_change(operators, genesis),
             waiting: waiting.collect(),
         }
     }

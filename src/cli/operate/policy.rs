@@ -30,7 +30,7 @@ Examples:
   quorate policy apply policy.toml --operator-key operator.key
       sign the change; it takes effect once operators of enough owners have signed
 
-A policy file can change policies, targets and their limits, source owners, calendars, proposers, and timing parameters. Changing window, series_limit or \
+A policy file can change policies, targets and their limits, patterns, source owners, calendars, proposers, and timing parameters. Changing window, series_limit or \
 checkpoint_interval needs a new epoch: see `quorate cluster propose`.
 
 Exit codes: 0 done, 1 the replicas do not respond or do not agree, 4 refused, 78 the file is invalid.";
@@ -71,6 +71,9 @@ struct DiffArguments {
 struct ApplyArguments {
     /// The policy file
     file: PathBuf,
+    /// Sign the change even if it leaves a source that policies read without a relay
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     operator: OperatorArguments,
 }
@@ -92,6 +95,7 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
             let file = PolicyFile::read(&file).map_err(Failure::config_error)?;
             let replicas = replicas.connect(output).await?;
             let wanted = PolicyChange::from_file(file, &replicas).await?;
+            wanted.note_on_kept_relays().map_or(Ok(()), |note| output.human_line(note))?;
             output.event(&Printed(&wanted.progress(&replicas.root)))?;
             Ok(ExitCode::Done)
         }
@@ -107,6 +111,7 @@ async fn apply(arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode,
     let file = PolicyFile::read(&arguments.file).map_err(Failure::config_error)?;
     let session = arguments.operator.open_session(output).await?;
     let wanted = PolicyChange::from_file(file, &session.replicas).await?;
+    wanted.note_on_kept_relays().map_or(Ok(()), |note| output.human_line(note))?;
     if wanted.diff.is_empty() {
         output.event(&Printed(&wanted.progress(&session.replicas.root)))?;
         return Ok(ExitCode::Done);
@@ -117,6 +122,10 @@ async fn apply(arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode,
         .try_for_each(|warning| output.warn(warning))?;
     if let Some(coverage) = wanted.coverage_report() {
         output.human_line(coverage)?;
+    }
+    if let Some(warning) = wanted.cut_off_warning().filter(|_| !arguments.force) {
+        return Err(Failure::refusal_error(anyhow::anyhow!("nothing was signed, because {warning}"))
+            .with_hint("keep the [[relay]], or add --force if the telemetry arrives in another way"));
     }
     output.event(&Printed(&wanted.sign(&session).await?))?;
     Ok(ExitCode::Done)

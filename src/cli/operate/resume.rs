@@ -74,6 +74,7 @@ impl fmt::Display for ActiveStopsEvent<'_> {
         let Self { asked, said_by: confirmed_by, stops } = self;
         write!(f, "active stops, confirmed by {confirmed_by} of {asked} replicas:")?;
         for (target, stops) in *stops {
+            let target = quorate_documents::pattern::display_name(target);
             if stops.is_empty() {
                 write!(f, "\n  {target}: not stopped")?;
             }

@@ -3,7 +3,10 @@
 //! Replicas of earlier releases lack the paged routes. They respond with 404, or with 403 because of the
 //! token's scope. The client then falls back to their single large response.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use axum::http::StatusCode;
 use serde::de::DeserializeOwned;
@@ -19,11 +22,13 @@ use quorate_api::{
     ServedPolicies,
     on_call::{ReviewItem, ReviewPage, review_items},
     pages::{PoliciesPage, RemovedPage, TargetPage},
+    patterns::{BoundKeys, MembersPage},
+    routes,
     status::StatusSnapshot,
 };
-use quorate_documents::{policy::Target, root::VerifiedRoot};
+use quorate_documents::{genesis::Genesis, policy::Target, root::VerifiedRoot};
 use quorate_runtime::http::client::ResponseLimits;
-use quorate_types::{Digest, TargetId};
+use quorate_types::{Digest, PublicKey, TargetId};
 
 /// The maximum number of target names in one query. It keeps the URL below 2,200 bytes.
 const NAMES_PER_QUERY: usize = 16;
@@ -62,6 +67,51 @@ impl OperatorClient {
         };
         let mut poll = client.poll(|replica| PageReader::new(replica).fetch_removed_targets());
         Ok(poll.agree(Agreement::one_honest(root), |_, _| {}, named).await?.0)
+    }
+
+    /// Returns a configuration that the replicas serve, with the current members of its patterns.
+    pub async fn with_members(
+        &self,
+        signed: Genesis,
+        root: &VerifiedRoot,
+    ) -> Result<Genesis, OperatorClientError> {
+        if signed.patterns().is_empty() {
+            return Ok(signed);
+        }
+        let mut poll = self.poll(|replica| PageReader::new(replica).fetch_members());
+        let members =
+            poll.agree(Agreement::one_honest(root), |_, _| {}, |members| Some(members.clone())).await?.0;
+        Ok(signed.with_members(members))
+    }
+
+    /// Fetches the keys that are bound to each of these targets or patterns' stand-ins. Replicas of earlier releases
+    /// cannot tell, so the result is then empty.
+    pub async fn fetch_bound_keys(
+        &self,
+        names: BTreeSet<TargetId>,
+        root: &VerifiedRoot,
+    ) -> Result<BTreeMap<TargetId, Vec<PublicKey>>, OperatorClientError> {
+        if names.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        // Thousands of targets usually have the same keys, which one request then fetches.
+        let key_ids = self.fetch_agent_keys(root, |_, _| {}).await?;
+        let mut groups: BTreeMap<_, Vec<TargetId>> = BTreeMap::new();
+        for name in names {
+            groups.entry(key_ids.get(&name).ok_or_else(|| name.clone())).or_default().push(name);
+        }
+        let mut bound = BTreeMap::new();
+        for names in groups.into_values() {
+            let path = format!("{}?target={}", routes::AGENT_KEYS, names[0]);
+            let mut poll = self.poll(move |replica| fetch_keys_if_served(replica, path.clone()));
+            let agreed =
+                poll.agree(Agreement::one_honest(root), |_, _| {}, |keys| Some(keys.clone())).await?;
+            let Some(BoundKeys { keys }) = agreed.0 else { break };
+            let keys =
+                Vec::from_iter(keys.iter().filter_map(|key| PublicKey::from_bytes(key.as_bytes()).ok()));
+            bound.extend(names.into_iter().map(|name| (name, keys.clone())));
+        }
+        Ok(bound)
     }
 
     /// Fetches the motions, policy changes and plans that wait for operators.
@@ -198,6 +248,18 @@ impl PageReader {
         Ok(removed)
     }
 
+    async fn fetch_members(mut self) -> Result<Vec<Target>, SubmitResponse> {
+        let mut members = Vec::new();
+        let mut query = Some(String::new());
+        while let Some(cursor) = query {
+            let page: MembersPage =
+                self.fetch_json(&format!("{}{cursor}", routes::MEMBERS), RESPONSE_LIMITS).await?;
+            members.extend(page.targets.iter().cloned());
+            query = page.next.map(|after| format!("?after={after}"));
+        }
+        Ok(members)
+    }
+
     pub(super) async fn fetch_policies(mut self) -> Result<ServedPolicies, SubmitResponse> {
         let mut page: PoliciesPage = match self.fetch_json("/v1/policies/text", RESPONSE_LIMITS).await {
             Err(SubmitResponse::Refused(_)) => {
@@ -226,6 +288,14 @@ async fn fetch_if_found<T: DeserializeOwned>(
 ) -> Result<Option<T>, SubmitResponse> {
     let answer = replica.get_any_status(&path, RESPONSE_LIMITS).await?;
     if answer.status == StatusCode::NOT_FOUND {
+        return Ok(None);
+    }
+    parse_json(&replica, &path, &replica.require_success(answer)?.body)
+}
+
+async fn fetch_keys_if_served(replica: Endpoint, path: String) -> Result<Option<BoundKeys>, SubmitResponse> {
+    let answer = replica.get_any_status(&path, RESPONSE_LIMITS).await?;
+    if matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) {
         return Ok(None);
     }
     parse_json(&replica, &path, &replica.require_success(answer)?.body)

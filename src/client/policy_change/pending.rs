@@ -69,5 +69,8 @@ fn rebuild_file(response: &[u8], cluster: &ClusterConnection, in_force: &Genesis
         .with_policies(&policies)
         .ok()?;
     wanted.check().ok()?;
-    PolicyFile::parse("the pending change", &policy_text(&wanted)).ok()
+    // A file that does not mention them would leave the cluster's relays and sources as they are.
+    let lists = [("relay = []\n", wanted.relays.is_empty()), ("source = []\n", wanted.sources.is_empty())];
+    let empty: String = lists.into_iter().filter(|(_, is_empty)| *is_empty).map(|(line, _)| line).collect();
+    PolicyFile::parse("the pending change", &(empty + &policy_text(&wanted))).ok()
 }

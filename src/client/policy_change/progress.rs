@@ -74,12 +74,14 @@ impl PolicyProgress {
     fn new(wanted: &PolicyChange, root: &VerifiedRoot) -> Self {
         let status = &wanted.served.status;
         let policies = wanted.digest;
+        let mut warnings = time_zone_warnings(&wanted.genesis.governance, wall_clock());
+        warnings.extend(wanted.cut_off_warning());
         let settled = Self {
             policies,
             in_force: true,
             changes: None,
             coverage: None,
-            warnings: time_zone_warnings(&wanted.genesis.governance, wall_clock()),
+            warnings,
             signed_by: status.signed_by.clone(),
             owners_missing: 0,
             must_sign: Vec::new(),

@@ -4,13 +4,13 @@
 //! Only its name and number of slots are checked. A problem in the `[[target]]` table, such as an invalid
 //! key, is still an error in the file.
 
-use super::{PolicyFile, text::TargetTableText};
+use super::{PolicyFile, placeholder_key, text::TargetTableText};
 use quorate_documents::{
-    genesis::{Genesis, GenesisError, check_labels},
-    policy::{Policy, PolicyMode, Target, TargetLabels},
+    genesis::{Genesis, check_labels},
+    policy::{PolicyMode, Target, TargetLabels},
 };
 use quorate_runtime::config_file::ConfigText;
-use quorate_types::{Millis, PublicKey, SecretKey, TargetId};
+use quorate_types::{Millis, PublicKey, TargetId};
 
 const INVALID_NAME_REASON: &str =
     "not added, because its name is empty, has control characters or is longer than 255 bytes";
@@ -38,23 +38,17 @@ pub(super) struct CandidateValidator<'a> {
     outline: &'a Genesis,
     /// The `[[target]]` table to which discovered targets are added as rows.
     table: TargetTableText,
-    policies: Vec<Policy>,
-    /// The targets that policies refer to by name. A discovered resource is checked against only these, so
-    /// the cost of a check does not depend on the total number of targets.
-    named: Vec<Target>,
     /// A placeholder agent key. Validation does not depend on its value.
     agent: PublicKey,
 }
 
 impl<'a> CandidateValidator<'a> {
     pub(super) fn new(file: &'a PolicyFile, table: TargetTableText) -> Self {
-        let (outline, policies) = (&*file.outline, file.outline.declared_policies());
-        let names = policies.iter().filter_map(|policy| Some(&policy.action.as_ref()?.target));
-        let mut named: Vec<Target> = names.filter_map(|id| outline.target(id)).cloned().collect();
-        named.sort_by(|one, other| one.id.cmp(&other.id));
-        named.dedup();
-        let agent = SecretKey::from_seed(&[0; 32]).public();
-        Self { outline, table: TargetTableText { each: None, ..table }, policies, named, agent }
+        Self {
+            outline: &file.outline,
+            table: TargetTableText { each: None, ..table },
+            agent: placeholder_key(),
+        }
     }
 
     /// Returns the reason why a discovered resource cannot be added as a target, or `None` if it can be
@@ -89,15 +83,8 @@ impl<'a> CandidateValidator<'a> {
             agent: self.agent,
             seen: Vec::new(),
         };
-        let targets = self.named.iter().cloned().chain([target]).collect();
-        let genesis =
-            Genesis::new(self.outline.rules, self.outline.parameters, targets, self.outline.sources.clone());
-        let genesis = Genesis { governance: self.outline.governance.clone(), ..genesis };
-        let misfits = match genesis.with_policies(&self.policies) {
-            Ok(genesis) => matches!(genesis.check_policies(), Err(GenesisError::Instances { .. })),
-            // If a template fails for an ordinary name, it needs a label that the table lacks.
-            Err(error) => is_renamed && matches!(error, GenesisError::Instances { .. }),
-        };
-        misfits.then_some(INCOMPATIBLE_TEMPLATE_REASON)
+        // If a template fails for an ordinary name, it needs a label that the table lacks.
+        let misfit = self.outline.check_fits_templates(&target).err()?;
+        (is_renamed || !misfit.lacks_label).then_some(INCOMPATIBLE_TEMPLATE_REASON)
     }
 }

@@ -40,7 +40,7 @@ pub(super) struct ProposerText {
     only_when: Option<String>,
 }
 
-/// The location of each calendar's, proposer's and policy's name.
+/// The location of each calendar's, pattern's, proposer's and policy's name.
 pub(super) struct NameLocations(Vec<(&'static str, Spanned<String>)>);
 
 impl NameLocations {
@@ -58,8 +58,10 @@ pub(super) fn unmatched_pattern_notes(genesis: &Genesis) -> impl Iterator<Item =
     let freezes = calendars.iter().map(|(name, it)| ("calendar", name, &it.freezes));
     let tables = freezes.chain(proposers.iter().map(|(name, it)| ("proposer", name, &it.targets)));
     tables.flat_map(move |(table, name, patterns)| {
-        let is_unmatched =
-            |pattern: &&String| !genesis.present_targets().any(|(_, it)| matches_glob(pattern, &it.id));
+        let is_unmatched = |glob: &&String| {
+            !genesis.present_targets().any(|(_, target)| matches_glob(glob, &target.id))
+                && !genesis.patterns().iter().any(|pattern| pattern.may_overlap(glob))
+        };
         patterns
             .iter()
             .filter(is_unmatched)
@@ -88,6 +90,7 @@ pub(super) fn check_governance(
     };
     let mut names: Vec<_> = file.calendar.iter().map(|it| ("calendar", it.name.clone())).collect();
     names.extend(ha_labels.map(|labels| ("cycle", Spanned::new(labels.span(), String::new()))));
+    names.extend(file.pattern.iter().map(|pattern| ("pattern", pattern.target.clone())));
     for text in &file.proposer {
         let proposer = Proposer {
             ed25519: text.key.0,

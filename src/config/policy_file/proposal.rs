@@ -15,17 +15,18 @@ use super::{
     text::{PolicyFileText, TargetTableText},
 };
 use crate::policy_text::format_toml_value as quoted;
-use quorate_documents::policy::TargetLabels;
+use quorate_documents::{
+    pattern::{MetricLabel, object_target_id},
+    policy::TargetLabels,
+};
 use quorate_runtime::config_file::{ConfigError, ConfigText};
-use quorate_types::{Digest, TargetId};
+use quorate_types::TargetId;
 
 /// The default limits in a new `[[target]]` table for pools: from half of a pool's size to four times that
 /// size. A pool of size zero can grow as if it had one slot. Operators should review them.
 const DEFAULT_POOL_LIMITS: &str =
     r#"pool = { min = "(initial + 1) / 2", max = "max(4, 4 * initial)", max_step = "max(1, initial)" }"#;
 const DEFAULT_SWITCH_STATE: &str = r#"switch = { initially = "running" }"#;
-/// The maximum length of a generated target ID. A head can hold 256 IDs of this length.
-const MAX_ID_LENGTH: usize = 112;
 
 /// All items of one kind that an engine lists, such as its DAGs or its pools.
 #[derive(Debug)]
@@ -39,14 +40,6 @@ pub struct EngineListing {
     pub metric_label: Option<MetricLabel>,
     /// The state of each item, keyed by the values of `labels`.
     pub found: BTreeMap<Vec<String>, DiscoveredState>,
-}
-
-/// A label that holds the name under which an engine's metrics report a target.
-#[derive(Clone, Copy, Debug)]
-pub struct MetricLabel {
-    pub key: &'static str,
-    /// Converts the name in the engine's API to the name in its metrics.
-    pub value: fn(&str) -> String,
 }
 
 /// The state of an item that was discovered in an engine.
@@ -91,24 +84,12 @@ impl EngineListing {
         format!("{}/{}", self.prefix, values.join("/"))
     }
 
-    /// Returns the target ID for an item. A name that is too long or has invalid characters is sanitized and
-    /// gets a digest suffix to keep it unique.
     fn sanitized_target_id(&self, values: &[String]) -> TargetId {
-        let name = self.unsanitized_id(values);
-        TargetId::new(&name).ok().filter(|_| name.len() <= MAX_ID_LENGTH).unwrap_or_else(|| {
-            let valid = name.chars().map(|letter| if TargetId::new(letter).is_ok() { letter } else { '_' });
-            let (start, digest) =
-                (valid.take(MAX_ID_LENGTH - 9).collect::<String>(), Digest::of(name.as_bytes()).to_string());
-            TargetId::new(format!("{start}-{}", &digest[..8])).expect("its length and characters are allowed")
-        })
+        object_target_id(&self.prefix, values)
     }
 
-    /// Returns the label (key and value) that holds a target's name in the engine's metrics. Returns `None`
-    /// if no label is needed, because the target's ID already ends in that name.
     fn metric_label_if_needed(&self, id: &TargetId, values: &[String]) -> Option<(&'static str, String)> {
-        let label = self.metric_label?;
-        let value = (label.value)(values.last()?);
-        (id.as_str() != format!("{}/{value}", self.prefix)).then_some((label.key, value))
+        self.metric_label?.for_target(&self.prefix, id, values)
     }
 
     fn note_for_existing_target(
@@ -211,6 +192,9 @@ impl EngineListing {
         for (id, (values, found)) in new {
             let check = |slots| screen.rejection_reason(self.build_candidate(&id, values, slots));
             let objection = match *found {
+                _ if file.outline.covering_pattern(&id).is_some() => {
+                    Some("needs no row, because a pattern covers it")
+                }
                 DiscoveredState::Unfit(why) | DiscoveredState::Contested(why) => Some(why),
                 DiscoveredState::Slots(slots) => check(Some(slots)),
                 DiscoveredState::Running | DiscoveredState::Paused => check(None),

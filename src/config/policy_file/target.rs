@@ -7,7 +7,7 @@ use super::{
     check_series,
     limit::LimitText,
     parse_true_flag,
-    text::{ChoiceText, NumericTargetToml, SeriesText, SwitchState, TargetTableText, TasksText},
+    text::{ChoiceText, KeyText, NumericTargetToml, SeriesText, SwitchState, TargetTableText, TasksText},
 };
 use quorate_documents::{
     genesis::{
@@ -63,7 +63,7 @@ fn check_numeric_target(
                 format!("the formula for `{key}` does not evaluate to a number from 0 to 4294967295"),
             )
         };
-        limit.evaluate(initial).ok_or_else(wrong)
+        limit.0.evaluate(initial).ok_or_else(wrong)
     };
     let (min, max, max_step) = (limit("min", min)?, limit("max", max)?, limit("max_step", max_step)?);
     Ok(match unit.clone() {
@@ -123,13 +123,7 @@ impl TargetTableText {
             .map_err(|error| source.error(self.id.span(), error.to_string()))?;
         check_labels(&self.labels).map_err(|why| source.error(self.id.span(), why))?;
         let kind = self.check_target_kind(source)?;
-        let agent = match self.agent {
-            Some(key) => Some(
-                PublicKey::from_bytes(key.get_ref().0.as_bytes())
-                    .map_err(|error| source.error(key.span(), format!("agent: {error}")))?,
-            ),
-            None => None,
-        };
+        let agent = check_agent(self.agent, source)?;
         if !(1..=MAX_PLANS_PER_HOUR).contains(self.plans_per_hour.get_ref()) {
             let message = "plans_per_hour must be 1 to 3600; to never plan for a target, remove it";
             return Err(source.error(self.plans_per_hour.span(), message));
@@ -148,6 +142,15 @@ impl TargetTableText {
             agent,
         })
     }
+}
+
+pub(super) fn check_agent(
+    key: Option<Spanned<KeyText>>,
+    source: ConfigText<'_>,
+) -> Result<Option<PublicKey>, ConfigError> {
+    let Some(key) = key else { return Ok(None) };
+    let parsed = PublicKey::from_bytes(key.get_ref().0.as_bytes());
+    parsed.map(Some).map_err(|error| source.error(key.span(), format!("agent: {error}")))
 }
 
 pub(super) fn check_owner(

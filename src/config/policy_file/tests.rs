@@ -4,6 +4,7 @@
 mod conditions;
 mod fleets;
 mod goals;
+mod patterns;
 mod properties;
 mod readings;
 
@@ -34,7 +35,7 @@ fn test_public_key() -> PublicKey {
 }
 
 fn genesis_defaults_for(file: &PolicyFile) -> GenesisDefaults {
-    let agents = file.targets().map(|target| (target.clone(), test_public_key())).collect();
+    let agents = file.targets_without_agent().map(|target| (target.clone(), test_public_key())).collect();
     GenesisDefaults { rules: Rules::NEWEST, agents, owner: Some("owner-0".to_owned()) }
 }
 

@@ -9,6 +9,7 @@ use super::{
     calendar::{CalendarText, ZoneText},
     governance::{ProposalsText, ProposerText},
     limit::LimitText,
+    pattern::PatternText,
 };
 use crate::values::{AttributeLiteral, Decimal, SilenceLimit};
 use quorate_documents::{
@@ -25,9 +26,9 @@ pub(super) struct PolicyFileText {
     #[serde(default)]
     pub(super) target: Vec<Spanned<TargetTableText>>,
     #[serde(default)]
-    pub(super) source: Vec<BoundSourceText>,
-    #[serde(default)]
-    pub(super) relay: Vec<RelayText>,
+    pub(super) pattern: Vec<PatternText>,
+    pub(super) source: Option<Vec<BoundSourceText>>,
+    pub(super) relay: Option<Vec<RelayText>>,
     #[serde(default)]
     pub(super) proposals: ProposalsText,
     #[serde(default)]

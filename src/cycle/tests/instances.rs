@@ -1,6 +1,7 @@
 //! Runs `examples/policies/fleet.toml` on four replicas. Each DAG has a separate count, plan, evaluation and
 //! evidence.
 
+mod members;
 mod observed;
 
 use super::{CycleTestCluster, FIRST_WINDOW, cycle_for_genesis};
@@ -32,7 +33,10 @@ fn dag_targets_toml(names: &str) -> String {
         Some(name) => format!("{{ dag_id = '{name}', mode = 'shadow' }},"),
         None => format!("{{ dag_id = '{name}' }},"),
     };
-    let rows: String = names.split(' ').map(row).collect();
+    let rows: String = names.split_whitespace().map(row).collect();
+    if rows.is_empty() {
+        return rows;
+    }
     format!(
         "[[target]]\nid = 'airflow/dag/{{dag_id}}'\nswitch.initially = 'running'\ncooldown = '1m'\nplans_per_hour = 4\neach = [{rows}]\n"
     )
@@ -40,7 +44,7 @@ fn dag_targets_toml(names: &str) -> String {
 
 fn genesis(policies: &str, names: &str) -> Genesis {
     let file = PolicyFile::parse("fleet.toml", &(dag_targets_toml(names) + policies)).expect("it is valid");
-    let agents = file.targets().map(|target| (target.clone(), agent_key().public())).collect();
+    let agents = file.targets_without_agent().map(|target| (target.clone(), agent_key().public())).collect();
     let completion = GenesisDefaults { agents, owner: Some("owner-0".to_owned()), rules: Rules::NEWEST };
     file.genesis(&completion).expect("it is complete")
 }
@@ -162,8 +166,9 @@ impl DagFleetFixture {
         let in_force = self.current_genesis();
         let action = OperatorAction::ChangePolicies {
             in_force: in_force.policies_digest(),
-            policies: PolicyList::from_difference(&in_force.declared_policies(), &wanted.declared_policies()),
-            targets: TargetChange::from_difference(&in_force.targets, &wanted.targets),
+            policies: PolicyList::from_difference(&in_force.declared_policies(), &wanted.declared_policies())
+                .with_governance(&in_force.governance, &wanted.governance),
+            targets: TargetChange::from_difference(&in_force.signed_targets(), &wanted.targets),
             sources: None,
             times: None,
         };

@@ -1,21 +1,24 @@
 //! Limits the blast radius. Tracks which targets are changing, overall and per template, and checks whether
 //! one more may change (PLAN-22, FOLD-P6).
 //!
-//! The caller decides what counts as changing. Invariant: no query scans all targets.
+//! The caller decides what counts as changing. Each limit applies separately to each group: the targets that owners
+//! have listed, and the members of each pattern (FOLD-M8). Invariant: no query scans all targets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Genesis;
-use crate::policy::{Policy, PolicyMode};
+use super::{Genesis, Template};
+use crate::policy::{Policy, PolicyMode, Target};
 
 /// The set of targets that have a change in flight, for one genesis.
 #[derive(Clone, Debug)]
 pub struct ChangingTargets {
     target_indices: BTreeSet<usize>,
-    /// For each policy with `for_each`, the number of its targets that have a change in flight.
-    by_template: Vec<usize>,
-    /// The total number of targets, excluding removed ones.
-    target_count: usize,
+    /// The group of each target: 0 for a listed one, and otherwise 1 plus the position of its pattern.
+    groups: Vec<usize>,
+    /// The counts of each group.
+    by_group: Vec<Counts>,
+    /// For each policy with `for_each`, the counts of its targets in each group.
+    by_template: Vec<Vec<Counts>>,
     /// For each target, the limits of the policies that name it (PLAN-44).
     named_limits: BTreeMap<usize, Vec<PolicyLimit>>,
 }
@@ -27,8 +30,22 @@ struct PolicyLimit {
     is_shadow: bool,
 }
 
-/// The numbers of changing targets and of all targets in a set, and the share in thousandths that may change.
-type Share = ((usize, usize), Option<u32>);
+/// The number of targets in a set, and of those that have a change in flight.
+#[derive(Clone, Copy, Debug, Default)]
+struct Counts {
+    changing: usize,
+    targets: usize,
+}
+
+/// The number of changing targets in a set, and the number that may be changing.
+type Allowance = (usize, usize);
+
+impl Counts {
+    /// Returns the allowance for a share in thousandths. One target may always change.
+    fn allowance(self, milli: u32) -> Allowance {
+        (self.changing, (self.targets * milli as usize / 1000).max(1))
+    }
+}
 
 impl PolicyLimit {
     fn of(policy: &Policy, genesis: &Genesis) -> Option<Self> {
@@ -49,10 +66,25 @@ impl ChangingTargets {
                 named_limits.entry(index).or_default().push(limit);
             }
         }
+        let group_of = |target: &Target| {
+            let mut patterns = genesis.patterns().iter();
+            patterns
+                .position(|pattern| Some(pattern.name()) == target.pattern())
+                .map_or(0, |position| position + 1)
+        };
+        let groups = Vec::from_iter(genesis.targets.iter().map(group_of));
+        let count = |indices: &mut dyn Iterator<Item = usize>| {
+            let mut counts = vec![Counts::default(); genesis.patterns().len() + 1];
+            indices.for_each(|index| counts[groups[index]].targets += 1);
+            counts
+        };
+        let by_template =
+            genesis.templates().iter().map(|template| count(&mut template.targets.iter().copied()));
         let mut changing = Self {
             target_indices: BTreeSet::new(),
-            by_template: vec![0; genesis.templates().len()],
-            target_count: genesis.present_targets().count(),
+            by_group: count(&mut genesis.present_targets().map(|(index, _)| index)),
+            by_template: by_template.collect(),
+            groups,
             named_limits,
         };
         indices.into_iter().for_each(|index| changing.set_changing(genesis, index, true));
@@ -62,11 +94,15 @@ impl ChangingTargets {
     pub fn set_changing(&mut self, genesis: &Genesis, index: usize, is_changing: bool) {
         let is_news =
             if is_changing { self.target_indices.insert(index) } else { self.target_indices.remove(&index) };
-        let name = |index: &usize| &genesis.targets[*index].id;
-        for (template, count) in genesis.templates().iter().zip(&mut self.by_template) {
-            if is_news && template.targets.binary_search_by_key(&name(&index), name).is_ok() {
-                *count = if is_changing { *count + 1 } else { *count - 1 };
-            }
+        if !is_news {
+            return;
+        }
+        let templates = genesis.templates().iter().zip(&mut self.by_template);
+        let covering =
+            templates.filter(|(template, _)| covers(template, index, genesis)).map(|(_, counts)| counts);
+        for counts in covering.chain([&mut self.by_group]) {
+            let changing = &mut counts[self.groups[index]].changing;
+            *changing = if is_changing { *changing + 1 } else { *changing - 1 };
         }
     }
 
@@ -79,63 +115,77 @@ impl ChangingTargets {
         policy: &Policy,
         position: usize,
     ) -> Option<(usize, usize)> {
-        let all = (self.target_indices.len(), self.target_count);
-        let set = genesis
-            .template_for_policy(policy)
-            .filter(|set| set.policy.acts_on_each_target())
-            .and_then(|set| {
-                let index = genesis.templates().iter().position(|template| template.places == set.places)?;
-                Some((*self.by_template.get(index)?, set.targets.len()))
-            });
-        let own = policy.action.as_ref().and_then(|action| action.controls.changing_milli);
-        let shares = [(all, Some(genesis.parameters.changing_milli)), (set.unwrap_or(all), own)];
-        self.exceeded_share(shares.into_iter().chain(self.target_shares(genesis, position, false)), position)
+        let template =
+            genesis.template_for_policy(policy).filter(|template| template.policy.acts_on_each_target());
+        let index =
+            template.and_then(|own| genesis.templates().iter().position(|other| other.places == own.places));
+        let counts = index.and_then(|index| self.by_template.get(index)).unwrap_or(&self.by_group);
+        let milli = policy.action.as_ref().and_then(|action| action.controls.changing_milli);
+        let own = milli.map(|milli| counts[self.group(position)].allowance(milli));
+        let shares =
+            self.target_shares(genesis, position, false).map(|(counts, milli)| counts.allowance(milli));
+        self.exceeded_allowance(self.group_allowances(genesis, position).chain(own).chain(shares), position)
     }
 
     /// Like [`Self::exceeded_concurrency_limit`], for a plan that has no policy.
     #[must_use]
     pub fn exceeded_cluster_limit(&self, genesis: &Genesis, position: usize) -> Option<(usize, usize)> {
-        let cluster =
-            ((self.target_indices.len(), self.target_count), Some(genesis.parameters.changing_milli));
-        self.exceeded_share(self.target_shares(genesis, position, true).chain([cluster]), position)
+        let shares =
+            self.target_shares(genesis, position, true).map(|(counts, milli)| counts.allowance(milli));
+        self.exceeded_allowance(shares.chain(self.group_allowances(genesis, position)), position)
     }
 
-    /// Returns whether some policy limits how many targets may change together with this one (PLAN-44).
+    /// Returns whether a policy or a pattern limits how many targets may change together with this one (PLAN-44).
     #[must_use]
     pub fn has_target_limit(&self, genesis: &Genesis, position: usize, is_proposal: bool) -> bool {
-        self.target_shares(genesis, position, is_proposal).any(|(_, milli)| milli < Some(1_000))
+        self.group(position) > 0
+            || self.target_shares(genesis, position, is_proposal).any(|(_, milli)| milli < 1_000)
     }
 
-    /// Returns the limits of all policies that act on the target. One in shadow mode limits only proposals.
+    fn group(&self, position: usize) -> usize {
+        self.groups.get(position).copied().unwrap_or_default()
+    }
+
+    /// Returns the cluster's share of the target's group, and its pattern's `max_changing`.
+    fn group_allowances(&self, genesis: &Genesis, position: usize) -> impl Iterator<Item = Allowance> {
+        let counts = self.by_group[self.group(position)];
+        let pattern = self.group(position).checked_sub(1).and_then(|index| genesis.patterns().get(index));
+        let signed = pattern.map(|pattern| (counts.changing, pattern.max_changing as usize));
+        std::iter::once(counts.allowance(genesis.parameters.changing_milli)).chain(signed)
+    }
+
+    /// Returns the counts and shares of all policies that act on the target. One in shadow mode limits only proposals.
     fn target_shares(
         &self,
         genesis: &Genesis,
         position: usize,
         is_proposal: bool,
-    ) -> impl Iterator<Item = Share> {
-        let name = |index: &usize| &genesis.targets[*index].id;
+    ) -> impl Iterator<Item = (Counts, u32)> {
+        let group = self.group(position);
         let of_templates =
-            genesis.templates().iter().zip(&self.by_template).filter_map(move |(template, changing)| {
+            genesis.templates().iter().zip(&self.by_template).filter_map(move |(template, counts)| {
                 let limit = PolicyLimit::of(&template.policy, genesis)
                     .filter(|_| template.policy.acts_on_each_target())?;
-                template.targets.binary_search_by_key(&name(&position), name).ok()?;
-                Some(((*changing, template.targets.len()), limit))
+                covers(template, position, genesis).then_some((counts[group], limit))
             });
-        let all = (self.target_indices.len(), self.target_count);
+        let all = self.by_group[group];
         let named = self.named_limits.get(&position).into_iter().flatten().map(move |limit| (all, *limit));
         let binding = of_templates.chain(named).filter(move |(_, limit)| is_proposal || !limit.is_shadow);
-        binding.map(|(counts, limit)| (counts, Some(limit.milli)))
+        binding.map(|(counts, limit)| (counts, limit.milli))
     }
 
-    fn exceeded_share(
+    fn exceeded_allowance(
         &self,
-        shares: impl IntoIterator<Item = Share>,
+        allowances: impl Iterator<Item = Allowance>,
         position: usize,
     ) -> Option<(usize, usize)> {
-        let limits = shares.into_iter().filter_map(|((changing, targets), milli)| {
-            let others = changing.saturating_sub(usize::from(self.target_indices.contains(&position)));
-            Some((others, (targets * milli? as usize / 1000).max(1)))
-        });
+        let own = usize::from(self.target_indices.contains(&position));
+        let limits = allowances.map(|(changing, most)| (changing.saturating_sub(own), most));
         limits.filter(|(others, most)| others >= most).min_by_key(|(_, most)| *most)
     }
+}
+
+fn covers(template: &Template, target: usize, genesis: &Genesis) -> bool {
+    let name = |index: &usize| &genesis.targets[*index].id;
+    template.targets.binary_search_by_key(&name(&target), name).is_ok()
 }

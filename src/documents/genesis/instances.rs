@@ -6,15 +6,12 @@
 
 use std::{collections::BTreeSet, ops::Range};
 
-use super::{Genesis, GenesisError, MAX_POLICIES};
+use super::{Genesis, GenesisError, MAX_INSTANCES, MAX_POLICIES};
 use crate::policy::{Policy, Target, TargetKind, split_instance_name};
 use quorate_types::TargetId;
 
-/// The maximum number of per-target policy instances that all `for_each` templates may expand to: four for
-/// each of 5,000 targets. Every instance is evaluated in every window.
-pub const MAX_INSTANCES: usize = 20_000;
 /// The maximum encoded size of all per-target policy instances together. Every replica keeps them in memory.
-const MAX_INSTANCES_BYTES: usize = MAX_INSTANCES * 1024;
+pub(super) const MAX_INSTANCES_BYTES: usize = MAX_INSTANCES * 1024;
 /// The number of names that a message lists before it summarizes the rest as a count.
 const MAX_LISTED_NAMES: usize = 5;
 
@@ -159,6 +156,10 @@ impl Genesis {
     #[must_use]
     pub fn templates(&self) -> &[Template] {
         &self.instances.templates
+    }
+
+    pub(super) fn template_names(&self) -> BTreeSet<&str> {
+        self.templates().iter().map(|template| template.policy.name.as_str()).collect()
     }
 
     /// Returns the policy with `for_each` from which `policy` was generated, if any.

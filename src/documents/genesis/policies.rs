@@ -8,12 +8,12 @@ use crate::{
     plan::{DecimalValue, OnStale},
     policy::{
         ActionKind, Approvals, Condition, DetectorSpec, DirectionLimits, IfWorse, Indicator, Policy,
-        PolicyAction, PolicyControls, SeriesAggregation, Statistic, TargetKind, ThresholdSide,
+        PolicyAction, PolicyControls, SeriesAggregation, Statistic, Target, TargetKind, ThresholdSide,
         goal::check_brake_policies, split_instance_name,
     },
     rules::Rules,
 };
-use quorate_types::{Millis, Quantity, Sensitivity, ShortName};
+use quorate_types::{Millis, Quantity, Sensitivity, ShortName, TargetId};
 
 /// The maximum number of witnesses of one policy: other policies that must also have a finding before it
 /// acts. Each additional witness only makes the policy less likely to act.
@@ -38,40 +38,81 @@ impl Genesis {
             }
         }
         (0..policies.len()).try_for_each(|index| check_policy(self, policies, index))?;
-        let agents = self
-            .present_targets()
-            .map(|(_, target)| quorate_types::Digest::from_bytes(target.agent.to_bytes()));
+        self.check_rules_for_patterns()?;
+        let agents = self.present_targets().map(|(_, target)| target.agent);
+        let agents = agents.chain(self.patterns().iter().map(|pattern| pattern.agent));
+        let agents = agents.map(|key| quorate_types::Digest::from_bytes(key.to_bytes()));
         self.governance.check(
             self.rules,
             policies,
             self.relays.iter().map(|relay| relay.ed25519).chain(agents),
         )?;
-        self.templates().iter().try_for_each(|template| self.check_instances(template))
+        self.templates().iter().try_for_each(|template| self.check_instances(template))?;
+        self.check_patterns()
+    }
+
+    /// Checks that the templates that cover a new target would be valid for it.
+    pub fn check_fits_templates(&self, target: &Target) -> Result<(), TemplateMisfit> {
+        let covers = |template: &&Policy| {
+            template.for_each.as_ref().is_some_and(|names| names.target_matcher()(&target.id))
+        };
+        let covering =
+            Vec::from_iter(self.templates().iter().map(|template| &template.policy).filter(covers));
+        let exists = |name: &str| match split_instance_name(name) {
+            Some((template, _)) => covering.iter().any(|other| other.name == template),
+            None => self.policy(name).is_some(),
+        };
+        let find_target = |id: &TargetId| if *id == target.id { Some(target) } else { self.target(id) };
+        let names = self.template_names();
+        for template in &covering {
+            let misfit =
+                |why, lacks_label| TemplateMisfit { policy: template.name.clone(), why, lacks_label };
+            let instance = template.instantiate(target, &names).map_err(|why| misfit(why, true))?;
+            instance_error(&instance, exists, find_target).map_or(Ok(()), |why| Err(misfit(why, false)))?;
+        }
+        Ok(())
     }
 
     /// Validates each per-target policy that a policy with `for_each` expands to. Its action must fit its
     /// target's limits, and the policies that it depends on must cover the same target.
     fn check_instances(&self, template: &Template) -> Result<(), GenesisError> {
-        let fault = |instance: &Policy| {
-            if let Some(missing) = instance.policy_dependencies().find(|name| self.policy(name).is_none()) {
-                let other = split_instance_name(missing).map_or(missing, |(template, _)| template);
-                return Some(format!(
-                    "it depends on policy {other}, whose `for_each` does not include these targets"
-                ));
-            }
-            let action = instance.action.as_ref()?;
-            let kind = &self.target(&action.target)?.kind;
-            let too_far = action.exceeded_max_step(kind).map(|_| {
-                "its step is larger than the target's max_step (the largest change that one plan may \
-                     make)"
-            });
-            check_action(action, kind).err().or(too_far).map(str::to_owned)
-        };
+        let fault =
+            |instance| instance_error(instance, |name| self.policy(name).is_some(), |id| self.target(id));
         let instances = self.policies[template.places.clone()].iter().zip(&template.targets);
         let faults =
             instances.filter_map(|(instance, target)| Some((&self.targets[*target].id, fault(instance)?)));
         template.check_no_target_errors(&faults.collect::<Vec<_>>())
     }
+}
+
+/// The reason why a template would be invalid for a new target.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("policy {policy} does not fit: {why}")]
+pub struct TemplateMisfit {
+    pub policy: String,
+    why: String,
+    /// Whether a placeholder has no value for the target.
+    pub lacks_label: bool,
+}
+
+/// Returns why a template's instance is invalid. `exists` tells whether there is a policy with some name.
+fn instance_error<'a>(
+    instance: &Policy,
+    exists: impl Fn(&str) -> bool,
+    find_target: impl Fn(&TargetId) -> Option<&'a Target>,
+) -> Option<String> {
+    if let Some(missing) = instance.policy_dependencies().find(|name| !exists(name)) {
+        let other = split_instance_name(missing).map_or(missing, |(template, _)| template);
+        return Some(format!(
+            "it depends on policy {other}, whose `for_each` does not include these targets"
+        ));
+    }
+    let action = instance.action.as_ref()?;
+    let kind = &find_target(&action.target)?.kind;
+    let too_far = action
+        .exceeded_max_step(kind)
+        .map(|_| "its step is larger than the target's max_step (the largest change that one plan may make)");
+    check_action(action, kind).err().or(too_far).map(str::to_owned)
 }
 
 impl PolicyAction {

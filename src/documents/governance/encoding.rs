@@ -13,10 +13,10 @@ const EXTENSION_MARKER: u32 = u32::MAX;
 
 impl BorshSerialize for Governance {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
-        let Self { proposals, proposers, calendars, schedules, ha_labels } = self;
+        let Self { proposals, proposers, calendars, schedules, ha_labels, patterns } = self;
         proposals.serialize(writer)?;
-        if !ha_labels.is_empty() {
-            (EXTENSION_MARKER, ha_labels).serialize(writer)?;
+        if !ha_labels.is_empty() || !patterns.is_empty() {
+            (EXTENSION_MARKER, ha_labels, patterns).serialize(writer)?;
         }
         (proposers, calendars, schedules).serialize(writer)
     }
@@ -26,16 +26,17 @@ impl BorshDeserialize for Governance {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let (proposals, mut proposer_count) = <(_, u32)>::deserialize_reader(reader)?;
         let mut ha_labels = BTreeSet::new();
+        let mut patterns = Vec::new();
         if proposer_count == EXTENSION_MARKER {
-            (ha_labels, proposer_count) = BorshDeserialize::deserialize_reader(reader)?;
-            if ha_labels.is_empty() {
+            (ha_labels, patterns, proposer_count) = BorshDeserialize::deserialize_reader(reader)?;
+            if ha_labels.is_empty() && patterns.is_empty() {
                 let why = "the settings use the extended encoding, although all extended fields are empty";
                 return Err(io::Error::new(io::ErrorKind::InvalidData, why));
             }
         }
         let mut rest = io::Read::chain(std::io::Cursor::new(proposer_count.to_le_bytes()), reader);
         let (proposers, calendars, schedules) = BorshDeserialize::deserialize_reader(&mut rest)?;
-        Ok(Self { proposals, proposers, calendars, schedules, ha_labels })
+        Ok(Self { proposals, proposers, calendars, schedules, ha_labels, patterns })
     }
 }
 

@@ -4,7 +4,7 @@
 //! keeps its identity and learned state when other targets are added or removed.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::{Deref, DerefMut},
@@ -55,7 +55,8 @@ const PLACEHOLDER_PREFIX: &str = "{target.";
 const MAX_EXCEPTED_PATTERNS: usize = 16;
 
 /// The targets that a policy with `for_each` covers. The policy is expanded into one policy per target.
-#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ForEach {
     /// The pattern for target names, where `*` matches any text.
     pub target: String,

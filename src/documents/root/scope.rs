@@ -82,6 +82,13 @@ impl OperatorScope {
         self.targets.as_ref().is_none_or(|patterns| patterns.iter().any(|it| matches_glob(it, target)))
     }
 
+    /// Returns whether the scope could cover a member of the pattern.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn overlaps(&self, pattern: &crate::pattern::Pattern) -> bool {
+        self.targets.as_ref().is_none_or(|globs| globs.iter().any(|glob| pattern.may_overlap(glob)))
+    }
+
     /// Validates the target patterns.
     ///
     /// # Errors

@@ -18,7 +18,7 @@ use quorate_config::DiscoveredState;
 const PAGE_SIZE: usize = 100;
 const NAME_POINTERS: [&str; 2] = ["/metadata/namespace", "/metadata/name"];
 
-const IN_SYSTEM_NAMESPACE: &str =
+pub(super) const IN_SYSTEM_NAMESPACE: &str =
     "not added, because it is in a system namespace; to add it, pass --namespace";
 const SCALED_BY_HPA: &str = "unsuitable as a target, because a HorizontalPodAutoscaler scales it and would undo the plans; \
      delete the autoscaler to let quorate scale it";

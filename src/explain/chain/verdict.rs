@@ -301,7 +301,8 @@ impl ChainWalk<'_> {
     /// Returns the halt of the policy's template.
     pub(super) fn halt(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
         let (template, _) = split_instance_name(&self.policy.name)?;
-        let halt = self.cycle.state().halted_templates().get(template)?;
+        let target = self.cycle.state().genesis().target(&action.target)?;
+        let halt = self.cycle.state().halted_templates().get(&target.halt_name(template))?;
         let why = HoldReason::Halted { since: halt.since, targets: halt.targets.clone() };
         Some(holds::obstacle(&why, self.policy, action))
     }

@@ -10,7 +10,7 @@ use crate::{
 use quorate_documents::{
     certified::Certified,
     finding::{Finding, Symptom},
-    genesis::Genesis,
+    genesis::{Genesis, format_truncated_names},
     plan::{DesiredState, Plan, PlanReason},
     policy::Policy,
     receipt::{Receipt, ReceiptOutcome, Refusal},
@@ -383,6 +383,20 @@ impl HistoryBuilder<'_> {
             }
         };
         entry.targets.push(target.to_string());
+    }
+
+    /// Adds a batch of members. `before` is the configuration that it replaced.
+    pub(crate) fn add_member_change(&mut self, change: &PolicyChange, before: &Genesis) {
+        let (retired, added): (Vec<_>, Vec<_>) =
+            change.targets.iter().partition(|id| before.target(id).is_some());
+        let parts =
+            [("added", added), ("retired", retired)].into_iter().filter(|(_, names)| !names.is_empty());
+        let what =
+            Vec::from_iter(parts.map(|(verb, names)| format!("{verb} {}", format_truncated_names(names))))
+                .join("; ");
+        let entry = self.add(HistoryKind::PolicyChange, "patterns", &what);
+        entry.why = Some("the agent's list of its engine's objects has changed".to_owned());
+        entry.targets = change.targets.iter().map(ToString::to_string).collect();
     }
 
     /// Adds a policy change. `completing` is the request that supplied the last signature, and `before` is the

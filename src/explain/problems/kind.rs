@@ -272,6 +272,14 @@ kinds! {
     /// A drill is injecting a fault.
     Drill(Full, Deliberate, Replicas)
         "a drill has been running" / "", lacks "", next "wait for its end";
+    /// No agent lists a pattern's engine, so its new objects are not protected.
+    PatternUnlisted(Degraded, Never, Agents)
+        "no agent has listed the objects of NAME" / "patterns are not listed by their agents",
+        lacks "the objects of NAME", next "run `quorate agent check` on the agent's machine";
+    /// Some objects cannot join their pattern, or a template would read series for which there is no target.
+    Unprotected(Full, Never, Policies)
+        "some of NAME have been unprotected" / "groups of objects are unprotected", lacks "targets for some of NAME",
+        next "remove the cause, or list them in `except` (docs/patterns.md)";
     /// A kind that a later release has added.
     #[serde(other)]
     Other(Full, Never, Replicas)

@@ -9,6 +9,9 @@ use super::{
     Fault, Problem, ProblemKey, ProblemKind, SETTLING_TIME, Subject,
     inputs::{Durations, InputActivity},
     list_problems,
+    patterns::{
+        MissingTargets, excuse_leaving_members, find_missing_targets, missing_target_faults, pattern_faults,
+    },
     policies::{PolicyState, Review},
     progress_limit,
 };
@@ -18,9 +21,9 @@ use crate::{
     text::format_date,
 };
 use quorate_cycle::Cycle;
-use quorate_documents::genesis::Parameters;
+use quorate_documents::{genesis::Parameters, pattern::split_halt_name};
 use quorate_knowledge::{fold::ReplicatedState, log::change::FoldChange, windows::snapshot::Finality};
-use quorate_monitor::Catalog;
+use quorate_monitor::{Catalog, UnselectedSeries};
 use quorate_plan::HoldReason;
 use quorate_types::{Millis, SourceId, UnixMillis};
 
@@ -49,6 +52,7 @@ pub struct ProblemWatch {
     /// The sources that the policies named at their last review.
     named_sources: Vec<SourceId>,
     policies: BTreeMap<String, PolicyState>,
+    missing_targets: MissingTargets,
 }
 
 impl ProblemWatch {
@@ -65,6 +69,7 @@ impl ProblemWatch {
             inputs: InputActivity::new(steady_sources, now),
             named_sources: Vec::new(),
             policies: BTreeMap::new(),
+            missing_targets: MissingTargets::new(),
         }
     }
 
@@ -94,7 +99,7 @@ impl ProblemWatch {
         // A window without a quorum of reports leads to no plan, so it is no progress.
         if matches!(change, FoldChange::WindowClosed(closed) if closed.finality == Finality::Confirmed) {
             self.last_window = now;
-        } else if let FoldChange::PoliciesChanged(_) = change {
+        } else if matches!(change, FoldChange::PoliciesChanged(change) if change.is_signed()) {
             // New limits may allow what earlier ones did not.
             self.policies.values_mut().for_each(|state| state.outlasts_attempts = false);
         }
@@ -144,6 +149,11 @@ impl ProblemWatch {
         self.inputs.record_repeated_gaps(with_gaps.map(|(name, _)| name.clone()).collect());
     }
 
+    /// Looks for series that a template would read if they had a target. `unselected` are those that no policy reads.
+    pub fn review_series(&mut self, unselected: &[UnselectedSeries], state: &ReplicatedState, now: Moment) {
+        self.missing_targets = find_missing_targets(unselected, state, now.wall);
+    }
+
     /// Lists the problems. `faults` are those that the replica's components show at this moment.
     pub fn assess(&mut self, mut faults: Vec<Fault>, state: &ReplicatedState, now: Moment) -> Vec<Problem> {
         let has_wrong_clock = faults.iter().any(|fault| fault.problem.kind == ProblemKind::WrongClock);
@@ -170,7 +180,11 @@ impl ProblemWatch {
         faults.extend(state.halted_templates().iter().map(|(name, halt)| {
             let why = HoldReason::Halted { since: halt.since, targets: halt.targets.clone() };
             let cause = "its plans did not help or were undone";
-            let mut fault = Fault::new(ProblemKind::PolicyHalted, Subject::Policy(name.clone()), cause);
+            let mut fault = Fault::new(
+                ProblemKind::PolicyHalted,
+                Subject::Policy(split_halt_name(name).0.to_owned()),
+                cause,
+            );
             fault.is_settled = state.now().is_some_and(|now| now.since(halt.since) >= SETTLING_TIME);
             fault.since(Some(halt.since)).details([why.to_string()])
         }));
@@ -182,6 +196,8 @@ impl ProblemWatch {
             )
         }));
         faults.extend(self.policies.values().filter_map(|policy| policy.fault.clone()));
+        faults.extend(pattern_faults(state).into_iter().chain(missing_target_faults(&self.missing_targets)));
+        excuse_leaving_members(&mut faults, state);
         let before = std::mem::take(&mut self.first_seen);
         for fault in &mut faults {
             let key = fault.problem.key();
@@ -191,6 +207,7 @@ impl ProblemWatch {
             fault.problem.since_ms.get_or_insert(first);
             self.first_seen.insert(key, (first, pageable));
         }
+        faults.retain(|fault| fault.observed_for >= fault.shown_after.min(self.page_after));
         list_problems(faults, self.page_after)
     }
 

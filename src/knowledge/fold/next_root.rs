@@ -104,6 +104,14 @@ pub fn verify_next_root(
     let replicas: BTreeSet<KeyId> = next.committee().iter().map(|(_, key)| key.id()).collect();
     let has_role =
         |key: &PublicKey| replicas.contains(&key.id()) || next.operators().is_operator_or_owner(key);
+    for pattern in genesis.patterns() {
+        if operations
+            .pattern_controls(pattern.name())
+            .is_some_and(|keys| keys.bound_agent_keys().any(has_role))
+        {
+            return Err(RootRefusal::AgentKeyTaken(pattern.stand_in_id()));
+        }
+    }
     let targets = genesis.targets.iter().zip(0..).filter(|(target, _)| target.kind != TargetKind::Removed);
     for (target, index) in targets {
         if operations.target(index).is_some_and(|permit| permit.bound_agent_keys().any(has_role)) {

@@ -4,6 +4,8 @@
 //!
 //! Invariant: a refused request changes nothing except its key's counter.
 
+mod agent_keys;
+mod patterns;
 mod resumes;
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
@@ -31,12 +33,13 @@ use crate::{
 };
 use quorate_documents::{
     genesis::Genesis,
+    pattern::Pattern,
     policy::ActionKind,
     policy::Target,
     root::{Operator, Operators},
     rules::Rules,
 };
-use quorate_types::{CycleNumber, Digest, KeyId, PublicKey, TargetId, UnixMillis};
+use quorate_types::{CycleNumber, Digest, KeyId, TargetId, UnixMillis};
 
 /// The maximum amount by which a request's counter may exceed the key's newest counter. A Unix time in
 /// milliseconds is a valid first counter until the year 2527, and even a million accidental jumps of this
@@ -63,6 +66,12 @@ pub struct OperatorState {
     /// It is encoded separately, and only under rules 4.
     #[borsh(skip)]
     pub(super) removed: RemovedStops,
+    /// The agent keys of each pattern, by its name. They are encoded separately, and only under rules 4.
+    #[borsh(skip)]
+    pub(super) patterns: BTreeMap<String, TargetControls>,
+    /// The agent keys that were unbound last, oldest first. They are encoded with `patterns`.
+    #[borsh(skip)]
+    pub(super) recently_unbound: Vec<KeyId>,
 }
 
 /// The follow-up work that the caller must do after an operator's request is accepted.
@@ -128,6 +137,11 @@ pub struct NewestOperatorRequest {
     pub took_effect: bool,
 }
 
+fn initial_pattern_controls(genesis: &Genesis) -> BTreeMap<String, TargetControls> {
+    let controls = |pattern: &Pattern| TargetControls::for_new_target(&pattern.stand_in(), genesis.rules);
+    genesis.patterns().iter().map(|pattern| (pattern.name().to_owned(), controls(pattern))).collect()
+}
+
 impl OperatorState {
     pub(super) fn new(genesis: &Genesis) -> Self {
         Self {
@@ -137,6 +151,8 @@ impl OperatorState {
             resumable: BTreeSet::new(),
             suspended: BTreeSet::new(),
             removed: RemovedStops::default(),
+            patterns: initial_pattern_controls(genesis),
+            recently_unbound: Vec::new(),
         }
     }
 
@@ -146,6 +162,8 @@ impl OperatorState {
     pub(super) fn is_consistent_with(&self, genesis: &Genesis, operators: &Operators) -> bool {
         self.targets.len() == genesis.targets.len()
             && self.targets.iter().all(|permit| permit.is_valid(genesis.rules))
+            && self.patterns.keys().eq(genesis.patterns().iter().map(Pattern::name))
+            && self.patterns.values().all(|keys| keys.is_valid(genesis.rules))
             && self.removed.is_consistent_with(genesis)
             && self.policies.is_consistent_with(operators)
     }
@@ -163,6 +181,10 @@ impl OperatorState {
             if let Some(permit) = self.target_mut(index) {
                 permit.hold_after_quorum_loss(now);
             }
+        }
+        for pattern in genesis.patterns() {
+            self.removed
+                .stop_future_members(pattern, genesis.rules, |controls| controls.hold_after_quorum_loss(now));
         }
     }
 
@@ -226,15 +248,9 @@ impl OperatorState {
             OperatorAction::Resume { targets, seen } => {
                 self.stops_removed_by_resume(targets, seen, operator, parties).map(drop)
             }
-            OperatorAction::BindAgent { target, ed25519, replaces } => {
-                self.check_bind_agent_key(target, *ed25519, *replaces, operator, parties).map(drop)
-            }
-            OperatorAction::UnbindAgent { target, keyid } => {
-                self.check_unbind_agent_key(target, *keyid, operator, parties.genesis).map(drop)
-            }
-            OperatorAction::ChangeAgents { targets, bind, unbind } => {
-                self.controls_after_agent_key_change(targets, *bind, *unbind, operator, parties).map(drop)
-            }
+            action @ (OperatorAction::BindAgent { .. }
+            | OperatorAction::UnbindAgent { .. }
+            | OperatorAction::ChangeAgents { .. }) => self.changed_keys(action, operator, parties).map(drop),
             OperatorAction::ChangePolicies { in_force, policies, targets, sources, times } => {
                 let (targets, sources, times) = (targets.as_ref(), sources.as_deref(), times.as_deref());
                 let asked = RequestedChange { in_force: *in_force, policies, targets, sources, times };
@@ -283,7 +299,6 @@ impl OperatorState {
     }
 
     /// Applies the action of a request whose counter has been checked (FOLD-O3 to FOLD-O18).
-    #[expect(clippy::too_many_lines, reason = "one arm for each kind of request")]
     fn apply_action(
         &mut self,
         request: &VerifiedOperatorRequest,
@@ -313,28 +328,11 @@ impl OperatorState {
                 let lifted = self.stops_removed_by_resume(targets, seen, operator, parties)?;
                 Ok(RequestEffects::for_targets(self.lift_stops(&lifted, parties.genesis, cycle, has_plan)))
             }
-            OperatorAction::BindAgent { target, ed25519, replaces } => {
-                let (index, key) =
-                    self.check_bind_agent_key(target, *ed25519, *replaces, operator, parties)?;
-                if let Some(permit) = self.target_mut(index) {
-                    permit.bind(key, *replaces);
-                }
-                Ok(RequestEffects::default())
-            }
-            OperatorAction::UnbindAgent { target, keyid } => {
-                let index = self.check_unbind_agent_key(target, *keyid, operator, parties.genesis)?;
-                if let Some(permit) = self.target_mut(index) {
-                    permit.unbind(*keyid);
-                }
-                Ok(RequestEffects::default())
-            }
-            OperatorAction::ChangeAgents { targets, bind, unbind } => {
-                for (index, changed) in
-                    self.controls_after_agent_key_change(targets, *bind, *unbind, operator, parties)?
-                {
-                    if let Some(permit) = self.targets.get_mut(index) {
-                        *permit = Arc::new(changed);
-                    }
+            action @ (OperatorAction::BindAgent { .. }
+            | OperatorAction::UnbindAgent { .. }
+            | OperatorAction::ChangeAgents { .. }) => {
+                for (home, controls) in self.changed_keys(action, operator, parties)? {
+                    self.store_keys(home, controls, parties.genesis);
                 }
                 Ok(RequestEffects::default())
             }
@@ -392,13 +390,16 @@ impl OperatorState {
         let stopped = present
             .filter(|(index, _)| self.target(*index).is_some_and(TargetControls::is_stopped))
             .map(|(_, target)| &target.id);
-        let kept =
-            stopped.chain(self.removed.0.keys()).filter(|id| wanted.genesis.target_index(id).is_none());
+        let removed = self.removed.0.keys().filter(|id| parties.genesis.pattern_for_stand_in(id).is_none());
+        let kept = stopped.chain(removed).filter(|id| wanted.genesis.target_index(id).is_none());
         if parties.genesis.rules.keeps_stops_by_name() && kept.count() > MAX_REMOVED_STOPPED_TARGETS {
             return Err(OperatorRefusal::BadTargets(format!(
                 "a removed target keeps its stops, and at most {MAX_REMOVED_STOPPED_TARGETS} can; resume some of the \
                  stopped targets first, including removed ones"
             )));
+        }
+        if parties.genesis.rules.refuses_unbound_keys() {
+            self.check_new_keys(parties.genesis, &wanted.genesis)?;
         }
         Ok(wanted)
     }
@@ -419,15 +420,18 @@ impl OperatorState {
         details: &StopDetails,
     ) -> Result<RequestEffects, OperatorRefusal> {
         let indices = target_indexes(targets, request.operator(), parties)?;
+        let by = request.operator().key.id();
+        let stop = |controls: &mut TargetControls| {
+            controls.stop(by, mode, request.request().counter, now, details.clone());
+        };
         for index in &indices {
-            if let Some(permit) = self.target_mut(*index) {
-                permit.stop(
-                    request.operator().key.id(),
-                    mode,
-                    request.request().counter,
-                    now,
-                    details.clone(),
-                );
+            self.target_mut(*index).into_iter().for_each(stop);
+        }
+        for pattern in
+            parties.genesis.patterns().iter().filter(|_| matches!(targets, TargetSelection::All(_)))
+        {
+            if parties.operators.scope_of(by).overlaps(pattern) {
+                self.removed.stop_future_members(pattern, parties.genesis.rules, stop); // FOLD-M8
             }
         }
         Ok(RequestEffects::for_targets(indices))
@@ -529,53 +533,6 @@ impl OperatorState {
         }
     }
 
-    /// Checks that the operator may bind this key to the target, and returns the target's index and the key
-    /// (FOLD-O10).
-    fn check_bind_agent_key(
-        &self,
-        target: &TargetId,
-        ed25519: Digest,
-        replaces: Option<KeyId>,
-        operator: &Operator,
-        parties: EpochContext<'_>,
-    ) -> Result<(usize, PublicKey), OperatorRefusal> {
-        let (index, permit) = self.check_ownership(target, operator, parties.genesis)?;
-        let key = parse_agent_key(ed25519, parties)?;
-        permit.check_can_bind_key(key.id(), replaces)?;
-        Ok((index, key))
-    }
-
-    /// Returns the index and the new state of each target after a bulk change of agent keys (FOLD-O19).
-    fn controls_after_agent_key_change(
-        &self,
-        targets: &BTreeSet<TargetId>,
-        bind: Option<Digest>,
-        unbind: Option<KeyId>,
-        operator: &Operator,
-        parties: EpochContext<'_>,
-    ) -> Result<Vec<(usize, TargetControls)>, OperatorRefusal> {
-        let bind = bind.map(|raw| parse_agent_key(raw, parties)).transpose()?;
-        let changed = |target| {
-            let (index, permit) = self.check_ownership(target, operator, parties.genesis)?;
-            Ok((index, permit.with_agent_key_change(bind, unbind)?))
-        };
-        targets.iter().map(changed).collect()
-    }
-
-    /// Checks that the operator may unbind this key from the target, and returns the target's index
-    /// (FOLD-O11).
-    fn check_unbind_agent_key(
-        &self,
-        target: &TargetId,
-        keyid: KeyId,
-        operator: &Operator,
-        genesis: &Genesis,
-    ) -> Result<usize, OperatorRefusal> {
-        let (index, permit) = self.check_ownership(target, operator, genesis)?;
-        permit.check_can_unbind_key(keyid)?;
-        Ok(index)
-    }
-
     /// Checks that `plan` is the target's newest plan and is waiting for approvals. Returns the target's
     /// index and the plan's approvals (FOLD-G2).
     fn check_awaiting_approval(
@@ -612,36 +569,6 @@ impl OperatorState {
         let owner = parties.genesis.targets.get(index).map(|target| target.owner.as_str());
         Ok((index, owner.ok_or_else(|| OperatorRefusal::UnknownTarget(id.clone()))?))
     }
-
-    /// Checks that the operator acts for the target's owner, and returns the target's index and state.
-    fn check_ownership(
-        &self,
-        id: &TargetId,
-        operator: &Operator,
-        genesis: &Genesis,
-    ) -> Result<(usize, &TargetControls), OperatorRefusal> {
-        let unknown = || OperatorRefusal::UnknownTarget(id.clone());
-        let index = genesis.target_index(id).ok_or_else(unknown)?;
-        let (target, permit) = genesis.targets.get(index).zip(self.targets.get(index)).ok_or_else(unknown)?;
-        if target.owner == operator.owner {
-            Ok((index, permit))
-        } else {
-            Err(not_permitted_refusal(operator, &target.id, &target.owner, ""))
-        }
-    }
-}
-
-/// Parses an agent key, and checks that it does not belong to a replica, operator or owner (FOLD-O10).
-fn parse_agent_key(ed25519: Digest, parties: EpochContext<'_>) -> Result<PublicKey, OperatorRefusal> {
-    let key = PublicKey::from_bytes(ed25519.as_bytes()).map_err(OperatorRefusal::BadKey)?;
-    let is_proposer = parties.genesis.governance.proposer_by_key(key.id()).is_some();
-    if is_proposer
-        || parties.committee.index_of(&key).is_some()
-        || parties.operators.is_operator_or_owner(&key)
-    {
-        return Err(OperatorRefusal::KeyTaken);
-    }
-    Ok(key)
 }
 
 /// Returns the indexes of the selected targets (FOLD-O3, FOLD-O21).

@@ -7,7 +7,9 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{epoch_context::EpochContext, rights::check_targets_stay_controlled};
+use super::{
+    epoch_context::EpochContext, membership::carry_over_members, rights::check_targets_stay_controlled,
+};
 use crate::{
     log::refusal::OperatorRefusal,
     operator_request::{
@@ -20,6 +22,7 @@ use crate::{
 use quorate_documents::{
     genesis::{Genesis, Parameters},
     governance::Governance,
+    pattern::owners_of_changed_patterns,
     policy::{BoundSource, Policy, Target, TargetKind},
     root::{GenesisMismatch, Operators},
 };
@@ -126,13 +129,33 @@ pub fn required_owner_count(operators: &Operators, in_force: &[Policy]) -> usize
     operators.required_owner_count().max(usize::try_from(approvals).unwrap_or(usize::MAX))
 }
 
+/// Returns [`required_owner_count`] for a configuration. A template counts if it could cover a member, whether or not
+/// there is one.
+#[must_use]
+pub fn owners_needed_to_change(operators: &Operators, genesis: &Genesis) -> usize {
+    let templates = genesis.patterns().iter().flat_map(|pattern| genesis.templates_for(pattern));
+    let counts = templates.map(|template| required_owner_count(operators, std::slice::from_ref(template)));
+    counts.fold(required_owner_count(operators, &genesis.policies), usize::max)
+}
+
+/// Returns the owners that must sign a change because of patterns: those whose pattern changes, and those whose pattern
+/// covers a new row (FOLD-M1).
+#[must_use]
+pub fn owners_of_affected_patterns(in_force: &Genesis, wanted: &Genesis) -> BTreeSet<String> {
+    let new_rows = wanted.present_targets().filter(|(_, target)| in_force.target(&target.id).is_none());
+    let overridden = new_rows.filter_map(|(_, target)| in_force.covering_pattern(&target.id));
+    let mut owners = owners_of_changed_patterns(in_force.patterns(), wanted.patterns());
+    owners.extend(overridden.map(|pattern| pattern.owner.clone()));
+    owners
+}
+
 /// Returns whether signatures from these owners are enough to adopt the change (FOLD-O15, FOLD-O18).
 fn has_enough_owners(owners: &BTreeSet<&str>, asked: &RequiredOwners, parties: EpochContext<'_>) -> bool {
     let has = |owner: &String| owners.contains(owner.as_str());
     if asked.of_wider.is_empty() && !asked.of_narrower.is_empty() {
         return asked.of_narrower.iter().all(has);
     }
-    owners.len() >= required_owner_count(parties.operators, &parties.genesis.policies)
+    owners.len() >= owners_needed_to_change(parties.operators, parties.genesis)
         && asked.of_wider.iter().all(has)
 }
 
@@ -150,7 +173,7 @@ pub(super) struct ValidatedChange {
 
 /// Returns the digest that identifies a change to the policies, targets, sources and timing parameters, so
 /// that signatures for it can be matched. The digest also covers the replaced values and the resulting
-/// template instances, so no signature counts for more than its signer saw.
+/// template instances, so no signature counts for more than its signer saw. It covers no member of a pattern.
 #[must_use]
 pub fn requested_change_digest(
     wanted: &Genesis,
@@ -159,6 +182,7 @@ pub fn requested_change_digest(
     times: Option<&TimingChange>,
     in_force: &Genesis,
 ) -> Digest {
+    let wanted = wanted.without_members();
     let mut policies = wanted.policies_digest();
     if !wanted.templates().is_empty() {
         policies = Digest::of_value(&(policies, &wanted.policies));
@@ -166,7 +190,8 @@ pub fn requested_change_digest(
     if targets.is_none() && sources.is_none() && times.is_none() {
         return policies;
     }
-    let targets = targets.map(|targets| targets.pair_with_current(&in_force.targets));
+    let current = in_force.signed_targets();
+    let targets = targets.map(|targets| targets.pair_with_current(&current));
     let relays = sources.map(|change| (&in_force.relays, &change.relays));
     let sources = sources.map(|change| (&in_force.sources, change.sources()));
     let times = times.map(|change| (in_force.parameters, change.after));
@@ -184,8 +209,23 @@ pub(super) struct RequestedChange<'a> {
     pub(super) times: Option<&'a TimingChange>,
 }
 
-/// Validates a requested change against the current genesis, and returns its result (FOLD-O13, FOLD-O17).
+/// Validates a requested change against the current genesis, and returns its result (FOLD-O13, FOLD-O17, FOLD-M9).
 pub(super) fn validate_change(
+    change: &RequestedChange<'_>,
+    parties: EpochContext<'_>,
+    suspended: &BTreeSet<KeyId>,
+) -> Result<ValidatedChange, OperatorRefusal> {
+    let signed = parties.genesis.without_members();
+    let mut wanted = validate_signed_change(change, EpochContext { genesis: &signed, ..parties }, suspended)?;
+    if !signed.patterns().is_empty() || !wanted.genesis.patterns().is_empty() {
+        wanted.genesis =
+            carry_over_members(&wanted.genesis, parties.genesis).map_err(OperatorRefusal::BadTargets)?;
+    }
+    Ok(wanted)
+}
+
+/// Validates a change against a genesis without members.
+fn validate_signed_change(
     change: &RequestedChange<'_>,
     parties: EpochContext<'_>,
     suspended: &BTreeSet<KeyId>,
@@ -211,6 +251,7 @@ pub(super) fn validate_change(
     }
     if let Some(governance) = list.governance() {
         check_proposers(governance, parties)?;
+        check_patterns(governance, parties).map_err(OperatorRefusal::BadPolicies)?;
         required_owners
             .of_wider
             .extend(governance.owners_of_changed_proposers(&genesis.governance, &changed.targets));
@@ -227,8 +268,10 @@ pub(super) fn validate_change(
     let checked =
         changed.with_policies(&policies).and_then(|changed| changed.check_policies().map(|()| changed));
     let changed = checked.map_err(|error| OperatorRefusal::BadPolicies(error.to_string()))?;
+    required_owners.of_wider.extend(owners_of_affected_patterns(genesis, &changed));
+    let with_stand_ins = changed.with_stand_ins();
     operators
-        .check_approvals(&changed, &changed.policies)
+        .check_approvals(&with_stand_ins, &with_stand_ins.policies)
         .map_err(|error| OperatorRefusal::BadPolicies(error.to_string()))?;
     if genesis.rules.authenticates_by_key() {
         check_targets_stay_controlled(Some((genesis, operators)), (&changed, operators), suspended)
@@ -272,6 +315,21 @@ fn check_proposers(
                 "proposer {name:?}: no operator acts for its owner {owner:?}"
             )));
         }
+    }
+    Ok(())
+}
+
+/// Checks that each new pattern's agent has a key of its own, and that the others keep what identifies them.
+fn check_patterns(wanted: &Governance, parties: EpochContext<'_>) -> Result<(), String> {
+    let EpochContext { genesis, operators, committee } = parties;
+    for pattern in &wanted.patterns {
+        let why = match genesis.pattern(pattern.name()) {
+            Some(known) => pattern.check_replaces(known).err(),
+            None => (operators.is_operator_or_owner(&pattern.agent)
+                || committee.index_of(&pattern.agent).is_some())
+            .then_some("its agent uses a replica, owner or operator key; give it a separate key"),
+        };
+        why.map_or(Ok(()), |why| Err(format!("pattern {}: {why}", pattern.name().escape_debug())))?;
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 //! FOLD-E5, FOLD-P6). [`super::targets`] logs the plans and receipts for all targets.
 
 pub(super) mod observations;
+pub(super) mod recent_history;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{

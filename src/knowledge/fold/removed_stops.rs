@@ -1,12 +1,18 @@
-//! Keeps the stops of removed targets under their names (rule FOLD-O29).
+//! Keeps the stops of removed targets under their names (rule FOLD-O29), and those of future members under their
+//! pattern's stand-in (FOLD-M8).
 //!
 //! Invariant: every entry has a stop, and no present target has an entry.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use super::target_controls::{OperatorStop, StopDetails, TargetControls};
-use quorate_documents::{genesis::Genesis, policy::Target};
+use quorate_documents::{
+    genesis::Genesis,
+    pattern::{MAX_PATTERNS, Pattern},
+    policy::Target,
+    rules::Rules,
+};
 use quorate_types::{KeyId, TargetId, UnixMillis};
 
 /// The maximum number of removed targets whose stops are kept. All of them fit into one response of the API.
@@ -30,11 +36,21 @@ impl RemovedTarget {
     pub fn stops(&self) -> impl Iterator<Item = (KeyId, OperatorStop, StopDetails)> {
         self.stops.iter().map(|(key, stop)| (*key, *stop, self.details.get(key).cloned().unwrap_or_default()))
     }
+
+    /// Adds the stops of the operators who `may_stop` a target, unless they have already stopped it.
+    pub(super) fn add_to(&self, controls: &mut TargetControls, may_stop: impl Fn(KeyId) -> bool) {
+        for (by, stop) in self.stops.iter().filter(|(by, _)| may_stop(**by)) {
+            if let Entry::Vacant(entry) = controls.stops.entry(*by) {
+                entry.insert(*stop);
+                controls.stop_details.extend(self.details.get(by).map(|details| (*by, details.clone())));
+            }
+        }
+    }
 }
 
 impl RemovedStops {
     pub(super) fn is_consistent_with(&self, genesis: &Genesis) -> bool {
-        self.0.len() <= MAX_REMOVED_STOPPED_TARGETS
+        self.0.len() <= MAX_REMOVED_STOPPED_TARGETS + MAX_PATTERNS
             && self.0.iter().all(|(id, removed)| {
                 !removed.stops.is_empty()
                     && removed.details.keys().all(|by| removed.stops.contains_key(by))
@@ -52,6 +68,20 @@ impl RemovedStops {
             };
             self.0.insert(target.id.clone(), removed);
         }
+    }
+
+    /// Applies a stop to the members that a pattern gets from now on.
+    pub(super) fn stop_future_members(
+        &mut self,
+        pattern: &Pattern,
+        rules: Rules,
+        stop: impl FnOnce(&mut TargetControls),
+    ) {
+        let stand_in = pattern.stand_in();
+        let mut controls = TargetControls::for_new_target(&stand_in, rules);
+        self.restore(&stand_in.id, &mut controls);
+        stop(&mut controls);
+        self.keep(&stand_in, &controls);
     }
 
     /// Returns its stops to a target that was added again.

@@ -72,6 +72,7 @@ pub(super) fn check_rights(
     } else if is_for_all
         && scope.targets.is_some()
         && !genesis.present_targets().any(|(_, it)| scope.covers(&it.id))
+        && !genesis.patterns().iter().any(|pattern| scope.covers(&pattern.stand_in_id()))
     {
         "any existing target".to_owned()
     } else {
@@ -94,10 +95,12 @@ pub(super) fn check_targets_stay_controlled(
     (genesis, operators): (&Genesis, &Operators),
     suspended: &BTreeSet<KeyId>,
 ) -> Result<(), String> {
+    let before = before.map(|(genesis, operators)| (genesis.with_stand_ins(), operators));
+    let genesis = genesis.with_stand_ins();
     let mut uncontrolled =
         genesis.present_targets().filter(|(_, it)| !operators.can_stop_and_resume(it, suspended));
     let newly = uncontrolled.find(|(_, target)| {
-        before.is_none_or(|(genesis, operators)| {
+        before.as_ref().is_none_or(|(genesis, operators)| {
             genesis
                 .target(&target.id)
                 .is_none_or(|it| it.owner != target.owner || operators.can_stop_and_resume(it, suspended))

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use crate::windows::restraints::TemplateHalt;
 use quorate_documents::{
     genesis::{Genesis, PLAN_HISTORY_RETENTION, Template},
+    pattern::split_halt_name,
     policy::Policy,
 };
 use quorate_types::{TargetId, UnixMillis};
@@ -23,7 +24,7 @@ const HALT_RATIO_DENOMINATOR: usize = 5;
 const MAX_LISTED_TARGETS: usize = 16;
 
 /// The targets on which each template's plans recently failed or were undone, and the templates that are
-/// halted as a result.
+/// halted as a result. The keys are those of `Target::halt_name`.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct TemplateFailures {
     recent: BTreeMap<String, BTreeMap<TargetId, UnixMillis>>,
@@ -44,28 +45,32 @@ impl TemplateFailures {
         if let Some(Template { policy, .. }) =
             template.filter(|template| template.policy.acts_on_each_target())
         {
-            self.recent.entry(policy.name.clone()).or_default().insert(target.clone(), now);
+            let name = genesis
+                .target(target)
+                .map_or_else(|| policy.name.clone(), |known| known.halt_name(&policy.name));
+            self.recent.entry(name).or_default().insert(target.clone(), now);
         }
     }
 
     /// Halts the policy templates whose plans failed or were undone on too many targets. Returns each newly
     /// halted template with its first affected target. `changed` returns the number of targets that a
-    /// template changed recently.
+    /// template changed recently, among those of a pattern or among the listed ones.
     pub(super) fn halt_failing_templates(
         &mut self,
         now: UnixMillis,
         genesis: &Genesis,
-        changed: impl Fn(&Template) -> usize,
+        changed: impl Fn(&Template, Option<&str>) -> usize,
     ) -> Vec<(String, TargetId)> {
         let mut halted = Vec::new();
         self.recent.retain(|name, targets| {
             targets.retain(|_, at| now.since(*at) < PLAN_HISTORY_RETENTION);
-            let template = genesis.templates().iter().find(|template| template.policy.name == *name);
+            let (template, pattern) = split_halt_name(name);
+            let template = genesis.templates().iter().find(|known| known.policy.name == template);
             let halts = targets.len() >= MIN_FAILED_TARGETS_TO_HALT
-                && template.is_some_and(|it| targets.len() * HALT_RATIO_DENOMINATOR >= changed(it));
+                && template.is_some_and(|it| targets.len() * HALT_RATIO_DENOMINATOR >= changed(it, pattern));
             if halts && !self.halts.contains_key(name) {
                 let targets: Vec<TargetId> = targets.keys().take(MAX_LISTED_TARGETS).cloned().collect();
-                halted.push((name.clone(), targets[0].clone()));
+                halted.push((split_halt_name(name).0.to_owned(), targets[0].clone()));
                 self.halts.insert(name.clone(), TemplateHalt { since: now, targets });
             }
             !targets.is_empty()
@@ -85,10 +90,9 @@ impl TemplateFailures {
     /// `before` holds the declared policies before the change.
     pub(super) fn remove_outdated(&mut self, before: &[Policy], genesis: &Genesis) {
         let stays = |name: &String| {
-            genesis
-                .templates()
-                .iter()
-                .any(|template| template.policy.name == *name && before.contains(&template.policy))
+            genesis.templates().iter().any(|template| {
+                template.policy.name == split_halt_name(name).0 && before.contains(&template.policy)
+            })
         };
         self.recent.retain(|name, targets| {
             targets.retain(|target, _| genesis.target_index(target).is_some());
@@ -98,5 +102,13 @@ impl TemplateFailures {
             halt.targets.retain(|target| genesis.target_index(target).is_some());
             stays(name) && !halt.targets.is_empty()
         });
+        // A halt follows its targets into and out of a pattern.
+        for (name, halt) in std::mem::take(&mut self.halts) {
+            for target in halt.targets.iter().filter_map(|target| genesis.target(target)) {
+                let moved = self.halts.entry(target.halt_name(split_halt_name(&name).0));
+                let moved = moved.or_insert(TemplateHalt { since: halt.since, targets: Vec::new() });
+                moved.targets.extend((moved.targets.len() < MAX_LISTED_TARGETS).then(|| target.id.clone()));
+            }
+        }
     }
 }

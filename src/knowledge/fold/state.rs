@@ -11,6 +11,7 @@ mod conduct;
 mod encoding;
 mod evidence;
 mod heads;
+mod members;
 mod plans;
 mod proposal_progress;
 mod proposal_requests;
@@ -30,6 +31,7 @@ use super::{
     agreed_time::AgreedTime,
     conduct::ConductState,
     epoch_context::EpochContext,
+    inventory::Inventory,
     offences::EvidenceLog,
     operations::{OperatorState, RequestEffects, check_supported_by_rules},
     proposal_book::ProposalBook,
@@ -99,6 +101,7 @@ pub struct ReplicatedState {
     operations: OperatorState,
     waiting: WaitingRequests,
     proposals: ProposalBook,
+    inventory: Inventory,
     evidence: EvidenceLog,
 
     /// The conduct state. Under rules 1 it keeps its initial value.
@@ -176,6 +179,7 @@ impl ReplicatedState {
             operations: OperatorState::new(&genesis),
             waiting: WaitingRequests::default(),
             proposals: ProposalBook::default(),
+            inventory: Inventory::default(),
             evidence: EvidenceLog::default(),
             conduct: ConductState::new(committee.size()),
             pending_heads: BTreeSet::new(),
@@ -224,6 +228,7 @@ impl ReplicatedState {
                 changes.push(FoldChange::Malformed); // FOLD-C1
             }
             Ok(ControlCommand::Report { report, summary }) => {
+                self.change_members(&mut changes); // FOLD-M6
                 self.apply_report(&report, summary, body, &mut changes);
             }
             Ok(ControlCommand::Tick(tick)) => self.apply_clock_reading(&tick, &mut changes),
@@ -233,6 +238,10 @@ impl ReplicatedState {
                 changes.push(FoldChange::Malformed); // FOLD-C1
             }
             Ok(ControlCommand::StateReport { envelope }) => self.apply_state_report(&envelope, &mut changes),
+            Ok(ControlCommand::ObjectList { .. }) if !self.genesis.rules.has_patterns() => {
+                changes.push(FoldChange::Malformed); // FOLD-C1
+            }
+            Ok(ControlCommand::ObjectList { envelope }) => self.apply_object_list(&envelope, &mut changes),
             Ok(ControlCommand::OperatorRequest { envelope }) => {
                 self.apply_operator_request(&envelope, &mut changes);
             }
@@ -561,9 +570,10 @@ impl ReplicatedState {
                     changes.extend(self.targets.abandon_plan(*index, now, &self.genesis)); // FOLD-G4, FOLD-G5
                 }
                 if let Some((wanted, requests)) = adopted {
-                    self.change_policies(wanted, &requests, changes);
+                    self.change_policies(wanted.genesis, &requests, changes);
                     self.refresh_shard_metadata(changes);
                 } else if changes_keys {
+                    self.remove_outdated_lists();
                     self.refresh_shard_metadata(changes);
                 }
             }
@@ -596,7 +606,7 @@ impl ReplicatedState {
     /// Returns whether a shard with this name exists (FOLD-H1).
     #[must_use]
     pub fn has_shard(&self, name: &str) -> bool {
-        let shards = self.genesis.targets.len().div_ceil(SHARD_TARGETS);
+        let shards = self.genesis.shard_count();
         let shard = name.parse::<u16>().ok().filter(|shard| usize::from(*shard) < shards);
         shard.is_some_and(|shard| Shard::new(shard).to_string() == name)
     }

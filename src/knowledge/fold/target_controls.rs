@@ -178,6 +178,23 @@ impl TargetControls {
         self.agents.values().filter(|agent| agent.bound).map(|agent| &agent.key)
     }
 
+    /// Returns the agent keys that were bound once, and are not now.
+    pub(super) fn unbound_keys(&self) -> impl Iterator<Item = KeyId> {
+        self.agents.iter().filter(|(_, agent)| !agent.bound).map(|(id, _)| *id)
+    }
+
+    /// Binds exactly these keys. The others keep their receipt counters, if they have any and there is capacity.
+    pub(super) fn replace_keys(&mut self, keys: &[PublicKey]) {
+        let has_capacity = self.agents.len() + keys.len() <= MAX_KEYS_EVER_BOUND;
+        self.agents.retain(|_, agent| {
+            agent.bound = false;
+            keys.contains(&agent.key) || has_capacity && agent.counter > 0
+        });
+        for key in keys {
+            self.bind(*key, None);
+        }
+    }
+
     /// Returns the counter of the newest logged receipt signed with this key, or zero if there is none.
     #[must_use]
     pub fn receipt_counter(&self, key: KeyId) -> u64 {

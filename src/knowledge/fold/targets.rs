@@ -20,7 +20,7 @@ use super::{
     operations::OperatorState,
     provenance::MAX_PLANS_ACCEPTING_RECEIPTS,
     readings::IndicatorHistory,
-    record::{MAX_RECEIPT_DIGESTS, TargetRecord},
+    record::{MAX_RECEIPT_DIGESTS, TargetRecord, recent_history::RecentHistory},
     restore_error::RestoreError,
     roster::build_roster,
     setbacks::TemplateFailures,
@@ -107,7 +107,7 @@ impl TargetTable {
             .iter()
             .map(|target| TargetRecord::for_new_target(target, genesis.rules))
             .collect();
-        let shards = records.len().div_ceil(SHARD_TARGETS);
+        let shards = genesis.shard_count();
         Self {
             records,
             log: MerkleTree::default(),
@@ -128,7 +128,7 @@ impl TargetTable {
                 .skip(self.records.len())
                 .map(|target| TargetRecord::for_new_target(target, genesis.rules)),
         );
-        self.numbers.resize(self.records.len().div_ceil(SHARD_TARGETS), HeadNumber::ZERO);
+        self.numbers.resize(genesis.shard_count(), HeadNumber::ZERO);
     }
 
     /// Reinitializes the record at index `index` for a removed target that was added again (FOLD-F7). Returns
@@ -146,6 +146,18 @@ impl TargetTable {
         }
     }
 
+    pub(super) fn recent_history(&self, index: usize) -> Option<RecentHistory> {
+        self.records.get(index).map(TargetRecord::recent_history)
+    }
+
+    /// Gives the returning member at this index what was remembered of it (FOLD-M7).
+    pub(super) fn restore_history(&mut self, index: usize, history: RecentHistory, genesis: &Genesis) {
+        let acts_on = |policy: &str| Some(&genesis.policy(policy)?.action.as_ref()?.target);
+        if let Some((record, target)) = self.records.get_mut(index).zip(genesis.targets.get(index)) {
+            record.restore_history(history, target, |policy| acts_on(policy) == Some(&target.id));
+        }
+    }
+
     /// Decodes the targets and validates them against the genesis and the committees of all epochs, newest
     /// first.
     pub(super) fn restore<'a, R: io::Read, C: Iterator<Item = &'a Committee>>(
@@ -157,7 +169,7 @@ impl TargetTable {
         let malformed = |error: io::Error| RestoreError::Malformed(error.to_string());
         let (mut records, envelopes, log, numbers, slot): EncodedTargetTable =
             BorshDeserialize::deserialize_reader(reader).map_err(malformed)?;
-        let shards = genesis.targets.len().div_ceil(SHARD_TARGETS);
+        let shards = genesis.shard_count();
         if records.len() != genesis.targets.len() || envelopes.len() != records.len() {
             return Err(RestoreError::Unsound("it does not have exactly one record per target"));
         }

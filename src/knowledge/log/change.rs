@@ -112,7 +112,7 @@ impl PlanEffect {
     }
 }
 
-/// A replacement of the current policies.
+/// A replacement of the current policies or targets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PolicyChange {
     pub before: Vec<Policy>,
@@ -125,6 +125,14 @@ pub struct PolicyChange {
     pub targets: Vec<TargetId>,
     /// The operators who signed the change, with the digests of their requests.
     pub signed_by: BTreeMap<String, Digest>,
+}
+
+impl PolicyChange {
+    /// Returns whether operators signed the change. Otherwise only the members of patterns have changed (FOLD-M6).
+    #[must_use]
+    pub fn is_signed(&self) -> bool {
+        !self.signed_by.is_empty()
+    }
 }
 
 /// What happened to a symptom after a policy in shadow mode proposed a plan that was not applied.

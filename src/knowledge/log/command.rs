@@ -61,6 +61,11 @@ pub enum ControlCommand {
     },
     /// A replica's confirmation that waiting requests were committed in time (since rules version 4).
     Confirmation(Confirmation),
+    /// An agent's comparison of a pattern's members with its engine (since rules version 4).
+    ObjectList {
+        /// The signed envelope as JSON.
+        envelope: Vec<u8>,
+    },
 }
 
 /// A command as consensus carries it, in two parts. The `head` is specific to the command. The `body` is
@@ -137,6 +142,7 @@ enum CommandHead {
     Conduct(ConductStatement),
     StateReport(Vec<u8>),
     Confirmation(Confirmation),
+    ObjectList(Vec<u8>),
 }
 
 impl ControlCommand {
@@ -157,6 +163,7 @@ impl ControlCommand {
             }
             Self::Root { envelope } => (CommandHead::Root(envelope), Vec::new()),
             Self::StateReport { envelope } => (CommandHead::StateReport(envelope), Vec::new()),
+            Self::ObjectList { envelope } => (CommandHead::ObjectList(envelope), Vec::new()),
             Self::Confirmation(signed) => (CommandHead::Confirmation(signed), Vec::new()),
             Self::Conduct(statement) => (CommandHead::Conduct(statement), Vec::new()),
         };
@@ -179,6 +186,7 @@ impl ControlCommand {
                 | CommandHead::Root(_)
                 | CommandHead::StateReport(_)
                 | CommandHead::Confirmation(_)
+                | CommandHead::ObjectList(_)
                 | CommandHead::Conduct(_),
             )
             | Err(_) => None,
@@ -205,6 +213,7 @@ impl ControlCommand {
             CommandHead::EvidenceAt(evidence, index) => Self::EvidenceAt { evidence, place: index },
             CommandHead::Root(envelope) => Self::Root { envelope },
             CommandHead::StateReport(envelope) => Self::StateReport { envelope },
+            CommandHead::ObjectList(envelope) => Self::ObjectList { envelope },
             CommandHead::Confirmation(signed) => Self::Confirmation(signed),
             CommandHead::Conduct(statement) => Self::Conduct(statement),
         };

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_documents::{
-    policy::{PolicyMode, Target, TargetKind, TargetLabels},
+    policy::{PolicyMode, Target, TargetKind},
     rules::Rules,
 };
 use quorate_types::{Digest, TargetId};
@@ -66,7 +66,7 @@ impl TargetList {
             |target: &&Target| known.get(&target.id).is_none_or(|index| in_force[*index] != **target);
         let differing = wanted.iter().filter(differs).cloned();
         let differing: Vec<Target> =
-            differing.chain(in_force.iter().filter(is_gone).map(tombstone)).collect();
+            differing.chain(in_force.iter().filter(is_gone).map(Target::tombstone)).collect();
         (!differing.is_empty()).then_some(Self(differing))
     }
 
@@ -80,7 +80,7 @@ impl TargetList {
         let indices = indexes_by_id(in_force);
         for target in &self.0 {
             match indices.get(&target.id).map(|index| &mut wanted[*index]) {
-                Some(known) if target.kind == TargetKind::Removed => *known = tombstone(known),
+                Some(known) if target.kind == TargetKind::Removed => *known = known.tombstone(),
                 Some(known) if known.kind == TargetKind::Removed || has_same_identity(known, target) => {
                     *known = target.clone();
                 }
@@ -161,11 +161,6 @@ impl TargetList {
 
 fn indexes_by_id(targets: &[Target]) -> BTreeMap<&TargetId, usize> {
     targets.iter().map(|target| &target.id).zip(0..).collect()
-}
-
-/// Returns the tombstone that replaces a removed target.
-fn tombstone(target: &Target) -> Target {
-    Target { kind: TargetKind::Removed, seen: Vec::new(), labels: TargetLabels::new(), ..target.clone() }
 }
 
 /// Returns whether two targets have the same kind, unit, owner and agent, so that one can replace the other.
@@ -295,7 +290,7 @@ mod tests {
         let in_force = [pool("m", "acme", 12), pool("z", "bolt", 12)];
         let list = TargetList::from_difference(&in_force, &in_force[1..]).expect("one is gone");
         assert_eq!(list.required_owners(&in_force).of_wider, ["acme".to_owned()].into());
-        let misnamed = TargetList(vec![super::tombstone(&pool("m", "bolt", 12))]);
+        let misnamed = TargetList(vec![pool("m", "bolt", 12).tombstone()]);
         assert_eq!(misnamed.required_owners(&in_force), list.required_owners(&in_force));
         let without = list.apply_to(&in_force).expect("it was there");
         assert_eq!((&without[0].kind, &without[1]), (&TargetKind::Removed, &in_force[1]));

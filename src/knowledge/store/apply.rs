@@ -274,7 +274,7 @@ async fn insert_changes(
             FoldChange::PoliciesChanged(change) => {
                 // A change that affects only targets needs no row here, because it is stored in full with its
                 // request.
-                if change.targets.is_empty() || change.before != change.after {
+                if change.targets.is_empty() || change.digests.0 != change.digests.1 {
                     decisions::insert_policy_change(connection, position, change).await?;
                 }
             }

@@ -13,11 +13,13 @@ mod conduct;
 mod engine_errors;
 mod heads;
 mod history;
+mod object_lists;
 mod offences;
 mod on_call;
 mod openapi;
 mod operator_requests;
 mod outdated_agents;
+mod patterns;
 mod pending;
 mod plans;
 mod policies;
@@ -129,6 +131,8 @@ pub fn router(api: AgentApi) -> Router {
         .merge(receipts::router())
         .merge(rosters::router())
         .merge(state_reports::router())
+        .merge(object_lists::router())
+        .merge(patterns::router())
         .merge(engine_errors::router())
         .merge(operator_requests::router())
         .merge(outdated_agents::router())

@@ -38,6 +38,30 @@ const MAX_URGENT_REQUEST_BYTES: usize = 16 * 1024;
 /// budget, so this is what keeps a proposer from filling the log.
 const PROPOSER_INTERVAL: Duration = Duration::from_secs(1);
 const PROPOSER_BURST: u32 = 20;
+/// The average interval between one key's lists for one pattern, and how many may come at once. An agent sends one
+/// every 30 s, and a stolen key cannot fill the log with large ones.
+const LIST_INTERVAL: Duration = Duration::from_secs(10);
+const LIST_BURST: u32 = 3;
+
+/// For each sender, the time at which its whole burst is available again.
+#[derive(Debug)]
+struct Pace<K>(Mutex<BTreeMap<K, Instant>>);
+
+impl<K: Ord> Pace<K> {
+    fn new() -> Arc<Self> {
+        Arc::new(Self(Mutex::default()))
+    }
+
+    fn admit(&self, sender: K, interval: Duration, burst: u32) -> bool {
+        let now = Instant::now();
+        let mut pace = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        pace.retain(|_, rested| *rested > now);
+        let rested = pace.entry(sender).or_insert(now);
+        let is_admitted = *rested < now + interval * burst;
+        *rested += interval * u32::from(is_admitted);
+        is_admitted
+    }
+}
 
 /// A command submitted for ordering, with its reply channel.
 #[derive(Debug)]
@@ -56,8 +80,8 @@ pub struct Submitter {
     receipts: mpsc::Sender<CommandSubmission>,
     operator_requests: mpsc::Sender<CommandSubmission>,
     waiting: PendingDocuments,
-    /// For each proposer, the time at which its whole burst is available again.
-    proposer_pace: Arc<Mutex<BTreeMap<KeyId, Instant>>>,
+    proposer_pace: Arc<Pace<KeyId>>,
+    list_pace: Arc<Pace<(KeyId, TargetId)>>,
     refused: RefusedDocuments,
 }
 
@@ -77,7 +101,8 @@ pub fn create_queues(refused: RefusedDocuments) -> (Submitter, SubmissionReceive
         receipts: receipt_sender,
         operator_requests: request_sender,
         waiting: PendingDocuments::default(),
-        proposer_pace: Arc::default(),
+        proposer_pace: Pace::new(),
+        list_pace: Pace::new(),
         refused,
     };
     (submitter, SubmissionReceiver { receipts, operator_requests })
@@ -124,21 +149,28 @@ impl Submitter {
         command: ControlCommand,
     ) -> Result<(), ApiError> {
         let kind = SubmissionKind::OperatorRequest;
-        if !self.admit_proposer(signer) {
+        if !self.proposer_pace.admit(signer, PROPOSER_INTERVAL, PROPOSER_BURST) {
             self.refused.increment(kind, RejectionStage::Api, "signer_full");
             return Err(ApiError::TooMany("this proposer sends more than one request per second".to_owned()));
         }
         self.enqueue((&self.receipts, CommandClass::Ordinary), None, kind, signer, command).await
     }
 
-    fn admit_proposer(&self, signer: KeyId) -> bool {
-        let (mut pace, now) =
-            (self.proposer_pace.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
-        pace.retain(|_, rested| *rested > now);
-        let rested = pace.entry(signer).or_insert(now);
-        let is_admitted = *rested < now + PROPOSER_INTERVAL * PROPOSER_BURST;
-        *rested += PROPOSER_INTERVAL * u32::from(is_admitted);
-        is_admitted
+    /// Submits an agent's list for the pattern with this stand-in. It has a rate limit of its own.
+    pub(super) async fn submit_object_list(
+        &self,
+        pattern: TargetId,
+        signer: KeyId,
+        command: ControlCommand,
+    ) -> Result<(), ApiError> {
+        let kind = SubmissionKind::Receipt;
+        if !self.list_pace.admit((signer, pattern.clone()), LIST_INTERVAL, LIST_BURST) {
+            self.refused.increment(kind, RejectionStage::Api, "signer_full");
+            return Err(ApiError::TooMany(
+                "this key sends more than one list for the pattern in 10 s".to_owned(),
+            ));
+        }
+        self.submit_for_target(Some(pattern), kind, signer, command).await
     }
 
     /// Submits a command like [`Self::submit`], but applies the signer's quota separately to each target.

@@ -8,11 +8,13 @@ use tokio::sync::mpsc;
 
 use crate::observability::event::{ReplicaEvent, describe_alarm};
 use quorate_cycle::{CycleAlarm, CycleResult};
-use quorate_documents::{certified::Certified, finding::Finding, plan::Plan};
+use quorate_documents::{
+    certified::Certified, finding::Finding, genesis::format_truncated_names, plan::Plan,
+};
 use quorate_knowledge::{
     evidence::VerifiedEvidence,
     log::{
-        change::{FoldChange, MergedWindow, TargetUpdate},
+        change::{FoldChange, MergedWindow, PolicyChange, TargetUpdate},
         refusal::OperatorRefusal,
     },
     windows::snapshot::Finality,
@@ -107,6 +109,22 @@ impl ReplicaEventEmitter {
         });
     }
 
+    fn record_policy_change(&mut self, change: &PolicyChange) {
+        if !change.is_signed() {
+            return tracing::info!(target: LOG_TARGET,
+                "members joined or were retired: {}",
+                format_truncated_names(&change.targets)
+            );
+        }
+        self.push(ReplicaEvent::PoliciesChanged {
+            replica: self.replica.clone(),
+            count: change.after.len(),
+            policies: change.digests.1,
+            signed_by: change.signed_by.keys().cloned().collect(),
+            targets: change.targets.clone(),
+        });
+    }
+
     /// Emits events and log messages for a block's changes. `since_close` returns the time since a cycle's
     /// window closed.
     pub(super) fn record_changes(
@@ -144,13 +162,7 @@ impl ReplicaEventEmitter {
                 FoldChange::OperatorRequestRefused { request, why } => {
                     self.emit_request_refused(request.as_ref(), why);
                 }
-                FoldChange::PoliciesChanged(change) => self.push(ReplicaEvent::PoliciesChanged {
-                    replica: self.replica.clone(),
-                    count: change.after.len(),
-                    policies: change.digests.1,
-                    signed_by: change.signed_by.keys().cloned().collect(),
-                    targets: change.targets.clone(),
-                }),
+                FoldChange::PoliciesChanged(change) => self.record_policy_change(change),
                 FoldChange::EvidenceLogged(evidence) => self.emit_evidence(evidence),
                 FoldChange::Conduct(fact) => {
                     self.push(ReplicaEvent::Conduct {

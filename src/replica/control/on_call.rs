@@ -19,6 +19,7 @@ use quorate_api::{
 };
 use quorate_cycle::{Cycle, CycleResult, FoldedBlock};
 use quorate_explain::{BlockRecord, DecisionRecorder, LocalFacts};
+use quorate_monitor::UnselectedSeries;
 use quorate_runtime::clock::steady_clock;
 use quorate_types::TargetId;
 
@@ -89,7 +90,12 @@ impl OnCallRecorder {
     }
 
     /// Renews the list of problems and the fields of the status that summarize it, if that is due.
-    pub(super) fn update_problems(&mut self, cycle: &Cycle, status: &mut ReplicaStatusBuilder) {
+    pub(super) fn update_problems(
+        &mut self,
+        cycle: &Cycle,
+        status: &mut ReplicaStatusBuilder,
+        unselected: &[UnselectedSeries],
+    ) {
         let mut problems = self.problems.lock();
         if !problems.start_renewal(status.snapshot()) {
             return;
@@ -106,6 +112,7 @@ impl OnCallRecorder {
                     .take_late_losses(cycle, LocalFacts { inputs: Some(problems.watch.inputs()), ..local })
             });
             problems.add_entries(losses);
+            problems.watch.review_series(unselected, state, now);
         }
         let context = FaultContext {
             is_warming_up: status.is_warming_up(),

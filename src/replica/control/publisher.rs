@@ -140,7 +140,10 @@ impl StatePublisher {
                     has_operations = true;
                     self.publish_target_state(target, state);
                 }
-                FoldChange::PoliciesChanged(_) => self.publish_policies(state),
+                FoldChange::PoliciesChanged(_) => {
+                    has_operations = true;
+                    self.publish_policies(state);
+                }
                 FoldChange::RootRefused(why) => {
                     self.refused.increment(SubmissionKind::Root, RejectionStage::Fold, why.as_str());
                 }

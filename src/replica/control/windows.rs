@@ -28,6 +28,11 @@ impl WindowCloser {
     pub(super) fn apply_policies(&mut self, state: &ReplicatedState) {
         self.closings_under_old_policies = self.closings.len();
         self.monitor.set_sources_from_genesis(state.genesis());
+        self.apply_members(state);
+    }
+
+    /// Applies a change of members, which changes the series but not the sources.
+    pub(super) fn apply_members(&self, state: &ReplicatedState) {
         self.monitor.set_selection(Arc::clone(state.selection()));
     }
 

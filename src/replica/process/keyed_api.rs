@@ -147,9 +147,8 @@ fn look_up(
         return Ok(KeyHolder::Proposer);
     }
     let relay = in_force.genesis.relays.iter().find(|relay| relay.ed25519 == raw);
-    let mut controls = in_force.genesis.present_targets().filter_map(|(index, _)| operations.target(index));
     if !(is_for_telemetry && relay.is_some())
-        && controls.any(|controls| controls.bound_agent_keys().any(|bound| bound == key))
+        && operations.all_bound_keys(&in_force.genesis).any(|bound| bound == key)
     {
         return Ok(KeyHolder::Agent);
     }

@@ -361,13 +361,15 @@ impl ReplicaStatusBuilder {
         if folded.changes.iter().any(|change| !matches!(change, FoldChange::TimeMoved(_))) {
             self.snapshot.height = self.snapshot.height.max(folded.block.height());
         }
-        let is_request = |change: &FoldChange| {
+        let affects_operations = |change: &FoldChange| {
             matches!(
                 change,
-                FoldChange::OperatorRequestLogged { .. } | FoldChange::OperatorRequestRefused { .. }
+                FoldChange::OperatorRequestLogged { .. }
+                    | FoldChange::OperatorRequestRefused { .. }
+                    | FoldChange::PoliciesChanged(_)
             )
         };
-        if folded.changes.iter().any(is_request) {
+        if folded.changes.iter().any(affects_operations) {
             self.update_operations(state);
         }
         self.lines.apply_changes(&mut self.snapshot.targets, &folded.changes, state);

@@ -21,6 +21,8 @@ use quorate_documents::{
     certified::{Certified, QuorumDocument},
     engine_errors::{ENGINE_ERRORS_TYPE, EngineErrorReport, MAX_ERROR_BYTES},
     head::Head,
+    object_list::{OBJECT_LIST_TYPE, ObjectList},
+    pattern::object_target_id,
     plan::Plan,
     receipt::{RECEIPT_TYPE, VerifiedReceipt, claimed_target},
     root::{ROOT_TYPE, VerifiedRoot},
@@ -81,6 +83,7 @@ pub fn fuzz_documents(bytes: &[u8]) {
             let verify =
                 |bytes: &[u8]| VerifiedStateReport::verify(bytes, |_| Some([&key].into_iter()), cluster);
             check_engine_errors(body);
+            check_object_list(body);
             if let Ok(verified) = verify(&signed_envelope(STATE_REPORT_TYPE, body.to_vec(), [agent])) {
                 let again = verify(&verified.report().sign(agent).to_json());
                 assert_eq!(again.expect("a state report round-trips").report(), verified.report());
@@ -109,6 +112,19 @@ fn check_engine_errors(body: &[u8]) {
     if let Ok(report) = verify(&signed_envelope(ENGINE_ERRORS_TYPE, body.to_vec(), [agent])) {
         assert!(report.errors.values().all(|error| error.text.len() <= MAX_ERROR_BYTES));
         assert_eq!(verify(&report.sign(agent).to_json()).expect("a report of errors round-trips"), report);
+    }
+}
+
+fn check_object_list(body: &[u8]) {
+    let agent = &CLUSTER.agents[0];
+    let key = agent.public();
+    let verify =
+        |bytes: &[u8]| ObjectList::verify(bytes, |_| Some([&key].into_iter()), CLUSTER.committee().cluster());
+    if let Ok((list, _)) = verify(&signed_envelope(OBJECT_LIST_TYPE, body.to_vec(), [agent])) {
+        for object in &list.new {
+            assert!(object_target_id("engine/dag", &object.name).as_str().starts_with("engine/dag/"));
+        }
+        assert_eq!(verify(&list.sign(agent).to_json()).expect("an object list round-trips").0, list);
     }
 }
 

@@ -34,6 +34,7 @@ use quorate_documents::{
     advice::Advice,
     engine_errors::{EngineError, EngineErrorReport},
     head::HEAD_TYPE,
+    object_list::{ListedObject, ObjectList},
     observation::ClockReading,
     plan::{DesiredState, PLAN_TYPE},
     root::ROOT_TYPE,
@@ -645,6 +646,14 @@ fn example_engine_errors() -> Vec<u8> {
     serde_json::to_vec(&report).expect("a report is valid JSON")
 }
 
+fn example_object_list() -> Vec<u8> {
+    let mut list = ObjectList::new(CLUSTER.committee().cluster(), UnixMillis::new(1), "engine/dag/*");
+    list.new.push(ListedObject { name: vec!["nightly etl".to_owned()], state: DesiredState::Running {} });
+    list.missing.insert(CLUSTER.target(0));
+    list.skipped.entry("it has no limit".to_owned()).or_default().add(CLUSTER.target(1));
+    serde_json::to_vec(&list).expect("a list is valid JSON")
+}
+
 /// Returns the documents and scripts for proposals, configuration changes, next roots and state reports.
 fn governance_seeds() -> Vec<Seed> {
     let begin: &[u8] = &[5, 1, 1, 1, 1];
@@ -669,6 +678,7 @@ fn governance_seeds() -> Vec<Seed> {
     let mut seeds = vec![
         seed("documents", "next-root", [&[5], &*next_root].concat()),
         seed("documents", "state-report", [&[6], &*example_state_report()].concat()),
+        seed("documents", "object-list", [&[6], &*example_object_list()].concat()),
         seed("documents", "engine-errors", [&[6], &*example_engine_errors()].concat()),
         seed("epoch_ends", "lost", encode_borsh(&lost)),
         seed("epoch_ends", "next-root-chunk", chunk),

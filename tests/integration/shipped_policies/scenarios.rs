@@ -161,6 +161,17 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         )],
     },
     PolicyScenario {
+        file: "pattern.toml",
+        incident: "a task is killed",
+        targets: DAG_TARGETS_TOML,
+        minutes: [1, 2, 32],
+        engine: |at| airflow_requests(at, AirflowFault::KilledTask),
+        expected: &[(
+            "keeps-failing@airflow/dag/nightly_load",
+            ExpectedReaction::Plan(Goal::State("paused")),
+        )],
+    },
+    PolicyScenario {
         file: "fleet-pools.toml",
         incident: "a backlog in a pool without a label",
         targets: POOL_TARGETS_TOML,

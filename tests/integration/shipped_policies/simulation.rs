@@ -51,7 +51,7 @@ pub(super) struct PolicyObservation {
 pub(super) fn simulate(text: &str, scenario: &PolicyScenario) -> Vec<(Policy, Vec<PolicyObservation>)> {
     let file = PolicyFile::parse(scenario.file, text).expect("the file is valid");
     let agent = SecretKey::from_seed(&[2; 32]);
-    let agents = file.targets().map(|target| (target.clone(), agent.public())).collect();
+    let agents = file.targets_without_agent().map(|target| (target.clone(), agent.public())).collect();
     let completion = GenesisDefaults { agents, owner: Some("owner-0".to_owned()), rules: Rules::NEWEST };
     let mut replica =
         ScenarioReplica::new(file.genesis(&completion).expect("every target is complete"), agent);

@@ -90,6 +90,10 @@ impl KubernetesCluster {
         Ok(Self { api: Arc::new(KubernetesApi::open(settings)?), lists: Arc::default() })
     }
 
+    pub(crate) fn api(&self) -> Arc<KubernetesApi> {
+        Arc::clone(&self.api)
+    }
+
     #[must_use]
     pub fn actuator(&self, resource: KubernetesResource) -> KubernetesActuator {
         let mut lists = self.lists.lock().unwrap_or_else(PoisonError::into_inner);

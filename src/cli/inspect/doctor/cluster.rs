@@ -174,7 +174,9 @@ async fn fetch_configuration(
     };
     let root = VerifiedRoot::clone(roots.newest_root());
     let served = client.with_extended_deadline(TIMEOUT).await_policies(&root, |_| true, |_, _| {}).await;
-    Ok((root, served_genesis(&served.map_err(Failure::operation_error)?)?))
+    let signed = served_genesis(&served.map_err(Failure::operation_error)?)?;
+    let genesis = client.with_extended_deadline(TIMEOUT).with_members(signed, &root).await;
+    Ok((root, genesis.map_err(Failure::operation_error)?))
 }
 
 /// Returns each distinct text that `texts` gives, with the replicas that it applies to.

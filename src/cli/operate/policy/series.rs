@@ -26,6 +26,7 @@ use quorate_documents::{
     policy::{Condition, DetectorSpec, Indicator, Policy, Selector},
     rules::Rules,
 };
+use quorate_knowledge::fold::preview_members;
 use quorate_knowledge::windows::selection::SeriesLookup;
 use quorate_runtime::{clock::wall_clock, config_file::suggestion_suffix};
 use quorate_types::Millis;
@@ -63,15 +64,16 @@ pub(super) struct PolicyCheckArgs {
 /// Returns [`Failure`] with code 78 if the file is invalid, and 1 if the replica does not respond.
 pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let file = PolicyFile::read(&arguments.file).map_err(Failure::config_error)?;
-    let genesis = file.placeholder_genesis();
     let mut series = None;
-    let mut in_force = None;
     let mut warnings = Vec::new();
     let mut instances = Vec::new();
-    if let Some((served, list)) =
-        fetch_series_and_policies(&arguments, !genesis.templates().is_empty(), &mut warnings).await?
-    {
-        in_force = served;
+    let outline = file.placeholder_genesis();
+    let (in_force, list) =
+        fetch_series_and_policies(&arguments, !outline.templates().is_empty(), &mut warnings).await?.unzip();
+    let in_force = in_force.flatten();
+    let genesis =
+        &in_force.as_ref().map_or_else(|| outline.clone(), |in_force| preview_members(outline, in_force));
+    if let Some(list) = list {
         // If the replica runs a rules version that this binary does not support, use the newest supported
         // one.
         let rules = Rules::from_number(list.rules).unwrap_or(Rules::NEWEST);
@@ -131,8 +133,11 @@ async fn fetch_series_and_policies(
 ) -> Result<Option<(Option<Genesis>, SeriesList)>, Failure> {
     let from = async |replica: Option<&str>| {
         let client = arguments.access.access_to(replica).connect_to_one().await?;
-        let in_force =
-            if needs_policies { Some(served_genesis(&client.fetch_policies().await?)?) } else { None };
+        let in_force = if needs_policies {
+            Some(client.with_members(served_genesis(&client.fetch_policies().await?)?).await?)
+        } else {
+            None
+        };
         Ok::<_, Failure>(Some((in_force, client.fetch_series().await?)))
     };
     if let Some(replica) = &arguments.replica {

@@ -14,11 +14,12 @@ use crate::{
     output::CliOutput,
 };
 use quorate_agent::config::TargetPattern;
-use quorate_config::{
-    GenesisDefaults, PolicyFile,
-    key_file::{parse_raw_public_key, read_public_key},
+use quorate_client::served_genesis;
+use quorate_config::key_file::{parse_raw_public_key, read_public_key};
+use quorate_documents::{
+    pattern::{display_name, is_stand_in, stand_in_for},
+    rules::Rules,
 };
-use quorate_documents::rules::Rules;
 use quorate_knowledge::operator_request::OperatorAction;
 use quorate_types::{Digest, KeyId, TargetId};
 
@@ -30,7 +31,7 @@ Examples:
   quorate agent enroll --target pool --agent-key agent.key.pub --operator-key operator.key
       add --replaces KEYID to replace a key that is already bound
   quorate agent enroll --target 'airflow/*' --agent-key agent.key.pub --operator-key operator.key
-      all targets that currently match; safe to repeat, as those with the key are skipped
+      all targets and [[pattern]]s that match; safe to repeat, as those with the key are skipped
   quorate agent enroll --target pool --unbind KEYID --operator-key operator.key
 
 Replicas accept a receipt only from a key that is bound to its target. A target can have up to eight keys. \
@@ -83,16 +84,16 @@ pub(super) async fn run(arguments: AgentEnrollArgs, output: CliOutput) -> Result
         Vec::from_iter(keys.into_request(target))
     } else {
         let replicas = &session.replicas;
-        let bound =
+        let mut bound =
             replicas.client.fetch_agent_keys(&replicas.root, output.progress().of_responses()).await?;
-        let in_force =
-            PolicyFile::parse("the policies in force", &replicas.await_policies(|_| true).await?.text);
-        let rules = in_force
-            .map_err(Failure::operation_error)?
-            .genesis(&GenesisDefaults::default())
-            .map_err(Failure::operation_error)?
-            .rules;
-        keys.into_requests(&targets, bound, rules).map_err(Failure::refusal_error)?
+        let in_force = served_genesis(&replicas.await_policies(|_| true).await?)?;
+        if !in_force.patterns().is_empty() {
+            // A member has the keys of its pattern.
+            bound.retain(|target, _| in_force.target(target).is_some());
+            let patterns = replicas.fetch_patterns().await?.into_iter();
+            bound.extend(patterns.map(|pattern| (stand_in_for(&pattern.names.target), pattern.agents)));
+        }
+        keys.into_requests(&targets, bound, in_force.rules).map_err(Failure::refusal_error)?
     };
     if requests.is_empty() {
         output.human_line("nothing to do: these targets already have the requested keys")?;
@@ -130,6 +131,12 @@ impl AgentKeyChange {
         if let Some(pattern) =
             patterns.iter().find(|pattern| !bound.keys().any(|target| pattern.matches(target)))
         {
+            let signed =
+                Vec::from_iter(bound.keys().filter(|name| is_stand_in(name)).map(display_name)).join(", ");
+            anyhow::ensure!(
+                signed.is_empty(),
+                "{pattern} matches no listed target, and none of the patterns {signed} as a whole"
+            );
             anyhow::bail!("none of the cluster's {} targets matches {pattern}", bound.len());
         }
         bound.retain(|target, _| patterns.iter().any(|pattern| pattern.matches(target)));
@@ -148,7 +155,8 @@ impl AgentKeyChange {
             let is_last = bind.is_none() && is_bound(unbind) && keys.len() == 1;
             anyhow::ensure!(
                 !is_last,
-                "cannot unbind the only agent key of {target}; bind another key first, or replace this one"
+                "cannot unbind the only agent key of {}; bind another key first, or replace this one",
+                display_name(&target)
             );
             single.extend(left.into_request(target.clone()).map(|request| (target, request)));
         }

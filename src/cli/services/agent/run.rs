@@ -133,6 +133,9 @@ pub(super) struct AgentRunArgs {
     /// Address on which to serve /v1/status, /metrics, /livez and /readyz [default: not served]
     #[arg(long, value_name = "ADDRESS")]
     http: Option<SocketAddr>,
+    /// Leave a target alone while another key is bound to it, as the simulated agents of `quorate dev` do
+    #[arg(long, hide = true, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set)]
+    simulated: bool,
     #[command(flatten)]
     listener: ListenerFlags,
     #[command(flatten)]
@@ -167,6 +170,9 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
         if follows_cluster {
             agent.use_cluster_stale_after();
         }
+        if arguments.simulated {
+            agent.yield_to_other_agents();
+        }
         if arguments.shard.is_none() {
             agent.find_shard();
         }
@@ -187,6 +193,9 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
         let mut agent = FleetAgent::open(settings, sender).map_err(agent_failure)?;
         if follows_cluster {
             agent.use_cluster_stale_after();
+        }
+        if arguments.simulated {
+            agent.yield_to_other_agents();
         }
         run_with_status_server(
             agent.status_handle(),

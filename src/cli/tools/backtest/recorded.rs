@@ -30,6 +30,7 @@ use quorate_client::{ReplicaClient, served_genesis};
 use quorate_config::{GenesisDefaults, PolicyFile};
 use quorate_documents::{genesis::Genesis, rules::Rules};
 use quorate_explain::text::format_date;
+use quorate_knowledge::fold::preview_members;
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Millis, UnixMillis};
 
@@ -101,7 +102,7 @@ pub(super) async fn run(
     let in_force = if flags.history || (flags.compare_with.is_some() && other.is_none()) {
         let query = ReplicaQueryArgs { cluster: flags.replicas.clone(), timeout: CLUSTER_TIMEOUT_S };
         let cluster = query.connect(output).await?;
-        Some(served_genesis(&cluster.await_policies(|_| true).await?)?)
+        Some(cluster.with_members(served_genesis(&cluster.await_policies(|_| true).await?)?).await?)
     } else {
         None
     };
@@ -216,7 +217,10 @@ fn requested_period(flags: &MetricsReplayFlags, output: CliOutput) -> Result<Ran
 /// Builds a genesis with the backtest's keys. `rules` applies unless the file sets a version.
 pub(super) fn complete_genesis(file: &PolicyFile, rules: Rules) -> Result<Genesis, Failure> {
     let completion = GenesisDefaults {
-        agents: file.targets().map(|target| (target.clone(), agent_key(target).public())).collect(),
+        agents: file
+            .targets_without_agent()
+            .map(|target| (target.clone(), agent_key(target).public()))
+            .collect(),
         owner: Some(OWNER_NAME.to_owned()),
         rules,
     };
@@ -228,7 +232,10 @@ fn build_genesis(file: &PolicyFile, in_force: Option<&Genesis>) -> Result<Genesi
     let mut genesis = complete_genesis(file, in_force.map_or(Rules::NEWEST, |in_force| in_force.rules))?;
     if let Some(in_force) = in_force {
         let known = Genesis { parameters: in_force.parameters, ..genesis };
-        genesis = file.genesis_with_defaults_from(&known).map_err(Failure::config_error)?;
+        genesis = preview_members(
+            &file.genesis_with_defaults_from(&known).map_err(Failure::config_error)?,
+            in_force,
+        );
     }
     genesis.check().map_err(Failure::config_error)?;
     Ok(genesis)

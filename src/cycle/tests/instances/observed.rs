@@ -20,14 +20,14 @@ use quorate_knowledge::{
 };
 use quorate_types::{CycleNumber, Millis, SecretKey, TargetId};
 
-const RUNNING: TargetReadResult = TargetReadResult::State(DesiredState::Running {});
+pub(super) const RUNNING: TargetReadResult = TargetReadResult::State(DesiredState::Running {});
 const PAUSED: TargetReadResult = TargetReadResult::State(DesiredState::Paused {});
 
-fn dag_target_id(dag: &str) -> TargetId {
+pub(super) fn dag_target_id(dag: &str) -> TargetId {
     TargetId::new(format!("airflow/dag/{dag}")).expect("a valid name")
 }
 
-fn expected_pause_plan(dag: &str) -> [String; 1] {
+pub(super) fn expected_pause_plan(dag: &str) -> [String; 1] {
     [format!("{} paused", dag_target_id(dag))]
 }
 
@@ -38,7 +38,7 @@ fn short_cooldown_policy(keys: &str) -> String {
 }
 
 impl DagFleetFixture {
-    fn state(&self) -> &ReplicatedState {
+    pub(super) fn state(&self) -> &ReplicatedState {
         self.cluster.cycles[0].state()
     }
 
@@ -78,12 +78,12 @@ impl DagFleetFixture {
         self.cluster.outputs[0].changes[known..].iter().map(name).collect()
     }
 
-    fn report_dag_state(&mut self, dag: &str, found: TargetReadResult) -> Vec<&'static str> {
+    pub(super) fn report_dag_state(&mut self, dag: &str, found: TargetReadResult) -> Vec<&'static str> {
         let observation = self.next_observation(dag, found);
         self.commit_state_report(dag, observation, &agent_key())
     }
 
-    fn resume(&mut self, operator: usize, dag: &str) {
+    pub(super) fn resume(&mut self, operator: usize, dag: &str) {
         let seen = [(operator_keys()[operator].public().id(), 0)].into();
         self.commit_operator_request(
             &[operator],
@@ -93,7 +93,7 @@ impl DagFleetFixture {
 
     /// Fails each of these DAGs three times per window, for up to `windows` windows. Returns the first plans
     /// that are logged.
-    fn fail_dags_until_plan(&mut self, dags: &[&str], windows: u64) -> Vec<String> {
+    pub(super) fn fail_dags_until_plan(&mut self, dags: &[&str], windows: u64) -> Vec<String> {
         let failures: Vec<_> = dags.iter().map(|dag| (*dag, 3)).collect();
         (0..windows)
             .map(|_| self.run_window_with_failures(&failures))
@@ -101,7 +101,7 @@ impl DagFleetFixture {
             .unwrap_or_default()
     }
 
-    fn restart(&mut self, created: &Genesis) {
+    pub(super) fn restart(&mut self, created: &Genesis) {
         for index in 0..4 {
             let mut restarted = cycle_for_genesis(created, &self.cluster.committee, index);
             restarted.install(&self.cluster.cycles[3].snapshot()).expect("it is this cluster's");

@@ -68,7 +68,10 @@ impl OperatorState {
     ) -> Result<Vec<Selected<'a>>, OperatorRefusal> {
         let scope = parties.operators.scope_of(operator.key.id());
         let is_selected = |id: &TargetId| match targets {
-            TargetSelection::All(_) => scope.covers(id),
+            TargetSelection::All(_) => {
+                scope.covers(id)
+                    || parties.genesis.pattern_for_stand_in(id).is_some_and(|pattern| scope.overlaps(pattern))
+            }
             TargetSelection::These(names) => names.contains(id),
         };
         let mut others = targets.clone();

@@ -211,6 +211,8 @@ impl ReplicatedState {
                 && !request.is_from_proposer()
             {
                 return present().collect();
+            } else if let FoldChange::PoliciesChanged(change) = change {
+                affected.extend(change.targets.iter().filter_map(|target| self.genesis.target_index(target)));
             } else if let FoldChange::TimeMoved(_) = change {
                 let expiry = |index| Some(self.targets.newest_plan(index)?.document().expires_at);
                 affected.extend(present().filter(|index| expiry(*index) >= earlier));

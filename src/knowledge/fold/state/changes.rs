@@ -5,10 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{IndicatorHistory, ReplicatedState, indexes_by_digest};
 use crate::{
-    fold::{
-        policies::ValidatedChange,
-        readings::{CounterSemantics, counter_semantics},
-    },
+    fold::readings::{CounterSemantics, counter_semantics},
     log::change::{FoldChange, PolicyChange},
 };
 use quorate_documents::{
@@ -73,12 +70,13 @@ impl ReplicatedState {
     /// Puts the requested policies and targets into effect (FOLD-F1 to FOLD-F6).
     pub(super) fn change_policies(
         &mut self,
-        wanted: ValidatedChange,
+        genesis: Genesis,
         requests: &BTreeMap<KeyId, Digest>,
         changes: &mut Vec<FoldChange>,
     ) {
-        let old = std::mem::replace(&mut self.genesis, wanted.genesis);
+        let old = std::mem::replace(&mut self.genesis, genesis);
         let (targets, limited) = self.change_targets(&old.targets);
+        let returned = self.update_members(&old.targets);
         let known: BTreeMap<_, IndicatorHistory> =
             history_keys(&old).zip(std::mem::take(&mut self.histories)).collect();
         let memory = |measure| known.get(&measure).cloned().unwrap_or_default();
@@ -90,6 +88,9 @@ impl ReplicatedState {
         self.policies = indexes_by_digest(&self.genesis.policies);
         self.selections.update(&self.genesis); // MERGE-12
         let settled = self.targets.change_policies(&ran, &self.genesis); // FOLD-F3, FOLD-F4
+        for (index, history) in returned {
+            self.targets.restore_history(index, history, &self.genesis); // FOLD-M7
+        }
         self.outdate_plans_of_changed_policies(&settled);
         let signer = |(key, request): (&KeyId, &Digest)| {
             Some((self.operators.find_by_key(*key)?.name.clone(), *request))

@@ -7,8 +7,9 @@ use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::collections::BTreeSet;
 
 use super::{
-    AgreedTime, ConductState, EvidenceLog, IndicatorHistory, OpenWindows, OperatorState, ProposalBook,
-    ReplicatedState, SeriesSelectionHistory, SlidingCounts, TargetTable, WaitingRequests, indexes_by_digest,
+    AgreedTime, ConductState, EvidenceLog, IndicatorHistory, Inventory, OpenWindows, OperatorState,
+    ProposalBook, ReplicatedState, SeriesSelectionHistory, SlidingCounts, TargetTable, WaitingRequests,
+    indexes_by_digest,
 };
 use crate::fold::{restore_error::RestoreError, targets::VerifiedPlans};
 use quorate_documents::{genesis::Genesis, rules::Rules};
@@ -74,6 +75,10 @@ impl BorshSerialize for ReplicatedState {
             self.targets.write_provenance(writer)?;
             (&self.operations.removed, &self.waiting).serialize(writer)?;
         }
+        if self.genesis.rules.has_patterns() {
+            (&self.operations.patterns, &self.operations.recently_unbound, &self.inventory)
+                .serialize(writer)?;
+        }
         self.conduct().map_or(Ok(()), |conduct| conduct.serialize(writer))
     }
 }
@@ -117,8 +122,8 @@ impl ReplicatedState {
         }
         let proposals = decode_proposals(&genesis, &mut operations, bytes)?;
         let waiting = decode_authority(&genesis, &mut targets, &mut operations, bytes)?;
+        let inventory = decode_inventory(&genesis, &mut operations, bytes)?;
         let size = committee.size();
-
         let conduct =
             if genesis.rules.tracks_conduct() { decode_value(bytes)? } else { ConductState::new(size) };
         let has_all_histories = histories.len() == genesis.indicators().count();
@@ -154,15 +159,12 @@ impl ReplicatedState {
             waiting,
             evidence,
             proposals,
+            inventory,
             conduct,
             pending_heads: BTreeSet::new(),
         };
         let read_bytes = &written[..written.len() - bytes.len()];
-        if encodes_to(&state, read_bytes) {
-            Ok(state)
-        } else {
-            Err(RestoreError::Unsound(NON_CANONICAL_MESSAGE))
-        }
+        encodes_to(&state, read_bytes).then_some(state).ok_or(RestoreError::Unsound(NON_CANONICAL_MESSAGE))
     }
 }
 
@@ -212,6 +214,21 @@ fn decode_authority(
     targets.read_provenance(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))?;
     operations.removed = decode_value(bytes)?;
     decode_value(bytes)
+}
+
+/// Decodes the patterns' keys and what agents have listed for them, which exist since rules 4.
+fn decode_inventory(
+    genesis: &Genesis,
+    operations: &mut OperatorState,
+    bytes: &mut &[u8],
+) -> Result<Inventory, RestoreError> {
+    if !genesis.rules.has_patterns() {
+        return Ok(Inventory::default());
+    }
+    (operations.patterns, operations.recently_unbound) = decode_value(bytes)?;
+    let inventory =
+        Some(decode_value::<Inventory>(bytes)?).filter(|inventory| inventory.is_consistent_with(genesis));
+    inventory.ok_or(RestoreError::Unsound("its object lists do not match its patterns"))
 }
 
 const NON_CANONICAL_MESSAGE: &str = "its encoding is not canonical";

@@ -75,6 +75,8 @@ impl ReplicatedState {
                 targets.push(target.clone());
             } else if let FoldChange::OperatorRequestLogged { request, .. } = change {
                 affects_all |= !request.is_from_proposer();
+            } else if let FoldChange::PoliciesChanged(_) = change {
+                affects_all = true;
             }
         }
         if affects_all {

@@ -104,6 +104,7 @@ impl ReplicatedState {
             begun.start_deriving_modes();
         }
         begun.genesis.rules = self.genesis.rules; // FOLD-N7
+        begun.targets.add_targets(&begun.genesis);
         begun.update_authority_for_new_epoch();
         begun.apply_epoch_parameters(EpochParameters::from_parameters(&self.genesis.parameters)); // FOLD-N9
         Ok(begun)

@@ -166,7 +166,7 @@ impl TargetTable {
 
     /// Halts the templates whose plans failed or were undone on too many targets (FOLD-S9).
     pub(in crate::fold) fn halt_templates(&mut self, genesis: &Genesis, now: UnixMillis) -> Vec<FoldChange> {
-        let changed = |template: &Template| {
+        let changed = |template: &Template, pattern: Option<&str>| {
             let instances = genesis.policies[template.places.clone()].iter().zip(&template.targets);
             let has_changed = |(policy, index): &(&Policy, &usize)| {
                 let mut plans = self.records[**index].state.recent_plans.iter();
@@ -174,7 +174,10 @@ impl TargetTable {
                     plan.applied && plan.policy == policy.name && now.since(plan.at) < PLAN_HISTORY_RETENTION
                 })
             };
-            instances.filter(has_changed).count()
+            instances
+                .filter(has_changed)
+                .filter(|(_, index)| genesis.targets[**index].pattern() == pattern)
+                .count()
         };
         let halted = self.setbacks.halt_failing_templates(now, genesis, changed).into_iter();
         halted

@@ -55,6 +55,8 @@ fn generate_document() -> Value {
         api::removed_targets::describe,
         api::rosters::describe,
         api::state_reports::describe,
+        api::object_lists::describe,
+        api::patterns::describe,
         api::roots::describe,
         api::series::describe,
         health::describe,

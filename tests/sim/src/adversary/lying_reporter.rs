@@ -114,6 +114,7 @@ impl ByzantineBehaviour for LyingReporter {
                     | ControlCommand::Evidence(_)
                     | ControlCommand::EvidenceAt { .. }
                     | ControlCommand::StateReport { .. }
+                    | ControlCommand::ObjectList { .. }
                     | ControlCommand::Confirmation(_)
                     | ControlCommand::Conduct(_)
                     | ControlCommand::Root { .. },

@@ -153,6 +153,7 @@ impl ProposalScenario {
         let freezes = FROZEN_TARGETS.map(str::to_owned).into();
         genesis.governance = Governance {
             ha_labels: std::collections::BTreeSet::new(),
+            patterns: Vec::new(),
             proposals: ProposalSettings {
                 approvals: self.approvals,
                 approve_within: Millis::from_secs(9 * WINDOW),

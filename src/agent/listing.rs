@@ -1,0 +1,167 @@
+//! Lists the engines' objects for each pattern that the agent's key is bound to, and sends the lists to the replicas.
+//!
+//! Every list replaces the previous one, so none is stored or sent again. Invariant: a listing that may be incomplete
+//! is sent as an error, which retires no member.
+
+mod comparison;
+mod engine;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use tokio::time::Instant;
+
+pub use self::engine::EngineLister;
+pub(crate) use self::engine::{EngineAccess, EngineLogin};
+use self::{
+    comparison::{Comparison, KnownTargets},
+    engine::{Objects, listing_scope},
+};
+use crate::{
+    context::{AgentContext, AgentView},
+    event::AgentEvent,
+};
+use quorate_api::patterns::ServedPattern;
+use quorate_documents::{
+    object_list::{LIST_INTERVAL, MAX_REASON_BYTES, ObjectList},
+    pattern::PATTERN_LABEL,
+};
+use quorate_runtime::clock::wall_clock;
+use quorate_types::KeyId;
+
+/// How long one engine may take to list its objects. The list must reach the replicas while the last one is live.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
+/// The delay before the next round if too few replicas answered.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// Returns whether the agent with this key may list a pattern. `owners` are those whose targets it serves, if known.
+pub(crate) fn is_own(pattern: &ServedPattern, key: KeyId, owners: Option<&BTreeSet<String>>) -> bool {
+    pattern.agents.contains(&key) && owners.is_none_or(|owners| owners.contains(&pattern.owner))
+}
+
+/// Lists the objects of a pattern's kind, in the first engine that serves it.
+pub(crate) async fn list_objects(
+    listers: &[EngineLister],
+    pattern: &ServedPattern,
+) -> Result<Objects, String> {
+    let lister =
+        listers.iter().find(|lister| lister.serves(pattern)).ok_or_else(|| no_lister_error(pattern))?;
+    let listed = tokio::time::timeout(LISTING_TIMEOUT, Box::pin(lister.list(pattern))).await;
+    listed.unwrap_or_else(|_| {
+        Err(format!("the engine did not list its objects within {} s", LISTING_TIMEOUT.as_secs()))
+    })
+}
+
+/// Sends lists until the future is dropped. `owners` are those in the agent's configuration.
+pub(crate) async fn report_objects(
+    context: &AgentContext,
+    listers: &[EngineLister],
+    owners: Option<BTreeSet<String>>,
+) -> ! {
+    let mut reporter = ObjectReporter { context, listers, owners, errors: BTreeMap::new() };
+    loop {
+        let started = Instant::now();
+        let is_sent = reporter.send_lists().await.is_some();
+        let delay = if is_sent { Duration::from_millis(LIST_INTERVAL.as_millis()) } else { RETRY_DELAY };
+        tokio::time::sleep_until(started + delay).await;
+    }
+}
+
+struct ObjectReporter<'a> {
+    context: &'a AgentContext,
+    listers: &'a [EngineLister],
+    owners: Option<BTreeSet<String>>,
+    /// The last error of each pattern, so that it is logged once.
+    errors: BTreeMap<String, String>,
+}
+
+impl ObjectReporter<'_> {
+    /// Sends one list for each of the agent's patterns. Returns `None` if too few replicas answered.
+    async fn send_lists(&mut self) -> Option<()> {
+        let context = self.context;
+        let known = known_targets(&*context.view.subscribe().wait_for(has_all_rosters).await.ok()?);
+        let all_patterns = context.replicas.fetch_patterns().await?;
+        let owners = self.owners.clone().or_else(|| context.paths.read_owners().ok().flatten());
+        let is_own = |pattern: &&ServedPattern| is_own(pattern, context.key.public().id(), owners.as_ref());
+        let mut by_listing: BTreeMap<_, Vec<&ServedPattern>> = BTreeMap::new();
+        for pattern in all_patterns.iter().filter(is_own) {
+            match self.listers.iter().position(|lister| lister.serves(pattern)) {
+                Some(lister) => by_listing.entry((lister, listing_scope(pattern))).or_default().push(pattern),
+                // Another agent may share the key, and an error from this one would replace its list.
+                None => self.log_new_error(&pattern.names.target, Some(no_lister_error(pattern))).await,
+            }
+        }
+        // One engine that hangs must not delay the lists of others.
+        let sending = by_listing.into_iter().map(|((lister, _), patterns)| {
+            list_and_send(context, &self.listers[lister], patterns, &all_patterns, &known)
+        });
+        let mut are_all_sent = true;
+        for (list, is_sent) in join_all(sending).await.into_iter().flatten() {
+            self.log_new_error(&list.pattern, list.error).await;
+            are_all_sent &= is_sent;
+        }
+        are_all_sent.then_some(())
+    }
+
+    async fn log_new_error(&mut self, pattern: &str, error: Option<String>) {
+        let earlier = self.errors.remove(pattern);
+        let Some(error) = error else { return };
+        if earlier.as_ref() != Some(&error) {
+            let message = format!("cannot list the objects of {pattern}: {error}");
+            // The other tasks end the agent if nobody reads its events.
+            drop(self.context.emit(None, AgentEvent::Warning { message }).await);
+        }
+        self.errors.insert(pattern.to_owned(), error);
+    }
+}
+
+/// Lists an engine once for patterns that share a listing. Returns each one's list, and whether it was sent.
+async fn list_and_send(
+    context: &AgentContext,
+    lister: &EngineLister,
+    patterns: Vec<&ServedPattern>,
+    all_patterns: &[ServedPattern],
+    known: &KnownTargets,
+) -> Vec<(ObjectList, bool)> {
+    let listing = list_objects(std::slice::from_ref(lister), patterns[0]).await;
+    let cluster = context.view.borrow().roots.newest_root().committee().cluster();
+    let mut lists = Vec::new();
+    for pattern in patterns {
+        let mut list = ObjectList::new(cluster, wall_clock(), &pattern.names.target);
+        match &listing {
+            Ok(objects) => {
+                Comparison { pattern, all_patterns, known }
+                    .fill(&mut list, objects, |id, labels| lister.selects(id, labels));
+            }
+            Err(error) => list.error = Some(one_line(error)),
+        }
+        let is_sent = context.replicas.send_object_list(&list.sign(&context.key)).await;
+        lists.push((list, is_sent));
+    }
+    lists
+}
+
+fn no_lister_error(pattern: &ServedPattern) -> String {
+    let engine = pattern.objects.engine();
+    format!(
+        "the agent's configuration has no [[engine]] with `{engine}` and an [[engine.target]] for these names"
+    )
+}
+
+fn has_all_rosters(view: &AgentView) -> bool {
+    let mut with_head = view.shards.values().filter(|shard| shard.head.is_some()).peekable();
+    with_head.peek().is_some() && with_head.all(crate::context::ShardView::is_roster_confirmed)
+}
+
+fn known_targets(view: &AgentView) -> KnownTargets {
+    let pattern = |id| view.shard_of(id)?.roster.entry(id)?.labels.get(PATTERN_LABEL).cloned();
+    view.target_shards.keys().map(|id| (id.clone(), pattern(id))).collect()
+}
+
+fn one_line(text: &str) -> String {
+    let line = text.replace(char::is_control, " ");
+    line[..line.floor_char_boundary(MAX_REASON_BYTES)].to_owned()
+}

@@ -1,0 +1,101 @@
+//! Lists one engine's objects with the code of `quorate targets discover`, and the agent's own login.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use crate::config::TargetSelector;
+use quorate_api::patterns::ServedPattern;
+use quorate_config::DiscoveredState;
+use quorate_documents::pattern::{base_of, prefix_of};
+use quorate_engines::{
+    SecretSource,
+    discovery::{DiscoveryScope, EngineClient, EngineKind, ListError},
+    kubernetes::KubernetesApi,
+};
+use quorate_runtime::{causes::error_chain, http::client::HttpClient};
+use quorate_types::TargetId;
+
+/// An engine's objects of one kind, by name.
+pub(crate) type Objects = BTreeMap<Vec<String>, DiscoveredState>;
+
+/// The means to list the objects of one `[[engine]]`.
+#[derive(Clone, Debug)]
+pub struct EngineLister {
+    pub(crate) access: EngineAccess,
+    /// The targets that the agent serves in this engine.
+    pub(crate) selectors: Vec<TargetSelector>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum EngineAccess {
+    Http(HttpClient, EngineLogin),
+    Kubernetes(Arc<KubernetesApi>),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct EngineLogin {
+    pub(crate) engine: EngineKind,
+    pub(crate) url: String,
+    pub(crate) user: Option<String>,
+    /// The user's password, or without a user a token.
+    pub(crate) secret: Option<SecretSource>,
+}
+
+/// The part of an engine that one request lists. Patterns with the same one share the result.
+pub(crate) fn listing_scope(pattern: &ServedPattern) -> (&str, Option<&str>) {
+    let name = &pattern.names.target;
+    let below_base = prefix_of(name).strip_prefix(base_of(name)).and_then(|rest| rest.strip_prefix('/'));
+    let namespace = below_base.and_then(|rest| rest.split_once('/')).map(|(namespace, _)| namespace);
+    (base_of(name), namespace.filter(|_| EngineKind::from(pattern.objects) == EngineKind::Kubernetes))
+}
+
+impl EngineLister {
+    /// Returns whether this engine has the pattern's kind of object, and the agent serves names like the pattern's in it.
+    pub(crate) fn serves(&self, pattern: &ServedPattern) -> bool {
+        let engine = match &self.access {
+            EngineAccess::Http(_, login) => login.engine,
+            EngineAccess::Kubernetes(_) => EngineKind::Kubernetes,
+        };
+        engine == pattern.objects.into()
+            && self.selectors.iter().any(|selector| selector.may_overlap(&pattern.names.target))
+    }
+
+    pub(crate) fn selects(&self, target: &TargetId, labels: &BTreeMap<String, String>) -> bool {
+        self.selectors.iter().any(|selector| selector.match_target(target, labels).is_some())
+    }
+
+    /// Lists the objects of the pattern's kind. The error says why the list would be incomplete.
+    pub(crate) async fn list(&self, pattern: &ServedPattern) -> Result<Objects, String> {
+        let (base, namespace) = listing_scope(pattern);
+        let scope = DiscoveryScope {
+            prefix: base.split('/').next().unwrap_or_default().to_owned(),
+            namespace: namespace.map(str::to_owned),
+            only: vec![format!("{base}/*")],
+            except: Vec::new(),
+        };
+        let mut warnings = Vec::new();
+        let listed = self.connect().await?.list(&scope, &mut warnings).await;
+        let listing =
+            listed.map_err(|error| error_chain(&error))?.pop().ok_or("the engine has no such objects")?;
+        // Nobody checks by hand, so a workload that an autoscaler may own must not become a target.
+        match warnings.first().and_then(|warning| warning.split(';').next()) {
+            Some(problem) => Err(format!("{problem}, so it is unknown which workloads an autoscaler scales")),
+            None => Ok(listing.found),
+        }
+    }
+
+    /// Logs in again for every list, so that a renewed secret needs no restart.
+    async fn connect(&self) -> Result<EngineClient, String> {
+        let describe = |error: ListError| error_chain(&error);
+        match &self.access {
+            EngineAccess::Kubernetes(cluster) => EngineClient::for_cluster(cluster).await.map_err(describe),
+            EngineAccess::Http(client, EngineLogin { engine, url, user, secret }) => {
+                let mut api = EngineClient::new(*engine, client.clone(), url);
+                if let Some(secret) = secret {
+                    let secret = secret.read().map_err(|error| error_chain(&error))?;
+                    api.log_in(user.as_deref(), secret).await.map_err(describe)?;
+                }
+                Ok(api)
+            }
+        }
+    }
+}

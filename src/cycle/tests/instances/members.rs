@@ -1,0 +1,391 @@
+//! Tests of patterns and their members (FOLD-M1 to FOLD-M10), from the agents' lists through to the plans.
+
+use super::{
+    DagFleetFixture, EXAMPLE, NO_PLANS, genesis,
+    observed::{RUNNING, dag_target_id, expected_pause_plan},
+};
+use quorate_documents::{
+    fixtures::{agent_key, operator_keys},
+    genesis::Genesis,
+    object_list::{ListedObject, ObjectList, SkippedObjects},
+    pattern::stand_in_for,
+    plan::DesiredState,
+    policy::TargetKind,
+};
+use quorate_knowledge::{
+    log::{change::FoldChange, command::ControlCommand},
+    operator_request::{AllTargets, OperatorAction, StopMode, TargetSelection},
+};
+use quorate_types::{Digest, SecretKey, TargetId};
+
+const DAGS: &str = "airflow/dag/*";
+const POOLS: &str = "airflow/pool/*";
+/// The number of windows in which a missing member is certainly retired.
+const RETIREMENT_WINDOWS: u64 = 36;
+
+fn pattern(target: &str, keys: &str) -> String {
+    format!("[[pattern]]\ntarget = '{target}'\ncooldown = '10m'\nplans_per_hour = 4\n{keys}\n")
+}
+
+/// Returns a genesis with the row `row`, the example policy with these `action_keys`, and a pattern for the other DAGs.
+fn with_pattern(pattern_keys: &str, action_keys: &str) -> Genesis {
+    genesis(&format!("{}{EXAMPLE}{action_keys}\n", pattern(DAGS, pattern_keys)), "row")
+}
+
+fn ordinary() -> Genesis {
+    with_pattern("max_members = 10\nmax_changing = 10", "")
+}
+
+fn other_key() -> SecretKey {
+    SecretKey::from_seed(&[77; 32])
+}
+
+fn raw(key: &SecretKey) -> Digest {
+    Digest::from_bytes(key.public().to_bytes())
+}
+
+impl DagFleetFixture {
+    /// Returns the list of an honest agent whose engine has these objects.
+    fn list_of(&mut self, pattern: &str, objects: &[(&str, DesiredState)]) -> ObjectList {
+        self.counter += 1;
+        let mut list = ObjectList::new(self.cluster.committee.cluster(), self.now(), pattern);
+        list.listed = objects.len().try_into().expect("there are few");
+        list.new = objects
+            .iter()
+            .map(|(name, state)| ListedObject { name: vec![(*name).to_owned()], state: *state })
+            .collect();
+        let is_listed =
+            |id: &TargetId| objects.iter().any(|(name, _)| id.as_str() == pattern.replace('*', name));
+        let members = self.current_genesis().members(pattern).map(|(_, member)| member.id.clone());
+        list.missing = members.filter(|id| !is_listed(id)).collect();
+        list
+    }
+
+    fn commit_list(&mut self, list: &ObjectList, key: &SecretKey) {
+        self.commit_command(ControlCommand::ObjectList { envelope: list.sign(key).to_json() });
+    }
+
+    fn list_dags(&mut self, dags: &[&str], key: &SecretKey) {
+        let list =
+            self.list_of(DAGS, &Vec::from_iter(dags.iter().map(|dag| (*dag, DesiredState::Running {}))));
+        self.commit_list(&list, key);
+    }
+
+    /// Calls `list` every 30 s for this many windows.
+    fn run_listing(&mut self, windows: u64, list: impl Fn(&mut Self)) {
+        for _ in 0..windows / 3 {
+            list(self);
+            self.run_idle_windows(3);
+        }
+    }
+
+    fn keep_listing(&mut self, windows: u64, dags: &[&str]) {
+        self.run_listing(windows, |fleet| fleet.list_dags(dags, &agent_key()));
+    }
+
+    fn members(&self) -> Vec<&str> {
+        let members =
+            self.current_genesis().present_targets().filter(|(_, target)| target.pattern().is_some());
+        let mut names =
+            Vec::from_iter(members.filter_map(|(_, member)| member.id.as_str().rsplit('/').next()));
+        names.sort_unstable();
+        names
+    }
+
+    fn skipped(&self, pattern: &str) -> Vec<(String, u32)> {
+        let list = self.state().inventory().best_list(pattern, self.now()).expect("there is a list");
+        list.skipped.iter().map(|(why, objects)| (why.clone(), objects.count)).collect()
+    }
+
+    fn last_refusal(&self) -> Option<String> {
+        let mut outcomes = self.cluster.outputs[0].changes.iter().rev();
+        outcomes.find_map(|change| {
+            if let FoldChange::OperatorRequestRefused { why, .. } = change {
+                Some(Some(why.to_string()))
+            } else {
+                matches!(change, FoldChange::OperatorRequestLogged { .. }).then_some(None)
+            }
+        })?
+    }
+
+    fn bind(&mut self, target: TargetId, key: &SecretKey, replaces: Option<&SecretKey>) {
+        let replaces = replaces.map(|key| key.public().id());
+        self.commit_operator_request(&[0], OperatorAction::BindAgent { target, ed25519: raw(key), replaces });
+    }
+
+    fn is_bound(&self, dag: &str, key: &SecretKey) -> bool {
+        let index = self.current_genesis().target_index(&dag_target_id(dag)).expect("it is a target");
+        self.state()
+            .operator_state()
+            .target(index)
+            .is_some_and(|controls| controls.is_bound(key.public().id()))
+    }
+
+    fn stop(&mut self, targets: TargetSelection) {
+        self.commit_operator_request(&[0], OperatorAction::Stop { targets, mode: StopMode::Hold });
+    }
+
+    fn resume_all(&mut self) {
+        let seen = [(operator_keys()[0].public().id(), u64::MAX)].into();
+        self.commit_operator_request(
+            &[0],
+            OperatorAction::Resume { targets: TargetSelection::All(AllTargets::All), seen },
+        );
+    }
+}
+
+#[test]
+fn a_listed_dag_is_protected_without_a_signature_and_also_after_a_restart() {
+    let created = ordinary();
+    let mut fleet = DagFleetFixture::from_genesis(&created);
+    fleet.keep_listing(3, &["a", "row"]);
+    assert_eq!(fleet.members(), ["a"], "a row overrides the pattern");
+    assert_eq!(fleet.current_genesis().policies_digest(), created.policies_digest());
+    fleet.restart(&created);
+    assert_eq!(fleet.fail_dags_until_plan(&["a", "unlisted"], 1), expected_pause_plan("a"));
+}
+
+#[test]
+fn members_change_at_most_every_30_s_and_wait_for_no_further_list() {
+    let mut fleet = DagFleetFixture::from_genesis(&ordinary());
+    fleet.list_dags(&["a"], &agent_key());
+    fleet.list_dags(&["a", "b"], &agent_key());
+    fleet.run_idle_windows(2);
+    assert_eq!(fleet.members(), ["a"]);
+    fleet.run_idle_windows(1);
+    assert_eq!(fleet.members(), ["a", "b"]);
+}
+
+#[test]
+fn a_list_counts_only_if_it_is_fresh_and_signed_by_a_key_of_its_pattern() {
+    let mut fleet = DagFleetFixture::from_genesis(&ordinary());
+    fleet.bind(dag_target_id("row"), &other_key(), None);
+    fleet.list_dags(&["stranger"], &other_key());
+    let replayed = fleet.list_of(DAGS, &[("replayed", DesiredState::Running {})]);
+    fleet.list_dags(&["row"], &agent_key());
+    fleet.commit_list(&replayed, &agent_key());
+    let old = fleet.list_of(DAGS, &[("old", DesiredState::Running {})]);
+    fleet.run_idle_windows(14);
+    fleet.commit_list(&old, &agent_key());
+    fleet.run_idle_windows(1);
+    assert_eq!(fleet.members(), NO_PLANS);
+}
+
+#[test]
+fn an_agent_cannot_add_more_or_other_members_than_were_signed() {
+    let narrower = pattern("airflow/dag/team_*", "max_members = 1\nmax_changing = 1");
+    let keys = format!("max_members = 2\nmax_changing = 1\nexcept = ['airflow/dag/secret']\n{narrower}");
+    let mut fleet = DagFleetFixture::from_genesis(&with_pattern(&keys, ""));
+    fleet.keep_listing(6, &["-rf", "a\n", "x:each:", "secret", "team_x", "a", "a", "b", "c"]);
+    assert_eq!(fleet.members(), ["a", "b"]);
+    let skipped = fleet.skipped(DAGS);
+    assert!(skipped[0].0.starts_with("its name") && skipped[0].1 == 3, "{skipped:?}");
+    assert_eq!(skipped[1..], [(SkippedObjects::OVER_LIMIT.to_owned(), 1)]);
+}
+
+#[test]
+fn a_member_is_retired_only_after_all_live_agents_have_missed_it_for_five_minutes() {
+    let mut fleet = DagFleetFixture::from_genesis(&ordinary());
+    fleet.bind(stand_in_for(DAGS), &other_key(), None);
+    fleet.keep_listing(3, &["a", "b"]);
+    fleet.run_listing(RETIREMENT_WINDOWS, |fleet| {
+        fleet.list_dags(&["a"], &agent_key());
+        fleet.list_dags(&["a", "b"], &other_key());
+    });
+    assert_eq!(fleet.members(), ["a", "b"], "the second agent still lists it");
+    fleet.keep_listing(15, &["a"]);
+    assert_eq!(fleet.members(), ["a"], "the second agent is no longer live");
+}
+
+#[test]
+fn an_empty_list_an_error_or_a_silent_agent_restarts_the_time_until_retirement() {
+    let interruptions: [fn(&mut DagFleetFixture); 3] = [
+        |fleet| fleet.keep_listing(RETIREMENT_WINDOWS, &[]),
+        |fleet| {
+            let list = ObjectList {
+                error: Some("refused".to_owned()),
+                ..fleet.list_of(DAGS, &[("a", DesiredState::Running {})])
+            };
+            fleet.commit_list(&list, &agent_key());
+        },
+        |fleet| fleet.run_idle_windows(12),
+    ];
+    for interrupt in interruptions {
+        let mut fleet = DagFleetFixture::from_genesis(&ordinary());
+        fleet.keep_listing(3, &["a", "b"]);
+        fleet.keep_listing(24, &["a"]);
+        interrupt(&mut fleet);
+        fleet.keep_listing(30, &["a"]);
+        assert_eq!(fleet.members(), ["a", "b"]);
+        fleet.keep_listing(3, &["a"]);
+        assert_eq!(fleet.members(), ["a"]);
+    }
+}
+
+#[test]
+fn a_member_that_returns_keeps_its_stop_and_its_cooldown() {
+    let created = ordinary();
+    let mut fleet = DagFleetFixture::from_genesis(&created);
+    fleet.keep_listing(3, &["cooling", "stopped"]);
+    assert_eq!(fleet.fail_dags_until_plan(&["cooling"], 1), expected_pause_plan("cooling"));
+    fleet.stop(TargetSelection::These([dag_target_id("stopped")].into()));
+    fleet.keep_listing(RETIREMENT_WINDOWS, &["row"]);
+    assert_eq!(fleet.members(), NO_PLANS);
+    fleet.restart(&created);
+    fleet.keep_listing(3, &["cooling", "new", "stopped"]);
+    assert_eq!(fleet.fail_dags_until_plan(&["cooling", "new", "stopped"], 1), expected_pause_plan("new"));
+    assert_eq!(fleet.fail_dags_until_plan(&["cooling", "stopped"], 15), NO_PLANS);
+    assert_eq!(fleet.fail_dags_until_plan(&["cooling", "stopped"], 30), expected_pause_plan("cooling"));
+}
+
+#[test]
+fn a_stop_of_all_targets_also_stops_later_members() {
+    let mut fleet = DagFleetFixture::from_genesis(&ordinary());
+    fleet.stop(TargetSelection::All(AllTargets::All));
+    fleet.keep_listing(3, &["a"]);
+    assert_eq!(fleet.fail_dags_until_plan(&["a"], 2), NO_PLANS);
+    fleet.resume_all();
+    assert_eq!(fleet.fail_dags_until_plan(&["a"], 2), expected_pause_plan("a"));
+    fleet.keep_listing(3, &["a", "b"]);
+    assert_eq!(fleet.fail_dags_until_plan(&["b"], 1), expected_pause_plan("b"));
+}
+
+#[test]
+fn members_neither_raise_nor_use_the_allowance_of_other_targets() {
+    let text =
+        format!("{}{EXAMPLE}changing_at_once = 0.5\n", pattern(DAGS, "max_members = 10\nmax_changing = 2"));
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(&text, "x y"));
+    let dags = ["a", "b", "c", "d", "e", "f", "g", "h", "x", "y"];
+    fleet.keep_listing(3, &dags);
+    let plans = fleet.fail_dags_until_plan(&dags, 1);
+    let of_rows = plans.iter().filter(|plan| plan.contains("/x ") || plan.contains("/y ")).count();
+    assert_eq!((plans.len() - of_rows, of_rows), (2, 1), "{plans:?}");
+}
+
+#[test]
+fn members_halt_a_template_only_for_their_pattern_and_stay_while_it_is_halted() {
+    let mut fleet = DagFleetFixture::from_genesis(&ordinary());
+    fleet.keep_listing(3, &["a", "b", "c", "d"]);
+    assert_eq!(fleet.fail_dags_until_plan(&["a", "b", "c"], 1).len(), 3);
+    for dag in ["a", "b", "c"] {
+        fleet.report_dag_state(dag, RUNNING);
+    }
+    fleet.keep_listing(RETIREMENT_WINDOWS, &["d"]);
+    assert_eq!(fleet.members(), ["a", "b", "c", "d"]);
+    assert_eq!(fleet.fail_dags_until_plan(&["d", "row"], 1), expected_pause_plan("row"));
+    fleet.resume(0, "a");
+    assert_eq!(fleet.fail_dags_until_plan(&["d"], 1), expected_pause_plan("d"));
+}
+
+#[test]
+fn a_change_of_members_voids_no_pending_signature() {
+    let mut fleet = DagFleetFixture::from_genesis(&ordinary());
+    fleet.keep_listing(3, &["a", "b"]);
+    let text =
+        pattern(DAGS, "max_members = 10\nmax_changing = 10") + &EXAMPLE.replace("above = 3", "above = 2");
+    let wanted = genesis(&text, "a b row");
+    fleet.sign_policy_change(&[0], &wanted);
+    fleet.keep_listing(RETIREMENT_WINDOWS, &["b", "c"]);
+    assert_eq!(fleet.members(), ["b", "c"]);
+    fleet.sign_policy_change(&[1], &wanted);
+    assert_eq!(fleet.current_genesis().policies_digest(), wanted.policies_digest());
+    assert_eq!(fleet.members(), ["c"]);
+}
+
+#[test]
+fn rows_become_members_without_losing_their_stops_and_leave_with_their_pattern() {
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(EXAMPLE, "a b row"));
+    fleet.stop(TargetSelection::These([dag_target_id("a")].into()));
+    fleet.sign_policy_change(&[0, 1], &ordinary());
+    assert_eq!(fleet.members(), ["a", "b"]);
+    assert_eq!(fleet.fail_dags_until_plan(&["a", "b"], 1), expected_pause_plan("b"));
+    fleet.sign_policy_change(&[0, 1], &genesis(EXAMPLE, "row"));
+    assert_eq!(fleet.current_genesis().present_targets().count(), 1);
+}
+
+#[test]
+fn a_new_key_reaches_all_members_and_the_replaced_one_never_returns() {
+    let mut fleet = DagFleetFixture::from_genesis(&ordinary());
+    fleet.keep_listing(3, &["a"]);
+    fleet.bind(dag_target_id("a"), &other_key(), None);
+    assert!(fleet.last_refusal().is_some_and(|why| why.contains("--target 'airflow/dag/*'")));
+    for home in [stand_in_for(DAGS), dag_target_id("row")] {
+        fleet.bind(home, &other_key(), Some(&agent_key()));
+    }
+    fleet.keep_listing(3, &["a", "stolen"]);
+    fleet.list_dags(&["a", "b"], &other_key());
+    assert_eq!(fleet.members(), ["a", "b"]);
+    assert!(
+        ["a", "b"].iter().all(|dag| fleet.is_bound(dag, &other_key()) && !fleet.is_bound(dag, &agent_key()))
+    );
+    let text = pattern(DAGS, "max_members = 10\nmax_changing = 10") + EXAMPLE;
+    fleet.sign_policy_change(&[0], &genesis(&text, "added row"));
+    assert!(fleet.last_refusal().is_some_and(|why| why.contains("was unbound")));
+}
+
+#[test]
+fn a_pools_limits_follow_from_its_first_size_and_stay_below_the_ceiling() {
+    let keys = "max_members = 9\nmax_changing = 1\npool = { min = 1, max = '4 * initial', max_step = 'initial', ceiling = 20 }";
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(&(pattern(POOLS, keys) + EXAMPLE), "row"));
+    let list = |fleet: &mut DagFleetFixture, pools: &[(&str, u32)]| {
+        let objects =
+            Vec::from_iter(pools.iter().map(|(name, slots)| (*name, DesiredState::Slots { slots: *slots })));
+        let list = fleet.list_of(POOLS, &objects);
+        fleet.commit_list(&list, &agent_key());
+    };
+    let kinds = |fleet: &DagFleetFixture| {
+        Vec::from_iter(fleet.current_genesis().members(POOLS).map(|(_, pool)| pool.kind.clone()))
+    };
+    let expected =
+        [(2, 8), (9, 20)].map(|(initial, max)| TargetKind::Pool { initial, min: 1, max, max_step: initial });
+    list(&mut fleet, &[("a", 2), ("b", 9), ("c", 21)]);
+    assert_eq!(kinds(&fleet), expected);
+    assert!(fleet.skipped(POOLS)[0].0.starts_with("its size"));
+    fleet.run_listing(RETIREMENT_WINDOWS, |fleet| list(fleet, &[("b", 12)]));
+    assert_eq!(fleet.members(), ["b"]);
+    list(&mut fleet, &[("a", 8), ("b", 12)]);
+    assert_eq!(kinds(&fleet), expected, "growing and returning raises no limit");
+}
+
+#[test]
+fn replacing_all_members_again_and_again_reuses_their_entries() {
+    let mut fleet = DagFleetFixture::from_genesis(&with_pattern("max_members = 4\nmax_changing = 1", ""));
+    for round in 0..4 {
+        let names = ["a", "b"].map(|name| format!("{name}{round}"));
+        fleet.keep_listing(RETIREMENT_WINDOWS, &[&names[0], &names[1]]);
+        assert_eq!(fleet.members(), names);
+    }
+    assert_eq!(fleet.current_genesis().targets.len(), 5);
+}
+
+#[test]
+fn a_narrower_pattern_gets_the_stop_of_all_targets() {
+    let mut fleet = DagFleetFixture::from_genesis(&ordinary());
+    fleet.stop(TargetSelection::All(AllTargets::All));
+    let text = pattern("airflow/dag/a*", "max_members = 10\nmax_changing = 10") + EXAMPLE;
+    fleet.sign_policy_change(&[0, 1], &genesis(&text, "row"));
+    let list = fleet.list_of("airflow/dag/a*", &[("a", DesiredState::Running {})]);
+    fleet.commit_list(&list, &agent_key());
+    assert_eq!(fleet.members(), ["a"]);
+    assert_eq!(fleet.fail_dags_until_plan(&["a"], 2), NO_PLANS);
+}
+
+#[test]
+fn a_replaced_key_does_not_return_with_its_pattern() {
+    let only_pattern = genesis(&(pattern(DAGS, "max_members = 10\nmax_changing = 10") + EXAMPLE), "");
+    let mut fleet = DagFleetFixture::from_genesis(&only_pattern);
+    fleet.bind(stand_in_for(DAGS), &other_key(), Some(&agent_key()));
+    fleet.sign_policy_change(&[0, 1], &genesis(EXAMPLE, ""));
+    assert_eq!(fleet.current_genesis().patterns(), []);
+    fleet.sign_policy_change(&[0], &only_pattern);
+    assert!(fleet.last_refusal().is_some_and(|why| why.contains("was unbound")));
+}
+
+#[test]
+fn a_template_for_some_future_members_cannot_need_more_approvals_than_there_are_owners() {
+    let mut fleet = DagFleetFixture::from_genesis(&ordinary());
+    let narrow = EXAMPLE.replace(DAGS, "airflow/dag/prod_*") + "approvals = { needed = 9 }\n";
+    let wanted = genesis(&(pattern(DAGS, "max_members = 10\nmax_changing = 10") + &narrow), "row");
+    fleet.sign_policy_change(&[0], &wanted);
+    assert!(fleet.last_refusal().is_some_and(|why| why.contains("approval")));
+}

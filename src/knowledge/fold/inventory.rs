@@ -1,0 +1,287 @@
+//! What agents have listed for each pattern, and what is remembered of retired members (rules FOLD-M3 to FOLD-M7).
+//!
+//! It changes no target. Invariant: everything stored for a pattern is bounded by its `max_members`, its keys and the
+//! limits here.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::record::recent_history::RecentHistory;
+use quorate_documents::{
+    genesis::Genesis,
+    object_list::{LIST_INTERVAL, LIST_LIFETIME, ListedObject, ObjectList, SkippedObjects},
+    pattern::Pattern,
+    plan::DesiredState,
+    policy::Target,
+};
+use quorate_types::{KeyId, Millis, TargetId, UnixMillis};
+
+/// How long all live agents must have missed a member before it is retired. It outlasts a redeployment.
+pub const RETIRE_AFTER: Millis = Millis::from_secs(300);
+/// The maximum number of a pattern's retired members that are remembered.
+pub(super) const MAX_REMEMBERED: usize = 1_024;
+/// How long a retired member is remembered.
+const REMEMBER_FOR: Millis = Millis::from_secs(24 * 3600);
+
+const EMPTY_LIST: &str = "the engine lists no objects at all, so no member is retired";
+
+#[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
+pub struct Inventory {
+    patterns: BTreeMap<String, PatternInventory>,
+    /// The agreed time of the last change of members.
+    last_batch: UnixMillis,
+}
+
+#[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
+struct PatternInventory {
+    /// The newest list of each bound key.
+    lists: BTreeMap<KeyId, AgentList>,
+    retired: BTreeMap<TargetId, RetiredMember>,
+}
+
+/// What one agent's newest list has shown.
+#[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
+pub struct AgentList {
+    /// The time of signing, by the agent's clock.
+    signed_at: UnixMillis,
+    /// The agreed time at which it was logged.
+    pub logged_at: UnixMillis,
+    /// Why it says nothing about the members.
+    pub error: Option<String>,
+    /// The objects that are not members, by reason.
+    pub skipped: BTreeMap<String, SkippedObjects>,
+    /// The objects that join in the next batch.
+    joining: Vec<ListedObject>,
+    /// The missing members, each with the agreed time since which every list has missed it.
+    missing: BTreeMap<TargetId, UnixMillis>,
+}
+
+#[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
+struct RetiredMember {
+    at: UnixMillis,
+    first_state: DesiredState,
+    history: RecentHistory,
+}
+
+impl AgentList {
+    /// Returns whether the list is recent enough to show that its agent is alive.
+    #[must_use]
+    pub fn is_live(&self, now: UnixMillis) -> bool {
+        now.since(self.logged_at) <= LIST_LIFETIME
+    }
+
+    /// Returns whether the engine listed nothing although the pattern has members. The agent's login may have lost the
+    /// permission to see them.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.error.as_deref() == Some(EMPTY_LIST)
+    }
+}
+
+impl Inventory {
+    /// Returns the list that best describes a pattern: a live one without an error if there is one, and the newest.
+    #[must_use]
+    pub fn best_list(&self, pattern: &str, now: UnixMillis) -> Option<&AgentList> {
+        let lists = self.patterns.get(pattern)?.lists.values();
+        lists.max_by_key(|list| (list.is_live(now) && list.error.is_none(), list.logged_at))
+    }
+
+    /// Returns whether every live agent that can list a member's engine no longer finds it there.
+    #[must_use]
+    pub fn is_leaving(&self, member: &Target, now: UnixMillis) -> bool {
+        let known = member.pattern().and_then(|pattern| self.patterns.get(pattern));
+        let lists = known.into_iter().flat_map(|known| known.lists.values());
+        let mut complete = lists.filter(|list| list.is_live(now) && list.error.is_none()).peekable();
+        complete.peek().is_some() && complete.all(|list| list.missing.contains_key(&member.id))
+    }
+
+    /// Returns whether a member with this name was retired recently.
+    #[must_use]
+    pub fn was_retired(&self, id: &TargetId) -> bool {
+        self.patterns.values().any(|known| known.retired.contains_key(id))
+    }
+
+    /// Stores a verified list, unless the same key has signed a later one (FOLD-M3, FOLD-M4).
+    pub(super) fn record_list(
+        &mut self,
+        list: ObjectList,
+        signer: KeyId,
+        genesis: &Genesis,
+        now: UnixMillis,
+    ) {
+        let Some(pattern) = genesis.pattern(&list.pattern) else { return };
+        let known = self.patterns.entry(list.pattern.clone()).or_default();
+        let earlier = known.lists.get(&signer);
+        if earlier.is_some_and(|earlier| earlier.signed_at >= list.at) {
+            return;
+        }
+        let members = genesis.members(pattern.name()).count();
+        let empty = (list.listed == 0 && members > 0).then(|| EMPTY_LIST.to_owned());
+        let mut stored = AgentList {
+            signed_at: list.at,
+            logged_at: now,
+            error: list.error.or(empty),
+            ..AgentList::default()
+        };
+        if stored.error.is_none() {
+            let earlier = earlier.filter(|earlier| earlier.is_live(now));
+            let is_member =
+                |id: &TargetId| genesis.target(id).and_then(Target::pattern) == Some(pattern.name());
+            for id in list.missing.into_iter().filter(is_member) {
+                let since = earlier.and_then(|earlier| earlier.missing.get(&id)).copied();
+                stored.missing.insert(id, since.unwrap_or(now));
+            }
+            stored.skipped = list.skipped;
+            let capacity = (pattern.max_members as usize).saturating_sub(members);
+            known.sort_new_objects(list.new, capacity, pattern, genesis, &mut stored);
+        }
+        known.lists.insert(signer, stored);
+    }
+
+    /// Returns whether the members may change now (FOLD-M6). A report may name the selection from when its window
+    /// opened, and only eight are kept, so batches use at most half of them in that time.
+    pub(super) fn is_batch_due(&self, genesis: &Genesis, now: UnixMillis) -> bool {
+        let open_for = genesis.parameters.deadline.plus(genesis.parameters.window);
+        !self.patterns.is_empty()
+            && now.since(self.last_batch) >= LIST_INTERVAL.max(Millis::new(open_for.as_millis() / 4))
+    }
+
+    pub(super) const fn record_batch(&mut self, now: UnixMillis) {
+        self.last_batch = now;
+    }
+
+    /// Notes in the lists of their patterns that these members could not be added.
+    pub(super) fn record_refused_batch(&mut self, members: &[Target], why: &str) {
+        for member in members {
+            let known = member.pattern().and_then(|pattern| self.patterns.get_mut(pattern));
+            for list in known.into_iter().flat_map(|known| known.lists.values_mut()) {
+                list.skipped.entry(why.to_owned()).or_default().add(member.id.clone());
+            }
+        }
+    }
+
+    /// Returns the members of a pattern that all live agents have missed for long enough (FOLD-M5).
+    pub(super) fn due_to_retire(&self, pattern: &str, now: UnixMillis) -> Vec<TargetId> {
+        let lists = self.patterns.get(pattern).into_iter().flat_map(|known| known.lists.values());
+        let live = Vec::from_iter(lists.filter(|list| list.is_live(now)));
+        let is_gone = |id: &&TargetId| {
+            live.iter().all(|list| {
+                list.missing.get(*id).is_some_and(|since| list.logged_at.since(*since) >= RETIRE_AFTER)
+            })
+        };
+        live.first().into_iter().flat_map(|list| list.missing.keys()).filter(is_gone).cloned().collect()
+    }
+
+    /// Takes the objects that wait to join a pattern, and returns their definitions as members.
+    pub(super) fn take_joining(
+        &mut self,
+        pattern: &Pattern,
+        genesis: &Genesis,
+    ) -> BTreeMap<TargetId, Target> {
+        let Some(known) = self.patterns.get_mut(pattern.name()) else { return BTreeMap::new() };
+        let objects =
+            Vec::from_iter(known.lists.values_mut().flat_map(|list| std::mem::take(&mut list.joining)));
+        let new = objects.iter().filter(|object| new_target_id(object, pattern, genesis).is_some());
+        let members = new.filter_map(|object| known.admit(object, pattern, genesis).ok());
+        members.map(|member| (member.id.clone(), member)).collect()
+    }
+
+    /// Returns how many more retired members of a pattern can be remembered without ending a restraint (FOLD-M7).
+    pub(super) fn capacity_to_remember(&self, pattern: &str, now: UnixMillis) -> usize {
+        let retired = self.patterns.get(pattern).into_iter().flat_map(|known| known.retired.values());
+        MAX_REMEMBERED.saturating_sub(retired.filter(|member| member.is_binding(now)).count())
+    }
+
+    /// Remembers a member that is being removed, in place of the oldest one that restrains nothing (FOLD-M7).
+    pub(super) fn remember(&mut self, member: &Target, history: RecentHistory, now: UnixMillis) {
+        let Some(known) = member.pattern().and_then(|pattern| self.patterns.get_mut(pattern)) else { return };
+        let retired = RetiredMember { at: now, first_state: member.kind.initial_state(), history };
+        known.retired.insert(member.id.clone(), retired);
+        if known.retired.len() > MAX_REMEMBERED
+            && let Some((id, _)) =
+                known.retired.iter().min_by_key(|(_, member)| (member.is_binding(now), member.at))
+        {
+            known.retired.remove(&id.clone());
+        }
+    }
+
+    /// Takes what is remembered of a target that was retired and has returned.
+    pub(super) fn recall(&mut self, target: &TargetId) -> Option<RecentHistory> {
+        self.patterns.values_mut().find_map(|known| known.retired.remove(target)).map(|member| member.history)
+    }
+
+    /// Drops the lists of keys that are no longer bound, and what concerns former patterns and members.
+    pub(super) fn remove_outdated(
+        &mut self,
+        genesis: &Genesis,
+        is_bound: impl Fn(&str, KeyId) -> bool,
+        now: UnixMillis,
+    ) {
+        self.patterns.retain(|name, known| {
+            known.retired.retain(|_, member| now.since(member.at) < REMEMBER_FOR);
+            known.lists.retain(|key, list| {
+                list.missing.retain(|id, _| genesis.target(id).and_then(Target::pattern) == Some(name));
+                is_bound(name, *key)
+            });
+            genesis.pattern(name).is_some()
+        });
+    }
+
+    pub(super) fn is_consistent_with(&self, genesis: &Genesis) -> bool {
+        self.patterns
+            .iter()
+            .all(|(name, known)| genesis.pattern(name).is_some() && known.retired.len() <= MAX_REMEMBERED)
+    }
+}
+
+impl PatternInventory {
+    /// Adds each new object to those that `list` lets join, or to those that it skips.
+    fn sort_new_objects(
+        &self,
+        objects: Vec<ListedObject>,
+        capacity: usize,
+        pattern: &Pattern,
+        genesis: &Genesis,
+        list: &mut AgentList,
+    ) {
+        let mut seen = BTreeSet::new();
+        for object in objects {
+            let Some(id) = new_target_id(&object, pattern, genesis).filter(|id| seen.insert(id.clone()))
+            else {
+                continue;
+            };
+            match self.admit(&object, pattern, genesis) {
+                Ok(_) if list.joining.len() < capacity => list.joining.push(object),
+                Ok(_) => list.skipped.entry(SkippedObjects::OVER_LIMIT.to_owned()).or_default().add(id),
+                Err(why) => list.skipped.entry(why).or_default().add(id),
+            }
+        }
+    }
+
+    /// Returns an object's definition as a member. A returning pool gets the limits of its first size, if they still
+    /// fit, so that growing and returning does not raise them.
+    fn admit(&self, object: &ListedObject, pattern: &Pattern, genesis: &Genesis) -> Result<Target, String> {
+        let fitting = |state| {
+            let member = pattern.member(&object.name, state).map_err(|error| error.to_string())?;
+            genesis.check_fits_templates(&member).map_err(|misfit| misfit.to_string())?;
+            Ok(member)
+        };
+        let retired = self.retired.get(&pattern.target_id(&object.name)).filter(|_| pattern.pool.is_some());
+        retired
+            .and_then(|retired| fitting(retired.first_state).ok())
+            .map_or_else(|| fitting(object.state), Ok)
+    }
+}
+
+impl RetiredMember {
+    fn is_binding(&self, now: UnixMillis) -> bool {
+        now.since(self.at) < REMEMBER_FOR && self.history.restrains(now)
+    }
+}
+
+/// Returns an object's target ID, if the pattern covers it and there is no such target yet.
+fn new_target_id(object: &ListedObject, pattern: &Pattern, genesis: &Genesis) -> Option<TargetId> {
+    let id = pattern.target_id(&object.name);
+    let is_covered = genesis.covering_pattern(&id).is_some_and(|covering| covering.name() == pattern.name());
+    (is_covered && genesis.target(&id).is_none()).then_some(id)
+}

@@ -1,0 +1,84 @@
+//! Computes the targets after members have joined or retired, and after a signed change (rules FOLD-M6 and FOLD-M9).
+//!
+//! Invariant: a target that stays keeps its index.
+
+use std::collections::BTreeMap;
+
+use quorate_documents::{
+    genesis::Genesis,
+    pattern::Pattern,
+    policy::{Target, TargetKind},
+};
+use quorate_types::TargetId;
+
+/// Returns the configuration of `signed` with the `wanted` targets, each at the index that it has in `current`. New
+/// ones first take the indexes that were already vacant (FOLD-F8).
+pub(super) fn place_targets(
+    signed: &Genesis,
+    current: &[Target],
+    mut wanted: BTreeMap<TargetId, Target>,
+) -> Result<Genesis, String> {
+    let mut placed = Vec::from_iter(
+        current.iter().map(|known| wanted.remove(&known.id).unwrap_or_else(|| known.tombstone())),
+    );
+    let mut new = wanted.into_values();
+    let is_vacant = |target: &Target| target.kind == TargetKind::Removed;
+    let vacant = placed.iter_mut().zip(current).filter(|(slot, before)| is_vacant(slot) && is_vacant(before));
+    vacant.zip(&mut new).for_each(|((slot, _), target)| *slot = target);
+    placed.extend(new);
+    let genesis = signed.with_targets(placed).and_then(|genesis| genesis.check().map(|()| genesis));
+    genesis.map_err(|error| error.to_string())
+}
+
+pub(super) fn present_targets_by_id(genesis: &Genesis) -> BTreeMap<TargetId, Target> {
+    genesis.present_targets().map(|(_, target)| (target.id.clone(), target.clone())).collect()
+}
+
+/// Returns what owners have `signed`, together with the targets of `current` that are members under it (FOLD-M9).
+pub(super) fn carry_over_members(signed: &Genesis, current: &Genesis) -> Result<Genesis, String> {
+    for (_, row) in signed.present_targets() {
+        current.target(&row.id).map_or(Ok(()), |target| check_override(row, target))?;
+    }
+    let mut wanted = present_targets_by_id(signed);
+    let members = members_under(signed, current, |pattern, target| pattern.owner == target.owner);
+    wanted.extend(members.into_iter().map(|member| (member.id.clone(), member)));
+    place_targets(signed, &current.targets, wanted)
+}
+
+/// Returns a policy file's genesis with the members that it would have at first in the cluster of `current`. It is for
+/// reports and backtests, whose owners may be placeholders.
+#[must_use]
+pub fn preview_members(file: &Genesis, current: &Genesis) -> Genesis {
+    let targets = file.targets.iter().cloned().chain(members_under(file, current, |_, _| true));
+    file.with_targets(targets.collect()).unwrap_or_else(|_| file.clone())
+}
+
+/// Returns the targets of `current` that have no row in `signed` and fit one of its patterns, as its members.
+fn members_under(signed: &Genesis, current: &Genesis, may_own: fn(&Pattern, &Target) -> bool) -> Vec<Target> {
+    let mut by_pattern: BTreeMap<&str, Vec<Target>> = BTreeMap::new();
+    for (_, target) in current.present_targets().filter(|(_, target)| signed.target(&target.id).is_none()) {
+        let Some(pattern) = signed.covering_pattern(&target.id).filter(|pattern| may_own(pattern, target))
+        else {
+            continue;
+        };
+        let members = by_pattern.entry(pattern.name()).or_default();
+        let member = pattern.member(&pattern.object_name(target), target.kind.initial_state()).ok();
+        let has_capacity = members.len() < pattern.max_members as usize;
+        members.extend(member.filter(|member| {
+            has_capacity && member.id == target.id && signed.check_fits_templates(member).is_ok()
+        }));
+    }
+    by_pattern.into_values().flatten().collect()
+}
+
+/// Checks that a row which replaces a member keeps its kind and owner, because it also keeps its plans.
+fn check_override(row: &Target, current: &Target) -> Result<(), String> {
+    let is_alike = row.owner == current.owner && row.kind.accepts_state_kind(current.kind.initial_state());
+    current.pattern().filter(|_| !is_alike).map_or(Ok(()), |pattern| {
+        Err(format!(
+            "target {} is a member of the pattern {pattern}, so a row for it must keep its kind and owner; to change \
+             those, first add it to the pattern's `except`",
+            row.id
+        ))
+    })
+}

@@ -1,0 +1,101 @@
+//! Decides the requests that bind and unbind agent keys (rules FOLD-O10, FOLD-O11, FOLD-O19 and FOLD-M8).
+
+use std::sync::Arc;
+
+use super::{OperatorState, not_permitted_refusal};
+use crate::{
+    fold::{epoch_context::EpochContext, target_controls::TargetControls},
+    log::refusal::OperatorRefusal,
+    operator_request::OperatorAction,
+};
+use quorate_documents::{genesis::Genesis, root::Operator};
+use quorate_types::{Digest, PublicKey, TargetId};
+
+/// What a key is bound to.
+#[derive(Clone, Copy)]
+pub(super) enum KeyHome<'a> {
+    /// The listed target at this index.
+    Target(usize),
+    /// The pattern with this name, and so all its members.
+    Pattern(&'a str),
+}
+
+impl OperatorState {
+    /// Returns each target or pattern that the request names, with its controls after the request.
+    pub(super) fn changed_keys<'a>(
+        &self,
+        action: &OperatorAction,
+        operator: &Operator,
+        parties: EpochContext<'a>,
+    ) -> Result<Vec<(KeyHome<'a>, TargetControls)>, OperatorRefusal> {
+        let find = |target| self.find_key_home(target, operator, parties.genesis);
+        if let OperatorAction::BindAgent { target, ed25519, replaces } = action {
+            let (home, controls) = find(target)?;
+            let key = parse_agent_key(*ed25519, parties)?;
+            controls.check_can_bind_key(key.id(), *replaces)?;
+            Ok(vec![(home, controls.with_agent_key_change(Some(key), *replaces)?)])
+        } else if let OperatorAction::UnbindAgent { target, keyid } = action {
+            let (home, controls) = find(target)?;
+            controls.check_can_unbind_key(*keyid)?;
+            Ok(vec![(home, controls.with_agent_key_change(None, Some(*keyid))?)])
+        } else if let OperatorAction::ChangeAgents { targets, bind, unbind } = action {
+            let bind = bind.map(|raw| parse_agent_key(raw, parties)).transpose()?;
+            let change = |target| {
+                let (home, controls) = find(target)?;
+                Ok((home, controls.with_agent_key_change(bind, *unbind)?))
+            };
+            targets.iter().map(change).collect()
+        } else {
+            Ok(Vec::new())
+        }
+    }
+
+    pub(super) fn store_keys(&mut self, home: KeyHome<'_>, controls: TargetControls, genesis: &Genesis) {
+        if genesis.rules.refuses_unbound_keys() {
+            self.remember_unbound_keys(&controls);
+        }
+        match home {
+            KeyHome::Target(index) => self.targets[index] = Arc::new(controls),
+            KeyHome::Pattern(name) => self.set_pattern_controls(name, controls, genesis),
+        }
+    }
+
+    /// Returns the target or pattern that has this name in a request, if the operator acts for its owner.
+    fn find_key_home<'a>(
+        &self,
+        id: &TargetId,
+        operator: &Operator,
+        genesis: &'a Genesis,
+    ) -> Result<(KeyHome<'a>, &TargetControls), OperatorRefusal> {
+        let unknown = || OperatorRefusal::UnknownTarget(id.clone());
+        let (home, owner, controls) = if let Some(pattern) = genesis.pattern_for_stand_in(id) {
+            (KeyHome::Pattern(pattern.name()), &pattern.owner, self.pattern_controls(pattern.name()))
+        } else {
+            let index = genesis.target_index(id).ok_or_else(unknown)?;
+            let target = &genesis.targets[index];
+            if let Some(pattern) = target.pattern() {
+                return Err(OperatorRefusal::BadTargets(format!(
+                    "{id} has the keys of its pattern; change them with --target '{pattern}'"
+                )));
+            }
+            (KeyHome::Target(index), &target.owner, self.target(index))
+        };
+        if *owner != operator.owner {
+            return Err(not_permitted_refusal(operator, id, owner, ""));
+        }
+        Ok((home, controls.ok_or_else(unknown)?))
+    }
+}
+
+/// Parses an agent key, and checks that it does not belong to a replica, operator or owner (FOLD-O10).
+fn parse_agent_key(ed25519: Digest, parties: EpochContext<'_>) -> Result<PublicKey, OperatorRefusal> {
+    let key = PublicKey::from_bytes(ed25519.as_bytes()).map_err(OperatorRefusal::BadKey)?;
+    let is_proposer = parties.genesis.governance.proposer_by_key(key.id()).is_some();
+    if is_proposer
+        || parties.committee.index_of(&key).is_some()
+        || parties.operators.is_operator_or_owner(&key)
+    {
+        return Err(OperatorRefusal::KeyTaken);
+    }
+    Ok(key)
+}

@@ -1,0 +1,64 @@
+//! The part of a target's record that limits its next plans, which a member keeps while it is retired (rule FOLD-M7).
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::collections::BTreeMap;
+
+use super::TargetRecord;
+use crate::{
+    fold::provenance::PlanAuthor,
+    windows::{
+        restraints::TargetBlockers,
+        snapshot::{RecentPlan, TrackRecord},
+    },
+};
+use quorate_documents::{genesis::PLAN_HISTORY_RETENTION, plan::DesiredState, policy::Target};
+use quorate_types::UnixMillis;
+
+#[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
+pub(in crate::fold) struct RecentHistory {
+    plans: Vec<RecentPlan>,
+    records: BTreeMap<String, TrackRecord>,
+    restraints: TargetBlockers,
+    undone: Option<UnixMillis>,
+    paused_by: Option<PlanAuthor>,
+}
+
+impl RecentHistory {
+    /// Returns whether forgetting it could allow a plan sooner.
+    pub(in crate::fold) fn restrains(&self, now: UnixMillis) -> bool {
+        let changes =
+            self.plans.last().map(|plan| plan.at).into_iter().chain(self.restraints.changed_by_hand);
+        changes.max().is_some_and(|at| now.since(at) < PLAN_HISTORY_RETENTION)
+            || self.restraints.has_too_many_undone_plans()
+            || self.records.values().any(|record| record.failures_in_a_row > 0)
+    }
+}
+
+impl TargetRecord {
+    pub(in crate::fold) fn recent_history(&self) -> RecentHistory {
+        RecentHistory {
+            plans: self.state.recent_plans.clone(),
+            records: self.state.records.clone(),
+            restraints: self.tracking.restraints,
+            undone: self.tracking.undone,
+            paused_by: self.provenance.as_ref().and_then(|provenance| provenance.paused_by.clone()),
+        }
+    }
+
+    /// Gives a returning member its history. `is_policy` tells which policies still exist.
+    pub(in crate::fold) fn restore_history(
+        &mut self,
+        history: RecentHistory,
+        member: &Target,
+        is_policy: impl Fn(&str) -> bool,
+    ) {
+        self.state.recent_plans = history.plans;
+        self.state.records = history.records.into_iter().filter(|(policy, _)| is_policy(policy)).collect();
+        self.tracking.restraints = history.restraints;
+        self.tracking.undone = history.undone;
+        if let Some(provenance) = &mut self.provenance {
+            provenance.paused_by =
+                history.paused_by.filter(|_| member.kind.initial_state() == DesiredState::Paused {});
+        }
+    }
+}

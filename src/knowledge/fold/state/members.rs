@@ -1,0 +1,150 @@
+//! Applies agents' object lists, and changes the members of patterns in batches (rules FOLD-M3 to FOLD-M7).
+
+use std::collections::BTreeMap;
+
+use super::ReplicatedState;
+use crate::{
+    fold::{
+        inventory::Inventory,
+        membership::{place_targets, present_targets_by_id},
+        record::recent_history::RecentHistory,
+        removed_stops::MAX_REMOVED_STOPPED_TARGETS,
+        target_controls::TargetControls,
+    },
+    log::{change::FoldChange, refusal::ReceiptRefusal},
+};
+use quorate_documents::{
+    object_list::{LIST_LIFETIME, ObjectList},
+    pattern::Pattern,
+    policy::{Target, TargetKind},
+};
+use quorate_types::{TargetId, UnixMillis};
+
+impl ReplicatedState {
+    /// Returns what agents have listed for the patterns.
+    #[must_use]
+    pub const fn inventory(&self) -> &Inventory {
+        &self.inventory
+    }
+
+    /// Verifies and stores an agent's list (FOLD-M3).
+    pub(super) fn apply_object_list(&mut self, envelope: &[u8], changes: &mut Vec<FoldChange>) {
+        let agents =
+            |pattern: &str| self.operations.pattern_controls(pattern).map(TargetControls::bound_agent_keys);
+        let refused =
+            |why: String| FoldChange::ReceiptRefused { target: None, why: ReceiptRefusal::NotVerified(why) };
+        let (list, signer) = match ObjectList::verify(envelope, agents, self.committee.cluster()) {
+            Ok(verified) => verified,
+            Err(error) => return changes.push(refused(format!("invalid object list: {error}"))),
+        };
+        let Some(now) = self.agreed.now() else { return };
+        if now.since(list.at).max(list.at.since(now)) > LIST_LIFETIME {
+            return changes.push(refused("an object list has expired, or is dated in the future".to_owned()));
+        }
+        self.inventory.record_list(list, signer, &self.genesis, now);
+        self.change_members(changes);
+    }
+
+    /// Adds and retires the members that are due, if enough time has passed since the last batch (FOLD-M6).
+    pub(super) fn change_members(&mut self, changes: &mut Vec<FoldChange>) {
+        let Some(now) = self.agreed.now().filter(|now| self.inventory.is_batch_due(&self.genesis, *now))
+        else {
+            return;
+        };
+        let mut free_stops =
+            (MAX_REMOVED_STOPPED_TARGETS / 2).saturating_sub(self.operations.removed.0.len());
+        let mut joining: Vec<Target> = Vec::new();
+        let mut retiring: Vec<TargetId> = Vec::new();
+        for pattern in self.genesis.patterns() {
+            retiring.extend(self.members_to_retire(pattern, now, &mut free_stops));
+            let new = self.inventory.take_joining(pattern, &self.genesis);
+            if !new.is_empty() {
+                let capacity = (pattern.max_members as usize)
+                    .saturating_sub(self.genesis.members(pattern.name()).count());
+                joining.extend(new.into_values().take(capacity));
+            }
+        }
+        if joining.is_empty() && retiring.is_empty() {
+            return;
+        }
+        self.inventory.record_batch(now);
+        let mut staying = present_targets_by_id(&self.genesis);
+        for id in &retiring {
+            staying.remove(id);
+        }
+        let place = |targets| place_targets(&self.genesis, &self.genesis.targets, targets);
+        let mut genesis = None;
+        // A pattern whose new members do not fit must not keep out those of others.
+        for members in joining.chunk_by(|one, other| one.pattern() == other.pattern()) {
+            let mut wanted = staying.clone();
+            wanted.extend(members.iter().map(|member| (member.id.clone(), member.clone())));
+            match place(wanted.clone()) {
+                Ok(placed) => (staying, genesis) = (wanted, Some(placed)),
+                Err(why) => self.inventory.record_refused_batch(members, &why),
+            }
+        }
+        let genesis = genesis.or_else(|| place(staying).ok());
+        if let Some(genesis) = genesis.filter(|genesis| genesis.targets != self.genesis.targets) {
+            self.change_policies(genesis, &BTreeMap::new(), changes);
+            self.refresh_shard_metadata(changes);
+        }
+    }
+
+    /// Returns the missing members whose retirement ends no stop, halt, hold or cooldown (FOLD-M5, FOLD-M7).
+    fn members_to_retire(&self, pattern: &Pattern, now: UnixMillis, free_stops: &mut usize) -> Vec<TargetId> {
+        let mut due = self.inventory.due_to_retire(pattern.name(), now);
+        if due.is_empty() {
+            return due;
+        }
+        let mut capacity_to_remember = self.inventory.capacity_to_remember(pattern.name(), now);
+        due.retain(|id| {
+            let Some(index) = self.genesis.target_index(id) else { return false };
+            let is_needed = self.halted_templates().values().any(|halt| halt.targets.contains(id))
+                || self.proposals.holder(id).is_some();
+            let stops = usize::from(self.operations.target(index).is_some_and(TargetControls::is_stopped));
+            let histories =
+                usize::from(self.targets.recent_history(index).is_some_and(|history| history.restrains(now)));
+            if is_needed || stops > *free_stops || histories > capacity_to_remember {
+                return false;
+            }
+            *free_stops -= stops;
+            capacity_to_remember -= histories;
+            true
+        });
+        due
+    }
+
+    /// Updates what belongs to patterns after the targets have changed from `before`. The records of removed members
+    /// must still be intact. Returns the index and the history of each member that has returned (FOLD-M7, FOLD-M9).
+    pub(super) fn update_members(&mut self, before: &[Target]) -> Vec<(usize, RecentHistory)> {
+        let mut returned = Vec::new();
+        if !self.genesis.rules.has_patterns() {
+            return returned;
+        }
+        let now = self.agreed.now().unwrap_or_default();
+        self.operations.update_patterns(&self.genesis);
+        for (index, target) in self.genesis.targets.iter().enumerate() {
+            let former = before.get(index).filter(|former| former.kind != TargetKind::Removed);
+            if former == Some(target) {
+                continue;
+            }
+            if target.kind == TargetKind::Removed {
+                if let Some((former, history)) = former.zip(self.targets.recent_history(index)) {
+                    self.inventory.remember(former, history, now);
+                }
+                continue;
+            }
+            self.operations.update_member(index, target, former, (&self.genesis, &self.operators));
+            returned.extend(self.inventory.recall(&target.id).map(|history| (index, history)));
+        }
+        self.remove_outdated_lists();
+        returned
+    }
+
+    pub(super) fn remove_outdated_lists(&mut self) {
+        let is_bound = |pattern: &str, key| {
+            self.operations.pattern_controls(pattern).is_some_and(|keys| keys.is_bound(key))
+        };
+        self.inventory.remove_outdated(&self.genesis, is_bound, self.agreed.now().unwrap_or_default());
+    }
+}
