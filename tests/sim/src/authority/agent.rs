@@ -4,9 +4,10 @@ use super::{
     model::{Answer, Event, State},
     replica::Replica,
     script::Target,
-    setup::{agent_key, id_of, to_desired, to_state},
+    setup::{DAGS, agent_key, id_of, to_desired, to_state},
 };
 use quorate_documents::{
+    object_list::{ListedObject, ObjectList},
     plan::DesiredState,
     receipt::ReceiptOutcome,
     state_report::{StateReport, TargetObservation, TargetReadResult},
@@ -125,6 +126,25 @@ impl Agent {
             self.memory.remove_accepted_receipt();
         }
         Some(Event::Answered(self.target, seq, answer))
+    }
+
+    /// Lists an engine that has the first DAG, and this agent's if it `exists`.
+    pub(super) fn list_objects(&self, replica: &mut Replica, exists: bool, at: UnixMillis) {
+        let state = replica.state();
+        let id = id_of(self.target);
+        let mut list = ObjectList::new(state.committee().cluster(), at, DAGS);
+        list.listed = 1 + u32::from(exists);
+        match state.genesis().target(&id) {
+            None if exists => list.new.push(ListedObject {
+                name: vec!["b".to_owned()],
+                state: to_desired(self.target, self.state),
+            }),
+            Some(_) if !exists => list.missing.extend([id]),
+            None | Some(_) => {}
+        }
+        replica
+            .pending
+            .push(ControlCommand::ObjectList { envelope: list.sign(agent_key()).to_json() }.encode());
     }
 
     /// Reports the target's state if the cluster would learn something from it.

@@ -4,6 +4,7 @@
 //! agent rules, and after every step both must agree on what each agent may apply and undo.
 
 mod agent;
+mod membership;
 mod model;
 mod replica;
 mod requests;

@@ -1,11 +1,15 @@
-//! The reference model: what docs/authority.md and docs/proposals.md promise. It uses no production code or type.
+//! The reference model: what docs/authority.md, docs/proposals.md and docs/fleets.md promise. It uses no production
+//! code or type.
 //!
 //! The model does not plan. It is told what was requested, logged and applied, and states what must be allowed or
 //! refused. Where the docs leave an answer open, it returns `None`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::script::{Configuration, Person, Scope, Setting, Target};
+use super::{
+    membership::Membership,
+    script::{Configuration, Person, Scope, Setting, Target},
+};
 
 pub(super) const PLANS_PER_HOUR: u32 = 4;
 pub(super) const APPROVE_WITHIN: u64 = 60;
@@ -86,6 +90,12 @@ pub(super) enum Event {
     Answered(Target, u64, Answer),
     ChangedByHand(Target, State),
     ScopeChanged(Person, Scope),
+    /// The agent's list shows whether the engine has the second DAG.
+    Listed {
+        exists: bool,
+    },
+    /// The second DAG has joined its pattern, or was retired.
+    MembersChanged,
 }
 
 #[derive(Clone, Debug)]
@@ -146,6 +156,7 @@ pub(super) struct Model {
     paused_by_person: BTreeSet<Target>,
     proposals: BTreeMap<ProposalId, Proposal>,
     targets: BTreeMap<Target, TargetModel>,
+    membership: Membership,
 }
 
 type Check = Result<(), String>;
@@ -159,6 +170,10 @@ impl Model {
         Self { scopes: [(Person::Pager, Scope::StopOnly)].into(), ..Self::default() }
     }
 
+    pub(super) fn is_present(&self, target: Target) -> bool {
+        self.configuration.targets.contains(&target) || target == Target::DagB && self.membership.is_member
+    }
+
     /// Returns whether the target's agent may apply its newest plan.
     pub(super) fn may_apply(&self, target: Target) -> bool {
         self.newest(target).is_some_and(|newest| {
@@ -170,7 +185,7 @@ impl Model {
 
     /// Returns whether the target's agent, which finds it in `state`, rolls back when its heads are stale.
     pub(super) fn may_undo(&self, target: Target, state: State) -> Option<bool> {
-        if self.is_stopped(target) || !self.configuration.targets.contains(&target) {
+        if self.is_stopped(target) || !self.is_present(target) {
             return Some(false);
         }
         // The agent of a target that was added again may remember a plan that the cluster has forgotten.
@@ -211,6 +226,10 @@ impl Model {
             Event::Window(now) => {
                 self.stops.retain(|_, until| until.is_none_or(|until| until > *now));
                 self.check_due_undos()?;
+                let may_be_held = self.targets.get(&Target::DagB).is_some_and(|model| {
+                    model.plans.iter().any(|logged| matches!(logged.plan.author, Author::Proposal(_)))
+                });
+                self.membership.check_progress(self.now, may_be_held)?;
             }
             Event::Decided { by, request, signed_at, decided_at, is_accepted } => {
                 let is_expired = *decided_at > signed_at + REQUEST_LIFETIME;
@@ -245,6 +264,11 @@ impl Model {
             }
             Event::Answered(target, seq, answer) => self.record_answer(*target, *seq, *answer),
             Event::ChangedByHand(target, state) => self.record_change(*target, *state, true),
+            Event::Listed { exists } => {
+                let has_row = self.configuration.targets.contains(&Target::DagB);
+                self.membership.record_list(self.now, *exists && !has_row);
+            }
+            Event::MembersChanged => self.change_members()?,
             Event::ScopeChanged(person, scope) => drop(self.scopes.insert(*person, *scope)),
         }
         self.withdraw_forbidden_plans();
@@ -307,7 +331,11 @@ impl Model {
     fn bot_targets(&self) -> Vec<Target> {
         let is_granted =
             |target: &Target| *target != Target::Pool || !self.configuration.has(Setting::BotOnlyForDags);
-        self.configuration.targets.iter().copied().filter(is_granted).collect()
+        [Target::Pool, Target::DagA, Target::DagB]
+            .into_iter()
+            .filter(|target| self.is_present(*target))
+            .filter(is_granted)
+            .collect()
     }
 
     fn may_propose(&self, person: Person, target: Target) -> bool {
@@ -341,7 +369,7 @@ impl Model {
         let at_most = |is_allowed: bool| (!is_allowed).then_some(false);
         match request {
             Request::Stop { target, .. } => {
-                Some(is_active && self.covers(by, *target) && self.configuration.targets.contains(target))
+                Some(is_active && self.covers(by, *target) && self.is_present(*target))
             }
             // A resume also ends a backoff.
             Request::Resume(target) if !self.is_stopped(*target) => at_most(self.may_decide(by, *target)),
@@ -422,7 +450,22 @@ impl Model {
         }
     }
 
+    fn change_members(&mut self) -> Check {
+        self.membership.check_change(self.now)?;
+        if self.membership.is_member {
+            return Ok(());
+        }
+        // A retired member has no plan, but its stops and its used budget stay.
+        let retired = self.target(Target::DagB);
+        require(retired.undo.is_none(), "a member was retired while a proposal held it")?;
+        retired.plans.clear();
+        retired.unanswered_since = None;
+        Ok(())
+    }
+
     fn configure(&mut self, new: &Configuration) {
+        let was_present = self.is_present(Target::DagB);
+        self.membership.configure(new.has_pattern && !new.targets.contains(&Target::DagB), was_present);
         let old = std::mem::replace(&mut self.configuration, new.clone());
         let has_changed = |author| {
             let settings: &[Setting] = match author {
@@ -434,7 +477,8 @@ impl Model {
             };
             settings.iter().any(|setting| old.has(*setting) != new.has(*setting))
         };
-        self.targets.retain(|target, _| new.targets.contains(target));
+        self.targets
+            .retain(|target, _| new.targets.contains(target) || new.has_pattern && *target == Target::DagB);
         for target in self.targets.values_mut() {
             target.plans.iter_mut().for_each(|logged| logged.is_withdrawn |= has_changed(logged.plan.author));
             target.undo.take_if(|undo| has_changed(undo.plan.author));
@@ -546,7 +590,7 @@ impl Model {
         let other = if target == Target::DagA { Target::DagB } else { Target::DagA };
         let is_other_changing = open_plan(other).is_some_and(|open| !open.plan.is_rollback);
         require(
-            !is_other_changing || self.configuration.has(Setting::PauseInShadow),
+            !is_other_changing || self.configuration.has(Setting::PauseInShadow) || self.membership.is_member,
             "two DAGs are changing at once",
         )
     }

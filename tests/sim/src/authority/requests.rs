@@ -106,7 +106,7 @@ pub(super) fn for_configuration(
     let in_force = genesis.declared_policies();
     let policies = setup::policies(&wanted);
     let governance = setup::governance(&wanted);
-    let targets = TargetChange::from_difference(&genesis.targets, &setup::targets(&wanted));
+    let targets = TargetChange::from_difference(&genesis.signed_targets(), &setup::targets(&wanted));
     if targets.is_none() && policies == in_force && governance == genesis.governance {
         return None;
     }

@@ -6,6 +6,7 @@ use strum::VariantArray as _;
 
 use super::{
     agent::{Agent, Heads},
+    membership::LIST_INTERVAL,
     model::{Author, Event, Model, PAUSED, Plan, RUNNING, Request},
     replica::Replica,
     requests,
@@ -44,6 +45,9 @@ pub(super) struct Run<'a> {
     scopes: BTreeMap<Person, Scope>,
     clock: u64,
     counter: u64,
+    /// Whether the engine has the second DAG.
+    has_object: bool,
+    listed_at: u64,
     signed: Option<Signed>,
     was_accepted: bool,
     /// The operations that happened while each outstanding plan was valid.
@@ -81,6 +85,8 @@ impl<'a> Run<'a> {
             scopes,
             clock: START,
             counter: 0,
+            has_object: true,
+            listed_at: 0,
             signed: None,
             was_accepted: false,
             operations: BTreeMap::new(),
@@ -134,6 +140,8 @@ impl<'a> Run<'a> {
             }
             Step::Remove(target) => wanted.targets.retain(|other| *other != target),
             Step::Add(target) => wanted.targets.extend((!wanted.targets.contains(&target)).then_some(target)),
+            Step::TogglePattern => wanted.has_pattern ^= true,
+            Step::ToggleObject => self.has_object ^= true,
             Step::SetScope(person, scope) => {
                 self.scopes.insert(person, scope);
                 self.observe(&Event::ScopeChanged(person, scope))?;
@@ -204,8 +212,23 @@ impl<'a> Run<'a> {
         for _ in 0..windows {
             self.clock += WINDOW;
             self.settle()?;
+            self.list_objects()?;
         }
         Ok(())
+    }
+
+    fn list_objects(&mut self) -> Check {
+        let agent = &self.agents[Target::DagB as usize];
+        if !agent.is_alive
+            || !self.model.configuration.has_pattern
+            || self.clock < self.listed_at + LIST_INTERVAL
+        {
+            return Ok(());
+        }
+        self.listed_at = self.clock;
+        agent.list_objects(&mut self.replica, self.has_object, at_second(self.clock));
+        self.observe(&Event::Listed { exists: self.has_object })?;
+        self.settle()
     }
 
     /// Commits the next root, and waits for the new epoch's first head.
@@ -227,7 +250,7 @@ impl<'a> Run<'a> {
 
     /// Changes the target outside quorate. Only a live agent can notice that.
     fn change_by_hand(&mut self, target: Target) -> Check {
-        if !self.agents[target as usize].is_alive || !self.model.configuration.targets.contains(&target) {
+        if !self.agents[target as usize].is_alive || !self.model.is_present(target) {
             return Ok(());
         }
         // An observation must be later than the agent's previous one.
@@ -347,6 +370,7 @@ impl<'a> Run<'a> {
                 self.log(|| format!("    refused: {why}"));
                 self.outcome(request.as_ref().map(|(digest, _)| *digest), false)?
             }
+            FoldChange::PoliciesChanged(change) if !change.is_signed() => Event::MembersChanged,
             FoldChange::RootRefused(why) => return Err(format!("the root was refused: {why}")),
             FoldChange::Malformed => return Err("a command is malformed".to_owned()),
             _ => return Ok(()),

@@ -52,7 +52,10 @@ pub(super) enum Setting {
 /// The signed configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Configuration {
+    /// The targets that have a row.
     pub(super) targets: Vec<Target>,
+    /// Whether a pattern covers the DAGs, so that the second one can be a member while it has no row.
+    pub(super) has_pattern: bool,
     pub(super) limits: PoolLimits,
     pub(super) settings: Vec<Setting>,
     /// The second at which a freeze of all targets begins. It has no end.
@@ -70,7 +73,13 @@ const WIDE: PoolLimits = PoolLimits { min: 2, max: 12, step: 4 };
 
 impl Default for Configuration {
     fn default() -> Self {
-        Self { targets: Target::VARIANTS.to_vec(), limits: WIDE, settings: Vec::new(), frozen_from: None }
+        Self {
+            targets: Target::VARIANTS.to_vec(),
+            has_pattern: false,
+            limits: WIDE,
+            settings: Vec::new(),
+            frozen_from: None,
+        }
     }
 }
 
@@ -103,6 +112,9 @@ pub(super) enum Step {
     Freeze(Option<u64>),
     Remove(Target),
     Add(Target),
+    TogglePattern,
+    /// Deletes the second DAG in its engine, or creates it again.
+    ToggleObject,
     SetScope(Person, Scope),
     NewRoot,
     /// Nothing is committed for a while. A request may have been signed just before.
@@ -141,6 +153,7 @@ pub enum Operation {
     Scopes,
     Remove,
     Add,
+    Members,
     NewRoot,
     Outage,
     Agent,
@@ -166,6 +179,7 @@ impl Step {
             Self::Freeze(_) => Operation::Calendars,
             Self::Remove(_) => Operation::Remove,
             Self::Add(_) => Operation::Add,
+            Self::TogglePattern | Self::ToggleObject => Operation::Members,
             Self::SetScope(..) => Operation::Scopes,
             Self::NewRoot => Operation::NewRoot,
             Self::Outage { .. } => Operation::Outage,
@@ -203,7 +217,24 @@ pub(super) fn generate(seed: u64) -> Vec<Step> {
             steps.push(Step::Wait { windows: pick(&mut rng, &[1, 1, 1, 2, 2, 4, 7]) });
         }
     }
-    steps
+    with_members(steps, &mut Stream::new(seed, Cause::Scenario, 1))
+}
+
+/// In some sequences, makes the second DAG a member, and lets it come and go.
+fn with_members(steps: Vec<Step>, rng: &mut Stream) -> Vec<Step> {
+    if !rng.chance(300) {
+        return steps;
+    }
+    let mut mixed = vec![Step::TogglePattern, Step::Remove(Target::DagB)];
+    for step in steps {
+        mixed.push(step);
+        if rng.chance(150) {
+            mixed.push(if rng.chance(150) { Step::TogglePattern } else { Step::ToggleObject });
+            // Retirement takes thirty windows, and the later steps may complete them.
+            mixed.extend(rng.chance(400).then(|| Step::Wait { windows: pick(rng, &[4, 28, 35]) }));
+        }
+    }
+    mixed
 }
 
 /// Returns steps after which there is something to release, add or enable while the pool's plan is outstanding.

@@ -13,6 +13,7 @@ use quorate_documents::{
     genesis::{Genesis, Parameters},
     governance::{Calendar, ChangeKind, Governance, Proposer, ZoneOffsets},
     observation::{SeriesKey, SeriesSummary, WindowSummary},
+    pattern::{ObjectKind, Pattern},
     plan::{DesiredState, OnStale},
     policy::{
         self, ActionKind, Approvals, Condition, ForEach, IfWorse, Indicator, OwnersApproval, Policy,
@@ -33,6 +34,7 @@ use quorate_types::{
 pub(super) const WINDOW: u64 = 10;
 pub(super) const INITIAL_SLOTS: State = 4;
 pub(super) const BOT: &str = "bot";
+pub(super) const DAGS: &str = "e/dag/*";
 const OWNERS: [&str; 2] = ["first", "second"];
 
 /// The keys of the five signers, the two owners, the agent and the replica. Deriving them in each run would be slow.
@@ -58,8 +60,8 @@ fn raw(key: &SecretKey) -> Digest {
 pub(super) fn id_of(target: Target) -> TargetId {
     let name = match target {
         Target::Pool => "pool",
-        Target::DagA => "dag/a",
-        Target::DagB => "dag/b",
+        Target::DagA => "e/dag/a",
+        Target::DagB => "e/dag/b",
     };
     TargetId::new(name).expect("the name is valid")
 }
@@ -142,8 +144,7 @@ fn policy(name: &str, change: ActionKind, on_stale: OnStale, controls: PolicyCon
             controls,
             witnesses: Vec::new(),
         }),
-        for_each: is_template
-            .then(|| Box::new(ForEach { target: "dag/*".to_owned(), except: BTreeSet::new() })),
+        for_each: is_template.then(|| Box::new(ForEach { target: DAGS.to_owned(), except: BTreeSet::new() })),
         over: None,
     }
 }
@@ -183,7 +184,7 @@ pub(super) fn governance(configuration: &Configuration) -> Governance {
     let bot = Proposer {
         ed25519: raw(key_of(Person::Bot)),
         owner: None,
-        targets: patterns(if configuration.has(Setting::BotOnlyForDags) { "dag/*" } else { "*" }),
+        targets: patterns(if configuration.has(Setting::BotOnlyForDags) { DAGS } else { "*" }),
         changes: [
             ChangeKind::Increase,
             ChangeKind::Decrease,
@@ -201,6 +202,18 @@ pub(super) fn governance(configuration: &Configuration) -> Governance {
     let mut governance = Governance::default();
     governance.proposals.verify_within = Millis::from_secs(VERIFY_WITHIN);
     governance.proposers.insert(BOT.to_owned(), bot);
+    governance.patterns.extend(configuration.has_pattern.then(|| Pattern {
+        names: ForEach { target: DAGS.to_owned(), except: BTreeSet::new() },
+        objects: ObjectKind::AirflowDag,
+        pool: None,
+        cooldown: Millis::from_secs(WINDOW),
+        plans_per_hour: PLANS_PER_HOUR,
+        mode: PolicyMode::Act,
+        max_members: 1,
+        max_changing: 1,
+        owner: OWNERS[0].to_owned(),
+        agent: agent_key().public(),
+    }));
     if let Some(from) = configuration.frozen_from {
         let once = vec![(from / 60, from / 60 + 24 * 60)];
         let freeze = Calendar { zone: ZoneOffsets::utc(), weekly: Vec::new(), once, freezes: patterns("*") };
@@ -236,7 +249,7 @@ fn operators(scopes: &BTreeMap<Person, Scope>) -> Vec<RootOperator> {
     let operator = |person: Person| {
         let (targets, requests) = match scopes.get(&person) {
             Some(Scope::StopOnly) => (None, Some([RequestKind::Stop].into())),
-            Some(Scope::Dags) => (Some(patterns("dag/*")), None),
+            Some(Scope::Dags) => (Some(patterns(DAGS)), None),
             Some(Scope::Pool) => (Some(patterns("pool")), None),
             Some(Scope::Unlimited) | None => (None, None),
         };
