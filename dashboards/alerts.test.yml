@@ -554,6 +554,22 @@ tests:
               summary: "Replica r1 has been down or not ready for 10 minutes"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratereplicadown
 
+  - name: Objects without a target open a ticket after five minutes
+    interval: 1m
+    input_series:
+      - {series: 'quorate_committee_size{instance="r0"}', values: '1+0x10'}
+      - {series: 'quorate_committee_max_faults{instance="r0"}', values: '0+0x10'}
+      - {series: 'quorate_problem{kind="unprotected",subject="airflow/dag/*",severity="warning",instance="r0"}', values: '1+0x10'}
+    alert_rule_test:
+      - {alertname: QuorateUnprotected, eval_time: 4m, exp_alerts: []}
+      - alertname: QuorateUnprotected
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: ticket, kind: unprotected, pattern: "airflow/dag/*"}
+            exp_annotations:
+              summary: "Some of airflow/dag/* may have no target: run `quorate status`"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateunprotected
+
   - name: A halted template pages once, although its symptoms are unanswered
     interval: 1m
     input_series:

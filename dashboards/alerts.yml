@@ -247,6 +247,15 @@ groups:
           summary: "Target {{ $labels.target }} has no live agent that can read it"
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quorateagentsilent'
 
+      - alert: QuorateUnprotected
+        expr: max by (kind, pattern) (label_replace(quorate:problem{kind=~"pattern_unlisted|unprotected"}, "pattern", "$1", "subject", "(.*)"))
+        for: 5m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "Some of {{ $labels.pattern }} may have no target: run `quorate status`"
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quorateunprotected'
+
       - alert: QuoratePolicyHalted
         expr: max by (policy) (label_replace(quorate:paging{kind="policy_halted"}, "policy", "$1", "subject", "(.*)"))
         labels:
