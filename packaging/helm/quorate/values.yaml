@@ -91,6 +91,7 @@ agent:
   #     kind: deployment   # or statefulset, replicaset, cronjob, cronworkflow, PLURAL.VERSION.GROUP
   #     names: [worker]    # default: every object of this kind in the namespace
   #     list: false        # true also allows listing the objects, which saves requests; not with `names`
+  #     pattern: false     # true if a [[pattern]] covers the objects; allows listing them and their autoscalers
   #     suspend: false     # true if the agent sets spec.suspend of a PLURAL.VERSION.GROUP instead of scaling it
   rbac: []
   storage: {size: 1Gi, className: ""}

@@ -33,12 +33,17 @@ rules:
     {{- with .names }}
     resourceNames: {{ toJson . }}
     {{- end }}
-  {{- if .list }}
+  {{- if or .list .pattern }}
   {{- if .names }}
-    {{- fail "agent.rbac: `list` would reveal objects that are not in `names`; set only one of them" }}
+    {{- fail "agent.rbac: `list` or `pattern` would reveal objects that are not in `names`; set only one of them" }}
   {{- end }}
   - apiGroups: [{{ $group }}]
     resources: [{{ $plural }}]
+    verbs: [list]
+  {{- end }}
+  {{- if .pattern }}
+  - apiGroups: [autoscaling, keda.sh]
+    resources: [horizontalpodautoscalers, scaledobjects]
     verbs: [list]
   {{- end }}
   {{- end }}
