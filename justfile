@@ -236,7 +236,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life recovery-times bench-fleet bench-history postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
+    for step in docs sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life patterns pattern-churn recovery-times bench-fleet bench-history postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")
@@ -414,6 +414,18 @@ vault:
 # Test the Kubernetes actuator, discovery and logins against a real API server
 kubernetes *flags:
     tests/external/record-engines kubernetes {{flags}}
+
+# Requires Postgres, PyPI and the programs listed in tests/external/kube-server.
+# Add, rename and delete the objects of patterns in a real Airflow and a real Kubernetes API server
+patterns *flags:
+    cargo build --locked --release --bin quorate
+    PYTHONPATH="{{rig_path}}:examples/airflow" exec python3 -B tests/patterns/real_engines.py \
+        "${CARGO_TARGET_DIR:-target}/release/quorate" {{flags}}
+
+# Measure a pattern with 5,000 members and 50 changes a minute
+pattern-churn *flags:
+    cargo build --locked --release --bin quorate
+    PYTHONPATH="{{rig_path}}" exec python3 -B tests/patterns/churn.py "${CARGO_TARGET_DIR:-target}/release/quorate" {{flags}}
 
 # Requires root, helm and the programs listed in tests/external/kube-server.
 # Install the Helm chart in a real API server, and run its pods as local processes
