@@ -16,6 +16,7 @@ use quorate_documents::{
     certified::{CertificateError, Certified},
     governance::Governance,
     head::Head,
+    pattern::{display_name, is_stand_in, prefix_of},
     plan::Plan,
     receipt::{ReceiptError, VerifiedReceipt, claimed_target},
     root::{RootError, Roots, VerifiedRoot},
@@ -66,7 +67,7 @@ pub enum LineError {
     Receipt(#[from] ReceiptError),
 }
 
-/// The agent keys that were ever bound to each target.
+/// The agent keys that were ever bound to each target, or to each pattern under its stand-in's name.
 type AgentKeys = BTreeMap<TargetId, Vec<PublicKey>>;
 
 pub fn verify_export(
@@ -97,8 +98,13 @@ pub fn verify_export(
         });
     }
     let genesis = PolicyFile::read(&directory.join(POLICIES_FILE))?.genesis(&GenesisDefaults::default())?;
-    let mut keys: AgentKeys =
-        genesis.targets.iter().map(|target| (target.id.clone(), vec![target.agent])).collect();
+    let of_patterns = genesis.patterns().iter().map(|pattern| (pattern.stand_in_id(), vec![pattern.agent]));
+    let mut keys: AgentKeys = genesis
+        .targets
+        .iter()
+        .map(|target| (target.id.clone(), vec![target.agent]))
+        .chain(of_patterns)
+        .collect();
     let mut proposers = genesis.governance;
     let mut proposals_of_unknown_keys = 0;
     let requests = for_each_line(&directory.join("requests.jsonl"), |line| {
@@ -113,8 +119,13 @@ pub fn verify_export(
         Ok(verified?)
     })?;
     let mut receipts_of_unknown_keys = 0;
+    let patterns = Vec::from_iter(
+        keys.iter().filter(|(id, _)| is_stand_in(id)).map(|(id, keys)| (display_name(id), keys)),
+    );
     let receipts = for_each_line(&directory.join("receipts.jsonl"), |line| {
-        let bound = keys.get(&claimed_target(line)?).into_iter().flatten();
+        let target = claimed_target(line)?;
+        let covering = patterns.iter().filter(|(name, _)| target.as_str().starts_with(prefix_of(name)));
+        let bound = keys.get(&target).into_iter().chain(covering.map(|(_, keys)| *keys)).flatten();
         match VerifiedReceipt::verify_with_any_key(line, bound, cluster) {
             Err(ReceiptError::Envelope(EnvelopeError::UnknownKey(_))) => receipts_of_unknown_keys += 1,
             verified => drop(verified?),
@@ -178,6 +189,9 @@ fn verify_request(
     if let OperatorAction::ChangePolicies { policies, .. } = action {
         let named = policies.governance().into_iter().flat_map(|governance| governance.proposers.values());
         proposers.proposers.extend(named.map(|proposer| (proposer.ed25519.to_string(), proposer.clone())));
+        for pattern in policies.governance().into_iter().flat_map(|governance| &governance.patterns) {
+            bind(&pattern.stand_in_id(), Some(pattern.agent));
+        }
     }
     if let OperatorAction::BindAgent { target, ed25519, .. } = action {
         bind(target, parse(ed25519));
