@@ -245,7 +245,7 @@ impl Binding<'_> {
                     Ok(objects) => CheckResult::passed(
                         CheckKind::Engine,
                         name,
-                        format_args!("objects of its kind: {}", objects.len()),
+                        format_args!("the engine lists {} objects for {name}", objects.len()),
                     ),
                     Err(error) => CheckResult::failed(CheckKind::Engine, name, error, "see docs/patterns.md"),
                 });

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select_all};
 use tokio::time::Instant;
 
 pub use self::engine::EngineLister;
@@ -61,25 +61,34 @@ pub(crate) async fn report_objects(
     listers: &[EngineLister],
     owners: Option<BTreeSet<String>>,
 ) -> ! {
-    let mut reporter = ObjectReporter { context, listers, owners, errors: BTreeMap::new() };
-    loop {
-        let started = Instant::now();
-        let is_sent = reporter.send_lists().await.is_some();
-        let delay = if is_sent { Duration::from_millis(LIST_INTERVAL.as_millis()) } else { RETRY_DELAY };
-        tokio::time::sleep_until(started + delay).await;
-    }
+    let engines = (0..listers.len()).map(Some).chain([None]);
+    let reporter =
+        |engine| ObjectReporter { context, listers, engine, owners: owners.clone(), errors: BTreeMap::new() };
+    // One engine that hangs must not delay the lists of others.
+    select_all(engines.map(|engine| Box::pin(reporter(engine).run()))).await.0
 }
 
 struct ObjectReporter<'a> {
     context: &'a AgentContext,
     listers: &'a [EngineLister],
+    /// The index of the engine to list, or `None` to warn about the patterns that no engine serves.
+    engine: Option<usize>,
     owners: Option<BTreeSet<String>>,
     /// The last error of each pattern, so that it is logged once.
     errors: BTreeMap<String, String>,
 }
 
 impl ObjectReporter<'_> {
-    /// Sends one list for each of the agent's patterns. Returns `None` if too few replicas answered.
+    async fn run(mut self) -> ! {
+        loop {
+            let started = Instant::now();
+            let is_sent = self.send_lists().await.is_some();
+            let delay = if is_sent { Duration::from_millis(LIST_INTERVAL.as_millis()) } else { RETRY_DELAY };
+            tokio::time::sleep_until(started + delay).await;
+        }
+    }
+
+    /// Sends one list for each of the engine's patterns. Returns `None` if too few replicas answered.
     async fn send_lists(&mut self) -> Option<()> {
         let context = self.context;
         let known = known_targets(&*context.view.subscribe().wait_for(has_all_rosters).await.ok()?);
@@ -89,12 +98,12 @@ impl ObjectReporter<'_> {
         let mut by_listing: BTreeMap<_, Vec<&ServedPattern>> = BTreeMap::new();
         for pattern in all_patterns.iter().filter(is_own) {
             match self.listers.iter().position(|lister| lister.serves(pattern)) {
+                engine if engine != self.engine => {}
                 Some(lister) => by_listing.entry((lister, listing_scope(pattern))).or_default().push(pattern),
                 // Another agent may share the key, and an error from this one would replace its list.
                 None => self.log_new_error(&pattern.names.target, Some(no_lister_error(pattern))).await,
             }
         }
-        // One engine that hangs must not delay the lists of others.
         let sending = by_listing.into_iter().map(|((lister, _), patterns)| {
             list_and_send(context, &self.listers[lister], patterns, &all_patterns, &known)
         });

@@ -1,7 +1,7 @@
 //! Compares an engine's objects with a pattern's members.
 //!
-//! The replicas decide who joins and who is retired. Invariant: only an object that the engine does not list, or that
-//! discovery excludes, is reported as missing.
+//! The replicas decide who joins and who is retired. Invariant: only an object that the engine does not list, that
+//! discovery excludes, or that is a pool without a size, is reported as missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,8 +49,13 @@ impl Comparison<'_> {
         let mut new = Vec::new();
         for (parts, found) in objects.iter().filter(|(_, found)| !is_excluded(**found)) {
             let id = object_target_id(base_of(name), parts);
-            missing.remove(&id);
-            if self.known.contains_key(&id)
+            // A pool without a size cannot be scaled. A DAG that cannot be imported still needs its policies.
+            let has_lost_size =
+                self.pattern.objects.is_pool() && first_state(*found).is_err() && missing.contains(&id);
+            if !has_lost_size {
+                missing.remove(&id);
+            }
+            if self.known.contains_key(&id) && !has_lost_size
                 || covering_pattern(self.all_patterns, |other| &other.names, &id) != Some(self.pattern)
             {
                 continue;
@@ -150,6 +155,17 @@ mod tests {
             Vec::from_iter(skipped),
             [("it is broken", vec![id("new_broken")]), (NOT_SELECTED, vec![id("unselected")])]
         );
+    }
+
+    #[test]
+    fn a_pool_that_has_lost_its_size_is_missing_and_unprotected() {
+        let pools =
+            ServedPattern { objects: ObjectKind::PrefectWorkPool, ..pattern("a/work-pool/*", &[], 10) };
+        let id = TargetId::new("a/work-pool/etl").unwrap();
+        let known = [(id.clone(), Some("a/work-pool/*".to_owned()))].into();
+        let list =
+            compare(&[pools], &known, &[(vec!["etl".to_owned()], DiscoveredState::Unfit("no limit"))].into());
+        assert_eq!((list.missing, list.skipped["no limit"].count), ([id].into(), 1));
     }
 
     #[test]
