@@ -10,7 +10,8 @@ use std::{
 };
 
 use crate::policy_text::flat_policy_text;
-use quorate_documents::genesis::Genesis;
+use quorate_documents::{genesis::Genesis, pattern::PATTERN_LABEL};
+use quorate_knowledge::fold::preview_members;
 
 /// The tables of a policy file that contain policies.
 const POLICY_TABLES: [&str; 2] = ["policy", "conservation"];
@@ -73,7 +74,9 @@ type FlattenedEntries = BTreeMap<(String, String), BTreeMap<String, String>>;
 impl PolicyDiff {
     #[must_use]
     pub fn compute(before: &Genesis, after: &Genesis) -> Self {
-        let (old, new) = (flatten_entries(before), flatten_entries(after));
+        let old = flatten_entries(before);
+        let mut new = flatten_entries(after);
+        new.extend(rows_that_become_members(before, after));
         let all: BTreeSet<&(String, String)> = old.keys().chain(new.keys()).collect();
         let differing = all.into_iter().filter_map(|entry| diff_entry(entry, old.get(entry), new.get(entry)));
         let (policies, others): (Vec<_>, Vec<_>) =
@@ -147,6 +150,28 @@ fn changed_order(before: &Genesis, after: &Genesis) -> Option<Vec<String>> {
         .filter(|name| after.contains(name))
         .ne(after.iter().filter(|name| before.contains(name)));
     moved.then_some(after)
+}
+
+/// Returns the entries of the targets that lose their row but stay as members, each with the key `pattern`.
+fn rows_that_become_members(before: &Genesis, after: &Genesis) -> FlattenedEntries {
+    let mut patterns = BTreeMap::new();
+    let mut rows = Vec::new();
+    for (_, member) in preview_members(&after.without_members(), &before.without_members()).present_targets()
+    {
+        let mut row = member.clone();
+        if let Some(pattern) = row.labels.remove(PATTERN_LABEL) {
+            patterns.insert(("target".to_owned(), row.id.to_string()), format!("{pattern:?}"));
+            rows.push(row);
+        }
+    }
+    if rows.is_empty() {
+        return FlattenedEntries::new();
+    }
+    let mut entries = flatten_entries(&Genesis::new(after.rules, after.parameters, rows, Vec::new()));
+    entries.retain(|entry, keys| {
+        patterns.remove(entry).map(|name| keys.insert("pattern".to_owned(), name)).is_some()
+    });
+    entries
 }
 
 fn flatten_entries(genesis: &Genesis) -> FlattenedEntries {
