@@ -203,6 +203,7 @@ impl ChainWalk<'_> {
         self.shadow_obstacle(action).map_or(Ok(()), Err)?;
         self.pass(Link::Mode, "act");
         self.check_stops(action)?;
+        self.leaving_obstacle(action).map_or(Ok(()), Err)?;
         // A halt does not end by itself, so it comes before any cooldown. It allows rollbacks.
         if matches!(decision, PolicyDecision::Held { .. }) {
             self.halt(action).map_or(Ok(()), Err)?;

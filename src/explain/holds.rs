@@ -235,6 +235,11 @@ pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Bo
     }
 }
 
+pub(crate) fn leaving() -> Box<Obstacle> {
+    let detail = "the object was deleted, has lost its limit, or has an autoscaler now; the member is retired after 5m";
+    Obstacle::new((Link::Stop, Blocked), "leaving", "its target is leaving its pattern", detail)
+}
+
 pub(crate) fn at_maximum(detail: String) -> Box<Obstacle> {
     Obstacle::new((Link::Change, Blocked), "at_maximum", "the target is at its `max`", detail)
         .next("find the source of the load, or raise `max` with `quorate policy apply`")

@@ -295,7 +295,7 @@ pub enum HoldReason {
     },
     /// The target is in backoff, because its last plans were not applied.
     Unapplied {
-        /// The number of consecutive plans that were not applied.
+        /// The number of consecutive plans that were not applied, or 0 for a member that is leaving its pattern.
         times: u32,
         /// When the backoff ends.
         until: UnixMillis,
@@ -550,6 +550,7 @@ impl fmt::Display for HoldReason {
             Self::ChangedByHand { until } => {
                 write!(f, "the target was changed manually; cooldown until {}", Utc(*until))
             }
+            Self::Unapplied { times: 0, .. } => f.write_str("the target's engine no longer lists it"),
             Self::Unapplied { times, until } => {
                 write!(
                     f,

@@ -147,7 +147,11 @@ fn component_faults(status: &StatusSnapshot, context: &FaultContext<'_>) -> Vec<
         } else {
             "; the stop is kept while the target is removed"
         };
-        faults.extend(stops.iter().map(|stop| stop_fault(target, stop, note)));
+        let fault = |stop| {
+            let fault = stop_fault(target, stop, note);
+            if is_stand_in(target) { fault.next("`quorate resume --all` lifts the stop") } else { fault }
+        };
+        faults.extend(stops.iter().map(fault));
     }
     faults.extend(status.hindered.iter().filter(|blocked| blocked.by == "keeps_failing").map(|blocked| {
         let subject = Subject::Policy(blocked.policy.clone());

@@ -72,6 +72,15 @@ impl<'a> ChainWalk<'a> {
         self.inputs().any(|(_, reading)| !matches!(reading, IndicatorReading::Fresh(_)))
     }
 
+    /// Returns whether all unknown inputs have never had a value.
+    pub(super) fn awaits_a_first_value(&self) -> bool {
+        let mut inputs =
+            self.evaluation.readings(self.index).zip(self.evaluation.indicator_indexes(self.index));
+        inputs.all(|(reading, index)| {
+            reading != IndicatorReading::Unknown || !self.cycle.state().has_had_value(index)
+        })
+    }
+
     /// Returns the most serious loss among the inputs that the policy needs.
     pub(super) fn lost_input(&self) -> Option<LostInput<'a>> {
         if self.is_decided() && !self.is_low_sum() || self.policy.calendar_condition().is_some() {

@@ -63,8 +63,8 @@ pub(crate) struct Judgement {
     pub(crate) since: Option<UnixMillis>,
     /// Whether the missing series is sampled less often than values are held, so that long gaps are usual.
     pub(crate) has_rare_samples: bool,
-    /// Whether the reading is only a bound, as it is for one lookback after every start.
-    pub(crate) has_only_a_bound: bool,
+    /// Whether the reading is incomplete in the way that it is for one lookback after a start or a new selector.
+    pub(crate) may_be_warming_up: bool,
     pub(crate) obstacle: Option<Box<Obstacle>>,
     /// The problems that cause this state if they exist.
     pub(crate) causes: Vec<ProblemKey>,
@@ -78,7 +78,7 @@ impl Judgement {
             verdict,
             since: None,
             has_rare_samples: false,
-            has_only_a_bound: false,
+            may_be_warming_up: false,
             obstacle,
             causes: Vec::new(),
             consequences: Vec::new(),
@@ -224,9 +224,10 @@ impl ChainWalk<'_> {
         }
         judgement.has_rare_samples =
             matches!(lost.reading, IndicatorReading::NoSamples { since: Some(_), learned_interval_ms: 0 });
-        judgement.has_only_a_bound = lost.loss == Loss::Imprecise
-            && self.tracks_senders()
-            && lost.reading.value().is_some_and(Interval::is_unbounded);
+        let is_bound =
+            lost.loss == Loss::Imprecise && lost.reading.value().is_some_and(Interval::is_unbounded);
+        let is_unproven_absence = matches!(lost.loss, Loss::Unknown { .. }) && walk.awaits_a_first_value();
+        judgement.may_be_warming_up = self.tracks_senders() && (is_bound || is_unproven_absence);
         if let Some(source) = &lost.indicator.selector.source {
             let kinds = [ProblemKind::SourceUnreadable, ProblemKind::SourceSilent, ProblemKind::SourceLoss];
             judgement.causes.extend(kinds.map(|kind| kind.about(Subject::Source(source.to_string()))));
@@ -359,10 +360,20 @@ impl ChainWalk<'_> {
     /// Returns what keeps the policy from acting on purpose, whether or not it has a symptom.
     pub(super) fn standing_hold(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
         let state = self.cycle.state();
-        self.shadow_obstacle(action).or_else(|| self.check_stops(action).err()).or_else(|| {
+        let by_people = self.shadow_obstacle(action).or_else(|| self.check_stops(action).err());
+        by_people.or_else(|| self.leaving_obstacle(action)).or_else(|| {
             let why = calendar_hold(state.genesis(), self.policy, state.now()?)?;
             (holds::verdict(&why) == Verdict::Held).then(|| holds::obstacle(&why, self.policy, action))
         })
+    }
+
+    /// Returns the hold on a member that its engine no longer lists.
+    pub(super) fn leaving_obstacle(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
+        let state = self.cycle.state();
+        state
+            .inventory()
+            .is_leaving(state.genesis().target(&action.target)?, state.now()?)
+            .then(holds::leaving)
     }
 
     /// Returns why no plan can answer the symptom, if that is so.

@@ -40,8 +40,15 @@ pub(super) fn pattern_faults(state: &ReplicatedState) -> Vec<Fault> {
             faults.push(fault(ProblemKind::PatternUnlisted, cause).shown_after(UNLISTED_DELAY));
             continue;
         };
-        let kind = if list.is_empty() { ProblemKind::Unprotected } else { ProblemKind::PatternUnlisted };
-        faults.extend(list.error.iter().map(|error| fault(kind, error).shown_after(UNLISTED_DELAY)));
+        if let Some(error) = &list.error {
+            let unusable = if list.is_empty() {
+                fault(ProblemKind::Unprotected, error)
+                    .next("check the permissions of the agent's login, or remove the pattern")
+            } else {
+                fault(ProblemKind::PatternUnlisted, error)
+            };
+            faults.push(unusable.shown_after(UNLISTED_DELAY));
+        }
         let skipped = list.skipped.iter().map(|(why, objects)| describe_skipped(why, objects));
         faults.extend(skipped.map(|cause| fault(ProblemKind::Unprotected, &cause)));
     }

@@ -71,7 +71,7 @@ const fn usual_gap(judgement: &Judgement, review: Review<'_>) -> Millis {
     let restart = review.parameters.window.times(MIN_WINDOWS_WITHOUT_DATA);
     if judgement.has_rare_samples {
         review.page_after
-    } else if judgement.has_only_a_bound {
+    } else if judgement.may_be_warming_up {
         review.parameters.longest_hold.plus(restart)
     } else {
         restart

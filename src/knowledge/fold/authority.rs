@@ -29,6 +29,8 @@ pub enum Withdrawal {
     Approver,
     #[error("it was on hold when the cluster moved to these rules")]
     EarlierRules,
+    #[error("its engine no longer lists the target, or discovery now excludes it")]
+    Leaving,
 }
 
 /// The reason why agents may not apply a target's newest plan.

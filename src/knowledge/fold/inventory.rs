@@ -95,6 +95,11 @@ impl Inventory {
         complete.peek().is_some() && complete.all(|list| list.missing.contains_key(&member.id))
     }
 
+    /// Iterates over the members that some list has missed. One may occur several times.
+    pub(super) fn missing_members(&self) -> impl Iterator<Item = &TargetId> {
+        self.patterns.values().flat_map(|known| known.lists.values()).flat_map(|list| list.missing.keys())
+    }
+
     /// Returns whether a member with this name was retired recently.
     #[must_use]
     pub fn was_retired(&self, id: &TargetId) -> bool {

@@ -390,7 +390,7 @@ impl OperatorState {
         let stopped = present
             .filter(|(index, _)| self.target(*index).is_some_and(TargetControls::is_stopped))
             .map(|(_, target)| &target.id);
-        let removed = self.removed.0.keys().filter(|id| parties.genesis.pattern_for_stand_in(id).is_none());
+        let removed = self.removed.0.keys().filter(|id| wanted.genesis.pattern_for_stand_in(id).is_none());
         let kept = stopped.chain(removed).filter(|id| wanted.genesis.target_index(id).is_none());
         if parties.genesis.rules.keeps_stops_by_name() && kept.count() > MAX_REMOVED_STOPPED_TARGETS {
             return Err(OperatorRefusal::BadTargets(format!(

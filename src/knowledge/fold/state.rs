@@ -326,11 +326,15 @@ impl ReplicatedState {
             stopped: self.stopped_targets(),
             awaiting: self.targets_awaiting_approval(closed.closed_at),
             genesis: &self.genesis,
-            restraints: PlanningBlockers {
-                proposals: self.proposal_inputs(closed.closed_at),
-                ..self.targets.restraints(&self.genesis, &self.sliding_counts)
-            },
+            restraints: self.planning_blockers(closed.closed_at),
         }
+    }
+
+    fn planning_blockers(&self, now: UnixMillis) -> PlanningBlockers {
+        let mut blockers = self.targets.restraints(&self.genesis, &self.sliding_counts);
+        blockers.proposals = self.proposal_inputs(now);
+        self.block_leaving_members(&mut blockers, now);
+        blockers
     }
 
     /// Returns the stopped targets, each with the names of the operators who stopped it, ordered by key

@@ -55,7 +55,8 @@ pub struct TargetBlockers {
     pub resets: u32,
     /// The number of consecutive plans that were not applied (FOLD-S8).
     pub unapplied: u32,
-    /// The end of the backoff after unapplied plans. The target receives no plan until then.
+    /// The end of the backoff after unapplied plans. The target receives no plan until then. In a snapshot, a member
+    /// that its engine no longer lists has one too.
     pub backoff_until: Option<UnixMillis>,
 }
 

@@ -98,6 +98,12 @@ pub(super) fn check_name(genesis: &Genesis, name: &str) -> Result<(), ApiError> 
     if genesis.policy_index(name).is_some() || known().any(|known| known == name) {
         return Ok(());
     }
+    if genesis.patterns().iter().any(|pattern| name.starts_with(pattern.prefix())) {
+        return Err(ApiError::NotFound(format!(
+            "{name:?} is not a member of a pattern now; `quorate status` shows the objects that cannot join, and \
+             `quorate history` those that were retired"
+        )));
+    }
     let suggestion =
         if name.len() <= MAX_SUGGESTED_BYTES { suggestion_suffix(name, known()) } else { String::new() };
     Err(ApiError::NotFound(format!("no policy or target is named {name:?}{suggestion}")))

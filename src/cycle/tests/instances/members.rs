@@ -13,6 +13,7 @@ use quorate_documents::{
     policy::TargetKind,
 };
 use quorate_knowledge::{
+    fold::{ApplyObstacle, Withdrawal},
     log::{change::FoldChange, command::ControlCommand},
     operator_request::{AllTargets, OperatorAction, StopMode, TargetSelection},
 };
@@ -388,4 +389,38 @@ fn a_template_for_some_future_members_cannot_need_more_approvals_than_there_are_
     let wanted = genesis(&(pattern(DAGS, "max_members = 10\nmax_changing = 10") + &narrow), "row");
     fleet.sign_policy_change(&[0], &wanted);
     assert!(fleet.last_refusal().is_some_and(|why| why.contains("approval")));
+}
+
+#[test]
+fn a_member_that_its_engine_no_longer_lists_loses_its_plan_and_gets_no_other() {
+    let mut fleet = DagFleetFixture::from_genesis(&ordinary());
+    fleet.keep_listing(3, &["a", "b", "c"]);
+    fleet.is_agent_down = true;
+    assert_eq!(fleet.fail_dags_until_plan(&["a"], 1), expected_pause_plan("a"));
+    fleet.list_dags(&["c"], &agent_key());
+    let index = fleet.current_genesis().target_index(&dag_target_id("a")).expect("it is not retired yet");
+    assert_eq!(fleet.state().apply_obstacle(index), Some(ApplyObstacle::Withdrawn(Withdrawal::Leaving)));
+    assert_eq!(fleet.fail_dags_until_plan(&["b"], 3), NO_PLANS);
+    fleet.list_dags(&["b", "c"], &agent_key());
+    assert_eq!(fleet.fail_dags_until_plan(&["b"], 1), expected_pause_plan("b"));
+}
+
+#[test]
+fn a_pattern_that_is_removed_and_added_again_keeps_the_stop_of_all_targets() {
+    let mut fleet = DagFleetFixture::from_genesis(&ordinary());
+    fleet.stop(TargetSelection::All(AllTargets::All));
+    fleet.sign_policy_change(&[0, 1], &genesis(EXAMPLE, "row"));
+    fleet.sign_policy_change(&[0, 1], &ordinary());
+    fleet.keep_listing(3, &["a"]);
+    assert_eq!(fleet.members(), ["a"]);
+    assert_eq!(fleet.fail_dags_until_plan(&["a"], 2), NO_PLANS);
+}
+
+#[test]
+fn the_diff_shows_that_a_row_in_shadow_mode_becomes_a_member_that_acts() {
+    let diff = quorate_config::PolicyDiff::compute(&genesis(EXAMPLE, "a? row"), &ordinary()).to_string();
+    assert!(
+        diff.contains("~ target airflow/dag/a") && diff.contains("pattern") && diff.contains("shadow"),
+        "{diff}"
+    );
 }

@@ -9,7 +9,7 @@ use super::{OperatorState, initial_pattern_controls};
 use crate::{fold::target_controls::TargetControls, log::refusal::OperatorRefusal};
 use quorate_documents::{
     genesis::Genesis,
-    pattern::{Pattern, display_name, is_stand_in, stand_in_for},
+    pattern::{Pattern, display_name, is_stand_in},
     policy::Target,
     root::Operators,
 };
@@ -35,15 +35,15 @@ impl OperatorState {
         listed.filter_map(|(index, _)| self.target(index)).chain(self.patterns.values())
     }
 
-    /// Adds the keys of new patterns, and drops those of removed ones. A new pattern gets the stops of the patterns
-    /// from which it takes over names.
+    /// Adds the keys of new patterns, and drops those of removed ones. A new pattern gets the stops of the present
+    /// and removed patterns from which it takes over names.
     pub(in crate::fold) fn update_patterns(&mut self, genesis: &Genesis) {
         let mut known = std::mem::replace(&mut self.patterns, initial_pattern_controls(genesis));
-        for name in known.keys() {
-            let Some(stops) = self.removed.0.get(&stand_in_for(name)).cloned() else { continue };
+        let stopped = self.removed.0.iter().filter(|(id, _)| is_stand_in(id));
+        for (name, stops) in Vec::from_iter(stopped.map(|(id, stops)| (display_name(id), stops.clone()))) {
             let is_new = |pattern: &&Pattern| !known.contains_key(pattern.name());
             for pattern in
-                genesis.patterns().iter().filter(is_new).filter(|pattern| pattern.may_overlap(name))
+                genesis.patterns().iter().filter(is_new).filter(|pattern| pattern.may_overlap(&name))
             {
                 self.removed
                     .stop_future_members(pattern, genesis.rules, |controls| stops.add_to(controls, |_| true));
@@ -51,7 +51,6 @@ impl OperatorState {
         }
         known.retain(|name, _| genesis.pattern(name).is_some());
         self.patterns.extend(known);
-        self.removed.0.retain(|id, _| !is_stand_in(id) || genesis.pattern_for_stand_in(id).is_some());
     }
 
     /// Sets the keys and stops of a target that was added or changed. `former` is its previous definition.

@@ -65,6 +65,11 @@ impl ReplicatedState {
             Some(Withdrawal::Limits)
         } else if proposal.is_none() && !self.policies.contains_key(&plan.policy) {
             Some(Withdrawal::PolicyChanged)
+        } else if proposal.is_none()
+            && plan.reason != PlanReason::Rollback
+            && self.inventory.is_leaving(target, now)
+        {
+            Some(Withdrawal::Leaving)
         } else if controls.is_approval_denied() {
             Some(Withdrawal::Rejected)
         } else if self.targets.is_withdrawn(index) {
@@ -172,10 +177,14 @@ impl ReplicatedState {
     /// Decides again for the targets that the changes of one command affect, and starts new heads (FOLD-U4).
     /// `earlier` is the agreed time before the command.
     pub(super) fn update_authority(&mut self, earlier: Option<UnixMillis>, changes: &mut Vec<FoldChange>) {
-        if !self.genesis.rules.derives_modes() {
-            return;
+        if self.genesis.rules.derives_modes() {
+            self.decide_again(self.affected_targets(earlier, changes), changes);
         }
-        for index in self.affected_targets(earlier, changes) {
+    }
+
+    /// Decides again for the targets at these indexes, and starts new heads.
+    pub(super) fn decide_again(&mut self, indexes: BTreeSet<usize>, changes: &mut Vec<FoldChange>) {
+        for index in indexes {
             let before = self.operations.target(index).map(TargetControls::mode);
             let was_unapproved = self.operations.target(index).is_some_and(TargetControls::lacks_approvals);
             if let Some(withdrawal) = self.store_authority(index) {
@@ -268,6 +277,7 @@ impl ReplicatedState {
             Withdrawal::Shadow
             | Withdrawal::Limits
             | Withdrawal::PolicyChanged
+            | Withdrawal::Leaving
             | Withdrawal::Author(_)
             | Withdrawal::Approver => TargetUpdate::PlanWithdrawn(plan.seq),
         };

@@ -12,9 +12,10 @@ use crate::{
         target_controls::TargetControls,
     },
     log::{change::FoldChange, refusal::ReceiptRefusal},
+    windows::restraints::PlanningBlockers,
 };
 use quorate_documents::{
-    object_list::{LIST_LIFETIME, ObjectList},
+    object_list::{LIST_INTERVAL, LIST_LIFETIME, ObjectList},
     pattern::Pattern,
     policy::{Target, TargetKind},
 };
@@ -41,8 +42,20 @@ impl ReplicatedState {
         if now.since(list.at).max(list.at.since(now)) > LIST_LIFETIME {
             return changes.push(refused("an object list has expired, or is dated in the future".to_owned()));
         }
+        let missing = list.missing.iter().filter_map(|id| self.genesis.target_index(id)).collect();
         self.inventory.record_list(list, signer, &self.genesis, now);
+        self.decide_again(missing, changes);
         self.change_members(changes);
+    }
+
+    /// Keeps policies from planning for the members that their engine no longer lists. Another controller may have
+    /// taken them over (FOLD-M5).
+    pub(super) fn block_leaving_members(&self, blockers: &mut PlanningBlockers, now: UnixMillis) {
+        let members = self.inventory.missing_members().filter_map(|id| self.genesis.target(id));
+        for member in members.filter(|member| self.inventory.is_leaving(member, now)) {
+            let own = blockers.targets.entry(member.id.clone()).or_default();
+            own.backoff_until = own.backoff_until.max(Some(now.plus(LIST_INTERVAL)));
+        }
     }
 
     /// Adds and retires the members that are due, if enough time has passed since the last batch (FOLD-M6).

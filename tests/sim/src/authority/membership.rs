@@ -35,6 +35,11 @@ impl Membership {
         self.listed_at = now;
     }
 
+    /// Returns whether a live agent no longer lists the member.
+    pub(super) const fn is_leaving(&self, now: u64) -> bool {
+        self.missing_since.is_some() && now <= self.listed_at + LIST_LIFETIME
+    }
+
     fn is_due_to_retire(&self, now: u64) -> bool {
         now <= self.listed_at + LIST_LIFETIME
             && self.missing_since.is_some_and(|since| self.listed_at >= since + RETIRE_AFTER)

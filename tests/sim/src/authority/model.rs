@@ -498,6 +498,7 @@ impl Model {
         });
         let mut approvers =
             proposal.into_iter().flat_map(|proposal| &proposal.approvers).chain(&logged.approver);
+        let is_by_policy = !plan.is_rollback && !matches!(plan.author, Author::Proposal(_));
         let objections = [
             (self.is_stopped(target), "its target is stopped"),
             (self.is_in_shadow(target, plan.author), "shadow mode"),
@@ -508,6 +509,10 @@ impl Model {
             ),
             (!plan.is_rollback && self.is_frozen(), "a freeze"),
             (proposal.is_some_and(|proposal| self.lacks_approval(proposal)), "a missing approval"),
+            (
+                is_by_policy && target == Target::DagB && self.membership.is_leaving(self.now),
+                "its object being gone",
+            ),
             (has_lost_right, "its author's rights"),
             (approvers.any(|approver| !self.may_decide(*approver, target)), "its approver's rights"),
         ];
