@@ -26,6 +26,8 @@ use quorate_documents::{
 use quorate_types::UnixMillis;
 
 const QUICK_SEEDS: Range<u64> = 0..8;
+/// A counter first rises soon after a start, and soon after an outage.
+const RARE_SEEDS: [u64; 2] = [1_677, 1_781];
 /// The number of seeds that share one Prometheus server, which keeps all their series in memory.
 const SEEDS_PER_SERVER: usize = 100;
 /// The Unix time at which every run starts. It is a multiple of the window.
@@ -327,16 +329,16 @@ impl Score {
     }
 }
 
-fn seeds() -> Range<u64> {
-    let Ok(text) = std::env::var("QUORATE_SEEDS") else { return QUICK_SEEDS };
+fn seeds() -> Vec<u64> {
+    let Ok(text) = std::env::var("QUORATE_SEEDS") else { return QUICK_SEEDS.chain(RARE_SEEDS).collect() };
     let range = text.split_once("..").and_then(|(first, end)| Some(first.parse().ok()?..end.parse().ok()?));
-    range.expect("QUORATE_SEEDS must be a range, such as 100..200")
+    range.expect("QUORATE_SEEDS must be a range, such as 100..200").collect()
 }
 
 #[test]
 fn readings_contain_the_true_value_and_are_decisive() {
     let mut score = Score::default();
-    for seeds in Vec::from_iter(seeds()).chunks(SEEDS_PER_SERVER) {
+    for seeds in seeds().chunks(SEEDS_PER_SERVER) {
         let prometheus = Prometheus::start();
         seeds.iter().for_each(|seed| score.check_seed(*seed, &prometheus));
     }

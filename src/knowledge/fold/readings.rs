@@ -20,7 +20,7 @@ use quorate_documents::{
     reading::IndicatorReading,
     rules::Rules,
 };
-use quorate_types::{Millis, Quantity, WindowIndex};
+use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
 /// The number of recent intervals between samples that are stored to learn a series' export interval. It is
 /// large enough that an occasional late export does not move the median, and small enough that a new export
@@ -154,6 +154,12 @@ impl IndicatorHistory {
     /// Records that samples may have been missed in this window, and possibly in earlier ones (FOLD-R4).
     pub(super) const fn mark_uncertain(&mut self, window: WindowIndex) {
         self.last_uncertain = Some(window);
+    }
+
+    /// Returns the time since which the indicator is known to have had no samples. It is zero if it never had any.
+    pub(super) fn silent_since(&self, length: Millis) -> UnixMillis {
+        let newest = self.last_uncertain.max(self.values.back().map(|last| last.window));
+        newest.map_or(UnixMillis::ZERO, |window| window.end_time(length))
     }
 
     /// Returns how the indicator is read in `window`, under rules 4.

@@ -82,12 +82,14 @@ impl SlidingCount {
 
 impl SlidingCounts {
     /// Adds a window's increases for the indicator at this index, and replaces its value with the sum over the
-    /// policy's `over` period. Does nothing for a policy without `over`.
+    /// policy's `over` period. Does nothing for a policy without `over`. Before `silent_since`, the series may have had
+    /// events that no count includes.
     pub(super) fn replace_with_sum(
         &mut self,
         genesis: &Genesis,
         index: usize,
         (window, finality): (WindowIndex, Finality),
+        silent_since: UnixMillis,
         merged: &mut MergedIndicator,
     ) {
         let Some((over, side)) = genesis.policies.get(index).and_then(period_and_threshold_side) else {
@@ -106,8 +108,8 @@ impl SlidingCounts {
         let length = genesis.parameters.window;
         let start = window.start(length);
         let end = window.end_time(length);
-        // A series had no events before its first sample, but that cannot prove that there were too few.
-        let covered_since = if side == ThresholdSide::Above { UnixMillis::ZERO } else { start };
+        // A silent series had no events, but that cannot prove that there were too few.
+        let covered_since = if side == ThresholdSide::Above { silent_since } else { start };
         let first = SlidingCount { covered: (covered_since, start), ..SlidingCount::default() };
         let count = self.0.entry(index).or_insert(first);
         count.covered = (if count.covered.1 >= start { count.covered.0 } else { start }, end);

@@ -227,7 +227,8 @@ fn read_indicators(
             let query = history.query(usage, window, genesis.parameters.window);
             let mut merged = counted.merge_reading(indicator, query);
             merged.outcome = as_used(merged.outcome);
-            counts.replace_with_sum(genesis, index, closed, &mut merged);
+            let silent_since = history.silent_since(genesis.parameters.window);
+            counts.replace_with_sum(genesis, index, closed, silent_since, &mut merged);
             history.read(closed, &merged, usage, &genesis.parameters)
         } else {
             let merged = as_used(counted.merge_indicator(indicator, usage.increases));
