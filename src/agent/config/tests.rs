@@ -74,7 +74,7 @@ async fn targets_of_one_engine_are_read_by_their_own_names_and_share_one_login()
     let error =
         ConfiguredTargets::open(&file, directory.path()).expect_err("the request file hard-codes one pool");
     assert!(error.message().contains("prefect.toml: these targets would all change the same"), "{error}");
-    write("prefect.toml", &requests.replace("work_pools/etl", "work_pools/{target.pool}"));
+    write("prefect.toml", &requests.replace("work_pools/etl", "work_pools/{target.work_pool}"));
     let mut targets = ConfiguredTargets::open(&file, directory.path()).expect("all referenced files exist");
 
     let mut actuator = |name: &str| targets.actuator(&TargetId::new(name).expect(name));

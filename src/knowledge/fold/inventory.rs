@@ -86,13 +86,16 @@ impl Inventory {
         lists.max_by_key(|list| (list.is_live(now) && list.error.is_none(), list.logged_at))
     }
 
-    /// Returns whether every live agent that can list a member's engine no longer finds it there.
+    /// Returns whether every live agent that can list a member's engine no longer finds it there. If none can, their
+    /// last complete lists decide.
     #[must_use]
     pub fn is_leaving(&self, member: &Target, now: UnixMillis) -> bool {
         let known = member.pattern().and_then(|pattern| self.patterns.get(pattern));
-        let lists = known.into_iter().flat_map(|known| known.lists.values());
-        let mut complete = lists.filter(|list| list.is_live(now) && list.error.is_none()).peekable();
-        complete.peek().is_some() && complete.all(|list| list.missing.contains_key(&member.id))
+        let mut live =
+            known.into_iter().flat_map(|known| known.lists.values()).filter(|list| list.is_live(now));
+        let mut complete = live.clone().filter(|list| list.error.is_none()).peekable();
+        let misses = |list: &AgentList| list.missing.contains_key(&member.id);
+        if complete.peek().is_some() { complete.all(misses) } else { live.any(misses) }
     }
 
     /// Iterates over the members that some list has missed. One may occur several times.
@@ -129,7 +132,7 @@ impl Inventory {
             ..AgentList::default()
         };
         if stored.error.is_none() {
-            let earlier = earlier.filter(|earlier| earlier.is_live(now));
+            let earlier = earlier.filter(|earlier| earlier.is_live(now) && earlier.error.is_none());
             let is_member =
                 |id: &TargetId| genesis.target(id).and_then(Target::pattern) == Some(pattern.name());
             for id in list.missing.into_iter().filter(is_member) {
@@ -139,6 +142,9 @@ impl Inventory {
             stored.skipped = list.skipped;
             let capacity = (pattern.max_members as usize).saturating_sub(members);
             known.sort_new_objects(list.new, capacity, pattern, genesis, &mut stored);
+        } else if let Some(earlier) = earlier {
+            // These members stay without plans, but the time until their retirement starts again.
+            stored.missing = earlier.missing.keys().map(|id| (id.clone(), now)).collect();
         }
         known.lists.insert(signer, stored);
     }

@@ -401,6 +401,9 @@ fn a_member_that_its_engine_no_longer_lists_loses_its_plan_and_gets_no_other() {
     let index = fleet.current_genesis().target_index(&dag_target_id("a")).expect("it is not retired yet");
     assert_eq!(fleet.state().apply_obstacle(index), Some(ApplyObstacle::Withdrawn(Withdrawal::Leaving)));
     assert_eq!(fleet.fail_dags_until_plan(&["b"], 3), NO_PLANS);
+    let failed = ObjectList { error: Some("timed out".to_owned()), ..fleet.list_of(DAGS, &[]) };
+    fleet.commit_list(&failed, &agent_key());
+    assert_eq!(fleet.fail_dags_until_plan(&["b"], 3), NO_PLANS);
     fleet.list_dags(&["b", "c"], &agent_key());
     assert_eq!(fleet.fail_dags_until_plan(&["b"], 1), expected_pause_plan("b"));
 }
