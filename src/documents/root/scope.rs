@@ -85,8 +85,10 @@ impl OperatorScope {
     /// Returns whether the scope could cover a member of the pattern.
     #[doc(hidden)]
     #[must_use]
-    pub fn overlaps(&self, pattern: &crate::pattern::Pattern) -> bool {
-        self.targets.as_ref().is_none_or(|globs| globs.iter().any(|glob| pattern.may_overlap(glob)))
+    pub fn overlaps(&self, pattern: &str) -> bool {
+        self.targets
+            .as_ref()
+            .is_none_or(|globs| globs.iter().any(|glob| crate::pattern::may_overlap(pattern, glob)))
     }
 
     /// Validates the target patterns.

@@ -430,7 +430,7 @@ impl OperatorState {
         for pattern in
             parties.genesis.patterns().iter().filter(|_| matches!(targets, TargetSelection::All(_)))
         {
-            if parties.operators.scope_of(by).overlaps(pattern) {
+            if parties.operators.scope_of(by).overlaps(pattern.name()) {
                 self.removed.stop_future_members(pattern, parties.genesis.rules, stop); // FOLD-M8
             }
         }

@@ -10,6 +10,7 @@ use crate::{
 };
 use quorate_documents::{
     genesis::Genesis,
+    pattern::{display_name, is_stand_in},
     root::{Operator, Operators},
 };
 use quorate_types::{CycleNumber, KeyId, TargetId};
@@ -69,8 +70,7 @@ impl OperatorState {
         let scope = parties.operators.scope_of(operator.key.id());
         let is_selected = |id: &TargetId| match targets {
             TargetSelection::All(_) => {
-                scope.covers(id)
-                    || parties.genesis.pattern_for_stand_in(id).is_some_and(|pattern| scope.overlaps(pattern))
+                scope.covers(id) || is_stand_in(id) && scope.overlaps(&display_name(id))
             }
             TargetSelection::These(names) => names.contains(id),
         };
