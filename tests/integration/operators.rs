@@ -372,8 +372,14 @@ fn receipts_are_accepted_only_from_enrolled_agent_keys() {
         ),
         "only agent key",
     );
+    // The simulated agent yields to the new key, so a real one takes over the unbound key.
+    let target = TargetId::new(EXAMPLE_TARGET_ID).expect("a valid name");
+    let agent = ManualAgent::start(
+        &cluster,
+        &ClusterLayout::new(cluster.directory().to_owned()).agent_key_path(&target),
+    );
     engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
-    cluster.wait_for_event(AGENT_PROCESS_NAME, "applied", |_| true);
+    cluster.wait_for("the agent to apply a plan", || agent.events("applied").pop());
     cluster.wait_for("its receipts to be refused and counted", || {
         let refused =
             (0..REPLICAS).filter_map(|index| cluster.status(index)).flat_map(|status| status.refused);
