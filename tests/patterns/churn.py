@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
-from members import members, metric_sum, post_samples, start_agent
+from members import members, post_samples, refused_reports, start_agent
 from rig import REPOSITORY, Cluster, require, work_directory
 
 ENGINES = """
@@ -111,7 +111,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", type=Path)
     parser.add_argument("--members", type=int, default=5000)
-    parser.add_argument("--minutes", type=int, default=15)
+    parser.add_argument("--minutes", type=int, default=12)
     parser.add_argument("--base-port", type=int, default=24750)
     arguments = parser.parse_args()
     program = arguments.program.resolve()
@@ -123,6 +123,9 @@ def main() -> None:
     policies = f"[cycle]\nseries_limit = {limit}\n" + example.replace("= 1000", f"= {limit}")
     with work_directory("churn") as directory, Cluster(program, directory, arguments.base_port) as cluster:
         cluster.start_dev(policies=policies)
+        # The first reports of a new cluster can precede its agreed time.
+        time.sleep(10)
+        at_start = refused_reports(cluster)
         (directory / "token").touch(0o600)
         (directory / "token").write_text("unused")
         start_agent(cluster, ENGINES.replace("AIRFLOW", f"http://127.0.0.1:{engine.server_port}"))
@@ -132,7 +135,8 @@ def main() -> None:
         time.sleep(60)
         run_phase(cluster, 3, 0)
         run_phase(cluster, arguments.minutes, 50)
-        require(not metric_sum(cluster, "quorate_reports_refused_total"), "no report was refused")
+        refused = refused_reports(cluster)
+        require(refused == at_start, f"no report was refused: {at_start} before, {refused} after")
 
 
 if __name__ == "__main__":

@@ -32,6 +32,13 @@ def post_samples(cluster: Cluster, source: str, samples: list[dict[str, Any]]) -
     post_json(f"{cluster.url('relay')}/v1/samples", {"source": source, "samples": dated})
 
 
+def refused_reports(cluster: Cluster) -> list[str]:
+    """Returns the counts of refused reports by reason, which are the same on every replica."""
+    text = cluster.wait_until(partial(fetch, f"{cluster.replicas[0]}/metrics"), "metrics")
+    lines = (text or "").splitlines()
+    return [line for line in lines if line.startswith("quorate_reports_refused_total") and line[-2:] != " 0"]
+
+
 def metric_sum(cluster: Cluster, name: str) -> float:
     """Returns the sum of a metric's series over all replicas."""
     total = 0.0

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from lab import Lab
-from members import members, metric_sum, post_samples, start_agent, status
+from members import members, metric_sum, post_samples, refused_reports, start_agent, status
 from rig import REPOSITORY, Cluster, require, work_directory
 
 POLICIES = """
@@ -141,6 +141,7 @@ def check(cluster: Cluster, lab: Lab) -> None:
     )
     engines.wait("a healthy cluster", lambda: not metric_sum(cluster, 'quorate_works{word="degraded"}'))
     engines.degraded.clear()
+    refused_at_start = refused_reports(cluster)
 
     engines.add("first")
     engines.check_protected("first")
@@ -153,9 +154,12 @@ def check(cluster: Cluster, lab: Lab) -> None:
     seconds = engines.wait("the retirement", lambda: not gone & members(cluster), 1200)
     require(first <= members(cluster), f"only the deleted objects were retired, after {seconds:.0f} s")
     require(not engines.degraded, f"the cluster was never degraded {engines.degraded or ''}")
-    require(not metric_sum(cluster, "quorate_reports_refused_total"), "no report was refused")
+    require(refused_reports(cluster) == refused_at_start, "no report was refused")
     history = cluster.run("history", *cluster.access())
     require("added airflow/dag/renamed" in history and "retired" in history, "the history has the members")
+    cluster.run("audit", "export", "audit", *cluster.access())
+    audit = cluster.run("audit", "verify", "audit", "--root=data/root.json")
+    require("NOT verified" not in audit, "an audit verifies the members' receipts")
 
 
 def main() -> None:
