@@ -141,29 +141,30 @@ pub(crate) fn run(genesis: &Genesis, mut requests: Vec<Request>, faults: &Faults
     let mut outcome = Outcome::default();
     for end in (faults.started / WINDOW + 1..=DURATION / WINDOW).map(|window| window * WINDOW) {
         let now = end + genesis.parameters.grace.as_millis().cast_signed();
-        while let Some(request) = requests.next_if(|request| request.arrives < now) {
+        let mut restart_due = |monitors: &mut [Monitor; 4], until: Time| {
             for (monitor, restart) in monitors.iter_mut().zip(&mut restarts) {
-                if let Some(time) = restart.take_if(|time| *time <= request.arrives) {
+                if let Some(time) = restart.take_if(|time| *time <= until) {
                     *monitor = start(time);
                 }
             }
+        };
+        while let Some(request) = requests.next_if(|request| request.arrives < now) {
+            restart_due(&mut monitors, request.arrives);
             let batch = request.format.decode_for(genesis, &request.body).expect("the request is valid");
             assert!(batch.refusal_counts().is_empty(), "{:?}", batch.refusal_examples());
             for monitor in &mut monitors {
                 monitor.ingest(&batch, unix(request.arrives));
             }
         }
+        // During an outage, no request arrives that would trigger the restart.
+        restart_due(&mut monitors, end - WINDOW);
         let window = WindowIndex::from_time(unix(end - 1), genesis.parameters.window);
         for ((index, monitor), key) in (0..).zip(&mut monitors).zip(&keys) {
-            if faults.outage.as_ref().is_some_and(|outage| outage.start < now && outage.end >= now) {
-                for source in genesis.named_sources() {
-                    monitor.record_loss(
-                        source,
-                        LossCause::RelayUnconfirmed,
-                        unix(end - WINDOW),
-                        unix(end - WINDOW),
-                    );
-                }
+            let is_cut_off =
+                faults.outage.as_ref().is_some_and(|outage| outage.start < now && outage.end >= now);
+            let from = unix(end - WINDOW);
+            for source in genesis.named_sources().into_iter().filter(|_| is_cut_off) {
+                monitor.record_loss(source, LossCause::RelayUnconfirmed, from, from);
             }
             // A replica that has just restarted does not know the window, and says so.
             let closed = monitor.close(window).ok();

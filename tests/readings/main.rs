@@ -108,7 +108,15 @@ impl Case {
             process.exports_before(if self.is_deferred(process, end) { end - WINDOW / 20 } else { end });
         let newest = exports.last().filter(|newest| newest.at >= end - LOOKBACK)?;
         let has_ended = requests::ended_at(process, self.grace).is_some_and(|ended| ended < end);
-        let first = exports.iter().find(|export| export.at >= newest.at / WINDOW * WINDOW)?;
+        let start = newest.at / WINDOW * WINDOW;
+        let first = exports.iter().find(|export| export.at >= start)?;
+        // A deferred export is the only one of the window in which it counts.
+        let first = if newest.at >= start + WINDOW - WINDOW / 20 && self.is_deferred(process, start + WINDOW)
+        {
+            newest
+        } else {
+            first
+        };
         let is_live = !has_ended || newest.at >= end - WINDOW;
         is_live.then(|| count(process.events_in(first.previous, newest.at)))
     }
@@ -269,7 +277,10 @@ impl Score {
             let since = since.as_millis().cast_signed() - ORIGIN;
             let is_late = |process: &Process| process.interval * 3 / 2 <= end - since;
             let has_sample = |process: &Process| {
-                process.exports_before(end).last().is_some_and(|newest| newest.at > since)
+                // A listed difference: the window that has a gauge's end marker has no value of it.
+                let marked = requests::ended_at(process, case.grace).map(|ended| ended / WINDOW * WINDOW);
+                let exports = process.exports_before(marked.map_or(end, |marked| marked.min(end)));
+                exports.last().is_some_and(|newest| newest.at > since)
             };
             let processes = &case.job.processes;
             let is_false = case.is_settled(end, LOOKBACK)
