@@ -17,8 +17,9 @@
 //!   would be idle for longer than the start-up time. Workers are then removed from ever shorter parts of the
 //!   schedule, as long as that causes no violation and lowers the cost. The result is a feasible schedule,
 //!   not a proven optimum. The total work is the lower bound for any schedule.
-//! - **BACKTEST-B4** *Queue length*, modelled on KEDA: recommends one worker for each t waiting jobs, with the
-//!   interval, tolerance and limits of target tracking. The target t is chosen in hindsight.
+//! - **BACKTEST-B4** *Queue length*, modelled on KEDA: recommends one worker for each t waiting or running jobs,
+//!   with the interval, tolerance and limits of target tracking. The target t is chosen in hindsight, and then also the
+//!   scale-down window and the minimum. Each result is the median of three phases of the rule's tick.
 //!
 //! Invariant: except for foresight, a rule has no access to anything that happens after the time at which it
 //! is called.
@@ -27,6 +28,7 @@ mod queue_length;
 
 use std::{collections::VecDeque, sync::Arc};
 
+pub use self::queue_length::{QueueLengthSearch, QueueLengthSettings};
 use crate::{
     arrivals::WorkloadJob,
     protocol::CostAndViolations,
@@ -234,12 +236,20 @@ struct Stabilizer {
     bounds: (u32, u32),
     current: u32,
     next_ms: u64,
+    /// How long the highest recommendation stays in effect.
+    window_ms: u64,
     recommended: VecDeque<(u64, u32)>,
 }
 
 impl Stabilizer {
     const fn new(current: u32, bounds: (u32, u32)) -> Self {
-        Self { bounds, current, next_ms: AUTOSCALER_INTERVAL_MS, recommended: VecDeque::new() }
+        Self {
+            bounds,
+            current,
+            next_ms: AUTOSCALER_INTERVAL_MS,
+            window_ms: SCALE_DOWN_STABILIZATION_MS,
+            recommended: VecDeque::new(),
+        }
     }
 
     const fn is_due(&self, now_ms: u64) -> bool {
@@ -250,7 +260,7 @@ impl Stabilizer {
     fn apply(&mut self, now_ms: u64, now: u32) -> u32 {
         self.next_ms = now_ms + AUTOSCALER_INTERVAL_MS;
         self.recommended.push_back((now_ms, now));
-        while self.recommended.front().is_some_and(|(at, _)| *at + SCALE_DOWN_STABILIZATION_MS < now_ms) {
+        while self.recommended.front().is_some_and(|(at, _)| *at + self.window_ms < now_ms) {
             self.recommended.pop_front();
         }
         let highest = self.recommended.iter().map(|(_, workers)| *workers).max().unwrap_or(now);

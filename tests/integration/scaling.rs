@@ -6,7 +6,7 @@ use std::{env, fs, path::Path, sync::Arc};
 use quorate_backtest::{
     BacktestEndReason, BacktestSettings, OWNER_NAME, agent_key,
     arrivals::{JobDurationModel, WorkloadJob, parse},
-    baseline::{BaselineResult, BaselineScenario, TargetTrackingAutoscaler},
+    baseline::{BaselineResult, BaselineScenario, QueueLengthSearch, TargetTrackingAutoscaler},
     queue::{QueuePlant, QueueSettings},
     run,
 };
@@ -72,7 +72,7 @@ fn assert_beats_other_rules(trace: &str, table: &[u8]) {
     let world = scenario_with_jobs(parse_arrivals(table));
     let own = measure_shipped_policy(&world, 1);
     assert_eq!(own.account.violation_minutes, 0, "{trace}");
-    let (_, tuned) = world.tune_queue_length_rule(INITIAL_SLOTS, SLOT_BOUNDS);
+    let (_, tuned) = QueueLengthSearch::new(&world, INITIAL_SLOTS, SLOT_BOUNDS).tune_target();
     assert_eq!(tuned.account.violation_minutes, 0, "{trace}");
     assert!(
         own.account.worker_ms * 100 < tuned.account.worker_ms * 110 && own.totals.changes <= 40,

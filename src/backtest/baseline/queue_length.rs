@@ -1,15 +1,38 @@
-//! The queue-length baseline, modelled on KEDA, and the search for its best target (BACKTEST-B4).
+//! The queue-length baseline, modelled on KEDA, and the search for its best settings (BACKTEST-B4).
 
-use super::{BaselineResult, BaselineScenario, ScalingRule, Stabilizer, TOLERANCE_DIVISOR};
+use std::collections::BTreeMap;
+
+use super::{
+    BaselineResult, BaselineScenario, SCALE_DOWN_STABILIZATION_MS, ScalingRule, Stabilizer, TOLERANCE_DIVISOR,
+};
 use crate::queue::QueuePlant;
+use quorate_types::Millis;
 
-/// The largest number of waiting jobs per worker that is tried.
-const MAX_JOBS_PER_WORKER: u64 = 1_000_000;
-/// The number of targets in a row with more violations than the best one, after which no larger one is tried.
-const MAX_WORSE_TARGETS: u32 = 3;
+/// The times of the rule's first tick. A load that follows a timer favours some of them.
+const PHASES_MS: [u64; 3] = [5_000, 10_000, 15_000];
+/// The targets that are tried first, in hundredths of a job per worker.
+const TARGETS: [u64; 14] = [30, 50, 70, 85, 100, 125, 150, 200, 300, 500, 800, 1_200, 2_000, 3_000];
+/// The largest target that is tried, in the same unit.
+const MAX_TARGET: u64 = 100_000_000;
+/// The changes of the best target that are tried next, in percent.
+const TARGET_CHANGES: [u64; 4] = [80, 90, 110, 125];
+const SCALE_DOWN_WINDOWS_S: [u64; 6] = [0, 60, 120, 300, 600, 1_800];
+/// The minimum sizes that are tried, in percent of the mean load.
+const MINIMUM_PERCENTS: [u32; 4] = [25, 50, 75, 100];
+/// The number of times that each setting is tuned in turn.
+const ROUNDS: usize = 2;
+
+/// The settings of the queue-length rule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct QueueLengthSettings {
+    /// The number of waiting and running jobs for each worker, in hundredths.
+    pub target_hundredths: u64,
+    pub scale_down_window: Millis,
+    pub min: u32,
+}
 
 struct QueueLengthRule {
-    jobs_per_worker: u64,
+    target_hundredths: u64,
     stabilizer: Stabilizer,
 }
 
@@ -19,33 +42,120 @@ impl ScalingRule for QueueLengthRule {
         if !self.stabilizer.is_due(now_ms) {
             return current;
         }
-        let aim = self.jobs_per_worker * u64::from(current);
-        let is_near = queue.depth().abs_diff(aim) * TOLERANCE_DIVISOR <= aim;
-        let wanted = u32::try_from(queue.depth().div_ceil(self.jobs_per_worker)).unwrap_or(u32::MAX);
+        let hundredths = 100 * (queue.depth() + queue.running_jobs());
+        let aim = self.target_hundredths * u64::from(current);
+        let is_near = hundredths.abs_diff(aim) * TOLERANCE_DIVISOR <= aim;
+        let wanted = u32::try_from(hundredths.div_ceil(self.target_hundredths)).unwrap_or(u32::MAX);
         self.stabilizer.apply(now_ms, if is_near { current } else { wanted })
     }
 }
 
-impl BaselineScenario {
-    /// Finds the number of waiting jobs per worker with which the queue-length rule has the fewest violations,
-    /// and among those the lowest cost. The pool starts with `initial` workers and stays within `bounds`.
+/// Searches in hindsight for the settings with the fewest violations, and among those the lowest cost.
+#[derive(Debug)]
+pub struct QueueLengthSearch<'a> {
+    scenario: &'a BaselineScenario,
+    initial: u32,
+    bounds: (u32, u32),
+    /// The median result over the phases, for the settings tried so far.
+    results: BTreeMap<QueueLengthSettings, BaselineResult>,
+}
+
+impl<'a> QueueLengthSearch<'a> {
+    /// Creates a search for a pool that starts with `initial` workers and stays within `bounds`.
     #[must_use]
-    pub fn tune_queue_length_rule(&self, initial: u32, bounds: (u32, u32)) -> (u64, BaselineResult) {
-        let measure = |jobs_per_worker| {
-            let stabilizer = Stabilizer::new(initial, bounds);
-            (jobs_per_worker, self.measure(initial, &mut QueueLengthRule { jobs_per_worker, stabilizer }))
-        };
-        let rank = |(_, it): &(u64, BaselineResult)| {
-            (!it.is_done, it.account.violation_minutes, it.account.worker_ms)
-        };
-        let (mut best, mut target, mut worse) = (measure(1), 2, 0);
-        while worse < MAX_WORSE_TARGETS && target <= MAX_JOBS_PER_WORKER {
-            let next = measure(target);
-            worse = if rank(&next).1 > rank(&best).1 || rank(&next) == rank(&best) { worse + 1 } else { 0 };
-            (best, target) = (std::cmp::min_by_key(best, next, rank), target + target.div_ceil(3));
-        }
-        let stride = usize::try_from(best.0.div_ceil(32)).unwrap_or(1);
-        let nearby = ((best.0 * 3).div_ceil(4)..=best.0 * 4 / 3).step_by(stride).map(measure);
-        nearby.fold(best, |best, next| std::cmp::min_by_key(best, next, rank))
+    pub const fn new(scenario: &'a BaselineScenario, initial: u32, bounds: (u32, u32)) -> Self {
+        Self { scenario, initial, bounds, results: BTreeMap::new() }
     }
+
+    /// Tunes only the target. The window and the minimum keep their defaults.
+    pub fn tune_target(&mut self) -> (QueueLengthSettings, BaselineResult) {
+        let scale_down_window = Millis::new(SCALE_DOWN_STABILIZATION_MS);
+        let mut best =
+            QueueLengthSettings { target_hundredths: TARGETS[0], scale_down_window, min: self.bounds.0 };
+        let larger = std::iter::successors(TARGETS.last().copied(), |target| Some(target * 3 / 2));
+        let mut worse = 0;
+        for target_hundredths in
+            TARGETS.into_iter().chain(larger.skip(1)).take_while(|target| *target <= MAX_TARGET)
+        {
+            let next = QueueLengthSettings { target_hundredths, ..best };
+            // Larger targets only delay jobs further, or leave the pool at its minimum.
+            let is_worse = rank(&self.measure(next)).1 > rank(&self.measure(best)).1;
+            worse = if is_worse || next != best && self.measure(next) == self.measure(best) {
+                worse + 1
+            } else {
+                0
+            };
+            best = self.best_of(best, [next]);
+            if worse >= 2 && target_hundredths > 100 {
+                break;
+            }
+        }
+        best = self.refine_target(best);
+        (best, self.measure(best))
+    }
+
+    /// Tunes the window, the minimum and the target in turn.
+    pub fn tune_all(&mut self) -> (QueueLengthSettings, BaselineResult) {
+        let (mut best, _) = self.tune_target();
+        let (lowest, highest) = self.bounds;
+        let load = self.scenario.mean_workers();
+        let minimums =
+            MINIMUM_PERCENTS.map(|percent| (load.saturating_mul(percent) / 100).clamp(lowest, highest));
+        for _ in 0..ROUNDS {
+            let windows = SCALE_DOWN_WINDOWS_S.map(Millis::from_secs);
+            best = self.best_of(
+                best,
+                windows.map(|scale_down_window| QueueLengthSettings { scale_down_window, ..best }),
+            );
+            best = self.best_of(best, minimums.map(|min| QueueLengthSettings { min, ..best }));
+            best = self.refine_target(best);
+        }
+        (best, self.measure(best))
+    }
+
+    /// Tries nearby targets until none is better.
+    fn refine_target(&mut self, mut best: QueueLengthSettings) -> QueueLengthSettings {
+        loop {
+            let targets =
+                TARGET_CHANGES.map(|percent| (best.target_hundredths * percent / 100).clamp(1, MAX_TARGET));
+            let next = self.best_of(
+                best,
+                targets.map(|target_hundredths| QueueLengthSettings { target_hundredths, ..best }),
+            );
+            if std::mem::replace(&mut best, next) == next {
+                return best;
+            }
+        }
+    }
+
+    /// Returns the best settings, and `first` if no others are better.
+    fn best_of(
+        &mut self,
+        first: QueueLengthSettings,
+        others: impl IntoIterator<Item = QueueLengthSettings>,
+    ) -> QueueLengthSettings {
+        std::iter::once(first)
+            .chain(others)
+            .min_by_key(|settings| rank(&self.measure(*settings)))
+            .unwrap_or(first)
+    }
+
+    fn measure(&mut self, settings: QueueLengthSettings) -> BaselineResult {
+        let at_phase = |next_ms| {
+            let default = Stabilizer::new(self.initial, (settings.min, self.bounds.1));
+            let stabilizer =
+                Stabilizer { next_ms, window_ms: settings.scale_down_window.as_millis(), ..default };
+            let mut rule = QueueLengthRule { target_hundredths: settings.target_hundredths, stabilizer };
+            self.scenario.measure(self.initial, &mut rule)
+        };
+        *self.results.entry(settings).or_insert_with(|| {
+            let mut results = PHASES_MS.map(at_phase);
+            results.sort_by_key(rank);
+            results[results.len() / 2]
+        })
+    }
+}
+
+const fn rank(result: &BaselineResult) -> (bool, u64, u64) {
+    (!result.is_done, result.account.violation_minutes, result.account.worker_ms)
 }

@@ -5,11 +5,13 @@ use std::fmt;
 
 use quorate_backtest::{
     BacktestEndReason, BacktestResult, BacktestSettings, SettingsError,
-    baseline::{BaselineResult, BaselineScenario, TargetTrackingAutoscaler},
+    baseline::{
+        BaselineResult, BaselineScenario, QueueLengthSearch, QueueLengthSettings, TargetTrackingAutoscaler,
+    },
     queue::QueuePlant,
 };
 use quorate_documents::genesis::Genesis;
-use quorate_types::Millis;
+use quorate_types::{Millis, Quantity, format_duration};
 
 /// The metric export intervals that a comparison tries, in seconds. These are the defaults of common SDKs and
 /// scrapers.
@@ -59,8 +61,16 @@ pub fn measure_baselines<E>(
         report(format!("target tracking {percent} %"), Ok(world.measure(initial, &mut rule)))?;
     }
     on_progress("the best target for the queue-length rule");
-    let (jobs, measured) = world.tune_queue_length_rule(initial, bounds);
-    report(format!("queue length, tuned: {jobs} per worker"), Ok(measured))?;
+    let mut search = QueueLengthSearch::new(world, initial, bounds);
+    let (settings, measured) = search.tune_target();
+    report(format!("queue length, tuned: {} per worker", jobs_per_worker(settings)), Ok(measured))?;
+    on_progress("the best window and minimum for the queue-length rule");
+    let (settings, measured) = search.tune_all();
+    let window = format_duration(settings.scale_down_window);
+    report(
+        format!("queue length: {}, {window}, min {}", jobs_per_worker(settings), settings.min),
+        Ok(measured),
+    )?;
     let mean = world.mean_workers();
     report(format!("static, the mean: {mean}"), Ok(world.measure_fixed_pool(mean)))?;
     on_progress("the smallest static pool without violations");
@@ -88,6 +98,10 @@ pub fn measure_baselines<E>(
         changes: None,
         why: None,
     })
+}
+
+fn jobs_per_worker(settings: QueueLengthSettings) -> Quantity {
+    Quantity::from_u64(settings.target_hundredths).divided_by(100).unwrap_or(Quantity::ZERO)
 }
 
 #[derive(Debug, Serialize)]
