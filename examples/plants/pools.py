@@ -28,6 +28,7 @@ class Pool:
     finished: float = 0
     work: float = 0
     waiting: float = 0
+    running: float = 0
 
     def resize(self, second: int, size: int) -> None:
         self.ready = min(size, self.ready + sum(at <= second for at in self.starting))
@@ -39,7 +40,8 @@ class Pool:
         finished = min(self.waiting + arrivals, most)
         self.arrived += arrivals
         self.finished += finished
-        self.work += finished * duration
+        self.running = finished * duration
+        self.work += self.running
         self.waiting += arrivals - finished
         return finished
 
@@ -69,6 +71,7 @@ class Database:
             "queue.completions": ("counter", self.pool.finished),
             "queue.work_seconds": ("counter", self.pool.work),
             "queue.depth": ("gauge", self.pool.waiting),
+            "queue.running": ("gauge", self.pool.running),
         }
 
 

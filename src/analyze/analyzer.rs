@@ -405,7 +405,7 @@ impl PolicyAnalyzer {
                 ConditionDetector::Capacity(CapacityDetector::new(model))
             }
             Condition::Capacity(_) | Condition::Goal(_) => ConditionDetector::Scaling(Box::new(
-                Scaler::new(policy).expect("genesis validation rejects a goal without an action"),
+                Scaler::new(rules, policy).expect("genesis validation rejects a goal without an action"),
             )),
             Condition::Brake { engages } => ConditionDetector::Brake { engages: *engages },
             Condition::Detection { detection, hold } => {

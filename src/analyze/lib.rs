@@ -148,6 +148,19 @@
 //! - **ANA-G7** If the counters have only baselines and no job duration is known, the pool grows once: to a worker
 //!   for each waiting job, but at most fourfold.
 //!
+//! Under rules 4, a goal also follows these rules:
+//!
+//! - **ANA-G8** With a gauge of running jobs, missing arrivals are the finished jobs plus the change of both gauges,
+//!   and missing work is the running jobs times time. Without a count of finished jobs, the size is the number of
+//!   running and waiting jobs.
+//! - **ANA-G9** If jobs wait, and none has finished in the time in which five should have, the size is at least the
+//!   number of running and waiting jobs. A busy worker is assumed to need at least half of the worker-seconds per
+//!   finished job of the last 20 s. A pool with running jobs does not shrink below one more than their number.
+//!   A backlog that has lasted for several minutes and takes half of the allowed wait is worked off.
+//! - **ANA-G10** While its series contradict each other, a pool does not shrink.
+//! - **ANA-G11** The goal is missed while more jobs wait than have arrived within the allowed wait. That is reported
+//!   after two reaction times.
+//!
 //! Under rules 3, a capacity model with an action and a goal both learn about their pool:
 //!
 //! - **ANA-L1** The start-up time is derived from the time at which the finished work rose after an increase.
@@ -253,4 +266,4 @@ mod threshold;
 
 pub use analyzer::Analyzer;
 pub use detector_io::TargetStates;
-pub use scaling::{GainVerdict, LearnedScaling, ScalingLimit};
+pub use scaling::{Contradiction, GainVerdict, LearnedScaling, ScalingLimit};

@@ -464,6 +464,21 @@ impl PolicyText {
                 let message = "`inputs` can only be used with an expression: `when = { expr = \"...\" }`";
                 return Err(source.error(name.span(), message));
             }
+            let mut when = self.when;
+            if let Some(goal) = when.get_mut().goal.take_if(|_| self.series.is_none()) {
+                if self.statistic.is_some() || self.combine.is_some() {
+                    return Err(
+                        source.error(whole, "a goal without `series` takes no `statistic` or `combine`")
+                    );
+                }
+                let goal = Box::new(scaling::check_goal(goal, when.get_ref(), false, source)?);
+                let indicator = goal.backlog.clone();
+                return Ok(ParsedCondition {
+                    indicator,
+                    condition: Condition::Goal(goal),
+                    offsets: Vec::new(),
+                });
+            }
             let missing = |key| source.error(whole.clone(), format!("missing field `{key}`"));
             let indicator = Indicator {
                 selector: check_series(self.series.ok_or_else(|| missing("series"))?, source)?,
@@ -472,7 +487,7 @@ impl PolicyText {
             };
             return Ok(ParsedCondition {
                 indicator,
-                condition: check_when_clause(self.when, source)?,
+                condition: check_when_clause(when, source)?,
                 offsets: Vec::new(),
             });
         };
@@ -530,7 +545,7 @@ fn check_when_clause(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<
     let whole = when.span();
     let mut text = when.into_inner();
     if let Some(goal) = text.goal.take() {
-        return scaling::check_goal(goal, &text, source);
+        return Ok(Condition::Goal(Box::new(scaling::check_goal(goal, &text, true, source)?)));
     }
     if let Some(condition) = text.take_detector_condition(whole.clone(), source)? {
         return Ok(condition);

@@ -292,7 +292,9 @@ fn write_policy(lines: &mut PolicyTextWriter, policy: &Policy, kind: Option<&Tar
         ));
     }
     let schedule = policy.calendar_condition();
-    if !is_check && schedule.is_none() && !matches!(condition, Condition::Expression { .. }) {
+    let names_its_series = matches!(condition, Condition::Expression { .. })
+        || matches!(condition, Condition::Goal(goal) if !goal.counts_arrivals);
+    if !is_check && schedule.is_none() && !names_its_series {
         lines.write_line(format_args!("series = {}", format_selector(&indicator.selector)));
         lines.write_key("statistic", indicator.statistic);
         lines.write_key("combine", indicator.combine);
@@ -424,9 +426,13 @@ fn write_capacity_model(lines: &mut PolicyTextWriter, capacity: &CapacityModelSp
 fn write_goal(lines: &mut PolicyTextWriter, goal: &Goal) {
     lines.write_line("[policy.when.goal]");
     lines.write_key("wait", format_duration(goal.wait));
-    for (key, series) in
-        [("work", &goal.work), ("completions", &goal.completions), ("backlog", &goal.backlog)]
-    {
+    let series = [
+        ("work", goal.work.as_ref()),
+        ("completions", goal.completions.as_ref()),
+        ("backlog", Some(&goal.backlog)),
+        ("running", goal.running.as_ref()),
+    ];
+    for (key, series) in series.into_iter().filter_map(|(key, series)| Some((key, series?))) {
         lines.write_line(format_args!("{key} = {}", format_selector(&series.selector)));
     }
     lines.write_key("startup", format_duration(goal.startup));

@@ -8,6 +8,7 @@ pub mod buckets;
 pub mod combined;
 mod incomplete;
 mod ranges;
+pub mod time_unit;
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::{

@@ -22,7 +22,7 @@ mod encoding;
 pub(crate) mod goal;
 mod template;
 
-pub use goal::{Brake, Goal};
+pub use goal::{Brake, Goal, JobSeries};
 pub use template::{
     ForEach, TargetLabels, instance_name, matches_glob, notification_name, split_instance_name,
 };
@@ -237,7 +237,7 @@ impl Condition {
             | Self::Inactivity { .. }
             | Self::Brake { .. }
             | Self::Conservation { .. } => Vec::new(),
-            Self::Goal(goal) => vec![&goal.work, &goal.completions, &goal.backlog],
+            Self::Goal(goal) => goal.further_series().map(|(_, indicator)| indicator).collect(),
             Self::Capacity(capacity) => vec![&capacity.work, &capacity.completions, &capacity.backlog],
             Self::Detection { detection, .. } => detection.extra_indicator().into_iter().collect(),
             Self::Expression { others, .. } => others.iter().collect(),
@@ -659,6 +659,10 @@ impl Policy {
             && !rules.learns_scaling()
         {
             Some("`goal` needs rules 3: see docs/upgrade.md, or use `capacity`")
+        } else if matches!(&self.condition, Condition::Goal(goal) if goal.running.is_some())
+            && !rules.checks_goals()
+        {
+            Some("a goal's `running` needs rules 4: see docs/upgrade.md, or use `series` and `work`")
         } else if matches!(self.condition, Condition::Inactivity { .. }) && !rules.has_inactivity_condition()
         {
             Some("`inactive` needs rules 3: see docs/upgrade.md, or use `below = 0` with `over`")

@@ -335,6 +335,11 @@ capabilities! {
     /// A policy can state a goal for a pool, and policies that size a pool learn what its workers achieve (ANA-G1
     /// to ANA-G7, ANA-L1 to ANA-L6, FOLD-E12, PLAN-41).
     learns_scaling since 3;
+    /// A goal can read running jobs instead of arrivals and work, and checks its series and its forecast (ANA-G8 to
+    /// ANA-G11).
+    checks_goals since 4;
+    /// The `work` of a goal or a capacity model is converted to seconds, and that of a histogram is its sum (READ-5).
+    reads_work_in_seconds since 4;
     /// A window does not wait for a replica that has been silent for the deadline plus one window (FOLD-W6,
     /// FOLD-W11).
     skips_down_replicas since 3;

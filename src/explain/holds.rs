@@ -236,13 +236,27 @@ pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Bo
 }
 
 pub(crate) fn leaving() -> Box<Obstacle> {
-    let detail = "the object was deleted, has lost its limit, or has an autoscaler now; the member is retired after 5m";
+    let detail =
+        "the object was deleted, has lost its limit, or has an autoscaler now; the member will be retired";
     Obstacle::new((Link::Stop, Blocked), "leaving", "its target is leaving its pattern", detail)
 }
 
 pub(crate) fn at_maximum(detail: String) -> Box<Obstacle> {
     Obstacle::new((Link::Change, Blocked), "at_maximum", "the target is at its `max`", detail)
         .next("find the source of the load, or raise `max` with `quorate policy apply`")
+}
+
+pub(crate) fn contradictory_series(contradiction: quorate_cycle::Contradiction) -> Box<Obstacle> {
+    let summary = "its series contradict each other";
+    Obstacle::new((Link::Learned, Blocked), "contradictory_series", summary, contradiction.to_string())
+        .next("correct the goal's series with `quorate policy apply`; until then the pool does not shrink")
+}
+
+pub(crate) fn missed_goal() -> Box<Obstacle> {
+    let detail =
+        "jobs wait longer than `wait`, and have done so for more time than new workers take to start";
+    Obstacle::new((Link::Learned, Blocked), "goal_missed", "its goal keeps being missed", detail)
+        .next("check that new workers start, that no other limit of the engine holds the jobs back, and that no two series are swapped")
 }
 
 /// Explains why a pool stays below the size that its load needs.

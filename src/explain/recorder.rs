@@ -19,7 +19,7 @@ use quorate_cycle::{Cycle, CycleResult, FoldedBlock};
 use quorate_documents::{
     finding::{Certainty, Symptom},
     genesis::Genesis,
-    policy::{Condition, Policy, TargetKind, ThresholdSide},
+    policy::{Condition, JobSeries, Policy, TargetKind, ThresholdSide},
     reading::IndicatorReading,
 };
 use quorate_knowledge::{
@@ -130,10 +130,11 @@ impl DecisionRecorder {
             .filter(|(_, policy)| matches!(policy.condition, Condition::Capacity(_) | Condition::Goal(_)));
         models.filter_map(|(index, policy)| {
             let evaluation = self.evaluation.as_ref()?;
-            let [arrivals, _work, completions, backlog] = Vec::from_iter(evaluation.readings(index))[..]
-            else {
-                return None;
-            };
+            let series = policy.job_series();
+            let reading = |wanted: JobSeries| evaluation.readings(index).nth(wanted.position_in(&series)?);
+            let arrivals = reading(JobSeries::Arrivals)?;
+            let completions = reading(JobSeries::Completions)?;
+            let backlog = reading(JobSeries::Backlog)?;
             let target = self.genesis.target(&policy.action.as_ref()?.target)?;
             let (TargetKind::Pool { max, .. } | TargetKind::Number { max, .. }) = target.kind else {
                 return None;

@@ -88,7 +88,10 @@ impl SourcePartition {
         on_new_series: impl FnOnce(&SeriesKey, bool),
     ) -> Result<(), RefusalReason> {
         match self.resolve_series((point, context), source, selecting, on_new_series)? {
-            Some(series) => self.windows.add(window, series, (point, context), source, per_stream)?,
+            Some(series) => {
+                self.windows.add(window, series, (point, context), source, per_stream)?;
+                self.index.set_unit(series, context.unit);
+            }
             None => selecting.pin_window(window),
         }
         Ok(())

@@ -17,7 +17,7 @@ use std::{
 
 use crate::{loss::LossCause, reason::RefusalReason, senders::PointContext};
 use quorate_documents::{
-    observation::{SeriesKey, buckets::Buckets},
+    observation::{SeriesKey, buckets::Buckets, time_unit::TimeUnit},
     rules::Rules,
 };
 use quorate_types::{Quantity, SourceId, UnixMillis};
@@ -354,6 +354,15 @@ impl Batch {
             Some((_, current)) if *current == context => {}
             Some((first, unused)) if *first == self.entries.len() => *unused = context,
             Some(_) | None => self.contexts.push((self.entries.len(), context)),
+        }
+    }
+
+    /// Sets the unit of the points that follow, until the next context.
+    #[doc(hidden)]
+    pub fn set_time_unit(&mut self, unit: Option<TimeUnit>) {
+        let current = self.contexts.last().map(|(_, context)| *context).unwrap_or_default();
+        if current.unit != unit {
+            self.set_context(PointContext { unit, ..current });
         }
     }
 

@@ -9,6 +9,7 @@ use std::{
 };
 
 use crate::point::UnixNanos;
+use quorate_documents::observation::time_unit::TimeUnit;
 use quorate_types::{Millis, UnixMillis, WindowIndex};
 
 /// The points of one export may have timestamps that differ by up to one part in this many of a window.
@@ -42,6 +43,15 @@ impl SenderId {
 pub struct PointContext {
     pub sender: SenderId,
     pub role: PointRole,
+    /// The metric's unit, if it is one of time.
+    pub unit: Option<TimeUnit>,
+}
+
+impl PointContext {
+    #[must_use]
+    pub const fn new(sender: SenderId, role: PointRole) -> Self {
+        Self { sender, role, unit: None }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -110,7 +120,7 @@ impl Exports {
     /// Records the export that a point shows, if any.
     pub(crate) fn record(
         &mut self,
-        PointContext { sender, role }: PointContext,
+        PointContext { sender, role, .. }: PointContext,
         time: UnixNanos,
         window: Millis,
     ) {

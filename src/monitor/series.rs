@@ -16,7 +16,7 @@ use crate::{
     point::{BatchPoint, MetricKind, UnixNanos},
     reason::RefusalReason,
 };
-use quorate_documents::observation::{Attributes, SeriesKey, SeriesSummary};
+use quorate_documents::observation::{Attributes, SeriesKey, SeriesSummary, time_unit::TimeUnit};
 use quorate_knowledge::windows::selection::is_heartbeat;
 use quorate_types::{Millis, SourceId, UnixMillis};
 
@@ -88,6 +88,8 @@ impl<V> SeriesTable<V> {
 pub(crate) struct SeriesEntry {
     pub(crate) key: Arc<SeriesKey>,
     pub(crate) kind: MetricKind,
+    /// The unit of the point that arrived last, if it is one of time.
+    pub(crate) unit: Option<TimeUnit>,
     pub(crate) identity: Box<[u8]>,
     pub(crate) fingerprint: u64,
     pub(crate) last_sample: UnixMillis,
@@ -222,6 +224,7 @@ impl SeriesIndex {
         Ok(self.insert_entry(SeriesEntry {
             key: Arc::new(key),
             kind: point.sample.kind,
+            unit: None,
             identity: point.identity.into(),
             fingerprint: point.fingerprint,
             last_sample: point.sample.time.to_millis(),
@@ -260,6 +263,12 @@ impl SeriesIndex {
 
     pub(crate) fn entry(&self, id: SeriesId) -> Option<&SeriesEntry> {
         self.entries.get(id.0 as usize).and_then(Option::as_ref)
+    }
+
+    pub(crate) fn set_unit(&mut self, id: SeriesId, unit: Option<TimeUnit>) {
+        if let Some(Some(entry)) = self.entries.get_mut(id.0 as usize) {
+            entry.unit = unit;
+        }
     }
 
     pub(crate) fn entries(&self) -> impl Iterator<Item = &SeriesEntry> {

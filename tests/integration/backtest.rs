@@ -127,10 +127,12 @@ fn a_pool_whose_series_is_misspelt_or_pauses_gets_a_warning() {
     let plant = r#"python3 examples/plants/pools.py database | python3 -uc 'import sys
 for n, line in enumerate(sys.stdin):
     line = line.replace("work_seconds", "work_second")
+    line = line.replace("queue.arrivals\", \"kind\": \"counter", "queue.arrivals\", \"kind\": \"gauge")
     print(line.replace("queue.depth", "other") if n > 30 else line, end="")'"#;
     let run = backtest("examples/policies/scaling.toml", plant, &["--max-time", "10m"]);
     let warnings = stdout_json_lines(&run).pop().expect("it has an end record")["warnings"].to_string();
     assert!(warnings.contains("never sent; did you mean queue.work_second?"), "{warnings}");
+    assert!(warnings.contains("cannot read queue.arrivals, because it needs a counter"), "{warnings}");
     assert!(warnings.contains("while queue.depth had no samples for 570s"), "{warnings}");
 }
 

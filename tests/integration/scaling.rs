@@ -24,8 +24,10 @@ const STEADY_TRACE_CSV: &[u8] = include_bytes!("../../examples/traces/steady.csv
 const INITIAL_SLOTS: u32 = 5;
 const SLOT_BOUNDS: (u32, u32) = (1, 200);
 
-fn genesis() -> Genesis {
-    let text = include_str!("../../examples/policies/scaling.toml");
+const FOUR_SERIES: &str = include_str!("../../examples/policies/scaling.toml");
+const THREE_SERIES: &str = include_str!("../../examples/policies/goal.toml");
+
+fn genesis(text: &str) -> Genesis {
     let file = PolicyFile::parse("scaling.toml", text).expect("the example is valid");
     let completion = GenesisDefaults {
         rules: Rules::NEWEST,
@@ -55,10 +57,14 @@ fn scenario_with_jobs(jobs: Arc<[WorkloadJob]>) -> BaselineScenario {
 
 /// Runs the shipped policy through the whole control loop and returns its results.
 fn measure_shipped_policy(world: &BaselineScenario, replicas: usize) -> BaselineResult {
-    let mut queue =
-        QueuePlant::new(world.settings, world.target.clone(), Arc::clone(&world.jobs), INITIAL_SLOTS);
+    measure_policy(FOUR_SERIES, world, replicas, Millis::ZERO)
+}
+
+fn measure_policy(text: &str, world: &BaselineScenario, replicas: usize, exports: Millis) -> BaselineResult {
+    let queue = QueuePlant::new(world.settings, world.target.clone(), Arc::clone(&world.jobs), INITIAL_SLOTS);
+    let mut queue = queue.with_export_interval(exports);
     let settings = BacktestSettings { replicas, step: world.step, at_most: world.at_most };
-    let finished = run(&genesis(), settings, &mut queue, &mut |_| {}).expect("the settings are sound");
+    let finished = run(&genesis(text), settings, &mut queue, &mut |_| {}).expect("the settings are sound");
     assert_eq!(finished.ended, BacktestEndReason::Done);
     BaselineResult {
         account: queue.cost_and_violations(),
@@ -92,6 +98,28 @@ fn assert_beats_other_rules(trace: &str, table: &[u8]) {
 fn the_shipped_policy_beats_other_rules_on_generated_traces() {
     assert_beats_other_rules("bursts.csv", BURSTY_TRACE_CSV);
     assert_beats_other_rules("steady.csv", STEADY_TRACE_CSV);
+}
+
+#[test]
+fn long_jobs_start_in_time_in_a_pool_that_has_seen_only_short_ones() {
+    let short = (0..=40).map(|index| WorkloadJob { at_ms: index * 30_000, work_ms: 5_000 });
+    let mut jobs = Vec::from_iter(short.chain([WorkloadJob { at_ms: 605_000, work_ms: 600_000 }; 20]));
+    jobs.sort_by_key(|job| job.at_ms);
+    let world = scenario_with_jobs(jobs.into());
+    for (policy, seconds) in [(FOUR_SERIES, 10), (FOUR_SERIES, 60), (THREE_SERIES, 10)] {
+        let result = measure_policy(policy, &world, 1, Millis::from_secs(seconds));
+        assert!(result.account.violation_minutes <= 2, "{seconds} s: {result:?}\n{policy}");
+    }
+}
+
+#[test]
+fn the_queue_length_rule_keeps_the_workers_of_running_jobs() {
+    let jobs = (0..30).map(|minute| WorkloadJob { at_ms: minute * 60_000, work_ms: 300_000 });
+    let world = scenario_with_jobs(jobs.collect());
+    let mut search = QueueLengthSearch::new(&world, INITIAL_SLOTS, SLOT_BOUNDS);
+    let [(_, tuned), (_, fully_tuned)] = [search.tune_target(), search.tune_all()];
+    assert_eq!([tuned.account.violation_minutes, fully_tuned.account.violation_minutes], [0, 0]);
+    assert!(fully_tuned.account.worker_ms < tuned.account.worker_ms, "{fully_tuned:?} {tuned:?}");
 }
 
 #[test]

@@ -23,7 +23,7 @@ const DOUBTED_SHARE: f64 = 0.5;
 const MAX_INTERVAL: f64 = 300.0;
 /// The period that the very first samples are assumed to cover if jobs are waiting, in seconds. Few engines
 /// export less often.
-const FIRST_INTERVAL: f64 = 60.0;
+pub(super) const FIRST_INTERVAL: f64 = 60.0;
 /// The number of parts into which the arrivals within the allowed wait are grouped.
 const COHORTS_PER_WAIT: f64 = 24.0;
 
@@ -38,6 +38,10 @@ pub(super) struct Samples {
     pub(super) finished: Option<(f64, f64)>,
     /// The number of waiting jobs, which may be from an earlier window.
     pub(super) backlog: f64,
+    /// The number of running jobs, if a gauge counts them.
+    pub(super) running: Option<f64>,
+    /// Whether the processing time includes that of unfinished jobs.
+    pub(super) has_running_work: bool,
 }
 
 /// The jobs that arrived between two times.
@@ -102,6 +106,12 @@ impl Demand {
         self.interval + PLAN_DELAY + startup
     }
 
+    /// Returns the number of jobs that have arrived since a time within the allowed wait.
+    pub(super) fn arrivals_since(&self, since: f64) -> f64 {
+        let part = |cohort: &Cohort| ((cohort.until - since) / (cohort.until - cohort.from)).clamp(0.0, 1.0);
+        self.cohorts.iter().map(|cohort| cohort.jobs * part(cohort)).sum()
+    }
+
     pub(super) fn has_duration(&self) -> bool {
         self.earlier_duration.or(self.mean_duration.get()).is_some()
     }
@@ -153,7 +163,7 @@ impl Demand {
 
     /// Learns from a window. `ready` is the number of jobs that the ready workers can run at once.
     pub(super) fn observe(&mut self, samples: Samples, wait: f64, ready: f64) {
-        let Samples { now, arrivals, is_partial, finished, backlog } = samples;
+        let Samples { now, arrivals, is_partial, finished, backlog, .. } = samples;
         let passed = arrivals.and_then(|_| self.sampled_at.replace(now)).map(|before| now - before);
         self.interval = passed.filter(|it| *it > 0.0).unwrap_or(self.interval).min(MAX_INTERVAL);
         if let Some(finished) = finished
@@ -171,11 +181,16 @@ impl Demand {
             (self.slow_rate, self.fast_rate) = (jobs / FIRST_INTERVAL, jobs / FIRST_INTERVAL);
         }
         let started = arrivals.unwrap_or(0.0) - (backlog - self.backlog);
-        // The decay removes the error that lost samples would leave in this sum.
-        let earlier = self.running / (1.0 + passed.unwrap_or(0.0) / (8.0 * self.duration().max(wait)));
+        let earlier = self.decay_running(self.running, passed.unwrap_or(0.0), wait);
         let running = earlier + started - finished.map_or(0.0, |(jobs, _)| jobs);
-        self.running = if backlog > 0.0 { ready } else { running.max(0.0).min(ready) };
+        let estimate = if backlog > 0.0 { ready } else { running.max(0.0).min(ready) };
+        self.running = samples.running.unwrap_or(estimate);
         self.backlog = backlog;
+    }
+
+    /// Lowers an estimate of the running jobs, which removes the error that lost samples would leave in it.
+    pub(super) fn decay_running(&self, running: f64, passed: f64, wait: f64) -> f64 {
+        running / (1.0 + passed / (8.0 * self.duration().max(wait)))
     }
 
     fn add_arrivals(&mut self, new: Cohort, wait: f64) {

@@ -5,6 +5,7 @@
 use super::{
     demand::Demand,
     pool::{PLAN_DELAY, Pool},
+    progress::Pace,
 };
 
 /// The part of the allowed wait beyond which a job's start is at risk, and the part that a new size aims for.
@@ -15,6 +16,8 @@ const HORIZON: f64 = 2.0;
 /// The time in which a new size works off the backlog at a steady load, in the same unit. A backlog that stays
 /// saves nothing.
 const DRAIN_HORIZON: f64 = 3.0;
+/// The time after which a backlog is worked off although no job is at risk, in the same unit. It leaves no reserve.
+const STANDING_BACKLOG: f64 = 2.0;
 /// The part of a worker by which that size may be too small.
 const DRAIN_TOLERANCE: f64 = 0.2;
 /// The first estimates are the least reliable, so the planned wait is divided by one plus a doubt. The doubt is
@@ -46,6 +49,8 @@ pub(super) struct Setting<'a> {
     pub(super) concurrency: f64,
     pub(super) pool: &'a Pool,
     pub(super) is_braked: bool,
+    /// What the recently finished jobs show, under rules 4.
+    pub(super) pace: Option<Pace>,
 }
 
 /// Predicts when jobs will start, for one value of the backlog.
@@ -83,11 +88,21 @@ impl Forecast<'_> {
         round_up(workers).max(if self.backlog > 0.0 { 1.0 } else { 0.0 })
     }
 
+    /// Returns whether jobs have been waiting without a break for so long that no lull will end it.
+    pub(super) fn has_standing_backlog(&self) -> bool {
+        let time = STANDING_BACKLOG * (self.reaction_time() + self.setting.wait);
+        self.setting.pace.is_some_and(|pace| pace.backlog_age >= time)
+    }
+
     /// Returns a size that will be safe for some time if jobs arrive at `rate`.
     pub(super) fn sufficient_size(&self, rate: f64) -> f64 {
         let time = DRAIN_HORIZON * (self.reaction_time() + self.setting.wait);
-        // The lulls of irregular arrivals work off a backlog by themselves.
-        let lulls = ARRIVAL_MARGIN * (self.demand.variance * time).sqrt();
+        // The lulls of irregular arrivals work off a backlog by themselves, unless they have already failed to.
+        let lulls = if self.has_standing_backlog() {
+            0.0
+        } else {
+            ARRIVAL_MARGIN * (self.demand.variance * time).sqrt()
+        };
         let for_backlog =
             self.load((self.backlog - lulls) / time).min(self.backlog / self.setting.concurrency);
         let draining = self.load(self.lasting_rate()) + for_backlog - DRAIN_TOLERANCE;
@@ -124,12 +139,14 @@ impl Forecast<'_> {
         let (Setting { now, startup, concurrency, pool, .. }, duration) =
             (self.setting, self.demand.duration());
         let busy = (self.demand.running / concurrency).min(pool.ready());
-        let finishing = busy * concurrency * within / duration;
+        let busy_duration = self.setting.pace.map_or(duration, |pace| duration.max(pace.busy_duration));
+        let finishing = busy * concurrency * within / busy_duration;
         // Fewer jobs than expected may finish, by about the square root of their number.
         let mut left = jobs + finishing.sqrt().min(finishing).min(jobs);
         let starting =
             pool.starting.iter().map(|it| (it.workers, within - (it.at + startup - now) + duration));
-        let groups = [(busy, within), (pool.ready() - busy, within + duration)].into_iter().chain(starting);
+        let ready = [(busy, within * (duration / busy_duration)), (pool.ready() - busy, within + duration)];
+        let groups = ready.into_iter().chain(starting);
         let starts = |time: f64| (concurrency * time / duration).max(1e-9);
         let mut workers = 0.0;
         for (count, time) in groups {

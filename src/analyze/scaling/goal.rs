@@ -1,4 +1,4 @@
-//! The controller for a goal: decides the pool's size and the brake together (rules ANA-G5 and ANA-G6).
+//! The controller for a goal: decides the pool's size and the brake together (rules ANA-G5, ANA-G6, ANA-G8 and ANA-G9).
 //!
 //! Waiting jobs are a buffer. The size stays as it is while every job can still start in time and no worker
 //! is idle for long, which keeps both the cost and the number of changes low.
@@ -7,7 +7,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;
 
 use super::{
-    demand::{Demand, Samples},
+    demand::Demand,
     forecast::{Forecast, Setting},
 };
 
@@ -40,10 +40,6 @@ pub(super) struct GoalController {
 }
 
 impl GoalController {
-    pub(super) fn observe(&mut self, samples: Samples, setting: Setting<'_>) {
-        self.demand.observe(samples, setting.wait, setting.pool.ready() * setting.concurrency);
-    }
-
     /// Decides for a backlog between two bounds. Workers are added for the lower one and removed for the upper
     /// one, and none are removed if there is no upper one.
     pub(super) fn decide(&mut self, setting: Setting<'_>, least: f64, most: Option<f64>) -> Decision {
@@ -57,6 +53,11 @@ impl GoalController {
             // Removing a worker with a long job would save nothing, or would kill the job.
             sufficient = sufficient.max((demand.running / setting.concurrency).ceil());
         }
+        let for_jobs = |jobs: f64| ((demand.running.round() + jobs) / setting.concurrency).ceil();
+        let is_stalled = least > 0.0 && setting.pace.is_some_and(|pace| pace.is_stalled);
+        if is_stalled {
+            sufficient = sufficient.max(for_jobs(high.backlog));
+        }
         let is_idle = demand.fast_rate == 0.0 && high.backlog == 0.0;
         if most.is_none() || demand.measured < setting.startup || !demand.has_duration() && !is_idle {
             sufficient = sufficient.max(size);
@@ -66,17 +67,39 @@ impl GoalController {
             low.expected_wait(),
         );
         let is_short = low.smallest_safe_size() > size;
+        // A pool that changes often keeps its workers for long, so adding some would be costly.
+        let must_drain = low.has_standing_backlog()
+            && expected_wait > setting.wait / 2.0
+            && setting.pool.recent_changes < CHANGES_THAT_DOUBLE_KEEP
+            && low.sufficient_size(low.lasting_rate()) > size;
         let grown = low.sufficient_size(demand.slow_rate + low.lasting_rise());
-        let kept = self.keep(setting, sufficient);
+        let needed = if is_stalled { for_jobs(least) } else { 0.0 };
+        let running = setting.pace.map_or(0.0, |pace| pace.known_running);
+        let with_free_slot =
+            if running >= 0.5 { ((running.round() + 1.0) / setting.concurrency).ceil() } else { 0.0 };
+        let kept = self.keep(setting, sufficient).max(with_free_slot);
         let band = BAND / (1.0 + (setting.now - setting.pool.changed_at) / (BAND_MEMORY * setting.wait));
-        let size = if is_short {
+        let size = if is_short || must_drain {
             grown
         } else if kept < size * (1.0 - band) {
             kept
         } else {
             size
         };
-        Decision { size, brakes, expected_wait }
+        Decision { size: size.max(needed), brakes, expected_wait }
+    }
+
+    /// Asks for a slot for each running or waiting job. The bounds of their number are used as in [`Self::decide`].
+    pub(super) fn decide_without_counts(
+        &mut self,
+        setting: Setting<'_>,
+        least: f64,
+        most: Option<f64>,
+    ) -> Decision {
+        let workers = |jobs: f64| (jobs / setting.concurrency).ceil();
+        let kept = self.keep(setting, most.map_or(setting.pool.size, workers));
+        let size = kept.min(setting.pool.size).max(workers(least));
+        Decision { size, brakes: setting.is_braked, expected_wait: 0.0 }
     }
 
     /// Records a sufficient size, and returns the largest one that is recent enough to count (ANA-G5).

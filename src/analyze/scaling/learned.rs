@@ -2,7 +2,11 @@
 
 use std::fmt;
 
-use super::{Model, ModelTime, Scaler, gain::Bottleneck, to_quantity};
+use super::{
+    Contradiction, GoalModel, Model, Scaler,
+    gain::Bottleneck,
+    readings::{ModelTime, to_quantity},
+};
 use quorate_types::{Millis, UnixMillis, format_duration};
 
 /// Whether the workers that were last added to a pool raised its throughput (ANA-L3).
@@ -47,6 +51,12 @@ pub struct LearnedScaling {
     /// The longest time from a job's arrival until a worker that is requested for it is ready, if that is
     /// longer than the goal allows.
     pub slow_reaction: Option<Millis>,
+    /// Whether nothing counts the finished jobs, so that a goal asks for a slot for each job.
+    pub lacks_completions: bool,
+    /// The way in which a goal's series contradict each other. The pool does not shrink meanwhile.
+    pub contradiction: Option<Contradiction>,
+    /// Whether jobs have waited longer than the goal allows for more time than new workers take.
+    pub keeps_missing: bool,
 }
 
 impl Scaler {
@@ -70,12 +80,14 @@ impl Scaler {
         let startup = learner.startup(assumed);
         let whole_seconds = |seconds: f64| time.millis(seconds.round());
         let (job_duration, slow_reaction) = match &self.model {
-            Model::Goal { controller, wait, .. } => (
+            Model::Goal(GoalModel { controller, wait, .. })
+            | Model::CheckedGoal(GoalModel { controller, wait, .. }, _) => (
                 controller.demand.has_duration().then(|| time.millis(controller.demand.duration())),
                 Some(whole_seconds(controller.demand.reaction_time(startup))).filter(|it| it > wait),
             ),
             Model::Capacity { .. } => (None, None),
         };
+        let checks = self.model.checks();
         LearnedScaling {
             startup: whole_seconds(startup),
             startup_measurements: learner.startup.map_or(0, |(_, count)| count),
@@ -92,6 +104,9 @@ impl Scaler {
                 probe_at: UnixMillis::ZERO.plus(time.millis(it.probe_at)),
             }),
             slow_reaction,
+            lacks_completions: checks.is_some_and(|checks| checks.lacks_completions),
+            contradiction: checks.and_then(|checks| checks.audit.contradiction()),
+            keeps_missing: checks.is_some_and(|checks| checks.keeps_missing),
         }
     }
 }
@@ -102,6 +117,12 @@ fn to_size(workers: f64) -> u32 {
 
 impl fmt::Display for LearnedScaling {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.lacks_completions {
+            return f.write_str(
+                "nothing counts the finished jobs, so it asks for running + waiting jobs, and does not measure whether more \
+                 workers help",
+            );
+        }
         write!(f, "workers start in {}", format_duration(self.startup))?;
         match self.startup_measurements {
             0 => f.write_str(" (assumed)")?,

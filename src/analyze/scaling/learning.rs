@@ -116,7 +116,7 @@ impl Learner {
             self.sampled = Some((now, backlog, pool.ready()));
             return if let Judgement::Done(verdict) = judgement { verdict } else { None };
         }
-        self.measure_startup((since, now), (jobs, work), assumed);
+        self.measure_startup((since, now), (jobs, work), samples.has_running_work, assumed);
         if self.judge.is_draining(since) {
             return None;
         }
@@ -143,7 +143,13 @@ impl Learner {
     }
 
     /// Derives the start-up time from the work that the added workers have finished so far (ANA-L1).
-    fn measure_startup(&mut self, (since, now): (f64, f64), (jobs, work): (f64, f64), assumed: Assumed) {
+    fn measure_startup(
+        &mut self,
+        (since, now): (f64, f64),
+        (jobs, work): (f64, f64),
+        has_running_work: bool,
+        assumed: Assumed,
+    ) {
         let concurrency = self.concurrency(assumed);
         let Some(growth) = &mut self.growth else { return };
         growth.extra_work += work / concurrency - growth.earlier_size * (now - since);
@@ -164,8 +170,8 @@ impl Learner {
             }
         }
         self.growth = None;
-        // Work is reported when its job ends. That delay hides the start-up time of workers with long jobs.
-        let measured = now - until - 0.75 * duration;
+        // A counter reports work when its job ends. That delay hides the start-up time of workers with long jobs.
+        let measured = now - until - if has_running_work { 0.0 } else { 0.75 * duration };
         if measured > -duration && duration <= self.startup(assumed).max(MIN_SECONDS) / 2.0 {
             let (known, count) = self.startup.unwrap_or((assumed.startup, 0));
             let weight = 1.0 / f64::from(count.min(3) + 2);

@@ -1,8 +1,11 @@
-//! Sizes one pool under rules 3, with a capacity model or for a goal, and limits the size by what the pool's
-//! workers have achieved (rules ANA-G1 to ANA-G7 and ANA-L1 to ANA-L6).
+//! Sizes one pool from rules 3 on, with a capacity model or for a goal, and limits the size by what the pool's
+//! workers have achieved (rules ANA-G1 to ANA-G11 and ANA-L1 to ANA-L6).
 //!
 //! Invariant: learning uses only medians of complete readings. Floats follow rule SERIES-5.
 
+mod audit;
+mod balance;
+mod checks;
 mod demand;
 mod forecast;
 mod gain;
@@ -11,19 +14,28 @@ mod learned;
 mod learning;
 mod period;
 mod pool;
+mod progress;
+mod readings;
 #[cfg(test)]
 mod tests;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-pub use self::learned::{GainVerdict, LearnedScaling, ScalingLimit};
+pub use self::{
+    audit::Contradiction,
+    learned::{GainVerdict, LearnedScaling, ScalingLimit},
+};
 use self::{
-    demand::Samples,
+    checks::Checks,
+    demand::{Demand, Samples},
     forecast::Setting,
     gain::Verdict,
     goal::GoalController,
     learning::{Assumed, Learner},
     pool::Pool,
+    readings::{
+        JobReadings, ModelTime, has_lost_samples, is_never_seen, read_samples, to_float, to_quantity,
+    },
 };
 use crate::{
     capacity::{CapacityDetector, WorkloadReadings},
@@ -33,8 +45,9 @@ use crate::{
 use quorate_documents::{
     finding::{Interval, Symptom},
     plan::DesiredState,
-    policy::{Brake, Condition, Goal, Policy},
+    policy::{Brake, Condition, Goal, JobSeries, Policy},
     reading::IndicatorReading,
+    rules::Rules,
 };
 use quorate_types::{Millis, Quantity, TargetId, UnixMillis};
 
@@ -43,8 +56,6 @@ use quorate_types::{Millis, Quantity, TargetId, UnixMillis};
 const RECOMMENDATION_LIFETIME: Millis = Millis::from_secs(300);
 /// The factor by which a pool may grow for waiting jobs before anything else is known about them.
 const BLIND_GROWTH: f64 = 4.0;
-/// The cap on readings, which keeps all products finite.
-const MAX_READING: f64 = 1e12;
 /// The largest recommendation. It stands for "no upper bound".
 const MAX_WORKERS: f64 = 1e6;
 
@@ -57,8 +68,22 @@ pub(crate) struct Scaler {
 
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 enum Model {
-    Capacity { detector: CapacityDetector, startup: Millis },
-    Goal { controller: GoalController, wait: Millis, startup: Millis, concurrency: u32, brake: Option<Brake> },
+    Capacity {
+        detector: CapacityDetector,
+        startup: Millis,
+    },
+    /// A goal under rules 3.
+    Goal(GoalModel),
+    CheckedGoal(GoalModel, Box<Checks>),
+}
+
+#[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
+struct GoalModel {
+    controller: GoalController,
+    wait: Millis,
+    startup: Millis,
+    concurrency: u32,
+    brake: Option<Brake>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -82,54 +107,23 @@ struct Recommendation {
     brake: Option<BrakeChange>,
 }
 
-/// Converts between times and the seconds in which the model counts. With windows shorter than 10 s the model's
-/// time runs faster in proportion, so that a sped-up cluster behaves like a normal one.
-#[derive(Clone, Copy)]
-struct ModelTime {
-    millis_per_second: f64,
-}
-
-#[expect(
-    clippy::cast_precision_loss,
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "times are below 2^53 ms"
-)]
-impl ModelTime {
-    fn new(window: Millis) -> Self {
-        Self { millis_per_second: window.as_millis().clamp(1, 10_000) as f64 / 10.0 }
-    }
-
-    fn seconds(self, span: Millis) -> f64 {
-        span.as_millis() as f64 / self.millis_per_second
-    }
-
-    fn at(self, time: UnixMillis) -> f64 {
-        self.seconds(time.since(UnixMillis::ZERO))
-    }
-
-    fn millis(self, seconds: f64) -> Millis {
-        Millis::new((seconds * self.millis_per_second).round() as u64)
-    }
-
-    /// Returns the model's seconds per real second.
-    fn speed(self) -> f64 {
-        1000.0 / self.millis_per_second
-    }
-}
-
 impl Scaler {
-    pub(crate) fn new(policy: &Policy) -> Option<Self> {
+    pub(crate) fn new(rules: Rules, policy: &Policy) -> Option<Self> {
         let model = if let Condition::Capacity(spec) = &policy.condition {
             Model::Capacity { detector: CapacityDetector::new(spec), startup: spec.lead }
         } else if let Condition::Goal(goal) = &policy.condition {
             let Goal { wait, startup, concurrency, ref brake, .. } = **goal;
-            Model::Goal {
+            let goal = GoalModel {
                 controller: GoalController::default(),
                 wait,
                 startup,
                 concurrency,
                 brake: brake.clone(),
+            };
+            if rules.checks_goals() {
+                Model::CheckedGoal(goal, Box::new(Checks::new(policy.job_series())))
+            } else {
+                Model::Goal(goal)
             }
         } else {
             return None;
@@ -145,7 +139,11 @@ impl Scaler {
         self.state = ScalerState::default();
         match &mut self.model {
             Model::Capacity { detector, .. } => detector.reset(),
-            Model::Goal { controller, .. } => *controller = GoalController::default(),
+            Model::Goal(goal) => goal.controller = GoalController::default(),
+            Model::CheckedGoal(goal, checks) => {
+                goal.controller = GoalController::default();
+                **checks = Checks::new(std::mem::take(&mut checks.series));
+            }
         }
     }
 
@@ -162,10 +160,18 @@ impl Scaler {
             (Model::Capacity { detector, .. }, Model::Capacity { detector: old, .. }) => {
                 detector.copy_state_from(old);
             }
-            (Model::Goal { controller, .. }, Model::Goal { controller: old, .. }) => {
-                controller.clone_from(old);
+            (
+                Model::Goal(goal) | Model::CheckedGoal(goal, _),
+                Model::Goal(old) | Model::CheckedGoal(old, _),
+            ) => {
+                goal.controller.clone_from(&old.controller);
             }
-            (Model::Capacity { .. } | Model::Goal { .. }, _) => {}
+            (Model::Capacity { .. } | Model::Goal(_) | Model::CheckedGoal(..), _) => {}
+        }
+        if let (Model::CheckedGoal(_, checks), Some(old)) = (&mut self.model, other.model.checks())
+            && checks.series == old.series
+        {
+            (**checks).clone_from(old);
         }
         if self.target == other.target {
             self.state = ScalerState { newest: None, ..other.state.clone() };
@@ -178,10 +184,13 @@ impl Scaler {
     pub(crate) fn handle_gap(&mut self) {
         self.state.learner.handle_gap();
         self.state.verdict = None;
+        if let Model::CheckedGoal(_, checks) = &mut self.model {
+            checks.interrupt();
+        }
         match &mut self.model {
             Model::Capacity { detector, .. } => detector.handle_gap(),
-            Model::Goal { controller, .. } => {
-                controller.demand.interrupt();
+            Model::Goal(goal) | Model::CheckedGoal(goal, _) => {
+                goal.controller.demand.interrupt();
                 self.state.newest.iter_mut().for_each(|it| (it.keeps_size, it.brake) = (true, None));
             }
         }
@@ -193,7 +202,9 @@ impl Scaler {
         }
         match &self.model {
             Model::Capacity { detector, .. } => detector.not_ready_reason(),
-            Model::Goal { controller: GoalController { demand, .. }, .. } => {
+            Model::CheckedGoal(_, checks) if checks.lacks_completions => None,
+            Model::Goal(goal) | Model::CheckedGoal(goal, _) => {
+                let demand = &goal.controller.demand;
                 (demand.slow_rate > 0.0 && !demand.has_duration()).then_some(DetectorNotReady::NoFinishedJob)
             }
         }
@@ -228,11 +239,19 @@ impl Scaler {
         moment: WindowContext,
         sight: DetectorInput<'_>,
     ) -> Option<DetectedSymptom> {
-        let (time, readings) =
-            (ModelTime::new(moment.length), [0, 1, 2, 3].map(|index| sight.reading(index)));
-        let (now, assumed) = (time.at(moment.window_end()), self.model.assumed(time));
+        let time = ModelTime::new(moment.length);
+        let now = time.at(moment.window_end());
+        let assumed = self.model.assumed(time);
         self.observe_targets(now, assumed, sight.targets)?;
-        let samples = read_samples(now, readings, time);
+        let jobs = JobReadings::new(
+            self.model.checks().map_or(&JobSeries::OF_RULES_3, |checks| &checks.series),
+            &sight,
+        );
+        let readings = match &mut self.model {
+            Model::CheckedGoal(_, checks) => checks.balance.complete(now, time.speed(), jobs),
+            Model::Capacity { .. } | Model::Goal(_) => [0, 1, 2, 3].map(|index| sight.reading(index)),
+        };
+        let samples = read_samples(now, readings, jobs, time);
         let ScalerState { pool: Some(pool), learner, verdict, .. } = &mut self.state else { return None };
         *verdict = samples.and_then(|it| learner.observe(it, pool, assumed)).map(|it| it == Verdict::Helped);
         if readings[1..]
@@ -248,7 +267,7 @@ impl Scaler {
                 .observed?;
             Recommendation { at: moment.window_end(), size, unlimited: None, keeps_size: false, brake: None }
         } else {
-            self.pursue_goal(moment, samples, readings)?
+            self.pursue_goal(moment, samples, readings, jobs.running.and_then(|running| running.value()))?
         };
         let limit = self
             .state
@@ -276,7 +295,7 @@ impl Scaler {
         if change != 0.0 {
             learner.record_change(pool, change);
         }
-        if let Model::Goal { controller, brake, .. } = &mut self.model {
+        if let Some((GoalModel { controller, brake, .. }, _)) = self.model.goal_mut() {
             let is_on = brake
                 .as_ref()
                 .is_some_and(|it| states(&it.target) == Some(DesiredState::Chosen { choice: it.on }));
@@ -293,8 +312,10 @@ impl Scaler {
         &mut self,
         moment: WindowContext,
         samples: Option<Samples>,
-        [arrivals, work, completions, backlog]: [IndicatorReading; 4],
+        readings: [IndicatorReading; 4],
+        running: Option<Interval>,
     ) -> Option<Recommendation> {
+        let [arrivals, work, completions, backlog] = readings;
         let (time, Some((samples, waiting))) = (ModelTime::new(moment.length), samples.zip(backlog.value()))
         else {
             if has_lost_samples(backlog) || [work, completions].contains(&IndicatorReading::Unknown) {
@@ -304,45 +325,47 @@ impl Scaler {
         };
         let assumed = self.model.assumed(time);
         let (
-            Model::Goal { controller, wait, brake, .. },
+            Some((GoalModel { controller, wait, brake, .. }, mut checks)),
             ScalerState { pool: Some(pool), learner, is_braked, newest, .. },
-        ) = (&mut self.model, &self.state)
+        ) = (self.model.goal_mut(), &self.state)
         else {
             return None;
         };
-        let setting = Setting {
+        let mut setting = Setting {
             now: samples.now,
             wait: time.seconds(*wait),
             startup: learner.startup(assumed),
             concurrency: learner.concurrency(assumed),
             pool,
             is_braked: *is_braked,
+            pace: None,
         };
         // The first samples after a gap measure no rate, so the rates are still those from before the gap.
         let has_old_rates = moment.rules.tracks_senders() && controller.demand.is_interrupted();
-        controller.observe(samples, setting);
-        // A lower bound gives no duration, but it shows that the running jobs are not the first ones (ANA-G2).
-        let have_jobs_finished =
-            completions.value().is_some_and(|count| count.is_unbounded() && count.low > Quantity::ZERO);
-        // A backlog outlasts its engine by a lookback, and then shows no running jobs.
-        let has_stopped = [arrivals, completions]
-            .iter()
-            .all(|reading| matches!(reading, IndicatorReading::NoSamples { since: Some(_), .. }));
-        if moment.rules.tracks_senders()
-            && (have_jobs_finished || has_stopped)
-            && !controller.demand.has_duration()
-        {
-            controller.demand.running = 0.0;
-            controller.demand.backlog = 0.0;
-        }
+        learn_demand(
+            moment.rules,
+            &mut controller.demand,
+            checks.as_deref_mut(),
+            (samples, readings),
+            &mut setting,
+        );
         let current = Interval::point(to_quantity(pool.size));
         if !matches!(backlog, IndicatorReading::Fresh(_)) {
             return newest.map(|it| if it.keeps_size { Recommendation { size: current, ..it } } else { it });
         }
-        let is_complete =
-            !samples.is_partial && !waiting.is_unbounded() && !is_never_seen(arrivals) && !has_old_rates;
-        let decision =
-            controller.decide(setting, to_float(waiting.low), is_complete.then(|| to_float(waiting.high)));
+        let is_doubtful = waiting.is_unbounded()
+            || running.is_some_and(Interval::is_unbounded)
+            || checks.as_ref().is_some_and(|checks| checks.audit.contradiction().is_some());
+        let lacks_completions = checks.is_some_and(|checks| checks.lacks_completions);
+        let decision = if let Some(running) = running.filter(|_| lacks_completions) {
+            let jobs = running.plus(waiting);
+            let most = (!is_doubtful).then(|| to_float(jobs.high));
+            controller.decide_without_counts(setting, to_float(jobs.low), most)
+        } else {
+            let is_complete =
+                !is_doubtful && !samples.is_partial && !is_never_seen(arrivals) && !has_old_rates;
+            controller.decide(setting, to_float(waiting.low), is_complete.then(|| to_float(waiting.high)))
+        };
         let seconds = |it: f64| to_quantity((it / time.speed() * 10.0).round() / 10.0);
         // The first samples of cumulative counters are only baselines, and the next ones may come too late (ANA-G7).
         let are_baselines =
@@ -365,13 +388,52 @@ impl Scaler {
     }
 }
 
+/// Learns from a window's readings of arrivals, work, completions and backlog, and sets the pace in `setting`.
+fn learn_demand(
+    rules: Rules,
+    demand: &mut Demand,
+    checks: Option<&mut Checks>,
+    (samples, [arrivals, _, completions, backlog]): (Samples, [IndicatorReading; 4]),
+    setting: &mut Setting<'_>,
+) {
+    demand.observe(samples, setting.wait, setting.pool.ready() * setting.concurrency);
+    setting.pace = checks.map(|checks| checks.observe(samples, [completions, backlog], demand, *setting));
+    // A lower bound gives no duration, but it shows that the running jobs are not the first ones (ANA-G2).
+    let have_jobs_finished =
+        completions.value().is_some_and(|count| count.is_unbounded() && count.low > Quantity::ZERO);
+    // A backlog outlasts its engine by a lookback, and then shows no running jobs.
+    let has_stopped = [arrivals, completions]
+        .iter()
+        .all(|reading| matches!(reading, IndicatorReading::NoSamples { since: Some(_), .. }));
+    if rules.tracks_senders()
+        && (have_jobs_finished || has_stopped)
+        && !demand.has_duration()
+        && samples.running.is_none()
+    {
+        demand.running = 0.0;
+        demand.backlog = 0.0;
+    }
+}
+
 impl Model {
+    fn checks(&self) -> Option<&Checks> {
+        if let Self::CheckedGoal(_, checks) = self { Some(checks) } else { None }
+    }
+
+    fn goal_mut(&mut self) -> Option<(&mut GoalModel, Option<&mut Checks>)> {
+        match self {
+            Self::Capacity { .. } => None,
+            Self::Goal(goal) => Some((goal, None)),
+            Self::CheckedGoal(goal, checks) => Some((goal, Some(checks))),
+        }
+    }
+
     /// Returns the start-up time and the concurrency that apply until they are learned.
     fn assumptions(&self) -> (Millis, u32) {
         match *self {
             Self::Capacity { startup: Millis::ZERO, .. } => (Goal::DEFAULT_STARTUP, 1),
             Self::Capacity { startup, .. } => (startup, 1),
-            Self::Goal { startup, concurrency, .. } => (startup, concurrency),
+            Self::Goal(ref goal) | Self::CheckedGoal(ref goal, _) => (goal.startup, goal.concurrency),
         }
     }
 
@@ -379,46 +441,4 @@ impl Model {
         let (startup, concurrency) = self.assumptions();
         Assumed { startup: time.seconds(startup), concurrency: concurrency.into() }
     }
-}
-
-/// Returns the new samples in the readings of arrivals, work, completions and backlog. Returns `None` if one of
-/// them is unknown, or the backlog's exporter is down.
-fn read_samples(now: f64, readings: [IndicatorReading; 4], time: ModelTime) -> Option<Samples> {
-    let [arrivals, work, completions, backlog] = readings;
-    let waiting = backlog.value().filter(|_| !readings.contains(&IndicatorReading::Unknown))?;
-    let fresh = |reading| if let IndicatorReading::Fresh(value) = reading { Some(value) } else { None };
-    let exact = |reading| fresh(reading).filter(|it| !it.is_unbounded()).map(|it| to_float(it.median));
-    // Many engines export a counter only while it increases. But if jobs still finish, its exporter may be down.
-    let is_silent = matches!(arrivals, IndicatorReading::NoSamples { since: Some(_), .. });
-    let is_idle = is_silent
-        && fresh(backlog).is_some()
-        && completions.value().is_none_or(|it| it.high <= Quantity::ZERO);
-    Some(Samples {
-        now,
-        arrivals: fresh(arrivals).map(|it| to_float(it.median)).or(is_idle.then_some(0.0)),
-        is_partial: arrivals.value().is_some_and(Interval::is_unbounded) || is_silent && !is_idle,
-        finished: exact(completions).zip(exact(work).map(|seconds| seconds * time.speed())),
-        backlog: to_float(waiting.median),
-    })
-}
-
-/// Returns whether a reading shows that samples are missing. A series that is sampled less often than values are
-/// held has no learned interval, and has no samples most of the time.
-fn has_lost_samples(reading: IndicatorReading) -> bool {
-    matches!(
-        reading,
-        IndicatorReading::Unknown | IndicatorReading::NoSamples { learned_interval_ms: 1.., .. }
-    )
-}
-
-const fn is_never_seen(reading: IndicatorReading) -> bool {
-    matches!(reading, IndicatorReading::NoSamples { since: None, .. })
-}
-
-fn to_float(value: Quantity) -> f64 {
-    value.to_f64().clamp(0.0, MAX_READING)
-}
-
-fn to_quantity(value: f64) -> Quantity {
-    Quantity::from_f64(value.clamp(0.0, MAX_READING)).unwrap_or(Quantity::ZERO)
 }

@@ -5,17 +5,27 @@ use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    GoalController, Model, Scaler, ScalerState,
+    Contradiction, GoalController, GoalModel, LearnedScaling, Model, Scaler, ScalerState,
+    checks::Checks,
     demand::{Demand, Samples},
 };
 use crate::detector_io::{DetectorInput, WindowContext};
-use quorate_documents::{finding::Interval, plan::DesiredState, reading::IndicatorReading, rules::Rules};
+use quorate_documents::{
+    finding::Interval, plan::DesiredState, policy::JobSeries, reading::IndicatorReading, rules::Rules,
+};
 use quorate_types::{Millis, Quantity, TargetId, UnixMillis, WindowIndex};
 
 const NEVER_SEEN: IndicatorReading = IndicatorReading::NoSamples { since: None, learned_interval_ms: 0 };
 
 const SILENT: IndicatorReading =
     IndicatorReading::NoSamples { since: Some(UnixMillis::ZERO), learned_interval_ms: 10_000 };
+
+/// The silence of tasks that export once, which have no interval.
+const NO_TASK_ENDS: IndicatorReading =
+    IndicatorReading::NoSamples { since: Some(UnixMillis::ZERO), learned_interval_ms: 0 };
+
+const THREE_SERIES: [JobSeries; 3] = [JobSeries::Backlog, JobSeries::Running, JobSeries::Completions];
+const TWO_SERIES: [JobSeries; 2] = [JobSeries::Backlog, JobSeries::Running];
 
 struct Pool {
     scaler: Scaler,
@@ -24,16 +34,29 @@ struct Pool {
 
 impl Pool {
     fn new(concurrency: u32) -> Self {
+        Self::with_series(concurrency, &JobSeries::OF_RULES_3)
+    }
+
+    fn with_series(concurrency: u32, series: &[JobSeries]) -> Self {
         let (wait, startup) = (Millis::from_secs(120), Millis::from_secs(60));
-        let model =
-            Model::Goal { controller: GoalController::default(), wait, startup, concurrency, brake: None };
+        let goal =
+            GoalModel { controller: GoalController::default(), wait, startup, concurrency, brake: None };
+        let model = Model::CheckedGoal(goal, Box::new(Checks::new(series.to_vec())));
         let target = TargetId::new("pool").expect("a valid name");
         Self { scaler: Scaler { target, model, state: ScalerState::default() }, window: 180_000_000 }
     }
 
-    /// Runs windows with these readings of arrivals, work, completions and backlog, and returns the last
-    /// recommendation.
-    fn run(&mut self, windows: u32, slots: u32, readings: [IndicatorReading; 4]) -> Option<i64> {
+    fn learned(&self) -> LearnedScaling {
+        self.scaler.learned(Millis::from_secs(10))
+    }
+
+    /// Runs windows with these readings of the pool's series, and returns the last recommendation.
+    fn run<const N: usize>(
+        &mut self,
+        windows: u32,
+        slots: u32,
+        readings: [IndicatorReading; N],
+    ) -> Option<i64> {
         let (merged, findings, undecided) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
         let sight = DetectorInput {
             own: readings[0],
@@ -178,7 +201,15 @@ fn a_slowdown_with_the_brake_on_or_off_is_forgotten() {
                 now += 10.0;
                 let finished = Some((200.0, 200.0 * duration));
                 demand.observe(
-                    Samples { now, arrivals: Some(200.0), is_partial: false, finished, backlog: 0.0 },
+                    Samples {
+                        now,
+                        arrivals: Some(200.0),
+                        is_partial: false,
+                        finished,
+                        backlog: 0.0,
+                        running: None,
+                        has_running_work: false,
+                    },
                     2.0,
                     6.0,
                 );
@@ -203,11 +234,13 @@ proptest! {
     fn the_state_stays_small_and_can_be_encoded(
         phases in proptest::collection::vec((1..40_u32, prop_oneof![0..30_u32, any::<u32>()], [any_reading(), any_reading(), any_reading(), any_reading()]), 1..30),
     ) {
-        let mut pool = Pool::new(1);
-        for (windows, slots, readings) in phases {
-            pool.run(windows, slots, readings);
-            // Borsh refuses to encode a NaN.
-            prop_assert!(borsh::to_vec(&pool.scaler).is_ok_and(|bytes| bytes.len() < 4096), "{:?}", pool.scaler);
+        for series in [&JobSeries::OF_RULES_3[..], &THREE_SERIES, &TWO_SERIES] {
+            let mut pool = Pool::with_series(1, series);
+            for (windows, slots, readings) in &phases {
+                pool.run(*windows, *slots, *readings);
+                // Borsh refuses to encode a NaN.
+                prop_assert!(borsh::to_vec(&pool.scaler).is_ok_and(|bytes| bytes.len() < 4096), "{:?}", pool.scaler);
+            }
         }
     }
 }
@@ -216,4 +249,154 @@ proptest! {
 fn waiting_jobs_grow_a_pool_once_while_the_counters_have_only_baselines() {
     let (mut pool, first) = (Pool::new(1), [at_least(0), at_least(0), at_least(0), exact(100)]);
     assert_eq!([pool.run(1, 5, first), pool.run(30, 20, first)], [Some(20); 2]);
+}
+
+/// Returns a pool of 10 that has run 5 jobs of 5 s at a time for five minutes.
+fn calm_pool_with_three_series() -> Pool {
+    let mut pool = Pool::with_series(1, &THREE_SERIES);
+    pool.run(30, 10, [exact(0), exact(5), exact(10)]);
+    pool
+}
+
+#[test]
+fn three_series_give_the_job_duration_and_leave_one_free_slot() {
+    let mut pool = calm_pool_with_three_series();
+    assert_eq!(pool.learned().job_duration, Some(Millis::from_secs(5)));
+    assert_eq!(pool.run(1, 10, [exact(0), exact(5), exact(10)]), Some(6));
+    assert_eq!(pool.run(180, 6, [exact(0); 3]), Some(0));
+}
+
+#[test]
+fn a_counter_that_is_exported_less_often_than_the_gauges_gives_the_same_duration() {
+    let mut pool = Pool::with_series(1, &THREE_SERIES);
+    let held =
+        IndicatorReading::Held { value: Interval::point(Quantity::from_i64(60)), since: UnixMillis::ZERO };
+    for _ in 0..5 {
+        pool.run(1, 10, [exact(0), exact(5), exact(60)]);
+        pool.run(5, 10, [exact(0), exact(5), held]);
+    }
+    assert_eq!(pool.learned().job_duration, Some(Millis::from_secs(5)));
+}
+
+#[test]
+fn three_series_remove_workers_only_if_both_gauges_are_complete() {
+    let size = |readings| Pool::with_series(1, &THREE_SERIES).run(60, 40, readings);
+    assert_eq!(size([exact(0), at_least(5), exact(10)]), Some(40));
+    assert_eq!(size([exact(0), exact(5), at_least(10)]), Some(40));
+    assert_eq!(
+        [size([exact(0), SILENT, exact(10)]), size([exact(0), exact(5), IndicatorReading::Unknown])],
+        [None; 2]
+    );
+}
+
+#[test]
+fn every_job_gets_a_worker_when_none_has_finished_in_the_time_of_five() {
+    for none in [exact(0), NO_TASK_ENDS] {
+        assert!(
+            calm_pool_with_three_series().run(2, 10, [exact(20), exact(10), none]) >= Some(30),
+            "{none:?}"
+        );
+        let mut pool = Pool::new(1);
+        pool.run(30, 10, [exact(10), exact(50), exact(10), exact(0)]);
+        assert_eq!(pool.run(2, 10, [exact(0), none, none, exact(20)]), Some(30), "{none:?}");
+    }
+}
+
+#[test]
+fn a_goal_whose_counter_has_stopped_gives_every_job_a_slot() {
+    let mut pool = calm_pool_with_three_series();
+    assert_eq!(pool.run(1, 10, [exact(20), exact(10), SILENT]), Some(30));
+    assert!(pool.learned().lacks_completions);
+}
+
+#[test]
+fn jobs_that_cannot_start_neither_grow_a_pool_again_and_again_nor_keep_it_large() {
+    let follow = |pool: &mut Pool, first: u32, readings: [IndicatorReading; 4]| {
+        let step = |size, _| pool.run(1, size, readings).expect("a size").try_into().expect("it is small");
+        (0..200).fold(first, step)
+    };
+    let mut pool = Pool::new(1);
+    pool.run(30, 10, [exact(10), exact(50), exact(10), exact(0)]);
+    let size = follow(&mut pool, 10, [exact(0), exact(0), exact(0), exact(20)]);
+    assert!((20..=30).contains(&size), "{size}");
+    let size = follow(&mut Pool::new(1), 100, [exact(10), exact(50), exact(10), exact(1)]);
+    assert!(size <= 15, "{size}");
+}
+
+#[test]
+fn without_a_count_of_finished_jobs_every_job_gets_a_slot() {
+    let mut pool = Pool::with_series(4, &TWO_SERIES);
+    assert_eq!(pool.run(1, 2, [exact(30), exact(8)]), Some(10));
+    assert!(pool.learned().to_string().contains("running + waiting"));
+    assert_eq!(pool.run(60, 10, [exact(0), at_least(8)]), Some(10));
+    assert_eq!(pool.run(60, 10, [exact(0), exact(8)]), Some(2));
+    let mut misspelt = Pool::with_series(1, &THREE_SERIES);
+    assert_eq!(misspelt.run(60, 8, [exact(30), exact(8), NEVER_SEEN]), Some(38));
+}
+
+#[test]
+fn series_that_contradict_each_other_are_reported_and_remove_no_worker() {
+    let of_three = |readings| {
+        let mut pool = Pool::with_series(1, &THREE_SERIES);
+        let size = pool.run(40, 10, readings);
+        (pool.learned().contradiction, size >= Some(10))
+    };
+    assert_eq!(of_three([exact(0), exact(5), exact(10)]), (None, false));
+    assert_eq!(of_three([exact(1), exact(0), exact(10)]).0, None);
+    let mut swapped = Pool::with_series(1, &THREE_SERIES);
+    for running in (4..7).cycle().take(40) {
+        swapped.run(1, 10, [exact(running), exact(0), exact(10)]);
+    }
+    assert_eq!(swapped.learned().contradiction, Some(Contradiction::NothingRuns));
+    assert_eq!(of_three([exact(10), exact(300), exact(10)]), (Some(Contradiction::TooManyRunning), true));
+    let of_four = |work, completions| {
+        let mut pool = Pool::new(1);
+        pool.run(40, 10, [exact(10), exact(work), exact(completions), exact(0)]);
+        pool.learned().contradiction
+    };
+    assert_eq!(of_four(50, 10), None);
+    assert_eq!(of_four(50_000, 10), Some(Contradiction::TooMuchWork));
+    assert_eq!(of_four(10, 50), Some(Contradiction::Unbalanced));
+    assert_eq!(of_four(0, 10), Some(Contradiction::NoWork));
+    let mut without_arrivals = Pool::new(1);
+    without_arrivals.run(40, 10, [exact(0), exact(50), exact(10), exact(0)]);
+    assert_eq!(without_arrivals.learned().contradiction, Some(Contradiction::Unbalanced));
+}
+
+#[test]
+fn long_jobs_that_end_together_are_no_contradiction() {
+    let mut pool = Pool::new(1);
+    for (windows, work, completions) in [(180, 50, 10), (2, 18_050, 20), (12, 50, 10), (12, 50, 10)] {
+        pool.run(windows, 25, [exact(10), exact(work), exact(completions), exact(0)]);
+        assert_eq!(pool.learned().contradiction, None);
+    }
+}
+
+#[test]
+fn a_goal_keeps_being_missed_while_more_jobs_wait_than_arrive_within_the_allowed_wait() {
+    let is_missed = |windows, waiting| {
+        let mut pool = Pool::new(1);
+        pool.run(30, 5, [exact(10), exact(50), exact(10), exact(0)]);
+        pool.run(windows, 5, [exact(10), exact(50), exact(10), exact(waiting)]);
+        pool.learned().keeps_missing
+    };
+    assert_eq!([is_missed(60, 110), is_missed(10, 130), is_missed(20, 130)], [false, false, true]);
+}
+
+#[test]
+fn a_deep_backlog_that_stays_is_worked_off() {
+    let mut pool = Pool::new(1);
+    let steady = [exact(40), exact(200), exact(40), exact(300)];
+    assert_eq!(pool.run(30, 20, steady), Some(20));
+    assert!(pool.run(30, 20, steady) > Some(20));
+}
+
+#[test]
+fn long_jobs_keep_only_their_own_workers_if_no_gauge_counts_them() {
+    let mut pool = Pool::new(1);
+    let calm = [exact(10), exact(50), exact(10), exact(0)];
+    pool.run(30, 10, calm);
+    pool.run(3, 10, [exact(0), exact(0), exact(0), exact(30)]);
+    pool.run(9, 100, [exact(0), exact(0), exact(0), exact(30)]);
+    assert_eq!(pool.run(150, 100, calm), Some(41));
 }

@@ -7,7 +7,7 @@ use std::{
     fmt,
 };
 
-use quorate_backtest::protocol::PlantAnswer;
+use quorate_backtest::protocol::{PlantAnswer, PlantSampleKind};
 use quorate_documents::{
     finding::{Finding, Symptom},
     genesis::Genesis,
@@ -61,6 +61,8 @@ pub struct RunObserver {
     limited: BTreeSet<String>,
     /// The time of each metric's last sample, and its longest pause before that.
     times: BTreeMap<String, (UnixMillis, Millis)>,
+    /// The names of the metrics that are gauges.
+    gauges: BTreeSet<String>,
     now: UnixMillis,
 }
 
@@ -106,6 +108,9 @@ impl RunObserver {
     pub fn record_answer(&mut self, answer: &PlantAnswer) {
         self.now = answer.now_ms;
         for sample in &answer.samples {
+            if sample.kind == PlantSampleKind::Gauge && !self.gauges.contains(&sample.name) {
+                self.gauges.insert(sample.name.clone());
+            }
             if let Some((last, pause)) = self.times.get_mut(&sample.name) {
                 *pause = self.now.since(*last).max(*pause);
                 *last = self.now;
@@ -121,7 +126,8 @@ impl RunObserver {
         idle.map(|(policy, last)| IdlePolicy { policy: policy.clone(), why: last.to_string() }).collect()
     }
 
-    /// Returns a warning for each series that a pool is sized by and that is missing, or is a gauge that paused.
+    /// Returns a warning for each series that a pool is sized by and that is missing, of the wrong kind, or a gauge
+    /// that paused.
     pub fn warnings(&self, genesis: &Genesis) -> Vec<String> {
         let mut warnings = Vec::new();
         for (policy, _) in genesis.declarations().filter(|(policy, _)| sizes_a_pool(policy)) {
@@ -135,6 +141,12 @@ impl RunObserver {
                         "policy {policy} reads {text}, which the plant never sent{}",
                         suggestion_suffix(name, self.times.keys().map(String::as_str))
                     )),
+                    Some(_) if self.gauges.contains(name) != (indicator.statistic == Statistic::Last) => {
+                        let needed = if self.gauges.contains(name) { "a counter" } else { "a gauge" };
+                        warnings.push(format!(
+                            "policy {policy} cannot read {text}, because it needs {needed} there"
+                        ));
+                    }
                     Some(pause) if indicator.statistic == Statistic::Last && pause > MAX_SILENCE => {
                         warnings.push(format!(
                             "policy {policy} could not resize its pool while {text} had no samples for {}; export \

@@ -150,7 +150,7 @@ impl<'a> SamplePage<'a> {
     pub fn add_ends(&mut self, query: &MetricQuery, results: &[RangeSeries], grace: Millis) {
         for series in results {
             let Some(key) = self.series_key(query, series) else { continue };
-            let context = PointContext { sender: series.sender(), role: PointRole::Alone };
+            let context = PointContext::new(series.sender(), PointRole::Alone);
             let mut ended_at = None;
             for RawSample { at: end, .. } in &series.values {
                 let target_at_end = (series.target(query), *end);
@@ -194,7 +194,7 @@ impl<'a> SamplePage<'a> {
             labels: SenderId::new(labels, false),
             server: SenderId::new(up.target(query), false),
         };
-        let context = PointContext { sender: up.sender(), role };
+        let context = PointContext::new(up.sender(), role);
         for sample in up.values.iter().filter(|sample| sample.value > 0.0) {
             self.push(key, context, MetricKind::Gauge, (sample.at, SampleValue::Level(Quantity::ONE)));
         }
@@ -208,7 +208,7 @@ impl<'a> SamplePage<'a> {
         samples: impl Iterator<Item = (UnixMillis, Option<SampleValue>)>,
         coverage: &mut Coverage,
     ) {
-        let context = PointContext { sender: *sender, role: PointRole::Alone };
+        let context = PointContext::new(*sender, PointRole::Alone);
         let mut periods = Vec::new();
         for (at, measure) in samples {
             match measure {

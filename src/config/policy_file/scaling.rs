@@ -51,13 +51,17 @@ pub(super) fn check_capacity_model(
 pub(super) fn check_goal(
     text: Spanned<GoalText>,
     rest: &WhenText,
+    counts_arrivals: bool,
     source: ConfigText<'_>,
-) -> Result<Condition, ConfigError> {
+) -> Result<Goal, ConfigError> {
     let has_modifier = rest.hold.is_some() || rest.over.is_some() || rest.sensitivity.is_some();
     if rest.has_non_detector_condition() || rest.has_detector() || has_modifier {
         return Err(source.error(text.span(), "a goal takes no other keys in `when`"));
     }
     let (span, text) = (text.span(), text.into_inner());
+    let optional = |series: Option<SeriesText>, statistic| {
+        series.map(|series| sum(series, statistic, source)).transpose()
+    };
     let goal = Goal {
         wait: text.wait.0,
         startup: text.startup.map_or(Goal::DEFAULT_STARTUP, |startup| startup.0),
@@ -67,12 +71,14 @@ pub(super) fn check_goal(
             on,
             off,
         }),
-        work: sum(text.work, Statistic::Increase, source)?,
-        completions: sum(text.completions, Statistic::Increase, source)?,
+        counts_arrivals,
+        work: optional(text.work, Statistic::Increase)?,
+        completions: optional(text.completions, Statistic::Increase)?,
         backlog: sum(text.backlog, Statistic::Last, source)?,
+        running: optional(text.running, Statistic::Last)?,
     };
     goal.check_settings().map_err(|message| source.error(span, message))?;
-    Ok(Condition::Goal(Box::new(goal)))
+    Ok(goal)
 }
 
 /// Checks that a brake names a choice target and two of its values.

@@ -294,12 +294,13 @@ pub(super) struct CapacityText {
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields, expecting = "a table with `wait`, `work`, `completions` and `backlog`")]
+#[serde(deny_unknown_fields, expecting = "a table with `wait`, `backlog` and `running`")]
 pub(super) struct GoalText {
     pub(super) wait: DurationText,
-    pub(super) work: SeriesText,
-    pub(super) completions: SeriesText,
+    pub(super) work: Option<SeriesText>,
+    pub(super) completions: Option<SeriesText>,
     pub(super) backlog: SeriesText,
+    pub(super) running: Option<SeriesText>,
     pub(super) startup: Option<DurationText>,
     pub(super) concurrency: Option<u32>,
     pub(super) brake: Option<Spanned<BrakeText>>,

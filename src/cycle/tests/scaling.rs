@@ -167,3 +167,23 @@ fn an_operator_can_reset_what_was_learned() {
     let refusal = PoolFixture::new("").request(ANA, relearn());
     assert!(refusal.is_err_and(|why| why.contains("no goal or capacity model scales it")));
 }
+
+#[test]
+fn the_work_of_a_histogram_is_its_sum_in_seconds() {
+    let mut pool = PoolFixture::new(&GOAL.replace("'work'", "'duration_milliseconds'"));
+    let mut summary = summary_with_backlog(0);
+    let key = summary.series.keys().next().cloned().expect("it has the backlog");
+    let jobs = SeriesSummary::Increase { increase: Quantity::from_i64(2), samples: 1 };
+    let sum = Quantity::from_i64(24_000);
+    let durations = SeriesSummary::Distribution { count: 2, sum, samples: 1, buckets: Default::default() };
+    for (name, series) in
+        [("arrivals", jobs.clone()), ("completions", jobs), ("duration_milliseconds", durations)]
+    {
+        summary.series.insert(SeriesKey { name: name.to_owned(), ..key.clone() }, series);
+    }
+    for _ in 0..3 {
+        pool.run_window(&summary);
+    }
+    let learned = pool.cluster.cycles[3].learned_scaling(1).expect("the policy scales a pool");
+    assert_eq!(learned.job_duration, Some(quorate_types::Millis::from_secs(12)));
+}

@@ -7,9 +7,9 @@ use super::{
 use crate::{
     plan::{DecimalValue, OnStale},
     policy::{
-        ActionKind, Approvals, Condition, DetectorSpec, DirectionLimits, IfWorse, Indicator, Policy,
-        PolicyAction, PolicyControls, SeriesAggregation, Statistic, Target, TargetKind, ThresholdSide,
-        goal::check_brake_policies, split_instance_name,
+        ActionKind, Approvals, Condition, DetectorSpec, DirectionLimits, IfWorse, Indicator, JobSeries,
+        Policy, PolicyAction, PolicyControls, SeriesAggregation, Statistic, Target, TargetKind,
+        ThresholdSide, goal::check_brake_policies, split_instance_name,
     },
     rules::Rules,
 };
@@ -489,7 +489,9 @@ pub fn check_capacity(policy: &Policy) -> Result<(), &'static str> {
         goal.check(policy)?;
     }
     let is_model = matches!(policy.condition, Condition::Capacity(_) | Condition::Goal(_));
-    if is_model && policy.indicator.statistic != Statistic::Increase {
+    if policy.job_series().first() == Some(&JobSeries::Arrivals)
+        && policy.indicator.statistic != Statistic::Increase
+    {
         return Err("a capacity model or a goal counts arrivals, so the statistic must be `increase`");
     }
     match policy.action.as_ref().map(|action| action.change) {

@@ -4,7 +4,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::buckets::Buckets;
+use super::{buckets::Buckets, time_unit::TimeUnit};
 use quorate_types::{Millis, Quantity};
 
 /// The period to which [`CombinedGrowth::hourly_rate`] refers. Common export intervals divide it exactly.
@@ -74,6 +74,8 @@ pub struct CombinedGrowth {
     pub lacks_rates: bool,
     /// The values behind `newest` and `doubtful`, if the series is a histogram or a summary.
     pub values: Option<NewestValues>,
+    /// The unit of a counter or of a histogram's values, if the senders state one of time.
+    pub unit: Option<TimeUnit>,
 }
 
 /// The newest values of a histogram. Each sender's are multiplied by the number of its export periods in a day, so that
@@ -86,6 +88,17 @@ pub struct NewestValues {
     pub doubtful_sum: Quantity,
     /// The distribution of the values in `count`, or empty if it is unknown.
     pub buckets: Buckets,
+}
+
+impl NewestValues {
+    /// Returns the sum of `count` values like these.
+    #[must_use]
+    pub fn sum_of(&self, count: Quantity) -> Quantity {
+        let mean =
+            self.sum.divided_by(self.count).or_else(|| self.doubtful_sum.divided_by(self.doubtful_count));
+        let product = mean.unwrap_or(Quantity::ZERO).as_nanos().saturating_mul(count.as_nanos());
+        Quantity::from_nanos(product / Quantity::ONE.as_nanos())
+    }
 }
 
 /// How many windows before the current one an increase's period starts. Ages above 16 are rounded up to a power of

@@ -1,6 +1,10 @@
 //! A goal for a pool, and the two policies that operate its brake (since rules version 3).
 
+mod encoding;
+
 use borsh::{BorshDeserialize, BorshSerialize};
+use std::collections::BTreeSet;
+use strum::IntoStaticStr;
 
 use super::{
     ActionKind, Condition, DirectionLimits, Indicator, Policy, PolicyAction, PolicyControls, Risk,
@@ -16,24 +20,49 @@ const MAX_NAME_BYTES: usize = 56;
 const MAX_DURATION: Millis = Millis::from_secs(3600);
 const MAX_CONCURRENCY: u32 = 100_000;
 
-/// What a pool must achieve, and the series that describe its load (rules ANA-G1 to ANA-G7). The policy's main
-/// metric counts the arriving jobs.
-#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+/// What a pool must achieve, and the series that describe its load (rules ANA-G1 to ANA-G11).
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Goal {
     /// The longest time that a job may wait until it starts.
     pub wait: Millis,
-    /// The metric query for the total processing time of the jobs that finished in a window, in seconds.
-    pub work: Indicator,
+    /// Whether the policy's main metric counts the arriving jobs. Otherwise it is `backlog`.
+    pub counts_arrivals: bool,
+    /// The metric query for the total processing time of the jobs that finished in a window.
+    pub work: Option<Indicator>,
     /// The metric query for the number of jobs that finished in a window.
-    pub completions: Indicator,
+    pub completions: Option<Indicator>,
     /// The metric query for the number of waiting jobs.
     pub backlog: Indicator,
+    /// The metric query for the number of running jobs (since rules version 4).
+    pub running: Option<Indicator>,
     /// The time that a worker is assumed to take to start, until that is learned.
     pub startup: Millis,
     /// The number of jobs that one worker runs at once.
     pub concurrency: u32,
     /// The setting that makes jobs cheaper while the pool is too small, if there is one.
     pub brake: Option<Brake>,
+}
+
+/// What a series of a goal or a capacity model measures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
+pub enum JobSeries {
+    Arrivals,
+    Work,
+    Completions,
+    Backlog,
+    Running,
+}
+
+impl JobSeries {
+    /// The series of a capacity model, and of every goal under rules 3.
+    pub const OF_RULES_3: [Self; 4] = [Self::Arrivals, Self::Work, Self::Completions, Self::Backlog];
+
+    /// Returns the position of this series in the result of [`Policy::job_series`].
+    #[must_use]
+    pub fn position_in(self, series: &[Self]) -> Option<usize> {
+        series.iter().position(|other| *other == self)
+    }
 }
 
 /// A choice target that trades the quality of jobs for their cost.
@@ -50,19 +79,42 @@ impl Goal {
     /// The start-up time that is assumed if a policy states none.
     pub const DEFAULT_STARTUP: Millis = Millis::from_secs(60);
 
+    /// Iterates over the series besides the policy's main one.
+    pub fn further_series(&self) -> impl Iterator<Item = (JobSeries, &Indicator)> {
+        let series = [
+            (JobSeries::Work, self.work.as_ref()),
+            (JobSeries::Completions, self.completions.as_ref()),
+            (JobSeries::Backlog, Some(&self.backlog).filter(|_| self.counts_arrivals)),
+            (JobSeries::Running, self.running.as_ref()),
+        ];
+        series.into_iter().filter_map(|(kind, indicator)| Some((kind, indicator?)))
+    }
+
+    const fn has_only_the_series_of_rules_3(&self) -> bool {
+        self.counts_arrivals && self.work.is_some() && self.completions.is_some() && self.running.is_none()
+    }
+
     /// Validates what does not depend on the goal's policy.
-    ///
-    /// # Errors
-    /// Returns a message if a number is out of range, or if one series is used for two purposes.
     pub fn check_settings(&self) -> Result<(), &'static str> {
-        let [work, completions, backlog] =
-            [&self.work, &self.completions, &self.backlog].map(|it| &it.selector);
+        let series =
+            [self.work.as_ref(), self.completions.as_ref(), Some(&self.backlog), self.running.as_ref()];
+        let mut selectors = BTreeSet::new();
+        let is_reused = !series.into_iter().flatten().all(|indicator| selectors.insert(&indicator.selector));
+        let needs_completions = self.counts_arrivals || self.work.is_some() || self.brake.is_some();
         if self.wait == Millis::ZERO || self.wait.max(self.startup) > MAX_DURATION {
             Err("a goal's `wait` must be more than 0, and `wait` and `startup` must be at most 1h")
         } else if !(1..=MAX_CONCURRENCY).contains(&self.concurrency) {
             Err("a goal's `concurrency` must be 1 to 100000")
-        } else if work == completions || backlog == work || backlog == completions {
-            Err("a goal's `work`, `completions` and `backlog` must be three different series")
+        } else if self.running.is_none() && !self.has_only_the_series_of_rules_3() {
+            Err(
+                "a goal needs `running`, a gauge of the running jobs, or else all of `series`, `work` and `completions`",
+            )
+        } else if self.completions.is_none() && needs_completions {
+            Err(
+                "a goal with `series`, `work` or `brake` also needs `completions`, a counter of the finished jobs",
+            )
+        } else if is_reused {
+            Err("a goal's `work`, `completions`, `backlog` and `running` must be different series")
         } else {
             Ok(())
         }
@@ -70,13 +122,12 @@ impl Goal {
 
     pub(crate) fn check(&self, policy: &Policy) -> Result<(), &'static str> {
         self.check_settings()?;
-        if [&self.work, &self.completions, &self.backlog]
-            .iter()
-            .any(|it| it.selector == policy.indicator.selector)
-        {
+        if self.further_series().any(|(_, indicator)| indicator.selector == policy.indicator.selector) {
             Err(
-                "a goal's `series` must count arriving jobs, so it cannot also be `work`, `completions` or `backlog`",
+                "a goal's `series` must count arriving jobs, so it cannot also be one of the goal's other series",
             )
+        } else if !self.counts_arrivals && policy.indicator != self.backlog {
+            Err("the main series of a goal without arrivals must be its `backlog`")
         } else if policy.action.is_none() {
             Err(
                 "a goal needs a pool: add `then` with `scale = true`, and use `mode = \"shadow\"` to only watch",
@@ -94,6 +145,20 @@ impl Goal {
 }
 
 impl Policy {
+    /// Returns what each of the policy's series measures, the main one first. It is empty unless the policy sizes a
+    /// pool.
+    #[must_use]
+    pub fn job_series(&self) -> Vec<JobSeries> {
+        if let Condition::Goal(goal) = &self.condition {
+            let main = if goal.counts_arrivals { JobSeries::Arrivals } else { JobSeries::Backlog };
+            std::iter::once(main).chain(goal.further_series().map(|(kind, _)| kind)).collect()
+        } else if matches!(self.condition, Condition::Capacity(_)) {
+            JobSeries::OF_RULES_3.into()
+        } else {
+            Vec::new()
+        }
+    }
+
     /// Returns the policies that engage and release the brake of this policy's goal. They must follow it in the
     /// list of policies.
     #[must_use]

@@ -244,7 +244,10 @@ impl Policy {
             | Condition::Inactivity { .. }
             | Condition::Brake { .. }
             | Condition::Conservation { .. } => {}
-            Condition::Goal(goal) => read.extend([&mut goal.work, &mut goal.completions, &mut goal.backlog]),
+            Condition::Goal(goal) => {
+                let optional = [&mut goal.work, &mut goal.completions, &mut goal.running];
+                read.extend(optional.into_iter().flatten().chain([&mut goal.backlog]));
+            }
             Condition::Capacity(model) => {
                 read.extend([&mut model.work, &mut model.completions, &mut model.backlog]);
             }

@@ -12,7 +12,7 @@ use crate::{
 use quorate_cycle::undecided_reason;
 use quorate_documents::{
     finding::Certainty,
-    policy::{Condition, Indicator, Statistic, ThresholdSide},
+    policy::{Condition, Indicator, JobSeries, Statistic, ThresholdSide},
     reading::IndicatorReading,
 };
 use quorate_monitor::MissingValueDiagnosis;
@@ -218,19 +218,21 @@ impl<'a> ChainWalk<'a> {
 
     /// Returns whether a model's other counters show jobs that the counter at `position` should have counted.
     fn other_counters_rise(&self, position: usize) -> bool {
-        if !self.sizes_a_pool() {
-            return false;
-        }
-        let is_positive =
-            |reading: IndicatorReading| reading.value().is_some_and(|value| value.low > Quantity::ZERO);
-        let positive = Vec::from_iter(self.inputs().map(|(_, reading)| is_positive(reading)));
-        let [_arrivals, work, completions, _backlog] = positive[..] else { return false };
+        let series = self.policy.job_series();
+        let rises = |counter: JobSeries| {
+            let input = counter.position_in(&series).and_then(|position| self.inputs().nth(position));
+            input.and_then(|(_, reading)| reading.value()).is_some_and(|value| value.low > Quantity::ZERO)
+        };
         let inputs = self.local.inputs;
         let name = &self.policy.name;
-        if position == 0 {
-            inputs.is_some_and(|inputs| inputs.has_uncounted_arrivals(name))
-        } else {
-            work || completions || inputs.is_some_and(|inputs| inputs.has_uncounted_completions(name))
+        match series.get(position) {
+            None => false,
+            Some(JobSeries::Arrivals) => inputs.is_some_and(|inputs| inputs.has_uncounted_arrivals(name)),
+            Some(JobSeries::Work | JobSeries::Completions | JobSeries::Backlog | JobSeries::Running) => {
+                rises(JobSeries::Work)
+                    || rises(JobSeries::Completions)
+                    || inputs.is_some_and(|inputs| inputs.has_uncounted_completions(name))
+            }
         }
     }
 

@@ -139,7 +139,9 @@ impl ChainWalk<'_> {
             let is_doubtful = self.evaluation.finding(self.index).is_some();
             return (is_between_samples || is_doubtful).then(|| Judgement::new(Verdict::Unchanged, None));
         };
-        if matches!(self.demand(action, finding), Demand::Met | Demand::Optional) {
+        if matches!(self.demand(action, finding), Demand::Met | Demand::Optional)
+            && self.goal_fault().is_none()
+        {
             return None;
         }
         let target = || Subject::Target(action.target.to_string());
@@ -380,10 +382,17 @@ impl ChainWalk<'_> {
     pub(super) fn dead_end(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
         let finding = self.symptom()?;
         match self.demand(action, finding) {
-            Demand::Met => None,
+            Demand::Met => self.goal_fault(),
             Demand::BeyondLimit => Some(self.limit_obstacle(action, finding)),
-            Demand::Optional | Demand::Change => self.agent_obstacle(action),
+            Demand::Optional | Demand::Change => self.agent_obstacle(action).or_else(|| self.goal_fault()),
         }
+    }
+
+    /// Returns why a goal is not met although its pool has the size that it asks for, or is about to.
+    fn goal_fault(&self) -> Option<Box<Obstacle>> {
+        let learned = self.cycle.learned_scaling(self.index)?;
+        let contradiction = learned.contradiction.map(holds::contradictory_series);
+        contradiction.or_else(|| learned.keeps_missing.then(holds::missed_goal))
     }
 
     fn limit_obstacle(&self, action: &PolicyAction, finding: &Finding) -> Box<Obstacle> {
@@ -400,7 +409,12 @@ impl ChainWalk<'_> {
 
     /// Returns why a model's pool stays below the size that its load needs.
     pub(super) fn scaling_limit(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
-        if let Some(limit) = self.cycle.learned_scaling(self.index).and_then(|learned| learned.limit) {
+        let learned = self.cycle.learned_scaling(self.index);
+        // Wrong series also make the limit and the needed size wrong.
+        if let Some(contradiction) = learned.and_then(|learned| learned.contradiction) {
+            return Some(holds::contradictory_series(contradiction));
+        }
+        if let Some(limit) = learned.and_then(|learned| learned.limit) {
             return Some(holds::bottleneck(limit, action));
         }
         let (need, max) = self.cycle.required_size_above_max(self.index)?;

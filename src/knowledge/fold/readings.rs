@@ -15,8 +15,8 @@ use crate::windows::{
 use quorate_documents::{
     finding::Interval,
     genesis::{Genesis, Parameters},
-    observation::combined::longest_export_interval,
-    policy::{Condition, Policy, Statistic},
+    observation::{combined::longest_export_interval, time_unit::TimeUnit},
+    policy::{Condition, JobSeries, Policy, Statistic},
     reading::IndicatorReading,
     rules::Rules,
 };
@@ -63,13 +63,22 @@ pub(super) enum Silence {
 /// Returns how each indicator is used, in the order of `Genesis::indicators` (MERGE-17).
 pub(super) fn indicator_usages(genesis: &Genesis) -> impl Iterator<Item = IndicatorUsage> {
     let policies = genesis.policies.iter();
-    let further = policies
-        .clone()
-        .flat_map(|policy| std::iter::repeat_n(policy, policy.condition.additional_indicators().len()));
-    let readers = policies.chain(further);
-    genesis.indicators().zip(readers).map(|(indicator, policy)| IndicatorUsage {
+    let further = policies.clone().flat_map(|policy| {
+        (1..=policy.condition.additional_indicators().len()).map(move |position| (policy, position))
+    });
+    let readers = policies.map(|policy| (policy, 0)).chain(further);
+    genesis.indicators().zip(readers).map(|(indicator, (policy, position))| IndicatorUsage {
         statistic: indicator.statistic,
-        increases: increase_mode(policy, genesis.rules),
+        increases: if position > 0
+            && genesis.rules.reads_work_in_seconds()
+            && JobSeries::Work.position_in(&policy.job_series()) == Some(position)
+        {
+            IncreaseMode::Seconds {
+                unit: TimeUnit::of_name(&indicator.selector.name).unwrap_or(TimeUnit::Seconds),
+            }
+        } else {
+            increase_mode(policy, genesis.rules)
+        },
         silence: if matches!(policy.condition, Condition::Absence { .. }) {
             Some(Silence::NoSamples)
         } else {
@@ -156,7 +165,7 @@ impl IndicatorHistory {
         self.last_uncertain = Some(window);
     }
 
-    /// Returns the time since which the indicator is known to have had no samples. It is zero if it never had any.
+    /// Returns the time since which the indicator is known to have had no samples. It is zero if that was always known.
     pub(super) fn silent_since(&self, length: Millis) -> UnixMillis {
         let newest = self.last_uncertain.max(self.values.back().map(|last| last.window));
         newest.map_or(UnixMillis::ZERO, |window| window.end_time(length))
@@ -168,7 +177,10 @@ impl IndicatorHistory {
         let period = window.end_time(length).since(sampled);
         Query {
             increases: usage.increases,
-            period: if usage.increases == IncreaseMode::Rate { period } else { Millis::ZERO },
+            period: match usage.increases {
+                IncreaseMode::Rate | IncreaseMode::Seconds { .. } => period,
+                IncreaseMode::InWindow | IncreaseMode::Newest => Millis::ZERO,
+            },
             needs_sample: usage.silence == Some(Silence::NoSamples),
         }
     }

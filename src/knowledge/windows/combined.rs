@@ -7,6 +7,7 @@
 //!   samples of the window itself may be lost, a series' minimum may be lower, its maximum higher, and its mean either.
 //! - **READ-3** An increase whose start is unknown counts only towards the upper end of a range.
 //! - **READ-4** A rate is the sum of each sender's increase divided by the period that it covers.
+//! - **READ-5** The work of a pool is converted to seconds. For a histogram, it is the rate times the newest mean.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -239,6 +240,11 @@ fn increase(growth: &CombinedGrowth, query: Query) -> Interval {
         high: certain.plus(possible.max(Quantity::ZERO)),
         ..Interval::point(certain)
     };
+    let at_rate = |increase| {
+        let value = Interval::point(increase);
+        // A counter's total would be a valid bound, but a model would learn from it for hours.
+        if growth.lacks_rates { value.without_upper_bound() } else { value }
+    };
     match query.increases {
         IncreaseMode::Newest => range(growth.newest, growth.doubtful),
         IncreaseMode::InWindow => {
@@ -248,10 +254,11 @@ fn increase(growth: &CombinedGrowth, query: Query) -> Interval {
             };
             growth.increases.iter().map(part).fold(ZERO, Interval::plus)
         }
-        IncreaseMode::Rate => {
-            let value = Interval::point(growth.increase_at_rate(query.period)); // READ-4
-            // A counter's total would be a valid bound, but a model would learn from it for hours.
-            if growth.lacks_rates { value.without_upper_bound() } else { value }
+        IncreaseMode::Rate => at_rate(growth.increase_at_rate(query.period)), // READ-4
+        IncreaseMode::Seconds { unit } => {
+            let count = growth.increase_at_rate(query.period);
+            let amount = growth.values.as_ref().map_or(count, |values| values.sum_of(count)); // READ-5
+            at_rate(growth.unit.unwrap_or(unit).to_seconds(amount))
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use quorate_documents::{
     finding::Interval,
+    observation::time_unit::TimeUnit,
     policy::{Indicator, SeriesAggregation, Statistic},
 };
 use quorate_types::{Millis, Quantity};
@@ -15,6 +16,11 @@ pub(crate) enum IncreaseMode {
     /// Like `InWindow`, but the value is marked as a lower bound while some series may not have been received
     /// yet. A rate that is computed before every process has exported its counter would be too low.
     Rate,
+    /// Like `Rate`, for a series that measures time. The value is in seconds, and a histogram gives its sum.
+    Seconds {
+        /// The unit if the senders state none.
+        unit: TimeUnit,
+    },
     /// The increase in each counter's most recent export, even if that was in an earlier window. The value
     /// then covers all processes, although they export at different times.
     Newest,
@@ -24,7 +30,7 @@ pub(crate) enum IncreaseMode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Query {
     pub(crate) increases: IncreaseMode,
-    /// The period for which [`IncreaseMode::Rate`] returns the increase.
+    /// The period for which [`IncreaseMode::Rate`] and [`IncreaseMode::Seconds`] return the increase.
     pub(crate) period: Millis,
     /// Whether a value from an earlier window counts as no value.
     pub(crate) needs_sample: bool,

@@ -337,7 +337,7 @@ impl<'a> WriteRequestReader<'_, 'a> {
                     server: SenderId::new(self.labels.server, false),
                 };
                 let role = if name == "up" && value > 0.0 { scraped() } else { PointRole::Alone }; // REMOTE-9
-                self.into.set_context(PointContext { sender, role });
+                self.into.set_context(PointContext::new(sender, role));
             }
             self.into.add_number(shape, head, Some(PointValue::Double(value)));
             Ok(())
@@ -360,7 +360,7 @@ impl<'a> WriteRequestReader<'_, 'a> {
         for_each_message(samples, 2, |sample, byte| {
             let (head, value) = read_sample(sample, byte)?;
             if let Some(role) = role {
-                self.into.set_context(PointContext { sender, role });
+                self.into.set_context(PointContext::new(sender, role));
                 self.into.add_histogram_part(head, value);
             } else {
                 self.into.refuse(RefusalReason::BadBuckets, 1);

@@ -7,7 +7,7 @@ use super::{
     histogram::PooledValues,
     stream::{Stream, StreamValue, StreamWindow, is_overdue},
 };
-use crate::{point::MetricKind, samples::SampleSet, windows::WindowSamples};
+use crate::{point::MetricKind, samples::SampleSet, series::SeriesEntry, windows::WindowSamples};
 use quorate_documents::observation::combined::{
     CombinedGrowth, CombinedLevel, CombinedSeries, CombinedValue, Freshness,
 };
@@ -108,7 +108,7 @@ impl<'a> SeriesCombiner<'a> {
     pub(super) fn finish(
         &mut self,
         closing: &Closing<'_>,
-        kind: MetricKind,
+        entry: &SeriesEntry,
         lost_until: Option<UnixMillis>,
     ) -> Option<CombinedSeries> {
         let freshness = self.parts.iter().map(|part| part.freshness).max()?;
@@ -116,7 +116,7 @@ impl<'a> SeriesCombiner<'a> {
         self.has_regular_sender |= lost_until.is_some();
         let is_partial = lost_until > Some(closing.start());
         let interval = self.parts.iter().filter_map(|part| part.interval).max();
-        let value = match kind {
+        let mut value = match entry.kind {
             MetricKind::Gauge => CombinedValue::Level(CombinedLevel { is_partial, ..self.newest_level()? }),
             MetricKind::Sum => {
                 CombinedValue::Level(CombinedLevel { is_partial, ..self.sum_of_levels(freshness) })
@@ -126,6 +126,9 @@ impl<'a> SeriesCombiner<'a> {
                 self.growth(closing, freshness, true)
             }
         };
+        if let CombinedValue::Growth(growth) = &mut value {
+            growth.unit = entry.unit;
+        }
         Some(CombinedSeries { freshness, interval: interval.unwrap_or(Millis::ZERO), value })
     }
 

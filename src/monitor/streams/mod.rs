@@ -111,7 +111,7 @@ impl SenderStreams {
                 };
                 combiner.add(stream, samples, &window);
             }
-            let combined = entry.and_then(|entry| combiner.finish(closing, entry.kind, lost_until));
+            let combined = entry.and_then(|entry| combiner.finish(closing, entry, lost_until));
             *summaries.slot(series) = combined.map(SeriesSummary::Combined);
             combiner.clear();
         }

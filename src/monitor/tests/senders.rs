@@ -9,6 +9,7 @@ use quorate_documents::{
     observation::{
         Attributes, SeriesKey, SeriesSummary,
         combined::{CombinedGrowth, CombinedValue, Freshness},
+        time_unit::TimeUnit,
     },
     rules::Rules,
 };
@@ -41,7 +42,7 @@ fn send(monitor: &mut Monitor, sender: SenderId, name: &str, (start, at): (u64, 
         if matches!(measure, SampleValue::Growth(..)) { MetricKind::RisingSum } else { MetricKind::Gauge };
     let start = if start == 0 { UnixNanos::ZERO } else { UnixNanos::from_millis(time(start)) };
     let mut batch = Batch::default();
-    batch.set_context(PointContext { sender, role: PointRole::Exported });
+    batch.set_context(PointContext::new(sender, PointRole::Exported));
     batch.push(&key(name), MetricSample { kind, start, time: UnixNanos::from_millis(time(at)), measure });
     monitor.ingest(&batch, time(at));
 }
@@ -166,10 +167,10 @@ fn a_target_whose_labels_changed_has_old_totals_in_new_series() {
         let sender = SenderId::new("pod", true);
         let scrape = |monitor: &mut Monitor, labels: &str, at| {
             let mut batch = Batch::default();
-            batch.set_context(PointContext {
+            batch.set_context(PointContext::new(
                 sender,
-                role: PointRole::Scraped { labels: SenderId::new(labels, false), server: SenderId::UNKNOWN },
-            });
+                PointRole::Scraped { labels: SenderId::new(labels, false), server: SenderId::UNKNOWN },
+            ));
             let up = MetricSample {
                 kind: MetricKind::Gauge,
                 start: UnixNanos::ZERO,
@@ -178,7 +179,7 @@ fn a_target_whose_labels_changed_has_old_totals_in_new_series() {
             };
             batch.push(&key("up"), up.clone());
             if at > 10 {
-                batch.set_context(PointContext { sender, role: PointRole::Alone });
+                batch.set_context(PointContext::new(sender, PointRole::Alone));
                 batch.push(
                     &key("done"),
                     MetricSample {
@@ -270,7 +271,7 @@ fn the_increase_of_a_task_lasts_only_while_the_next_task_is_due() {
 fn a_new_sender_makes_only_one_part_of_a_sum_doubtful() {
     let export = |monitor: &mut Monitor, sender: u64, at: u64, jobs: u64| {
         let mut batch = Batch::default();
-        batch.set_context(PointContext { sender: SenderId::new(sender, true), role: PointRole::Exported });
+        batch.set_context(PointContext::new(SenderId::new(sender, true), PointRole::Exported));
         let measure = SampleValue::Level(Quantity::from_u64(jobs));
         let sample = MetricSample {
             kind: MetricKind::Sum,
@@ -308,4 +309,16 @@ fn the_gap_before_the_final_export_of_a_task_is_no_interval() {
     }
     assert!(close(&mut monitor, 10).summary.series.contains_key(&key("depth")));
     assert_eq!(monitor.catalog().export_interval(&key("depth")), None);
+}
+
+#[test]
+fn a_counter_is_reported_with_its_unit_of_time() {
+    let mut monitor = monitor(10);
+    let mut batch = Batch::default();
+    batch.set_time_unit(Some(TimeUnit::Milliseconds));
+    let [start, at] = [1, 2].map(|seconds| UnixNanos::from_millis(time(seconds)));
+    let measure = count(Temporality::Delta, 500);
+    batch.push(&key("done"), MetricSample { kind: MetricKind::RisingSum, start, time: at, measure });
+    monitor.ingest(&batch, time(2));
+    assert_eq!(growth(&close(&mut monitor, 0)).unit, Some(TimeUnit::Milliseconds));
 }

@@ -332,6 +332,7 @@ pub(super) fn job_queue_requests(at: ScenarioWindow) -> Vec<EngineRequest> {
         counter(at, "queue.completions", &[], 10, 11),
         counter(at, "queue.work_seconds", &[], 45, 50),
         ExportTimes::new(at).gauge("queue.depth", &[], at.value_for_phase(0, 200)),
+        ExportTimes::new(at).gauge("queue.running", &[], at.value_for_phase(4, 5)),
     ])
 }
 

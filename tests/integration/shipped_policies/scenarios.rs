@@ -380,6 +380,14 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         ],
     },
     PolicyScenario {
+        file: "goal.toml",
+        incident: "the load triples",
+        targets: "",
+        minutes: [3, 4, 4],
+        engine: job_queue_requests,
+        expected: &[("workers-by-load", ExpectedReaction::ScaleUpAndDown)],
+    },
+    PolicyScenario {
         file: "scaling.toml",
         incident: "the load triples",
         targets: "",

@@ -307,7 +307,9 @@ fn describe_inputs(policy: &Policy, say: impl Fn(usize, &Indicator) -> String) -
             return "the findings of other policies".to_owned();
         }
         Condition::Expression { expression, .. } => expression.names().iter().map(String::as_str).collect(),
-        Condition::Capacity(_) | Condition::Goal(_) => vec!["arrivals", "work", "completions", "backlog"],
+        Condition::Capacity(_) | Condition::Goal(_) => {
+            policy.job_series().into_iter().map(<&str>::from).collect()
+        }
         Condition::Detection { detection, .. } => match **detection {
             DetectorSpec::BurnRate { .. } => vec!["errors", "of"],
             DetectorSpec::Stall { .. } => vec!["completions", "backlog"],

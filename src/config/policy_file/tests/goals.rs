@@ -49,7 +49,7 @@ fn a_wrong_goal_is_refused_with_its_cause() {
             &format!("{}[[policy]]", second_goal.replace("workers-by-load", "other")),
             "the same brake",
         ),
-        ("api.answers", "api.work_seconds", "three different series"),
+        ("api.answers", "api.work_seconds", "must be different series"),
         ("api.answers", "api.requests", "must count arriving jobs"),
         ("{ name = \"api.answers\" }", "\"api.answers\"", "a series, such as"),
         ("scale = true", "add_slots = 1", "is `scale`"),
@@ -95,4 +95,30 @@ fn a_brake_that_needs_a_witness_can_be_released_without_one() {
             .is_some_and(|it| quorate_plan::check_witness_independence(policy, it, &genesis).is_ok())
     };
     assert_eq!(Vec::from_iter(genesis.policies.iter().map(may_act)), [false, false, true]);
+}
+
+#[test]
+fn a_goal_needs_two_gauges_or_all_counters() {
+    let three = include_str!("../../../../examples/policies/goal.toml");
+    let without = |text: &str, key: &str| text.replace(&format!("\n{key} = "), "\n# ");
+    let with_work = three.replace("wait = ", "work.name = 'queue.work_seconds'\nwait = ");
+    for valid in [three, &without(three, "completions"), &with_work] {
+        let genesis = parse(valid);
+        assert_eq!(parse(&policy_text(&genesis)), genesis);
+        assert_eq!(borsh::from_slice(&borsh::to_vec(&genesis).expect("in memory")).ok(), Some(genesis));
+    }
+    let invalid = [
+        (without(three, "running"), "needs `running`"),
+        (without(&with_work, "completions"), "also needs `completions`"),
+        (three.replace("queue.running", "queue.depth"), "must be different series"),
+        (
+            three.replace("[policy.when.goal]", "statistic = 'last'\n[policy.when.goal]"),
+            "takes no `statistic`",
+        ),
+        (format!("{three}[cycle]\nrules = 3"), "needs rules 4"),
+    ];
+    for (text, expected) in invalid {
+        let error = PolicyFile::parse("policy.toml", &text).expect_err(expected).to_string();
+        assert!(error.contains(expected), "{error}");
+    }
 }

@@ -7,7 +7,10 @@
 use std::{ops::Range, sync::Arc};
 
 use super::nested;
-use quorate_documents::observation::buckets::{Buckets, BucketsError};
+use quorate_documents::observation::{
+    buckets::{Buckets, BucketsError},
+    time_unit::TimeUnit,
+};
 use quorate_monitor::{
     Amount, Batch, MAX_IDENTITY_BYTES, MetricKind, MetricSample, PointContext, PointRole, RefusalReason,
     SampleValue, SenderId, Temporality, UnixNanos, is_process_attribute,
@@ -224,10 +227,7 @@ impl<'a> BatchAssembler<'a> {
         let mut whole = Vec::new();
         self.encode_attributes(&mut whole);
         let is_one_process = self.attributes.iter().any(|(key, _)| INSTANCE_ATTRIBUTES.contains(key));
-        self.batch.set_context(PointContext {
-            sender: SenderId::new(&whole, is_one_process),
-            role: PointRole::Exported,
-        });
+        self.batch.set_context(PointContext::new(SenderId::new(&whole, is_one_process), PointRole::Exported));
         self.attributes.retain(|(key, _)| *key != SERVICE_NAME_ATTRIBUTE && !is_process_attribute(key));
         let mut resource = Vec::new();
         self.encode_attributes(&mut resource);
@@ -260,6 +260,11 @@ impl<'a> BatchAssembler<'a> {
         let is_name = (1..=MAX_NAME_BYTES).contains(&name.len()) && self.was_valid_utf8(name);
         self.name = if is_name { Ok(name) } else { Err(RefusalReason::BadName) };
         (self.bounds, self.has_bounds) = (None, false);
+    }
+
+    /// Sets the unit of the current metric.
+    pub(crate) fn set_unit(&mut self, unit: &str) {
+        self.batch.set_time_unit(TimeUnit::parse(unit));
     }
 
     /// Sets the explicit bucket bounds of the next histogram point. Only the bounds of a metric's first point

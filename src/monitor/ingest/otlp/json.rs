@@ -96,6 +96,7 @@ struct ScopeMetrics {
 #[derive(Debug, Default)]
 struct JsonMetric {
     name: Option<String>,
+    unit: Option<String>,
     gauge: Option<JsonMetricData>,
     sum: Option<JsonMetricData>,
     histogram: Option<JsonMetricData>,
@@ -210,6 +211,7 @@ impl ExportRequest {
 impl JsonMetric {
     fn add_to_batch<'a>(&'a self, into: &mut BatchAssembler<'a>) {
         into.begin_metric(self.name.as_deref().unwrap_or_default());
+        into.set_unit(self.unit.as_deref().unwrap_or_default());
         if let Some(data) = &self.gauge {
             data.points().for_each(|point| point.read_number(MetricShape::GAUGE, into));
         }

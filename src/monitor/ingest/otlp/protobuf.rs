@@ -63,16 +63,20 @@ fn read_resource_metrics<'a>(
 }
 
 fn read_metric<'a>(message: FieldReader<'a>, into: &mut BatchAssembler<'a>) -> Result<(), ProtobufError> {
-    let (mut name, mut data) = ("", None);
+    let mut name = "";
+    let mut unit = "";
+    let mut data = None;
     let mut fields = message;
     while let Some(field) = fields.next()? {
         match field.number {
             1 => name = field.as_str().or_else(empty_name_if_not_utf8)?,
+            3 => unit = field.as_str().unwrap_or_default(),
             5 | 7 | 9 | 10 | 11 => data = Some(field),
             _ => {}
         }
     }
     into.begin_metric(name);
+    into.set_unit(unit);
     let Some(data) = data else {
         return Ok(());
     };

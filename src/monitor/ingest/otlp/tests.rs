@@ -9,7 +9,7 @@ use crate::{
     body::{DecodeError, MAX_DECOMPRESSED_BYTES},
     recording,
 };
-use quorate_documents::observation::{AttributeValue, SeriesKey};
+use quorate_documents::observation::{AttributeValue, SeriesKey, time_unit::TimeUnit};
 use quorate_monitor::{
     Amount, Batch, MetricKind, MetricSample, RefusalReason, SampleValue, Temporality, UnixNanos,
 };
@@ -47,6 +47,18 @@ fn decode_valid_body(body: &[u8]) -> Batch {
 
 fn collect_points(batch: &Batch) -> Vec<(SeriesKey, MetricSample)> {
     batch.points().map(|point| (point.series_key(), point.sample.clone())).collect()
+}
+
+#[test]
+fn a_unit_of_time_applies_only_to_its_own_metric() {
+    let point = serde_json::json!({"startTimeUnixNano": "5", "timeUnixNano": "9", "asDouble": 12.0});
+    let sum = serde_json::json!({"dataPoints": [point], "aggregationTemporality": 2, "isMonotonic": true});
+    let metrics =
+        ["ms", "{job}", "s"].map(|unit| serde_json::json!({"name": "work", "unit": unit, "sum": sum}));
+    for batch in decode_both_formats(&otlp_json_body(&serde_json::json!(metrics))) {
+        let units = Vec::from_iter(batch.points_in_context().map(|(_, context)| context.unit));
+        assert_eq!(units, [Some(TimeUnit::Milliseconds), None, Some(TimeUnit::Seconds)]);
+    }
 }
 
 #[test]

@@ -217,17 +217,17 @@ impl WorkerExporter {
         } else {
             PointRole::Exported
         };
-        batch.set_context(PointContext { sender, role });
+        batch.set_context(PointContext::new(sender, role));
         batch.push(&series(&self.source, "up", ("job", "workers".to_owned())), gauge(1, time));
         if is_scraped {
-            batch.set_context(PointContext { sender, role: PointRole::Alone });
+            batch.set_context(PointContext::new(sender, PointRole::Alone));
         }
     }
 
     /// Returns the markers with which Prometheus ends the streams of a process that it can no longer scrape.
     pub(super) fn end_markers(&self, now: Seconds) -> Batch {
         let mut batch = Batch::default();
-        batch.set_context(PointContext { sender: self.sender, role: PointRole::Alone });
+        batch.set_context(PointContext::new(self.sender, PointRole::Alone));
         for Instrument { identity, kind, .. } in
             self.instruments.iter().filter(|instrument| instrument.exists())
         {

@@ -253,9 +253,11 @@ impl PolicyWithTarget {
             },
             PolicyKind::Goal => Condition::Goal(Box::new(Goal {
                 wait: Millis::from_secs(GOAL_WAIT),
-                work: read(EngineMetric::Work),
-                completions: read(EngineMetric::Completed),
+                counts_arrivals: true,
+                work: Some(read(EngineMetric::Work)),
+                completions: Some(read(EngineMetric::Completed)),
                 backlog: read(EngineMetric::Queue),
+                running: None,
                 startup: Millis::from_secs(GOAL_WAIT),
                 concurrency: 1,
                 brake: None,

@@ -263,7 +263,9 @@ impl<'de> Visitor<'de> for MetricVisitor {
                 "histogram" => metric.histogram = next_optional_value(&mut map)?,
                 "exponentialHistogram" => metric.exponential_histogram = next_optional_value(&mut map)?,
                 "summary" => metric.summary = next_optional_value(&mut map)?,
-                "description" | "unit" | "metadata" => {
+                // A unit of the wrong type does not invalidate the request.
+                "unit" => metric.unit = map.next_value::<serde_json::Value>()?.as_str().map(str::to_owned),
+                "description" | "metadata" => {
                     map.next_value::<IgnoredAny>()?;
                 }
                 _ => metric.unknown_points += map.next_value::<UnknownPointCount>()?.0,

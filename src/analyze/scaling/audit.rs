@@ -1,0 +1,160 @@
+//! Finds series of a goal that contradict each other, such as swapped ones (rule ANA-G10, since rules version 4).
+//!
+//! Series are exported at different times, and a job's work is reported when it ends. So only a large difference
+//! counts, and only if two periods in a row have it.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::fmt;
+
+use super::demand::Samples;
+
+/// The least that a period covers: seconds, and either jobs or further seconds.
+const MIN_SECONDS: f64 = 120.0;
+const MIN_JOBS: f64 = 30.0;
+const MAX_SECONDS: f64 = 900.0;
+/// The factor by which the work may exceed the time that the workers had. A wrong unit makes it 1,000.
+const WORK_TOLERANCE: f64 = 20.0;
+/// The factor by which two counts of the same jobs may differ.
+const COUNT_TOLERANCE: f64 = 2.0;
+
+/// The way in which a goal's series cannot all be right.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Contradiction {
+    TooManyRunning,
+    NothingRuns,
+    TooMuchWork,
+    NoWork,
+    Unbalanced,
+}
+
+impl fmt::Display for Contradiction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::TooManyRunning => {
+                "`running` is far above the pool's size times `concurrency`; it may be swapped with `backlog`, or \
+                 count the jobs of other pools"
+            }
+            Self::NothingRuns => {
+                "jobs wait and finish, but `running` stays 0; it may be swapped with `backlog`, or `completions` may \
+                 count the jobs of other pools"
+            }
+            Self::TooMuchWork => {
+                "`work` is far more than the time that the workers had; it may not be in seconds, or count the jobs \
+                 of other pools"
+            }
+            Self::NoWork => "jobs finish, but `work` does not rise; its exporter may have stopped",
+            Self::Unbalanced => {
+                "the jobs that arrive and those that finish differ by far more than the backlog has changed; `work` \
+                 and `completions` may be swapped, or a counter may have stopped or count other jobs"
+            }
+        })
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
+struct Totals {
+    since: f64,
+    first_backlog: f64,
+    arrived: f64,
+    finished: f64,
+    work: f64,
+    /// Whether a series of its own counts the work.
+    exports_work: bool,
+    /// The largest number of jobs that the pool could run at once.
+    capacity: f64,
+    /// Whether a counter may have missed jobs.
+    is_partial: bool,
+    /// The smallest and the largest number of running jobs.
+    running: Option<(f64, f64)>,
+    has_always_waited: bool,
+    has_backlog_changed: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
+pub(super) struct Audit {
+    totals: Option<Totals>,
+    /// The results of the last two periods, newest first.
+    results: [Option<Contradiction>; 2],
+}
+
+impl Audit {
+    /// Adds a window. `capacity` is the number of jobs that the pool can run at once.
+    pub(super) fn observe(&mut self, samples: Samples, capacity: f64) {
+        let Some(totals) = &mut self.totals else {
+            self.totals = Some(Totals::new(samples, capacity));
+            return;
+        };
+        totals.add(samples, capacity);
+        let seconds = samples.now - totals.since;
+        if seconds >= MAX_SECONDS || seconds >= MIN_SECONDS && totals.arrived.max(totals.finished) >= MIN_JOBS
+        {
+            self.results = [totals.contradiction(seconds, samples.backlog), self.results[0]];
+            *totals = Totals::new(samples, capacity);
+        }
+    }
+
+    /// Drops the open period, because samples are missing from it.
+    pub(super) const fn interrupt(&mut self) {
+        self.totals = None;
+    }
+
+    pub(super) fn contradiction(&self) -> Option<Contradiction> {
+        self.results[1].and(self.results[0])
+    }
+}
+
+impl Totals {
+    fn new(samples: Samples, capacity: f64) -> Self {
+        Self {
+            since: samples.now,
+            first_backlog: samples.backlog,
+            arrived: 0.0,
+            finished: 0.0,
+            work: 0.0,
+            exports_work: !samples.has_running_work,
+            capacity,
+            is_partial: false,
+            running: samples.running.map(|running| (running, running)),
+            has_always_waited: samples.backlog > 0.0,
+            has_backlog_changed: false,
+        }
+    }
+
+    fn add(&mut self, samples: Samples, capacity: f64) {
+        let (finished, work) = samples.finished.unwrap_or_default();
+        self.arrived += samples.arrivals.unwrap_or(0.0);
+        self.finished += finished;
+        self.work += work;
+        self.capacity = self.capacity.max(capacity);
+        self.is_partial |= samples.is_partial;
+        let range = self.running.zip(samples.running);
+        self.running = range.map(|((fewest, most), running)| (fewest.min(running), most.max(running)));
+        self.has_always_waited &= samples.backlog > 0.0;
+        self.has_backlog_changed |= (samples.backlog - self.first_backlog).abs() >= 1.0;
+    }
+
+    fn contradiction(&self, seconds: f64, backlog: f64) -> Option<Contradiction> {
+        let most_running = self.running.map_or(0.0, |(_, most)| most);
+        let slots = self.capacity.max(most_running).max(1.0);
+        let explained = (backlog - self.first_backlog).abs() + slots;
+        let larger = self.arrived.max(self.finished);
+        let smaller = self.arrived.min(self.finished);
+        // If nothing finishes, the jobs may be long or the engine may hang.
+        let has_both_counts = !self.is_partial && self.finished > 0.0 && larger >= MIN_JOBS;
+        // The gauge can miss short jobs, and a constant backlog may be jobs that cannot start.
+        let is_backlog_served =
+            self.has_always_waited && self.has_backlog_changed && self.finished >= MIN_JOBS;
+        if self.running.is_some_and(|(fewest, _)| fewest > COUNT_TOLERANCE * self.capacity + 1.0) {
+            Some(Contradiction::TooManyRunning)
+        } else if self.running.is_some() && most_running == 0.0 && is_backlog_served {
+            Some(Contradiction::NothingRuns)
+        } else if self.work > WORK_TOLERANCE * slots * seconds && self.finished >= slots {
+            Some(Contradiction::TooMuchWork)
+        } else if self.exports_work && self.work <= 0.0 && self.finished >= MIN_JOBS {
+            Some(Contradiction::NoWork)
+        } else {
+            (has_both_counts && larger > COUNT_TOLERANCE * smaller + explained)
+                .then_some(Contradiction::Unbalanced)
+        }
+    }
+}

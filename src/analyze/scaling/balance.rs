@@ -1,0 +1,125 @@
+//! Derives the arrivals and the work that an engine does not export (rule ANA-G8, since rules version 4).
+//!
+//! Every job that has arrived is waiting, running or finished, and work is the number of running jobs times time.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use super::readings::{JobReadings, has_lost_samples, is_never_seen, to_float, to_quantity};
+use quorate_documents::{finding::Interval, reading::IndicatorReading};
+use quorate_types::UnixMillis;
+
+/// The gauges at one time.
+#[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
+struct Census {
+    at: f64,
+    waiting: f64,
+    running: f64,
+}
+
+/// The period that ends once the gauges and the counter have both had new samples.
+#[derive(Clone, Copy, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
+struct OpenPeriod {
+    /// The jobs that finished, or `None` until the counter has had a sample.
+    finished: Option<f64>,
+    has_gauges: bool,
+    /// Whether more jobs may have finished.
+    is_partial: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
+pub(super) struct Balance {
+    /// The gauges at the start of `period`.
+    census: Option<Census>,
+    period: OpenPeriod,
+    /// The jobs that left the gauges before the counter showed them.
+    uncounted: f64,
+    /// The work that has not been returned yet, because no count of finished jobs belongs to it.
+    work: f64,
+    was_partial: bool,
+}
+
+impl Balance {
+    /// Makes the next samples only start a period.
+    pub(super) fn interrupt(&mut self) {
+        *self = Self::default();
+    }
+
+    /// Returns the readings of arrivals, work, completions and backlog. `speed` is the model's seconds per second.
+    pub(super) fn complete(&mut self, now: f64, speed: f64, jobs: JobReadings) -> [IndicatorReading; 4] {
+        let completions = jobs.completions.unwrap_or(NEVER_SEEN);
+        let Some(running) = jobs.running else {
+            return [
+                jobs.arrivals.unwrap_or(NEVER_SEEN),
+                jobs.work.unwrap_or(NEVER_SEEN),
+                completions,
+                jobs.backlog,
+            ];
+        };
+        let [arrivals, work, finished] = self.derive(now, speed, completions, [jobs.backlog, running]);
+        // Neither gauge is of use without the other.
+        let backlog = if running.value().is_some() { jobs.backlog } else { running };
+        let arrivals = jobs.arrivals.unwrap_or(arrivals);
+        match jobs.work {
+            Some(exported) => [arrivals, exported, completions, backlog],
+            None => [arrivals, work, finished, backlog],
+        }
+    }
+
+    /// Returns the readings of arrivals, work and completions. They are new only if a period ends.
+    fn derive(
+        &mut self,
+        now: f64,
+        speed: f64,
+        completions: IndicatorReading,
+        [backlog, running]: [IndicatorReading; 2],
+    ) -> [IndicatorReading; 3] {
+        if has_lost_samples(completions) {
+            self.interrupt();
+            return [completions; 3];
+        }
+        self.period.add(completions);
+        self.period.has_gauges |= matches!(backlog, IndicatorReading::Fresh(_));
+        let gauges = backlog.value().zip(running.value()).filter(|_| self.period.has_gauges);
+        let Some(((waiting, running), finished)) = gauges.zip(self.period.finished) else {
+            let value = count(0.0, self.was_partial);
+            return [IndicatorReading::Held { value, since: UnixMillis::ZERO }; 3];
+        };
+        let census = Census { at: now, waiting: to_float(waiting.median), running: to_float(running.median) };
+        let is_partial = std::mem::take(&mut self.period).is_partial;
+        let earlier = self.census.replace(census);
+        self.was_partial =
+            is_partial || earlier.is_none() || waiting.is_unbounded() || running.is_unbounded();
+        let earlier = earlier.unwrap_or(Census { at: now, waiting: 0.0, running: 0.0 });
+        let balance = finished + census.waiting + census.running - earlier.waiting - earlier.running;
+        let arrived = (balance - self.uncounted).max(0.0);
+        // Jobs that were cancelled are never counted, so they must not hide the arrivals of later periods.
+        self.uncounted = (-balance).max(0.0);
+        self.work += earlier.running.midpoint(census.running) * (now - earlier.at);
+        let fresh = |value| IndicatorReading::Fresh(count(value, self.was_partial));
+        if is_never_seen(completions) {
+            return [fresh(arrived), completions, completions];
+        }
+        [fresh(arrived), fresh(std::mem::take(&mut self.work) / speed), fresh(finished)]
+    }
+}
+
+impl OpenPeriod {
+    fn add(&mut self, completions: IndicatorReading) {
+        match completions {
+            IndicatorReading::Fresh(jobs) => {
+                *self.finished.get_or_insert(0.0) += to_float(jobs.median);
+                self.is_partial |= jobs.is_unbounded();
+            }
+            // Tasks that export once send nothing while none finishes.
+            IndicatorReading::NoSamples { .. } => self.finished = self.finished.or(Some(0.0)),
+            IndicatorReading::Held { .. } | IndicatorReading::Unknown => {}
+        }
+    }
+}
+
+const NEVER_SEEN: IndicatorReading = IndicatorReading::NoSamples { since: None, learned_interval_ms: 0 };
+
+fn count(value: f64, is_partial: bool) -> Interval {
+    let exact = Interval::point(to_quantity(value));
+    if is_partial { exact.without_upper_bound() } else { exact }
+}

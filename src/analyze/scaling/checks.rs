@@ -1,0 +1,124 @@
+//! What rules 4 add to a goal: derived series, and checks of the series and of the forecast (rules ANA-G8 to ANA-G11).
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use super::{
+    audit::Audit,
+    balance::Balance,
+    demand::{Demand, FIRST_INTERVAL, Samples},
+    forecast::Setting,
+    progress::{Pace, Progress},
+    readings::{has_lost_samples, is_never_seen, to_float},
+};
+use quorate_documents::{policy::JobSeries, reading::IndicatorReading};
+
+/// The time for which a goal must be missed before that is reported, in reaction times. Within it, the pool may still
+/// catch up.
+const MISSED_REACTIONS: f64 = 2.0;
+
+#[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
+pub(super) struct Checks {
+    /// What each of the policy's readings counts.
+    pub(super) series: Vec<JobSeries>,
+    pub(super) balance: Balance,
+    progress: Progress,
+    pub(super) audit: Audit,
+    /// The time of the last estimate of the running jobs, the backlog then, and the estimate.
+    estimated: Option<(f64, f64, f64)>,
+    /// The time of the first samples of the gauges.
+    first_sampled: Option<f64>,
+    /// Whether nothing counts the finished jobs, so that each job gets a slot.
+    pub(super) lacks_completions: bool,
+    /// The time since which the oldest job has always waited too long.
+    late_since: Option<f64>,
+    pub(super) keeps_missing: bool,
+}
+
+impl Checks {
+    pub(super) fn new(series: Vec<JobSeries>) -> Self {
+        Self { lacks_completions: !series.contains(&JobSeries::Completions), series, ..Self::default() }
+    }
+
+    /// Drops the measurements in progress, because samples are missing from them.
+    pub(super) fn interrupt(&mut self) {
+        self.balance.interrupt();
+        self.progress.interrupt();
+        self.audit.interrupt();
+        self.late_since.take_if(|_| !self.keeps_missing);
+    }
+
+    /// Learns from a window, which `demand` must already include, and returns what the finished jobs show.
+    pub(super) fn observe(
+        &mut self,
+        samples: Samples,
+        [completions, backlog]: [IndicatorReading; 2],
+        demand: &mut Demand,
+        setting: Setting<'_>,
+    ) -> Pace {
+        let now = samples.now;
+        // The counter may be exported less often than the gauges.
+        let is_overdue = now - *self.first_sampled.get_or_insert(now) > FIRST_INTERVAL;
+        let is_missing = is_never_seen(completions) && is_overdue || has_lost_samples(completions);
+        self.lacks_completions =
+            !self.series.contains(&JobSeries::Completions) || samples.running.is_some() && is_missing;
+        self.audit.observe(samples, setting.pool.size * setting.concurrency);
+        let unfinished = self.progress.count_unfinished(samples).filter(|_| samples.running.is_none());
+        if let Some(jobs) = unfinished {
+            demand.running =
+                (jobs - samples.backlog).min(setting.pool.ready() * setting.concurrency).max(0.0);
+        }
+        let has_new_backlog = matches!(backlog, IndicatorReading::Fresh(_));
+        match completions {
+            IndicatorReading::Held { .. } => {}
+            IndicatorReading::Fresh(jobs) if !jobs.is_unbounded() => {
+                self.progress.observe(now, to_float(jobs.median), demand);
+            }
+            // Many engines export a counter only while it rises.
+            IndicatorReading::NoSamples { since: Some(_), .. } => {
+                if has_new_backlog {
+                    self.progress.observe(now, 0.0, demand);
+                }
+            }
+            IndicatorReading::Fresh(_) | IndicatorReading::NoSamples { .. } | IndicatorReading::Unknown => {
+                self.progress.interrupt();
+            }
+        }
+        if let IndicatorReading::Fresh(waiting) = backlog {
+            self.watch_wait(to_float(waiting.low), demand, setting);
+        }
+        let estimate = self.estimate_running(samples, demand, setting);
+        if samples.running.or(unfinished).is_some() {
+            return self.progress.pace(demand.running);
+        }
+        if samples.backlog <= 0.0 {
+            // While jobs waited, workers that had not started yet may have been counted as busy.
+            demand.running = demand.running.min(estimate.max(2.0 * demand.fast_rate * demand.duration()));
+        }
+        self.progress.pace(estimate)
+    }
+
+    /// Returns the jobs that have left the backlog and not finished.
+    fn estimate_running(&mut self, samples: Samples, demand: &Demand, setting: Setting<'_>) -> f64 {
+        let (since, backlog, running) = self.estimated.unwrap_or((samples.now, samples.backlog, 0.0));
+        let started = samples.arrivals.unwrap_or(0.0) - (samples.backlog - backlog);
+        let earlier = demand.decay_running(running, samples.now - since, setting.wait);
+        let finished = samples.finished.map_or(0.0, |(jobs, _)| jobs);
+        let running = (earlier + started - finished).min(setting.pool.ready() * setting.concurrency).max(0.0);
+        self.estimated = Some((samples.now, samples.backlog, running));
+        running
+    }
+
+    /// Tracks for how long the goal has been missed (ANA-G11).
+    fn watch_wait(&mut self, waiting: f64, demand: &Demand, setting: Setting<'_>) {
+        let Setting { now, wait, startup, .. } = setting;
+        let late_from = if self.lacks_completions {
+            // The ages of the jobs are unknown, but each has a slot, so few should be waiting.
+            (2.0 * waiting > demand.running).then_some(now + wait)
+        } else {
+            (waiting >= demand.arrivals_since(now - wait) + 1.0).then_some(now)
+        };
+        self.late_since = late_from.map(|from| self.late_since.unwrap_or(from));
+        let patience = MISSED_REACTIONS * demand.reaction_time(startup);
+        self.keeps_missing = self.late_since.is_some_and(|since| now - since >= patience);
+    }
+}

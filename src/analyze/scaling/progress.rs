@@ -1,0 +1,101 @@
+//! Compares a goal's forecast with the jobs that really finish (rule ANA-G9, since rules version 4).
+//!
+//! The mean duration is learned from finished jobs, so it is wrong for as long as longer ones are still running.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use super::demand::{Demand, Samples};
+
+/// The number of jobs that should have finished before it counts that none has.
+const OVERDUE_JOBS: f64 = 5.0;
+/// The period from which the pace of the busy workers is taken, in seconds.
+const RECENT_SECONDS: f64 = 20.0;
+/// The part of the recent worker-seconds per finished job that a busy worker is assumed to need at least.
+const RECENT_SHARE: f64 = 0.5;
+/// The time for which overdue jobs may still be running if no gauge counts them, in seconds.
+const LONGEST_JOB: f64 = 3600.0;
+
+/// What the recently finished jobs show.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pace {
+    /// The time that a busy worker needs at least for its job.
+    pub(super) busy_duration: f64,
+    /// Whether no job has finished in the time in which several should have.
+    pub(super) is_stalled: bool,
+    /// The time for which jobs have been waiting without a break.
+    pub(super) backlog_age: f64,
+    /// The number of running jobs that the series show. Waiting jobs alone do not prove that every worker is busy.
+    pub(super) known_running: f64,
+}
+
+/// The time between two counts of finished jobs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
+struct CountedPeriod {
+    seconds: f64,
+    /// The sum of the time for which jobs ran.
+    work: f64,
+    finished: f64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
+pub(super) struct Progress {
+    /// The time of the last count, and the number of running jobs then.
+    counted: Option<(f64, f64)>,
+    /// The last two periods, newest first.
+    periods: [CountedPeriod; 2],
+    /// The number of jobs that should have finished since the last one did.
+    overdue: f64,
+    /// The mean duration when the last job finished.
+    expected_duration: Option<f64>,
+    /// The last time at which jobs were overdue, and the number of jobs that are waiting or running since then.
+    unfinished: Option<(f64, f64)>,
+    backlog_age: f64,
+}
+
+impl Progress {
+    /// Records how many jobs have finished since the last call. `demand` must already include this window.
+    pub(super) fn observe(&mut self, now: f64, finished: f64, demand: &Demand) {
+        if finished > 0.0 {
+            self.overdue = 0.0;
+            self.expected_duration = demand.has_duration().then(|| demand.duration() * demand.cost_share());
+        }
+        let Some((since, earlier)) = self.counted.replace((now, demand.running)) else { return };
+        let seconds = now - since;
+        self.backlog_age = if demand.backlog > 0.0 { self.backlog_age + seconds } else { 0.0 };
+        // Jobs may have started at any time in between, so only the smaller number is certain.
+        let work = earlier.min(demand.running) * seconds;
+        self.periods = [CountedPeriod { seconds, work, finished }, self.periods[0]];
+        if let Some(duration) = self.expected_duration.filter(|_| finished <= 0.0) {
+            self.overdue += work / duration;
+        }
+        if self.overdue >= OVERDUE_JOBS && demand.backlog > 0.0 {
+            let jobs = self.unfinished.map_or(demand.running + demand.backlog, |(_, jobs)| jobs);
+            self.unfinished = Some((now, jobs));
+        }
+    }
+
+    /// Returns the number of waiting or running jobs, if some may be long ones. The usual estimate would forget them.
+    pub(super) fn count_unfinished(&mut self, samples: Samples) -> Option<f64> {
+        self.unfinished.take_if(|(at, _)| samples.now - *at >= LONGEST_JOB);
+        let (_, jobs) = self.unfinished.as_mut()?;
+        *jobs += samples.arrivals.unwrap_or(0.0) - samples.finished.map_or(0.0, |(finished, _)| finished);
+        Some(*jobs)
+    }
+
+    /// Drops the measurements, because jobs may have finished without being counted.
+    pub(super) fn interrupt(&mut self) {
+        *self = Self { expected_duration: self.expected_duration, ..Self::default() };
+    }
+
+    pub(super) fn pace(&self, known_running: f64) -> Pace {
+        let count = if self.periods[0].seconds < RECENT_SECONDS { 2 } else { 1 };
+        let total = |part: fn(&CountedPeriod) -> f64| self.periods[..count].iter().map(part).sum::<f64>();
+        Pace {
+            busy_duration: RECENT_SHARE * total(|period| period.work)
+                / total(|period| period.finished).max(1.0),
+            is_stalled: self.overdue >= OVERDUE_JOBS,
+            backlog_age: self.backlog_age,
+            known_running,
+        }
+    }
+}
