@@ -267,9 +267,10 @@ detectors-on-nab directory scorer *flags:
     tests/measure/nab {{quote(join(invocation_directory(), directory))}} {{quote(join(invocation_directory(), scorer))}} {{flags}}
 
 # Print the tables in docs/scaling.md that use generated loads (about 10 minutes)
-bench-scaling seed="3":
+bench-scaling seed="4":
     cargo build --locked --release
     tests/measure/bench_scaling.py target/release/quorate days {{seed}}
+    tests/measure/bench_scaling.py target/release/quorate series {{seed}}
     tests/measure/bench_scaling.py target/release/quorate service
     tests/measure/bench_scaling.py target/release/quorate database
 

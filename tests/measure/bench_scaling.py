@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Prints the tables in docs/scaling.md that use generated loads.
 
-usage: tests/measure/bench_scaling.py QUORATE days SEED | service | database
+usage: tests/measure/bench_scaling.py QUORATE days SEED | series SEED | service | database
 """
 
 import itertools
@@ -9,7 +9,9 @@ import json
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import dataclass
 from os import cpu_count
 from pathlib import Path
@@ -17,6 +19,7 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 SCALING = ROOT / "examples/policies/scaling.toml"
+THREE_SERIES = ROOT / "examples/policies/goal.toml"
 EXPORT_SECONDS = (10, 30, 60)
 DAYS = ("wave", "small", "walk", "steps", "bursty", "cron", "long")
 # A policy that left the brake on would halve its cost, but would not be the same service.
@@ -52,16 +55,35 @@ def run_plant(policy: str, plant: str, interval: int) -> Outcome:
     )
 
 
-def compare_day(kind: str) -> str:
+@contextmanager
+def generated_day(kind: str) -> Iterator[list[str]]:
+    """Yields the flags with which a backtest runs this day."""
     with tempfile.NamedTemporaryFile("w", suffix=".csv") as file:
         subprocess.run(
             [sys.executable, str(ROOT / "examples/traces/days.py"), kind, sys.argv[3]],
             check=True,
             stdout=file,
         )
-        lines = backtest(
-            SCALING, "--plant", "queue", "--arrivals", file.name, "--job-time", "ms=1", "--compare"
-        )
+        yield ["--plant", "queue", "--arrivals", file.name, "--job-time", "ms=1"]
+
+
+def compare_series(kind: str) -> str:
+    """Compares four series under rules 3, four series under rules 4, and three series."""
+    cells = []
+    with generated_day(kind) as flags, tempfile.NamedTemporaryFile("w", suffix=".toml") as earlier:
+        earlier.write(SCALING.read_text(encoding="utf-8") + "[cycle]\nrules = 3\n")
+        earlier.flush()
+        for policy, interval in itertools.product(
+            (Path(earlier.name), SCALING, THREE_SERIES), EXPORT_SECONDS
+        ):
+            account = backtest(policy, *flags, f"--export-every={interval}s")[-1]["account"]
+            cells.append(f"{account['worker_ms'] / 3.6e6:.0f} / {account['violation_minutes']}")
+    return f"| `{kind}` | {' | '.join(cells)} |"
+
+
+def compare_day(kind: str) -> str:
+    with generated_day(kind) as flags:
+        lines = backtest(SCALING, *flags, "--compare")
     rows = [line for line in lines if line.get("rule", "").startswith(("quorate, metrics", "queue length"))]
     cells = [f"{row['worker_hours']:.0f} / {row['violation_minutes']} / {row['changes']}" for row in rows]
     return f"| `{kind}` | {' | '.join(cells)} |"
@@ -99,8 +121,12 @@ def compare_service(plant: str, interval: int) -> str:
 
 
 def compare_database(interval: int) -> str:
-    own = run_plant(SCALING.read_text(encoding="utf-8"), "database", interval)
-    return f"| {interval} s | {own.violation_minutes} | {own.worker_hours:.1f} |"
+    runs = [
+        run_plant(policy.read_text(encoding="utf-8"), "database", interval)
+        for policy in (SCALING, THREE_SERIES)
+    ]
+    cells = [f"{run.worker_hours:.1f} / {run.violation_minutes}" for run in runs]
+    return f"| {interval} s | {' | '.join(cells)} |"
 
 
 def main() -> None:
@@ -108,6 +134,8 @@ def main() -> None:
         match sys.argv[2:]:
             case ["days", _]:
                 rows = pool.map(compare_day, DAYS)
+            case ["series", _]:
+                rows = pool.map(compare_series, DAYS)
             case ["service"]:
                 rows = pool.map(
                     lambda case: compare_service(*case), itertools.product(("flash", "ramp"), EXPORT_SECONDS)
