@@ -60,7 +60,7 @@ authority sequences="100000":
     cargo run --locked --profile sim --quiet -p quorate-sim -- authority --seeds {{sequences}}
     QUORATE_STOPS=200 cargo test --locked --test integration -- --nocapture epochs::stops
 
-# CI runs ten seeds.
+# CI runs 13 seeds.
 # Compare the readings of generated senders with a real Prometheus server (takes an hour)
 readings seeds="5000":
     QUORATE_SEEDS=0..{{seeds}} cargo test --locked --release --test readings -- --nocapture
