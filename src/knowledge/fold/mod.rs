@@ -482,7 +482,9 @@
 //! - **FOLD-N10** A move to rules 4 changes what readings mean. So learned intervals are forgotten, no plan is evaluated
 //!   as worse than values from before the move, and counted events are dated at the start of their windows.
 //! - **FOLD-N11** At a move to rules 4, a plan that is on hold stays withdrawn. A pause that is not manual is
-//!   attributed to the newest plan if that is a pause, and else to the last applied one.
+//!   attributed to the newest plan if that is a pause, and else to the last applied one. A policy is identified by its
+//!   name, because it may have been edited. If the newest plan is not applied and has predecessors, these are unknown, so
+//!   until the next receipt a plan that may not be applied puts the target on hold.
 //!
 //! # Approvals
 //!

@@ -39,6 +39,8 @@ pub(super) struct Provenance {
     changes: Vec<LoggedChange>,
     /// The author of the plan that paused the target. It is `None` if the target runs, or if no plan paused it.
     pub(super) paused_by: Option<PlanAuthor>,
+    /// Whether an agent may still have a plan from earlier rules, which kept too little of it to permit its rollback.
+    pub(super) may_have_unknown_plan: bool,
 }
 
 impl Provenance {
@@ -77,6 +79,7 @@ impl Provenance {
         let Some(change) = self.changes.first_mut().filter(|change| change.seq == receipt.seq) else {
             return;
         };
+        self.may_have_unknown_plan = false;
         match receipt.outcome {
             ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {} => change.is_applied = true,
             ReceiptOutcome::Reverted {} => change.is_applied = false,

@@ -156,7 +156,8 @@ impl ReplicatedState {
         let (Some(_), Some(plan)) = (obstacle, self.targets.newest_plan(index)) else { return Mode::Act };
         // An agent cannot have applied a plan that never had its approvals.
         let unapproved = controls.lacks_approvals().then_some(plan.document().seq);
-        let changes = self.targets.provenance(index).into_iter().flat_map(Provenance::changes);
+        let provenance = self.targets.provenance(index);
+        let changes = provenance.into_iter().flat_map(Provenance::changes);
         let forbids_rollback = changes
             .filter(|change| change.rolls_back_when_stale && Some(change.seq) != unapproved)
             .any(|change| {
@@ -165,7 +166,7 @@ impl ReplicatedState {
         // Agents check the expiry themselves, so nothing is left to withhold.
         let is_over = self.targets.plan_without_receipt(index).is_none()
             && self.now() > Some(plan.document().expires_at);
-        if forbids_rollback {
+        if forbids_rollback || provenance.is_some_and(|provenance| provenance.may_have_unknown_plan) {
             Mode::Hold
         } else if is_over {
             Mode::Act

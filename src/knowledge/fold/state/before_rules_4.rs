@@ -8,13 +8,14 @@ use crate::{
         target_controls::TargetControls,
     },
     log::change::{FoldChange, TargetUpdate},
+    windows::snapshot::RecentPlan,
 };
 use quorate_documents::{
     head::{Mode, SHARD_TARGETS},
     plan::DesiredState,
     receipt::{Receipt, ReceiptOutcome},
 };
-use quorate_types::UnixMillis;
+use quorate_types::{Digest, UnixMillis};
 
 impl ReplicatedState {
     /// Returns the target's controls, unless its mode is derived.
@@ -96,20 +97,34 @@ impl ReplicatedState {
     fn infer_provenance(&self, index: usize) -> Option<Provenance> {
         let plan = self.targets.newest_plan(index)?.document();
         let state = self.targets.state(index)?;
-        let is_paused_by_plan = state.state == (DesiredState::Paused {})
-            && !self.targets.belief(index)?.restraints.is_paused_by_hand;
-        let mut provenance = Provenance::default();
-        let is_applied = state.recent_plans.last().is_some_and(|logged| logged.applied);
-        let earlier = state.recent_plans.iter().rfind(|logged| logged.applied).map(|logged| PlanAuthor {
-            name: logged.policy.clone(),
-            is_operator: self.genesis.policy(&logged.policy).is_none(),
+        // A plan that is known not to have been applied is no longer among the recent ones.
+        let newest = state.recent_plans.last().filter(|logged| {
+            logged.from == plan.preconditions.state && logged.to == plan.desired && logged.reason == plan.reason
         });
-        // A policy that was edited since has another digest, and is found by its name.
-        let is_by_policy = is_applied && earlier.as_ref().is_some_and(|author| !author.is_operator);
-        let author =
-            if plan.desired == state.state && !is_by_policy { Some(self.author_of(plan)) } else { earlier };
-        provenance.paused_by = author.filter(|_| is_paused_by_plan);
-        provenance.record_plan(plan, self.author_of(plan), is_applied);
+        let is_applied = newest.is_some_and(|logged| logged.applied);
+        // A policy that was edited since has another digest, so only its name identifies it.
+        let author = newest
+            .map(|logged| self.author_by_name(logged))
+            .filter(|author| !author.is_operator)
+            .unwrap_or_else(|| self.author_of(plan));
+        let earlier = state.recent_plans.iter().rfind(|logged| logged.applied);
+
+        let mut provenance = Provenance::default();
+        if state.state == (DesiredState::Paused {}) && !self.targets.belief(index)?.restraints.is_paused_by_hand
+        {
+            provenance.paused_by = if plan.desired == state.state {
+                Some(author.clone())
+            } else {
+                earlier.map(|logged| self.author_by_name(logged))
+            };
+        }
+        provenance.may_have_unknown_plan = !is_applied && plan.prev != Digest::ZERO;
+        provenance.record_plan(plan, author, is_applied);
         Some(provenance)
+    }
+
+    /// Returns the policy with the name that a plan was logged under. Any other author may have been an operator.
+    fn author_by_name(&self, logged: &RecentPlan) -> PlanAuthor {
+        PlanAuthor { name: logged.policy.clone(), is_operator: self.genesis.policy(&logged.policy).is_none() }
     }
 }

@@ -15,6 +15,7 @@ use crate::{
 };
 use quorate_documents::{
     fixtures::{next_root, operator_keys, owner_keys, replica_keys, root, signed_envelope},
+    policy::PolicyMode,
     root::{EpochParameters, Operators, ROOT_TYPE, RecoveryPoint, Root, RootReplica, VerifiedRoot},
 };
 use quorate_types::{Height, KeyId};
@@ -314,6 +315,84 @@ fn a_move_to_rules_4_keeps_a_valid_plan_and_does_not_revive_a_stopped_one() {
         replicas.state = restore_in_next_epoch(&replicas, &next, Rules::Four).1;
         assert_eq!(replicas.target_modes()[1], expected);
         assert_eq!(replicas.state.apply_obstacle(1).is_some(), was_stopped);
+    }
+}
+
+/// Returns a cluster in which the operators of two owners can change the policies, and its next root.
+fn editable_cluster_under_rules_3() -> (FoldHarness, Root) {
+    let (mut replicas, next) = cluster_and_next_root_with_rules(Rules::Three);
+    let state = ReplicatedState::new(
+        replicas.state.genesis().clone(),
+        replicas.state.committee().clone(),
+        operators(),
+    );
+    replicas.state = state.expect("the genesis is checked");
+    replicas.submit_all_clocks(START_SECS);
+    (replicas, next)
+}
+
+/// Checks rule FOLD-N11.
+#[test]
+fn the_plan_of_a_policy_that_was_set_to_shadow_mode_is_not_undone_after_the_move_to_rules_4() {
+    for has_newer_plan in [false, true] {
+        let (mut replicas, next) = editable_cluster_under_rules_3();
+        replicas.close_window_with_all_reports(100, &window_summary(&[("queue", 200)]));
+        let applied = Plan { on_stale: OnStale::Rollback, ..plan(&replicas.state, 1, Digest::ZERO, 1012) };
+        assert_eq!(plan_refusal(&replicas.log_plan(&applied)), None);
+        replicas.submit_receipt(&receipt(&applied, 1));
+        if has_newer_plan {
+            replicas.close_window_with_all_reports(101, &window_summary(&[("queue", 200)]));
+            let newer = Plan {
+                preconditions: Preconditions { state: applied.desired },
+                desired: DesiredState::Slots { slots: 16 },
+                rollback: applied.desired,
+                ..plan(&replicas.state, 2, plan_digest(&applied), 1022)
+            };
+            assert_eq!(plan_refusal(&replicas.log_plan(&newer)), None);
+        }
+        let mut wanted = genesis().policies;
+        wanted[0].action.as_mut().expect("it has an action").controls.mode = PolicyMode::Shadow;
+        replicas.change_policies(1, &wanted);
+        assert_eq!(replicas.end_epoch(&Root { rules: Some(4), ..next.clone() }, 4), None);
+        replicas.state = restore_in_next_epoch(&replicas, &next, Rules::Four).1;
+        assert_eq!(replicas.state.genesis().policies, wanted);
+        assert_eq!(replicas.target_modes()[1], Mode::Hold, "{has_newer_plan}");
+    }
+}
+
+/// Checks rule FOLD-N11.
+#[test]
+fn the_pause_of_a_policy_that_was_edited_is_not_manual_after_the_move_to_rules_4() {
+    for is_receipt_late in [false, true] {
+        let (mut replicas, next) = editable_cluster_under_rules_3();
+        let mut wanted = genesis().policies;
+        let action = wanted[0].action.as_mut().expect("it has an action");
+        action.target = target_id("dag");
+        action.change = Doing::Pause;
+        replicas.change_policies(1, &wanted);
+        replicas.close_window_with_all_reports(100, &window_summary(&[("queue", 200)]));
+        let pause = Plan {
+            target: target_id("dag"),
+            preconditions: Preconditions { state: DesiredState::Running {} },
+            desired: DesiredState::Paused {},
+            rollback: DesiredState::Running {},
+            limits: genesis().targets[0].kind.limits(),
+            ..plan(&replicas.state, 1, Digest::ZERO, 1012)
+        };
+        assert_eq!(plan_refusal(&replicas.log_plan(&pause)), None);
+        let applied = Receipt { before: DesiredState::Running {}, ..receipt(&pause, 1) };
+        if !is_receipt_late {
+            replicas.submit_receipt(&applied);
+        }
+        wanted[0].action.as_mut().expect("it has an action").cooldown = Millis::from_secs(90);
+        replicas.change_policies(2, &wanted);
+        assert_eq!(replicas.end_epoch(&Root { rules: Some(4), ..next.clone() }, 4), None);
+        replicas.state = restore_in_next_epoch(&replicas, &next, Rules::Four).1;
+        assert_eq!(replicas.state.genesis().policies, wanted);
+        if is_receipt_late {
+            replicas.submit_receipt(&applied);
+        }
+        assert_eq!(replicas.state.paused_by(0), Some("backlog"), "{is_receipt_late}");
     }
 }
 
