@@ -236,8 +236,8 @@ pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Bo
 }
 
 pub(crate) fn leaving() -> Box<Obstacle> {
-    let detail =
-        "the object was deleted, has lost its limit, or has an autoscaler now; the member will be retired";
+    let detail = "the last complete list of its engine lacks it, so it was deleted, has lost its limit, or has an \
+                  autoscaler now; it is retired once the lists have lacked it for five minutes";
     Obstacle::new((Link::Stop, Blocked), "leaving", "its target is leaving its pattern", detail)
 }
 

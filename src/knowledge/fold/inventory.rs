@@ -36,6 +36,8 @@ pub struct Inventory {
 struct PatternInventory {
     /// The newest list of each bound key.
     lists: BTreeMap<KeyId, AgentList>,
+    /// The members that the newest complete list has missed. They outlast its agent and its key.
+    last_missing: BTreeSet<TargetId>,
     retired: BTreeMap<TargetId, RetiredMember>,
 }
 
@@ -86,21 +88,27 @@ impl Inventory {
         lists.max_by_key(|list| (list.is_live(now) && list.error.is_none(), list.logged_at))
     }
 
-    /// Returns whether every live agent that can list a member's engine no longer finds it there. If none can, their
-    /// last complete lists decide.
+    /// Returns whether every live agent that can list a member's engine no longer finds it there. If none can, the newest
+    /// complete list decides, however old it is.
     #[must_use]
     pub fn is_leaving(&self, member: &Target, now: UnixMillis) -> bool {
-        let known = member.pattern().and_then(|pattern| self.patterns.get(pattern));
-        let mut live =
-            known.into_iter().flat_map(|known| known.lists.values()).filter(|list| list.is_live(now));
-        let mut complete = live.clone().filter(|list| list.error.is_none()).peekable();
-        let misses = |list: &AgentList| list.missing.contains_key(&member.id);
-        if complete.peek().is_some() { complete.all(misses) } else { live.any(misses) }
+        let Some(known) = member.pattern().and_then(|pattern| self.patterns.get(pattern)) else {
+            return false;
+        };
+        let mut working =
+            known.lists.values().filter(|list| list.is_live(now) && list.error.is_none()).peekable();
+        if working.peek().is_some() {
+            working.all(|list| list.missing.contains_key(&member.id))
+        } else {
+            known.last_missing.contains(&member.id)
+        }
     }
 
     /// Iterates over the members that some list has missed. One may occur several times.
     pub(super) fn missing_members(&self) -> impl Iterator<Item = &TargetId> {
-        self.patterns.values().flat_map(|known| known.lists.values()).flat_map(|list| list.missing.keys())
+        self.patterns.values().flat_map(|known| {
+            known.lists.values().flat_map(|list| list.missing.keys()).chain(&known.last_missing)
+        })
     }
 
     /// Returns whether a member with this name was retired recently.
@@ -139,12 +147,10 @@ impl Inventory {
                 let since = earlier.and_then(|earlier| earlier.missing.get(&id)).copied();
                 stored.missing.insert(id, since.unwrap_or(now));
             }
+            known.last_missing = stored.missing.keys().cloned().collect();
             stored.skipped = list.skipped;
             let capacity = (pattern.max_members as usize).saturating_sub(members);
             known.sort_new_objects(list.new, capacity, pattern, genesis, &mut stored);
-        } else if let Some(earlier) = earlier {
-            // These members stay without plans, but the time until their retirement starts again.
-            stored.missing = earlier.missing.keys().map(|id| (id.clone(), now)).collect();
         }
         known.lists.insert(signer, stored);
     }
@@ -230,8 +236,10 @@ impl Inventory {
     ) {
         self.patterns.retain(|name, known| {
             known.retired.retain(|_, member| now.since(member.at) < REMEMBER_FOR);
+            let is_member = |id: &TargetId| genesis.target(id).and_then(Target::pattern) == Some(name);
+            known.last_missing.retain(is_member);
             known.lists.retain(|key, list| {
-                list.missing.retain(|id, _| genesis.target(id).and_then(Target::pattern) == Some(name));
+                list.missing.retain(|id, _| is_member(id));
                 is_bound(name, *key)
             });
             genesis.pattern(name).is_some()

@@ -409,6 +409,29 @@ fn a_member_that_its_engine_no_longer_lists_loses_its_plan_and_gets_no_other() {
 }
 
 #[test]
+fn the_newest_complete_list_decides_which_members_get_plans_while_no_agent_can_list() {
+    for do_agents_report_errors in [false, true] {
+        let mut fleet = DagFleetFixture::from_genesis(&ordinary());
+        fleet.bind(stand_in_for(DAGS), &other_key(), None);
+        fleet.keep_listing(3, &["deleted", "returned", "staying"]);
+        fleet.list_dags(&["deleted", "staying"], &other_key());
+        fleet.run_idle_windows(1);
+        fleet.list_dags(&["returned", "staying"], &agent_key());
+        fleet.run_listing(18, |fleet| {
+            for key in [agent_key(), other_key()].iter().filter(|_| do_agents_report_errors) {
+                let failed = ObjectList { error: Some("timed out".to_owned()), ..fleet.list_of(DAGS, &[]) };
+                fleet.commit_list(&failed, key);
+            }
+        });
+        let plans = fleet.fail_dags_until_plan(&["deleted", "returned"], 1);
+        assert_eq!(plans, expected_pause_plan("returned"), "{do_agents_report_errors}");
+        fleet.bind(stand_in_for(DAGS), &SecretKey::from_seed(&[78; 32]), Some(&agent_key()));
+        fleet.run_idle_windows(4);
+        assert_eq!(fleet.fail_dags_until_plan(&["deleted"], 3), NO_PLANS, "its key is replaced");
+    }
+}
+
+#[test]
 fn a_pattern_that_is_removed_and_added_again_keeps_the_stop_of_all_targets() {
     let mut fleet = DagFleetFixture::from_genesis(&ordinary());
     fleet.stop(TargetSelection::All(AllTargets::All));

@@ -35,9 +35,9 @@ impl Membership {
         self.listed_at = now;
     }
 
-    /// Returns whether a live agent no longer lists the member.
-    pub(super) const fn is_leaving(&self, now: u64) -> bool {
-        self.missing_since.is_some() && now <= self.listed_at + LIST_LIFETIME
+    /// Returns whether the newest list lacks the member.
+    pub(super) const fn is_leaving(&self) -> bool {
+        self.missing_since.is_some()
     }
 
     fn is_due_to_retire(&self, now: u64) -> bool {

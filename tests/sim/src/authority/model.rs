@@ -510,7 +510,7 @@ impl Model {
             (!plan.is_rollback && self.is_frozen(), "a freeze"),
             (proposal.is_some_and(|proposal| self.lacks_approval(proposal)), "a missing approval"),
             (
-                is_by_policy && target == Target::DagB && self.membership.is_leaving(self.now),
+                is_by_policy && target == Target::DagB && self.membership.is_leaving(),
                 "its object being gone",
             ),
             (has_lost_right, "its author's rights"),
