@@ -3,7 +3,8 @@
 //!
 //! A single-target agent uses the file `state`. A fleet agent has one such file per target in `targets/`,
 //! each shard's high-water mark and roster (its targets' owners and agent keys) in `heads/`, and the file
-//! `stopped` once the quorum has signed conflicting documents. Both store the pinned owners in `owners`.
+//! `stopped` once the quorum has signed conflicting documents. Its file `retired` has the highest receipt counter of
+//! the members whose files were deleted. Both kinds of agent store the pinned owners in `owners`.
 //!
 //! Invariant: a corrupt file is an error. Starting with an empty state instead would lose the high-water
 //! marks, which are the agent's only defense against replayed documents.
@@ -35,6 +36,7 @@ const TARGETS_DIR_NAME: &str = "targets";
 const HEADS_DIR_NAME: &str = "heads";
 const STOPPED_FILE_NAME: &str = "stopped";
 const OWNERS_FILE_NAME: &str = "owners";
+const RETIRED_FILE_NAME: &str = "retired";
 const LOCK_FILE_NAME: &str = "lock";
 
 /// An error from reading or writing the agent's persistent state.
@@ -263,6 +265,34 @@ impl StatePaths {
 
     pub(crate) fn target_state_path(&self, target: &TargetId) -> PathBuf {
         target_file_path(&self.0, target, STATE_FILE_NAME)
+    }
+
+    /// Reads the state of a fleet's target. A new state continues the receipt counters of the retired members, because
+    /// the replicas may still have the counter of one that returns.
+    pub(crate) fn read_target_state(&self, roots: &Roots, target: &TargetId) -> Result<AgentState, StateFileError> {
+        let mut state = read_state(&self.target_state_path(target), roots, target)?;
+        if state.receipt_counter() == 0 {
+            state.skip_receipt_counters(self.read_retired_counter()?);
+        }
+        Ok(state)
+    }
+
+    /// Deletes the state of a member that was retired. If it returns, it has no plan (FOLD-F9), and the high-water marks
+    /// in `heads/` keep out the heads that name its earlier plans.
+    pub(crate) fn delete_member_state(&self, roots: &Roots, member: &TargetId) -> Result<(), StateFileError> {
+        let path = self.target_state_path(member);
+        let counter = read_state(&path, roots, member)?.receipt_counter();
+        if counter > self.read_retired_counter()? {
+            write_json(&self.0.join(RETIRED_FILE_NAME), &counter)?;
+        }
+        match fs::remove_file(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.dir_error(error)),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    fn read_retired_counter(&self) -> Result<u64, StateFileError> {
+        Ok(read_json(&self.0.join(RETIRED_FILE_NAME))?.unwrap_or(0))
     }
 
     pub(crate) fn save_head(&self, mark: &HeadHighWaterMark) -> Result<(), StateFileError> {

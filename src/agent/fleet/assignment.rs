@@ -12,11 +12,10 @@ use crate::{
     engine::EngineLimiter,
     error::AgentError,
     event::{AgentEvent, TargetEvent},
-    state_file::read_state,
     supervise::NewWorkers,
     worker::{TargetAuthorization, TargetWorker},
 };
-use quorate_documents::roster::RosterEntry;
+use quorate_documents::{pattern::PATTERN_LABEL, roster::RosterEntry};
 use quorate_execute::agent::check_entitlement;
 use quorate_runtime::causes::error_chain;
 use quorate_types::{Digest, TargetId};
@@ -28,6 +27,8 @@ pub(super) struct WorkerAssignment<T> {
     /// the agent has not yet saved those of its first targets.
     owners: Option<Arc<BTreeSet<String>>>,
     served: BTreeSet<TargetId>,
+    /// The served targets that are members of a pattern.
+    members: BTreeSet<TargetId>,
     /// The reason why each selected target has no worker, stored so that it is logged only once.
     refused: BTreeMap<TargetId, String>,
     /// The numbers of served and unserved targets that were last logged.
@@ -43,17 +44,16 @@ impl<T: TargetProvider> WorkerAssignment<T> {
             Some(owners) => Some(owners),
             None => common.paths.read_owners()?,
         };
-        let (served, refused) = Default::default();
-        Ok(Self { common, targets, owners: owners.map(Arc::new), served, refused, counts: None })
+        Ok(Self { common, targets, owners: owners.map(Arc::new), served: BTreeSet::new(), members: BTreeSet::new(), refused: BTreeMap::new(), counts: None })
     }
 
     /// Returns the worker tasks to start, one for each newly served target. `ended` lists the targets whose
     /// worker tasks have exited.
     pub(super) fn update(&mut self, ended: Vec<TargetId>) -> Result<NewWorkers<T::Actuator>, AgentError> {
         let common = Arc::clone(&self.common);
+        let mut events = Vec::new();
         for target in ended {
-            self.served.remove(&target);
-            common.status.remove_target(&target);
+            events.extend(self.forget(target));
         }
         let (candidates, named, is_complete) = {
             let view = common.view.borrow();
@@ -66,15 +66,17 @@ impl<T: TargetProvider> WorkerAssignment<T> {
                 view.shards.values().all(|shard| shard.head.is_none() || shard.is_roster_confirmed());
             (self.targets_without_workers(&view), view.target_shards.len(), is_complete)
         };
-        let (mut workers, mut events) = (Vec::new(), Vec::new());
+        let mut workers = Vec::new();
         if self.owners.is_none() && is_complete {
             events.extend(self.pin_owners(&candidates)?);
         }
         for (target, entry) in candidates {
+            let is_member = entry.as_ref().is_some_and(|entry| entry.labels.contains_key(PATTERN_LABEL));
             match self.create_worker(&target, entry) {
                 None => {}
                 Some(Ok(worker)) => {
                     self.refused.remove(&target);
+                    self.members.extend(is_member.then(|| target.clone()));
                     self.served.insert(target);
                     workers.push(worker);
                 }
@@ -91,6 +93,20 @@ impl<T: TargetProvider> WorkerAssignment<T> {
             events.push(AgentEvent::Serving { targets, others, unmatched }.into());
         }
         Ok((workers, events))
+    }
+
+    /// Forgets a target whose worker has exited, and deletes its state if it is a retired member. Returns a warning if that
+    /// fails.
+    fn forget(&mut self, target: TargetId) -> Option<TargetEvent> {
+        self.served.remove(&target);
+        self.common.status.remove_target(&target);
+        let view = self.common.view.borrow();
+        if !self.members.remove(&target) || view.target_shards.contains_key(&target) {
+            return None;
+        }
+        let error = self.common.paths.delete_member_state(&view.roots, &target).err()?;
+        let message = format!("cannot delete the state of a retired member: {}", error_chain(&error));
+        Some(TargetEvent { event: AgentEvent::Warning { message }, target: Some(target) })
     }
 
     /// Returns the targets that the agent's settings select and that have no worker task. A target is omitted
@@ -118,7 +134,7 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         let served = self.served.iter().filter_map(|target| view.shard_of(target)?.roster.entry(target));
         let entries = candidates.iter().filter_map(|(_, entry)| entry.as_ref()).chain(served);
         let owners: BTreeSet<String> =
-            entries.filter(|it| it.agents.contains(&key)).map(|it| it.owner.clone()).collect();
+            entries.filter(|entry| entry.agents.contains(&key)).map(|entry| entry.owner.clone()).collect();
         if owners.is_empty() {
             return Ok(None);
         }
@@ -167,7 +183,7 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         engine: EngineLimiter,
     ) -> Result<Box<TargetWorker<T::Actuator>>, AgentError> {
         let roots = self.common.view.borrow().roots.clone();
-        let state = read_state(&self.common.paths.target_state_path(target), &roots, target)?;
+        let state = self.common.paths.read_target_state(&roots, target)?;
         TargetWorker::new(Arc::clone(&self.common), (target.clone(), grant), state, actuator, engine)
     }
 }

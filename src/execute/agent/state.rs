@@ -284,6 +284,19 @@ impl AgentState {
         }
     }
 
+    /// Returns the counter of the newest receipt, or zero.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn receipt_counter(&self) -> u64 {
+        self.receipts
+    }
+
+    /// Makes all later receipts use counters above `used`.
+    #[doc(hidden)]
+    pub fn skip_receipt_counters(&mut self, used: u64) {
+        self.receipts = self.receipts.max(used);
+    }
+
     /// Reads what [`Self::to_bytes`] wrote for this target, and verifies the stored plan again.
     ///
     /// # Errors

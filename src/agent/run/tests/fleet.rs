@@ -13,12 +13,14 @@ use super::*;
 use crate::{AgentStateDir, EngineLimiter, FleetAgent, FleetSettings, TargetEvent, TargetProvider};
 use quorate_documents::{
     head::HeadEntry,
+    pattern::PATTERN_LABEL,
     roster::{Roster, RosterEntry},
 };
 use quorate_execute::feed::HEADS_HEADER;
 use quorate_types::TargetId;
 
 const MAX_CONCURRENCY: u16 = 4;
+const FIRST_MEMBER: u16 = 50;
 
 fn target_id(number: u16) -> TargetId {
     TargetId::new(format!("pool/{number:02}")).expect("a valid name")
@@ -156,14 +158,16 @@ impl FleetTestCluster {
     }
 
     /// Publishes a head with a plan for each of `targets`, and the matching list of owners and agent keys.
-    /// Each target is given as its number, its owner, and whether it lists the agent's key.
+    /// Each target is given as its number, its owner, and whether it lists the agent's key. Those with numbers from
+    /// [`FIRST_MEMBER`] on belong to a pattern.
     fn publish_roster(&self, number: u64, targets: &[(u16, &str, bool)], has_digest: bool) {
         let entry = |(target, owner, is_bound): &(u16, &str, bool)| {
             let agents = Vec::from_iter(is_bound.then(|| agent_key().public().id()));
             let (owner, limits) = ((*owner).to_owned(), self.plan.limits.clone());
+            let pattern = (*target >= FIRST_MEMBER).then(|| (PATTERN_LABEL.to_owned(), "pool/*".to_owned()));
             (
                 target_id(*target),
-                RosterEntry { owner, agents, labels: BTreeMap::new(), limits, initial: slots_state(3) },
+                RosterEntry { owner, agents, labels: BTreeMap::from_iter(pattern), limits, initial: slots_state(3) },
             )
         };
         let roster =
@@ -378,6 +382,24 @@ async fn only_targets_with_the_agents_key_and_pinned_owner_are_served_even_after
             [(target_id(0), slots_state(6)), (target_id(3), slots_state(6))].into()
         );
     }
+}
+
+#[tokio::test]
+async fn the_state_of_a_retired_member_is_deleted_but_its_receipt_counter_is_not_used_again() {
+    let site = FleetTestCluster::start().await;
+    site.publish_roster(8, &[0, 1, FIRST_MEMBER].map(|target| (target, "ours", true)), true);
+    let mut agent = site.start_agent("state", LONG_STALE_AFTER);
+    agent.wait_for_events(3, "receipt sent").await;
+    site.publish_roster(9, &[(0, "ours", true)], true);
+    agent.wait_for_events(1, "serving 1 ").await;
+    agent.stop().await.expect("the agent exits cleanly");
+
+    let directory = AgentStateDir::open(&site.dir.path().join("state"), &verified_root()).expect("it is free");
+    let [row, member] = [1, FIRST_MEMBER].map(target_id);
+    assert!(directory.paths().target_state_path(&row).exists());
+    assert!(!directory.paths().target_state_path(&member).exists());
+    let returned = directory.paths().read_target_state(directory.roots(), &member).expect("it is new");
+    assert_eq!(returned.receipt_counter(), 1);
 }
 
 #[tokio::test]
