@@ -58,6 +58,10 @@ impl GoalController {
         if is_stalled {
             sufficient = sufficient.max(for_jobs(high.backlog));
         }
+        if least > 0.0 && setting.pace.is_some() && demand.running < 0.5 {
+            // The forecast expects these jobs to start at once. As none does, it cannot show that fewer workers suffice.
+            sufficient = sufficient.max(for_jobs(high.backlog).min(size));
+        }
         let is_idle = demand.fast_rate == 0.0 && high.backlog == 0.0;
         if most.is_none() || demand.measured < setting.startup || !demand.has_duration() && !is_idle {
             sufficient = sufficient.max(size);

@@ -324,6 +324,15 @@ fn jobs_that_cannot_start_neither_grow_a_pool_again_and_again_nor_keep_it_large(
 }
 
 #[test]
+fn a_pool_in_which_nothing_runs_keeps_a_worker_for_each_waiting_job() {
+    for (waiting, expected) in [(20, 10), (3, 3)] {
+        let mut pool = calm_pool_with_three_series();
+        assert_eq!(pool.run(90, 10, [exact(waiting), exact(0), exact(0)]), Some(expected));
+        assert!(pool.learned().keeps_missing);
+    }
+}
+
+#[test]
 fn without_a_count_of_finished_jobs_every_job_gets_a_slot() {
     let mut pool = Pool::with_series(4, &TWO_SERIES);
     assert_eq!(pool.run(1, 2, [exact(30), exact(8)]), Some(10));
