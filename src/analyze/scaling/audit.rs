@@ -1,12 +1,13 @@
 //! Finds series of a goal that contradict each other, such as swapped ones (rule ANA-G10, since rules version 4).
 //!
 //! Series are exported at different times, and a job's work is reported when it ends. So only a large difference
-//! counts, and only if two periods in a row have it.
+//! is reported, and only if two periods in a row have it. A counter that seems to have stopped keeps the pool from
+//! shrinking before that.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::fmt;
 
-use super::demand::Samples;
+use super::demand::{FIRST_INTERVAL, Samples};
 
 /// The least that a period covers: seconds, and either jobs or further seconds.
 const MIN_SECONDS: f64 = 120.0;
@@ -70,8 +71,21 @@ struct Totals {
     has_backlog_changed: bool,
 }
 
+/// The jobs that a counter should have shown since it last rose.
+#[derive(Clone, Copy, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
+struct UncountedJobs {
+    jobs: f64,
+    /// The largest number of jobs that may have been running meanwhile, and so were counted earlier.
+    capacity: f64,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Audit {
+    without_arrivals: UncountedJobs,
+    without_work: UncountedJobs,
+    backlog: f64,
+    /// The time at which jobs last finished, while another counter misses jobs.
+    doubted_at: Option<f64>,
     totals: Option<Totals>,
     /// The results of the last two periods, newest first.
     results: [Option<Contradiction>; 2],
@@ -80,6 +94,7 @@ pub(super) struct Audit {
 impl Audit {
     /// Adds a window. `capacity` is the number of jobs that the pool can run at once.
     pub(super) fn observe(&mut self, samples: Samples, capacity: f64) {
+        self.watch_counters(samples, capacity);
         let Some(totals) = &mut self.totals else {
             self.totals = Some(Totals::new(samples, capacity));
             return;
@@ -93,6 +108,25 @@ impl Audit {
         }
     }
 
+    /// Looks for a counter that stays at zero while jobs finish. A sender of deltas that has stopped looks like that.
+    fn watch_counters(&mut self, samples: Samples, capacity: f64) {
+        let (finished, work) = samples.finished.unwrap_or_default();
+        let queued = samples.backlog - std::mem::replace(&mut self.backlog, samples.backlog);
+        self.without_arrivals.add(samples.arrivals.unwrap_or(0.0), finished + queued, capacity);
+        self.without_work.add(work, finished, capacity);
+        if samples.finished.is_some() {
+            let lacks_work = !samples.has_running_work && self.without_work.exceeds_capacity();
+            let lacks_jobs = lacks_work || self.without_arrivals.exceeds_capacity();
+            self.doubted_at =
+                (finished > 0.0).then_some(samples.now).or(self.doubted_at).filter(|_| lacks_jobs);
+        }
+    }
+
+    /// Returns whether the series are too doubtful to remove workers.
+    pub(super) fn has_doubts(&self, now: f64) -> bool {
+        self.contradiction().is_some() || self.doubted_at.is_some_and(|at| now - at <= FIRST_INTERVAL)
+    }
+
     /// Drops the open period, because samples are missing from it.
     pub(super) const fn interrupt(&mut self) {
         self.totals = None;
@@ -100,6 +134,20 @@ impl Audit {
 
     pub(super) fn contradiction(&self) -> Option<Contradiction> {
         self.results[1].and(self.results[0])
+    }
+}
+
+impl UncountedJobs {
+    fn add(&mut self, rise: f64, jobs: f64, capacity: f64) {
+        *self = if rise > 0.0 {
+            Self { jobs: 0.0, capacity }
+        } else {
+            Self { jobs: self.jobs + jobs, capacity: self.capacity.max(capacity) }
+        };
+    }
+
+    fn exceeds_capacity(self) -> bool {
+        self.jobs > self.capacity
     }
 }
 

@@ -355,7 +355,7 @@ impl Scaler {
         }
         let is_doubtful = waiting.is_unbounded()
             || running.is_some_and(Interval::is_unbounded)
-            || checks.as_ref().is_some_and(|checks| checks.audit.contradiction().is_some());
+            || checks.as_ref().is_some_and(|checks| checks.audit.has_doubts(samples.now));
         let lacks_completions = checks.is_some_and(|checks| checks.lacks_completions);
         let decision = if let Some(running) = running.filter(|_| lacks_completions) {
             let jobs = running.plus(waiting);

@@ -373,6 +373,20 @@ fn series_that_contradict_each_other_are_reported_and_remove_no_worker() {
 }
 
 #[test]
+fn a_pool_does_not_shrink_before_a_counter_that_stays_at_zero_is_reported() {
+    for stopped in [0, 1] {
+        let mut pool = Pool::new(1);
+        let mut readings = [exact(20), exact(100), exact(20), exact(10)];
+        assert_eq!(pool.run(60, 11, readings), Some(11));
+        readings[stopped] = exact(0);
+        for window in 0..40 {
+            assert!(pool.run(1, 11, readings) >= Some(11), "{stopped}: {window}");
+        }
+        assert!(pool.learned().contradiction.is_some());
+    }
+}
+
+#[test]
 fn long_jobs_that_end_together_are_no_contradiction() {
     let mut pool = Pool::new(1);
     for (windows, work, completions) in [(180, 50, 10), (2, 18_050, 20), (12, 50, 10), (12, 50, 10)] {
