@@ -79,7 +79,7 @@ pub use driver::{
 pub use ending::{EpochEndProof, EpochEndProofError};
 pub use epoch_chain::{EpochChain, EpochProgress, EpochRole};
 pub use journal_mark::JournalPosition;
-pub use quorate_analyze::{Contradiction, ScalingLimit};
+pub use quorate_analyze::{Contradiction, LearnedScaling, ScalingLimit};
 pub use reporting::ReportSchedule;
 use reports::DoubleReportDetector;
 pub use signing_records::SigningRecord;

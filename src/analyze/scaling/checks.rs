@@ -21,7 +21,7 @@ pub(super) struct Checks {
     /// What each of the policy's readings counts.
     pub(super) series: Vec<JobSeries>,
     pub(super) balance: Balance,
-    progress: Progress,
+    pub(super) progress: Progress,
     pub(super) audit: Audit,
     /// The time of the last estimate of the running jobs, the backlog then, and the estimate.
     estimated: Option<(f64, f64, f64)>,

@@ -33,6 +33,7 @@ pub struct ScalingLimit {
 
 /// A policy's measurements of its pool, such as the start-up time and the throughput per added worker.
 #[derive(Clone, Copy, Debug, PartialEq)]
+#[expect(clippy::struct_excessive_bools, reason = "the findings are independent")]
 pub struct LearnedScaling {
     /// The time that a worker takes to start.
     pub startup: Millis,
@@ -53,6 +54,8 @@ pub struct LearnedScaling {
     pub slow_reaction: Option<Millis>,
     /// Whether nothing counts the finished jobs, so that a goal asks for a slot for each job.
     pub lacks_completions: bool,
+    /// Whether no job has finished in the time in which several should have.
+    pub is_stalled: bool,
     /// The way in which a goal's series contradict each other. The pool does not shrink meanwhile.
     pub contradiction: Option<Contradiction>,
     /// Whether jobs have waited longer than the goal allows for more time than new workers take.
@@ -105,6 +108,7 @@ impl Scaler {
             }),
             slow_reaction,
             lacks_completions: checks.is_some_and(|checks| checks.lacks_completions),
+            is_stalled: checks.is_some_and(|checks| checks.progress.is_stalled()),
             contradiction: checks.and_then(|checks| checks.audit.contradiction()),
             keeps_missing: checks.is_some_and(|checks| checks.keeps_missing),
         }
@@ -122,6 +126,12 @@ impl fmt::Display for LearnedScaling {
                 "nothing counts the finished jobs, so it asks for running + waiting jobs, and does not measure whether more \
                  workers help",
             );
+        }
+        if self.is_stalled {
+            f.write_str(
+                "no job has finished in the time in which five should have, so each waiting job gets a slot; if jobs do \
+                 finish, `completions` has stopped counting them; ",
+            )?;
         }
         write!(f, "workers start in {}", format_duration(self.startup))?;
         match self.startup_measurements {

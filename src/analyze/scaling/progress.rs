@@ -68,7 +68,7 @@ impl Progress {
         if let Some(duration) = self.expected_duration.filter(|_| finished <= 0.0) {
             self.overdue += work / duration;
         }
-        if self.overdue >= OVERDUE_JOBS && demand.backlog > 0.0 {
+        if self.is_stalled() && demand.backlog > 0.0 {
             let jobs = self.unfinished.map_or(demand.running + demand.backlog, |(_, jobs)| jobs);
             self.unfinished = Some((now, jobs));
         }
@@ -87,13 +87,17 @@ impl Progress {
         *self = Self { expected_duration: self.expected_duration, ..Self::default() };
     }
 
+    pub(super) fn is_stalled(&self) -> bool {
+        self.overdue >= OVERDUE_JOBS
+    }
+
     pub(super) fn pace(&self, known_running: f64) -> Pace {
         let count = if self.periods[0].seconds < RECENT_SECONDS { 2 } else { 1 };
         let total = |part: fn(&CountedPeriod) -> f64| self.periods[..count].iter().map(part).sum::<f64>();
         Pace {
             busy_duration: RECENT_SHARE * total(|period| period.work)
                 / total(|period| period.finished).max(1.0),
-            is_stalled: self.overdue >= OVERDUE_JOBS,
+            is_stalled: self.is_stalled(),
             backlog_age: self.backlog_age,
             known_running,
         }

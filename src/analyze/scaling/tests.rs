@@ -299,6 +299,7 @@ fn every_job_gets_a_worker_when_none_has_finished_in_the_time_of_five() {
         let mut pool = Pool::new(1);
         pool.run(30, 10, [exact(10), exact(50), exact(10), exact(0)]);
         assert_eq!(pool.run(2, 10, [exact(0), none, none, exact(20)]), Some(30), "{none:?}");
+        assert!(pool.learned().to_string().starts_with("no job has finished"));
     }
 }
 

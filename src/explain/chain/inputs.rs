@@ -11,7 +11,7 @@ use crate::{
         format_time,
     },
 };
-use quorate_cycle::straddles_threshold;
+use quorate_cycle::{LearnedScaling, straddles_threshold};
 use quorate_documents::{
     finding::Symptom,
     governance::Schedule,
@@ -47,18 +47,20 @@ impl ChainWalk<'_> {
                     && self.window_end().since(since) > self.cycle.state().genesis().parameters.longest_hold
             }
         };
-        if let Some(lost) = self.lost_input().filter(is_first_obstacle) {
+        let mut needed = self.lost_input();
+        let spared = needed.take_if(|lost| self.works_around(lost));
+        if let Some(lost) = needed.filter(is_first_obstacle) {
             if lost.loss == Loss::Imprecise {
                 self.pass_readings();
             }
             return Err(self.loss_obstacle(&lost));
         }
-        if is_quiet && !self.is_decided() && !self.watches_silence() {
+        if is_quiet && !self.is_decided() && !self.watches_silence() && spared.is_none() {
             self.no_events().map_or(Ok(()), Err)?;
         }
         self.pass_readings();
         if let Some(learned) = self.cycle.learned_scaling(self.index) {
-            self.pass(Link::Learned, learned.to_string());
+            self.pass_learned(&learned, spared.as_ref());
         }
         match (decision, finding) {
             (PolicyDecision::Held { why: HoldReason::Disputed | HoldReason::Unconfirmed }, _) => {
@@ -93,6 +95,13 @@ impl ChainWalk<'_> {
                 Ok(())
             }
         }
+    }
+
+    /// Adds what a model has learned, and the loss of a series that it can do without.
+    fn pass_learned(&mut self, learned: &LearnedScaling, spared: Option<&LostInput<'_>>) {
+        let loss = spared.map(|lost| self.loss_obstacle(lost));
+        let cause = loss.map_or_else(String::new, |loss| format!("; {}: {}", loss.summary, loss.step.detail));
+        self.pass(Link::Learned, format!("{learned}{cause}"));
     }
 
     fn too_few_reports(&self) -> Box<Obstacle> {

@@ -97,6 +97,16 @@ impl<'a> ChainWalk<'a> {
         })
     }
 
+    /// Returns whether the policy is a goal that sizes its pool by its gauges, and so does not need the lost series.
+    pub(super) fn works_around(&self, lost: &LostInput<'_>) -> bool {
+        lost.indicator.statistic == Statistic::Increase
+            && self.cycle.learned_scaling(self.index).is_some_and(|learned| learned.lacks_completions)
+            && self.inputs().all(|(indicator, reading)| {
+                reading.value().is_some()
+                    || indicator.statistic == Statistic::Increase && reading != IndicatorReading::Unknown
+            })
+    }
+
     fn loss(&self, position: usize, indicator: &Indicator, reading: IndicatorReading) -> Option<Loss> {
         let source = || {
             let inputs = self.local.inputs;
@@ -250,9 +260,14 @@ impl<'a> ChainWalk<'a> {
             Obstacle::new((Link::Telemetry, StepState::Blocked), reason, summary, detail)
         };
         match lost.loss {
-            Loss::NeverRead | Loss::Unusable => self.never_read(lost.indicator, &series),
+            Loss::NeverRead => self.never_read(lost.indicator, &series, "it has never had a reading"),
+            Loss::Unusable => self.never_read(lost.indicator, &series, "it cannot read its series"),
             Loss::Stopped(since) => {
-                let detail = format!("no samples of {series} since {}", format_date(since));
+                let can_grow = matches!(self.policy.condition, Condition::Goal(_))
+                    && self.symptom().is_some()
+                    && !self.works_around(lost);
+                let effect = if can_grow { "; waiting jobs can still add workers" } else { "" };
+                let detail = format!("no samples of {series} since {}{effect}", format_date(since));
                 blocked("no_samples", "its series has stopped", detail)
                     .next("check the engine's exporter and the relay")
             }
@@ -293,7 +308,7 @@ impl<'a> ChainWalk<'a> {
         }
     }
 
-    fn never_read(&self, indicator: &Indicator, series: &str) -> Box<Obstacle> {
+    fn never_read(&self, indicator: &Indicator, series: &str, summary: &str) -> Box<Obstacle> {
         let (link, detail) = match self.local.catalog.map(|catalog| catalog.explain_missing_value(indicator))
         {
             Some(MissingValueDiagnosis::Nothing) => {
@@ -304,7 +319,7 @@ impl<'a> ChainWalk<'a> {
             }
             None => (Link::Series, format!("no value of {series} has been read")),
         };
-        Obstacle::new((link, StepState::Blocked), "never_seen", "it has never had a reading", detail)
+        Obstacle::new((link, StepState::Blocked), "never_seen", summary, detail)
             .next(CHECK_POLICY)
     }
 

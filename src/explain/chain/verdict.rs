@@ -418,7 +418,13 @@ impl ChainWalk<'_> {
             return Some(holds::bottleneck(limit, action));
         }
         let (need, max) = self.cycle.required_size_above_max(self.index)?;
-        Some(holds::at_maximum(format!("its load and backlog need {need} slots, but its `max` is {max}")))
+        let obstacle = holds::at_maximum(format!("its load and backlog need {need} slots, but its `max` is {max}"));
+        Some(obstacle.next(if learned.is_some_and(|learned| learned.is_stalled) {
+            "no job finishes, so check that the workers start and that `completions` counts, before you raise `max`"
+        } else {
+            "check that all workers have started; then find the source of the load, or raise `max` with `quorate policy \
+             apply`"
+        }))
     }
 
     fn target_state(&self) -> Option<DesiredState> {
