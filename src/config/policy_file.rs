@@ -183,7 +183,7 @@ impl PolicyFile {
     }
 
     /// Returns a warning for each policy that works against the policy that sizes the same pool, or against
-    /// the setting `ha_labels`.
+    /// the setting `ha_labels`, and for each goal whose series may cover different jobs.
     #[must_use]
     pub fn conflict_warnings(&self) -> Vec<String> {
         let declared = self.outline.declared_policies();
@@ -191,6 +191,7 @@ impl PolicyFile {
         let rivals = declared.iter().filter_map(|policy| advice::conflict_warning(policy, &declared));
         rivals
             .chain(declared.iter().filter_map(|policy| advice::dropped_label_warning(policy, labels)))
+            .chain(declared.iter().filter_map(advice::wider_series_warning))
             .collect()
     }
 
@@ -308,7 +309,7 @@ impl PolicyFileText {
             let span = if let GenesisError::Instances { name, .. } = &error {
                 names.get(name).cloned()
             } else if let GenesisError::Relay { name, .. } = &error {
-                self.relay.iter().flatten().rfind(|it| name == it.name.get_ref()).map(|it| it.name.span())
+                self.relay.iter().flatten().rfind(|relay| name == relay.name.get_ref()).map(|relay| relay.name.span())
             } else if let GenesisError::Governance(error) = &error {
                 locations.find(error)
             } else {

@@ -58,6 +58,24 @@ pub(super) fn conflict_warning(policy: &Policy, all: &[Policy]) -> Option<String
     })
 }
 
+/// Warns about a goal whose gauges select a pool while its `completions` select nothing. Without a count of arrivals, no
+/// reading can show that this counter includes the jobs of other pools.
+pub(super) fn wider_series_warning(policy: &Policy) -> Option<String> {
+    let Condition::Goal(goal) = &policy.condition else { return None };
+    if goal.counts_arrivals || !goal.completions.as_ref()?.selector.attributes.is_empty() {
+        return None;
+    }
+    let waiting = &goal.backlog.selector.attributes;
+    let running = &goal.running.as_ref()?.selector.attributes;
+    // Labels that differ between the two gauges select a state, and not a pool.
+    let label = waiting.keys().find(|label| waiting.get(*label) == running.get(*label))?;
+    Some(format!(
+        "policy {} selects its gauges by `{label}`, but `completions` has no `attributes`; if it includes other pools, \
+         jobs wait too long without a page; select only this pool's jobs, or leave out `completions` and what needs it",
+        policy.name
+    ))
+}
+
 /// Warns about a policy that selects series by a label that remote write drops.
 pub(super) fn dropped_label_warning(policy: &Policy, ha_labels: &BTreeSet<String>) -> Option<String> {
     let is_selected =

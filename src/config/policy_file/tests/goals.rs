@@ -86,6 +86,22 @@ fn a_second_policy_that_removes_slots_from_a_scaled_pool_gets_a_warning() {
 }
 
 #[test]
+fn a_goal_whose_counter_may_include_other_pools_gets_a_warning() {
+    let warnings = |[backlog, running, completions]: [&str; 3]| {
+        let select = |name, labels| format!("\"queue.{name}\", attributes = {{ {labels} }}");
+        let text = include_str!("../../../../examples/policies/goal.toml")
+            .replace("\"queue.depth\"", &select("depth", backlog))
+            .replace("\"queue.running\"", &select("running", running))
+            .replace("\"queue.completions\"", &select("completions", completions));
+        PolicyFile::parse("policy.toml", &text).expect("it is valid").conflict_warnings().concat()
+    };
+    assert!(warnings(["pool = 'a'", "pool = 'a'", ""]).contains("by `pool`, but `completions` has no"));
+    for labels in [["pool = 'a'", "pool = 'a'", "dag = 'b'"], ["state = 'late'", "state = 'busy'", ""], [""; 3]] {
+        assert_eq!(warnings(labels), "", "{labels:?}");
+    }
+}
+
+#[test]
 fn a_brake_that_needs_a_witness_can_be_released_without_one() {
     let genesis = parse(&SERVICE.replace("risk = \"low\"", "risk = \"medium\""));
     let may_act = |policy: &quorate_documents::policy::Policy| {
