@@ -90,6 +90,9 @@ pub(crate) struct SeriesEntry {
     pub(crate) kind: MetricKind,
     /// The unit of the point that arrived last, if it is one of time.
     pub(crate) unit: Option<TimeUnit>,
+    /// The time of the newest sample when a point last stated another unit than the one before it. It is zero if
+    /// none has, and `None` before the first point.
+    pub(crate) unit_changed_at: Option<UnixMillis>,
     pub(crate) identity: Box<[u8]>,
     pub(crate) fingerprint: u64,
     pub(crate) last_sample: UnixMillis,
@@ -225,6 +228,7 @@ impl SeriesIndex {
             key: Arc::new(key),
             kind: point.sample.kind,
             unit: None,
+            unit_changed_at: None,
             identity: point.identity.into(),
             fingerprint: point.fingerprint,
             last_sample: point.sample.time.to_millis(),
@@ -267,6 +271,9 @@ impl SeriesIndex {
 
     pub(crate) fn set_unit(&mut self, id: SeriesId, unit: Option<TimeUnit>) {
         if let Some(Some(entry)) = self.entries.get_mut(id.0 as usize) {
+            let changed_at =
+                entry.unit_changed_at.map(|at| if entry.unit == unit { at } else { entry.last_sample });
+            entry.unit_changed_at = changed_at.or(Some(UnixMillis::ZERO));
             entry.unit = unit;
         }
     }

@@ -12,6 +12,8 @@ pub enum TimeUnit {
     Seconds,
     Minutes,
     Hours,
+    /// The senders of one series state different units.
+    Mixed,
 }
 
 impl TimeUnit {
@@ -37,8 +39,9 @@ impl TimeUnit {
         Self::parse(last).filter(|_| last != "min")
     }
 
+    /// Converts an amount, unless its parts have different units.
     #[must_use]
-    pub fn to_seconds(self, amount: Quantity) -> Quantity {
+    pub fn to_seconds(self, amount: Quantity) -> Option<Quantity> {
         let (factor, divisor) = match self {
             Self::Nanoseconds => (1, 1_000_000_000),
             Self::Microseconds => (1, 1_000_000),
@@ -46,8 +49,9 @@ impl TimeUnit {
             Self::Seconds => (1, 1),
             Self::Minutes => (60, 1),
             Self::Hours => (3_600, 1),
+            Self::Mixed => return None,
         };
-        amount.times(factor).divided_by(divisor).unwrap_or(Quantity::ZERO)
+        amount.times(factor).divided_by(divisor)
     }
 }
 

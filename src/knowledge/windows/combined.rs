@@ -258,7 +258,7 @@ fn increase(growth: &CombinedGrowth, query: Query) -> Interval {
         IncreaseMode::Seconds { unit } => {
             let count = growth.increase_at_rate(query.period);
             let amount = growth.values.as_ref().map_or(count, |values| values.sum_of(count)); // READ-5
-            at_rate(growth.unit.unwrap_or(unit).to_seconds(amount))
+            growth.unit.unwrap_or(unit).to_seconds(amount).map_or_else(|| ZERO.without_upper_bound(), at_rate)
         }
     }
 }

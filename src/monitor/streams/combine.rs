@@ -11,6 +11,7 @@ use crate::{point::MetricKind, samples::SampleSet, series::SeriesEntry, windows:
 use quorate_documents::observation::combined::{
     CombinedGrowth, CombinedLevel, CombinedSeries, CombinedValue, Freshness,
 };
+use quorate_documents::observation::time_unit::TimeUnit;
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
 /// A stream that has a value in the window.
@@ -127,7 +128,9 @@ impl<'a> SeriesCombiner<'a> {
             }
         };
         if let CombinedValue::Growth(growth) = &mut value {
-            growth.unit = entry.unit;
+            let is_recent = |at| at > UnixMillis::ZERO && closing.start().since(at) <= closing.lookback;
+            growth.unit =
+                if entry.unit_changed_at.is_some_and(is_recent) { Some(TimeUnit::Mixed) } else { entry.unit };
         }
         Some(CombinedSeries { freshness, interval: interval.unwrap_or(Millis::ZERO), value })
     }

@@ -312,13 +312,21 @@ fn the_gap_before_the_final_export_of_a_task_is_no_interval() {
 }
 
 #[test]
-fn a_counter_is_reported_with_its_unit_of_time() {
+fn a_counter_is_reported_with_its_unit_of_time_unless_its_points_state_different_ones() {
     let mut monitor = monitor(10);
-    let mut batch = Batch::default();
-    batch.set_time_unit(Some(TimeUnit::Milliseconds));
-    let [start, at] = [1, 2].map(|seconds| UnixNanos::from_millis(time(seconds)));
-    let measure = count(Temporality::Delta, 500);
-    batch.push(&key("done"), MetricSample { kind: MetricKind::RisingSum, start, time: at, measure });
-    monitor.ingest(&batch, time(2));
-    assert_eq!(growth(&close(&mut monitor, 0)).unit, Some(TimeUnit::Milliseconds));
+    let mut export = |window: u64, unit| {
+        let mut batch = Batch::default();
+        batch.set_time_unit(unit);
+        let [start, at] = [1, 2].map(|seconds| UnixNanos::from_millis(time(10 * window + seconds)));
+        let measure = count(Temporality::Delta, 500);
+        batch.push(&key("done"), MetricSample { kind: MetricKind::RisingSum, start, time: at, measure });
+        monitor.ingest(&batch, time(10 * window + 2));
+        growth(&close(&mut monitor, window)).unit
+    };
+    let unit = Some(TimeUnit::Milliseconds);
+    assert_eq!(
+        [export(0, unit), export(1, None), export(2, unit)],
+        [unit, Some(TimeUnit::Mixed), Some(TimeUnit::Mixed)]
+    );
+    assert_eq!((3..40).map(|window| export(window, unit)).last(), Some(unit));
 }
