@@ -120,7 +120,7 @@ pub struct ComparisonRow {
 impl ComparisonRow {
     /// The line above the rows.
     pub const TABLE_HEADER: &'static str =
-        "rule                                 violation minutes   worker-hours   longest wait s   changes";
+        "rule                                     violation minutes   worker-hours   longest wait s   changes";
 
     pub fn from_run(rule: String, queue: &QueuePlant, finished: &BacktestResult) -> Self {
         let measured = BaselineResult {
@@ -158,7 +158,7 @@ impl fmt::Display for ComparisonRow {
         let changes = number(self.changes);
         let is_missing = self.why.is_some() && self.violation_minutes.is_none();
         let hours = if is_missing { "-".to_owned() } else { format!("{:.2}", self.worker_hours) };
-        write!(f, "{:<36} {minutes:>17}   {hours:>12}   {wait:>14}   {changes:>7}", self.rule)?;
+        write!(f, "{:<40} {minutes:>17}   {hours:>12}   {wait:>14}   {changes:>7}", self.rule)?;
         self.why.map_or(Ok(()), |why| write!(f, "   ({why})"))
     }
 }
