@@ -402,3 +402,34 @@ ABSENCE_SITUATIONS = [
         arrange=raise_total_once,
     ),
 ]
+
+
+def why_has(policy, text):
+    return lambda world: wait_for_text(lambda: world.run("why", policy), text)
+
+
+GOAL_SITUATIONS = [
+    Situation(
+        "a counter of finished jobs has never been sent",
+        ["warning no_data counted"],
+        depths={"completions": None},
+        then=why_has("counted", "workers help; it has never had a reading"),
+    ),
+    Situation("healthy", then=why_has("gauges", "running + waiting")),
+    Situation(
+        "jobs keep waiting although each has a slot",
+        ["page unanswered gauges"],
+        {"QuorateSymptomUnanswered"},
+        {"gauges": 10},
+        then=why_has("gauges", "its goal keeps being missed"),
+    ),
+    Situation("those jobs are gone"),
+    Situation(
+        "far more jobs run than the pool has slots",
+        ["page unanswered counted"],
+        {"QuorateSymptomUnanswered"},
+        {"gauge": 900},
+        then=why_has("counted", "its series contradict each other"),
+    ),
+    Situation("that gauge is corrected"),
+]

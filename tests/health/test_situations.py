@@ -16,6 +16,7 @@ from rig import RigError, eventually, fetch
 from situations import (
     ABSENCE_SITUATIONS,
     FLEET_SITUATIONS,
+    GOAL_SITUATIONS,
     SERIES_SITUATIONS,
     SITUATIONS,
     SUM_SITUATIONS,
@@ -169,6 +170,7 @@ CLUSTERS = [
     ("a fleet", read_policies("fleet.toml"), FLEET_SITUATIONS, 1),
     *map(series_cluster, (1, 2, 3, 4)),
     ("an absence", read_policies("absence.toml"), ABSENCE_SITUATIONS, 1),
+    ("goals", read_policies("goals.toml"), GOAL_SITUATIONS, 1),
 ]
 
 
