@@ -247,7 +247,12 @@ impl Binding<'_> {
                         name,
                         format_args!("the engine lists {} objects for {name}", objects.len()),
                     ),
-                    Err(error) => CheckResult::failed(CheckKind::Engine, name, error, "see docs/patterns.md"),
+                    Err(error) => CheckResult::failed(
+                        CheckKind::Engine,
+                        name,
+                        error_chain(&error),
+                        "see docs/patterns.md",
+                    ),
                 });
             } else if listers.iter().any(|lister| lister.serves(&pattern))
                 && self.owners.as_ref().is_none_or(|owners| owners.contains(&pattern.owner))

@@ -18,7 +18,7 @@ pub use self::engine::EngineLister;
 pub(crate) use self::engine::{EngineAccess, EngineLogin};
 use self::{
     comparison::{Comparison, KnownTargets},
-    engine::{Objects, listing_scope},
+    engine::{ListingError, Objects, listing_scope},
 };
 use crate::{
     context::{AgentContext, AgentView},
@@ -29,7 +29,7 @@ use quorate_documents::{
     object_list::{LIST_INTERVAL, MAX_REASON_BYTES, ObjectList},
     pattern::PATTERN_LABEL,
 };
-use quorate_runtime::clock::wall_clock;
+use quorate_runtime::{causes::error_chain, clock::wall_clock};
 use quorate_types::KeyId;
 
 /// How long one engine may take to list its objects. The list must reach the replicas while the last one is live.
@@ -46,13 +46,13 @@ pub(crate) fn is_own(pattern: &ServedPattern, key: KeyId, owners: Option<&BTreeS
 pub(crate) async fn list_objects(
     listers: &[EngineLister],
     pattern: &ServedPattern,
-) -> Result<Objects, String> {
-    let lister =
-        listers.iter().find(|lister| lister.serves(pattern)).ok_or_else(|| no_lister_error(pattern))?;
+) -> Result<Objects, ListingError> {
+    let lister = listers
+        .iter()
+        .find(|lister| lister.serves(pattern))
+        .ok_or_else(|| ListingError::NoEngine(no_lister_error(pattern)))?;
     let listed = tokio::time::timeout(LISTING_TIMEOUT, Box::pin(lister.list(pattern))).await;
-    listed.unwrap_or_else(|_| {
-        Err(format!("the engine did not list its objects within {} s", LISTING_TIMEOUT.as_secs()))
-    })
+    listed.map_err(|_| ListingError::Timeout { seconds: LISTING_TIMEOUT.as_secs() })?
 }
 
 /// Sends lists until the future is dropped. `owners` are those in the agent's configuration.
@@ -145,7 +145,7 @@ async fn list_and_send(
                 Comparison { pattern, all_patterns, known }
                     .fill(&mut list, objects, |id, labels| lister.selects(id, labels));
             }
-            Err(error) => list.error = Some(one_line(error)),
+            Err(error) => list.error = Some(one_line(&error_chain(error))),
         }
         let is_sent = context.replicas.send_object_list(&list.sign(&context.key)).await;
         lists.push((list, is_sent));

@@ -269,7 +269,11 @@ impl StatePaths {
 
     /// Reads the state of a fleet's target. A new state continues the receipt counters of the retired members, because
     /// the replicas may still have the counter of one that returns.
-    pub(crate) fn read_target_state(&self, roots: &Roots, target: &TargetId) -> Result<AgentState, StateFileError> {
+    pub(crate) fn read_target_state(
+        &self,
+        roots: &Roots,
+        target: &TargetId,
+    ) -> Result<AgentState, StateFileError> {
         let mut state = read_state(&self.target_state_path(target), roots, target)?;
         if state.receipt_counter() == 0 {
             state.skip_receipt_counters(self.read_retired_counter()?);

@@ -309,7 +309,8 @@ impl PolicyFileText {
             let span = if let GenesisError::Instances { name, .. } = &error {
                 names.get(name).cloned()
             } else if let GenesisError::Relay { name, .. } = &error {
-                self.relay.iter().flatten().rfind(|relay| name == relay.name.get_ref()).map(|relay| relay.name.span())
+                let mut names = self.relay.iter().flatten().map(|relay| &relay.name);
+                names.rfind(|written| name == written.get_ref()).map(Spanned::span)
             } else if let GenesisError::Governance(error) = &error {
                 locations.find(error)
             } else {

@@ -416,7 +416,8 @@ impl Operators {
             let required = match of_owner {
                 OwnersApproval::Optional => None,
                 OwnersApproval::Required => {
-                    let of_pattern = || genesis.covering_pattern(&action.target).map(|it| it.owner.as_str());
+                    let of_pattern =
+                        || genesis.covering_pattern(&action.target).map(|pattern| pattern.owner.as_str());
                     genesis.target(&action.target).map(|target| target.owner.as_str()).or_else(of_pattern)
                 }
             };

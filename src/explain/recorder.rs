@@ -182,10 +182,9 @@ impl DecisionRecorder {
         // The state has only the block's last policies, so earlier windows cannot be matched with theirs. A batch of
         // members often follows a window, and changes no other policy.
         let is_one_batch = last_change == folded.changes.iter().position(is_change)
-            && folded
-                .changes
-                .iter()
-                .any(|it| matches!(it, FoldChange::PoliciesChanged(change) if !change.is_signed()));
+            && folded.changes.iter().any(
+                |change| matches!(change, FoldChange::PoliciesChanged(policies) if !policies.is_signed()),
+            );
         let before_batch = is_one_batch.then(|| self.follow_configuration(cycle));
         let (mut request, mut touched, mut has_cycle, mut has_request) =
             (None, BTreeSet::new(), false, false);
@@ -295,7 +294,8 @@ impl DecisionRecorder {
         result: &CycleResult,
         history: &mut HistoryBuilder<'_>,
     ) {
-        let (state, window) = (cycle.state(), &evaluation.window);
+        let state = cycle.state();
+        let window = &evaluation.window;
         // A detector keeps its symptom through a window with an unknown reading.
         let lasting: BTreeSet<&str> = cycle.policies_with_symptom().collect();
         for (index, policy) in state.genesis().policies.iter().enumerate() {

@@ -733,11 +733,12 @@ fn has_no_planning_blockers(
     snapshot: &Snapshot<'_>,
 ) -> bool {
     let PlanningBlockers { targets, halts, answered, proposals: _, floors: _ } = &snapshot.restraints;
-    let is_halted =
-        policy.and_then(|it| it.name.split_once('@')).is_some_and(|(template, _)| match target.pattern() {
+    let is_halted = policy.and_then(|policy| policy.name.split_once('@')).is_some_and(|(template, _)| {
+        match target.pattern() {
             Some(pattern) => halts.contains_key(&format!("{template}@{pattern}")),
             None => halts.contains_key(template),
-        });
+        }
+    });
     let is_fallback = plan.reason == PlanReason::Fallback;
     let overrules_people = policy.map_or(!is_from_proposer, |policy| {
         !is_fallback && policy.action.as_ref().is_some_and(|it| it.change == ActionKind::ResumeManualPause)

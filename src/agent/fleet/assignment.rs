@@ -44,7 +44,15 @@ impl<T: TargetProvider> WorkerAssignment<T> {
             Some(owners) => Some(owners),
             None => common.paths.read_owners()?,
         };
-        Ok(Self { common, targets, owners: owners.map(Arc::new), served: BTreeSet::new(), members: BTreeSet::new(), refused: BTreeMap::new(), counts: None })
+        Ok(Self {
+            common,
+            targets,
+            owners: owners.map(Arc::new),
+            served: BTreeSet::new(),
+            members: BTreeSet::new(),
+            refused: BTreeMap::new(),
+            counts: None,
+        })
     }
 
     /// Returns the worker tasks to start, one for each newly served target. `ended` lists the targets whose

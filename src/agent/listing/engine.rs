@@ -7,15 +7,32 @@ use quorate_api::patterns::ServedPattern;
 use quorate_config::DiscoveredState;
 use quorate_documents::pattern::{base_of, prefix_of};
 use quorate_engines::{
-    SecretSource,
+    SecretError, SecretSource,
     discovery::{DiscoveryScope, EngineClient, EngineKind, ListError},
     kubernetes::KubernetesApi,
 };
-use quorate_runtime::{causes::error_chain, http::client::HttpClient};
+use quorate_runtime::http::client::HttpClient;
 use quorate_types::TargetId;
 
 /// An engine's objects of one kind, by name.
 pub(crate) type Objects = BTreeMap<Vec<String>, DiscoveredState>;
+
+/// The reason that there is no complete list of an engine's objects.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ListingError {
+    #[error("{0}")]
+    NoEngine(String),
+    #[error(transparent)]
+    Secret(#[from] SecretError),
+    #[error(transparent)]
+    Engine(#[from] ListError),
+    #[error("the engine did not list its objects within {seconds} s")]
+    Timeout { seconds: u64 },
+    #[error("the engine has no such objects")]
+    UnknownKind,
+    #[error("{0}, so it is unknown which workloads an autoscaler scales")]
+    UnknownAutoscalers(String),
+}
 
 /// The means to list the objects of one `[[engine]]`.
 #[derive(Clone, Debug)]
@@ -64,7 +81,7 @@ impl EngineLister {
     }
 
     /// Lists the objects of the pattern's kind. The error says why the list would be incomplete.
-    pub(crate) async fn list(&self, pattern: &ServedPattern) -> Result<Objects, String> {
+    pub(crate) async fn list(&self, pattern: &ServedPattern) -> Result<Objects, ListingError> {
         let (base, namespace) = listing_scope(pattern);
         let scope = DiscoveryScope {
             prefix: base.split('/').next().unwrap_or_default().to_owned(),
@@ -74,25 +91,22 @@ impl EngineLister {
         };
         let mut warnings = Vec::new();
         let listed = self.connect().await?.list(&scope, &mut warnings).await;
-        let listing =
-            listed.map_err(|error| error_chain(&error))?.pop().ok_or("the engine has no such objects")?;
+        let listing = listed?.pop().ok_or(ListingError::UnknownKind)?;
         // Nobody checks by hand, so a workload that an autoscaler may own must not become a target.
         match warnings.first().and_then(|warning| warning.split(';').next()) {
-            Some(problem) => Err(format!("{problem}, so it is unknown which workloads an autoscaler scales")),
+            Some(problem) => Err(ListingError::UnknownAutoscalers(problem.to_owned())),
             None => Ok(listing.found),
         }
     }
 
     /// Logs in again for every list, so that a renewed secret needs no restart.
-    async fn connect(&self) -> Result<EngineClient, String> {
-        let describe = |error: ListError| error_chain(&error);
+    async fn connect(&self) -> Result<EngineClient, ListingError> {
         match &self.access {
-            EngineAccess::Kubernetes(cluster) => EngineClient::for_cluster(cluster).await.map_err(describe),
+            EngineAccess::Kubernetes(cluster) => Ok(EngineClient::for_cluster(cluster).await?),
             EngineAccess::Http(client, EngineLogin { engine, url, user, secret }) => {
                 let mut api = EngineClient::new(*engine, client.clone(), url);
                 if let Some(secret) = secret {
-                    let secret = secret.read().map_err(|error| error_chain(&error))?;
-                    api.log_in(user.as_deref(), secret).await.map_err(describe)?;
+                    api.log_in(user.as_deref(), secret.read()?).await?;
                 }
                 Ok(api)
             }

@@ -78,15 +78,16 @@ pub(super) fn read_samples(
     let [arrivals, work, completions, backlog] = readings;
     let waiting = backlog.value().filter(|_| !readings.contains(&IndicatorReading::Unknown))?;
     let fresh = |reading| if let IndicatorReading::Fresh(value) = reading { Some(value) } else { None };
-    let exact = |reading| fresh(reading).filter(|it| !it.is_unbounded()).map(|it| to_float(it.median));
+    let exact =
+        |reading| fresh(reading).filter(|value| !value.is_unbounded()).map(|value| to_float(value.median));
     // Many engines export a counter only while it increases. But if jobs still finish, its exporter may be down.
     let is_silent = matches!(arrivals, IndicatorReading::NoSamples { since: Some(_), .. });
     let is_idle = is_silent
         && fresh(backlog).is_some()
-        && completions.value().is_none_or(|it| it.high <= Quantity::ZERO);
+        && completions.value().is_none_or(|jobs| jobs.high <= Quantity::ZERO);
     Some(Samples {
         now,
-        arrivals: fresh(arrivals).map(|it| to_float(it.median)).or(is_idle.then_some(0.0)),
+        arrivals: fresh(arrivals).map(|jobs| to_float(jobs.median)).or(is_idle.then_some(0.0)),
         is_partial: arrivals.value().is_some_and(Interval::is_unbounded) || is_silent && !is_idle,
         finished: exact(completions).zip(exact(work).map(|seconds| seconds * time.speed())),
         backlog: to_float(waiting.median),

@@ -119,8 +119,7 @@ pub struct ComparisonRow {
 
 impl ComparisonRow {
     /// The line above the rows.
-    pub const TABLE_HEADER: &'static str =
-        "rule                                     violation minutes   worker-hours   longest wait s   changes";
+    pub const TABLE_HEADER: &'static str = "rule                                     violation minutes   worker-hours   longest wait s   changes";
 
     pub fn from_run(rule: String, queue: &QueuePlant, finished: &BacktestResult) -> Self {
         let measured = BaselineResult {

@@ -143,7 +143,8 @@ impl OperatorSession {
         let digest = Digest::of(&signed.to_bytes());
         let mut print = progress.of_responses();
         loop {
-            let (mut in_other_epoch, mut other_refusals) = (0, 0);
+            let mut in_other_epoch = 0;
+            let mut other_refusals = 0;
             let print_unless_retried = |replica: &str, response: &SubmitResponse| {
                 if response.is_other_epoch() {
                     in_other_epoch += 1;

@@ -46,7 +46,8 @@ struct Siblings {
 
 impl FromIterator<Sibling> for Siblings {
     fn from_iter<I: IntoIterator<Item = Sibling>>(siblings: I) -> Self {
-        let (all, mut seen) = (Vec::from_iter(siblings), BTreeSet::new());
+        let all = Vec::from_iter(siblings);
+        let mut seen = BTreeSet::new();
         let distinct =
             all.iter().filter(|sibling| seen.insert((&sibling.owner, sibling.agent))).cloned().collect();
         Self { all, distinct }
@@ -144,7 +145,8 @@ impl PolicyFile {
     pub fn key_sources(&self, known: &Genesis) -> BTreeSet<TargetId> {
         let all = all_siblings(known);
         let mut own = self.clone();
-        let (entries, mut seen) = (own.entries(known), BTreeSet::new());
+        let entries = own.entries(known);
+        let mut seen = BTreeSet::new();
         let new = entries.iter().filter(|entry| entry.known.is_none() && seen.insert(entry.group()));
         new.flat_map(|entry| entry.key_sources(&all)).map(|sibling| sibling.id.clone()).collect()
     }
@@ -159,7 +161,8 @@ impl PolicyFile {
         known: &Genesis,
         bound: &BTreeMap<TargetId, Vec<PublicKey>>,
     ) -> Result<Self, IncompleteTarget> {
-        let (all, mut keys) = (all_siblings(known), BTreeMap::new());
+        let all = all_siblings(known);
+        let mut keys = BTreeMap::new();
         let mut entries = self.entries(known);
         for entry in entries.iter_mut().filter(|entry| entry.known.is_none() && !bound.is_empty()) {
             let key = *keys

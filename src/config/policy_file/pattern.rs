@@ -66,7 +66,7 @@ pub(super) fn check_patterns(
 
 impl PatternText {
     fn into_file_pattern(self, source: ConfigText<'_>) -> Result<FilePattern, ConfigError> {
-        let objects = self.object_kind().map_err(|why| source.error(self.target.span(), why))?;
+        let objects = self.object_kind(source)?;
         let owner = check_owner(self.owner, source)?;
         let limits = |text: PoolLimitsText| PoolLimits {
             min: text.min.0,
@@ -94,7 +94,7 @@ impl PatternText {
         })
     }
 
-    fn object_kind(&self) -> Result<ObjectKind, String> {
+    fn object_kind(&self, source: ConfigText<'_>) -> Result<ObjectKind, ConfigError> {
         let mut segments = self.target.get_ref().split('/');
         let first = segments.next();
         let engine = self.engine.as_deref().or(first);
@@ -102,10 +102,11 @@ impl PatternText {
         let mut kinds = ObjectKind::ALL.iter().copied();
         kinds.find(|kind| Some(kind.engine()) == engine && Some(kind.segment()) == segment).ok_or_else(|| {
             let starts = ObjectKind::ALL.iter().map(|kind| format!("{}/{}/", kind.engine(), kind.segment()));
-            format!(
+            let why = format!(
                 "a pattern's `target` must start with one of {}; to use another first segment, name the `engine`",
                 Vec::from_iter(starts).join(", ")
-            )
+            );
+            source.error(self.target.span(), why)
         })
     }
 }

@@ -144,7 +144,7 @@ impl Genesis {
         }
         for (index, pattern) in patterns.iter().enumerate() {
             pattern.check().map_err(|why| refuse(pattern, why.to_owned()))?;
-            self.check_pattern(pattern, &patterns[..index]).map_err(|why| refuse(pattern, why))?;
+            self.check_pattern(pattern, &patterns[..index])?;
         }
         let is_misplaced = |target: &Target| match target.pattern() {
             Some(name) => self.covering_pattern(&target.id).is_none_or(|pattern| pattern.name() != name),
@@ -157,41 +157,44 @@ impl Genesis {
             });
         }
         let largest = patterns.iter().max_by_key(|pattern| pattern.max_members);
-        largest.map_or(Ok(()), |largest| self.check_reserved_space().map_err(|why| refuse(largest, why)))
+        largest.map_or(Ok(()), |largest| self.check_reserved_space(largest))
     }
 
     /// Checks a valid pattern against the templates and the patterns before it.
-    fn check_pattern(&self, pattern: &Pattern, earlier: &[Pattern]) -> Result<(), String> {
+    fn check_pattern(&self, pattern: &Pattern, earlier: &[Pattern]) -> Result<(), GenesisError> {
         if earlier.last().is_some_and(|previous| previous.name() >= pattern.name()) {
-            return Err("it appears twice, or the list is not sorted".to_owned());
+            return Err(refuse(pattern, "it appears twice, or the list is not sorted".to_owned()));
         }
         // `*` sorts before every character of a name, so a broader pattern comes first.
         for broader in earlier.iter().filter(|other| pattern.prefix().starts_with(other.prefix())) {
             if broader.owner != pattern.owner && !pattern.is_excluded_by(&broader.names) {
                 let name = broader.name();
-                return Err(format!(
+                let why = format!(
                     "it overlaps the pattern {name} of another owner; add {:?} to that pattern's `except`",
                     pattern.name()
-                ));
+                );
+                return Err(refuse(pattern, why));
             }
         }
         if self.members(pattern.name()).count() > pattern.max_members as usize {
-            return Err("it has more members than its `max_members`".to_owned());
+            return Err(refuse(pattern, "it has more members than its `max_members`".to_owned()));
         }
         for template in self.templates_for(pattern).filter(|template| !template.acts_on_each_target()) {
             let shared = template.action.as_ref().and_then(|action| self.target(&action.target));
             if let Some(shared) = shared.filter(|target| target.kind != TargetKind::Notice) {
-                return Err(format!(
+                let why = format!(
                     "policy {} would let its members change {}, which is outside the pattern; members may share only a notice",
                     template.name, shared.id
-                ));
+                );
+                return Err(refuse(pattern, why));
             }
         }
-        self.check_fits_templates(&pattern.stand_in()).map_err(|misfit| misfit.to_string())
+        self.check_fits_templates(&pattern.stand_in()).map_err(|misfit| refuse(pattern, misfit.to_string()))
     }
 
-    /// Checks that the instances and the series fit their limits when every pattern is full (FOLD-M2).
-    fn check_reserved_space(&self) -> Result<(), String> {
+    /// Checks that the instances and the series fit their limits when every pattern is full (FOLD-M2). The error names
+    /// `blamed`.
+    fn check_reserved_space(&self, blamed: &Pattern) -> Result<(), GenesisError> {
         let signed = self.without_members();
         let instances =
             || signed.templates().iter().flat_map(|template| &signed.policies[template.places.clone()]);
@@ -226,10 +229,11 @@ impl Genesis {
             (series, series_limit, "series in a report (`series_limit`)"),
         ];
         needs.into_iter().find(|(needed, most, _)| needed > most).map_or(Ok(()), |(needed, most, what)| {
-            Err(format!(
+            let why = format!(
                 "with every pattern full, the cluster would need {needed} {what}, but at most {most} fit; lower \
                  `max_members`, or cover the members with fewer policies"
-            ))
+            );
+            Err(refuse(blamed, why))
         })
     }
 }

@@ -114,8 +114,10 @@ impl Goal {
                 "a goal with `series`, `work` or `brake` also needs `completions`, a counter of the finished jobs",
             )
         } else if is_reused {
-            Err("a goal's `work`, `completions`, `backlog` and `running` must be different series; use a histogram of durations \
-                 as `completions`, with `running`")
+            Err(
+                "a goal's `work`, `completions`, `backlog` and `running` must be different series; use a histogram of durations \
+                 as `completions`, with `running`",
+            )
         } else {
             Ok(())
         }

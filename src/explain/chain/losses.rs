@@ -319,8 +319,7 @@ impl<'a> ChainWalk<'a> {
             }
             None => (Link::Series, format!("no value of {series} has been read")),
         };
-        Obstacle::new((link, StepState::Blocked), "never_seen", summary, detail)
-            .next(CHECK_POLICY)
+        Obstacle::new((link, StepState::Blocked), "never_seen", summary, detail).next(CHECK_POLICY)
     }
 
     /// Returns the reason of a policy that has no events to count, and has lost nothing.

@@ -44,7 +44,8 @@ impl NewestPlan<'_> {
             (false, None, Mode::Act, None) if !self.has_receipt => "no receipt".to_owned(),
             (false, None, ..) => "not applied".to_owned(),
         };
-        let (seq, policy) = (self.document.seq, &self.record.policy);
+        let seq = self.document.seq;
+        let policy = &self.record.policy;
         format!(
             "plan {seq} of {policy} ({}, issued at {}, {progress})",
             self.change(),

@@ -418,7 +418,8 @@ impl ChainWalk<'_> {
             return Some(holds::bottleneck(limit, action));
         }
         let (need, max) = self.cycle.required_size_above_max(self.index)?;
-        let obstacle = holds::at_maximum(format!("its load and backlog need {need} slots, but its `max` is {max}"));
+        let obstacle =
+            holds::at_maximum(format!("its load and backlog need {need} slots, but its `max` is {max}"));
         Some(obstacle.next(if learned.is_some_and(|learned| learned.is_stalled) {
             "no job finishes, so check that the workers start and that `completions` counts, before you raise `max`"
         } else {

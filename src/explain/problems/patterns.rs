@@ -98,7 +98,7 @@ pub(super) fn find_missing_targets(
     missing
 }
 
-/// Returns whether a name is left out of a pattern on purpose, or has just been retired. An engine can go on exporting
+/// Returns whether a name is left out of a pattern on purpose, or has just been retired. An engine can keep exporting
 /// the series of a deleted object.
 fn is_accounted_for(id: &TargetId, state: &ReplicatedState) -> bool {
     let genesis = state.genesis();

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::record::recent_history::RecentHistory;
 use quorate_documents::{
-    genesis::Genesis,
+    genesis::{Genesis, TemplateMisfit},
     object_list::{LIST_INTERVAL, LIST_LIFETIME, ListedObject, ObjectList, SkippedObjects},
-    pattern::Pattern,
+    pattern::{MemberError, Pattern},
     plan::DesiredState,
     policy::Target,
 };
@@ -63,6 +63,15 @@ struct RetiredMember {
     at: UnixMillis,
     first_state: DesiredState,
     history: RecentHistory,
+}
+
+/// The reason that an object cannot be a member.
+#[derive(Debug, thiserror::Error)]
+enum AdmissionError {
+    #[error("{0}")]
+    Object(MemberError),
+    #[error("{0}")]
+    Template(TemplateMisfit),
 }
 
 impl AgentList {
@@ -272,17 +281,22 @@ impl PatternInventory {
             match self.admit(&object, pattern, genesis) {
                 Ok(_) if list.joining.len() < capacity => list.joining.push(object),
                 Ok(_) => list.skipped.entry(SkippedObjects::OVER_LIMIT.to_owned()).or_default().add(id),
-                Err(why) => list.skipped.entry(why).or_default().add(id),
+                Err(why) => list.skipped.entry(why.to_string()).or_default().add(id),
             }
         }
     }
 
     /// Returns an object's definition as a member. A returning pool gets the limits of its first size, if they still
     /// fit, so that growing and returning does not raise them.
-    fn admit(&self, object: &ListedObject, pattern: &Pattern, genesis: &Genesis) -> Result<Target, String> {
+    fn admit(
+        &self,
+        object: &ListedObject,
+        pattern: &Pattern,
+        genesis: &Genesis,
+    ) -> Result<Target, AdmissionError> {
         let fitting = |state| {
-            let member = pattern.member(&object.name, state).map_err(|error| error.to_string())?;
-            genesis.check_fits_templates(&member).map_err(|misfit| misfit.to_string())?;
+            let member = pattern.member(&object.name, state).map_err(AdmissionError::Object)?;
+            genesis.check_fits_templates(&member).map_err(AdmissionError::Template)?;
             Ok(member)
         };
         let retired = self.retired.get(&pattern.target_id(&object.name)).filter(|_| pattern.pool.is_some());

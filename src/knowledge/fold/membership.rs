@@ -4,8 +4,9 @@
 
 use std::collections::BTreeMap;
 
+use crate::log::refusal::OperatorRefusal;
 use quorate_documents::{
-    genesis::Genesis,
+    genesis::{Genesis, GenesisError},
     pattern::Pattern,
     policy::{Target, TargetKind},
 };
@@ -17,7 +18,7 @@ pub(super) fn place_targets(
     signed: &Genesis,
     current: &[Target],
     mut wanted: BTreeMap<TargetId, Target>,
-) -> Result<Genesis, String> {
+) -> Result<Genesis, GenesisError> {
     let mut placed = Vec::from_iter(
         current.iter().map(|known| wanted.remove(&known.id).unwrap_or_else(|| known.tombstone())),
     );
@@ -26,8 +27,9 @@ pub(super) fn place_targets(
     let vacant = placed.iter_mut().zip(current).filter(|(slot, before)| is_vacant(slot) && is_vacant(before));
     vacant.zip(&mut new).for_each(|((slot, _), target)| *slot = target);
     placed.extend(new);
-    let genesis = signed.with_targets(placed).and_then(|genesis| genesis.check().map(|()| genesis));
-    genesis.map_err(|error| error.to_string())
+    let genesis = signed.with_targets(placed)?;
+    genesis.check()?;
+    Ok(genesis)
 }
 
 pub(super) fn present_targets_by_id(genesis: &Genesis) -> BTreeMap<TargetId, Target> {
@@ -35,7 +37,7 @@ pub(super) fn present_targets_by_id(genesis: &Genesis) -> BTreeMap<TargetId, Tar
 }
 
 /// Returns what owners have `signed`, together with the targets of `current` that are members under it (FOLD-M9).
-pub(super) fn carry_over_members(signed: &Genesis, current: &Genesis) -> Result<Genesis, String> {
+pub(super) fn carry_over_members(signed: &Genesis, current: &Genesis) -> Result<Genesis, OperatorRefusal> {
     for (_, row) in signed.present_targets() {
         current.target(&row.id).map_or(Ok(()), |target| check_override(row, target))?;
     }
@@ -43,6 +45,7 @@ pub(super) fn carry_over_members(signed: &Genesis, current: &Genesis) -> Result<
     let members = members_under(signed, current, |pattern, target| pattern.owner == target.owner);
     wanted.extend(members.into_iter().map(|member| (member.id.clone(), member)));
     place_targets(signed, &current.targets, wanted)
+        .map_err(|error| OperatorRefusal::BadTargets(error.to_string()))
 }
 
 /// Returns a policy file's genesis with the members that it would have at first in the cluster of `current`. It is for
@@ -72,13 +75,13 @@ fn members_under(signed: &Genesis, current: &Genesis, may_own: fn(&Pattern, &Tar
 }
 
 /// Checks that a row which replaces a member keeps its kind and owner, because it also keeps its plans.
-fn check_override(row: &Target, current: &Target) -> Result<(), String> {
+fn check_override(row: &Target, current: &Target) -> Result<(), OperatorRefusal> {
     let is_alike = row.owner == current.owner && row.kind.accepts_state_kind(current.kind.initial_state());
     current.pattern().filter(|_| !is_alike).map_or(Ok(()), |pattern| {
-        Err(format!(
+        Err(OperatorRefusal::BadTargets(format!(
             "target {} is a member of the pattern {pattern}, so a row for it must keep its kind and owner; to change \
              those, first add it to the pattern's `except`",
             row.id
-        ))
+        )))
     })
 }

@@ -218,8 +218,7 @@ pub(super) fn validate_change(
     let signed = parties.genesis.without_members();
     let mut wanted = validate_signed_change(change, EpochContext { genesis: &signed, ..parties }, suspended)?;
     if !signed.patterns().is_empty() || !wanted.genesis.patterns().is_empty() {
-        wanted.genesis =
-            carry_over_members(&wanted.genesis, parties.genesis).map_err(OperatorRefusal::BadTargets)?;
+        wanted.genesis = carry_over_members(&wanted.genesis, parties.genesis)?;
     }
     Ok(wanted)
 }
@@ -251,7 +250,7 @@ fn validate_signed_change(
     }
     if let Some(governance) = list.governance() {
         check_proposers(governance, parties)?;
-        check_patterns(governance, parties).map_err(OperatorRefusal::BadPolicies)?;
+        check_patterns(governance, parties)?;
         required_owners
             .of_wider
             .extend(governance.owners_of_changed_proposers(&genesis.governance, &changed.targets));
@@ -320,7 +319,7 @@ fn check_proposers(
 }
 
 /// Checks that each new pattern's agent has a key of its own, and that the others keep what identifies them.
-fn check_patterns(wanted: &Governance, parties: EpochContext<'_>) -> Result<(), String> {
+fn check_patterns(wanted: &Governance, parties: EpochContext<'_>) -> Result<(), OperatorRefusal> {
     let EpochContext { genesis, operators, committee } = parties;
     for pattern in &wanted.patterns {
         let why = match genesis.pattern(pattern.name()) {
@@ -329,7 +328,12 @@ fn check_patterns(wanted: &Governance, parties: EpochContext<'_>) -> Result<(), 
                 || committee.index_of(&pattern.agent).is_some())
             .then_some("its agent uses a replica, owner or operator key; give it a separate key"),
         };
-        why.map_or(Ok(()), |why| Err(format!("pattern {}: {why}", pattern.name().escape_debug())))?;
+        if let Some(why) = why {
+            return Err(OperatorRefusal::BadPolicies(format!(
+                "pattern {}: {why}",
+                pattern.name().escape_debug()
+            )));
+        }
     }
     Ok(())
 }

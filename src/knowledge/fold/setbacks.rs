@@ -67,7 +67,9 @@ impl TemplateFailures {
             let (template, pattern) = split_halt_name(name);
             let template = genesis.templates().iter().find(|known| known.policy.name == template);
             let halts = targets.len() >= MIN_FAILED_TARGETS_TO_HALT
-                && template.is_some_and(|it| targets.len() * HALT_RATIO_DENOMINATOR >= changed(it, pattern));
+                && template.is_some_and(|template| {
+                    targets.len() * HALT_RATIO_DENOMINATOR >= changed(template, pattern)
+                });
             if halts && !self.halts.contains_key(name) {
                 let targets: Vec<TargetId> = targets.keys().take(MAX_LISTED_TARGETS).cloned().collect();
                 halted.push((split_halt_name(name).0.to_owned(), targets[0].clone()));

@@ -167,7 +167,13 @@ impl FleetTestCluster {
             let pattern = (*target >= FIRST_MEMBER).then(|| (PATTERN_LABEL.to_owned(), "pool/*".to_owned()));
             (
                 target_id(*target),
-                RosterEntry { owner, agents, labels: BTreeMap::from_iter(pattern), limits, initial: slots_state(3) },
+                RosterEntry {
+                    owner,
+                    agents,
+                    labels: BTreeMap::from_iter(pattern),
+                    limits,
+                    initial: slots_state(3),
+                },
             )
         };
         let roster =
@@ -394,7 +400,8 @@ async fn the_state_of_a_retired_member_is_deleted_but_its_receipt_counter_is_not
     agent.wait_for_events(1, "serving 1 ").await;
     agent.stop().await.expect("the agent exits cleanly");
 
-    let directory = AgentStateDir::open(&site.dir.path().join("state"), &verified_root()).expect("it is free");
+    let directory =
+        AgentStateDir::open(&site.dir.path().join("state"), &verified_root()).expect("it is free");
     let [row, member] = [1, FIRST_MEMBER].map(target_id);
     assert!(directory.paths().target_state_path(&row).exists());
     assert!(!directory.paths().target_state_path(&member).exists());

@@ -96,7 +96,9 @@ fn a_goal_whose_counter_may_include_other_pools_gets_a_warning() {
         PolicyFile::parse("policy.toml", &text).expect("it is valid").conflict_warnings().concat()
     };
     assert!(warnings(["pool = 'a'", "pool = 'a'", ""]).contains("by `pool`, but `completions` has no"));
-    for labels in [["pool = 'a'", "pool = 'a'", "dag = 'b'"], ["state = 'late'", "state = 'busy'", ""], [""; 3]] {
+    for labels in
+        [["pool = 'a'", "pool = 'a'", "dag = 'b'"], ["state = 'late'", "state = 'busy'", ""], [""; 3]]
+    {
         assert_eq!(warnings(labels), "", "{labels:?}");
     }
 }

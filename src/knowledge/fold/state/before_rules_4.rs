@@ -99,7 +99,9 @@ impl ReplicatedState {
         let state = self.targets.state(index)?;
         // A plan that is known not to have been applied is no longer among the recent ones.
         let newest = state.recent_plans.last().filter(|logged| {
-            logged.from == plan.preconditions.state && logged.to == plan.desired && logged.reason == plan.reason
+            logged.from == plan.preconditions.state
+                && logged.to == plan.desired
+                && logged.reason == plan.reason
         });
         let is_applied = newest.is_some_and(|logged| logged.applied);
         // A policy that was edited since has another digest, so only its name identifies it.
@@ -110,7 +112,8 @@ impl ReplicatedState {
         let earlier = state.recent_plans.iter().rfind(|logged| logged.applied);
 
         let mut provenance = Provenance::default();
-        if state.state == (DesiredState::Paused {}) && !self.targets.belief(index)?.restraints.is_paused_by_hand
+        if state.state == (DesiredState::Paused {})
+            && !self.targets.belief(index)?.restraints.is_paused_by_hand
         {
             provenance.paused_by = if plan.desired == state.state {
                 Some(author.clone())

@@ -92,8 +92,11 @@ impl ReplicatedState {
             let mut wanted = staying.clone();
             wanted.extend(members.iter().map(|member| (member.id.clone(), member.clone())));
             match place(wanted.clone()) {
-                Ok(placed) => (staying, genesis) = (wanted, Some(placed)),
-                Err(why) => self.inventory.record_refused_batch(members, &why),
+                Ok(placed) => {
+                    staying = wanted;
+                    genesis = Some(placed);
+                }
+                Err(why) => self.inventory.record_refused_batch(members, &why.to_string()),
             }
         }
         let genesis = genesis.or_else(|| place(staying).ok());

@@ -509,10 +509,7 @@ impl Model {
             ),
             (!plan.is_rollback && self.is_frozen(), "a freeze"),
             (proposal.is_some_and(|proposal| self.lacks_approval(proposal)), "a missing approval"),
-            (
-                is_by_policy && target == Target::DagB && self.membership.is_leaving(),
-                "its object being gone",
-            ),
+            (is_by_policy && target == Target::DagB && self.membership.is_leaving(), "its object being gone"),
             (has_lost_right, "its author's rights"),
             (approvers.any(|approver| !self.may_decide(*approver, target)), "its approver's rights"),
         ];
