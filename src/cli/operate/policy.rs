@@ -109,6 +109,7 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
 
 async fn apply(arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode, Failure> {
     let file = PolicyFile::read(&arguments.file).map_err(Failure::config_error)?;
+    file.conflict_warnings().iter().try_for_each(|warning| output.warn(warning))?;
     let session = arguments.operator.open_session(output).await?;
     let wanted = PolicyChange::from_file(file, &session.replicas).await?;
     wanted.note_on_kept_relays().map_or(Ok(()), |note| output.human_line(note))?;
