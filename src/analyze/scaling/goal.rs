@@ -103,7 +103,9 @@ impl GoalController {
         let workers = |jobs: f64| (jobs / setting.concurrency).ceil();
         let kept = self.keep(setting, most.map_or(setting.pool.size, workers));
         let size = kept.min(setting.pool.size).max(workers(least));
-        Decision { size, brakes: setting.is_braked, expected_wait: 0.0 }
+        // No wait can be predicted, so the brake is never engaged, and is released once every job has a ready slot.
+        let brakes = setting.is_braked && most.is_none_or(|jobs| workers(jobs) > setting.pool.ready());
+        Decision { size, brakes, expected_wait: 0.0 }
     }
 
     /// Records a sufficient size, and returns the largest one that is recent enough to count (ANA-G5).

@@ -345,6 +345,22 @@ fn without_a_count_of_finished_jobs_every_job_gets_a_slot() {
 }
 
 #[test]
+fn without_a_count_of_finished_jobs_the_brake_is_released_once_every_job_has_a_slot() {
+    let pool = super::Pool::new(0.0, 10.0);
+    let setting = super::Setting {
+        now: 0.0,
+        wait: 2.0,
+        startup: 60.0,
+        concurrency: 1.0,
+        pool: &pool,
+        is_braked: true,
+        pace: None,
+    };
+    let brakes = |most| GoalController::default().decide_without_counts(setting, 8.0, most).brakes;
+    assert_eq!([brakes(Some(8.0)), brakes(Some(11.0)), brakes(None)], [false, true, true]);
+}
+
+#[test]
 fn series_that_contradict_each_other_are_reported_and_remove_no_worker() {
     let of_three = |readings| {
         let mut pool = Pool::with_series(1, &THREE_SERIES);
