@@ -183,7 +183,9 @@ class World(Cluster):
         def sample(name: str, kind: str, value: int | None, **more: object) -> dict[str, object]:
             return {"name": name, "at_ms": now, "value": value, "kind": kind, **more}
 
-        gauges = [target.split("/")[1] for target in self.targets] + ["gauge", "confirmed", "witness"]
+        gauges = [target.split("/")[1] for target in self.targets]
+        # A series that only a template would read is reported as unprotected.
+        gauges += [name for name in ("gauge", "confirmed", "witness") if f'of = "{name}"' in self.policies]
         jobs = [sample("depth", "gauge", self.value_of(name, 0), attributes={"of": name}) for name in gauges]
         # Each second, one job arrives and one that took a second completes.
         jobs += [sample(name, "increase", self.value_of(name, 1)) for name in COUNTERS]
