@@ -71,7 +71,9 @@ def check_never_failed(world):
 
 def check_no_loss(world):
     history = world.run("history", "--policy=events")
-    assert "too few events were reported" in history and "lost its data" not in history, history
+    # Rules 4 read the silence of a live sender as zero events.
+    ending = "symptom no longer found" if "rules = 4" in world.policies else "too few events were reported"
+    assert ending in history and "lost its data" not in history, history
 
 
 def check_name_from_chat(world):
@@ -189,7 +191,13 @@ SITUATIONS = [
     ),
     blind("late@dag/etl", "etl", "one instance of a template is blind", then=check_name_from_chat),
     Situation("a pause answers a symptom", depths={"billing": 900}, then=wait_for_state("billing", "paused")),
-    blind("goal", "arrivals", "a goal loses its arrivals"),
+    Situation(
+        "a goal loses its arrivals, which read as zero while their sender lives",
+        ["page unanswered goal"],
+        {"QuorateSymptomUnanswered"},
+        {"arrivals": None},
+        then=lambda world: wait_for_text(lambda: world.run("why", "goal"), "contradict each other"),
+    ),
     Situation("a scale-down has reached min", depths={"idle": 900}, then=wait_for_state("idle", ":1}")),
     Situation("a cooldown is running", depths={"cooling": 900}, then=wait_for_state("cooling", ":4}")),
     held("shadow", "a policy in shadow mode has a symptom", then=chat_has("*Shadow mode*")),
