@@ -125,7 +125,9 @@ impl<'a> ChainWalk<'a> {
         let state = self.cycle.state();
         let (seq, obstacle) = state.undo_obstacle(state.genesis().target_index(&action.target)?)?;
         let may_undo = action.on_stale == OnStale::Rollback || action.controls.if_worse != IfWorse::Keep;
-        may_undo.then(|| format!("; plan {seq} cannot be undone, because {obstacle}"))
+        let plan =
+            if seq.number() == 0 { "its plan from before rules 4".to_owned() } else { format!("plan {seq}") };
+        may_undo.then(|| format!("; {plan} cannot be undone, because {obstacle}"))
     }
 
     /// Checks whether this policy's newest plan waits for operators or for an agent.

@@ -55,6 +55,8 @@ pub enum UndoObstacle {
     Shadow,
     #[error("the way back to {0} is outside the target's limits")]
     Limits(DesiredState),
+    #[error("the earlier rules kept too little of it")]
+    EarlierRules,
 }
 
 /// Returns whether a target's limits allow one step between these states. The step may start outside the limits.

@@ -484,8 +484,9 @@
 //!   as worse than values from before the move, and counted events are dated at the start of their windows.
 //! - **FOLD-N11** At a move to rules 4, a plan that is on hold stays withdrawn. A pause that is not manual is
 //!   attributed to the newest plan if that is a pause, and else to the last applied one. A policy is identified by its
-//!   name, because it may have been edited. If the newest plan is not applied and has predecessors, these are unknown, so
-//!   until the next receipt a plan that may not be applied puts the target on hold.
+//!   name, because it may have been edited. If the newest plan is not applied, the recent ones from the last applied
+//!   one on are assumed to roll back when stale. If that one is no longer known, then until the next receipt a plan that may
+//!   not be applied puts the target on hold.
 //!
 //! # Approvals
 //!

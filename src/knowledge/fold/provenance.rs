@@ -2,6 +2,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
+use crate::windows::snapshot::RecentPlan;
 use quorate_documents::{
     plan::{DesiredState, OnStale, Plan},
     receipt::{Receipt, ReceiptOutcome},
@@ -24,6 +25,7 @@ pub(super) struct PlanAuthor {
 /// The change that a logged plan asks for.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 pub(super) struct LoggedChange {
+    /// It is zero if earlier rules did not keep it.
     pub(super) seq: CycleNumber,
     pub(super) author: PlanAuthor,
     pub(super) made: DesiredState,
@@ -70,6 +72,19 @@ impl Provenance {
             back: plan.rollback,
             rolls_back_when_stale: plan.on_stale == OnStale::Rollback,
             is_applied,
+        });
+    }
+
+    /// Records a plan from earlier rules, which kept neither its number nor its `on_stale`. So it counts as one that an
+    /// agent might roll back.
+    pub(super) fn record_earlier_plan(&mut self, logged: &RecentPlan, author: PlanAuthor) {
+        self.changes.push(LoggedChange {
+            seq: CycleNumber::ZERO,
+            author,
+            made: logged.to,
+            back: logged.from,
+            rolls_back_when_stale: true,
+            is_applied: logged.applied,
         });
     }
 

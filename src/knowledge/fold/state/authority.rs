@@ -117,11 +117,15 @@ impl ReplicatedState {
     }
 
     /// Returns the plan that is in force on the target at this index, and why it may not be undone (FOLD-U2). Returns
-    /// `None` if it may, if no plan is in force, or under rules 1 to 3.
+    /// `None` if it may, if no plan is in force, or under rules 1 to 3. The number is zero if it is unknown.
     #[must_use]
     pub fn undo_obstacle(&self, index: usize) -> Option<(CycleNumber, UndoObstacle)> {
         let state = self.targets.state(index)?.state;
-        let changes = self.targets.provenance(index)?.changes();
+        let provenance = self.targets.provenance(index)?;
+        if provenance.may_have_unknown_plan && self.apply_obstacle(index).is_some() {
+            return state.is_persistent().then_some((CycleNumber::ZERO, UndoObstacle::EarlierRules));
+        }
+        let changes = provenance.changes();
         let applied = changes.iter().rfind(|change| change.is_applied && change.made == state)?;
         let obstacle = self.way_back_obstacle(index, Some(&applied.author.name), applied.made, applied.back);
         Some((applied.seq, obstacle.filter(|_| state.is_persistent())?))

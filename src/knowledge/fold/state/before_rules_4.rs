@@ -4,7 +4,7 @@
 use super::ReplicatedState;
 use crate::{
     fold::{
-        provenance::{PlanAuthor, Provenance},
+        provenance::{MAX_PLANS_ACCEPTING_RECEIPTS, PlanAuthor, Provenance},
         target_controls::TargetControls,
     },
     log::change::{FoldChange, TargetUpdate},
@@ -121,7 +121,19 @@ impl ReplicatedState {
                 earlier.map(|logged| self.author_by_name(logged))
             };
         }
-        provenance.may_have_unknown_plan = !is_applied && plan.prev != Digest::ZERO;
+        if !is_applied && plan.prev != Digest::ZERO {
+            // An agent may have applied the last plan that is known as applied, or any after it.
+            let before = &state.recent_plans[..state.recent_plans.len() - usize::from(newest.is_some())];
+            let known = before.iter().rposition(|logged| logged.applied).map(|first| &before[first..]);
+            match known.filter(|plans| plans.len() < MAX_PLANS_ACCEPTING_RECEIPTS) {
+                Some(plans) => {
+                    for logged in plans {
+                        provenance.record_earlier_plan(logged, self.author_by_name(logged));
+                    }
+                }
+                None => provenance.may_have_unknown_plan = true,
+            }
+        }
         provenance.record_plan(plan, author, is_applied);
         Some(provenance)
     }

@@ -333,8 +333,11 @@ fn editable_cluster_under_rules_3() -> (FoldHarness, Root) {
 
 /// Checks rule FOLD-N11.
 #[test]
-fn the_plan_of_a_policy_that_was_set_to_shadow_mode_is_not_undone_after_the_move_to_rules_4() {
-    for has_newer_plan in [false, true] {
+fn after_the_move_to_rules_4_the_plan_of_an_edited_policy_may_be_undone_unless_it_is_in_shadow_mode() {
+    let modes = [(PolicyMode::Shadow, Mode::Hold), (PolicyMode::Act, Mode::Waiting)];
+    for (has_newer_plan, (mode, expected)) in
+        [false, true].into_iter().flat_map(|newer| modes.map(|modes| (newer, modes)))
+    {
         let (mut replicas, next) = editable_cluster_under_rules_3();
         replicas.close_window_with_all_reports(100, &window_summary(&[("queue", 200)]));
         let applied = Plan { on_stale: OnStale::Rollback, ..plan(&replicas.state, 1, Digest::ZERO, 1012) };
@@ -351,12 +354,15 @@ fn the_plan_of_a_policy_that_was_set_to_shadow_mode_is_not_undone_after_the_move
             assert_eq!(plan_refusal(&replicas.log_plan(&newer)), None);
         }
         let mut wanted = genesis().policies;
-        wanted[0].action.as_mut().expect("it has an action").controls.mode = PolicyMode::Shadow;
+        let action = wanted[0].action.as_mut().expect("it has an action");
+        action.controls.mode = mode;
+        action.cooldown = Millis::from_secs(90);
         replicas.change_policies(1, &wanted);
         assert_eq!(replicas.end_epoch(&Root { rules: Some(4), ..next.clone() }, 4), None);
         replicas.state = restore_in_next_epoch(&replicas, &next, Rules::Four).1;
         assert_eq!(replicas.state.genesis().policies, wanted);
-        assert_eq!(replicas.target_modes()[1], Mode::Hold, "{has_newer_plan}");
+        assert_eq!(replicas.target_modes()[1], expected, "{has_newer_plan}");
+        assert_eq!(replicas.state.undo_obstacle(1).is_some(), expected == Mode::Hold);
     }
 }
 
