@@ -22,6 +22,7 @@ use crate::{
     event_sink::AgentEventSink,
     fault::{ResponseFault, ResponseFaultCounts},
     insight::AgentStatusHandle,
+    listing::OwnLists,
     pull::{AgentReplicaClient, RequestRoundResult},
     reporter::Observations,
     roster::ShardRoster,
@@ -141,6 +142,7 @@ pub(crate) struct AgentContext {
     pub(crate) is_stale_after_default: AtomicBool,
     /// Whether the agent only simulates an engine, for `quorate dev`.
     pub(crate) is_simulated: AtomicBool,
+    pub(crate) own_lists: OwnLists,
     pub(crate) clock_tolerance: Millis,
     pub(crate) envelopes_dir: Option<PathBuf>,
     pub(crate) status: AgentStatusHandle,
@@ -168,6 +170,7 @@ impl AgentContext {
             own_stale_after: settings.stale_after,
             is_stale_after_default: AtomicBool::new(false),
             is_simulated: AtomicBool::new(false),
+            own_lists: OwnLists::default(),
             observations: Observations::default(),
             clock_tolerance: settings.clock_tolerance,
             envelopes_dir: settings.envelopes_dir,

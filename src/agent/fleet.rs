@@ -156,6 +156,9 @@ impl FleetAgent {
     ) -> Result<(), AgentError> {
         let context = Arc::clone(self.follower.context());
         let listers = targets.listers();
+        if !listers.is_empty() && !context.is_simulated.load(Relaxed) {
+            context.own_lists.start();
+        }
         let listing = Box::pin(report_objects(&context, &listers, targets.owners()));
         let mut assignment = WorkerAssignment::new(Arc::clone(&context), targets)?;
         tokio::select! {

@@ -5,6 +5,7 @@
 
 mod comparison;
 mod engine;
+mod own_lists;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,10 +16,13 @@ use futures_util::future::{join_all, select_all};
 use tokio::time::Instant;
 
 pub use self::engine::EngineLister;
-pub(crate) use self::engine::{EngineAccess, EngineLogin};
 use self::{
     comparison::{Comparison, KnownTargets},
     engine::{ListingError, Objects, listing_scope},
+};
+pub(crate) use self::{
+    engine::{EngineAccess, EngineLogin},
+    own_lists::OwnLists,
 };
 use crate::{
     context::{AgentContext, AgentView},
@@ -101,7 +105,10 @@ impl ObjectReporter<'_> {
                 engine if engine != self.engine => {}
                 Some(lister) => by_listing.entry((lister, listing_scope(pattern))).or_default().push(pattern),
                 // Another agent may share the key, and an error from this one would replace its list.
-                None => self.log_new_error(&pattern.names.target, Some(no_lister_error(pattern))).await,
+                None => {
+                    context.own_lists.record(&pattern.names.target, None, context.stopwatch.elapsed());
+                    self.log_new_error(&pattern.names.target, Some(no_lister_error(pattern))).await;
+                }
             }
         }
         let sending = by_listing.into_iter().map(|((lister, _), patterns)| {
@@ -147,6 +154,7 @@ async fn list_and_send(
             }
             Err(error) => list.error = Some(one_line(&error_chain(error))),
         }
+        context.own_lists.record(&list.pattern, Some(&list), context.stopwatch.elapsed());
         let is_sent = context.replicas.send_object_list(&list.sign(&context.key)).await;
         lists.push((list, is_sent));
     }

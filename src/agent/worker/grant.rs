@@ -7,6 +7,7 @@ use std::{
 
 use super::TargetWorker;
 use crate::{actuator::Actuator, error::AgentError, event::AgentEvent};
+use quorate_documents::pattern::PATTERN_LABEL;
 use quorate_execute::agent::{IdleReason, check_entitlement};
 use quorate_types::Digest;
 
@@ -29,7 +30,8 @@ pub(crate) enum TargetAuthorization {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WorkerPermission {
     Act,
-    /// The worker applies no new plan until the replicas have confirmed the target's owner and agent keys.
+    /// The worker applies no new plan until the replicas have confirmed the target's owner and agent keys, and
+    /// the agent's own lists allow a change of a member.
     AwaitRoster,
     /// The worker keeps running but does not access the target.
     Wait,
@@ -83,7 +85,14 @@ impl<A: Actuator> TargetWorker<A> {
                 if check_entitlement(entry, Some(key), owners).is_ok()
                     && *labels == Digest::of_value(&entry.labels) =>
             {
-                WorkerPermission::Act
+                let now = self.context.stopwatch.elapsed();
+                let is_unlisted =
+                    |pattern: &String| self.context.own_lists.blocks(pattern, &self.trust.target, now);
+                if entry.labels.get(PATTERN_LABEL).is_some_and(is_unlisted) {
+                    WorkerPermission::AwaitRoster
+                } else {
+                    WorkerPermission::Act
+                }
             }
             // Before rules version 3, a roster can be ahead of the head. Wait for the head that shows the
             // removal.
