@@ -363,7 +363,10 @@ impl ChainWalk<'_> {
     pub(super) fn standing_hold(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
         let state = self.cycle.state();
         let by_people = self.shadow_obstacle(action).or_else(|| self.check_stops(action).err());
-        by_people.or_else(|| self.leaving_obstacle(action)).or_else(|| {
+        // A member that no agent can list may have returned, so its symptom is unanswered instead.
+        let is_missing =
+            || state.inventory().is_missing_now(state.genesis().target(&action.target)?, state.now()?);
+        by_people.or_else(|| is_missing()?.then(holds::leaving)).or_else(|| {
             let why = calendar_hold(state.genesis(), self.policy, state.now()?)?;
             (holds::verdict(&why) == Verdict::Held).then(|| holds::obstacle(&why, self.policy, action))
         })
@@ -384,7 +387,10 @@ impl ChainWalk<'_> {
         match self.demand(action, finding) {
             Demand::Met => self.goal_fault(),
             Demand::BeyondLimit => Some(self.limit_obstacle(action, finding)),
-            Demand::Optional | Demand::Change => self.agent_obstacle(action).or_else(|| self.goal_fault()),
+            Demand::Optional | Demand::Change => self
+                .leaving_obstacle(action)
+                .or_else(|| self.agent_obstacle(action))
+                .or_else(|| self.goal_fault()),
         }
     }
 

@@ -158,7 +158,8 @@ pub(super) fn excuse_leaving_members(faults: &mut Vec<Fault>, state: &Replicated
                 return false;
             }
         }
-        fault.problem.kind == ProblemKind::Stopped || !state.inventory().is_leaving(member, now)
+        fault.problem.kind == ProblemKind::Stopped
+            || state.inventory().is_missing_now(member, now) != Some(true)
     });
 }
 

@@ -97,20 +97,22 @@ impl Inventory {
         lists.max_by_key(|list| (list.is_live(now) && list.error.is_none(), list.logged_at))
     }
 
-    /// Returns whether every live agent that can list a member's engine no longer finds it there. If none can, the newest
-    /// complete list decides, however old it is.
+    /// Returns whether every live agent that can list a member's engine no longer finds it there. Returns `None` if none
+    /// can.
+    #[must_use]
+    pub fn is_missing_now(&self, member: &Target, now: UnixMillis) -> Option<bool> {
+        let lists = self.patterns.get(member.pattern()?)?.lists.values();
+        let working = lists.filter(|list| list.is_live(now) && list.error.is_none());
+        working.map(|list| list.missing.contains_key(&member.id)).reduce(|one, other| one && other)
+    }
+
+    /// Returns whether a member is missing now. If that is unknown, the newest complete list decides, however old it is.
     #[must_use]
     pub fn is_leaving(&self, member: &Target, now: UnixMillis) -> bool {
-        let Some(known) = member.pattern().and_then(|pattern| self.patterns.get(pattern)) else {
-            return false;
-        };
-        let mut working =
-            known.lists.values().filter(|list| list.is_live(now) && list.error.is_none()).peekable();
-        if working.peek().is_some() {
-            working.all(|list| list.missing.contains_key(&member.id))
-        } else {
-            known.last_missing.contains(&member.id)
-        }
+        self.is_missing_now(member, now).unwrap_or_else(|| {
+            let known = member.pattern().and_then(|pattern| self.patterns.get(pattern));
+            known.is_some_and(|known| known.last_missing.contains(&member.id))
+        })
     }
 
     /// Iterates over the members that some list has missed. One may occur several times.
