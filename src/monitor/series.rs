@@ -271,8 +271,10 @@ impl SeriesIndex {
 
     pub(crate) fn set_unit(&mut self, id: SeriesId, unit: Option<TimeUnit>) {
         if let Some(Some(entry)) = self.entries.get_mut(id.0 as usize) {
-            let changed_at =
-                entry.unit_changed_at.map(|at| if entry.unit == unit { at } else { entry.last_sample });
+            let stated =
+                |unit: Option<TimeUnit>| unit.unwrap_or_else(|| TimeUnit::default_for(&entry.key.name));
+            let is_same = entry.unit == unit || stated(entry.unit) == stated(unit);
+            let changed_at = entry.unit_changed_at.map(|at| if is_same { at } else { entry.last_sample });
             entry.unit_changed_at = changed_at.or(Some(UnixMillis::ZERO));
             entry.unit = unit;
         }

@@ -31,9 +31,14 @@ impl TimeUnit {
         }
     }
 
-    /// Returns the unit that ends a metric's name, as in `task_duration_milliseconds_total`.
+    /// Returns the unit of a metric whose sender states none.
     #[must_use]
-    pub fn of_name(name: &str) -> Option<Self> {
+    pub fn default_for(name: &str) -> Self {
+        Self::of_name(name).unwrap_or(Self::Seconds)
+    }
+
+    /// Returns the unit that ends a metric's name, as in `task_duration_milliseconds_total`.
+    fn of_name(name: &str) -> Option<Self> {
         let last = name.rsplit(['_', '.']).find(|word| !matches!(*word, "total" | "sum"))?;
         // `min` names a statistic more often than a unit.
         Self::parse(last).filter(|_| last != "min")

@@ -73,9 +73,7 @@ pub(super) fn indicator_usages(genesis: &Genesis) -> impl Iterator<Item = Indica
             && genesis.rules.reads_work_in_seconds()
             && JobSeries::Work.position_in(&policy.job_series()) == Some(position)
         {
-            IncreaseMode::Seconds {
-                unit: TimeUnit::of_name(&indicator.selector.name).unwrap_or(TimeUnit::Seconds),
-            }
+            IncreaseMode::Seconds { unit: TimeUnit::default_for(&indicator.selector.name) }
         } else {
             increase_mode(policy, genesis.rules)
         },
