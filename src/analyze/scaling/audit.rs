@@ -26,6 +26,7 @@ pub enum Contradiction {
     TooMuchWork,
     NoWork,
     Unbalanced,
+    NoCompletions,
 }
 
 impl fmt::Display for Contradiction {
@@ -43,7 +44,8 @@ impl fmt::Display for Contradiction {
                 "`work` is far more than the time that the workers had; it may not be in seconds, or count the jobs \
                  of other pools"
             }
-            Self::NoWork => "jobs finish, but `work` does not rise; its exporter may have stopped",
+            Self::NoWork => "jobs finish, but `work` does not rise; its exporter may have stopped, or its senders state different units",
+            Self::NoCompletions => "jobs arrive and `work` rises, but `completions` does not; its exporter may have stopped",
             Self::Unbalanced => {
                 "the jobs that arrive and those that finish differ by far more than the backlog has changed; `work` \
                  and `completions` may be swapped, or a counter may have stopped or count other jobs"
@@ -84,6 +86,10 @@ pub(super) struct Audit {
     without_arrivals: UncountedJobs,
     without_work: UncountedJobs,
     backlog: f64,
+    /// The backlog at the last count of arrivals.
+    counted_backlog: f64,
+    /// Whether the backlog has grown since the arrivals last rose.
+    has_backlog_grown: bool,
     /// The time at which jobs last finished, while another counter misses jobs.
     doubted_at: Option<f64>,
     totals: Option<Totals>,
@@ -114,9 +120,13 @@ impl Audit {
         let queued = samples.backlog - std::mem::replace(&mut self.backlog, samples.backlog);
         self.without_arrivals.add(samples.arrivals.unwrap_or(0.0), finished + queued, capacity);
         self.without_work.add(work, finished, capacity);
+        if let Some(arrived) = samples.arrivals {
+            let has_grown = samples.backlog > std::mem::replace(&mut self.counted_backlog, samples.backlog);
+            self.has_backlog_grown = arrived <= 0.0 && (self.has_backlog_grown || has_grown);
+        }
         if samples.finished.is_some() {
             let lacks_work = !samples.has_running_work && self.without_work.exceeds_capacity();
-            let lacks_jobs = lacks_work || self.without_arrivals.exceeds_capacity();
+            let lacks_jobs = lacks_work || self.has_backlog_grown || self.without_arrivals.exceeds_capacity();
             self.doubted_at =
                 (finished > 0.0).then_some(samples.now).or(self.doubted_at).filter(|_| lacks_jobs);
         }
@@ -200,6 +210,8 @@ impl Totals {
             Some(Contradiction::TooMuchWork)
         } else if self.exports_work && self.work <= 0.0 && self.finished >= MIN_JOBS {
             Some(Contradiction::NoWork)
+        } else if self.exports_work && self.work > 0.0 && self.finished <= 0.0 && self.arrived >= MIN_JOBS {
+            Some(Contradiction::NoCompletions)
         } else {
             (has_both_counts && larger > COUNT_TOLERANCE * smaller + explained)
                 .then_some(Contradiction::Unbalanced)

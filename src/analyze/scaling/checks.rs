@@ -11,6 +11,7 @@ use super::{
     readings::{has_lost_samples, is_never_seen, to_float},
 };
 use quorate_documents::{policy::JobSeries, reading::IndicatorReading};
+use quorate_types::Quantity;
 
 /// The time for which a goal must be missed before that is reported, in reaction times. Within it, the pool may still
 /// catch up.
@@ -51,7 +52,7 @@ impl Checks {
     pub(super) fn observe(
         &mut self,
         samples: Samples,
-        [completions, backlog]: [IndicatorReading; 2],
+        [work, completions, backlog]: [IndicatorReading; 3],
         demand: &mut Demand,
         setting: Setting<'_>,
     ) -> Pace {
@@ -61,7 +62,19 @@ impl Checks {
         let is_missing = is_never_seen(completions) && is_overdue || has_lost_samples(completions);
         self.lacks_completions =
             !self.series.contains(&JobSeries::Completions) || samples.running.is_some() && is_missing;
-        self.audit.observe(samples, setting.pool.size * setting.concurrency);
+        // Work in mixed units has no usable value, which the audit must notice like work that stays at zero.
+        let without_work = match (work, completions) {
+            (IndicatorReading::Fresh(seconds), IndicatorReading::Fresh(jobs))
+                if seconds.is_unbounded() && seconds.low <= Quantity::ZERO && !jobs.is_unbounded() =>
+            {
+                Some((to_float(jobs.median), 0.0))
+            }
+            _ => None,
+        };
+        self.audit.observe(
+            Samples { finished: samples.finished.or(without_work), ..samples },
+            setting.pool.size * setting.concurrency,
+        );
         let unfinished = self.progress.count_unfinished(samples).filter(|_| samples.running.is_none());
         if let Some(jobs) = unfinished {
             demand.running =

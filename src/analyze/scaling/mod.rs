@@ -393,11 +393,16 @@ fn learn_demand(
     rules: Rules,
     demand: &mut Demand,
     checks: Option<&mut Checks>,
-    (samples, [arrivals, _, completions, backlog]): (Samples, [IndicatorReading; 4]),
+    (samples, [arrivals, work, completions, backlog]): (Samples, [IndicatorReading; 4]),
     setting: &mut Setting<'_>,
 ) {
-    demand.observe(samples, setting.wait, setting.pool.ready() * setting.concurrency);
-    setting.pace = checks.map(|checks| checks.observe(samples, [completions, backlog], demand, *setting));
+    // A counter reports work when its job ends, so work without a finished job would only inflate the duration.
+    let is_checked = checks.is_some() && !samples.has_running_work;
+    let finished =
+        samples.finished.map(|(jobs, seconds)| (jobs, if is_checked && jobs <= 0.0 { 0.0 } else { seconds }));
+    demand.observe(Samples { finished, ..samples }, setting.wait, setting.pool.ready() * setting.concurrency);
+    setting.pace =
+        checks.map(|checks| checks.observe(samples, [work, completions, backlog], demand, *setting));
     // A lower bound gives no duration, but it shows that the running jobs are not the first ones (ANA-G2).
     let have_jobs_finished =
         completions.value().is_some_and(|count| count.is_unbounded() && count.low > Quantity::ZERO);

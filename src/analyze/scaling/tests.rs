@@ -391,16 +391,32 @@ fn series_that_contradict_each_other_are_reported_and_remove_no_worker() {
 
 #[test]
 fn a_pool_does_not_shrink_before_a_counter_that_stays_at_zero_is_reported() {
-    for stopped in [0, 1] {
+    for (stopped, reading) in [(0, exact(0)), (1, exact(0)), (1, at_least(0)), (2, exact(0))] {
         let mut pool = Pool::new(1);
         let mut readings = [exact(20), exact(100), exact(20), exact(10)];
         assert_eq!(pool.run(60, 11, readings), Some(11));
-        readings[stopped] = exact(0);
+        readings[stopped] = reading;
         for window in 0..40 {
             assert!(pool.run(1, 11, readings) >= Some(11), "{stopped}: {window}");
         }
         assert!(pool.learned().contradiction.is_some());
     }
+}
+
+#[test]
+fn work_without_finished_jobs_does_not_lengthen_the_learned_duration() {
+    let mut pool = Pool::new(1);
+    pool.run(30, 11, [exact(20), exact(100), exact(20), exact(0)]);
+    assert!(pool.run(60, 11, [exact(20), exact(100), exact(0), exact(0)]) <= Some(12));
+    assert_eq!(pool.learned().job_duration, Some(Millis::from_secs(5)));
+}
+
+#[test]
+fn a_backlog_that_grows_without_arrivals_keeps_the_workers_of_long_jobs() {
+    let mut pool = Pool::new(1);
+    pool.run(180, 44, [exact(2), exact(360), exact(2), exact(0)]);
+    pool.run(1, 44, [exact(0), exact(360), exact(2), exact(1)]);
+    assert_eq!(pool.run(18, 44, [exact(0), exact(360), exact(2), exact(0)]), Some(44));
 }
 
 #[test]
