@@ -39,6 +39,8 @@ impl ChainWalk<'_> {
             Loss::Stopped(_) | Loss::SourceSilent(_) | Loss::StoppedBeforeStart(_) => {
                 finding.is_none_or(|finding| finding.symptom != Symptom::Blind)
             }
+            // A goal without one of its series still has a finding, which only repeats the pool's size.
+            Loss::NeverRead | Loss::Unusable if self.is_checked_goal() => true,
             Loss::NeverRead | Loss::Unusable | Loss::Unknown { .. } => is_quiet || is_unconfirmed,
             Loss::Imprecise => is_quiet,
             // Between the first two samples, a missing interval is normal.

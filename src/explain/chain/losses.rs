@@ -199,6 +199,11 @@ impl<'a> ChainWalk<'a> {
         self.cycle.state().genesis().rules.tracks_senders()
     }
 
+    pub(super) fn is_checked_goal(&self) -> bool {
+        matches!(self.policy.condition, Condition::Goal(_))
+            && self.cycle.state().genesis().rules.checks_goals()
+    }
+
     const fn sizes_a_pool(&self) -> bool {
         matches!(self.policy.condition, Condition::Capacity(_) | Condition::Goal(_))
     }

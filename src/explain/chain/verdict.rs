@@ -398,7 +398,11 @@ impl ChainWalk<'_> {
     fn goal_fault(&self) -> Option<Box<Obstacle>> {
         let learned = self.cycle.learned_scaling(self.index)?;
         let contradiction = learned.contradiction.map(holds::contradictory_series);
-        contradiction.or_else(|| learned.keeps_missing.then(holds::missed_goal))
+        let missed = || {
+            let lost = self.lost_input().filter(|lost| !self.works_around(lost));
+            lost.map_or_else(holds::missed_goal, |lost| self.loss_obstacle(&lost))
+        };
+        contradiction.or_else(|| learned.keeps_missing.then(missed))
     }
 
     fn limit_obstacle(&self, action: &PolicyAction, finding: &Finding) -> Box<Obstacle> {
