@@ -58,20 +58,28 @@ pub(super) fn conflict_warning(policy: &Policy, all: &[Policy]) -> Option<String
     })
 }
 
-/// Warns about a goal whose gauges select a pool while its `completions` select nothing. Without a count of arrivals, no
+/// Warns about a goal whose gauges select a pool that its `completions` do not select. Without a count of arrivals, no
 /// reading can show that this counter includes the jobs of other pools.
 pub(super) fn wider_series_warning(policy: &Policy) -> Option<String> {
     let Condition::Goal(goal) = &policy.condition else { return None };
-    if goal.counts_arrivals || !goal.completions.as_ref()?.selector.attributes.is_empty() {
-        return None;
-    }
-    let waiting = &goal.backlog.selector.attributes;
-    let running = &goal.running.as_ref()?.selector.attributes;
-    // Labels that differ between the two gauges select a state, and not a pool.
-    let label = waiting.keys().find(|label| waiting.get(*label) == running.get(*label))?;
+    let finished = &goal.completions.as_ref().filter(|_| !goal.counts_arrivals)?.selector;
+    let waiting = &goal.backlog.selector;
+    let running = &goal.running.as_ref()?.selector;
+    // A source or a label of its own may select the same jobs, as a DAG's name does for its pool.
+    let has_own_filter = finished.source.is_some() && finished.source != waiting.source
+        || finished.attributes.keys().any(|label| !waiting.attributes.contains_key(label));
+    let is_lacking = |label: &&String| {
+        let value = waiting.attributes.get(*label);
+        // Labels that differ between the two gauges select a state, and not a pool.
+        value == running.attributes.get(*label)
+            && finished.attributes.get(*label).map_or(!has_own_filter, |own| Some(own) != value)
+    };
+    let lacks_source = waiting.source.is_some() && finished.source.is_none() && !has_own_filter;
+    let label =
+        waiting.attributes.keys().find(is_lacking).map(String::as_str).or(lacks_source.then_some("source"))?;
     Some(format!(
-        "policy {} selects its gauges by `{label}`, but `completions` has no `attributes`; if it includes other pools, \
-         jobs wait too long without a page; select only this pool's jobs, or leave out `completions` and what needs it",
+        "policy {} selects its gauges by a `{label}` that `completions` lacks; if that counts other pools, jobs wait too \
+         long without a page; select only this pool's jobs, or leave out `completions` and what needs it",
         policy.name
     ))
 }

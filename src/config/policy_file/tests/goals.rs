@@ -95,7 +95,13 @@ fn a_goal_whose_counter_may_include_other_pools_gets_a_warning() {
             .replace("\"queue.completions\"", &select("completions", completions));
         PolicyFile::parse("policy.toml", &text).expect("it is valid").conflict_warnings().concat()
     };
-    assert!(warnings(["pool = 'a'", "pool = 'a'", ""]).contains("by `pool`, but `completions` has no"));
+    let pool = "env = 'prod', pool = 'a'";
+    for completions in ["env = 'prod'", "env = 'prod', pool = 'b', state = 'done'"] {
+        assert!(
+            warnings([pool, pool, completions]).contains("a `pool` that `completions` lacks"),
+            "{completions}"
+        );
+    }
     for labels in
         [["pool = 'a'", "pool = 'a'", "dag = 'b'"], ["state = 'late'", "state = 'busy'", ""], [""; 3]]
     {
