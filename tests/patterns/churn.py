@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
-from members import members, post_samples, refused_reports, start_agent
+from members import members, post_samples, refused_reports, start_agent, status
 from rig import REPOSITORY, Cluster, require, work_directory
 
 ENGINES = """
@@ -123,9 +123,10 @@ def main() -> None:
     policies = f"[cycle]\nseries_limit = {limit}\n" + example.replace("= 1000", f"= {limit}")
     with work_directory("churn") as directory, Cluster(program, directory, arguments.base_port) as cluster:
         cluster.start_dev(policies=policies)
-        # The first reports of a new cluster can precede its agreed time.
-        time.sleep(10)
+        # The first reports of a new cluster precede its agreed time, and are refused with or without patterns.
+        cluster.wait_until(lambda: status(cluster)["windows"]["closed"], "the first window")
         at_start = refused_reports(cluster)
+        require(not members(cluster), f"refusals before the first member: {at_start}")
         (directory / "token").touch(0o600)
         (directory / "token").write_text("unused")
         start_agent(cluster, ENGINES.replace("AIRFLOW", f"http://127.0.0.1:{engine.server_port}"))
