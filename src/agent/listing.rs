@@ -66,8 +66,14 @@ pub(crate) async fn report_objects(
     owners: Option<BTreeSet<String>>,
 ) -> ! {
     let engines = (0..listers.len()).map(Some).chain([None]);
-    let reporter =
-        |engine| ObjectReporter { context, listers, engine, owners: owners.clone(), errors: BTreeMap::new() };
+    let reporter = |engine| ObjectReporter {
+        context,
+        listers,
+        engine,
+        owners: owners.clone(),
+        errors: BTreeMap::new(),
+        patterns: Vec::new(),
+    };
     // One engine that hangs must not delay the lists of others.
     select_all(engines.map(|engine| Box::pin(reporter(engine).run()))).await.0
 }
@@ -80,6 +86,8 @@ struct ObjectReporter<'a> {
     owners: Option<BTreeSet<String>>,
     /// The last error of each pattern, so that it is logged once.
     errors: BTreeMap<String, String>,
+    /// The patterns that the replicas served last.
+    patterns: Vec<ServedPattern>,
 }
 
 impl ObjectReporter<'_> {
@@ -92,11 +100,16 @@ impl ObjectReporter<'_> {
         }
     }
 
-    /// Sends one list for each of the engine's patterns. Returns `None` if too few replicas answered.
+    /// Sends one list for each of the engine's patterns. Returns `None` if the next round should start early.
     async fn send_lists(&mut self) -> Option<()> {
         let context = self.context;
         let known = known_targets(&*context.view.subscribe().wait_for(has_all_rosters).await.ok()?);
-        let all_patterns = context.replicas.fetch_patterns().await?;
+        let served = context.replicas.fetch_patterns().await;
+        let is_connected = served.is_some();
+        // The workers need the lists during an outage too, and as soon as it ends.
+        let all_patterns =
+            served.or_else(|| Some(self.patterns.clone()).filter(|known| !known.is_empty()))?;
+        self.patterns.clone_from(&all_patterns);
         let owners = self.owners.clone().or_else(|| context.paths.read_owners().ok().flatten());
         let is_own = |pattern: &&ServedPattern| is_own(pattern, context.key.public().id(), owners.as_ref());
         let mut by_listing: BTreeMap<_, Vec<&ServedPattern>> = BTreeMap::new();
@@ -119,7 +132,8 @@ impl ObjectReporter<'_> {
             self.log_new_error(&list.pattern, list.error).await;
             are_all_sent &= is_sent;
         }
-        are_all_sent.then_some(())
+        // An outage must not make the agent list its engine more often.
+        (are_all_sent || !is_connected).then_some(())
     }
 
     async fn log_new_error(&mut self, pattern: &str, error: Option<String>) {
@@ -155,10 +169,13 @@ async fn list_and_send(
             Err(error) => list.error = Some(one_line(&error_chain(error))),
         }
         context.own_lists.record(&list.pattern, Some(&list), context.stopwatch.elapsed());
-        let is_sent = context.replicas.send_object_list(&list.sign(&context.key)).await;
-        lists.push((list, is_sent));
+        lists.push(list);
     }
-    lists
+    let send = async |list: ObjectList| {
+        let is_sent = context.replicas.send_object_list(&list.sign(&context.key)).await;
+        (list, is_sent)
+    };
+    join_all(lists.into_iter().map(send)).await
 }
 
 fn no_lister_error(pattern: &ServedPattern) -> String {

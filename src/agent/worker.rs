@@ -264,6 +264,7 @@ impl<A: Actuator> TargetWorker<A> {
             if has_risen && is_held {
                 self.last_emitted.idle = None;
             }
+            let is_unlisted = self.is_unlisted(premises.1);
             if judged_by.as_ref() != Some(&premises) {
                 (plan, observed, judged_by) = (None, None, Some(premises));
             }
@@ -276,6 +277,9 @@ impl<A: Actuator> TargetWorker<A> {
                 wall: wall_clock(),
             };
             match decide_next_step(&self.trust, &self.state, &now) {
+                Fetch { .. } | Read(_) | Apply { .. } if is_unlisted => {
+                    return Box::pin(self.observe_if_due(IdleReason::Hold)).await;
+                }
                 Fetch { seq, digest } => {
                     plan = Box::pin(self.fetch_plan(seq, digest)).await?;
                     if plan.is_none() {

@@ -38,11 +38,17 @@ impl OwnLists {
         }
     }
 
-    /// Returns whether a member must get no new plan, because the lists lack it or there was no recent attempt.
-    pub(crate) fn blocks(&self, pattern: &str, member: &TargetId, now: Millis) -> bool {
-        let allows =
-            |attempt: &Attempt| now <= attempt.at.plus(LIST_LIFETIME) && !attempt.missing.contains(member);
-        self.lock().as_ref().is_some_and(|attempts| !attempts.get(pattern).is_some_and(allows))
+    /// Returns whether the newest complete list of a pattern has missed this member.
+    pub(crate) fn lacks(&self, pattern: &str, member: &TargetId) -> bool {
+        let attempts = self.lock();
+        let attempt = attempts.as_ref().and_then(|attempts| attempts.get(pattern));
+        attempt.is_some_and(|attempt| attempt.missing.contains(member))
+    }
+
+    /// Returns whether the members of a pattern must wait for an attempt to list it.
+    pub(crate) fn is_due(&self, pattern: &str, now: Millis) -> bool {
+        let is_old = |attempt: &Attempt| now > attempt.at.plus(LIST_LIFETIME);
+        self.lock().as_ref().is_some_and(|attempts| attempts.get(pattern).is_none_or(is_old))
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<BTreeMap<String, Attempt>>> {
@@ -60,7 +66,8 @@ mod tests {
         let lists = OwnLists::default();
         let members = ["pool/gone", "pool/here"].map(|name| TargetId::new(name).expect("a valid name"));
         let blocked = |seconds| {
-            members.each_ref().map(|member| lists.blocks("pool/*", member, Millis::from_secs(seconds)))
+            let is_due = lists.is_due("pool/*", Millis::from_secs(seconds));
+            members.each_ref().map(|member| is_due || lists.lacks("pool/*", member))
         };
         assert_eq!(blocked(0), [false, false], "this agent lists no engine");
         lists.start();

@@ -30,8 +30,7 @@ pub(crate) enum TargetAuthorization {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WorkerPermission {
     Act,
-    /// The worker applies no new plan until the replicas have confirmed the target's owner and agent keys, and
-    /// the agent's own lists allow a change of a member.
+    /// The worker applies no new plan until the replicas have confirmed the target's owner and agent keys.
     AwaitRoster,
     /// The worker keeps running but does not access the target.
     Wait,
@@ -85,14 +84,7 @@ impl<A: Actuator> TargetWorker<A> {
                 if check_entitlement(entry, Some(key), owners).is_ok()
                     && *labels == Digest::of_value(&entry.labels) =>
             {
-                let now = self.context.stopwatch.elapsed();
-                let is_unlisted =
-                    |pattern: &String| self.context.own_lists.blocks(pattern, &self.trust.target, now);
-                if entry.labels.get(PATTERN_LABEL).is_some_and(is_unlisted) {
-                    WorkerPermission::AwaitRoster
-                } else {
-                    WorkerPermission::Act
-                }
+                WorkerPermission::Act
             }
             // Before rules version 3, a roster can be ahead of the head. Wait for the head that shows the
             // removal.
@@ -102,6 +94,20 @@ impl<A: Actuator> TargetWorker<A> {
             (TargetAuthorization::ByRoster { .. } | TargetAuthorization::ByName, Some(_)) => {
                 WorkerPermission::Exit
             }
+        })
+    }
+
+    /// Returns whether the target is a member that the agent's own lists do not allow it to change.
+    pub(super) fn is_unlisted(&self, are_heads_stale: bool) -> bool {
+        let target = &self.trust.target;
+        let view = self.rounds.borrow();
+        let pattern =
+            view.shard_of(target).and_then(|shard| shard.roster.entry(target)?.labels.get(PATTERN_LABEL));
+        let lists = &self.context.own_lists;
+        pattern.is_some_and(|pattern| {
+            // An agent that starts during an outage learns of no pattern, but must still roll back.
+            lists.lacks(pattern, target)
+                || !are_heads_stale && lists.is_due(pattern, self.context.stopwatch.elapsed())
         })
     }
 
