@@ -126,7 +126,7 @@ impl<'a> ChainWalk<'a> {
         let (seq, obstacle) = state.undo_obstacle(state.genesis().target_index(&action.target)?)?;
         let may_undo = action.on_stale == OnStale::Rollback || action.controls.if_worse != IfWorse::Keep;
         let plan =
-            if seq.number() == 0 { "its plan from before rules 4".to_owned() } else { format!("plan {seq}") };
+            if seq.number() == 0 { "a plan from before rules 4".to_owned() } else { format!("plan {seq}") };
         may_undo.then(|| format!("; {plan} cannot be undone, because {obstacle}"))
     }
 

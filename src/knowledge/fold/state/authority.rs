@@ -10,7 +10,7 @@ use crate::{
     fold::{
         approvals::PlanApprovals,
         authority::{ApplyObstacle, UndoObstacle, Withdrawal, allows_step},
-        provenance::{PlanAuthor, Provenance},
+        provenance::{LoggedChange, PlanAuthor},
         target_controls::TargetControls,
     },
     log::change::{FoldChange, TargetUpdate},
@@ -116,19 +116,40 @@ impl ReplicatedState {
         (is_in != Some(schedule.is_during)).then(|| schedule.calendar.clone())
     }
 
-    /// Returns the plan that is in force on the target at this index, and why it may not be undone (FOLD-U2). Returns
+    /// Returns the plan that is or may be in force on the target at this index, and why it may not be undone (FOLD-U2). Returns
     /// `None` if it may, if no plan is in force, or under rules 1 to 3. The number is zero if it is unknown.
     #[must_use]
     pub fn undo_obstacle(&self, index: usize) -> Option<(CycleNumber, UndoObstacle)> {
         let state = self.targets.state(index)?.state;
+        let changes = self.targets.provenance(index).filter(|_| state.is_persistent())?.changes();
+        let applied = changes.iter().rfind(|change| change.is_applied && change.made == state);
+        let own = applied.and_then(|applied| self.obstacle_to_undoing(index, applied));
+        own.or_else(|| self.apply_obstacle(index).and_then(|_| self.stale_rollback_obstacle(index)))
+    }
+
+    fn obstacle_to_undoing(
+        &self,
+        index: usize,
+        change: &LoggedChange,
+    ) -> Option<(CycleNumber, UndoObstacle)> {
+        Some((
+            change.seq,
+            self.way_back_obstacle(index, Some(&change.author.name), change.made, change.back)?,
+        ))
+    }
+
+    /// Returns a plan that an agent might roll back when its heads are stale, but must not, and the reason (FOLD-U3).
+    fn stale_rollback_obstacle(&self, index: usize) -> Option<(CycleNumber, UndoObstacle)> {
         let provenance = self.targets.provenance(index)?;
-        if provenance.may_have_unknown_plan && self.apply_obstacle(index).is_some() {
-            return state.is_persistent().then_some((CycleNumber::ZERO, UndoObstacle::EarlierRules));
-        }
-        let changes = provenance.changes();
-        let applied = changes.iter().rfind(|change| change.is_applied && change.made == state)?;
-        let obstacle = self.way_back_obstacle(index, Some(&applied.author.name), applied.made, applied.back);
-        Some((applied.seq, obstacle.filter(|_| state.is_persistent())?))
+        // An agent cannot have applied a plan that never had its approvals.
+        let newest = self.targets.newest_plan(index)?.document().seq;
+        let unapproved = self.operations.target(index)?.lacks_approvals().then_some(newest);
+        let changes = provenance.changes().iter();
+        let mut possible =
+            changes.filter(|change| change.rolls_back_when_stale && Some(change.seq) != unapproved);
+        let unknown =
+            provenance.may_have_unknown_plan.then_some((CycleNumber::ZERO, UndoObstacle::EarlierRules));
+        possible.find_map(|change| self.obstacle_to_undoing(index, change)).or(unknown)
     }
 
     /// Returns why the target may not go from the state `made` back to `back`. `policy` made the change.
@@ -158,19 +179,10 @@ impl ReplicatedState {
             return mode;
         }
         let (Some(_), Some(plan)) = (obstacle, self.targets.newest_plan(index)) else { return Mode::Act };
-        // An agent cannot have applied a plan that never had its approvals.
-        let unapproved = controls.lacks_approvals().then_some(plan.document().seq);
-        let provenance = self.targets.provenance(index);
-        let changes = provenance.into_iter().flat_map(Provenance::changes);
-        let forbids_rollback = changes
-            .filter(|change| change.rolls_back_when_stale && Some(change.seq) != unapproved)
-            .any(|change| {
-                self.way_back_obstacle(index, Some(&change.author.name), change.made, change.back).is_some()
-            });
         // Agents check the expiry themselves, so nothing is left to withhold.
         let is_over = self.targets.plan_without_receipt(index).is_none()
             && self.now() > Some(plan.document().expires_at);
-        if forbids_rollback || provenance.is_some_and(|provenance| provenance.may_have_unknown_plan) {
+        if self.stale_rollback_obstacle(index).is_some() {
             Mode::Hold
         } else if is_over {
             Mode::Act
