@@ -160,7 +160,7 @@
 //!   A backlog that has lasted for several minutes and takes half of the allowed wait is worked off.
 //! - **ANA-G10** While its series contradict each other, a pool does not shrink. Nor does it while jobs keep finishing,
 //!   and more than it has slots for have not shown in its arrivals or its work, or its backlog has grown without an
-//!   arrival. Exported work without a finished job adds nothing to the duration.
+//!   arrival. After two windows with exported work but no finished job, neither the duration nor ANA-G9 uses the count.
 //! - **ANA-G11** The goal is missed while more jobs wait than have arrived within the allowed wait. That is reported
 //!   after two reaction times.
 //!

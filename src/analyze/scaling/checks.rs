@@ -16,6 +16,8 @@ use quorate_types::Quantity;
 /// The time for which a goal must be missed before that is reported, in reaction times. Within it, the pool may still
 /// catch up.
 const MISSED_REACTIONS: f64 = 2.0;
+/// The number of windows with work but no finished job that the two counters' different sampling times can explain.
+const SKEWED_WINDOWS: u8 = 2;
 
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Checks {
@@ -26,6 +28,8 @@ pub(super) struct Checks {
     pub(super) audit: Audit,
     /// The time of the last estimate of the running jobs, the backlog then, and the estimate.
     estimated: Option<(f64, f64, f64)>,
+    /// The number of windows in which exported work has risen since the count of finished jobs last did.
+    uncounted_windows: u8,
     /// The time of the first samples of the gauges.
     first_sampled: Option<f64>,
     /// Whether nothing counts the finished jobs, so that each job gets a slot.
@@ -46,6 +50,19 @@ impl Checks {
         self.progress.interrupt();
         self.audit.interrupt();
         self.late_since.take_if(|_| !self.keeps_missing);
+    }
+
+    /// Adds a window, and returns whether the count of finished jobs has stopped. Exported work rises only when jobs end.
+    pub(super) fn watch_count(&mut self, samples: Samples) -> bool {
+        if let Some((jobs, work)) = samples.finished.filter(|_| !samples.has_running_work) {
+            let windows = self.uncounted_windows.saturating_add(u8::from(work > 0.0));
+            self.uncounted_windows = if jobs > 0.0 { 0 } else { windows };
+        }
+        self.is_count_frozen()
+    }
+
+    const fn is_count_frozen(&self) -> bool {
+        self.uncounted_windows > SKEWED_WINDOWS
     }
 
     /// Learns from a window, which `demand` must already include, and returns what the finished jobs show.
@@ -82,6 +99,7 @@ impl Checks {
         }
         let has_new_backlog = matches!(backlog, IndicatorReading::Fresh(_));
         match completions {
+            _ if self.is_count_frozen() => self.progress.interrupt(),
             IndicatorReading::Held { .. } => {}
             IndicatorReading::Fresh(jobs) if !jobs.is_unbounded() => {
                 self.progress.observe(now, to_float(jobs.median), demand);

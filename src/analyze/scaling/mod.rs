@@ -392,14 +392,13 @@ impl Scaler {
 fn learn_demand(
     rules: Rules,
     demand: &mut Demand,
-    checks: Option<&mut Checks>,
+    mut checks: Option<&mut Checks>,
     (samples, [arrivals, work, completions, backlog]): (Samples, [IndicatorReading; 4]),
     setting: &mut Setting<'_>,
 ) {
-    // A counter reports work when its job ends, so work without a finished job would only inflate the duration.
-    let is_checked = checks.is_some() && !samples.has_running_work;
-    let finished =
-        samples.finished.map(|(jobs, seconds)| (jobs, if is_checked && jobs <= 0.0 { 0.0 } else { seconds }));
+    let is_count_frozen = checks.as_deref_mut().is_some_and(|checks| checks.watch_count(samples));
+    // The work of jobs that are not counted would only inflate the duration.
+    let finished = samples.finished.filter(|_| !is_count_frozen);
     demand.observe(Samples { finished, ..samples }, setting.wait, setting.pool.ready() * setting.concurrency);
     setting.pace =
         checks.map(|checks| checks.observe(samples, [work, completions, backlog], demand, *setting));

@@ -404,11 +404,23 @@ fn a_pool_does_not_shrink_before_a_counter_that_stays_at_zero_is_reported() {
 }
 
 #[test]
-fn work_without_finished_jobs_does_not_lengthen_the_learned_duration() {
+fn a_frozen_count_of_finished_jobs_neither_inflates_the_duration_nor_grows_the_pool() {
     let mut pool = Pool::new(1);
     pool.run(30, 11, [exact(20), exact(100), exact(20), exact(0)]);
-    assert!(pool.run(60, 11, [exact(20), exact(100), exact(0), exact(0)]) <= Some(12));
-    assert_eq!(pool.learned().job_duration, Some(Millis::from_secs(5)));
+    assert!(pool.run(60, 11, [exact(20), exact(100), exact(0), exact(1)]) <= Some(12));
+    assert!(pool.learned().job_duration < Some(Millis::from_secs(6)));
+}
+
+#[test]
+fn work_that_is_sampled_before_or_after_its_job_is_counted_belongs_to_the_duration() {
+    for samples in [[(60, 0), (0, 1)], [(0, 1), (60, 0)]] {
+        let mut pool = Pool::new(1);
+        for (work, completions) in samples.into_iter().cycle().take(120) {
+            pool.run(1, 5, [exact(completions), exact(work), exact(completions), exact(0)]);
+        }
+        let duration = pool.learned().job_duration.expect("jobs have finished").as_millis();
+        assert!((57_000..63_000).contains(&duration), "{samples:?}: {duration}");
+    }
 }
 
 #[test]
