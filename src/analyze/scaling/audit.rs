@@ -86,8 +86,8 @@ pub(super) struct Audit {
     without_arrivals: UncountedJobs,
     without_work: UncountedJobs,
     backlog: f64,
-    /// The backlog at the last count of arrivals.
-    counted_backlog: f64,
+    /// The backlog at the last count of arrivals, if that was zero. The gauge may show counted jobs one sample later.
+    backlog_without_arrivals: Option<f64>,
     /// Whether the backlog has grown since the arrivals last rose.
     has_backlog_grown: bool,
     /// The time at which jobs last finished, while another counter misses jobs.
@@ -121,7 +121,8 @@ impl Audit {
         self.without_arrivals.add(samples.arrivals.unwrap_or(0.0), finished + queued, capacity);
         self.without_work.add(work, finished, capacity);
         if let Some(arrived) = samples.arrivals {
-            let has_grown = samples.backlog > std::mem::replace(&mut self.counted_backlog, samples.backlog);
+            let has_grown = self.backlog_without_arrivals.is_some_and(|earlier| samples.backlog > earlier);
+            self.backlog_without_arrivals = (arrived <= 0.0).then_some(samples.backlog);
             self.has_backlog_grown = arrived <= 0.0 && (self.has_backlog_grown || has_grown);
         }
         if samples.finished.is_some() {

@@ -425,10 +425,16 @@ fn work_that_is_sampled_before_or_after_its_job_is_counted_belongs_to_the_durati
 
 #[test]
 fn a_backlog_that_grows_without_arrivals_keeps_the_workers_of_long_jobs() {
-    let mut pool = Pool::new(1);
-    pool.run(180, 44, [exact(2), exact(360), exact(2), exact(0)]);
-    pool.run(1, 44, [exact(0), exact(360), exact(2), exact(1)]);
-    assert_eq!(pool.run(18, 44, [exact(0), exact(360), exact(2), exact(0)]), Some(44));
+    let size_after = |backlogs: [i64; 2]| {
+        let mut pool = Pool::new(1);
+        pool.run(180, 44, [exact(2), exact(360), exact(2), exact(0)]);
+        for waiting in backlogs {
+            pool.run(1, 44, [exact(0), exact(360), exact(2), exact(waiting)]);
+        }
+        pool.run(18, 44, [exact(0), exact(360), exact(2), exact(0)])
+    };
+    assert_eq!(size_after([0, 1]), Some(44));
+    assert!(size_after([1, 0]) < Some(44), "the gauge was only sampled after the counter");
 }
 
 #[test]
