@@ -39,8 +39,8 @@ impl ChainWalk<'_> {
             Loss::Stopped(_) | Loss::SourceSilent(_) | Loss::StoppedBeforeStart(_) => {
                 finding.is_none_or(|finding| finding.symptom != Symptom::Blind)
             }
-            // A goal without one of its series still has a finding, which only repeats the pool's size.
-            Loss::NeverRead | Loss::Unusable if self.is_checked_goal() => true,
+            // Without a duration, a goal's finding only repeats the pool's size.
+            Loss::NeverRead | Loss::Unusable if self.lacks_job_duration() => true,
             Loss::NeverRead | Loss::Unusable | Loss::Unknown { .. } => is_quiet || is_unconfirmed,
             Loss::Imprecise => is_quiet,
             // Between the first two samples, a missing interval is normal.
@@ -49,14 +49,14 @@ impl ChainWalk<'_> {
                     && self.window_end().since(since) > self.cycle.state().genesis().parameters.longest_hold
             }
         };
-        let mut needed = self.lost_input();
-        let spared = needed.take_if(|lost| self.works_around(lost));
-        if let Some(lost) = needed.filter(is_first_obstacle) {
+        let mut lost = self.lost_input();
+        if let Some(lost) = lost.take_if(|lost| is_first_obstacle(lost) && !self.works_around(lost)) {
             if lost.loss == Loss::Imprecise {
                 self.pass_readings();
             }
             return Err(self.loss_obstacle(&lost));
         }
+        let spared = lost.filter(|_| self.is_checked_goal());
         if is_quiet && !self.is_decided() && !self.watches_silence() && spared.is_none() {
             self.no_events().map_or(Ok(()), Err)?;
         }
@@ -104,6 +104,11 @@ impl ChainWalk<'_> {
         let loss = spared.map(|lost| self.loss_obstacle(lost));
         let cause = loss.map_or_else(String::new, |loss| format!("; {}: {}", loss.summary, loss.step.detail));
         self.pass(Link::Learned, format!("{learned}{cause}"));
+    }
+
+    fn lacks_job_duration(&self) -> bool {
+        self.is_checked_goal()
+            && self.cycle.learned_scaling(self.index).is_some_and(|learned| learned.job_duration.is_none())
     }
 
     fn too_few_reports(&self) -> Box<Obstacle> {
