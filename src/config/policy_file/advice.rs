@@ -67,7 +67,9 @@ pub(super) fn wider_series_warning(policy: &Policy) -> Option<String> {
     let running = &goal.running.as_ref()?.selector;
     // A source or a label of its own may select the same jobs, as a DAG's name does for its pool.
     let has_own_filter = finished.source.is_some() && finished.source != waiting.source
-        || finished.attributes.keys().any(|label| !waiting.attributes.contains_key(label));
+        || finished.attributes.keys().any(|label| {
+            !waiting.attributes.contains_key(label) && !matches!(label.as_str(), "state" | "status")
+        });
     let is_lacking = |label: &&String| {
         let value = waiting.attributes.get(*label);
         // Labels that differ between the two gauges select a state, and not a pool.

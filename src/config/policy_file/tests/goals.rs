@@ -96,7 +96,9 @@ fn a_goal_whose_counter_may_include_other_pools_gets_a_warning() {
         PolicyFile::parse("policy.toml", &text).expect("it is valid").conflict_warnings().concat()
     };
     let pool = "env = 'prod', pool = 'a'";
-    for completions in ["env = 'prod'", "env = 'prod', pool = 'b', state = 'done'"] {
+    for completions in
+        ["env = 'prod'", "env = 'prod', state = 'done'", "env = 'prod', pool = 'b', state = 'done'"]
+    {
         assert!(
             warnings([pool, pool, completions]).contains("a `pool` that `completions` lacks"),
             "{completions}"
