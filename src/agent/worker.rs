@@ -246,15 +246,9 @@ impl<A: Actuator> TargetWorker<A> {
             let premises = self.decision_inputs(self.head.as_deref(), self.freshness);
             let permission = self.check_permission().await?;
             self.should_exit = permission == WorkerPermission::Exit;
-            match permission {
-                WorkerPermission::Act => {}
-                // With stale heads, the only possible action is to roll back a plan that was applied under a
-                // confirmed roster.
-                WorkerPermission::AwaitRoster if premises.1 => {}
-                WorkerPermission::AwaitRoster | WorkerPermission::Wait | WorkerPermission::Exit => {
-                    self.stop_observing();
-                    return Ok(());
-                }
+            if !permission.allows_a_step(premises.1) {
+                self.stop_observing();
+                return Ok(());
             }
             // Only a new head can end the hold, and deciding again would mean re-parsing the old head.
             let is_held = self.last_emitted.idle == Some(IdleReason::StaleOnHold);

@@ -38,6 +38,18 @@ pub(super) enum WorkerPermission {
     Exit,
 }
 
+impl WorkerPermission {
+    pub(super) const fn allows_a_step(self, are_heads_stale: bool) -> bool {
+        match self {
+            Self::Act => true,
+            // With stale heads, the only possible action is to roll back a plan that was applied under a confirmed
+            // roster.
+            Self::AwaitRoster => are_heads_stale,
+            Self::Wait | Self::Exit => false,
+        }
+    }
+}
+
 impl<A: Actuator> TargetWorker<A> {
     pub(super) async fn check_permission(&mut self) -> Result<WorkerPermission, AgentError> {
         let shard = self.rounds.borrow().shard_of(&self.trust.target).cloned();
