@@ -157,7 +157,7 @@ impl FleetAgent {
         let context = Arc::clone(self.follower.context());
         let listers = targets.listers();
         if !listers.is_empty() && !context.is_simulated.load(Relaxed) {
-            context.own_lists.start();
+            context.own_lists.start(context.paths.read_missing_members());
         }
         let listing = Box::pin(report_objects(&context, &listers, targets.owners()));
         let mut assignment = WorkerAssignment::new(Arc::clone(&context), targets)?;

@@ -22,7 +22,7 @@ use self::{
 };
 pub(crate) use self::{
     engine::{EngineAccess, EngineLogin},
-    own_lists::OwnLists,
+    own_lists::{MissingMembers, OwnLists},
 };
 use crate::{
     context::{AgentContext, AgentView},
@@ -168,7 +168,12 @@ async fn list_and_send(
             }
             Err(error) => list.error = Some(one_line(&error_chain(error))),
         }
-        context.own_lists.record(&list.pattern, Some(&list), context.stopwatch.elapsed());
+        if let Some(missing) =
+            context.own_lists.record(&list.pattern, Some(&list), context.stopwatch.elapsed())
+            && let Err(error) = context.paths.save_missing_members(&missing)
+        {
+            drop(context.emit(None, AgentEvent::Warning { message: error_chain(&error) }).await);
+        }
         lists.push(list);
     }
     let send = async |list: ObjectList| {

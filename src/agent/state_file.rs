@@ -4,7 +4,8 @@
 //! A single-target agent uses the file `state`. A fleet agent has one such file per target in `targets/`,
 //! each shard's high-water mark and roster (its targets' owners and agent keys) in `heads/`, and the file
 //! `stopped` once the quorum has signed conflicting documents. Its file `retired` has the highest receipt counter of
-//! the members whose files were deleted. Both kinds of agent store the pinned owners in `owners`.
+//! the members whose files were deleted, and `missing` has those that its lists lack.
+//! Both kinds of agent store the pinned owners in `owners`.
 //!
 //! Invariant: a corrupt file is an error. Starting with an empty state instead would lose the high-water
 //! marks, which are the agent's only defense against replayed documents.
@@ -19,6 +20,7 @@ use std::{
 
 use serde::{Serialize, de::DeserializeOwned};
 
+use crate::listing::MissingMembers;
 use quorate_disk::FileLock;
 use quorate_documents::{
     root::{Roots, VerifiedRoot},
@@ -37,6 +39,7 @@ const HEADS_DIR_NAME: &str = "heads";
 const STOPPED_FILE_NAME: &str = "stopped";
 const OWNERS_FILE_NAME: &str = "owners";
 const RETIRED_FILE_NAME: &str = "retired";
+const MISSING_FILE_NAME: &str = "missing";
 const LOCK_FILE_NAME: &str = "lock";
 
 /// An error from reading or writing the agent's persistent state.
@@ -297,6 +300,15 @@ impl StatePaths {
 
     fn read_retired_counter(&self) -> Result<u64, StateFileError> {
         Ok(read_json(&self.0.join(RETIRED_FILE_NAME))?.unwrap_or(0))
+    }
+
+    pub(crate) fn save_missing_members(&self, missing: &MissingMembers) -> Result<(), StateFileError> {
+        write_json(&self.0.join(MISSING_FILE_NAME), missing)
+    }
+
+    /// Reads the members that the agent's lists lack. A corrupt file is treated as empty, because the next list replaces it.
+    pub(crate) fn read_missing_members(&self) -> MissingMembers {
+        read_json(&self.0.join(MISSING_FILE_NAME)).ok().flatten().unwrap_or_default()
     }
 
     pub(crate) fn save_head(&self, mark: &HeadHighWaterMark) -> Result<(), StateFileError> {

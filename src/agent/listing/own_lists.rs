@@ -10,48 +10,59 @@ use std::{
 use quorate_documents::object_list::{LIST_LIFETIME, ObjectList};
 use quorate_types::{Millis, TargetId};
 
-/// The newest attempt to list each pattern. It is `None` if the agent lists no engine.
+/// The members that the newest complete list of each pattern has missed.
+pub(crate) type MissingMembers = BTreeMap<String, BTreeSet<TargetId>>;
+
+/// It is `None` if the agent lists no engine.
 #[derive(Debug, Default)]
-pub(crate) struct OwnLists(Mutex<Option<BTreeMap<String, Attempt>>>);
+pub(crate) struct OwnLists(Mutex<Option<Attempts>>);
 
 #[derive(Debug)]
-struct Attempt {
-    /// The time by the agent's stopwatch.
-    at: Millis,
-    /// The members that the newest complete list has missed.
-    missing: BTreeSet<TargetId>,
+struct Attempts {
+    /// The time of the newest attempt to list each pattern, by the agent's stopwatch.
+    times: BTreeMap<String, Millis>,
+    missing: MissingMembers,
 }
 
 impl OwnLists {
-    /// Makes members wait for an attempt to list their pattern.
-    pub(crate) fn start(&self) {
-        *self.lock() = Some(BTreeMap::new());
+    /// Makes members wait for an attempt to list their pattern. `missing` is from the agent's last run.
+    pub(crate) fn start(&self, missing: MissingMembers) {
+        *self.lock() = Some(Attempts { times: BTreeMap::new(), missing });
     }
 
-    /// Records an attempt, with the list that it produced, if any. A failed one blocks no further member.
-    pub(crate) fn record(&self, pattern: &str, list: Option<&ObjectList>, now: Millis) {
-        if let Some(attempts) = self.lock().as_mut() {
-            let earlier = attempts.remove(pattern).map(|attempt| attempt.missing);
-            let complete = list.filter(|list| list.error.is_none() && list.listed > 0);
-            let missing = complete.map(|list| list.missing.clone()).or(earlier).unwrap_or_default();
-            attempts.insert(pattern.to_owned(), Attempt { at: now, missing });
+    /// Records an attempt, with the list that it produced, if any. A failed one blocks no further member. Returns the
+    /// missing members if they have changed.
+    pub(crate) fn record(
+        &self,
+        pattern: &str,
+        list: Option<&ObjectList>,
+        now: Millis,
+    ) -> Option<MissingMembers> {
+        let mut attempts = self.lock();
+        let Attempts { times, missing } = attempts.as_mut()?;
+        times.insert(pattern.to_owned(), now);
+        let complete = list.filter(|list| list.error.is_none() && list.listed > 0)?;
+        let earlier = missing.remove(pattern).unwrap_or_default();
+        if !complete.missing.is_empty() {
+            missing.insert(pattern.to_owned(), complete.missing.clone());
         }
+        (earlier != complete.missing).then(|| missing.clone())
     }
 
     /// Returns whether the newest complete list of a pattern has missed this member.
     pub(crate) fn lacks(&self, pattern: &str, member: &TargetId) -> bool {
         let attempts = self.lock();
-        let attempt = attempts.as_ref().and_then(|attempts| attempts.get(pattern));
-        attempt.is_some_and(|attempt| attempt.missing.contains(member))
+        let missing = attempts.as_ref().and_then(|attempts| attempts.missing.get(pattern));
+        missing.is_some_and(|missing| missing.contains(member))
     }
 
     /// Returns whether the members of a pattern must wait for an attempt to list it.
     pub(crate) fn is_due(&self, pattern: &str, now: Millis) -> bool {
-        let is_old = |attempt: &Attempt| now > attempt.at.plus(LIST_LIFETIME);
-        self.lock().as_ref().is_some_and(|attempts| attempts.get(pattern).is_none_or(is_old))
+        let is_old = |at: &Millis| now > at.plus(LIST_LIFETIME);
+        self.lock().as_ref().is_some_and(|attempts| attempts.times.get(pattern).is_none_or(is_old))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<BTreeMap<String, Attempt>>> {
+    fn lock(&self) -> MutexGuard<'_, Option<Attempts>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -70,18 +81,21 @@ mod tests {
             members.each_ref().map(|member| is_due || lists.lacks("pool/*", member))
         };
         assert_eq!(blocked(0), [false, false], "this agent lists no engine");
-        lists.start();
+        lists.start(MissingMembers::new());
         assert_eq!(blocked(0), [true, true]);
 
         let mut list = ObjectList::new(Digest::ZERO, UnixMillis::ZERO, "pool/*");
         list.listed = 1;
         list.missing.insert(members[0].clone());
-        lists.record("pool/*", Some(&list), Millis::ZERO);
+        let saved = lists.record("pool/*", Some(&list), Millis::ZERO).expect("a member has gone");
         assert_eq!([blocked(120), blocked(121)], [[true, false], [true, true]]);
 
         list.listed = 0;
         list.missing.insert(members[1].clone());
         lists.record("pool/*", Some(&list), Millis::from_secs(130));
         assert_eq!(blocked(130), [true, false], "an empty list shows nothing");
+
+        lists.start(saved);
+        assert!(lists.lacks("pool/*", &members[0]), "a restart forgets no missing member");
     }
 }
