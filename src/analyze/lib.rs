@@ -152,7 +152,7 @@
 //!
 //! - **ANA-G8** With a gauge of running jobs, missing arrivals are the finished jobs plus the change of both gauges,
 //!   and missing work is the running jobs times time. Without a count of finished jobs, the size is the number of
-//!   running and waiting jobs.
+//!   running and waiting jobs. Exported work and finished jobs are each added up until both have had a sample.
 //! - **ANA-G9** If jobs wait, and none has finished in the time in which five should have, the size is at least the
 //!   number of running and waiting jobs. A busy worker is assumed to need at least half of the worker-seconds per
 //!   finished job of the last 20 s. A pool with running jobs does not shrink below one more than their number.

@@ -36,6 +36,8 @@ pub(super) struct Balance {
     /// The work that has not been returned yet, because no count of finished jobs belongs to it.
     work: f64,
     was_partial: bool,
+    /// The increases of the exported work and of the finished jobs that wait for a sample of the other counter.
+    unpaired: [Option<Interval>; 2],
 }
 
 impl Balance {
@@ -47,22 +49,36 @@ impl Balance {
     /// Returns the readings of arrivals, work, completions and backlog. `speed` is the model's seconds per second.
     pub(super) fn complete(&mut self, now: f64, speed: f64, jobs: JobReadings) -> [IndicatorReading; 4] {
         let completions = jobs.completions.unwrap_or(NEVER_SEEN);
+        let exported = jobs.work.map(|work| self.pair([work, completions]));
         let Some(running) = jobs.running else {
-            return [
-                jobs.arrivals.unwrap_or(NEVER_SEEN),
-                jobs.work.unwrap_or(NEVER_SEEN),
-                completions,
-                jobs.backlog,
-            ];
+            let [work, completions] = exported.unwrap_or([NEVER_SEEN, completions]);
+            return [jobs.arrivals.unwrap_or(NEVER_SEEN), work, completions, jobs.backlog];
         };
         let [arrivals, work, finished] = self.derive(now, speed, completions, [jobs.backlog, running]);
         // Neither gauge is of use without the other.
         let backlog = if running.value().is_some() { jobs.backlog } else { running };
         let arrivals = jobs.arrivals.unwrap_or(arrivals);
-        match jobs.work {
-            Some(exported) => [arrivals, exported, completions, backlog],
-            None => [arrivals, work, finished, backlog],
+        let [work, finished] = exported.unwrap_or([work, finished]);
+        [arrivals, work, finished, backlog]
+    }
+
+    /// Returns the readings of work and completions, which are new only once both counters have had a sample. They may come
+    /// from different exporters.
+    fn pair(&mut self, readings: [IndicatorReading; 2]) -> [IndicatorReading; 2] {
+        let [Some(work), Some(jobs)] = readings.map(|reading| reading.value()) else {
+            self.unpaired = [None; 2];
+            return readings;
+        };
+        for (sum, reading) in self.unpaired.iter_mut().zip(readings) {
+            if let IndicatorReading::Fresh(increase) = reading {
+                *sum = Some(sum.map_or(increase, |earlier| earlier.plus(increase)));
+            }
         }
+        if let [Some(work), Some(jobs)] = self.unpaired {
+            self.unpaired = [None; 2];
+            return [work, jobs].map(IndicatorReading::Fresh);
+        }
+        [work, jobs].map(|value| IndicatorReading::Held { value, since: UnixMillis::ZERO })
     }
 
     /// Returns the readings of arrivals, work and completions. They are new only if a period ends.

@@ -279,6 +279,23 @@ fn a_counter_that_is_exported_less_often_than_the_gauges_gives_the_same_duration
 }
 
 #[test]
+fn work_and_completions_that_are_exported_in_different_windows_give_the_same_duration() {
+    let held = IndicatorReading::Held { value: Interval::point(Quantity::ONE), since: UnixMillis::ZERO };
+    let rounds = [
+        [(exact(50), held), (exact(50), exact(20))],
+        [(held, exact(10)), (exact(100), exact(10))],
+        [(exact(100), held), (held, exact(20))],
+    ];
+    for round in rounds {
+        let mut pool = Pool::new(1);
+        for (work, completions) in round.into_iter().cycle().take(30) {
+            pool.run(1, 10, [exact(10), work, completions, exact(0)]);
+        }
+        assert_eq!(pool.learned().job_duration, Some(Millis::from_secs(5)), "{round:?}");
+    }
+}
+
+#[test]
 fn three_series_remove_workers_only_if_both_gauges_are_complete() {
     let size = |readings| Pool::with_series(1, &THREE_SERIES).run(60, 40, readings);
     assert_eq!(size([exact(0), at_least(5), exact(10)]), Some(40));
