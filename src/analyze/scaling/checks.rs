@@ -53,10 +53,13 @@ impl Checks {
     }
 
     /// Adds a window, and returns whether the count of finished jobs has stopped. Exported work rises only when jobs end.
-    pub(super) fn watch_count(&mut self, samples: Samples) -> bool {
-        if let Some((jobs, work)) = samples.finished.filter(|_| !samples.has_running_work) {
-            let windows = self.uncounted_windows.saturating_add(u8::from(work > 0.0));
-            self.uncounted_windows = if jobs > 0.0 { 0 } else { windows };
+    pub(super) fn watch_count(&mut self, work: IndicatorReading, completions: IndicatorReading) -> bool {
+        let has_risen =
+            |reading| matches!(reading, IndicatorReading::Fresh(value) if value.low > Quantity::ZERO);
+        if has_risen(completions) {
+            self.uncounted_windows = 0;
+        } else if has_risen(work) && self.series.contains(&JobSeries::Work) {
+            self.uncounted_windows = self.uncounted_windows.saturating_add(1);
         }
         self.is_count_frozen()
     }

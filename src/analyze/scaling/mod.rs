@@ -396,7 +396,7 @@ fn learn_demand(
     (samples, [arrivals, work, completions, backlog]): (Samples, [IndicatorReading; 4]),
     setting: &mut Setting<'_>,
 ) {
-    let is_count_frozen = checks.as_deref_mut().is_some_and(|checks| checks.watch_count(samples));
+    let is_count_frozen = checks.as_deref_mut().is_some_and(|checks| checks.watch_count(work, completions));
     // The work of jobs that are not counted would only inflate the duration.
     let finished = samples.finished.filter(|_| !is_count_frozen);
     demand.observe(Samples { finished, ..samples }, setting.wait, setting.pool.ready() * setting.concurrency);

@@ -426,6 +426,10 @@ fn a_frozen_count_of_finished_jobs_neither_inflates_the_duration_nor_grows_the_p
     pool.run(30, 11, [exact(20), exact(100), exact(20), exact(0)]);
     assert!(pool.run(60, 11, [exact(20), exact(100), exact(0), exact(1)]) <= Some(12));
     assert!(pool.learned().job_duration < Some(Millis::from_secs(6)));
+
+    let mut stopped = Pool::new(1);
+    stopped.run(30, 11, [exact(20), exact(100), exact(20), exact(0)]);
+    assert!(stopped.run(60, 11, [exact(20), exact(100), SILENT, exact(1)]) <= Some(12));
 }
 
 #[test]
