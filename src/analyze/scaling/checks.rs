@@ -54,14 +54,14 @@ impl Checks {
 
     /// Adds a window, and returns whether the count of finished jobs has stopped. Exported work rises only when jobs end.
     pub(super) fn watch_count(&mut self, work: IndicatorReading, completions: IndicatorReading) -> bool {
-        let has_risen =
-            |reading| matches!(reading, IndicatorReading::Fresh(value) if value.low > Quantity::ZERO);
+        // The first increase afterwards may cover the whole gap.
+        let was_frozen = self.is_count_frozen();
         if has_risen(completions) {
             self.uncounted_windows = 0;
         } else if has_risen(work) && self.series.contains(&JobSeries::Work) {
             self.uncounted_windows = self.uncounted_windows.saturating_add(1);
         }
-        self.is_count_frozen()
+        was_frozen || self.is_count_frozen()
     }
 
     const fn is_count_frozen(&self) -> bool {
@@ -103,6 +103,8 @@ impl Checks {
         let has_new_backlog = matches!(backlog, IndicatorReading::Fresh(_));
         match completions {
             _ if self.is_count_frozen() => self.progress.interrupt(),
+            // Rising work shows that jobs finish, whatever the count is.
+            _ if !samples.has_running_work && has_risen(work) && !has_risen(completions) => {}
             IndicatorReading::Held { .. } => {}
             IndicatorReading::Fresh(jobs) if !jobs.is_unbounded() => {
                 self.progress.observe(now, to_float(jobs.median), demand);
@@ -155,4 +157,8 @@ impl Checks {
         let patience = MISSED_REACTIONS * demand.reaction_time(startup);
         self.keeps_missing = self.late_since.is_some_and(|since| now - since >= patience);
     }
+}
+
+fn has_risen(reading: IndicatorReading) -> bool {
+    matches!(reading, IndicatorReading::Fresh(increase) if increase.low > Quantity::ZERO)
 }

@@ -429,7 +429,11 @@ fn a_frozen_count_of_finished_jobs_neither_inflates_the_duration_nor_grows_the_p
 
     let mut stopped = Pool::new(1);
     stopped.run(30, 11, [exact(20), exact(100), exact(20), exact(0)]);
-    assert!(stopped.run(60, 11, [exact(20), exact(100), SILENT, exact(1)]) <= Some(12));
+    for window in 0..60 {
+        assert!(stopped.run(1, 11, [exact(20), exact(100), SILENT, exact(30)]) <= Some(14), "{window}");
+    }
+    stopped.run(1, 11, [exact(20), exact(100), exact(1220), exact(0)]);
+    assert_eq!(stopped.learned().job_duration, Some(Millis::from_secs(5)));
 }
 
 #[test]
