@@ -93,6 +93,7 @@ pub(super) struct Context<'a> {
     pub(super) pool: &'a Pool,
     pub(super) startup: f64,
     pub(super) concurrency: f64,
+    pub(super) expects_long_jobs: bool,
 }
 
 pub(super) enum Judgement {
@@ -196,7 +197,9 @@ impl ScaleUpEvaluator {
         let is_stuck = saturated
             && !self.was_enough
             && self.bottleneck.is_none()
-            && period.workers * JUDGED_GROWTH >= pool.size;
+            && period.workers * JUDGED_GROWTH >= pool.size
+            // If the finished jobs explain little of the workers' time, the rest may be in long jobs.
+            && !(context.expects_long_jobs && COLLAPSE_GROWTH * period.busy() < period.workers * context.concurrency);
         if let Some(calm) = self.collapsed_from(period).filter(|_| is_stuck) {
             return Judgement::Done(Some(self.reject(calm, period, Some(COLLAPSE_GROWTH), context)));
         }
@@ -215,7 +218,7 @@ impl ScaleUpEvaluator {
         saturated: bool,
         context: Context<'_>,
     ) -> Judgement {
-        let Context { now, pool, startup, concurrency } = context;
+        let Context { now, pool, startup, concurrency, .. } = context;
         let (requested, growth) = (pool.size / reference.workers.max(1.0), reference.growth(period));
         self.larger_since = (requested >= JUDGED_GROWTH).then(|| self.larger_since.unwrap_or(now));
         let has_arrived = growth >= JUDGED_GROWTH && self.larger_since.is_some();

@@ -46,6 +46,8 @@ pub(super) struct Learner {
 pub(super) struct Assumed {
     pub(super) startup: f64,
     pub(super) concurrency: f64,
+    /// Whether the pool is sized for jobs that may be far longer than earlier ones (ANA-G9).
+    pub(super) expects_long_jobs: bool,
 }
 
 impl Learner {
@@ -106,8 +108,13 @@ impl Learner {
         let (since, earlier_backlog, ready) =
             self.sampled.replace((now, backlog, pool.ready())).filter(|(since, ..)| *since < now)?;
         let last = Period { seconds: now - since, jobs, work, workers: ready.midpoint(pool.ready()) };
-        let context =
-            Context { now, pool, startup: self.startup(assumed), concurrency: self.concurrency(assumed) };
+        let context = Context {
+            now,
+            pool,
+            startup: self.startup(assumed),
+            concurrency: self.concurrency(assumed),
+            expects_long_jobs: assumed.expects_long_jobs,
+        };
         self.judge.observe_calm(last, pool);
         // With a short queue, the workers may have run out of jobs between the two samples.
         if backlog.min(earlier_backlog) < (jobs / 8.0).max(1.0) {
@@ -122,8 +129,9 @@ impl Learner {
         }
         self.period = last.with_earlier(self.period, 1.0);
         let (period, usual) = (self.period, self.judge.reference_throughput());
-        // A pool that has stalled never finishes enough jobs, but can still be compared with the reference.
-        let is_stalled = usual * period.seconds >= 10.0 * MIN_JOBS;
+        // A pool that has stalled never finishes enough jobs, but can still be compared with the reference. Long jobs
+        // look the same until they end.
+        let is_stalled = !assumed.expects_long_jobs && usual * period.seconds >= 10.0 * MIN_JOBS;
         if !(period.is_reliable() || is_stalled && period.jobs < MIN_JOBS) {
             return None;
         }

@@ -443,6 +443,10 @@ impl Model {
 
     fn assumed(&self, time: ModelTime) -> Assumed {
         let (startup, concurrency) = self.assumptions();
-        Assumed { startup: time.seconds(startup), concurrency: concurrency.into() }
+        Assumed {
+            startup: time.seconds(startup),
+            concurrency: concurrency.into(),
+            expects_long_jobs: self.checks().is_some(),
+        }
     }
 }

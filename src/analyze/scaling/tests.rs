@@ -179,6 +179,17 @@ fn a_pool_that_collapses_at_its_largest_size_returns_to_its_calm_size() {
 }
 
 #[test]
+fn a_full_pool_whose_long_jobs_have_not_ended_yet_does_not_step_back() {
+    for short_jobs in [0, 5] {
+        let mut pool = Pool::new(1);
+        pool.run(30, 10, [exact(20), exact(95), exact(20), exact(0)]);
+        let size =
+            pool.run(150, 200, [exact(short_jobs), exact(5 * short_jobs), exact(short_jobs), exact(300)]);
+        assert!(size >= Some(200), "{short_jobs}: {size:?}");
+    }
+}
+
+#[test]
 fn a_pool_shrinks_although_exports_are_rarer_than_values_are_held() {
     let (mut pool, between) =
         (Pool::new(1), IndicatorReading::NoSamples { since: Some(UnixMillis::ZERO), learned_interval_ms: 0 });
