@@ -123,7 +123,7 @@ def main() -> None:
     policies = f"[cycle]\nseries_limit = {limit}\n" + example.replace("= 1000", f"= {limit}")
     with work_directory("churn") as directory, Cluster(program, directory, arguments.base_port) as cluster:
         cluster.start_dev(policies=policies)
-        # The first reports of a new cluster precede its agreed time, and are refused with or without patterns.
+        # The first reports of a new cluster precede its agreed time, so any cluster refuses them.
         cluster.wait_until(lambda: status(cluster)["windows"]["closed"], "the first window")
         at_start = refused_reports(cluster)
         require(not members(cluster), f"refusals before the first member: {at_start}")
