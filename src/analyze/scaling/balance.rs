@@ -36,6 +36,8 @@ pub(super) struct Balance {
     /// The work that has not been returned yet, because no count of finished jobs belongs to it.
     work: f64,
     was_partial: bool,
+    /// Whether samples are missing before `period`, so that its count may cover them too.
+    follows_gap: bool,
     /// The increases of the exported work and of the finished jobs that wait for a sample of the other counter.
     unpaired: [Option<Interval>; 2],
 }
@@ -43,7 +45,7 @@ pub(super) struct Balance {
 impl Balance {
     /// Makes the next samples only start a period.
     pub(super) fn interrupt(&mut self) {
-        *self = Self::default();
+        *self = Self { follows_gap: true, ..Self::default() };
     }
 
     /// Returns the readings of arrivals, work, completions and backlog. `speed` is the model's seconds per second.
@@ -102,6 +104,7 @@ impl Balance {
         };
         let census = Census { at: now, waiting: to_float(waiting.median), running: to_float(running.median) };
         let is_partial = std::mem::take(&mut self.period).is_partial;
+        let finished = if std::mem::take(&mut self.follows_gap) { 0.0 } else { finished };
         let earlier = self.census.replace(census);
         self.was_partial =
             is_partial || earlier.is_none() || waiting.is_unbounded() || running.is_unbounded();

@@ -101,10 +101,11 @@ impl Checks {
                 (jobs - samples.backlog).min(setting.pool.ready() * setting.concurrency).max(0.0);
         }
         let has_new_backlog = matches!(backlog, IndicatorReading::Fresh(_));
+        let has_work = work.value().is_some_and(|seconds| seconds.low > Quantity::ZERO);
         match completions {
             _ if self.is_count_frozen() => self.progress.interrupt(),
             // Rising work shows that jobs finish, whatever the count is.
-            _ if !samples.has_running_work && has_risen(work) && !has_risen(completions) => {}
+            _ if !samples.has_running_work && has_work && !has_risen(completions) => {}
             IndicatorReading::Held { .. } => {}
             IndicatorReading::Fresh(jobs) if !jobs.is_unbounded() => {
                 self.progress.observe(now, to_float(jobs.median), demand);

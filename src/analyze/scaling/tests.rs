@@ -336,6 +336,9 @@ fn a_goal_whose_counter_has_stopped_gives_every_job_a_slot() {
     let mut pool = calm_pool_with_three_series();
     assert_eq!(pool.run(1, 10, [exact(20), exact(10), SILENT]), Some(30));
     assert!(pool.learned().lacks_completions);
+    pool.run(30, 10, [exact(0), exact(5), SILENT]);
+    pool.run(1, 10, [exact(0), exact(5), exact(3000)]);
+    assert!(pool.run(2, 10, [exact(0), exact(5), exact(10)]) <= Some(10), "the gap's jobs are no burst");
 }
 
 #[test]
