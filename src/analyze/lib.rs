@@ -177,7 +177,8 @@
 //!   a pool that stays at twice its last calm size or more, and clearly finishes fewer jobs than it did then.
 //! - **ANA-L4** If they did not help, the recommendation is limited to the size that would give the measured
 //!   throughput with linear scaling. The finding's `against` is then the size that the load would need. The limit
-//!   is lifted if the throughput falls with the step back.
+//!   is lifted if the throughput falls with the step back. Under rules 4, a goal that would step back by more than half
+//!   first tries half of its workers, and is limited only if that costs less than a third of what linear scaling would.
 //! - **ANA-L5** After three start-up times, and at least three minutes, a probe raises the limit by 40%. Failed probes
 //!   lengthen that time up to fourfold. The next probe follows at once if one helps or the throughput rises, and
 //!   doubles the limit after two have helped. The limit ends when the load no longer needs more, or the pool

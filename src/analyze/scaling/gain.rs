@@ -1,26 +1,28 @@
 //! Judges whether more workers finish more jobs, and limits the pool if they do not (rules ANA-L3 to ANA-L5).
 //!
 //! One comparison cannot distinguish a bottleneck from jobs that became longer just as workers were added. So
-//! the first one only stops the growth, a second one decides, and the step back is checked as well.
+//! the first one only stops the growth, a second one decides, and the step back is checked as well. From rules 4 on,
+//! a step back by more than half first needs a trial at half the size.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::{
     period::Period,
     pool::{PLAN_DELAY, Pool},
+    trial::Trial,
 };
 
 /// The factor by which the number of working workers must have grown before the gain is judged.
 pub(super) const JUDGED_GROWTH: f64 = 1.2;
 /// The fraction of the gain of linear scaling below which more workers do not help.
-const MIN_GAIN: f64 = 1.0 / 3.0;
+pub(super) const MIN_GAIN: f64 = 1.0 / 3.0;
 /// The fraction from which the pool counts as scaling linearly.
 const FULL_GAIN: f64 = 0.5;
 /// The number of standard deviations by which the throughput must be below that of linear scaling.
 const SIGNIFICANCE: f64 = 3.5;
 /// Replaces `SIGNIFICANCE` when a bottleneck is already known or suspected. Smaller differences also count as
 /// noise.
-const NOISE: f64 = 2.0;
+pub(super) const NOISE: f64 = 2.0;
 /// Replaces `SIGNIFICANCE` for a rise in the throughput that only brings the next probe forward, or raises
 /// the limit slightly.
 const RISE_SIGNIFICANCE: f64 = 1.7;
@@ -77,13 +79,31 @@ pub(super) struct Bottleneck {
 
 /// A first comparison in which more workers did not help.
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
-struct Suspicion {
-    /// The size beyond which the pool does not grow until a second comparison.
-    size: f64,
+pub(super) struct Suspicion {
+    /// The largest size until a second comparison.
+    pub(super) size: f64,
     /// The measurement from before the workers were added.
-    before: Period,
+    pub(super) before: Period,
     /// The time at which the pool may grow again if no second comparison was possible.
-    expires_at: f64,
+    pub(super) expires_at: f64,
+}
+
+/// A comparison that must be confirmed before it limits the pool for long.
+#[derive(Clone, Copy, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
+enum Check {
+    #[default]
+    None,
+    Pause(Suspicion),
+    Trial(Trial),
+}
+
+impl Check {
+    const fn suspicion(self) -> Option<Suspicion> {
+        match self {
+            Self::None => None,
+            Self::Pause(suspicion) | Self::Trial(Trial { suspicion, .. }) => Some(suspicion),
+        }
+    }
 }
 
 /// The time and pool properties needed to evaluate a throughput measurement. Times are in seconds.
@@ -107,7 +127,7 @@ pub(super) struct ScaleUpEvaluator {
     /// The throughput gained per added worker in the last evaluated scale-up, in jobs per second.
     pub(super) gain: Option<f64>,
     pub(super) bottleneck: Option<Bottleneck>,
-    suspicion: Option<Suspicion>,
+    check: Check,
     /// The measurement that a larger pool is compared with.
     reference: Option<Period>,
     /// The time since which the pool has been large enough to be compared with the reference.
@@ -123,13 +143,13 @@ pub(super) struct ScaleUpEvaluator {
 impl ScaleUpEvaluator {
     /// Drops all measurements, because later ones cannot be compared with them.
     pub(super) fn start_over(&mut self) {
-        (self.reference, self.larger_since, self.suspicion) = (None, None, None);
+        (self.reference, self.larger_since, self.check) = (None, None, Check::None);
     }
 
     /// Forgets all verdicts. The last measurement from before any crowding stays, because without it a pool that
     /// returns to its largest size at once would never be judged.
     pub(super) fn relearn(&mut self) {
-        let reference = self.suspicion.map(|it| it.before).or(self.reference);
+        let reference = self.check.suspicion().map(|it| it.before).or(self.reference);
         *self = Self { reference, calm: self.calm, ..Self::default() };
     }
 
@@ -140,11 +160,7 @@ impl ScaleUpEvaluator {
 
     /// Learns from the jobs that finished since the previous samples, whether or not others were waiting.
     pub(super) fn observe_calm(&mut self, last: Period, pool: &Pool) {
-        if self.was_enough
-            && pool.starting.is_empty()
-            && self.bottleneck.is_none()
-            && self.suspicion.is_none()
-        {
+        if self.was_enough && pool.starting.is_empty() && self.bottleneck.is_none() && !self.is_checking() {
             let extend = |calm: Period| {
                 let memory = MAX_REFERENCE_SECONDS.max(10.0 * calm.duration());
                 last.with_earlier(calm, (memory / calm.seconds).min(1.0))
@@ -160,20 +176,28 @@ impl ScaleUpEvaluator {
         (calm.deviation(period, 1.0) <= -SIGNIFICANCE).then_some(calm)
     }
 
-    /// Returns whether the growth is paused until a second comparison.
+    /// Returns whether the size is limited until a second comparison.
     pub(super) const fn is_checking(&self) -> bool {
-        self.suspicion.is_some()
+        self.check.suspicion().is_some()
+    }
+
+    /// Returns whether a measurement already shows that a trial only slows the pool down.
+    pub(super) fn ends_trial(&self, period: Period) -> bool {
+        matches!(self.check, Check::Trial(trial) if trial.verdict(period) == Some(Verdict::Helped))
     }
 
     /// Returns whether jobs that finished since this time may have run on workers that a limit has removed.
-    pub(super) fn is_draining(&self, since: f64) -> bool {
+    pub(super) fn is_draining(&self, since: f64, pool: &Pool) -> bool {
         self.bottleneck.is_some_and(|it| since < it.drained_at)
+            || matches!(self.check, Check::Trial(trial) if since < trial.drained_at(pool))
     }
 
     /// Returns the largest size that is allowed now, if `wanted` exceeds it. Raises that limit when a probe is
     /// due (ANA-L5).
     pub(super) fn limit(&mut self, now: f64, wanted: f64, pool: &Pool, startup: f64) -> Option<f64> {
-        self.suspicion.take_if(|it| now >= it.expires_at);
+        if self.check.suspicion().is_some_and(|it| now >= it.expires_at) {
+            self.check = Check::None;
+        }
         self.was_enough = wanted <= pool.size;
         let is_due = self.larger_since.is_none() && self.bottleneck.is_some_and(|it| now >= it.probe_at);
         // A limit that the load does not need, or that the pool cannot reach, is no evidence of a current
@@ -186,12 +210,15 @@ impl ScaleUpEvaluator {
             (it.limit, it.probe_at) = ((from * growth).ceil(), now + probe_interval(startup));
             self.larger_since = Some(now);
         }
-        let limit = self.bottleneck.map(|it| it.limit).or(self.suspicion.map(|it| it.size));
+        let limit = self.bottleneck.map(|it| it.limit).or(self.check.suspicion().map(|it| it.size));
         limit.filter(|it| wanted > *it)
     }
 
     /// Compares a measurement with the reference. One that is not `saturated` can only show that workers helped.
     pub(super) fn judge(&mut self, period: Period, saturated: bool, context: Context<'_>) -> Judgement {
+        if let Check::Trial(trial) = self.check {
+            return if saturated { self.conclude(trial, period, context) } else { Judgement::Done(None) };
+        }
         let pool = context.pool;
         // The pool may have reached its largest size before any measurement was complete.
         let is_stuck = saturated
@@ -201,7 +228,7 @@ impl ScaleUpEvaluator {
             // If the finished jobs explain little of the workers' time, the rest may be in long jobs.
             && !(context.expects_long_jobs && COLLAPSE_GROWTH * period.busy() < period.workers * context.concurrency);
         if let Some(calm) = self.collapsed_from(period).filter(|_| is_stuck) {
-            return Judgement::Done(Some(self.reject(calm, period, Some(COLLAPSE_GROWTH), context)));
+            return Judgement::Done(self.step_back(calm, period, COLLAPSE_GROWTH, context));
         }
         let has_not_stepped_back = self.bottleneck.is_some_and(|it| pool.size >= JUDGED_GROWTH * it.limit);
         let Some(reference) = self.reference.filter(|_| !has_not_stepped_back) else {
@@ -209,6 +236,24 @@ impl ScaleUpEvaluator {
             return Judgement::Done(None);
         };
         self.compare(reference, period, saturated, context)
+    }
+
+    /// Compares a measurement at the trial's size with the one that led to the trial.
+    fn conclude(&mut self, trial: Trial, period: Period, context: Context<'_>) -> Judgement {
+        match trial.verdict(period) {
+            Some(Verdict::Helped) => {
+                // The jobs have become longer, so the earlier measurements no longer describe them.
+                self.start_over();
+                self.calm = None;
+                self.gain = Some(period.gain_per_worker(trial.crowded));
+                Judgement::Done(None)
+            }
+            Some(Verdict::DidNotHelp) => {
+                let before = trial.suspicion.before;
+                Judgement::Done(Some(self.reject(before, trial.crowded, Some(COLLAPSE_GROWTH), context)))
+            }
+            None => Judgement::Undecided,
+        }
     }
 
     fn compare(
@@ -235,7 +280,7 @@ impl ScaleUpEvaluator {
             return Judgement::Done(self.accept(reference, period, growth, context));
         } else if !saturated {
             return Judgement::Done(None);
-        } else if let Some(Suspicion { before, .. }) = self.suspicion {
+        } else if let Check::Pause(Suspicion { before, .. }) = self.check {
             if period.workers * JUDGED_GROWTH < pool.size {
                 // The previous measurement may include jobs from before they became longer.
                 self.reference = Some(if period.is_reliable() { period } else { reference });
@@ -250,7 +295,7 @@ impl ScaleUpEvaluator {
             return Judgement::Done(if before.gain(period, growth) >= MIN_GAIN {
                 self.accept(before, period, growth, context)
             } else {
-                Some(self.reject(before, period, Some(growth), context))
+                self.step_back(before, period, growth, context)
             });
         }
         let patience = patience(startup) * f64::from(1_u32 << self.doublings.min(3));
@@ -274,7 +319,7 @@ impl ScaleUpEvaluator {
             Judgement::Done(Some(self.reject(reference, period, Some(growth), context)))
         } else {
             let expires_at = now + patience + SUSPICION_DURATIONS * period.duration();
-            self.suspicion = Some(Suspicion { size: pool.size, before: reference, expires_at });
+            self.check = Check::Pause(Suspicion { size: pool.size, before: reference, expires_at });
             self.reference = Some(period);
             Judgement::Done(None)
         }
@@ -307,6 +352,34 @@ impl ScaleUpEvaluator {
         pool.starting.is_empty().then_some(Verdict::Helped)
     }
 
+    /// Limits the pool after added workers did not help, or starts a trial if that limit would be far below its size.
+    fn step_back(
+        &mut self,
+        before: Period,
+        period: Period,
+        growth: f64,
+        context: Context<'_>,
+    ) -> Option<Verdict> {
+        let (_, limit) = self.best_size(before, period);
+        let trial = Trial::new(before, period, context.now + patience(context.startup), context.pool);
+        if context.expects_long_jobs && self.bottleneck.is_none() && limit < trial.suspicion.size {
+            self.start_over();
+            self.check = Check::Trial(trial);
+            return None;
+        }
+        Some(self.reject(before, period, Some(growth), context))
+    }
+
+    /// Returns the measurement to return to, and the size that would reach the throughput of `period` if it scaled linearly.
+    fn best_size(&self, before: Period, period: Period) -> (Period, f64) {
+        // The reference may already have been crowded. A calm size that did better is the better one to return to.
+        let before = self
+            .collapsed_from(period)
+            .filter(|it| self.bottleneck.is_none() && it.workers < before.workers)
+            .unwrap_or(before);
+        (before, (before.workers.max(1.0) * throughput_ratio(before, period)).round())
+    }
+
     /// Limits the pool (ANA-L4). `growth` is `None` if the added workers never began to work.
     fn reject(
         &mut self,
@@ -316,21 +389,10 @@ impl ScaleUpEvaluator {
         context: Context<'_>,
     ) -> Verdict {
         let Context { now, startup, .. } = context;
-        // The reference may already have been crowded. A calm size that did better is the better one to return to.
-        let before = self
-            .collapsed_from(period)
-            .filter(|it| self.bottleneck.is_none() && it.workers < before.workers)
-            .unwrap_or(before);
-        let has_risen = before.deviation(period, 1.0) >= RISE_SIGNIFICANCE;
-        let (workers, ratio) = (
-            before.workers.max(1.0),
-            if has_risen { period.throughput() / before.throughput() } else { 1.0 },
-        );
+        let (before, limit) = self.best_size(before, period);
         self.start_over();
         self.gain = Some(growth.map_or(0.0, |_| before.gain_per_worker(period)));
         self.doublings = if growth.is_none() { self.doublings.saturating_add(1) } else { 0 };
-        // This many workers would reach the same throughput if they scaled linearly.
-        let limit = (workers * ratio).round();
         let failures = self.bottleneck.map_or(0, |it| it.failures.saturating_add(1));
         let drained_at = now + PLAN_DELAY + (DRAIN_DURATIONS * period.duration()).min(MAX_DRAIN);
         // A probe must be compared with a new measurement at the limit, so it leaves the time for one.
@@ -347,7 +409,8 @@ impl ScaleUpEvaluator {
             failures,
             successes: 0,
         });
-        self.reference = Some(Period { workers: limit, ..before }).filter(|_| ratio < JUDGED_GROWTH);
+        self.reference = Some(Period { workers: limit, ..before })
+            .filter(|_| throughput_ratio(before, period) < JUDGED_GROWTH);
         Verdict::DidNotHelp
     }
 
@@ -376,6 +439,15 @@ impl ScaleUpEvaluator {
         } else if deviation >= RISE_SIGNIFICANCE {
             bottleneck.probe_at = now;
         }
+    }
+}
+
+/// Returns the factor by which the throughput has risen, or 1 if the rise may be noise.
+fn throughput_ratio(before: Period, period: Period) -> f64 {
+    if before.deviation(period, 1.0) >= RISE_SIGNIFICANCE {
+        period.throughput() / before.throughput()
+    } else {
+        1.0
     }
 }
 

@@ -45,7 +45,7 @@ pub struct LearnedScaling {
     pub gain_per_minute: Option<f64>,
     /// The number of jobs that a busy worker runs at once, if that is far from the assumed number.
     pub unexpected_concurrency: Option<f64>,
-    /// Whether the growth is paused until a second measurement shows whether the last workers helped.
+    /// Whether the size is limited until a second measurement shows whether the last workers helped.
     pub is_checking: bool,
     /// The limit on the size, if it is below the size that the load needs.
     pub limit: Option<ScalingLimit>,
@@ -157,7 +157,7 @@ impl fmt::Display for LearnedScaling {
             write!(f, "; a busy worker runs about {jobs:.1} jobs at once, so check `concurrency`")?;
         }
         if self.is_checking {
-            f.write_str("; growth is paused until a second measurement shows whether more workers help")?;
+            f.write_str("; the size is limited until a second measurement shows whether more workers help")?;
         }
         self.slow_reaction.iter().try_for_each(|time| {
             write!(

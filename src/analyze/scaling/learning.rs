@@ -124,7 +124,7 @@ impl Learner {
             return if let Judgement::Done(verdict) = judgement { verdict } else { None };
         }
         self.measure_startup((since, now), (jobs, work), samples.has_running_work, assumed);
-        if self.judge.is_draining(since) {
+        if self.judge.is_draining(since, pool) {
             return None;
         }
         self.period = last.with_earlier(self.period, 1.0);
@@ -132,7 +132,7 @@ impl Learner {
         // A pool that has stalled never finishes enough jobs, but can still be compared with the reference. Long jobs
         // look the same until they end.
         let is_stalled = !assumed.expects_long_jobs && usual * period.seconds >= 10.0 * MIN_JOBS;
-        if !(period.is_reliable() || is_stalled && period.jobs < MIN_JOBS) {
+        if !(period.is_reliable() || is_stalled && period.jobs < MIN_JOBS || self.judge.ends_trial(period)) {
             return None;
         }
         if pool.changed_at + 2.0 * (context.startup + period.duration()) <= now - period.seconds

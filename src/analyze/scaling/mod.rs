@@ -18,6 +18,7 @@ mod progress;
 mod readings;
 #[cfg(test)]
 mod tests;
+mod trial;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 

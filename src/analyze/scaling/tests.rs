@@ -171,11 +171,28 @@ fn a_silent_counter_is_zero_only_if_the_pool_is_idle() {
     assert!(matches!(after_load([exact(20), SILENT, SILENT, exact(600)]), (Some(20..), false)));
 }
 
-#[test]
-fn a_pool_that_collapses_at_its_largest_size_returns_to_its_calm_size() {
+/// Returns a pool whose 200 workers have finished fewer jobs than 10 did, until it asks for half of them.
+fn pool_in_a_trial() -> Pool {
     let mut pool = Pool::new(1);
     pool.run(30, 10, [exact(20), exact(95), exact(20), exact(0)]);
-    assert_eq!(pool.run(75, 200, [exact(20), exact(2000), exact(10), exact(2000)]), Some(10));
+    let mut sizes = (0..75).map(|_| pool.run(1, 200, [exact(20), exact(2000), exact(10), exact(2000)]));
+    assert_eq!(sizes.find(|size| *size < Some(200)), Some(Some(100)));
+    pool
+}
+
+#[test]
+fn a_pool_that_collapses_at_its_largest_size_returns_to_its_calm_size() {
+    let mut pool = pool_in_a_trial();
+    assert_eq!(pool.run(55, 100, [exact(20), exact(1000), exact(12), exact(2000)]), Some(10));
+}
+
+#[test]
+fn a_pool_whose_jobs_have_become_longer_grows_again_after_one_trial() {
+    let mut pool = pool_in_a_trial();
+    assert!(pool.run(45, 100, [exact(20), exact(1000), exact(5), exact(2000)]) >= Some(200));
+    for _ in 0..360 {
+        assert!(pool.run(1, 200, [exact(20), exact(2000), exact(10), exact(2000)]) >= Some(200));
+    }
 }
 
 #[test]

@@ -1,0 +1,49 @@
+//! Tries half of a pool's workers before it steps back further (rule ANA-L4, since rules version 4).
+//!
+//! A crowded database and jobs that have become longer give the same measurements at one size. They differ at a
+//! smaller size: only the long jobs then finish at a lower rate.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use super::{
+    gain::{JUDGED_GROWTH, MIN_GAIN, NOISE, Suspicion, Verdict},
+    period::{MIN_JOBS, Period},
+    pool::Pool,
+};
+
+/// The time after which a trial without a verdict ends, in the times that one measurement takes.
+const MAX_MEASUREMENTS: f64 = 4.0;
+
+#[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
+pub(super) struct Trial {
+    pub(super) suspicion: Suspicion,
+    /// The measurement at the full size.
+    pub(super) crowded: Period,
+}
+
+impl Trial {
+    /// Starts a trial. The pool has until `shrunk_by` to reach its size.
+    pub(super) fn new(before: Period, crowded: Period, shrunk_by: f64, pool: &Pool) -> Self {
+        let size = (pool.size / 2.0).ceil().max(1.0);
+        let expires_at = shrunk_by + MAX_MEASUREMENTS * crowded.seconds_to_measure(size);
+        Self { suspicion: Suspicion { size, before, expires_at }, crowded }
+    }
+
+    /// Returns the time at which the removed workers have finished their jobs.
+    pub(super) fn drained_at(self, pool: &Pool) -> f64 {
+        pool.changed_at + self.crowded.duration()
+    }
+
+    /// Returns whether the removed workers had helped, or `None` if `period` does not show it yet.
+    pub(super) fn verdict(self, period: Period) -> Option<Verdict> {
+        let growth = self.crowded.workers / period.workers.max(1.0);
+        // Jobs that started together also end together, so a shorter period may miss all of them.
+        if growth < JUDGED_GROWTH || period.seconds < self.crowded.duration() || period.jobs < MIN_JOBS {
+            None
+        } else if period.gain(self.crowded, growth) >= MIN_GAIN {
+            (period.deviation(self.crowded, 1.0) >= NOISE).then_some(Verdict::Helped)
+        } else {
+            (period.deviation(self.crowded, growth) <= -NOISE).then_some(Verdict::DidNotHelp)
+        }
+    }
+}
