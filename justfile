@@ -423,6 +423,14 @@ patterns *flags:
     PYTHONPATH="{{rig_path}}:examples/airflow" exec python3 -B tests/patterns/real_engines.py \
         "${CARGO_TARGET_DIR:-target}/release/quorate" {{flags}}
 
+# Requires Postgres, PyPI, `temporal` and the programs listed in tests/external/kube-server. `--save` replaces the
+# recordings that CI replays.
+# Score the starter policies against a real Airflow, Temporal, Prefect and Dagster
+scorecard *flags:
+    [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --release --bin quorate
+    PYTHONPATH="{{rig_path}}:examples/airflow" exec python3 -B tests/scorecard/scorecard.py \
+        "${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/release/quorate}" {{flags}}
+
 # Measure a pattern with 5,000 members and 50 changes a minute
 pattern-churn *flags:
     cargo build --locked --release --bin quorate

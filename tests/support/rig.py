@@ -138,10 +138,10 @@ class Cluster(contextlib.ExitStack):
     def url(self, name: str) -> str:
         return f"http://{self.addresses[name]}"
 
-    def start_dev(self, *flags: str, policies: str | None = None) -> None:
+    def start_dev(self, *flags: str, policies: str | None = None, otlp_port: int | None = None) -> None:
         """Starts `quorate dev`, which runs the replicas, their Postgres server and the relay."""
         arguments = ["dev", "--data-dir=data", "--ready-file=ready.json", *flags]
-        arguments += [f"--base-port={self.base_port}", f"--otlp-port={self.base_port + 8}"]
+        arguments += [f"--base-port={self.base_port}", f"--otlp-port={otlp_port or self.base_port + 8}"]
         if policies is not None:
             (self.directory / "policies.toml").write_text(policies)
             arguments.append("--policy=policies.toml")

@@ -1,0 +1,119 @@
+"""A real Dagster web server and daemon, and their situations."""
+
+import time
+from functools import partial
+from typing import Any
+
+from polled_engine import WORKLOADS, PolledEngine, install, query, request
+from pool_situations import JOB_SECONDS, POOLS, outage, pool_situations, restart, submit_surge
+from rig import RigError, fetch
+from run import Run, State, poll
+from situation import Situation, Trial
+
+# In the pool `roomy`, a limit on a tag holds the runs back.
+SETTINGS = """
+telemetry: {enabled: false}
+concurrency:
+  runs:
+    max_concurrent_runs: 20
+    tag_concurrency_limits: [{key: pool, value: roomy, limit: 1}]
+"""
+LAUNCH = """
+mutation ($run: ExecutionParams!) { launchRun(executionParams: $run) { __typename } }
+"""
+
+
+class Dagster(PolledEngine):
+    name = "dagster"
+    pool_prefix = "dagster/pool/"
+    requests = ("dagster-pools.toml", "127.0.0.1:3000")
+    label = "pool"
+
+    def start(self) -> None:
+        programs = install(self.home, "dagster==1.13.28", "dagster-webserver==1.13.28")
+        self.url = f"http://127.0.0.1:{self.port}/graphql"
+        self.storage = self.cluster.directory / "dagster"
+        self.storage.mkdir()
+        (self.storage / "dagster.yaml").write_text(SETTINGS)
+        self.cluster.environment["DAGSTER_HOME"] = str(self.storage)
+        code = ["--python-file", str(WORKLOADS / "dagster_jobs.py")]
+        self.spawn("server", programs / "dagster-webserver", "--host=127.0.0.1", f"--port={self.port}", *code)
+        poll(lambda: fetch(f"http://127.0.0.1:{self.port}/server_info"), "Dagster to start")
+        self.spawn("daemon", programs / "dagster-daemon", "run", *code)
+        for pool, size in (POOLS | {"roomy": 4}).items():
+            self.create_pool(pool, size)
+        self.start_polling()
+
+    def call(self, text: str, **variables: object) -> Any:
+        answer = request("POST", self.url, {"query": text, "variables": variables})
+        if "errors" in answer:
+            raise RigError(str(answer["errors"]))
+        return answer["data"]
+
+    def states(self) -> dict[str, State]:
+        rows = query(
+            self.storage / "history/runs/index.db", 'SELECT concurrency_key, "limit" FROM concurrency_limits'
+        )
+        return {self.pool_prefix + name: limit for name, limit in rows}
+
+    def create_pool(self, name: str, size: int) -> None:
+        self.resize_pool(name, size)
+
+    def resize_pool(self, name: str, size: int) -> None:
+        self.call(f'mutation {{ setConcurrencyLimit(concurrencyKey: "{name}", limit: {size}) }}')
+
+    def delete_pool(self, name: str) -> None:
+        self.call(f'mutation {{ deleteConcurrencyLimit(concurrencyKey: "{name}") }}')
+
+    def submit(self, name: str, jobs: int, seconds: int, fails: bool = False) -> None:
+        selector = {
+            "repositoryLocationName": "dagster_jobs.py",
+            "repositoryName": "__repository__",
+            "jobName": f"in_{name}",
+        }
+        config = {"ops": {f"work_{name}": {"config": {"seconds": seconds, "fails": fails}}}}
+        for _ in range(jobs):
+            result = self.call(LAUNCH, run={"selector": selector, "runConfigData": config})["launchRun"]
+            if result["__typename"] != "LaunchRunSuccess":
+                raise RigError(f"a run of {name} was not launched: {result}")
+
+    def count(self, name: str, status: str) -> int:
+        statement = "SELECT count(*) FROM runs WHERE pipeline_name = ? AND status = ?"
+        return int(query(self.storage / "history/runs.db", statement, f"in_{name}", status)[0][0])
+
+    def waiting(self, name: str) -> int:
+        return self.count(name, "QUEUED")
+
+
+def dagster_situations(run: Run, dagster: Dagster) -> list[Situation]:
+    def roomy(_: Trial) -> None:
+        submit_surge(run, "roomy")
+        time.sleep(480)
+
+    def alternating(_: Trial) -> None:
+        for fails in [True, False] * 5:
+            dagster.submit("unpooled", 1, 0, fails)
+            time.sleep(30)
+        time.sleep(60)
+
+    def failing(trial: Trial) -> None:
+        before = dagster.count("unpooled", "FAILURE")
+        dagster.submit("unpooled", 5, 0, fails=True)
+        poll(lambda: dagster.count("unpooled", "FAILURE") == before + 5, "five failed runs")
+        trial.allow("page")
+        trial.wait_for("page")
+
+    def kill_daemon() -> None:
+        dagster.stop("daemon")
+        dagster.submit("surge", 4, JOB_SECONDS)
+
+    return [
+        *pool_situations(run),
+        Situation("a limit on a tag causes a backlog", roomy, {}, [dagster.pool_prefix + "roomy"], True),
+        Situation("every other run fails", alternating, is_look_alike=True),
+        Situation("every run fails", failing, {"page": 120}, ["runs-keep-failing"], phase=2),
+        restart("the daemon restarts", partial(dagster.restart, "daemon"), 3),
+        restart("the web server restarts", partial(dagster.restart, "server"), 3),
+        restart("the relay restarts", run.restart_relay, 3),
+        outage("a backlog has no daemon", kill_daemon, 330, 4),
+    ]

@@ -1,0 +1,120 @@
+"""A real Prefect server with a process worker for each work pool, and its situations."""
+
+import time
+from functools import partial
+from typing import Any
+
+from polled_engine import WORKLOADS, PolledEngine, install, query, request
+from pool_situations import POOLS, outage, pool_situations, restart, submit_surge
+from rig import fetch
+from run import Run, State, poll
+from situation import Situation, Trial
+
+# Further pools with their limits.
+OWN_POOLS = {"unstaffed": 1, "paused": 1, "roomy": 4, "failing": 4}
+WITHOUT_WORKERS = ("raised", "deleted", "unstaffed")
+
+
+class Prefect(PolledEngine):
+    name = "prefect"
+    pool_prefix = "prefect/work-pool/"
+    requests = ("prefect-work-pools.toml", "127.0.0.1:4200")
+    label = "work_pool"
+
+    def start(self) -> None:
+        self.program = install(self.home, "prefect==3.9.8") / "prefect"
+        self.url = f"http://127.0.0.1:{self.port}/api"
+        self.database = self.cluster.directory / ".prefect/prefect.db"
+        self.deployments: dict[str, str] = {}
+        self.cluster.environment |= {"PREFECT_API_URL": self.url, "PREFECT_SERVER_ANALYTICS_ENABLED": "false"}
+        self.cluster.environment["DO_NOT_TRACK"] = "1"
+        self.spawn(
+            "server", self.program, "server", "start", "--host=127.0.0.1", f"--port={self.port}", "--no-ui"
+        )
+        poll(lambda: fetch(f"{self.url}/health"), "Prefect to start")
+        self.flow = self.call("POST", "flows/", {"name": "job"})["id"]
+        for pool, size in (POOLS | OWN_POOLS).items():
+            self.create_pool(pool, size)
+        self.start_polling()
+
+    def call(self, method: str, path: str, body: object = None) -> Any:
+        return request(method, f"{self.url}/{path}", body)
+
+    def states(self) -> dict[str, State]:
+        rows = query(
+            self.database, "SELECT name, concurrency_limit FROM work_pool WHERE concurrency_limit NOT NULL"
+        )
+        return {self.pool_prefix + name: limit for name, limit in rows}
+
+    def create_pool(self, name: str, size: int) -> None:
+        template = self.call("GET", "collections/views/aggregate-worker-metadata")["prefect"]["process"]
+        pool = {"name": name, "type": "process", "concurrency_limit": size}
+        self.call(
+            "POST", "work_pools/", pool | {"base_job_template": template["default_base_job_configuration"]}
+        )
+        source = {
+            "path": str(WORKLOADS),
+            "entrypoint": "prefect_flow.py:job",
+            "enforce_parameter_schema": False,
+        }
+        deployment = {"name": name, "flow_id": self.flow, "work_pool_name": name} | source
+        self.deployments[name] = self.call("POST", "deployments/", deployment)["id"]
+        if name not in WITHOUT_WORKERS:
+            # In the pool `roomy`, the worker's own limit holds the runs back.
+            limit = ["--limit=1"] if name == "roomy" else []
+            self.spawn(f"worker-{name}", self.program, "worker", "start", f"--pool={name}", *limit)
+            poll(lambda: self.call("POST", f"work_pools/{name}/workers/filter", {}), f"a worker for {name}")
+
+    def resize_pool(self, name: str, size: int) -> None:
+        self.call("PATCH", f"work_pools/{name}", {"concurrency_limit": size})
+
+    def delete_pool(self, name: str) -> None:
+        self.call("DELETE", f"work_pools/{name}")
+
+    def submit(self, name: str, jobs: int, seconds: int, fails: bool = False) -> None:
+        body = {"parameters": {"seconds": seconds, "fails": fails}, "state": {"type": "SCHEDULED"}}
+        for _ in range(jobs):
+            self.call("POST", f"deployments/{self.deployments[name]}/create_flow_run", body)
+
+    def count(self, name: str, state: str) -> int:
+        statement = "SELECT count(*) FROM flow_run WHERE deployment_id = ? AND state_type = ?"
+        return int(query(self.database, statement, self.deployments[name], state)[0][0])
+
+    def waiting(self, name: str) -> int:
+        return self.count(name, "SCHEDULED")
+
+
+def prefect_situations(run: Run, prefect: Prefect) -> list[Situation]:
+    def unstaffed(trial: Trial) -> None:
+        submit_surge(run, "unstaffed")
+        trial.allow("page")
+        trial.wait_for("page")
+
+    def paused(_: Trial) -> None:
+        prefect.call("PATCH", "work_pools/paused", {"is_paused": True})
+        submit_surge(run, "paused")
+        time.sleep(600)
+
+    def roomy(_: Trial) -> None:
+        submit_surge(run, "roomy")
+        time.sleep(480)
+
+    def failing(trial: Trial) -> None:
+        prefect.submit("failing", 5, 0, fails=True)
+        poll(lambda: prefect.count("failing", "FAILED") == 5, "five failed runs")
+        trial.allow("page")
+        trial.wait_for("page")
+
+    def pool(name: str) -> list[str]:
+        return [prefect.pool_prefix + name]
+
+    return [
+        *pool_situations(run),
+        Situation("every run in a pool fails", failing, {"page": 120}, pool("failing")),
+        Situation("a backlog has no workers", unstaffed, {"page": 360}, pool("unstaffed"), True),
+        Situation("a person pauses a pool with a backlog", paused, {}, pool("paused"), True),
+        Situation("a worker's own limit causes a backlog", roomy, {}, pool("roomy"), True),
+        restart("the server restarts", partial(prefect.restart, "server"), 2),
+        restart("the relay restarts", run.restart_relay, 2),
+        outage("the server dies", partial(prefect.stop, "server"), 330, 3),
+    ]

@@ -1,0 +1,51 @@
+"""Saves what a relay forwards, in the format of `quorate replay-otlp`."""
+
+import gzip
+import http.server
+import json
+import threading
+import time
+from collections.abc import Collection
+from pathlib import Path
+from typing import Any
+
+
+class Recorder(http.server.ThreadingHTTPServer):
+    """A server that a relay treats as one more replica."""
+
+    def __init__(self, port: int) -> None:
+        super().__init__(("127.0.0.1", port), Handler)
+        self.url = f"http://127.0.0.1:{port}"
+        self.requests: list[tuple[dict[str, Any], bytes]] = []
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def save(self, path: Path, metrics: Collection[str]) -> None:
+        """Writes the requests that contain one of these metrics."""
+        names = [name.encode() for name in metrics]
+        requests = [(head, body) for head, body in self.requests if any(name in body for name in names)]
+        with gzip.GzipFile(path, "wb", mtime=0) as file:
+            file.write(b'{"format": "quorate-otlp-recording/1"}\n')
+            for number, (head, body) in enumerate(requests):
+                file.write(json.dumps({"n": number, **head, "bytes": len(body)}).encode() + b"\n" + body)
+
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    server: Recorder
+    protocol_version = "HTTP/1.1"
+
+    def do_POST(self) -> None:
+        body = self.rfile.read(int(self.headers["Content-Length"] or 0))
+        head = {
+            "received_at_ms": int(time.time() * 1000),
+            "path": self.path,
+            "content_type": self.headers["Content-Type"],
+            "content_encoding": None,
+        }
+        is_compressed = self.headers["Content-Encoding"] == "gzip"
+        self.server.requests.append((head, gzip.decompress(body) if is_compressed else body))
+        self.send_response(200)
+        self.send_header("Content-Length", "0")
+        self.end_headers()
+
+    def log_message(self, format: str, *arguments: object) -> None:
+        """Keeps requests out of the scorecard's output."""

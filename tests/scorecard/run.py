@@ -1,0 +1,220 @@
+"""Runs a starter policy against one engine, and records what happens to its targets and who is paged.
+
+Actions are read from the engine's own database, and never from quorate.
+"""
+
+import itertools
+import json
+import threading
+import time
+import traceback
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
+from typing import Any, TypeVar
+
+from recorder import Recorder
+from rig import REPOSITORY, Cluster, fetch, wait_until
+from situation import Event, Kind, Situation, Trial
+
+T = TypeVar("T")
+# A pool's size, or whether a switch is paused.
+State = int | bool
+# How long a new cluster's readings are only bounds, and one more export.
+WARM_UP_SECONDS = 150
+
+
+class Engine(ABC):
+    """A running engine with pools. A pool's `name` is its name in the engine."""
+
+    name: str
+    pool_prefix: str
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+
+    @abstractmethod
+    def start(self) -> None: ...
+
+    @abstractmethod
+    def agent_tables(self) -> str:
+        """Returns the `[[engine]]` tables of the agent's configuration."""
+
+    @abstractmethod
+    def states(self) -> dict[str, State]:
+        """Returns the state of every target, from the engine's database."""
+
+    @abstractmethod
+    def create_pool(self, name: str, size: int) -> None: ...
+
+    @abstractmethod
+    def resize_pool(self, name: str, size: int) -> None: ...
+
+    @abstractmethod
+    def delete_pool(self, name: str) -> None: ...
+
+    @abstractmethod
+    def submit(self, name: str, jobs: int, seconds: int) -> None:
+        """Adds jobs, each of which occupies one unit of the pool's size."""
+
+    @abstractmethod
+    def waiting(self, name: str) -> int: ...
+
+
+class Run:
+    """A cluster of one replica with its relay and its agent, and what a team does to them."""
+
+    def __init__(self, engine: Engine) -> None:
+        self.engine, self.cluster = engine, engine.cluster
+        self.starter = (REPOSITORY / f"examples/starters/{engine.name}.toml").read_text()
+        self.calendars = ""
+        self.events: list[Event] = []
+        self.trials: list[Trial] = []
+        self.states: dict[str, State] = {}
+        # Each target's first state, and the states that people gave it.
+        self.manual: list[tuple[float, str, State]] = []
+        # The targets that operators have stopped or frozen.
+        self.restrained: set[str] = set()
+        self.pages: set[tuple[str, str]] = set()
+        self.lock = threading.RLock()
+        self.recorder = self.cluster.enter_context(Recorder(self.cluster.base_port + 7))
+
+    def start(self) -> None:
+        cluster = self.cluster
+        # The relay of `quorate dev` cannot be restarted by itself, so it moves aside for a separate one.
+        cluster.start_dev("--replicas=1", policies=self.starter, otlp_port=cluster.base_port + 6)
+        self.start_relay()
+        self.engine.start()
+        (cluster.directory / "agent.toml").write_text(
+            'root_file = "data/root.json"\nkey_file = "data/agent/agent.key"\nstate_dir = "state"\n'
+            f"replicas = {json.dumps(cluster.replicas)}\n{self.engine.agent_tables()}"
+        )
+        cluster.start("agent", "agent", "run", "--config=agent.toml", "--output=jsonl")
+
+    def start_relay(self) -> None:
+        destinations = [f"--to={self.cluster.replicas[0]}", f"--to={self.recorder.url}"]
+        listen = f"--listen={self.cluster.addresses['relay']}"
+        self.cluster.start("relay", "relay", listen, "--queue=queue", *destinations)
+
+    def play(self, situations: Sequence[Situation]) -> None:
+        self.watch_for(WARM_UP_SECONDS)
+        ordered = sorted(situations, key=lambda situation: situation.phase)
+        for phase, group in itertools.groupby(ordered, lambda situation: situation.phase):
+            trials = [Trial(situation, self.events) for situation in group]
+            self.trials += trials
+            print(f"{time.strftime('%T')} phase {phase}: {len(trials)} situations", flush=True)
+            threads = [threading.Thread(target=play_script, args=[trial], daemon=True) for trial in trials]
+            for thread in threads:
+                thread.start()
+            while any(thread.is_alive() for thread in threads):
+                self.watch_for(1)
+
+    def watch_for(self, seconds: float) -> None:
+        end = time.time() + seconds
+        while time.time() < end:
+            with self.lock:
+                self.watch_targets()
+            self.watch_pages()
+            time.sleep(2)
+
+    def watch_targets(self) -> None:
+        states = self.engine.states()
+        for target, state in states.items():
+            before = self.states.get(target)
+            if before is None:
+                self.manual.append((time.time(), target, state))
+            elif before != state:
+                self.record(action_kind(before, state), target, f"{before} -> {state}")
+        self.states = states
+
+    def watch_pages(self) -> None:
+        status = fetch(f"{self.cluster.replicas[0]}/v1/status")
+        if status is None:
+            return
+        paging = [problem for problem in json.loads(status)["problems"] if problem["severity"] == "page"]
+        keys = {problem_key(problem) for problem in paging}
+        for problem in paging:
+            kind, name = problem_key(problem)
+            is_consequence = "caused_by" in problem and problem_key(problem["caused_by"]) in keys
+            if (kind, name) not in self.pages and not is_consequence:
+                self.record("page", name.partition("@")[2] or name, f"{kind} {name}: {problem['cause']}")
+        self.pages = keys
+
+    def record(self, kind: Kind, subject: str, detail: str) -> None:
+        self.events.append(Event(time.time(), kind, subject, detail))
+        print(f"{time.strftime('%T')}   {kind} {subject}: {detail}", flush=True)
+
+    def by_hand(self, target: str, state: State, change: Callable[[], object]) -> None:
+        """Changes a target in the engine, as a person would."""
+        with self.lock:
+            self.watch_targets()
+            change()
+            self.states[target] = state
+            self.manual.append((time.time(), target, state))
+
+    def wait_for_member(self, target: str) -> None:
+        def is_member() -> bool:
+            return f'"{target}"' in (fetch(f"{self.cluster.replicas[0]}/v1/members") or "")
+
+        poll(is_member, f"{target} to become a target")
+
+    def hold(self, target: str, seconds: int) -> float:
+        """Stops a target as an operator, and returns when the stop ends."""
+        self.restrained.add(target)
+        end = time.time() + seconds
+        self.cluster.run("stop", f"--target={target}", f"--for={seconds}s", *self.cluster.access(0))
+        return end
+
+    def freeze(self, target: str, minutes: int) -> float:
+        """Adds a calendar that freezes a target from now on, and returns when it ends."""
+        self.restrained.add(target)
+        with self.lock:
+            start = time.time() // 60 * 60
+            end = start + 60 * (minutes + 1)
+            begins, ends = (f"{datetime.fromtimestamp(at, UTC):%Y-%m-%d %H:%M}" for at in (start, end))
+            self.calendars += (
+                f'\n[[calendar]]\nname = "{target}"\ntime_zone = "UTC"\nfreezes = ["{target}"]\n'
+                f'once = [{{ from = "{begins}", to = "{ends}" }}]\n'
+            )
+            (self.cluster.directory / "frozen.toml").write_text(self.starter + self.calendars)
+            self.cluster.run("policy", "apply", "frozen.toml", *self.cluster.access(0))
+        return end
+
+    def restart_relay(self) -> None:
+        self.cluster.stop("relay")
+        time.sleep(30)
+        self.start_relay()
+
+
+def play_script(trial: Trial) -> None:
+    try:
+        trial.situation.script(trial)
+    except Exception:
+        trial.error = traceback.format_exc()
+        print(f"the script of {trial.situation.name!r} failed:\n{trial.error}", flush=True)
+
+
+def poll(probe: Callable[[], T], what: str, seconds: float = 600) -> T:
+    """Like `wait_until`, but slowly, because many scripts wait at once."""
+
+    def slow_probe() -> T:
+        result = probe()
+        if not result:
+            time.sleep(3)
+        return result
+
+    return wait_until(slow_probe, what, seconds)
+
+
+def sleep_until(moment: float) -> None:
+    time.sleep(max(0, moment - time.time()))
+
+
+def action_kind(before: State, after: State) -> Kind:
+    if isinstance(after, bool):
+        return "pause" if after else "resume"
+    return "grow" if after > before else "shrink"
+
+
+def problem_key(problem: dict[str, Any]) -> tuple[str, str]:
+    return problem["kind"], problem["subject"].get("name", "cluster")

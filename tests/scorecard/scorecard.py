@@ -1,0 +1,159 @@
+"""Runs the unchanged starter policies against real engines, one at a time, and prints the score.
+
+Exits with 1 if there was a false action, a silent miss or a needless page. Usage: `just scorecard`.
+"""
+
+import argparse
+import json
+import math
+import re
+import statistics
+import sys
+import tomllib
+from collections import Counter
+from pathlib import Path
+
+from airflow_engine import Airflow
+from airflow_situations import airflow_situations
+from dagster_engine import Dagster, dagster_situations
+from daily import play_daily
+from prefect_engine import Prefect, prefect_situations
+from rig import REPOSITORY, Cluster, make_directory
+from run import Run, State
+from situation import FAULTS, VERDICTS, Mark, Situation, Trial, score
+from temporal_engine import Temporal, temporal_situations
+
+ENGINES = ("airflow", "temporal", "prefect", "dagster")
+
+
+def prepare(name: str, cluster: Cluster, installations: Path) -> tuple[Run, list[Situation]]:
+    home = installations / f"quorate-{name}"
+    if name == "airflow":
+        airflow = Airflow(cluster, home)
+        return (run := Run(airflow)), airflow_situations(run, airflow)
+    if name == "temporal":
+        temporal = Temporal(cluster, home)
+        return (run := Run(temporal)), temporal_situations(run, temporal)
+    if name == "prefect":
+        prefect = Prefect(cluster, home)
+        return (run := Run(prefect)), prefect_situations(run, prefect)
+    dagster = Dagster(cluster, home)
+    return (run := Run(dagster)), dagster_situations(run, dagster)
+
+
+def state_document(state: State) -> dict[str, object]:
+    if isinstance(state, bool):
+        return {"kind": "paused" if state else "running"}
+    return {"kind": "slots", "slots": state}
+
+
+def target_rows(run: Run, first_states: dict[str, State]) -> str:
+    """Returns the patterns' members as `[[target]]` tables, for a replay that has no agent to list them."""
+    tables = []
+    for pattern in tomllib.loads(run.starter)["pattern"]:
+        for target, state in first_states.items():
+            if target.startswith(pattern["target"][:-1]) and target not in pattern.get("except", []):
+                limits = [
+                    f"{key} = {json.dumps(value)}"
+                    for key, value in pattern.get("pool", {}).items()
+                    if key != "ceiling"
+                ]
+                kind = (
+                    f"pool = {{ initial = {state}, {', '.join(limits)} }}"
+                    if limits
+                    else 'switch = { initially = "running" }'
+                )
+                label = (
+                    "work_pool"
+                    if "work-pool" in target
+                    else "deployment"
+                    if "deployment" in target
+                    else "name"
+                )
+                labels = f'labels = {{ {label} = "{target.rpartition("/")[2]}" }}'
+                pace = f'cooldown = "{pattern["cooldown"]}"\nplans_per_hour = {pattern["plans_per_hour"]}'
+                tables.append(f'[[target]]\nid = "{target}"\n{kind}\n{labels}\n{pace}\n')
+    return "\n".join(tables)
+
+
+def save_replay(run: Run, directory: Path) -> None:
+    """Writes the traffic, and what a replay of it must do. The targets that operators restrained are left out."""
+
+    def millis(moment: float) -> int | None:
+        return int(moment * 1000) if math.isfinite(moment) else None
+
+    manual = [change for change in run.manual if change[1] not in run.restrained]
+    windows = [
+        {"situation": trial.situation.name, "kind": window.kind, "targets": window.subjects}
+        | {"start": millis(window.start), "deadline": millis(window.deadline), "end": millis(window.end)}
+        for trial in run.trials
+        for window in trial.windows
+        if window.kind != "page" and run.restrained.isdisjoint(window.subjects)
+    ]
+    replay = {
+        "targets": target_rows(run, {target: state for _, target, state in reversed(manual)}),
+        "manual": [[millis(moment), target, state_document(state)] for moment, target, state in manual],
+        "windows": windows,
+    }
+    (directory / f"{run.engine.name}.json").write_text(json.dumps(replay) + "\n")
+    metrics = set(re.findall(r'name = "(\w+[._][\w.]+)"', run.starter))
+    run.recorder.save(directory / f"{run.engine.name}.otlp.gz", metrics)
+
+
+def table_row(name: str, trials: list[Trial], marks: list[Mark]) -> str:
+    counts = Counter(mark.verdict for mark in marks)
+    times = [mark.seconds for mark in marks if mark.seconds is not None]
+    look_alikes = sum(trial.situation.is_look_alike for trial in trials)
+    speed = f"{statistics.median(times):.0f} s / {max(times):.0f} s" if times else ""
+    cells = [
+        name.capitalize(),
+        f"{len(trials)} ({look_alikes})",
+        *(str(counts[verdict]) for verdict in VERDICTS),
+        speed,
+    ]
+    return f"| {' | '.join(cells)} |"
+
+
+def play(name: str, arguments: argparse.Namespace) -> tuple[str, bool]:
+    """Returns the engine's row of the scorecard, and whether it is free of faults."""
+    directory = make_directory(f"scorecard-{name}")
+    print(f"== {name}; the logs and the recording are in {directory}", flush=True)
+    with Cluster(arguments.program.resolve(), directory, arguments.base_port) as cluster:
+        run, situations = prepare(name, cluster, arguments.installations)
+        run.start()
+        run.play([situation for situation in situations if re.search(arguments.only, situation.name)])
+        (directory / "history.txt").write_text(cluster.run("history", "--limit=5000", *cluster.access()))
+    trials = run.trials + (
+        play_daily(cluster, run.events) if name == "airflow" and not arguments.only else []
+    )
+    marks = score(trials, run.events)
+    for mark in marks:
+        if not mark.verdict.startswith("right"):
+            print(f"{mark.verdict}: {mark.situation}: {mark.detail}")
+    is_clean = not any(mark.verdict in FAULTS for mark in marks) and not any(trial.error for trial in trials)
+    save_replay(run, REPOSITORY / "tests/data/scorecard" if arguments.save and is_clean else directory)
+    return table_row(name, trials, marks), is_clean
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("program", type=Path)
+    parser.add_argument("--engine", action="append", choices=ENGINES, help="default: all")
+    parser.add_argument(
+        "--only", default="", metavar="REGEX", help="run only the situations with such a name"
+    )
+    parser.add_argument("--save", action="store_true", help="replace the recordings that CI replays")
+    parser.add_argument(
+        "--installations", type=Path, default=Path("/var/tmp"), help="where engines are installed"
+    )
+    parser.add_argument("--base-port", type=int, default=25300)
+    arguments = parser.parse_args()
+    results = [play(name, arguments) for name in arguments.engine or ENGINES]
+    columns = ["engine", "situations (look-alikes)", *VERDICTS, "time to act: median / longest"]
+    print(f"| {' | '.join(columns)} |\n{'|---' * len(columns)}|")
+    print("\n".join(row for row, _ in results))
+    sys.exit(not all(is_clean for _, is_clean in results))
+
+
+if __name__ == "__main__":
+    main()

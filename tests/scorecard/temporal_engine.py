@@ -1,0 +1,174 @@
+"""A real Temporal server, whose workers are Deployments in a real Kubernetes API server, and their situations.
+
+There is no kubelet, so this module runs one local worker for each replica of a Deployment.
+"""
+
+import itertools
+import json
+import subprocess
+import threading
+import time
+import uuid
+from pathlib import Path
+
+from polled_engine import WORKLOADS, install, request
+from pool_situations import GROW_AND_SHRINK, POOLS, pool_situations, restart, submit_surge, work_off
+from rig import REPOSITORY, Cluster, Process, fetch, stop_process
+from run import Engine, Run, State, poll
+from situation import Situation, Trial
+
+# The activities that one worker runs at once.
+SLOTS = 2
+OWN_POOLS = {"short": 1, "steady": 1, "unstaffed": 1, "failing": 1}
+
+
+class Temporal(Engine):
+    name = "temporal"
+    pool_prefix = "kubernetes/deployment/temporal-workers/"
+
+    def __init__(self, cluster: Cluster, home: Path) -> None:
+        super().__init__(cluster)
+        self.home, self.port = home, cluster.base_port + 20
+        self.api = f"http://127.0.0.1:{self.port + 1}/api/v1/namespaces/default"
+        self.workers: dict[str, list[Process]] = {}
+        # The Deployments whose pods cannot start.
+        self.broken: set[str] = set()
+        self.numbers = itertools.count()
+        self.lock = threading.RLock()
+
+    def start(self) -> None:
+        self.python = install(self.home, "temporalio==1.38.0") / "python"
+        self.cluster.start_other(
+            "kubernetes", REPOSITORY / "tests/external/kube-server", "kube", str(self.port + 10)
+        )
+        self.start_server()
+        poll((self.cluster.directory / "kube/kubeconfig").exists, "Kubernetes to start")
+        self.kubectl("create namespace temporal-workers")
+        for pool, size in (POOLS | OWN_POOLS).items():
+            self.create_pool(pool, size)
+
+    def start_server(self) -> None:
+        ports = (
+            f"--ip 127.0.0.1 --port {self.port} --http-port {self.port + 1} --metrics-port {self.port + 2}"
+        )
+        command = f"temporal server start-dev --headless --db-filename temporal.db {ports}"
+        self.server = self.cluster.start_other("temporal", *command.split())
+        poll(lambda: fetch(self.api), "Temporal to start")
+
+    def agent_tables(self) -> str:
+        return """
+[[engine]]
+name = "kubernetes"
+kubernetes = { kubeconfig = "kube/kubeconfig" }
+
+[[engine.target]]
+id = "kubernetes/deployment/{namespace}/{deployment}"
+kubernetes = "deployment/{target.namespace}/{target.deployment}"
+"""
+
+    def kubectl(self, arguments: str) -> str:
+        command = [
+            "kubectl",
+            "--kubeconfig=kube/kubeconfig",
+            "--namespace=temporal-workers",
+            *arguments.split(),
+        ]
+        return subprocess.run(
+            command, cwd=self.cluster.directory, check=True, capture_output=True, text=True
+        ).stdout
+
+    def states(self) -> dict[str, State]:
+        items = json.loads(self.kubectl("get --raw /apis/apps/v1/namespaces/temporal-workers/deployments"))[
+            "items"
+        ]
+        sizes = {item["metadata"]["name"]: item["spec"]["replicas"] for item in items}
+        for name in sizes.keys() | self.workers.keys():
+            self.run_workers(name, 0 if name in self.broken else sizes.get(name, 0))
+        return {self.pool_prefix + name: size for name, size in sizes.items()}
+
+    def run_workers(self, name: str, count: int) -> None:
+        with self.lock:
+            workers = self.workers.setdefault(name, [])
+            while len(workers) < count:
+                arguments = [f"127.0.0.1:{self.port}", self.cluster.url("relay"), name, str(SLOTS)]
+                command = [self.python, WORKLOADS / "temporal_worker.py", *arguments]
+                workers.append(self.cluster.start_other(f"{name}-{next(self.numbers)}", *map(str, command)))
+            while len(workers) > count:
+                workers.pop(0).terminate()
+
+    def create_pool(self, name: str, size: int) -> None:
+        self.kubectl(f"create deployment {name} --image=worker --replicas={size}")
+
+    def resize_pool(self, name: str, size: int) -> None:
+        self.kubectl(f"scale deployment {name} --replicas={size}")
+
+    def delete_pool(self, name: str) -> None:
+        self.kubectl(f"delete deployment {name}")
+
+    def submit(self, name: str, jobs: int, seconds: int) -> None:
+        self.start_workflow(name, jobs * SLOTS, seconds)
+
+    def start_workflow(self, name: str, activities: int, seconds: float, failures: int = 0) -> None:
+        """Runs activities in parallel, each of which fails this many attempts."""
+        body = {
+            "workflowType": {"name": "Batch"},
+            "taskQueue": {"name": name},
+            "input": [activities, seconds, failures],
+        }
+        request("POST", f"{self.api}/workflows/{uuid.uuid4()}", body)
+
+    def waiting(self, name: str) -> int:
+        answer = request(
+            "GET", f"{self.api}/task-queues/{name}?taskQueueType=TASK_QUEUE_TYPE_ACTIVITY&reportStats=true"
+        )
+        return int(answer.get("stats", {}).get("approximateBacklogCount", 0))
+
+
+def temporal_situations(run: Run, temporal: Temporal) -> list[Situation]:
+    def short_activities(trial: Trial) -> None:
+        temporal.start_workflow("short", 200, 2)
+        poll(lambda: temporal.waiting("short"), "a backlog")
+        work_off(run, trial, "short")
+
+    def light_load(failures: int) -> None:
+        for _ in range(30):
+            temporal.start_workflow("steady", 1, 1, failures)
+            time.sleep(5)
+
+    def rolling_deploy(_: Trial) -> None:
+        light_load(0)
+        temporal.run_workers("steady", 2)
+        light_load(0)
+
+    def retries(_: Trial) -> None:
+        time.sleep(310)
+        light_load(2)
+
+    def unstaffed(trial: Trial) -> None:
+        submit_surge(run, "unstaffed")
+        temporal.broken.add("unstaffed")
+        trial.allow("page")
+        trial.wait_for("page")
+
+    def failing(trial: Trial) -> None:
+        temporal.start_workflow("failing", 2, 0, 1_000)
+        trial.allow("page")
+        trial.wait_for("page")
+
+    def restart_server() -> None:
+        stop_process(temporal.server)
+        temporal.start_server()
+
+    def pool(name: str) -> list[str]:
+        return [temporal.pool_prefix + name]
+
+    return [
+        *pool_situations(run),
+        Situation("a surge of short activities", short_activities, GROW_AND_SHRINK, pool("short")),
+        Situation("every attempt fails", failing, {"page": 300}, pool("failing")),
+        Situation("a backlog has no workers", unstaffed, {"page": 360}, pool("unstaffed"), True),
+        Situation("a rolling deploy under a light load", rolling_deploy, {}, pool("steady"), True),
+        Situation("retries succeed", retries, {}, pool("steady"), True),
+        restart("the server restarts", restart_server, 2),
+        restart("the relay restarts", run.restart_relay, 2),
+    ]
