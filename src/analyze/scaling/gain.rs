@@ -7,22 +7,15 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::{
-    period::Period,
+    period::{JUDGED_GROWTH, MIN_GAIN, NOISE, Period, Verdict},
     pool::{PLAN_DELAY, Pool},
-    trial::Trial,
+    trial::{Suspicion, Trial},
 };
 
-/// The factor by which the number of working workers must have grown before the gain is judged.
-pub(super) const JUDGED_GROWTH: f64 = 1.2;
-/// The fraction of the gain of linear scaling below which more workers do not help.
-pub(super) const MIN_GAIN: f64 = 1.0 / 3.0;
 /// The fraction from which the pool counts as scaling linearly.
 const FULL_GAIN: f64 = 0.5;
 /// The number of standard deviations by which the throughput must be below that of linear scaling.
 const SIGNIFICANCE: f64 = 3.5;
-/// Replaces `SIGNIFICANCE` when a bottleneck is already known or suspected. Smaller differences also count as
-/// noise.
-pub(super) const NOISE: f64 = 2.0;
 /// Replaces `SIGNIFICANCE` for a rise in the throughput that only brings the next probe forward, or raises
 /// the limit slightly.
 const RISE_SIGNIFICANCE: f64 = 1.7;
@@ -49,13 +42,8 @@ const SUSPICION_DURATIONS: f64 = 20.0;
 /// The time for which removed workers still finish jobs, in job durations, and at most in seconds.
 const DRAIN_DURATIONS: f64 = 1.5;
 const MAX_DRAIN: f64 = 180.0;
-
-/// Whether added workers raised the throughput.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
-    Helped,
-    DidNotHelp,
-}
+/// The time between the first trial and the last, in seconds.
+const TRIAL_INTERVAL: f64 = 3600.0;
 
 /// A limit on the size, because more workers did not help.
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -77,17 +65,6 @@ pub(super) struct Bottleneck {
     successes: u8,
 }
 
-/// A first comparison in which more workers did not help.
-#[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Suspicion {
-    /// The largest size until a second comparison.
-    pub(super) size: f64,
-    /// The measurement from before the workers were added.
-    pub(super) before: Period,
-    /// The time at which the pool may grow again if no second comparison was possible.
-    pub(super) expires_at: f64,
-}
-
 /// A comparison that must be confirmed before it limits the pool for long.
 #[derive(Clone, Copy, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 enum Check {
@@ -95,12 +72,14 @@ enum Check {
     None,
     Pause(Suspicion),
     Trial(Trial),
+    /// A trial did not show a bottleneck. A shared resource may have been slow just then, so one more may start at this time.
+    Rest(f64),
 }
 
 impl Check {
     const fn suspicion(self) -> Option<Suspicion> {
         match self {
-            Self::None => None,
+            Self::None | Self::Rest(_) => None,
             Self::Pause(suspicion) | Self::Trial(Trial { suspicion, .. }) => Some(suspicion),
         }
     }
@@ -143,7 +122,10 @@ pub(super) struct ScaleUpEvaluator {
 impl ScaleUpEvaluator {
     /// Drops all measurements, because later ones cannot be compared with them.
     pub(super) fn start_over(&mut self) {
-        (self.reference, self.larger_since, self.check) = (None, None, Check::None);
+        (self.reference, self.larger_since) = (None, None);
+        if self.is_checking() {
+            self.check = Check::None;
+        }
     }
 
     /// Forgets all verdicts. The last measurement from before any crowding stays, because without it a pool that
@@ -195,10 +177,14 @@ impl ScaleUpEvaluator {
     /// Returns the largest size that is allowed now, if `wanted` exceeds it. Raises that limit when a probe is
     /// due (ANA-L5).
     pub(super) fn limit(&mut self, now: f64, wanted: f64, pool: &Pool, startup: f64) -> Option<f64> {
-        if self.check.suspicion().is_some_and(|it| now >= it.expires_at) {
-            self.check = Check::None;
-        }
         self.was_enough = wanted <= pool.size;
+        match self.check {
+            Check::Pause(it) if now >= it.expires_at => self.check = Check::None,
+            Check::Trial(trial) if now >= trial.suspicion.expires_at => self.end_trial(trial, now),
+            // The pool keeps up with its longer jobs, so it can measure a new calm period.
+            Check::Rest(_) if self.was_enough => (self.check, self.calm) = (Check::None, None),
+            Check::None | Check::Pause(_) | Check::Trial(_) | Check::Rest(_) => {}
+        }
         let is_due = self.larger_since.is_none() && self.bottleneck.is_some_and(|it| now >= it.probe_at);
         // A limit that the load does not need, or that the pool cannot reach, is no evidence of a current
         // bottleneck.
@@ -242,9 +228,7 @@ impl ScaleUpEvaluator {
     fn conclude(&mut self, trial: Trial, period: Period, context: Context<'_>) -> Judgement {
         match trial.verdict(period) {
             Some(Verdict::Helped) => {
-                // The jobs have become longer, so the earlier measurements no longer describe them.
-                self.start_over();
-                self.calm = None;
+                self.end_trial(trial, context.now);
                 self.gain = Some(period.gain_per_worker(trial.crowded));
                 Judgement::Done(None)
             }
@@ -253,6 +237,26 @@ impl ScaleUpEvaluator {
                 Judgement::Done(Some(self.reject(before, trial.crowded, Some(COLLAPSE_GROWTH), context)))
             }
             None => Judgement::Undecided,
+        }
+    }
+
+    /// Ends a second comparison whose measurements cannot be trusted.
+    pub(super) fn abandon_check(&mut self, now: f64) {
+        match self.check {
+            Check::Trial(trial) => self.end_trial(trial, now),
+            Check::Pause(_) => self.start_over(),
+            Check::None | Check::Rest(_) => {}
+        }
+    }
+
+    /// Ends a trial that showed no bottleneck.
+    fn end_trial(&mut self, trial: Trial, now: f64) {
+        self.start_over();
+        if trial.is_last {
+            // The jobs have become longer, so the earlier measurements no longer describe them.
+            self.calm = None;
+        } else {
+            self.check = Check::Rest(now + TRIAL_INTERVAL);
         }
     }
 
@@ -361,7 +365,12 @@ impl ScaleUpEvaluator {
         context: Context<'_>,
     ) -> Option<Verdict> {
         let (_, limit) = self.best_size(before, period);
-        let trial = Trial::new(before, period, context.now + patience(context.startup), context.pool);
+        let rest = if let Check::Rest(until) = self.check { Some(until) } else { None };
+        if rest.is_some_and(|until| context.now < until) {
+            return None;
+        }
+        let shrunk_by = context.now + patience(context.startup);
+        let trial = Trial { is_last: rest.is_some(), ..Trial::new(before, period, shrunk_by, context.pool) };
         if context.expects_long_jobs && self.bottleneck.is_none() && limit < trial.suspicion.size {
             self.start_over();
             self.check = Check::Trial(trial);
@@ -391,6 +400,7 @@ impl ScaleUpEvaluator {
         let Context { now, startup, .. } = context;
         let (before, limit) = self.best_size(before, period);
         self.start_over();
+        self.check = Check::None;
         self.gain = Some(growth.map_or(0.0, |_| before.gain_per_worker(period)));
         self.doublings = if growth.is_none() { self.doublings.saturating_add(1) } else { 0 };
         let failures = self.bottleneck.map_or(0, |it| it.failures.saturating_add(1));

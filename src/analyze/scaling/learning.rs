@@ -8,8 +8,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::{
     demand::Samples,
-    gain::{Context, JUDGED_GROWTH, Judgement, ScaleUpEvaluator, Verdict},
-    period::{MIN_JOBS, MIN_SECONDS, Period},
+    gain::{Context, Judgement, ScaleUpEvaluator},
+    period::{JUDGED_GROWTH, MIN_JOBS, MIN_SECONDS, Period, Verdict},
     pool::{Increase, MAX_INCREASES, Pool},
 };
 

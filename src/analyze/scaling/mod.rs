@@ -30,9 +30,9 @@ use self::{
     checks::Checks,
     demand::{Demand, Samples},
     forecast::Setting,
-    gain::Verdict,
     goal::GoalController,
     learning::{Assumed, Learner},
+    period::Verdict,
     pool::Pool,
     readings::{
         JobReadings, ModelTime, has_lost_samples, is_never_seen, read_samples, to_float, to_quantity,
@@ -270,11 +270,7 @@ impl Scaler {
         } else {
             self.pursue_goal(moment, samples, readings, jobs.running.and_then(|running| running.value()))?
         };
-        let limit = self
-            .state
-            .learner
-            .limit(now, new.size.low.to_f64(), self.state.pool.as_ref()?, assumed)
-            .map(to_quantity);
+        let limit = self.size_limit(now, new.size.low.to_f64(), assumed);
         // A pause for a second measurement is not reported as a bottleneck.
         let unlimited = limit.and(self.state.learner.judge.bottleneck).map(|_| new.size.low);
         self.state.newest = Some(Recommendation { unlimited, ..new });
@@ -285,6 +281,18 @@ impl Scaler {
             observed: Some(size),
             against: unlimited.unwrap_or(Quantity::ZERO),
         })
+    }
+
+    /// Returns the largest size that is allowed now, if `wanted` exceeds it.
+    fn size_limit(&mut self, now: f64, wanted: f64, assumed: Assumed) -> Option<Quantity> {
+        let (learner, pool) = (&mut self.state.learner, self.state.pool.as_ref()?);
+        // Series that contradict each other measure no throughput, so they must not shrink the pool.
+        let is_wrong = self.model.checks().is_some_and(|checks| checks.audit.contradiction().is_some());
+        if is_wrong {
+            learner.judge.abandon_check(now);
+        }
+        let limit = learner.limit(now, wanted, pool, assumed)?;
+        Some(to_quantity(if is_wrong { limit.max(pool.size) } else { limit }))
     }
 
     /// Records the pool's size and the brake's position.

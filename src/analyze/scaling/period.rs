@@ -5,7 +5,20 @@ use borsh::{BorshDeserialize, BorshSerialize};
 /// The least that one measurement covers: seconds, jobs, and multiples of the job duration.
 pub(super) const MIN_SECONDS: f64 = 30.0;
 pub(super) const MIN_JOBS: f64 = 30.0;
+/// The factor by which the number of working workers must have grown before the gain is judged.
+pub(super) const JUDGED_GROWTH: f64 = 1.2;
+/// The fraction of the gain of linear scaling below which more workers do not help.
+pub(super) const MIN_GAIN: f64 = 1.0 / 3.0;
+/// The number of standard deviations below which a difference is noise, even if a bottleneck is known or suspected.
+pub(super) const NOISE: f64 = 2.0;
 const MIN_DURATIONS: f64 = 3.0;
+
+/// Whether added workers raised the throughput.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Helped,
+    DidNotHelp,
+}
 
 /// The totals of a period in which jobs were waiting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]

@@ -175,7 +175,7 @@ fn a_silent_counter_is_zero_only_if_the_pool_is_idle() {
 fn pool_in_a_trial() -> Pool {
     let mut pool = Pool::new(1);
     pool.run(30, 10, [exact(20), exact(95), exact(20), exact(0)]);
-    let mut sizes = (0..75).map(|_| pool.run(1, 200, [exact(20), exact(2000), exact(10), exact(2000)]));
+    let mut sizes = (0..75).map(|_| pool.run(1, 200, [exact(10), exact(2000), exact(10), exact(2000)]));
     assert_eq!(sizes.find(|size| *size < Some(200)), Some(Some(100)));
     pool
 }
@@ -183,16 +183,19 @@ fn pool_in_a_trial() -> Pool {
 #[test]
 fn a_pool_that_collapses_at_its_largest_size_returns_to_its_calm_size() {
     let mut pool = pool_in_a_trial();
-    assert_eq!(pool.run(55, 100, [exact(20), exact(1000), exact(12), exact(2000)]), Some(10));
+    assert_eq!(pool.run(55, 100, [exact(12), exact(1000), exact(12), exact(2000)]), Some(10));
 }
 
 #[test]
-fn a_pool_whose_jobs_have_become_longer_grows_again_after_one_trial() {
+fn a_pool_whose_jobs_have_become_longer_grows_again_and_has_only_two_trials() {
     let mut pool = pool_in_a_trial();
-    assert!(pool.run(45, 100, [exact(20), exact(1000), exact(5), exact(2000)]) >= Some(200));
-    for _ in 0..360 {
-        assert!(pool.run(1, 200, [exact(20), exact(2000), exact(10), exact(2000)]) >= Some(200));
-    }
+    assert!(pool.run(45, 100, [exact(5), exact(1000), exact(5), exact(2000)]) >= Some(200));
+    let at_full_size = |pool: &mut Pool| pool.run(1, 200, [exact(10), exact(2000), exact(10), exact(2000)]);
+    let second_trial =
+        (0..500).map(|window| (window, at_full_size(&mut pool))).find(|(_, size)| *size < Some(200));
+    assert!(matches!(second_trial, Some((300.., Some(100)))), "{second_trial:?}");
+    assert!(pool.run(45, 100, [exact(5), exact(1000), exact(5), exact(2000)]) >= Some(200));
+    assert!((0..1000).all(|_| at_full_size(&mut pool) >= Some(200)));
 }
 
 #[test]

@@ -6,19 +6,31 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::{
-    gain::{JUDGED_GROWTH, MIN_GAIN, NOISE, Suspicion, Verdict},
-    period::{MIN_JOBS, Period},
+    period::{JUDGED_GROWTH, MIN_GAIN, MIN_JOBS, NOISE, Period, Verdict},
     pool::Pool,
 };
 
 /// The time after which a trial without a verdict ends, in the times that one measurement takes.
 const MAX_MEASUREMENTS: f64 = 4.0;
 
+/// A first comparison in which more workers did not help.
+#[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
+pub(super) struct Suspicion {
+    /// The largest size until a second comparison.
+    pub(super) size: f64,
+    /// The measurement from before the workers were added.
+    pub(super) before: Period,
+    /// The time at which the pool may grow again if no second comparison was possible.
+    pub(super) expires_at: f64,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Trial {
     pub(super) suspicion: Suspicion,
     /// The measurement at the full size.
     pub(super) crowded: Period,
+    /// Whether an earlier trial showed no bottleneck.
+    pub(super) is_last: bool,
 }
 
 impl Trial {
@@ -26,7 +38,7 @@ impl Trial {
     pub(super) fn new(before: Period, crowded: Period, shrunk_by: f64, pool: &Pool) -> Self {
         let size = (pool.size / 2.0).ceil().max(1.0);
         let expires_at = shrunk_by + MAX_MEASUREMENTS * crowded.seconds_to_measure(size);
-        Self { suspicion: Suspicion { size, before, expires_at }, crowded }
+        Self { suspicion: Suspicion { size, before, expires_at }, crowded, is_last: false }
     }
 
     /// Returns the time at which the removed workers have finished their jobs.
