@@ -48,6 +48,8 @@ pub const AGENT_EXAMPLE: &str = include_str!("agent.example.toml");
 /// The default number of concurrent requests per engine. A plan takes three or four requests, so an engine
 /// that responds in 100 ms can apply 1,000 plans within 10 s.
 const DEFAULT_CONCURRENCY: NonZeroU16 = NonZeroU16::new(48).expect("not zero");
+/// The default for Airflow, whose API server has 15 database connections by default and also serves the running tasks.
+const AIRFLOW_CONCURRENCY: NonZeroU16 = NonZeroU16::new(8).expect("not zero");
 /// The default `reads_per_second` for Airflow. It can be low, because Airflow's list endpoints return 5,000
 /// DAGs in 50 requests.
 const AIRFLOW_READS_PER_SECOND: NonZeroU16 = NonZeroU16::new(4).expect("not zero");
@@ -315,7 +317,11 @@ impl AgentFileValidator<'_> {
         Ok(EngineConfig {
             logins,
             name: name.into_inner(),
-            max_concurrency: at_once.unwrap_or(DEFAULT_CONCURRENCY),
+            max_concurrency: at_once.unwrap_or(if airflow.is_some() {
+                AIRFLOW_CONCURRENCY
+            } else {
+                DEFAULT_CONCURRENCY
+            }),
             retry,
             reads_per_second: reads_per_second.or(airflow.as_ref().map(|_| AIRFLOW_READS_PER_SECOND)),
             ca_file,

@@ -18,7 +18,7 @@ use quorate_types::TargetId;
 #[test]
 fn config_errors_are_reported_with_their_location() {
     for (right, wrong, reported) in [
-        ("at_once = 8", "at_once = 0", "f:56:11: invalid value"),
+        ("at_once = 8", "at_once = 0", "f:21:11: invalid value"),
         ("at_once = 8", "atonce = 8", "did you mean `at_once`?"),
         ("name = \"trial\"", "name = \"prefect\"", "another engine has this name"),
         ("stale_after = \"30s\"", "stale_after = \"0s\"", "at least 1s"),
