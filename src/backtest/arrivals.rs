@@ -5,6 +5,7 @@
 //! count. Invariant: jobs are sorted by time, and the first row is at time zero.
 
 use quorate_tables::{CsvRow as Cells, CsvTable, TableError};
+use quorate_types::UnixMillis;
 
 /// The maximum number of jobs in one file. At 16 bytes each, they take 80 MB.
 pub const MAX_JOBS: usize = 5_000_000;
@@ -27,11 +28,21 @@ pub struct JobDurationModel {
     pub per: Vec<(String, u64)>,
 }
 
+/// The start of the year 2000. Smaller times are offsets, and not dates.
+const EARLIEST_DATE: UnixMillis = UnixMillis::new(946_684_800_000);
 const TIME_COLUMN: &str = "timestamp";
 const COUNT_COLUMN: &str = "count";
 
 /// Parses the contents of an arrivals file into jobs.
 pub fn parse(bytes: &[u8], work: &JobDurationModel) -> Result<Vec<WorkloadJob>, TableError> {
+    parse_with_date(bytes, work).map(|(jobs, _)| jobs)
+}
+
+/// Like [`parse`], and also returns the time of the first row, unless the file only counts from an arbitrary start.
+pub fn parse_with_date(
+    bytes: &[u8],
+    work: &JobDurationModel,
+) -> Result<(Vec<WorkloadJob>, Option<UnixMillis>), TableError> {
     let wanted: Vec<&str> = work.per.iter().map(|(name, _)| name.as_str()).collect();
     let table = CsvTable::parse(bytes, &wanted, &[TIME_COLUMN, COUNT_COLUMN])?;
     let columns = ArrivalColumns::from_table(&table, work)?;
@@ -53,7 +64,8 @@ pub fn parse(bytes: &[u8], work: &JobDurationModel) -> Result<Vec<WorkloadJob>, 
     if rows.is_empty() {
         return Err(in_line(table.header_line(), "there are no rows below the header".to_owned()));
     }
-    expand_rows(&rows).ok_or_else(|| {
+    let date = Some(UnixMillis::new(rows[0].at_ms)).filter(|date| *date >= EARLIEST_DATE);
+    expand_rows(&rows).map(|jobs| (jobs, date)).ok_or_else(|| {
         let why = format!("the rows must add up to between 1 and {MAX_JOBS} jobs");
         in_line(table.header_line(), why)
     })

@@ -31,6 +31,7 @@
 mod agent;
 mod aliases;
 mod committee;
+mod counter_starts;
 mod keys;
 mod run;
 
@@ -42,8 +43,8 @@ pub mod recorded;
 
 pub use keys::{OWNER_NAME, agent_key};
 pub use run::{
-    BacktestEndReason, BacktestEvent, BacktestPlant, BacktestResult, BacktestSettings, PlantFailure,
-    SettingsError, run, run_with_changes,
+    BacktestEndReason, BacktestEvent, BacktestPlant, BacktestResult, BacktestSettings, DEFAULT_START,
+    PlantFailure, SettingsError, run, run_from,
 };
 
 #[cfg(test)]

@@ -209,6 +209,10 @@ impl PlantAnswer {
     /// Panics if a value is not finite, which cannot happen for a parsed answer.
     #[must_use]
     pub fn to_batch(&self, begin: UnixMillis) -> Batch {
+        self.to_batch_with_starts(|_| begin)
+    }
+
+    pub(crate) fn to_batch_with_starts(&self, mut start_of: impl FnMut(&PlantSample) -> UnixMillis) -> Batch {
         let mut batch = Batch::default();
         for sample in &self.samples {
             let value = Quantity::from_f64(sample.value).expect("the answer's values were validated");
@@ -219,7 +223,7 @@ impl PlantAnswer {
                     (MetricKind::RisingSum, SampleValue::Growth(Temporality::Restarting, amount))
                 }
             };
-            let start = UnixNanos::from_millis(begin);
+            let start = UnixNanos::from_millis(start_of(sample));
             let time = UnixNanos::from_millis(sample.measured_at(self.now_ms));
             batch.push(&sample.series_key(), MonitorSample { kind, start, time, measure });
         }
@@ -280,11 +284,11 @@ impl PlantSample {
         Ok(())
     }
 
-    fn measured_at(&self, now: UnixMillis) -> UnixMillis {
+    pub(crate) fn measured_at(&self, now: UnixMillis) -> UnixMillis {
         self.at_ms.unwrap_or_else(|| now.minus(Millis::new(1)))
     }
 
-    fn series_key(&self) -> SeriesKey {
+    pub(crate) fn series_key(&self) -> SeriesKey {
         let attributes: Attributes = self
             .attributes
             .iter()

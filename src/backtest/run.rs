@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use crate::{
     agent::BacktestAgent,
     committee::{BacktestCommittee, CommitteeNotification},
+    counter_starts::CounterStarts,
     keys::{BacktestKeys, OWNER_NAME, agent_key},
     protocol::{CostAndViolations, OrderedTargetState, PlantAnswer, PlantOrder, StepRange, VERSION},
 };
@@ -21,8 +22,8 @@ use quorate_documents::{
 use quorate_knowledge::log::change::FoldChange;
 use quorate_types::{CommitteeSizeError, Digest, Millis, Shard, TargetId, UnixMillis, WindowIndex};
 
-/// The initial virtual time. It is rounded down to the start of a window.
-const START_TIME: UnixMillis = UnixMillis::new(1_800_000_000_000);
+/// The initial virtual time of a backtest that has no date of its own.
+pub const DEFAULT_START: UnixMillis = UnixMillis::new(1_800_000_000_000);
 
 /// The longest interval between two polls by an idle agent.
 const POLL_INTERVAL: Millis = Millis::new(500);
@@ -135,11 +136,13 @@ pub fn run(
     plant: &mut impl BacktestPlant,
     watch: &mut dyn FnMut(BacktestEvent<'_>),
 ) -> Result<BacktestResult, SettingsError> {
-    run_with_changes(genesis, settings, plant, watch, &mut |_| {})
+    run_from(DEFAULT_START, genesis, settings, plant, watch, &mut |_| {})
 }
 
-/// Like [`run`], and also passes every change of the replicated state to `on_change`.
-pub fn run_with_changes(
+/// Like [`run`], from the start of the window that contains `start`. Also passes every change of the replicated state to
+/// `on_change`.
+pub fn run_from(
+    start: UnixMillis,
     genesis: &Genesis,
     settings: BacktestSettings,
     plant: &mut impl BacktestPlant,
@@ -154,8 +157,8 @@ pub fn run_with_changes(
     if genesis.parameters.grace == Millis::ZERO {
         return Err(SettingsError::NoGrace);
     }
-    let mut world = BacktestCluster::new(&with_backtest_keys(genesis), settings.replicas)?;
-    let begin = world.started_at;
+    let mut world = BacktestCluster::new(&with_backtest_keys(genesis), settings.replicas, start)?;
+    let (begin, mut counters) = (world.started_at, CounterStarts::default());
     let (mut span, mut ended) = (StepRange { from: begin, now: begin }, BacktestEndReason::TimeOver);
     let (mut last, mut account): (Option<PlantAnswer>, Option<CostAndViolations>) = (None, None);
     while span.now.since(begin).plus(step) <= settings.at_most {
@@ -171,7 +174,7 @@ pub fn run_with_changes(
         };
         world.update_digest(&order.to_line());
         world.update_digest(&serde_json::to_vec(&answer).expect("an answer is valid JSON"));
-        world.committee.ingest(&answer.to_batch(begin), span.now);
+        world.committee.ingest(&counters.convert(&answer, begin, genesis), span.now);
         watch(BacktestEvent::Answered(span.now.since(begin), &answer));
         account = answer.account.or(account);
         let is_done = answer.done;
@@ -214,11 +217,11 @@ struct BacktestCluster {
 }
 
 impl BacktestCluster {
-    fn new(genesis: &Genesis, replicas: usize) -> Result<Self, SettingsError> {
+    fn new(genesis: &Genesis, replicas: usize, start: UnixMillis) -> Result<Self, SettingsError> {
         let keys = BacktestKeys::new(replicas)?;
         let root = keys.build_root(genesis)?;
         let window = genesis.parameters.window;
-        let started_at = WindowIndex::from_time(START_TIME, window).start(window);
+        let started_at = WindowIndex::from_time(start, window).start(window);
         Ok(Self {
             started_at,
             committee: BacktestCommittee::new(genesis, &keys, &root, started_at)?,

@@ -29,6 +29,7 @@ const MAX_FORESIGHT_MS: u64 = 2 * 3_600_000;
 /// Measures the policies with other export intervals, on copies of the unused queue `fresh`. `on_progress`
 /// receives the name of each slow measurement before it starts.
 pub fn measure_export_intervals<E: From<SettingsError>>(
+    start: quorate_types::UnixMillis,
     genesis: &Genesis,
     settings: BacktestSettings,
     fresh: &QueuePlant,
@@ -39,7 +40,8 @@ pub fn measure_export_intervals<E: From<SettingsError>>(
         let rule = format!("quorate, metrics every {seconds} s");
         on_progress(&rule);
         let mut plant = fresh.clone().with_export_interval(Millis::from_secs(seconds));
-        let finished = quorate_backtest::run(genesis, settings, &mut plant, &mut |_| {})?;
+        let finished =
+            quorate_backtest::run_from(start, genesis, settings, &mut plant, &mut |_| {}, &mut |_| {})?;
         on_row(ComparisonRow::from_run(rule, &plant, &finished))?;
     }
     Ok(())

@@ -30,6 +30,13 @@ impl fmt::Display for TypedTime {
     }
 }
 
+/// Formats a time like `Sunday 2026-12-13 12:00:00 UTC`.
+pub(crate) fn format_weekday_and_date(at: UnixMillis) -> String {
+    let weekday = Timestamp::from_millisecond(at.as_millis().cast_signed())
+        .map(|time| time.strftime("%A ").to_string());
+    weekday.unwrap_or_default() + &format_date(at)
+}
+
 /// Parses a time. One without an offset is in this machine's zone, unless it ends in `UTC`.
 pub(crate) fn parse_time(text: &str) -> Result<TypedTime, &'static str> {
     parse_in_zone(text, wall_clock(), TimeZone::try_system().ok())

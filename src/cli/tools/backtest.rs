@@ -15,7 +15,10 @@ use std::{fmt, path::PathBuf, sync::Arc};
 use crate::{
     ExitCode, Failure,
     common::{
-        cluster::parse_target, report::parse_report_path, runtime::run_async, time::parse_positive_duration,
+        cluster::parse_target,
+        report::parse_report_path,
+        runtime::run_async,
+        time::{TypedTime, format_weekday_and_date, parse_positive_duration, parse_time},
     },
     output::{CliOutput, print_error, terminal_width},
 };
@@ -25,7 +28,7 @@ use quorate_backtest::{
     baseline::BaselineScenario,
     protocol::{CostAndViolations, OrderedTargetState, PlantAnswer},
     queue::{QueuePlant, QueueSettings},
-    run_with_changes,
+    run_from,
 };
 use quorate_backtest_io::{
     charts::BacktestCharts,
@@ -42,7 +45,7 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_runtime::lifecycle::wait_for_shutdown_request;
-use quorate_types::{Digest, Millis, TargetId};
+use quorate_types::{Digest, Millis, TargetId, UnixMillis};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -87,6 +90,10 @@ pub struct BacktestArgs {
     /// Maximum duration of the run, in virtual time [default: 24h, counted from the last of --arrivals]
     #[arg(long = "max-time", alias = "at-most", value_name = "DURATION", conflicts_with_all = RECORDED, value_parser = parse_positive_duration)]
     at_most: Option<Millis>,
+    /// The virtual time at which the run starts, which matters to calendars [default: the first time in --arrivals, or
+    /// 2027-01-15 08:00 UTC]
+    #[arg(long, value_name = "TIME", conflicts_with_all = RECORDED, value_parser = parse_time)]
+    start: Option<TypedTime>,
     /// Timeout for each response from the simulated system
     #[arg(long = "timeout", alias = "time-out", value_name = "DURATION", default_value = "10s", value_parser = parse_positive_duration)]
     time_out: Millis,
@@ -97,6 +104,12 @@ pub struct BacktestArgs {
     queue: QueueFlags,
     #[command(flatten)]
     recorded: recorded::MetricsReplayFlags,
+}
+
+impl BacktestArgs {
+    fn start_time(&self, of_trace: Option<UnixMillis>) -> UnixMillis {
+        self.start.as_ref().map(|start| start.at).or(of_trace).unwrap_or(quorate_backtest::DEFAULT_START)
+    }
 }
 
 /// The flags that select recorded metrics instead of a plant.
@@ -190,7 +203,7 @@ pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Fail
             std::future::pending::<Result<(), Failure>>().await
         })
     });
-    run_and_print(arguments, &genesis, settings, &mut plant, output)?;
+    run_and_print(arguments, &genesis, (arguments.start_time(None), settings), &mut plant, output)?;
     Ok(ExitCode::Done)
 }
 
@@ -198,10 +211,19 @@ pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Fail
 fn run_and_print(
     arguments: &BacktestArgs,
     genesis: &Genesis,
-    settings: BacktestSettings,
+    (start, settings): (UnixMillis, BacktestSettings),
     plant: &mut impl quorate_backtest::BacktestPlant,
     output: CliOutput,
 ) -> Result<BacktestResult, Failure> {
+    output.human_line(format_args!("the run starts on {}", format_weekday_and_date(start)))?;
+    for (name, _) in
+        genesis.governance.calendars.iter().filter(|(_, calendar)| calendar.contains(start).is_none())
+    {
+        output.warn(format_args!(
+            "the time zone of calendar {name} has no offset for that date, so its freezes apply at all times; choose \
+             another date with --start"
+        ))?;
+    }
     let mut reported = Ok(());
     let mut observer = RunObserver::default();
     let mut watch = |event: BacktestEvent<'_>| match event {
@@ -216,9 +238,9 @@ fn run_and_print(
     };
     let mut charts = arguments.report.as_ref().map(|path| (path, BacktestCharts::new(genesis)));
     let mut on_change = |change: &_| charts.iter_mut().for_each(|(_, charts)| charts.record(change));
-    let finished = run_with_changes(genesis, settings, plant, &mut watch, &mut on_change)?;
+    let finished = run_from(start, genesis, settings, plant, &mut watch, &mut on_change)?;
     reported?;
-    let end = BacktestEndRecord::new(&finished, &observer, genesis);
+    let end = BacktestEndRecord::new(start, &finished, &observer, genesis);
     let written = charts.map(|(path, charts)| {
         let summary = maud::html! { "The times are those of the simulation." pre { (end) } };
         report::write_charts(path, &arguments.policy, &charts, &summary)
@@ -239,7 +261,8 @@ fn run_queue(
 ) -> Result<ExitCode, Failure> {
     let flags = &arguments.queue;
     let pool = QueuePoolTarget::from_genesis(genesis, flags.target.as_ref())?;
-    let jobs = read_jobs(flags)?;
+    let (jobs, date) = read_jobs(flags)?;
+    let start = arguments.start_time(date);
     let last_arrival = Millis::new(jobs.last().map_or(0, |job| job.at_ms));
     let settings = BacktestSettings {
         at_most: arguments.at_most.unwrap_or(last_arrival.plus(DEFAULT_MAX_TIME)),
@@ -248,7 +271,7 @@ fn run_queue(
     let queue = QueueSettings { start_up: flags.start_up, wait_bound: flags.wait_bound };
     let fresh = QueuePlant::new(queue, pool.target.clone(), Arc::clone(&jobs), pool.initial);
     let mut plant = fresh.clone().with_export_interval(flags.export_every.unwrap_or(Millis::ZERO));
-    let finished = run_and_print(arguments, genesis, settings, &mut plant, output)?;
+    let finished = run_and_print(arguments, genesis, (start, settings), &mut plant, output)?;
     if !flags.compare {
         return Ok(ExitCode::Done);
     }
@@ -262,7 +285,7 @@ fn run_queue(
     let print_row = |row: ComparisonRow| output.event(&row).map_err(Failure::from);
     output.human_line(ComparisonRow::TABLE_HEADER)?;
     print_row(ComparisonRow::from_run("quorate".to_owned(), &plant, &finished))?;
-    compare::measure_export_intervals(genesis, settings, &fresh, print_progress, print_row)?;
+    compare::measure_export_intervals(start, genesis, settings, &fresh, print_progress, print_row)?;
     let bounds = (pool.min, pool.max);
     compare::measure_baselines(
         &world,
@@ -316,7 +339,7 @@ impl QueuePoolTarget {
     }
 }
 
-fn read_jobs(flags: &QueueFlags) -> Result<Arc<[WorkloadJob]>, Failure> {
+fn read_jobs(flags: &QueueFlags) -> Result<(Arc<[WorkloadJob]>, Option<UnixMillis>), Failure> {
     let Some(path) = &flags.arrivals else {
         return Err(Failure::usage_error(anyhow!("--plant queue needs --arrivals FILE")));
     };
@@ -331,9 +354,9 @@ fn read_jobs(flags: &QueueFlags) -> Result<Arc<[WorkloadJob]>, Failure> {
         }
     }
     let bytes = table_file::read(path).map_err(Failure::operation_error)?;
-    let jobs = arrivals::parse(&bytes, &work)
+    let (jobs, date) = arrivals::parse_with_date(&bytes, &work)
         .map_err(|error| Failure::config_error(anyhow!("{}: {error}", path.display())))?;
-    Ok(jobs.into())
+    Ok((jobs.into(), date))
 }
 
 #[derive(Debug, Serialize)]
@@ -384,6 +407,7 @@ struct BacktestEndRecord<'a> {
     ended: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     why: Option<String>,
+    start_ms: UnixMillis,
     after_ms: u64,
     plans: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -398,7 +422,12 @@ struct BacktestEndRecord<'a> {
 }
 
 impl<'a> BacktestEndRecord<'a> {
-    fn new(finished: &'a BacktestResult, observer: &RunObserver, genesis: &Genesis) -> Self {
+    fn new(
+        start_ms: UnixMillis,
+        finished: &'a BacktestResult,
+        observer: &RunObserver,
+        genesis: &Genesis,
+    ) -> Self {
         let (ended, why) = match &finished.ended {
             BacktestEndReason::Done => ("done", None),
             BacktestEndReason::TimeOver => ("time_over", None),
@@ -407,6 +436,7 @@ impl<'a> BacktestEndRecord<'a> {
         Self {
             ended,
             why,
+            start_ms,
             after_ms: finished.after.as_millis(),
             plans: finished.plans,
             account: finished.account,
