@@ -10,6 +10,7 @@ with `absent` finds. docs/engines.md tells what the series mean.
 
 import argparse
 import base64
+import collections
 import http.client
 import json
 import os
@@ -62,11 +63,11 @@ def pages(url: str):
 
 
 def prefect(api: str, since: float, now: float) -> list:
-    """For each work pool: runs by state, runs that ended badly, and workers that are there."""
+    """For each work pool: runs by state, free slots, runs that ended, and workers that are there."""
     samples, timeouts = [], 0
-    for name in dict.fromkeys(pool.get("name") for pool in pages(f"{api}/work_pools/filter")):
+    for name, limit in {pool.get("name"): pool.get("concurrency_limit") for pool in pages(f"{api}/work_pools/filter")}.items():
         try:
-            samples += prefect_pool(api, name, min(since, UNREAD_SINCE.get(name, since)), now)
+            samples += prefect_pool(api, name, limit, min(since, UNREAD_SINCE.get(name, since)), now)
             timeouts = 0
         except ERRORS as error:
             # Only this pool's series are missing. Its failed runs are counted by a later poll.
@@ -78,29 +79,35 @@ def prefect(api: str, since: float, now: float) -> list:
     return samples
 
 
-def prefect_pool(api: str, name: str, since: float, now: float) -> list:
+def prefect_pool(api: str, name: str, limit: int | None, since: float, now: float) -> list:
     def count(**flow_runs) -> int:
         asked = {"work_pools": {"name": {"any_": [name]}}, "flow_runs": flow_runs}
         return int(post(f"{api}/flow_runs/count", asked))
 
     ended = {"after_": utc(since), "before_": utc(now)}
     failed = count(state={"type": {"any_": ["FAILED", "CRASHED"]}}, end_time=ended)
+    completed = count(state={"type": {"any_": ["COMPLETED"]}}, end_time=ended)
+    runs = {state: count(state={"name": {"any_": [state]}}) for state in ("Late", "Pending", "Running")}
+    # Prefect counts runs against the limit by the type of their state, which has more names than these two.
+    open_slots = [] if limit is None else [max(0, limit - count(state={"type": {"any_": ["PENDING", "RUNNING"]}}))]
     workers = pages(f"{api}/work_pools/{urllib.parse.quote(name, safe='')}/workers/filter")
     return [
-        *(level("prefect.flow_runs", count(state={"name": {"any_": [state]}}), work_pool=name, state=state)
-          for state in ("Late", "Pending", "Running")),
+        *(level("prefect.flow_runs", number, work_pool=name, state=state) for state, number in runs.items()),
+        *(level("prefect.open_slots", number, work_pool=name) for number in open_slots),
         rise("prefect.flow_runs_failed", failed, work_pool=name),
+        rise("prefect.flow_runs_completed", completed, work_pool=name),
         level("prefect.workers_online", sum(worker["status"] == "ONLINE" for worker in workers), work_pool=name),
     ]
 
 
 DAGSTER = """
 query ($since: Float!, $now: Float!) {
-  queued: runsOrError(filter: {statuses: [QUEUED]}) { ... on Runs { count } }
+  queued: runsOrError(filter: {statuses: [QUEUED]}, limit: 1000) { ... on Runs { count results { rootConcurrencyKeys } } }
   started: runsOrError(filter: {statuses: [STARTING, STARTED]}) { ... on Runs { count } }
   failed: runsOrError(filter: {statuses: [FAILURE], updatedAfter: $since, updatedBefore: $now}) { ... on Runs { count } }
+  succeeded: runsOrError(filter: {statuses: [SUCCESS], updatedAfter: $since, updatedBefore: $now}) { ... on Runs { count } }
   instance {
-    concurrencyLimits { concurrencyKey activeSlotCount pendingStepCount }
+    concurrencyLimits { concurrencyKey limit activeSlotCount pendingStepCount }
     daemonHealth { allDaemonStatuses { daemonType required lastHeartbeatTime } }
   }
 }
@@ -108,7 +115,7 @@ query ($since: Float!, $now: Float!) {
 
 
 def dagster(api: str, since: float, now: float) -> list:
-    """Runs that wait, that run, that failed; steps that wait and run in each pool; and how old each daemon's last sign of life is."""
+    """Runs that wait, that run, that ended; the steps, backlog and free slots of each pool; and how old each daemon's last sign of life is."""
     since = UNREAD_SINCE.setdefault(None, since)
     answer = post(api, {"query": DAGSTER, "variables": {"since": since, "now": now}})
     if errors := answer.get("errors"):
@@ -116,12 +123,19 @@ def dagster(api: str, since: float, now: float) -> list:
     data = answer["data"]
     daemons = data["instance"]["daemonHealth"]["allDaemonStatuses"]
     pools = data["instance"]["concurrencyLimits"]
-    # If `runsOrError` is an error, it has no count. Only that series is missing, and a later poll counts the failed runs.
-    if missing := [runs for runs in ("queued", "started", "failed") if "count" not in data[runs]]:
+    # If `runsOrError` is an error, it has no count. Only that series is missing, and a later poll counts the runs that ended.
+    if missing := [runs for runs in ("queued", "started", "failed", "succeeded") if "count" not in data[runs]]:
         print(f"poll: Dagster returned no count of {' or '.join(missing)} runs", file=sys.stderr, flush=True)
+    ended = () if {"failed", "succeeded"} & set(missing) else ("failed", "succeeded")
+    # A run stays in the queue while a pool of its first steps is full, so it is part of that pool's backlog.
+    queued = collections.Counter(key for run in data["queued"].get("results", []) for key in run["rootConcurrencyKeys"] or [])
     return [
         *(level("dagster.runs", data[status]["count"], status=status) for status in ("queued", "started") if status not in missing),
-        *([] if "failed" in missing else [rise("dagster.runs_failed", data["failed"]["count"])]),
+        *(rise(f"dagster.runs_{outcome}", data[outcome]["count"]) for outcome in ended),
+        *(level("dagster.pool_backlog", pool["pendingStepCount"] + queued[pool["concurrencyKey"]], pool=pool["concurrencyKey"])
+          for pool in pools if "queued" not in missing),
+        *(level("dagster.open_slots", max(0, pool["limit"] - pool["activeSlotCount"]), pool=pool["concurrencyKey"])
+          for pool in pools if pool["limit"] is not None),
         *(level("dagster.steps", pool[count], pool=pool["concurrencyKey"], status=status) for pool in pools
           for status, count in (("pending", "pendingStepCount"), ("active", "activeSlotCount"))),
         *(level("dagster.daemon_silent_seconds", int(now - daemon["lastHeartbeatTime"]), daemon=daemon["daemonType"])
@@ -154,7 +168,8 @@ def main() -> None:
         now = time.time()
         try:
             samples = ENGINES[asked.engine](asked.api.rstrip("/"), since, now)
-            at = {"at_ms": int(now * 1000)}
+            # A slow poll would be too late for the window in which it began.
+            at = {"at_ms": int(time.time() * 1000)}
             told = {"source": asked.source or asked.engine, "samples": [sample | at for sample in samples]}
             call(f"{asked.to.rstrip('/')}/v1/samples", told, headers)
             # What was not told is told with the next samples.

@@ -107,7 +107,9 @@ class Prefect(PollTest):
     def respond_as_engine(self, path: str, body: Json) -> Any:
         match path.split("/")[2:]:
             case ["work_pools", "filter"]:
-                return [{"name": name} for name in self.pools][body.get("offset", 0) :][:PAGE]
+                return [{"name": name, "concurrency_limit": 8} for name in self.pools][
+                    body.get("offset", 0) :
+                ][:PAGE]
             case ["work_pools", name, "workers", "filter"] if urllib.parse.unquote(name) in self.pools:
                 return [{"status": status} for status in self.workers][body.get("offset", 0) :][:PAGE]
             case ["flow_runs", "count"]:
@@ -116,6 +118,8 @@ class Prefect(PollTest):
                     return self.faults[self.now, name]
                 if ended := runs.get("end_time"):
                     return int(ended["before_"][17:19]) - int(ended["after_"][17:19])
+                if "type" in runs["state"]:
+                    return 5
                 return {"Late": 7, "Pending": 2, "Running": 3}[runs["state"]["name"]["any_"][0]]
         return ERROR
 
@@ -125,6 +129,8 @@ class Prefect(PollTest):
             self.values("prefect.flow_runs"), {"etl/Late": 7, "etl/Pending": 2, "etl/Running": 3}
         )
         self.assertEqual(self.values("prefect.workers_online"), {"etl": 1})
+        self.assertEqual(self.values("prefect.open_slots"), {"etl": 3})
+        self.assertEqual(self.values("prefect.flow_runs_completed"), {"etl": 10})
         failed = {"name": "prefect.flow_runs_failed", "kind": "increase", "value": 10, "at_ms": 10_000}
         self.assertIn(failed | {"attributes": {"work_pool": "etl"}}, self.posts[10]["samples"])
         self.assertEqual(self.posts[10]["source"], "prefect")
@@ -192,14 +198,18 @@ class Dagster(PollTest):
     engine, path = "dagster", "/graphql/"
 
     def respond_as_engine(self, path: str, body: Json) -> Any:
-        pools = [{"concurrencyKey": "größe 1", "activeSlotCount": 2, "pendingStepCount": 5}]
+        pools = [{"concurrencyKey": "größe 1", "limit": 3, "activeSlotCount": 2, "pendingStepCount": 5}]
         daemons = [
             {"daemonType": "SCHEDULER", "required": True, "lastHeartbeatTime": 4.0},
             {"daemonType": "SENSOR", "required": True, "lastHeartbeatTime": None},
             {"daemonType": "BACKFILL", "required": False, "lastHeartbeatTime": 4.0},
         ]
         data = {
-            "queued": {"count": 7},
+            "queued": {
+                "count": 7,
+                "results": [{"rootConcurrencyKeys": keys} for keys in (["größe 1"], None)],
+            },
+            "succeeded": {"count": 4},
             "started": {"count": 3},
             "failed": {"count": body["variables"]["now"] - body["variables"]["since"]},
             "instance": {"concurrencyLimits": pools, "daemonHealth": {"allDaemonStatuses": daemons}},
@@ -210,6 +220,9 @@ class Dagster(PollTest):
         self.poll()
         self.assertEqual(self.values("dagster.runs"), {"queued": 7, "started": 3})
         self.assertEqual(self.values("dagster.runs_failed"), {"": 10})
+        self.assertEqual(self.values("dagster.runs_succeeded"), {"": 4})
+        self.assertEqual(self.values("dagster.pool_backlog"), {"größe 1": 6})
+        self.assertEqual(self.values("dagster.open_slots"), {"größe 1": 1})
         self.assertEqual(self.values("dagster.steps"), {"größe 1/pending": 5, "größe 1/active": 2})
         self.assertEqual(self.values("dagster.daemon_silent_seconds"), {"SCHEDULER": 6})
 
