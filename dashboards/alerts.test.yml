@@ -589,6 +589,33 @@ tests:
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratepolicyhalted
       - {alertname: QuorateSymptomUnanswered, eval_time: 2m, exp_alerts: []}
 
+  - name: Each requested page is an alert, but a template at its cap pages once
+    interval: 1m
+    input_series:
+      - {series: 'quorate_committee_size{instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r0"}', values: '0+0x40'}
+      - {series: 'quorate_works{word="full",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="symptom",subject="failing@dag/a",severity="page",instance="r0"}', values: '1+0x4 stale'}
+      - {series: 'quorate_problem{kind="symptom",subject="failing",severity="page",instance="r0"}', values: '_x5 9+0x35'}
+      - {series: 'quorate_problem{kind="pause_cap",subject="failing",severity="page",instance="r0"}', values: '_x5 1+0x35'}
+    alert_rule_test:
+      - alertname: QuorateSymptom
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: page, policy: failing@dag/a}
+            exp_annotations:
+              summary: "Policy failing@dag/a has its symptom and asks for a person: run `quorate why failing@dag/a`"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratesymptom
+      - {alertname: QuoratePauseCap, eval_time: 2m, exp_alerts: []}
+      - {alertname: QuorateSymptom, eval_time: 10m, exp_alerts: []}
+      - alertname: QuoratePauseCap
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: page, policy: failing}
+            exp_annotations:
+              summary: "Template failing has paused as many targets as it may: look for a common cause"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratepausecap
+
   - name: A finding without an action fires the alert if most replicas report it, and the runbook link uses the configured base
     interval: 1m
     external_labels: {runbook_base: "https://wiki.example/quorate"}

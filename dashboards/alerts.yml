@@ -264,8 +264,28 @@ groups:
           summary: "Template {{ $labels.policy }} has halted for all its targets"
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratepolicyhalted'
 
-      # A policy without an action makes no plan, so this alert is the only way in which its finding reaches a person. The policy's own `for`
-      # has already filtered out brief symptoms. A template is one alert, however many of its targets have the symptom.
+      # Each instance of a template is an alert of its own, unless the template is at its cap on paused targets.
+      - alert: QuorateSymptom
+        expr: |
+          max by (policy) (label_replace(quorate:paging{kind="symptom"}, "policy", "$1", "subject", "(.*)"))
+          unless on () quorate:stopped
+          unless on (policy) max by (policy) (label_replace(quorate:paging{kind="pause_cap"}, "policy", "$1", "subject", "(.*)"))
+        labels:
+          severity: page
+        annotations:
+          summary: "Policy {{ $labels.policy }} has its symptom and asks for a person: run `quorate why {{ $labels.policy }}`"
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratesymptom'
+
+      - alert: QuoratePauseCap
+        expr: max by (policy) (label_replace(quorate:paging{kind="pause_cap"}, "policy", "$1", "subject", "(.*)"))
+        labels:
+          severity: page
+        annotations:
+          summary: "Template {{ $labels.policy }} has paused as many targets as it may: look for a common cause"
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratepausecap'
+
+      # A policy without an action makes no plan, so only this alert brings its finding to a person, unless it pages or is a witness.
+      # Its own `for` has already filtered out brief symptoms. A template is one alert, however many of its targets have the symptom.
       - alert: QuorateFindingWithoutAction
         expr: floor(quantile by (policy) (0.5, quorate_findings_without_action)) > 0
         labels:

@@ -182,7 +182,7 @@ def failing(run) -> list:
 def killed(run) -> list:
     """A task is killed in every run, as when it runs out of memory.
 
-    Its process exports no `ti.finish`. The scheduler reports the failed runs, and the shipped fleet.toml pauses the DAG.
+    Its process exports no `ti.finish`. The scheduler reports the failed runs, and a policy pauses the DAG.
     """
     dag, target = "/api/v2/dags/out_of_memory", "airflow/dag/out_of_memory"
     agent = run.start_agent(target, "--airflow-dag", "out_of_memory")

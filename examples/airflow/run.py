@@ -51,7 +51,7 @@ class Run:
         ready = self.cluster / "ready.json"
         self.cluster.mkdir(parents=True)
         policy = self.folder / "run/policy.toml"
-        files = (HERE / "policy.toml", HERE.parent / "policies/races.toml", HERE.parent / "policies/fleet.toml")
+        files = (HERE / "policy.toml", HERE.parent / "policies/races.toml")
         policy.write_text("".join(file.read_text() for file in files))
         base_port = next(port for port in range(12_000, 32_000, 16)
                          if not any(listens(port + place) for place in range(9)))

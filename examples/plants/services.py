@@ -46,7 +46,7 @@ class FailingDag:
         return fails
 
     def samples(self):
-        return [("airflow.dagrun.duration.failed", "counter", self.failed, {"dag_id": "nightly_load"})]
+        return [("airflow.dagrun.duration.failed", "counter", self.failed, {"dag_id": "nightly_load", "run_type": "scheduled"})]
 
 
 class SilentEngine:
@@ -127,7 +127,7 @@ def main():
         worker_ms += 1000 * sum(state.get("slots", 0) for state in before.values())
         second, before = second + 1, desired
         samples = [
-            {"source": "engine", "name": name, "kind": kind, "value": value, "attributes": attributes}
+            {"source": "airflow" if name.startswith("airflow.") else "engine", "name": name, "kind": kind, "value": value, "attributes": attributes}
             for name, kind, value, attributes in (plant.samples() if second % MINUTE == 0 else [])
         ]
         account = {"violation_minutes": len(bad), "worker_ms": worker_ms}

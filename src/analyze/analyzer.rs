@@ -24,12 +24,12 @@ use crate::{
 use quorate_documents::{
     finding::{Certainty, Finding, Interval, Symptom},
     genesis::Genesis,
-    policy::{Condition, Fallback, Policy, Statistic},
+    policy::{Condition, Fallback, Policy, Statistic, ThresholdSide},
     reading::IndicatorReading,
     rules::Rules,
 };
 use quorate_knowledge::{log::change::MergedWindow, windows::snapshot::Finality};
-use quorate_types::{Millis, TargetId, UnixMillis, WindowIndex};
+use quorate_types::{Millis, Quantity, TargetId, UnixMillis, WindowIndex};
 
 /// The state of all policies' detectors. It is part of the replicated state, so replicas that processed the
 /// same closed windows have the same canonical bytes.
@@ -231,6 +231,13 @@ impl Analyzer {
         (!progress.is_reported && progress.hold > Millis::ZERO).then_some((progress.started, progress.hold))
     }
 
+    /// Returns the start of the symptom of the policy at `index`, if it has been reported and has not ended.
+    #[must_use]
+    pub fn symptom_start(&self, index: usize) -> Option<UnixMillis> {
+        let progress = self.policies.get(index)?.detector.progress(self.window)?;
+        progress.is_reported.then_some(progress.started)
+    }
+
     /// Returns the policies whose symptom has been reported and has not ended.
     pub fn policies_with_symptom(&self) -> impl Iterator<Item = &str> {
         let is_reported =
@@ -388,6 +395,12 @@ impl PolicyAnalyzer {
             Condition::Threshold { side, enter, leave, hold } => {
                 ConditionDetector::Threshold(ThresholdDetector::new(*side, *enter, *leave, *hold))
             }
+            // The fold turns the policy's reading into the count (FOLD-R11).
+            Condition::Failing(failing) => {
+                let (side, enter) = (ThresholdSide::Above, failing.threshold());
+                let leave = enter.minus(Quantity::ONE);
+                ConditionDetector::Threshold(ThresholdDetector::new(side, enter, leave, Millis::ZERO))
+            }
             Condition::Absence { after_milli_intervals }
             | Condition::Inactivity { after_milli_intervals } => {
                 ConditionDetector::Absence(AbsenceDetector::new(*after_milli_intervals))
@@ -429,6 +442,7 @@ impl PolicyAnalyzer {
                 | Condition::Goal(_)
                 | Condition::Brake { .. }
                 | Condition::Detection { .. }
+                | Condition::Failing(_)
                 | Condition::Expression { .. },
             )
             | (
@@ -607,9 +621,9 @@ impl ConditionDetector {
         let is_missing =
             |index: usize| matches!(sight.reading(index), IndicatorReading::NoSamples { since: Some(_), .. });
         match self {
-            Self::Threshold(_) | Self::Capacity(_) | Self::Scaling(_) | Self::Brake { .. } => {
-                (0..=further).any(is_missing)
-            }
+            // A count of failures needs no samples of successes.
+            Self::Threshold(_) => is_missing(0),
+            Self::Capacity(_) | Self::Scaling(_) | Self::Brake { .. } => (0..=further).any(is_missing),
             // Having no samples is normal for the event count, so check only the other series.
             Self::Detection(detection) if detection.counts_events() => (1..=further).any(is_missing),
             Self::Detection(_) => (0..=further).any(is_missing),

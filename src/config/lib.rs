@@ -31,7 +31,7 @@ pub use on_call::OnCallSettings;
 pub use policy_diff::{DifferenceKind, PolicyDiff, PolicyDiffEntry};
 pub use policy_file::{
     DiscoveredState, DiscoveryProposal, EngineListing, GenesisDefaults, IncompleteTarget, MetricLabel,
-    PolicyFile,
+    PolicyFile, warnings_under_rules,
 };
 pub use policy_text::{attribute_text, policy_text};
 pub use replica::{DatabaseUrl, ReplicaConfig, ReplicaFlags};

@@ -12,12 +12,13 @@ use std::{
 };
 use toml::Spanned;
 
-use self::action::check_then_clause;
+use self::action::{KnownTargets, check_then_clause};
+pub use self::advice::warnings_under_rules;
 use self::expression::ParsedCondition;
 use self::pattern::FilePattern;
 pub use self::proposal::{DiscoveredState, DiscoveryProposal, EngineListing};
 use self::target::FileTarget;
-use self::text::{CycleText, ForEachText, PolicyFileText, PolicyText, SeriesText, WhenText};
+use self::text::{CycleText, ForEachText, PolicyFileText, PolicyText, RelayText, SeriesText, WhenText};
 pub(crate) use self::{calendar::DAY_NAMES, each::ROW_KEYS};
 use crate::values::{Decimal, SilenceLimit};
 pub use quorate_documents::pattern::MetricLabel;
@@ -29,7 +30,7 @@ use quorate_documents::{
     governance::Governance,
     pattern::{Pattern, display_name},
     plan::DecimalValue,
-    policy::{Condition, ForEach, Indicator, Policy, Selector, ThresholdSide},
+    policy::{Condition, ForEach, IfWorse, Indicator, Policy, Selector, ThresholdSide},
     rules::Rules,
 };
 use quorate_plan::{WitnessError, check_witness_independence};
@@ -53,6 +54,8 @@ pub struct PolicyFile {
     rules_1_parameters: Box<Parameters>,
     targets: Vec<FileTarget>,
     patterns: Vec<FilePattern>,
+    /// The policies that keep added capacity only because rules 4 make that the default.
+    keep_by_default: BTreeSet<String>,
 }
 
 /// Which optional tables a file has. A running cluster keeps its settings for the others.
@@ -168,12 +171,19 @@ impl PolicyFile {
     /// and which are in shadow mode and why.
     pub fn policy_notes(&self) -> impl Iterator<Item = String> {
         let declared = self.outline.declared_policies();
+        let witnesses = declared
+            .iter()
+            .filter_map(|policy| policy.action.as_ref())
+            .flat_map(|action| action.witnesses.clone());
+        let needs_no_action =
+            BTreeSet::from_iter(witnesses.chain(self.outline.governance.pages.iter().cloned()));
         self.outline.declarations().filter_map(move |(policy, indices)| match &policy.action {
             None if matches!(policy.condition, Condition::Conservation { .. }) => None,
+            None if needs_no_action.contains(&policy.name) => None,
             Some(_) if matches!(policy.condition, Condition::Brake { .. }) => None,
             None => Some(format!("policy {} has no action: it only raises findings", policy.name)),
             Some(action) => match self.check_required_witnesses(indices) {
-                Ok(()) => advice::policy_action_note(policy, action, &declared),
+                Ok(()) => advice::policy_action_note(policy, action, &self.outline, &declared),
                 Err(why) => Some(format!(
                     "policy {} has medium or high risk and stays in shadow mode: {why}",
                     policy.name
@@ -182,8 +192,8 @@ impl PolicyFile {
         })
     }
 
-    /// Returns a warning for each policy that works against the policy that sizes the same pool, or against
-    /// the setting `ha_labels`, and for each goal whose series may cover different jobs.
+    /// Returns a warning for each policy that works against another one or against the setting `ha_labels`, for each
+    /// goal whose series may cover different jobs, and for each calendar that rarely means what it says.
     #[must_use]
     pub fn conflict_warnings(&self) -> Vec<String> {
         let declared = self.outline.declared_policies();
@@ -192,6 +202,8 @@ impl PolicyFile {
         rivals
             .chain(declared.iter().filter_map(|policy| advice::dropped_label_warning(policy, labels)))
             .chain(declared.iter().filter_map(advice::wider_series_warning))
+            .chain(opposition::opposition_warnings(&self.outline))
+            .chain(calendar::calendar_warnings(&self.outline.governance.calendars))
             .collect()
     }
 
@@ -231,7 +243,7 @@ impl PolicyFile {
             Ok(Pattern { owner, agent, ..pattern.outline.clone() })
         });
         let rules = self.rules.unwrap_or(completion.rules);
-        Ok(Genesis {
+        let genesis = Genesis {
             rules,
             parameters: if rules.has_fixed_default_grace() {
                 *self.parameters()
@@ -244,7 +256,18 @@ impl PolicyFile {
                 ..self.outline.governance.clone()
             },
             ..Genesis::clone(&self.outline)
-        })
+        };
+        Ok(if rules.keeps_added_capacity() { genesis } else { self.with_earlier_defaults(genesis) })
+    }
+
+    /// Gives the policies the default of `if_worse` that rules 1 to 3 have.
+    fn with_earlier_defaults(&self, genesis: Genesis) -> Genesis {
+        let mut policies = genesis.declared_policies();
+        let defaulted = policies.iter_mut().filter(|policy| self.keep_by_default.contains(&policy.name));
+        for action in defaulted.filter_map(|policy| policy.action.as_mut()) {
+            action.controls.if_worse = IfWorse::Rollback;
+        }
+        genesis.with_policies(&policies).expect("`if_worse` does not change the set of instances")
     }
 }
 
@@ -271,6 +294,8 @@ impl PolicyFileText {
         let sources = trust::check_sources(self.source.unwrap_or_default(), source)?;
         let mut names = BTreeMap::new();
         let mut witnesses = Vec::new();
+        let mut keep_by_default = BTreeSet::new();
+        let known = KnownTargets { rows: &targets, patterns: &governance.patterns };
         let (mut policies, mut step_offsets) = (Vec::new(), Vec::new());
         for policy in self.policy {
             let whole = policy.span();
@@ -282,7 +307,14 @@ impl PolicyFileText {
             }
             let witness = policy.then.as_ref().and_then(|then| then.get_ref().witness.as_ref());
             witnesses.extend(witness.map(|witness| (policies.len(), witness.span())));
-            let (policy, steps) = policy.into_policy(whole, &targets, &parameters, source)?;
+            let is_default = policy.then.as_ref().is_some_and(|then| then.get_ref().if_worse.is_none());
+            let (mut policy, steps) = policy.into_policy(whole, known, &parameters, source)?;
+            if is_default
+                && rules.unwrap_or(Rules::NEWEST).keeps_added_capacity()
+                && known.keep_added_capacity(&mut policy)
+            {
+                keep_by_default.insert(policy.name.clone());
+            }
             let brakes = policy.brake_policies();
             policies.push(policy);
             step_offsets.push(steps);
@@ -305,27 +337,16 @@ impl PolicyFileText {
         let any_key = placeholder_key();
         let completed = targets.iter().map(|target| target.to_target("owner".to_owned(), any_key)).collect();
         let relays = trust::sorted_relays(self.relay.as_deref().unwrap_or_default());
-        let locate = |error: GenesisError| {
-            let span = if let GenesisError::Instances { name, .. } = &error {
-                names.get(name).cloned()
-            } else if let GenesisError::Relay { name, .. } = &error {
-                let mut names = self.relay.iter().flatten().map(|relay| &relay.name);
-                names.rfind(|written| name == written.get_ref()).map(Spanned::span)
-            } else if let GenesisError::Governance(error) = &error {
-                locations.find(error)
-            } else {
-                None
+        let locate =
+            |error: GenesisError| match locate_error(&error, &names, self.relay.as_deref(), &locations) {
+                Some(span) => source.error(span, error.to_string()),
+                None => ConfigError::for_whole_file(source.file, error.to_string()),
             };
-            span.map_or_else(
-                || ConfigError::for_whole_file(source.file, error.to_string()),
-                |span| source.error(span, error.to_string()),
-            )
-        };
         let plain = Genesis::new(rules.unwrap_or(Rules::NEWEST), parameters, completed, sources);
         let outline =
             Box::new(Genesis { relays, governance, ..plain }.with_policies(&policies).map_err(locate)?);
         outline.check().map_err(locate)?;
-        Ok(PolicyFile { rules, outline, mentions, rules_1_parameters, targets, patterns })
+        Ok(PolicyFile { rules, outline, mentions, rules_1_parameters, targets, patterns, keep_by_default })
     }
 }
 
@@ -405,7 +426,7 @@ impl PolicyText {
     fn into_policy(
         mut self,
         whole: Range<usize>,
-        targets: &[FileTarget],
+        targets: KnownTargets<'_>,
         parameters: &Parameters,
         source: ConfigText<'_>,
     ) -> Result<(Policy, Vec<usize>), ConfigError> {
@@ -415,7 +436,7 @@ impl PolicyText {
         let over = self.when.get_ref().period();
         if let Some(brake) = self.when.get_ref().goal.as_ref().and_then(|goal| goal.get_ref().brake.as_ref())
         {
-            scaling::check_brake(brake, targets, source)?;
+            scaling::check_brake(brake, targets.rows, source)?;
         }
         let ParsedCondition { indicator, condition, offsets } = self.check_condition(whole, source)?;
         let mut policy =
@@ -461,38 +482,7 @@ impl PolicyText {
             let (indicator, condition) = schedule.to_condition();
             return Ok(ParsedCondition { indicator, condition, offsets: Vec::new() });
         }
-        let Some(expression) = &when.expr else {
-            if let Some(name) = self.inputs.keys().next() {
-                let message = "`inputs` can only be used with an expression: `when = { expr = \"...\" }`";
-                return Err(source.error(name.span(), message));
-            }
-            let mut when = self.when;
-            if let Some(goal) = when.get_mut().goal.take_if(|_| self.series.is_none()) {
-                if self.statistic.is_some() || self.combine.is_some() {
-                    return Err(
-                        source.error(whole, "a goal without `series` takes no `statistic` or `combine`")
-                    );
-                }
-                let goal = Box::new(scaling::check_goal(goal, when.get_ref(), false, source)?);
-                let indicator = goal.backlog.clone();
-                return Ok(ParsedCondition {
-                    indicator,
-                    condition: Condition::Goal(goal),
-                    offsets: Vec::new(),
-                });
-            }
-            let missing = |key| source.error(whole.clone(), format!("missing field `{key}`"));
-            let indicator = Indicator {
-                selector: check_series(self.series.ok_or_else(|| missing("series"))?, source)?,
-                statistic: self.statistic.ok_or_else(|| missing("statistic"))?,
-                combine: self.combine.unwrap_or_default(),
-            };
-            return Ok(ParsedCondition {
-                indicator,
-                condition: check_when_clause(when, source)?,
-                offsets: Vec::new(),
-            });
-        };
+        let Some(expression) = &when.expr else { return self.check_series_condition(whole, source) };
         if when.has_non_detector_condition() || when.has_detector() {
             let message = "`expr` can only be combined with `for`";
             return Err(source.error(expression.span(), message));
@@ -504,6 +494,56 @@ impl PolicyText {
         }
         let hold = when.hold.as_ref().map_or(Millis::ZERO, |hold| hold.get_ref().0);
         expression::check_expression(expression, self.inputs, hold, source)
+    }
+
+    /// Validates a condition that is neither a calendar nor an expression.
+    fn check_series_condition(
+        self,
+        whole: Range<usize>,
+        source: ConfigText<'_>,
+    ) -> Result<ParsedCondition, ConfigError> {
+        if let Some(name) = self.inputs.keys().next() {
+            let message = "`inputs` can only be used with an expression: `when = { expr = \"...\" }`";
+            return Err(source.error(name.span(), message));
+        }
+        let mut when = self.when;
+        if let Some(failing) = when.get_mut().failing.take() {
+            let has_series = self.series.is_some() || self.statistic.is_some() || self.combine.is_some();
+            return failing::check_failing(failing, when.get_ref(), has_series, source);
+        }
+        if let Some(goal) = when.get_mut().goal.take_if(|_| self.series.is_none()) {
+            if self.statistic.is_some() || self.combine.is_some() {
+                return Err(source.error(whole, "a goal without `series` takes no `statistic` or `combine`"));
+            }
+            let goal = Box::new(scaling::check_goal(goal, when.get_ref(), false, source)?);
+            let indicator = goal.backlog.clone();
+            return Ok(ParsedCondition { indicator, condition: Condition::Goal(goal), offsets: Vec::new() });
+        }
+        let missing = |key| source.error(whole.clone(), format!("missing field `{key}`"));
+        let indicator = Indicator {
+            selector: check_series(self.series.ok_or_else(|| missing("series"))?, source)?,
+            statistic: self.statistic.ok_or_else(|| missing("statistic"))?,
+            combine: self.combine.unwrap_or_default(),
+        };
+        Ok(ParsedCondition { indicator, condition: check_when_clause(when, source)?, offsets: Vec::new() })
+    }
+}
+
+/// Returns the place in the file to which an error refers. `names` has the places of the policies' names.
+fn locate_error(
+    error: &GenesisError,
+    names: &BTreeMap<String, Range<usize>>,
+    relays: Option<&[RelayText]>,
+    locations: &governance::NameLocations,
+) -> Option<Range<usize>> {
+    if let GenesisError::Instances { name, .. } = error {
+        names.get(name).cloned()
+    } else if let GenesisError::Relay { name, .. } = error {
+        relays?.iter().map(|relay| &relay.name).rfind(|written| name == written.get_ref()).map(Spanned::span)
+    } else if let GenesisError::Governance(error) = error {
+        locations.find(error)
+    } else {
+        None
     }
 }
 
@@ -585,7 +625,7 @@ fn check_when_clause(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<
             });
         }
         (_, _, _, _) => {
-            let message = "a condition needs exactly one of `above`, `below`, `absent`, `inactive`, `goal`, `capacity`, \
+            let message = "a condition needs exactly one of `above`, `below`, `absent`, `inactive`, `failing`, `goal`, `capacity`, \
                  `unusual`, `burns`, `reaches`, `stalls_while`, `expr`, `during` and `outside`";
             return Err(source.error(whole, message));
         }
@@ -660,9 +700,11 @@ mod defaults;
 mod detection;
 mod each;
 mod expression;
+mod failing;
 mod fallback;
 mod governance;
 mod limit;
+mod opposition;
 mod pattern;
 mod proposal;
 mod scaling;

@@ -11,14 +11,14 @@ use crate::{
 };
 use quorate_documents::{
     genesis::Genesis,
-    governance::{Governance, ProposalSettings},
+    governance::{CalendarBound, Governance, ProposalSettings},
     observation::AttributeValue,
     pattern::{Pattern, PoolLimits, SizeLimit},
     policy::{
         ActionKind, Approvals, BoundSource, Brake, CapacityModelSpec, Condition, DetectorSpec,
-        DirectionState, Fallback, Goal, IfWorse, Indicator, OwnersApproval, Policy, PolicyAction,
-        PolicyControls, PolicyMode, Selector, SuccessCriterion, Target, TargetKind, TargetLabels,
-        ThresholdSide, TunableDetector,
+        DirectionState, Fallback, Goal, IfWorse, Indicator, LabelFilter, OwnersApproval, Policy,
+        PolicyAction, PolicyControls, PolicyMode, Risk, Selector, SuccessCriterion, Target, TargetKind,
+        TargetLabels, ThresholdSide, TunableDetector,
     },
 };
 use quorate_types::{Digest, Millis, Quantity, format_duration};
@@ -86,7 +86,11 @@ fn render_with_targets(genesis: &Genesis, put_tables: impl Fn(&mut PolicyTextWri
     {
         let action = genesis.policies[indices].first().unwrap_or(policy).action.as_ref();
         let target = action.and_then(|action| genesis.target(&action.target));
-        write_policy(&mut lines, policy, target.map(|target| &target.kind));
+        write_policy(&mut lines, policy, target.map(|target| &target.kind), genesis);
+        lines.write_key(
+            "max_paused",
+            genesis.governance.pause_caps.get(&policy.name).copied().map(format_thousandths),
+        );
         if let Some(schedule) = genesis.governance.schedules.get(&policy.name) {
             lines.write_key(schedule.keyword(), &schedule.calendar);
         }
@@ -279,11 +283,12 @@ fn format_selector_keys(Selector { source, name, attributes }: &Selector) -> Str
     format!("{source}name = {}, attributes = {{ {} }}", format_toml_value(name), attributes.join(", "))
 }
 
-fn write_policy(lines: &mut PolicyTextWriter, policy: &Policy, kind: Option<&TargetKind>) {
+fn write_policy(lines: &mut PolicyTextWriter, policy: &Policy, kind: Option<&TargetKind>, genesis: &Genesis) {
     let Policy { name, indicator, condition, action, for_each, over } = policy;
     let is_check = matches!(condition, Condition::Conservation { .. });
     lines.write_line(if is_check { "\n[[conservation]]" } else { "\n[[policy]]" });
     lines.write_key("name", name);
+    lines.write_key("page", genesis.governance.pages.contains(name).then_some(true));
     if let Some(each) = for_each {
         lines.write_line(format_args!(
             "for_each = {{ target = {}, except = {} }}",
@@ -292,7 +297,7 @@ fn write_policy(lines: &mut PolicyTextWriter, policy: &Policy, kind: Option<&Tar
         ));
     }
     let schedule = policy.calendar_condition();
-    let names_its_series = matches!(condition, Condition::Expression { .. })
+    let names_its_series = matches!(condition, Condition::Expression { .. } | Condition::Failing(_))
         || matches!(condition, Condition::Goal(goal) if !goal.counts_arrivals);
     if !is_check && schedule.is_none() && !names_its_series {
         lines.write_line(format_args!("series = {}", format_selector(&indicator.selector)));
@@ -310,7 +315,17 @@ fn write_policy(lines: &mut PolicyTextWriter, policy: &Policy, kind: Option<&Tar
     if let Some(action) = action {
         lines.write_line("[policy.then]");
         lines.write_key("target", (!policy.acts_on_each_target()).then_some(&action.target));
-        write_action(lines, action, kind);
+        let bound = policy
+            .calendar_bound()
+            .filter(|_| genesis.rules.calendars_set_bounds() && action.risk == Risk::Low);
+        write_action(lines, action, kind, bound);
+        // Under rules 4, the default depends on the action and on its targets.
+        let may_add = matches!(action.change, ActionKind::AddSlots(1..) | ActionKind::SetSlots(_));
+        let may_keep = genesis.rules.keeps_added_capacity() && may_add && policy.evaluates_plan_effects();
+        lines.write_key(
+            "if_worse",
+            (may_keep && action.controls.if_worse == IfWorse::Rollback).then_some(IfWorse::Rollback),
+        );
     }
 }
 
@@ -366,6 +381,18 @@ fn write_condition(
         }
         Condition::Capacity(capacity) => write_capacity_model(lines, capacity),
         Condition::Goal(goal) => write_goal(lines, goal),
+        Condition::Failing(failing) => {
+            lines.write_line("[policy.when.failing]");
+            lines.write_key("times", failing.times);
+            lines.write_line(format_args!(
+                "failures = {}",
+                format_counter(indicator, &failing.failure_filter)
+            ));
+            lines.write_line(format_args!(
+                "successes = {}",
+                format_counter(&failing.successes, &failing.success_filter)
+            ));
+        }
         Condition::Brake { .. } => {}
         Condition::Detection { detection, hold } => {
             let hold = if *hold == Millis::ZERO {
@@ -376,6 +403,19 @@ fn write_condition(
             lines.write_line(format_args!("when = {{ {}{hold} }}", format_detector(detection)));
         }
     }
+}
+
+fn format_counter(counter: &Indicator, filter: &LabelFilter) -> String {
+    let mut keys = vec![format_selector_keys(&counter.selector)];
+    for (key, labels) in [("only", &filter.only), ("except", &filter.except)] {
+        let pairs = labels
+            .iter()
+            .map(|(label, values)| format!("{} = {}", format_toml_value(label), format_toml_value(values)));
+        keys.extend(
+            (!labels.is_empty()).then(|| format!("{key} = {{ {} }}", Vec::from_iter(pairs).join(", "))),
+        );
+    }
+    format!("{{ {} }}", keys.join(", "))
 }
 
 fn format_detector(detection: &DetectorSpec) -> String {
@@ -446,14 +486,28 @@ fn format_thousandths(milli: u32) -> String {
     Quantity::from_nanos(i128::from(milli) * 1_000_000).to_string()
 }
 
-fn write_action(lines: &mut PolicyTextWriter, action: &PolicyAction, kind: Option<&TargetKind>) {
-    lines.write_line(change_text(action.change, kind));
+fn write_action(
+    lines: &mut PolicyTextWriter,
+    action: &PolicyAction,
+    kind: Option<&TargetKind>,
+    bound: Option<CalendarBound>,
+) {
+    let mut controls = action.controls;
+    match bound {
+        Some(CalendarBound::Min(min)) => lines.write_key("min", min),
+        Some(CalendarBound::Max(max)) => lines.write_key("max", max),
+        None => lines.write_line(change_text(action.change, kind)),
+    }
+    if bound.is_some() {
+        controls.up.way = DirectionState::Open;
+        controls.down.way = DirectionState::Open;
+    }
     lines.write_key("cooldown", format_duration(action.cooldown));
     lines.write_key("expiry", format_duration(action.expiry));
     lines.write_key("risk", action.risk);
     lines.write_key("on_stale", action.on_stale);
     lines.write_key("verify_within", format_duration(action.verify_within));
-    write_controls(lines, &action.controls, kind);
+    write_controls(lines, &controls, kind);
     if !action.witnesses.is_empty() {
         let witnesses: Vec<String> = action.witnesses.iter().map(format_toml_value).collect();
         lines.write_line(format_args!("witness = [{}]", witnesses.join(", ")));

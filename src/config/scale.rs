@@ -95,7 +95,10 @@ pub fn scale_genesis(genesis: &Genesis, speed: ReplaySpeed) -> Genesis {
             | Condition::Expression { hold: span, .. } => {
                 *span = speed.scale_duration(*span);
             }
-            Condition::Absence { .. } | Condition::Inactivity { .. } | Condition::Brake { .. } => {}
+            Condition::Absence { .. }
+            | Condition::Inactivity { .. }
+            | Condition::Brake { .. }
+            | Condition::Failing(_) => {}
             Condition::Goal(goal) => {
                 (goal.wait, goal.startup) =
                     (speed.scale_duration(goal.wait), speed.scale_duration(goal.startup));

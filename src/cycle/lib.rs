@@ -493,6 +493,12 @@ impl Cycle {
         self.analyzer.pending_symptom(index)
     }
 
+    /// See [`Analyzer::symptom_start`].
+    #[must_use]
+    pub fn symptom_start(&self, index: usize) -> Option<UnixMillis> {
+        self.analyzer.symptom_start(index)
+    }
+
     /// See [`Analyzer::policies_with_symptom`].
     pub fn policies_with_symptom(&self) -> impl Iterator<Item = &str> {
         self.analyzer.policies_with_symptom()

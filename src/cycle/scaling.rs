@@ -26,6 +26,7 @@ impl Cycle {
         let need = self.analyzer.required_size(index, self.state.now()?)?;
         let target = genesis.target(acting_target(genesis.policies.get(index)?, genesis)?)?;
         let TargetKind::Pool { max, .. } = target.kind else { return None };
+        let max = max.min(self.state.size_bounds(&target.id).max);
         (need > max).then_some((need, max))
     }
 

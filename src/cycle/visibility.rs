@@ -145,6 +145,7 @@ pub fn undecided_reason(policy: &Policy, reading: IndicatorReading) -> Option<Un
         | Condition::Expression { .. } => {
             value.is_unbounded() && policy.indicator.statistic.quantile().is_none()
         }
+        Condition::Failing(_) => straddles_threshold(policy, value),
         Condition::Absence { .. } | Condition::Inactivity { .. } | Condition::Conservation { .. } => false,
     };
     is_too_wide.then_some(UndecidedReason::Range(value))
@@ -153,6 +154,9 @@ pub fn undecided_reason(policy: &Policy, reading: IndicatorReading) -> Option<Un
 /// Returns whether some values in the range meet the policy's threshold and others do not.
 #[must_use]
 pub fn straddles_threshold(policy: &Policy, value: Interval) -> bool {
+    if let Condition::Failing(failing) = &policy.condition {
+        return value.low < failing.threshold() && failing.threshold() <= value.high;
+    }
     let Condition::Threshold { side, enter, .. } = policy.condition else { return false };
     match side {
         // A histogram bucket that ends at the threshold lies on one side of it.

@@ -3,6 +3,7 @@
 //!
 //! They are signed and changed together with the policies.
 
+mod bounds;
 mod calendar;
 mod encoding;
 mod proposer;
@@ -11,6 +12,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::{
+    bounds::{CalendarBound, SizeBounds},
     calendar::{Calendar, MINUTES_PER_DAY, WeeklyPeriod, ZoneOffsets},
     proposer::{ChangeKind, Proposer},
 };
@@ -19,8 +21,8 @@ use crate::{
     pattern::Pattern,
     policy::goal::goal_of_engaging_policy,
     policy::{
-        Condition, Indicator, Policy, PolicyMode, Selector, SeriesAggregation, Statistic, Target, TargetKind,
-        ThresholdSide, matches_glob, split_instance_name,
+        ActionKind, Condition, Indicator, Policy, PolicyMode, Selector, SeriesAggregation, Statistic, Target,
+        TargetKind, ThresholdSide, matches_glob, split_instance_name,
     },
     rules::Rules,
 };
@@ -41,6 +43,11 @@ const MAX_PROPOSERS: usize = 64;
 /// The maximum of every duration in [`ProposalSettings`].
 const MAX_DURATION: Millis = Millis::from_secs(31 * 86_400);
 
+/// The share of its targets that a template holds paused at most, in thousandths, unless it states another.
+const DEFAULT_PAUSE_CAP_MILLI: usize = 100;
+/// The least that this default allows. One or two failing targets need not have a common cause.
+const MIN_DEFAULT_PAUSE_CAP: usize = 3;
+
 /// The calendars, the proposers and the settings for proposals.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Governance {
@@ -55,6 +62,10 @@ pub struct Governance {
     pub ha_labels: BTreeSet<String>,
     /// The patterns whose members become targets, sorted by name (since rules version 4).
     pub patterns: Vec<Pattern>,
+    /// The declared names of the policies that page while their symptom lasts (since rules version 4).
+    pub pages: BTreeSet<String>,
+    /// The share of its targets that a template may hold paused, in thousandths, if it states one (since rules version 4).
+    pub pause_caps: BTreeMap<String, u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -117,6 +128,16 @@ impl std::fmt::Display for Schedule {
 }
 
 impl Policy {
+    /// Returns whether the policy is a template that may hold only a share of its targets paused (PLAN-45).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_pause_cap(&self, rules: Rules) -> bool {
+        rules.caps_pauses()
+            && self.acts_on_each_target()
+            && self.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause)
+            && self.calendar_condition().is_none()
+    }
+
     /// Returns the times at which the policy fires, if its condition is a calendar.
     #[must_use]
     pub fn calendar_condition(&self) -> Option<Schedule> {
@@ -171,6 +192,21 @@ impl Governance {
         self.schedules.get(template.or(goal_of_engaging_policy(policy)).unwrap_or(policy))
     }
 
+    /// Returns whether a policy, or the template that it is an instance of, asks for a page.
+    #[must_use]
+    pub fn asks_for_page(&self, policy: &str) -> bool {
+        self.pages.contains(split_instance_name(policy).map_or(policy, |(template, _)| template))
+    }
+
+    /// Returns how many of its `targets` a template may hold paused (PLAN-45).
+    #[must_use]
+    pub fn pause_cap(&self, template: &str, targets: usize) -> usize {
+        match self.pause_caps.get(template) {
+            Some(milli) => (targets * *milli as usize / 1000).max(1),
+            None => (targets * DEFAULT_PAUSE_CAP_MILLI / 1000).max(MIN_DEFAULT_PAUSE_CAP),
+        }
+    }
+
     /// Returns the calendars that can freeze a target, with their names.
     pub fn freezes_for(&self, target: &TargetId) -> impl Iterator<Item = (&String, &Calendar)> {
         self.calendars.iter().filter(|(_, it)| it.freezes.iter().any(|pattern| matches_glob(pattern, target)))
@@ -204,6 +240,12 @@ impl Governance {
     pub fn unsupported_setting(&self, rules: Rules) -> Option<&'static str> {
         if !self.patterns.is_empty() && !rules.has_patterns() {
             return Some("`[[pattern]]` needs rules 4: see docs/upgrade.md");
+        }
+        if !self.pages.is_empty() && !rules.counts_failures_in_a_row() {
+            return Some("`page` needs rules 4: see docs/upgrade.md");
+        }
+        if !self.pause_caps.is_empty() && !rules.caps_pauses() {
+            return Some("`max_paused` needs rules 4: see docs/upgrade.md");
         }
         (!self.ha_labels.is_empty() && !rules.has_ha_labels_setting())
             .then_some("`ha_labels` needs rules 4: see docs/upgrade.md")
@@ -299,6 +341,32 @@ impl Governance {
         };
         if let Some(name) = self.schedules.keys().find(|name| !acts(name)) {
             return Err(error("policy", name, "it has a schedule, but no action".to_owned()));
+        }
+        self.check_pages_and_caps(rules, policies)
+            .map_err(|(name, why)| error("policy", name, why.to_owned()))
+    }
+
+    /// Returns the name of the first policy with an invalid `page` or `max_paused`, and the reason.
+    fn check_pages_and_caps(&self, rules: Rules, policies: &[Policy]) -> Result<(), (&String, &'static str)> {
+        let find = |name: &String| policies.iter().find(|policy| policy.name == *name);
+        let has_symptom = |policy: &Policy| {
+            !policy.recommends()
+                && policy.calendar_condition().is_none()
+                && !matches!(policy.condition, Condition::Conservation { .. })
+        };
+        if let Some(name) = self.pages.iter().find(|name| !find(name).is_some_and(has_symptom)) {
+            return Err((
+                name,
+                "`page` needs a symptom, which a goal, a capacity model or a calendar does not have",
+            ));
+        }
+        for (name, milli) in &self.pause_caps {
+            if !(1..=1000).contains(milli) || !find(name).is_some_and(|policy| policy.has_pause_cap(rules)) {
+                return Err((
+                    name,
+                    "`max_paused` is a fraction, for a policy that pauses each target of its `for_each` because of a symptom",
+                ));
+            }
         }
         Ok(())
     }

@@ -19,9 +19,11 @@ use crate::{
 use quorate_types::{Millis, PublicKey, Quantity, Sensitivity, ShortName, SourceId, TargetId, UnixMillis};
 
 mod encoding;
+mod failing;
 pub(crate) mod goal;
 mod template;
 
+pub use failing::{Failing, LabelFilter};
 pub use goal::{Brake, Goal, JobSeries};
 pub use template::{
     ForEach, TargetLabels, instance_name, matches_glob, notification_name, split_instance_name,
@@ -219,6 +221,8 @@ pub enum Condition {
         /// Whether the condition is that the brake is needed, rather than that it is no longer needed.
         engages: bool,
     },
+    /// There have been several failures since the last success (since rules version 4).
+    Failing(Box<Failing>),
 }
 
 impl Condition {
@@ -238,6 +242,7 @@ impl Condition {
             | Self::Brake { .. }
             | Self::Conservation { .. } => Vec::new(),
             Self::Goal(goal) => goal.further_series().map(|(_, indicator)| indicator).collect(),
+            Self::Failing(failing) => vec![&failing.successes],
             Self::Capacity(capacity) => vec![&capacity.work, &capacity.completions, &capacity.backlog],
             Self::Detection { detection, .. } => detection.extra_indicator().into_iter().collect(),
             Self::Expression { others, .. } => others.iter().collect(),
@@ -642,6 +647,7 @@ impl Policy {
             | Condition::Goal(_)
             | Condition::Brake { .. }
             | Condition::Detection { .. }
+            | Condition::Failing(_)
             | Condition::Expression { .. } => Vec::new(),
         };
         read.chain(added_up).collect()
@@ -663,6 +669,8 @@ impl Policy {
             && !rules.checks_goals()
         {
             Some("a goal's `running` needs rules 4: see docs/upgrade.md, or use `series` and `work`")
+        } else if matches!(self.condition, Condition::Failing(_)) && !rules.counts_failures_in_a_row() {
+            Some("`failing` needs rules 4: see docs/upgrade.md, or use `above` with `over`")
         } else if matches!(self.condition, Condition::Inactivity { .. }) && !rules.has_inactivity_condition()
         {
             Some("`inactive` needs rules 3: see docs/upgrade.md, or use `below = 0` with `over`")
@@ -673,6 +681,23 @@ impl Policy {
         } else {
             None
         }
+    }
+
+    /// Returns whether the policy pauses its target until a person or another policy resumes it (FOLD-E14).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pauses_until_resumed(&self, rules: Rules) -> bool {
+        let pauses = |action: &PolicyAction| {
+            action.change == ActionKind::Pause && action.controls.if_worse != IfWorse::Resume
+        };
+        rules.caps_pauses() && self.action.as_ref().is_some_and(pauses)
+    }
+
+    /// Like [`Self::evaluates_plan_effects`], for a cluster with these rules.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_evaluated_under(&self, rules: Rules) -> bool {
+        self.evaluates_plan_effects() && !self.pauses_until_resumed(rules)
     }
 
     /// Returns whether the policy's plans are evaluated by checking that its symptom ends.
@@ -692,6 +717,8 @@ impl Policy {
             | Condition::Conservation { .. } => false,
             // A detector's baseline adapts to the series, so there is no fixed bound to return to.
             Condition::Detection { .. } => false,
+            // Only a later run can end the symptom, and none may be due.
+            Condition::Failing(_) => false,
         };
         self.action.as_ref().is_some_and(|action| match (action.change, action.controls.judged) {
             // A notification does not end a symptom.

@@ -84,7 +84,7 @@ impl Rules {
             Self::One => 10,
             Self::Two => 17,
             Self::Three => 21,
-            Self::Four => 25,
+            Self::Four => 26,
         }
     }
 
@@ -247,6 +247,9 @@ capabilities! {
     /// period before its absence is reported (ANA-A5).
     absence_is_proven_again since 3;
 
+    /// A policy can count failures since the last success, and can ask for a page (FOLD-R11 to FOLD-R13).
+    counts_failures_in_a_row since 4;
+
     // Targets
 
     /// Agents report their targets' states, and planning respects manual changes (FOLD-S1 to FOLD-S6).
@@ -260,6 +263,13 @@ capabilities! {
     /// If a policy that counts events pauses a target, that plan is never evaluated as having made things
     /// worse. A plan that pauses a target is rolled back only if its policy opts in (FOLD-E11, PLAN-15).
     protects_pauses since 3;
+    /// A pause is not evaluated, and a resume does not undo it. A template holds only a share of its targets paused
+    /// (FOLD-E14, PLAN-45).
+    caps_pauses since 4;
+    /// A policy file keeps added capacity by default, and such a plan halts no template (FOLD-S9).
+    keeps_added_capacity since 4;
+    /// A calendar's `min` or `max` also binds the target's other policies (PLAN-46).
+    calendars_set_bounds since 4;
     /// An approved plan is not replaced until its agent responds or it expires (PLAN-29).
     keeps_approved_plans since 3;
     /// Roots can list API addresses and limit operators, relays have keys, an operator's key can be suspended,

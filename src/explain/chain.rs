@@ -18,7 +18,7 @@ use crate::{
     evaluation::Evaluation,
     explanation::{Explanation, Link, Obstacle, Step, StepState},
     holds,
-    problems::InputActivity,
+    problems::{Fault, InputActivity},
     text::{describe_change, describe_stop_details, escape_line, format_date},
 };
 use quorate_cycle::Cycle;
@@ -128,6 +128,21 @@ pub(crate) fn judge(
     ChainWalk { cycle, evaluation, local, index, policy, steps: Vec::new() }.judge()
 }
 
+/// Returns the pages that policies ask for.
+pub(crate) fn requested_pages(cycle: &Cycle, evaluation: &Evaluation) -> Vec<Fault> {
+    let local = LocalFacts::default();
+    let policies = cycle.state().genesis().policies.iter().enumerate();
+    let walks = policies.map(|(index, policy)| ChainWalk {
+        cycle,
+        evaluation,
+        local,
+        index,
+        policy,
+        steps: Vec::new(),
+    });
+    walks.filter_map(|walk| walk.requested_page()).collect()
+}
+
 /// Returns whether a series that the policy at `index` needs has stopped.
 pub(crate) fn has_stopped_input(
     cycle: &Cycle,
@@ -174,7 +189,11 @@ impl ChainWalk<'_> {
     /// Checks the links between a finding and a plan. Returns `Ok` if the last cycle's reason no longer holds.
     fn check_decision(&mut self) -> Check {
         let Some(action) = &self.policy.action else {
-            let detail = "the policy has no action, so it only reports a finding";
+            let detail = if self.would_page() {
+                "the policy has no action, and pages while its symptom lasts"
+            } else {
+                "the policy has no action, so it only reports a finding"
+            };
             return Err(Obstacle::new(
                 (Link::Mode, StepState::Quiet),
                 "no_action",

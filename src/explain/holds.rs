@@ -24,7 +24,7 @@ pub(crate) const EXTEND_OFFSETS: &str = "run `quorate policy zones FILE`, then `
 pub(crate) fn passed_limit_checks(why: &Hold) -> usize {
     if matches!(why, Hold::PlansPerHour { .. } | Hold::PolicyPlansPerHour { .. }) {
         1
-    } else if matches!(why, Hold::TooManyChanging { .. }) {
+    } else if matches!(why, Hold::TooManyChanging { .. } | Hold::PauseCap { .. }) {
         2
     } else if matches!(
         why,
@@ -54,6 +54,8 @@ pub(crate) const fn verdict(why: &Hold) -> Verdict {
         | Hold::PausedByHand
         | Hold::Proposal { .. }
         | Hold::Frozen { .. }
+        // The cap itself pages, once for all the targets that it holds back.
+        | Hold::PauseCap { .. }
         | Hold::NotScheduled { .. } => Verdict::Held,
         // Stops are read from the current state, so this one has been lifted since the last cycle.
         Hold::Stopped { .. }
@@ -183,6 +185,8 @@ pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Bo
             new(Link::BlastRadius, Waiting, "blast_radius", "too many targets are changing")
                 .next(format!("wait for those changes to be evaluated, or {}", change("`changing_at_once`")))
         }
+        Hold::PauseCap { .. } => new(Link::BlastRadius, Blocked, "pause_cap", "too many targets are paused")
+            .next("look for a common cause, then resume the paused targets in the engine"),
         Hold::Halted { .. } => new(Link::BlastRadius, Blocked, "halted", "it is halted for all its targets"),
         Hold::Contradicted { .. } => {
             new(Link::Target, Blocked, "contradicted", "the metrics contradict the target's state")

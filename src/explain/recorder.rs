@@ -124,6 +124,11 @@ impl DecisionRecorder {
         }
     }
 
+    /// Returns the pages that policies ask for, or `None` if no window has been evaluated for the policies in force.
+    pub(crate) fn requested_pages(&self, cycle: &Cycle) -> Option<Vec<crate::problems::Fault>> {
+        Some(chain::requested_pages(cycle, self.evaluation.as_ref()?))
+    }
+
     pub(crate) fn jobs_of_models_without_a_counter(&self) -> impl Iterator<Item = (&str, JobCounts)> {
         let policies = self.genesis.policies.iter().enumerate();
         let models = policies
@@ -415,6 +420,7 @@ impl DecisionRecorder {
 fn may_lack_samples(policy: &Policy, evaluation: &Evaluation, index: usize) -> bool {
     let is_upper_limit = matches!(policy.condition, Condition::Threshold { side: ThresholdSide::Above, .. });
     policy.over.is_some() && is_upper_limit
+        || matches!(policy.condition, Condition::Failing(_))
         || evaluation.readings(index).next().is_some_and(|reading| {
             matches!(reading, IndicatorReading::NoSamples { since: Some(_), .. } | IndicatorReading::Unknown)
         })

@@ -163,6 +163,9 @@ pub fn describe_symptom(policy: &Policy, finding: &Finding) -> String {
             ThresholdSide::Above => format!("{value} > {leave} after reaching {enter}"),
             ThresholdSide::Below => format!("{value} < {leave} after reaching {enter}"),
         },
+        (Condition::Failing(_), Symptom::Threshold, Some(count)) => {
+            format!("{count} failures since the last success")
+        }
         (Condition::Expression { expression, .. }, Symptom::Expression, _) => {
             format!("{} is true", escape_line(&expression.text()))
         }
@@ -237,6 +240,7 @@ pub fn describe_condition(policy: &Policy) -> String {
                      drain the backlog within {drain}"
             )
         }
+        Condition::Failing(failing) => format!("at least {} failures since the last success", failing.times),
         Condition::Goal(goal) => {
             format!("enough slots for every job to start within {}", format_duration(goal.wait))
         }

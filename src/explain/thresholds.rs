@@ -24,12 +24,17 @@ impl PolicyThresholds {
         let calendar = policy.calendar_condition();
         let bounds = if let Condition::Threshold { enter, leave, .. } = policy.condition {
             Some((enter, leave)).filter(|_| calendar.is_none())
+        } else if let Condition::Failing(failing) = &policy.condition {
+            Some((failing.threshold(), Quantity::ZERO))
         } else {
             None
         };
         let over = policy
             .summed_period()
             .map(|over| format!(", over the last {}", crate::text::format_duration(over)));
+        let over = over.or_else(|| {
+            matches!(policy.condition, Condition::Failing(_)).then(|| ", since the last success".to_owned())
+        });
         let condition = describe_condition(policy);
         Self {
             policy: policy.name.clone(),

@@ -93,7 +93,11 @@ impl EvidenceBundle {
         let (rules, mut reader) = Rules::read(&mut unread).map_err(malformed)?;
         let inputs = BundleInputs::deserialize_reader(&mut reader).map_err(malformed)?;
         let restraints = rules.observes_targets().then(|| PlanningBlockers::deserialize_reader(&mut reader));
-        let restraints = restraints.transpose().map_err(malformed)?.unwrap_or_default();
+        let mut restraints = restraints.transpose().map_err(malformed)?.unwrap_or_default();
+        if rules.caps_pauses() {
+            (restraints.pauses, restraints.minimums) =
+                BorshDeserialize::deserialize_reader(&mut reader).map_err(malformed)?;
+        }
         let findings = Vec::<Finding>::try_from_reader(&mut reader).map_err(malformed)?;
         if rules != inputs.genesis.rules {
             return Err(BundleError::Malformed(format!(

@@ -54,7 +54,7 @@
 //!   stays within both the policy's and the cluster's limit. A plan whose target is the only one changing is
 //!   always allowed. Under rules 4, the limits of the target's other acting policies apply too, and for a proposal
 //!   also those in shadow mode. The members of each pattern are counted separately, and stay within its
-//!   `max_changing`.
+//!   `max_changing`. A template's pause also stays within its cap on paused targets, unless it is a fallback.
 //! - **I26** A plan that is marked as a fallback comes from a policy with a fallback, and moves the target to
 //!   or towards the fallback state. No fallback plan of that policy has reached that state in the last 60
 //!   minutes.
@@ -83,9 +83,9 @@
 //! - **I36** No other proposal holds the target.
 //! - **I37** Except for a rollback, the plan's policy is within its schedule until the plan expires. Except for a
 //!   rollback or a notification, the target is not frozen before then. Such an expiry may cut the approval period
-//!   of I30 short.
+//!   of I30 short. Under rules 4, such a plan also moves no amount past the `min` or `max` of a calendar.
 //! - **I38** A policy that does not scale the pool removes no slots that the pool's capacity model or goal
-//!   recommends, except with a rollback or a fallback.
+//!   recommends, except with a rollback, a fallback or a calendar's `max`.
 
 mod proposals;
 
@@ -417,7 +417,12 @@ pub fn check_with_context(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), V
             takes_back || from_proposer.is_none_or(|it| proposals::is_within_grant(plan, it, snapshot)),
         ),
         (PlanViolation::Held, proposals::is_not_held(plan, snapshot)),
-        (PlanViolation::Calendar, takes_back || proposals::calendars_allow(plan, named, snapshot)),
+        (
+            PlanViolation::Calendar,
+            takes_back
+                || proposals::calendars_allow(plan, named, snapshot)
+                    && (named.is_none() || is_within_size_bounds(plan, snapshot)),
+        ),
         (PlanViolation::NeededByLoad, named.is_none_or(|policy| leaves_needed_slots(plan, policy, snapshot))),
     ];
     let broken: Vec<PlanViolation> =
@@ -732,7 +737,8 @@ fn has_no_planning_blockers(
     target: &Target,
     snapshot: &Snapshot<'_>,
 ) -> bool {
-    let PlanningBlockers { targets, halts, answered, proposals: _, floors: _ } = &snapshot.restraints;
+    let PlanningBlockers { targets, halts, answered, proposals: _, floors: _, pauses: _, minimums: _ } =
+        &snapshot.restraints;
     let is_halted = policy.and_then(|policy| policy.name.split_once('@')).is_some_and(|(template, _)| {
         match target.pattern() {
             Some(pattern) => halts.contains_key(&format!("{template}@{pattern}")),
@@ -894,7 +900,14 @@ fn is_within_blast_radius(
             .and_then(|action| action.controls.changing_milli)
             .is_none_or(|share| fits(counts, share))
     };
+    let pauses = plan.desired == DesiredState::Paused {} && plan.reason != PlanReason::Fallback;
+    let quota =
+        policy.and_then(|policy| policy.name.split_once('@')).filter(|_| pauses).and_then(|(template, _)| {
+            let key = pattern.map_or_else(|| template.to_owned(), |pattern| format!("{template}@{pattern}"));
+            snapshot.restraints.pauses.get(&key)
+        });
     is_within_pattern
+        && quota.is_none_or(|quota| quota.held < quota.cap || quota.held >= quota.targets)
         && fits(all, snapshot.genesis.parameters.changing_milli)
         && policy.is_none_or(is_within_limit_of)
         && others.all(is_within_limit_of)
@@ -945,7 +958,15 @@ fn leaves_needed_slots(plan: &Plan, policy: &Policy, snapshot: &Snapshot<'_>) ->
     taken == 0
         || matches!(plan.reason, PlanReason::Rollback | PlanReason::Fallback)
         || policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Scale)
+        || snapshot.genesis.rules.calendars_set_bounds() && policy.calendar_bound().is_some()
         || plan.desired.numeric_value() >= needed
+}
+
+fn is_within_size_bounds(plan: &Plan, snapshot: &Snapshot<'_>) -> bool {
+    let (added, taken) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
+    let bounds = snapshot.size_bounds(&plan.target);
+    let amount = plan.desired.numeric_value();
+    (added == 0 || amount <= Some(bounds.max)) && (taken == 0 || amount >= Some(bounds.min))
 }
 
 fn is_within_policy_step(plan: &Plan, controls: &PolicyControls) -> bool {

@@ -10,27 +10,54 @@ use crate::{
 };
 use quorate_documents::{
     finding::{Finding, Interval},
+    governance::{CalendarBound, SizeBounds},
     plan::{DesiredState, PlanReason},
-    policy::{ActionKind, DirectionLimits, DirectionState, PolicyAction, TargetKind, notification_name},
+    policy::{
+        ActionKind, DirectionLimits, DirectionState, Policy, PolicyAction, TargetKind, notification_name,
+    },
     rules::Rules,
 };
 use quorate_knowledge::windows::{
     restraints::CapacityFloor,
-    snapshot::{RecentPlan, TargetState},
+    snapshot::{RecentPlan, Snapshot, TargetState},
 };
 use quorate_types::{Quantity, UnixMillis};
 
 /// The inputs from which a policy's change is computed.
 #[derive(Clone, Copy)]
 pub(crate) struct ChangeContext<'a> {
-    pub(crate) now: UnixMillis,
-    pub(crate) rules: Rules,
-    pub(crate) policy: &'a str,
-    pub(crate) target: &'a TargetState,
+    now: UnixMillis,
+    rules: Rules,
+    policy: &'a str,
+    target: &'a TargetState,
     /// The finding that the policy acts on.
-    pub(crate) finding: &'a Finding,
+    finding: &'a Finding,
     /// The size below which this policy may not take the pool (PLAN-41).
-    pub(crate) floor: Option<&'a CapacityFloor>,
+    floor: Option<&'a CapacityFloor>,
+    /// The range that calendars and people leave to the policy (PLAN-46, PLAN-47).
+    bounds: SizeBounds<'a>,
+}
+
+impl<'a> ChangeContext<'a> {
+    pub(crate) fn new(
+        snapshot: &'a Snapshot<'_>,
+        (policy, action): (&'a Policy, &PolicyAction),
+        target: &'a TargetState,
+        (finding, reason): (&'a Finding, PlanReason),
+    ) -> Self {
+        let rules = snapshot.genesis.rules;
+        let mut bounds = snapshot.size_bounds(&action.target);
+        let own = policy.calendar_bound().filter(|_| rules.calendars_set_bounds());
+        // A bound asks for nothing once the target is inside it.
+        match own {
+            Some(CalendarBound::Min(_)) => bounds.min = u32::MAX,
+            Some(CalendarBound::Max(_)) => bounds.max = 0,
+            None => {}
+        }
+        let is_exempt = action.change == ActionKind::Scale || reason == PlanReason::Fallback || own.is_some();
+        let floor = snapshot.restraints.floors.get(&action.target).filter(|_| !is_exempt);
+        Self { now: snapshot.now, rules, policy: &policy.name, target, finding, floor, bounds }
+    }
 }
 
 /// Returns the state to which a policy would change its target, and the limit that reduced the change, if
@@ -224,6 +251,13 @@ fn step_toward_requested(
         start.floor.filter(|_| requested < wanted && wanted == i64::from(amount))
     {
         return Err(HoldReason::NeededByLoad { by: policy.clone() }); // PLAN-41
+    }
+    // PLAN-46, PLAN-47
+    let (min, max) = (min.max(start.bounds.min.min(amount)), max.min(start.bounds.max.max(amount)));
+    let is_confined = wanted < amount.into() && start.bounds.min >= amount.max(1)
+        || wanted > amount.into() && start.bounds.max <= amount;
+    if is_confined {
+        return Err(HoldReason::Noop);
     }
     let (course, direction) = match wanted.cmp(&i64::from(amount)) {
         std::cmp::Ordering::Greater => (ChangeDirection::Up, &controls.up),

@@ -122,6 +122,13 @@
 //!   can meet its precondition. Retries always count.
 //! - **PLAN-44** Under rules 4, a policy's limit in PLAN-22 applies to every plan for its targets. The limit of a
 //!   policy in shadow mode applies to proposals, but not to other policies.
+//! - **PLAN-45** Under rules 4, a template that pauses because of a symptom holds at most a share of its targets paused:
+//!   its `max_paused`, or else a tenth but at least three. Plans that may still be applied count. Fallbacks are exempt.
+//! - **PLAN-46** Under rules 4, a policy with a calendar and `min` or `max` moves its target into that bound. Meanwhile,
+//!   no other policy moves the target out of it or further from it. A `max` overrides a `min` and PLAN-41. Rollbacks and
+//!   proposals are exempt.
+//! - **PLAN-47** Under rules 4, a pattern's `min` formula also applies to the size that a person gave a member last. That
+//!   result acts as a `min` of PLAN-46, so a policy gives back only what the loop has added.
 //!
 //! The report has one line for each policy, in genesis order, whether or not the policy acted.
 

@@ -1,4 +1,4 @@
-//! The planner, which turns findings into plans (rules PLAN-1 to PLAN-44).
+//! The planner, which turns findings into plans (rules PLAN-1 to PLAN-47).
 //!
 //! It does not make the final decision on whether a plan is allowed: the checker verifies every limit again
 //! from the plan's own fields. Invariant: there is at most one plan per target.
@@ -33,11 +33,12 @@ use quorate_documents::{
     policy::{
         ActionKind, Condition, IfWorse, Policy, PolicyAction, PolicyMode, Target, TargetKind, ThresholdSide,
         expression::{Expression, ExpressionStep, StepValue, Truth},
+        split_instance_name,
     },
     reading::IndicatorReading,
 };
-use quorate_knowledge::proposal::Proposal;
 use quorate_knowledge::windows::snapshot::{Contradiction, FailedPlan, Finality, Snapshot, TargetState};
+use quorate_knowledge::{proposal::Proposal, windows::restraints::PauseQuota};
 use quorate_types::{Digest, Millis, Quantity, TargetId, UnixMillis};
 
 /// The result of planning: the plans to sign, and a human-readable report.
@@ -77,6 +78,11 @@ pub fn plan(snapshot: &Snapshot<'_>, findings: &[Finding]) -> PlanningResult {
         let decision = match cycle.decide(index, policy) {
             Ok((PolicyOutput::Plan(plan), decision)) => {
                 cycle.mark_target_as_planned(&plan.target, policy);
+                if let Some(quota) =
+                    pause_quota_key(&plan, policy, snapshot).and_then(|key| cycle.pauses.get_mut(&key))
+                {
+                    quota.held += 1;
+                }
                 planned.plans.push(plan);
                 decision
             }
@@ -117,6 +123,8 @@ struct CyclePlanner<'a> {
     /// The targets that have a proposal's plan in this cycle.
     proposed_targets: BTreeMap<&'a TargetId, &'a Proposal>,
     calendars: Calendars<'a>,
+    /// The pauses of each template, including those of this cycle (PLAN-45).
+    pauses: BTreeMap<String, PauseQuota>,
 }
 
 impl From<HoldReason> for Box<PolicyDecision> {
@@ -147,6 +155,7 @@ impl<'a> CyclePlanner<'a> {
             claimed_targets: BTreeMap::new(),
             proposed_targets: BTreeMap::new(),
             calendars: Calendars::new(&snapshot.genesis.governance, snapshot.now),
+            pauses: snapshot.restraints.pauses.clone(),
         }
     }
 
@@ -291,13 +300,9 @@ impl<'a> CyclePlanner<'a> {
         {
             return Err(HoldReason::Judging { by: judging.by }.into());
         }
-        let now = self.snapshot.now;
         check_cooldowns(self.snapshot, policy, action, target, state)?;
         self.check_blast_radius(policy, action)?;
-        let is_exempt = action.change == ActionKind::Scale || reason == PlanReason::Fallback;
-        let floor = self.snapshot.restraints.floors.get(&target.id).filter(|_| !is_exempt);
-        let rules = self.snapshot.genesis.rules;
-        let start = ChangeContext { now, rules, policy: &policy.name, target: state, finding, floor };
+        let start = ChangeContext::new(self.snapshot, (policy, action), state, (finding, reason));
         let (desired, limited_by) = match reason {
             PlanReason::Fallback => fallback_state(action, &target.kind, start)?,
             PlanReason::Threshold
@@ -312,6 +317,10 @@ impl<'a> CyclePlanner<'a> {
         self.check_is_no_repeat(target, state, desired)?;
         let mut plan = self.build_plan(policy, action, target, state, desired, reason)?;
         self.calendars.restrict(&mut plan, self.snapshot.genesis.governance.schedule_for(&policy.name))?;
+        let quota = pause_quota_key(&plan, policy, self.snapshot).and_then(|key| self.pauses.get(&key));
+        if let Some(quota) = quota.filter(|quota| quota.is_used_up()) {
+            return Err(HoldReason::PauseCap { most: quota.cap }.into()); // PLAN-45
+        }
         // PLAN-8: the checker must accept the plan.
         let mut violations = self.check(&plan).err().unwrap_or_default();
         let shadow = self.shadow_reason(policy, action);
@@ -455,7 +464,9 @@ impl<'a> CyclePlanner<'a> {
         }
         let needs_interval = policy.condition.watches_silence();
         let read = self.snapshot.genesis.readings_for_policy(index, &self.snapshot.readings);
-        if read.iter().any(|reading| matches!(reading, IndicatorReading::NoSamples { since: None, .. })) {
+        // A target that has never succeeded can still be failing.
+        let needed = if matches!(policy.condition, Condition::Failing(_)) { &read[..1] } else { &read };
+        if needed.iter().any(|reading| matches!(reading, IndicatorReading::NoSamples { since: None, .. })) {
             return QuietReason::NeverSeen;
         }
         match self.snapshot.readings.get(index) {
@@ -584,6 +595,13 @@ impl<'a> CyclePlanner<'a> {
     }
 }
 
+/// Returns the key of the quota that a plan would use, if it is a template's pause (PLAN-45).
+fn pause_quota_key(plan: &Plan, policy: &Policy, snapshot: &Snapshot<'_>) -> Option<String> {
+    let is_pause = plan.desired == DesiredState::Paused {} && plan.reason != PlanReason::Fallback;
+    let (template, _) = split_instance_name(&policy.name).filter(|_| is_pause)?;
+    Some(snapshot.genesis.target(&plan.target)?.halt_name(template))
+}
+
 const fn is_notification_target(state: &TargetState) -> bool {
     matches!(state.state, DesiredState::Untold {} | DesiredState::Told { .. })
 }
@@ -641,6 +659,7 @@ fn build_plan_verification(
             | Condition::Brake { .. }
             | Condition::Detection { .. },
         ) => (VerifyOp::Present, Quantity::ZERO),
+        (_, Condition::Failing(failing)) => (VerifyOp::AtMost, failing.threshold().minus(Quantity::ONE)),
         (_, Condition::Expression { .. }) => (VerifyOp::Ended, Quantity::ZERO),
         // A conservation policy has no action, so no plan needs this.
         (_, Condition::Conservation { .. }) => return Err(PolicyDecision::Found.into()),

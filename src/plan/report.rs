@@ -331,6 +331,11 @@ pub enum HoldReason {
     CalendarUnknown { calendar: String },
     /// The checker refused the plan.
     Rejected { violations: Vec<PlanViolation> },
+    /// The policy's template already holds as many targets paused as it may (since rules version 4).
+    PauseCap {
+        /// The number of targets that it may hold paused.
+        most: usize,
+    },
 }
 
 impl fmt::Display for PolicyDecision {
@@ -489,6 +494,12 @@ impl fmt::Display for HoldReason {
                     f,
                     "other targets are changing ({others}), and `changing_at_once` allows at most \
                      {most} at a time"
+                )
+            }
+            Self::PauseCap { most } => {
+                write!(
+                    f,
+                    "the template already holds {most} targets paused, which is all that `max_paused` allows"
                 )
             }
             Self::BackedOff { times, until } => {

@@ -413,7 +413,7 @@ impl ControlTask {
         let found = proven
             .filter_map(|finding| finding.policy.as_deref())
             .chain(self.driver.cycle().policies_with_symptom());
-        self.metrics.record_findings(&self.driver.cycle().state().genesis().policies, found);
+        self.metrics.record_findings(self.driver.cycle().state().genesis().reporting_policies(), found);
         self.status_builder.update_blocked_policies(&decided.report, self.driver.cycle());
         if let Some(bundle) = &decided.bundle {
             self.feed.add_bundle(bundle);

@@ -66,10 +66,11 @@ fn a_backtest_against_a_python_simulation_completes_deterministically() {
 }
 
 /// Runs the example policy `name` against the plant (simulated system) that it was written for, with metrics
-/// once a minute. Asserts that its plans set the `expected` states, in order.
+/// once a minute. It ends at a time at which no cooldown can, whatever its jitter. Asserts that its plans set the `expected` states, in order.
 fn assert_planned_states(name: &str, expected: &[&str]) {
     let policy = format!("examples/policies/{name}.toml");
-    let run = backtest(&policy, &format!("python3 examples/plants/services.py {name}"), &[]);
+    let run =
+        backtest(&policy, &format!("python3 examples/plants/services.py {name}"), &["--max-time", "80m"]);
     assert_eq!(run.status.code(), Some(0), "{}", stderr_text(&run));
     let lines = stdout_json_lines(&run);
     let state = |plan: &Value| {
@@ -88,8 +89,23 @@ fn the_request_rate_adapts_to_a_source_that_rejects_clients() {
 
 #[test]
 fn a_dag_that_keeps_failing_is_paused_and_a_silent_engine_is_reported_once() {
-    assert_planned_states("failing-dag", &["paused", "nightly-load-was-paused"]);
+    assert_planned_states("failing-dag", &["paused"]);
     assert_planned_states("silent-engine", &["scheduler-silent"]);
+}
+
+#[test]
+fn a_backtest_starts_at_the_date_of_its_trace_unless_told_otherwise() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let trace = directory.path().join("trace.csv");
+    std::fs::write(&trace, "time\n2026-03-02T09:00:00Z\n2026-03-02T09:01:00Z\n").expect("it is writable");
+    let start_of = |more: &[&str]| {
+        let flags =
+            [&["--arrivals", trace.to_str().expect("it is text"), "--job-time", "5000"], more].concat();
+        let run = backtest("examples/policies/goal.toml", "queue", &flags);
+        stdout_json_lines(&run).pop().unwrap_or_else(|| panic!("{}", stderr_text(&run)))["start_ms"].as_u64()
+    };
+    assert_eq!(start_of(&[]), Some(1_772_442_000_000));
+    assert_eq!(start_of(&["--start", "2026-03-03T09:00:00Z"]), Some(1_772_442_000_000 + 86_400_000));
 }
 
 /// Runs a policy file against a plant of `pools.py`. Returns the plans, the end record and the number of times

@@ -28,7 +28,7 @@ use quorate_runtime::{clock::wall_clock, durable::replace_private_file};
 use quorate_types::{Digest, Epoch, SecretKey};
 use serde_json::{Value, json};
 
-const EXAMPLE_POLICY_TOML: &str = include_str!("../../examples/policies/fleet.toml");
+const EXAMPLE_POLICY_TOML: &str = include_str!("../data/policies/failures-over-a-period.toml");
 
 type QueryParameters = Query<BTreeMap<String, String>>;
 

@@ -52,7 +52,7 @@ async fn a_listed_dag_is_protected_without_a_signature_and_one_beyond_the_limit_
     let (directory, paused) = (temp_directory(), PausedDags::default());
     let home = directory.path();
     let airflow = start_mock_airflow(&["etl", "orders", "sandbox_1", "zebra"], Arc::clone(&paused)).await;
-    let example = include_str!("../../examples/policies/pattern.toml");
+    let example = include_str!("../data/policies/pattern.toml");
     let limited =
         example.replace("max_members = 1000", "max_members = 2").replace("changing = 10", "changing = 1");
     let policies = format!("[cycle]\nwindow = '1s'\nactivation_limit = '1m'\n{limited}");

@@ -1,10 +1,12 @@
 //! Runs every policy in `examples/policies/` through an incident, on requests in the format of its engine.
 //!
 //! Each scenario has three phases: healthy, incident and recovery. It runs in this process on virtual time,
-//! and starts no engine. A file or a policy without a scenario fails the test.
+//! and starts no engine. A file or a policy without a scenario fails the test, except for the starter policies that
+//! [`replay`] runs on recorded traffic.
 
 mod bodies;
 mod engines;
+mod replica;
 mod scenarios;
 mod simulation;
 mod timeline;
@@ -24,7 +26,7 @@ use quorate_config::PolicyFile;
 use quorate_documents::{
     finding::Certainty,
     plan::DesiredState,
-    policy::{Policy, split_instance_name},
+    policy::{Condition, Policy, split_instance_name},
     reading::IndicatorReading,
 };
 
@@ -44,13 +46,16 @@ fn every_shipped_policy_has_a_scenario() {
     for entry in policies_directory().read_dir().expect("the directory exists") {
         let path = entry.expect("the directory is readable").path();
         let name = path.file_name().expect("it is a file").to_string_lossy().into_owned();
+        if ["dagster.toml", "prefect.toml", "temporal.toml"].contains(&name.as_str()) {
+            continue;
+        }
         let policies =
             PolicyFile::read(&path).expect("the file is valid").placeholder_genesis().declared_policies();
         assert!(!policies.is_empty(), "{name} declares no policy");
         shipped.extend(policies.iter().map(|policy| format!("{name}: {}", policy.name)));
     }
     let mut covered = BTreeSet::new();
-    for scenario in SCENARIOS {
+    for scenario in SCENARIOS.iter().filter(|scenario| !scenario.file.starts_with("../")) {
         for &(policy, _) in scenario.expected {
             let declared = split_instance_name(policy).map_or(policy, |(template, _)| template);
             covered.insert(format!("{}: {declared}", scenario.file));
@@ -112,9 +117,16 @@ fn check_expected_reaction(
             check_plan(history, ScenarioPhase::Incident, Goal::More)?;
             check_plan(history, ScenarioPhase::Recovery, Goal::Fewer)
         }
+        Some(ExpectedReaction::Witness) => {
+            let last = |phase| history.iter().rfind(|seen| seen.at.phase() == phase).is_some_and(is_firing);
+            require(
+                last(ScenarioPhase::Healthy) && !last(ScenarioPhase::Incident),
+                "it should confirm only while healthy",
+            )
+        }
         None => {
             require(history.iter().all(|seen| seen.plan.is_none()), "it acted on an unrelated incident")?;
-            let is_quiet = !history.iter().any(is_firing);
+            let is_quiet = !history.iter().any(is_firing) || matches!(policy.condition, Condition::Goal(_));
             require(
                 is_quiet || fires_when_healthy(scenario.file, policy),
                 "it fired on an unrelated incident",

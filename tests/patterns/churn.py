@@ -118,7 +118,7 @@ def main() -> None:
     dags.extend(map(dag_name, range(arguments.members)))
     engine = ThreadingHTTPServer(("127.0.0.1", 0), MockAirflow)
     threading.Thread(target=engine.serve_forever, daemon=True).start()
-    example = (REPOSITORY / "examples/policies/pattern.toml").read_text()
+    example = (REPOSITORY / "tests/data/policies/pattern.toml").read_text()
     limit = arguments.members + 500
     policies = f"[cycle]\nseries_limit = {limit}\n" + example.replace("= 1000", f"= {limit}")
     with work_directory("churn") as directory, Cluster(program, directory, arguments.base_port) as cluster:

@@ -177,7 +177,7 @@ def main() -> None:
         lab.start()
         cluster.start_other("kubernetes", REPOSITORY / "tests/external/kube-server", "kube", str(port + 20))
         cluster.wait_until((directory / "kube/kubeconfig").exists, "Kubernetes to start", 300)
-        example = (REPOSITORY / "examples/policies/pattern.toml").read_text()
+        example = (REPOSITORY / "tests/data/policies/pattern.toml").read_text()
         cluster.start_dev(policies=example + POLICIES)
         check(cluster, lab)
 

@@ -14,7 +14,7 @@ use crate::{
     output::{CliOutput, Printed},
 };
 use quorate_client::policy_change::{PolicyChange, PolicyProgress};
-use quorate_config::{PolicyFile, time_zones::time_zone_warnings};
+use quorate_config::{PolicyFile, time_zones::time_zone_warnings, warnings_under_rules};
 use quorate_knowledge::operator_request::OperatorAction;
 use quorate_runtime::clock::wall_clock;
 use quorate_types::Utc;
@@ -89,6 +89,11 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
         PolicyCommand::Show(replicas) => {
             let served = replicas.connect(output).await?.await_policies(|_| true).await?;
             output.document(&served.text)?;
+            if let Ok(file) = PolicyFile::parse("the policies in force", &served.text) {
+                warnings_under_rules(file.placeholder_genesis())
+                    .iter()
+                    .try_for_each(|warning| output.warn(warning))?;
+            }
             Ok(ExitCode::Done)
         }
         PolicyCommand::Diff(DiffArguments { file, replicas }) => {
@@ -120,6 +125,7 @@ async fn apply(arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode,
     output.human_line(&wanted.diff)?;
     time_zone_warnings(&wanted.genesis.governance, wall_clock())
         .iter()
+        .chain(&warnings_under_rules(&wanted.genesis))
         .try_for_each(|warning| output.warn(warning))?;
     if let Some(coverage) = wanted.coverage_report() {
         output.human_line(coverage)?;

@@ -75,6 +75,7 @@ impl PolicyProgress {
         let status = &wanted.served.status;
         let policies = wanted.digest;
         let mut warnings = time_zone_warnings(&wanted.genesis.governance, wall_clock());
+        warnings.extend(quorate_config::warnings_under_rules(&wanted.genesis));
         warnings.extend(wanted.cut_off_warning());
         let settled = Self {
             policies,

@@ -4,6 +4,7 @@ use std::ops::Range;
 use toml::Spanned;
 
 use super::{
+    advice::adds_capacity,
     controls, parse_true_flag,
     target::{FileTarget, check_cooldown},
     text::ThenText,
@@ -11,27 +12,80 @@ use super::{
 };
 use quorate_documents::{
     genesis::{MAX_PLAN_LIFETIME, Parameters},
+    pattern::Pattern,
     plan::OnStale,
-    policy::{ActionKind, ForEach, Policy, PolicyAction, PolicyControls, TargetKind},
+    policy::{ActionKind, ForEach, IfWorse, Policy, PolicyAction, PolicyControls, Risk, TargetKind},
 };
 use quorate_runtime::config_file::{ConfigError, ConfigText, suggestion_suffix};
 use quorate_types::{Millis, ShortName, TargetId, format_duration};
 
+/// The targets that a file's policies can act on.
+#[derive(Clone, Copy)]
+pub(super) struct KnownTargets<'a> {
+    /// The listed targets, sorted by name.
+    pub(super) rows: &'a [FileTarget],
+    pub(super) patterns: &'a [Pattern],
+}
+
+impl<'a> KnownTargets<'a> {
+    /// Returns the listed targets that an action with this target changes.
+    fn rows_of(self, policy: &Policy, target: &TargetId) -> impl Iterator<Item = &'a FileTarget> {
+        let each = policy.for_each.as_ref().filter(|_| target.as_str() == ForEach::OWN_TARGET);
+        let covers = each.map(|each| each.target_matcher());
+        self.rows
+            .iter()
+            .filter(move |row| covers.as_ref().map_or(row.id == *target, |covers| covers(&row.id)))
+    }
+
+    /// Returns the cooldown of an action's target, or the shortest among a template's targets.
+    fn cooldown(self, policy: &Policy, target: &TargetId) -> Millis {
+        let each = policy.for_each.as_ref().filter(|_| target.as_str() == ForEach::OWN_TARGET);
+        let patterns =
+            self.patterns.iter().filter(|pattern| each.is_some_and(|each| pattern.may_overlap(&each.target)));
+        let of_rows = self.rows_of(policy, target).map(|row| row.cooldown);
+        of_rows.chain(patterns.map(|pattern| pattern.cooldown)).min().unwrap_or(Millis::ZERO)
+    }
+
+    /// Sets `if_worse = "keep"` if the policy adds capacity, and returns whether it does.
+    pub(super) fn keep_added_capacity(self, policy: &mut Policy) -> bool {
+        let kind = policy
+            .action
+            .as_ref()
+            .and_then(|action| self.rows_of(policy, &action.target).next())
+            .map(|row| &row.kind);
+        let adds = adds_capacity(policy, kind);
+        if let Some(action) = policy.action.as_mut().filter(|_| adds) {
+            action.controls.if_worse = IfWorse::Keep;
+        }
+        adds
+    }
+}
+
 pub(super) fn check_then_clause(
     then: Spanned<ThenText>,
     policy: &Policy,
-    targets: &[FileTarget],
+    targets: KnownTargets<'_>,
     parameters: &Parameters,
     source: ConfigText<'_>,
 ) -> Result<PolicyAction, ConfigError> {
     let whole = then.span();
     let then = then.into_inner();
-    let named = then.target.as_ref().map(|id| find_target(id, targets, source)).transpose()?;
+    let named = then.target.as_ref().map(|id| find_target(id, targets.rows, source)).transpose()?;
     let error_span = then.target.as_ref().map_or(whole.clone(), Spanned::span);
     if named.is_none() && policy.for_each.is_none() {
         return Err(source.error(whole, "missing field `target`"));
     }
     let (change, span) = check_change(&then, whole, source)?;
+    if (then.min.is_some() || then.max.is_some())
+        && (policy.calendar_condition().is_none()
+            || then.up.is_some()
+            || then.down.is_some()
+            || then.risk != Risk::Low)
+    {
+        let message = "`min` and `max` need a calendar as the condition, as in `when = { during = \"office\" }`, a low \
+             risk, and no `up` or `down`";
+        return Err(source.error(span, message));
+    }
     let (target, kind) = named.unwrap_or_else(|| placeholder_target(change, &then));
     if let Some(message) = change_error(change, &then, &target, &kind) {
         return Err(source.error(span, message));
@@ -52,7 +106,10 @@ pub(super) fn check_then_clause(
         let message = format!("expiry must be at least activation_limit ({limit}){after} and at most 24h");
         return Err(source.error(error_span, message));
     }
-    let cooldown = check_cooldown(&then.cooldown, source)?;
+    let cooldown = match &then.cooldown {
+        Some(cooldown) => check_cooldown(cooldown, source)?,
+        None => targets.cooldown(policy, &target),
+    };
     // By default, a plan has until the end of the cooldown to take effect. Without a cooldown, it has until
     // it expires.
     let default_within = if cooldown == Millis::ZERO { expiry } else { cooldown };
@@ -125,6 +182,8 @@ fn check_change(
         value(&then.set_slots),
         amount(&then.add),
         value(&then.set),
+        value(&then.min),
+        value(&then.max),
         parse_true_flag(then.pause.as_ref(), ActionKind::Pause, source)?,
         parse_true_flag(then.resume.as_ref(), ActionKind::Resume, source)?,
         parse_true_flag(then.retry.as_ref(), ActionKind::Retry, source)?,
@@ -135,7 +194,7 @@ fn check_change(
     let mut stated = changes.into_iter().flatten();
     let (Some((change, span)), None) = (stated.next(), stated.next()) else {
         let message = "an action needs exactly one of `add_slots`, `set_slots`, `scale = true` (for a pool), `add`, \
-             `set` (for a number), `pause = true`, `resume = true` (for a switch), `retry = true` (for \
+             `set` (for a number), `min`, `max` (for either, during a calendar), `pause = true`, `resume = true` (for a switch), `retry = true` (for \
              tasks), `choose` (for a choice) or `notify = true` (for a notification target)";
         return Err(source.error(whole, message));
     };

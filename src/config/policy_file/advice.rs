@@ -5,18 +5,26 @@
 
 use std::collections::BTreeSet;
 
-use quorate_documents::policy::{
-    ActionKind, Condition, DirectionState, IfWorse, Indicator, Policy, PolicyAction, PolicyMode, Statistic,
-    SuccessCriterion, ThresholdSide,
+use quorate_documents::{
+    genesis::Genesis,
+    policy::{
+        ActionKind, Condition, DirectionState, IfWorse, Indicator, Policy, PolicyAction, PolicyMode,
+        Statistic, TargetKind, ThresholdSide,
+    },
 };
 use quorate_types::TargetId;
 
 /// Returns the most important note about a policy's action, if there is one.
-pub(super) fn policy_action_note(policy: &Policy, action: &PolicyAction, all: &[Policy]) -> Option<String> {
+pub(super) fn policy_action_note(
+    policy: &Policy,
+    action: &PolicyAction,
+    genesis: &Genesis,
+    all: &[Policy],
+) -> Option<String> {
     never_acts_note(&policy.name, action)
-        .or_else(|| rollback_note(policy, action))
+        .or_else(|| rollback_note(policy, genesis))
         .or_else(|| oscillation_note(policy, action, all))
-        .or_else(|| unbounded_change_note(policy, action))
+        .or_else(|| unbounded_change_note(policy, action, genesis))
 }
 
 /// Warns about a policy that can remove slots from a pool that another policy's capacity model or goal sizes.
@@ -25,10 +33,8 @@ pub(super) fn conflict_warning(policy: &Policy, all: &[Policy]) -> Option<String
     let is_goal = matches!(policy.condition, Condition::Goal(_));
     let removes = (is_goal || matches!(action.change, ActionKind::AddSlots(..0) | ActionKind::SetSlots(_)))
         && action.controls.down.way == DirectionState::Open
+        && policy.calendar_bound().is_none()
         && action.controls.mode == PolicyMode::Act;
-    let covers = |policy: &Policy, target: &TargetId| {
-        policy.for_each.as_ref().is_some_and(|each| each.target_matcher()(target))
-    };
     // Two goals get one warning.
     let is_rival = |other: &Policy| {
         !(is_goal && matches!(other.condition, Condition::Goal(_)) && other.name <= policy.name)
@@ -36,14 +42,7 @@ pub(super) fn conflict_warning(policy: &Policy, all: &[Policy]) -> Option<String
     let sizes_the_pool = |other: &&Policy| {
         let scales =
             |it: &&PolicyAction| it.change == ActionKind::Scale && it.controls.mode == PolicyMode::Act;
-        other.action.as_ref().filter(scales).filter(|_| is_rival(other)).is_some_and(|it| {
-            match (policy.acts_on_each_target(), other.acts_on_each_target()) {
-                (false, false) => it.target == action.target,
-                (false, true) => covers(other, &action.target),
-                (true, false) => covers(policy, &it.target),
-                (true, true) => patterns_may_overlap(policy, other),
-            }
-        })
+        other.action.as_ref().filter(scales).is_some() && is_rival(other) && may_share_a_target(policy, other)
     };
     let (name, other) = (&policy.name, &all.iter().filter(|_| removes).find(sizes_the_pool)?.name);
     Some(if is_goal {
@@ -98,18 +97,46 @@ pub(super) fn dropped_label_warning(policy: &Policy, ha_labels: &BTreeSet<String
     ))
 }
 
+/// Returns whether the actions of two declared policies may change the same target.
+pub(super) fn may_share_a_target(one: &Policy, other: &Policy) -> bool {
+    let (Some(first), Some(second)) = (&one.action, &other.action) else { return false };
+    let covers = |policy: &Policy, target: &TargetId| {
+        policy.for_each.as_ref().is_some_and(|each| each.target_matcher()(target))
+    };
+    match (one.acts_on_each_target(), other.acts_on_each_target()) {
+        (false, false) => first.target == second.target,
+        (false, true) => covers(other, &first.target),
+        (true, false) => covers(one, &second.target),
+        (true, true) => patterns_may_overlap(one, other),
+    }
+}
+
 /// Returns whether two templates may cover the same target, judging by the text before their first `*`.
 fn patterns_may_overlap(one: &Policy, other: &Policy) -> bool {
+    let excepts = |one: &Policy, other: &Policy| {
+        one.for_each
+            .as_ref()
+            .zip(other.for_each.as_ref())
+            .is_some_and(|(one, other)| one.except.contains(&other.target))
+    };
+    let is_excepted = excepts(one, other) || excepts(other, one);
     let [one, other] =
         [one, other].map(|it| it.for_each.as_ref().and_then(|it| it.target.split('*').next()).unwrap_or(""));
-    one.starts_with(other) || other.starts_with(one)
+    (one.starts_with(other) || other.starts_with(one)) && !is_excepted
 }
 
 /// Warns about a template that can change all its targets at once. A single cause, such as a database outage,
 /// triggers every instance in the same window.
-fn unbounded_change_note(policy: &Policy, action: &PolicyAction) -> Option<String> {
+fn unbounded_change_note(policy: &Policy, action: &PolicyAction, genesis: &Genesis) -> Option<String> {
+    let has_pattern_limit = policy.for_each.as_ref().is_some_and(|each| {
+        let covers = each.target_matcher();
+        genesis.pattern(&each.target).is_some() && !genesis.signed_targets().iter().any(|row| covers(&row.id))
+    });
     let changes_all = policy.acts_on_each_target()
+        && !has_pattern_limit
+        && !policy.has_pause_cap(genesis.rules)
         && action.change != ActionKind::Notify
+        && policy.calendar_bound().is_none()
         && action.controls.changing_milli.is_none();
     changes_all.then(|| format!("policy {} does not limit how many of its targets change at once; set `changing_at_once = 0.1` to \
          limit it to 10%", policy.name))
@@ -138,19 +165,49 @@ fn never_acts_note(name: &str, action: &PolicyAction) -> Option<String> {
     }
 }
 
-/// Returns a warning if the policy would roll back the pool slots that it added whenever the load keeps
-/// growing. This happens when the policy counts a growing load as a worse outcome of its plan.
-fn rollback_note(policy: &Policy, action: &PolicyAction) -> Option<String> {
-    let adds = matches!(action.change, ActionKind::AddSlots(more) if more > 0);
+/// Returns whether a policy's plans add capacity for a load, and would be evaluated by that load. `kind` is that of its
+/// target, or of one of a template's.
+pub(super) fn adds_capacity(policy: &Policy, kind: Option<&TargetKind>) -> bool {
     let is_load = matches!(policy.condition, Condition::Threshold { side: ThresholdSide::Above, .. })
         && policy.indicator.statistic != Statistic::Increase;
-    let is_judged = (action.controls.if_worse, action.controls.judged)
-        == (IfWorse::Rollback, SuccessCriterion::BySymptom);
-    let (name, series) = (&policy.name, &policy.indicator.selector.name);
-    (adds && is_load && is_judged).then(|| {
+    let adds = match (policy.action.as_ref().map(|action| action.change), kind) {
+        // A number may also be a rate limit, whose rise can cause the errors that the policy reads.
+        (Some(ActionKind::AddSlots(1..)), Some(TargetKind::Number { .. })) => is_load,
+        (Some(ActionKind::AddSlots(1..)), _) => true,
+        (Some(ActionKind::SetSlots(slots)), Some(TargetKind::Pool { initial, .. })) => slots > *initial,
+        (_, _) => false,
+    };
+    adds && policy.evaluates_plan_effects()
+}
+
+/// Returns the warnings that depend on a cluster's rules: about a policy that would roll back the capacity that it added
+/// whenever the load keeps growing, and about a calendar's bound that binds no other policy.
+#[must_use]
+pub fn warnings_under_rules(genesis: &Genesis) -> Vec<String> {
+    let weak_bound = |policy: &Policy| {
+        let is_weak = policy.calendar_bound().is_some() && !genesis.rules.calendars_set_bounds();
+        is_weak.then(|| {
+            format!(
+                "other policies can undo the bound of policy {}; only rules 4 make them respect it",
+                policy.name
+            )
+        })
+    };
+    genesis
+        .declarations()
+        .filter_map(|(policy, _)| rollback_note(policy, genesis).or_else(|| weak_bound(policy)))
+        .collect()
+}
+
+fn rollback_note(policy: &Policy, genesis: &Genesis) -> Option<String> {
+    let action = policy.action.as_ref().filter(|action| action.controls.if_worse == IfWorse::Rollback)?;
+    let template = genesis.templates().iter().find(|template| template.policy.name == policy.name);
+    let target = genesis.target(&action.target).or_else(|| genesis.targets.get(*template?.targets.first()?));
+    adds_capacity(policy, target.map(|target| &target.kind)).then(|| {
         format!(
-            "policy {name} rolls back the slots that it added if {series} keeps rising after a plan, \
-             because that counts as a worse outcome; set `if_worse = \"keep\"` to keep them"
+            "policy {} rolls back the slots that it added if {} keeps getting worse after a plan, although a growing \
+             load is the likelier cause; set `if_worse = \"keep\"` to keep them",
+            policy.name, policy.indicator.selector.name
         )
     })
 }

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use toml::Spanned;
 
+use crate::time_zones::format_minutes;
 use quorate_documents::governance::{Calendar, MINUTES_PER_DAY, WeeklyPeriod, ZoneOffsets};
 use quorate_runtime::config_file::{ConfigError, ConfigText};
 use quorate_types::UnixMillis;
@@ -96,6 +97,39 @@ pub(super) fn check_calendars(
         }
     }
     Ok(checked)
+}
+
+/// Returns a warning for each calendar whose valid periods or time zone rarely mean what they say.
+pub(super) fn calendar_warnings(calendars: &BTreeMap<String, Calendar>) -> impl Iterator<Item = String> {
+    calendars.iter().flat_map(|(name, calendar)| {
+        let of_once = calendar.once.iter().filter_map(|(_, to)| u16::try_from(to % u64::from(MINUTES_PER_DAY)).ok());
+        let mut ends = calendar.weekly.iter().map(|period| period.to).chain(of_once);
+        let short = ends.find(|end| end % 60 == 59).map(|end| {
+            let (written, meant) = (format_minutes(end), format_minutes(end + 1));
+            format!("calendar {name} has a period that ends at {written}, which leaves out that minute; to include it, write {meant}")
+        });
+        let zone = &calendar.zone.name;
+        let surprise = zone_surprise(zone).map(|why| format!("calendar {name} has the time zone {zone}, {why}"));
+        short.into_iter().chain(surprise)
+    })
+}
+
+fn zone_surprise(zone: &str) -> Option<&'static str> {
+    match zone.to_ascii_uppercase().as_str() {
+        "EST" => Some(
+            "which has no daylight saving time; for the clocks of the US East Coast, use America/New_York",
+        ),
+        "MST" => Some(
+            "which has no daylight saving time; for the clocks of most of that region, use America/Denver",
+        ),
+        "GMT" | "ETC/GMT" => {
+            Some("which has no summer time; use Europe/London for British clocks, or else UTC")
+        }
+        name if name.starts_with("ETC/GMT+") || name.starts_with("ETC/GMT-") => {
+            Some("whose sign is reversed, so that Etc/GMT+5 is five hours behind UTC; use the name of a city")
+        }
+        _ => None,
+    }
 }
 
 fn parse<T>(

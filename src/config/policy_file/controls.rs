@@ -33,7 +33,7 @@ pub(super) fn check_controls(
         } else {
             SuccessCriterion::BySymptom
         },
-        if_worse: then.if_worse,
+        if_worse: then.if_worse.unwrap_or_default(),
         fallback: then.fallback.as_ref().map(|text| check_fallback(text, kind, source)).transpose()?,
         ..PolicyControls::default()
     };
@@ -50,13 +50,17 @@ pub(super) fn check_controls(
     Ok(PolicyControls {
         max_step,
         up: DirectionLimits {
-            way: direction_state(then.up.as_ref()),
+            way: if then.max.is_some() { DirectionState::Paused } else { direction_state(then.up.as_ref()) },
             slots_per_hour: check_plans_per_hour(then.up_per_hour.as_ref(), source)?,
             after_reversal: check_delay(then.up_after_down.as_ref(), source)?,
             dead_band: band(&then.up_dead_band)?,
         },
         down: DirectionLimits {
-            way: direction_state(then.down.as_ref()),
+            way: if then.min.is_some() {
+                DirectionState::Paused
+            } else {
+                direction_state(then.down.as_ref())
+            },
             slots_per_hour: check_plans_per_hour(then.down_per_hour.as_ref(), source)?,
             after_reversal: check_delay(then.down_after_up.as_ref(), source)?,
             dead_band: band(&then.down_dead_band)?,

@@ -6,6 +6,7 @@ use toml::Spanned;
 
 use super::{
     calendar::check_calendars,
+    check_fraction,
     text::{KeyText, PolicyFileText},
 };
 use quorate_documents::{
@@ -118,6 +119,12 @@ pub(super) fn check_governance(
         governance
             .schedules
             .extend(schedule.flatten().map(|schedule| (policy.name.get_ref().clone(), schedule)));
+        governance.pages.extend(policy.page.then(|| policy.name.get_ref().clone()));
+        if let Some(share) = then.and_then(|then| then.max_paused.as_ref()) {
+            governance
+                .pause_caps
+                .insert(policy.name.get_ref().clone(), check_fraction("max_paused", share, source)?);
+        }
         names.push(("policy", policy.name.clone()));
     }
     Ok((governance, NameLocations(names)))

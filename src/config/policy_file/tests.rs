@@ -7,6 +7,7 @@ mod goals;
 mod patterns;
 mod properties;
 mod readings;
+mod starters;
 
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -559,7 +560,8 @@ fn a_policy_is_in_shadow_mode_unless_the_file_sets_mode_to_act() {
         let text = VALID_POLICY_TOML.replace("risk = \"low\"", &format!("risk = \"low\"{written}"));
         let file = PolicyFile::parse("good.toml", &text).expect(written);
         let action = file.policies()[0].action.as_ref().expect("the policy has an action");
-        assert_eq!(action.controls, expected, "{written}");
+        let if_worse = if written.contains("judged = false") { expected.if_worse } else { IfWorse::Keep };
+        assert_eq!(action.controls, PolicyControls { if_worse, ..expected }, "{written}");
     }
 }
 
@@ -567,8 +569,8 @@ fn a_policy_is_in_shadow_mode_unless_the_file_sets_mode_to_act() {
 fn a_policy_that_cannot_act_gets_an_advisory_note() {
     let rows = [
         ("", Some("in shadow")),
-        (", mode = \"act\"", Some("set `if_worse = \"keep\"` to keep them")),
-        (", mode = \"act\", if_worse = \"keep\"", None),
+        (", mode = \"act\", if_worse = \"rollback\"", Some("set `if_worse = \"keep\"` to keep them")),
+        (", mode = \"act\"", None),
         (", mode = \"act\", judged = false, down = false", None),
         (", mode = \"act\", up = false", Some("never acts")),
         (", up = false, down = false", Some("never acts")),

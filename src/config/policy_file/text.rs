@@ -7,6 +7,7 @@ use toml::Spanned;
 
 use super::{
     calendar::{CalendarText, ZoneText},
+    failing::FailingText,
     governance::{ProposalsText, ProposerText},
     limit::LimitText,
     pattern::PatternText,
@@ -171,6 +172,8 @@ pub(super) struct PolicyText {
     #[serde(default)]
     pub(super) inputs: BTreeMap<Spanned<String>, InputText>,
     pub(super) when: Spanned<WhenText>,
+    #[serde(default)]
+    pub(super) page: bool,
     pub(super) then: Option<Spanned<ThenText>>,
 }
 
@@ -229,6 +232,7 @@ pub(super) struct WhenText {
     pub(super) inactive: Option<Spanned<SilenceLimit>>,
     pub(super) capacity: Option<Spanned<CapacityText>>,
     pub(super) goal: Option<Spanned<GoalText>>,
+    pub(super) failing: Option<Spanned<FailingText>>,
     pub(super) unusual: Option<Spanned<DetectorSpec>>,
     pub(super) sensitivity: Option<Spanned<Sensitivity>>,
     pub(super) burns: Option<Spanned<BurnsText>>,
@@ -250,7 +254,7 @@ impl WhenText {
         }
     }
 
-    /// Returns whether the condition has a threshold, `absent`, `inactive`, a capacity model or a goal.
+    /// Returns whether the condition has a threshold, `absent`, `inactive`, `failing`, a capacity model or a goal.
     pub(super) const fn has_non_detector_condition(&self) -> bool {
         let has_threshold = self.above.is_some() || self.below.is_some() || self.until.is_some();
         has_threshold
@@ -258,6 +262,7 @@ impl WhenText {
             || self.inactive.is_some()
             || self.capacity.is_some()
             || self.goal.is_some()
+            || self.failing.is_some()
     }
 
     pub(super) const fn has_detector(&self) -> bool {
@@ -329,7 +334,10 @@ pub(super) struct ThenText {
     pub(super) undo_manual_pause: Option<Spanned<bool>>,
     pub(super) retry: Option<Spanned<bool>>,
     pub(super) scale: Option<Spanned<bool>>,
-    pub(super) cooldown: Spanned<DurationText>,
+    pub(super) min: Option<Spanned<u32>>,
+    pub(super) max: Option<Spanned<u32>>,
+    pub(super) cooldown: Option<Spanned<DurationText>>,
+    pub(super) max_paused: Option<Spanned<Decimal>>,
     pub(super) expiry: Option<Spanned<DurationText>>,
     pub(super) risk: Risk,
     #[serde(default)]
@@ -350,8 +358,7 @@ pub(super) struct ThenText {
     pub(super) up_after_down: Option<Spanned<DurationText>>,
     pub(super) down_after_up: Option<Spanned<DurationText>>,
     pub(super) judged: Option<bool>,
-    #[serde(default)]
-    pub(super) if_worse: IfWorse,
+    pub(super) if_worse: Option<IfWorse>,
     pub(super) fallback: Option<Spanned<FallbackText>>,
     pub(super) witness: Option<Spanned<NamesText>>,
     pub(super) approvals: Option<Spanned<ApprovalsText>>,

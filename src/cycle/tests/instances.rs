@@ -1,6 +1,7 @@
-//! Runs `examples/policies/fleet.toml` on four replicas. Each DAG has a separate count, plan, evaluation and
-//! evidence.
+//! Runs `tests/data/policies/failures-over-a-period.toml` on four replicas. Each DAG has a separate count, plan,
+//! evaluation and evidence.
 
+mod failing;
 mod members;
 mod observed;
 
@@ -24,7 +25,7 @@ use quorate_knowledge::{
 use quorate_monitor::UnseenSources;
 use quorate_types::{Digest, Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
-const EXAMPLE: &str = include_str!("../../../examples/policies/fleet.toml");
+const EXAMPLE: &str = include_str!("../../../tests/data/policies/failures-over-a-period.toml");
 
 /// Returns the TOML that declares these Airflow DAGs as targets. A DAG whose name ends in `?` is put in
 /// shadow mode.
@@ -221,7 +222,8 @@ fn the_example_pauses_the_dag_that_fails_three_times_in_half_an_hour_and_leaves_
     };
     assert_eq!(
         fleet.cluster.outputs[0].changes.iter().filter_map(effect).collect::<Vec<_>>(),
-        [PlanEffect::Better]
+        [PlanEffect::Inconclusive],
+        "a pause is not evaluated"
     );
 }
 

@@ -1,5 +1,7 @@
 //! Validation of the policies in a genesis.
 
+use std::collections::BTreeSet;
+
 use super::{
     Genesis, GenesisError, MAX_CONSERVATION_WINDOWS, MAX_OPERATORS, MAX_PLAN_LIFETIME, MAX_POLICIES,
     MAX_POLICIES_BYTES, MAX_POLICY_NAME_BYTES, PLAN_HISTORY_RETENTION, Parameters, Template,
@@ -26,6 +28,21 @@ const MAX_FORECAST_HORIZON: Millis = Millis::from_secs(30 * 24 * 3600);
 const MAX_EVENT_COUNT_PERIOD: Millis = Millis::from_secs(31 * 24 * 3600);
 
 impl Genesis {
+    /// Iterates over the policies whose only effect is their finding. Under rules 4, that excludes those that page, and
+    /// witnesses, whose condition may describe a healthy system.
+    #[doc(hidden)]
+    pub fn reporting_policies(&self) -> impl Iterator<Item = &Policy> {
+        let actions = self.policies.iter().filter_map(|policy| policy.action.as_ref());
+        let witnesses =
+            actions.flat_map(|action| &action.witnesses).filter(|_| self.rules.counts_failures_in_a_row());
+        let witnesses = BTreeSet::from_iter(witnesses);
+        self.policies.iter().filter(move |policy| {
+            policy.action.is_none()
+                && !witnesses.contains(&policy.name)
+                && !self.governance.asks_for_page(&policy.name)
+        })
+    }
+
     /// Validates all policies, including the per-target policies that `for_each` generates.
     pub fn check_policies(&self) -> Result<(), GenesisError> {
         let policies = &self.declared_policies();
@@ -215,6 +232,9 @@ fn check_policy(genesis: &Genesis, policies: &[Policy], index: usize) -> Result<
     }
     let refused = |why| GenesisError::Policy { name: policy.name.clone(), why };
     check_condition(&policy.condition).map_err(refused)?;
+    if let Condition::Failing(failing) = &policy.condition {
+        failing.check(&policy.indicator).map_err(refused)?;
+    }
     check_capacity(policy).map_err(refused)?;
     check_brake_policies(policies, index).map_err(refused)?;
     check_detection(policy).map_err(refused)?;
@@ -334,6 +354,7 @@ pub fn check_witness(policy: &Policy, witness: &Policy) -> Result<(), &'static s
         | Condition::Inactivity { .. }
         | Condition::Conservation { .. }
         | Condition::Detection { .. }
+        | Condition::Failing(_)
         | Condition::Expression { .. } => Ok(()),
     }
 }
@@ -399,6 +420,7 @@ fn check_condition(condition: &Condition) -> Result<(), &'static str> {
         | Condition::Capacity(_)
         | Condition::Goal(_)
         | Condition::Brake { .. }
+        | Condition::Failing(_)
         | Condition::Detection { .. } => Ok(()),
         Condition::Expression { expression, .. } => expression.check().map_err(|error| error.why),
     }
@@ -460,6 +482,7 @@ fn check_rules(rules: Rules, policy: &Policy) -> Result<(), &'static str> {
         | Condition::Capacity(_)
         | Condition::Goal(_)
         | Condition::Brake { .. }
+        | Condition::Failing(_)
         | Condition::Expression { .. } => false,
     };
     if (policy.for_each.is_some() || policy.over.is_some()) && !rules.policies_have_for_each_and_over() {

@@ -4,19 +4,28 @@
 //! Invariant: each value has exactly one encoding, and a value without those fields keeps its rules 3 encoding.
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
-use std::collections::BTreeSet;
 
 use super::Governance;
 
 /// No document is large enough for this many proposers, so earlier releases cannot decode the extended form.
 const EXTENSION_MARKER: u32 = u32::MAX;
 
+impl Governance {
+    fn has_fields_of_rules_4(&self) -> bool {
+        !(self.ha_labels.is_empty()
+            && self.patterns.is_empty()
+            && self.pages.is_empty()
+            && self.pause_caps.is_empty())
+    }
+}
+
 impl BorshSerialize for Governance {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
-        let Self { proposals, proposers, calendars, schedules, ha_labels, patterns } = self;
+        let Self { proposals, proposers, calendars, schedules, ha_labels, patterns, pages, pause_caps } =
+            self;
         proposals.serialize(writer)?;
-        if !ha_labels.is_empty() || !patterns.is_empty() {
-            (EXTENSION_MARKER, ha_labels, patterns).serialize(writer)?;
+        if self.has_fields_of_rules_4() {
+            (EXTENSION_MARKER, ha_labels, patterns, pages, pause_caps).serialize(writer)?;
         }
         (proposers, calendars, schedules).serialize(writer)
     }
@@ -25,18 +34,18 @@ impl BorshSerialize for Governance {
 impl BorshDeserialize for Governance {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let (proposals, mut proposer_count) = <(_, u32)>::deserialize_reader(reader)?;
-        let mut ha_labels = BTreeSet::new();
-        let mut patterns = Vec::new();
+        let mut settings = Self { proposals, ..Self::default() };
         if proposer_count == EXTENSION_MARKER {
-            (ha_labels, patterns, proposer_count) = BorshDeserialize::deserialize_reader(reader)?;
-            if ha_labels.is_empty() && patterns.is_empty() {
+            (settings.ha_labels, settings.patterns, settings.pages, settings.pause_caps, proposer_count) =
+                BorshDeserialize::deserialize_reader(reader)?;
+            if !settings.has_fields_of_rules_4() {
                 let why = "the settings use the extended encoding, although all extended fields are empty";
                 return Err(io::Error::new(io::ErrorKind::InvalidData, why));
             }
         }
         let mut rest = io::Read::chain(std::io::Cursor::new(proposer_count.to_le_bytes()), reader);
         let (proposers, calendars, schedules) = BorshDeserialize::deserialize_reader(&mut rest)?;
-        Ok(Self { proposals, proposers, calendars, schedules, ha_labels, patterns })
+        Ok(Self { proposers, calendars, schedules, ..settings })
     }
 }
 
@@ -68,7 +77,7 @@ mod tests {
 
     #[test]
     fn an_empty_extension_is_refused() {
-        let form = (ProposalSettings::default(), EXTENSION_MARKER, BTreeSet::<String>::new(), [0_u32; 3]);
+        let form = (ProposalSettings::default(), EXTENSION_MARKER, BTreeSet::<String>::new(), [0_u32; 6]);
         assert!(borsh::from_slice::<Governance>(&borsh::to_vec(&form).expect("in memory")).is_err());
     }
 }

@@ -248,6 +248,7 @@ impl Policy {
                 let optional = [&mut goal.work, &mut goal.completions, &mut goal.running];
                 read.extend(optional.into_iter().flatten().chain([&mut goal.backlog]));
             }
+            Condition::Failing(failing) => read.push(&mut failing.successes),
             Condition::Capacity(model) => {
                 read.extend([&mut model.work, &mut model.completions, &mut model.backlog]);
             }

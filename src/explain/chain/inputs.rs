@@ -163,8 +163,7 @@ impl ChainWalk<'_> {
         };
         let source = indicator.selector.source.as_ref().map_or("any source", |source| source.as_str());
         // A sum over a period has a value in every window, even without samples.
-        let what =
-            if self.policy.summed_period().is_some() { "events counted up to" } else { "last samples by" };
+        let what = if self.has_running_count() { "events counted up to" } else { "last samples by" };
         self.pass(
             Link::Telemetry,
             format!("{source}, {what} {}, {} reported", format_time(sampled), self.reporters()),
@@ -178,6 +177,12 @@ impl ChainWalk<'_> {
             describe_reading(&self.reading()),
             describe_condition(self.policy)
         );
+        let is_bounded = self.reading().value().is_some_and(|count| !count.is_unbounded());
+        if is_bounded && matches!(self.policy.condition, Condition::Failing(_)) {
+            let summary = "it may be failing, but a success may lie between its failures";
+            return Obstacle::new((Link::Reading, StepState::Blocked), "undecided", summary, detail)
+                .next("check the latest runs in the engine; a success, further failures or a manual pause ends this");
+        }
         Obstacle::new((Link::Reading, StepState::Blocked), "undecided", "its metric value is too imprecise", detail)
             .next(
                 "`quorate status --details` shows lost samples, replicas that disagree and wide histogram buckets; after a \

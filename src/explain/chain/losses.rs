@@ -117,7 +117,7 @@ impl<'a> ChainWalk<'a> {
         let since = match reading {
             IndicatorReading::Fresh(_) | IndicatorReading::Held { .. } => {
                 // A sum over a period has a value even without samples.
-                if self.policy.summed_period().is_some()
+                if self.has_running_count()
                     && let SourceState::SilentSince(since) = source()
                 {
                     return Some(Loss::SourceSilent(since));
@@ -189,6 +189,11 @@ impl<'a> ChainWalk<'a> {
         let is_gap = is_short && is_running_total
             || self.local.inputs?.awaits_export(indicator, catalog, last_counted);
         is_gap.then_some(since)
+    }
+
+    /// Returns whether the policy's reading adds up the events of several windows.
+    pub(super) fn has_running_count(&self) -> bool {
+        self.policy.summed_period().is_some() || matches!(self.policy.condition, Condition::Failing(_))
     }
 
     pub(super) const fn watches_silence(&self) -> bool {
@@ -329,7 +334,8 @@ impl<'a> ChainWalk<'a> {
 
     /// Returns the reason of a policy that has no events to count, and has lost nothing.
     pub(super) fn no_events(&self) -> Option<Box<Obstacle>> {
-        let (indicator, since) = self.inputs().find_map(|(indicator, reading)| {
+        let needed = if matches!(self.policy.condition, Condition::Failing(_)) { 1 } else { usize::MAX };
+        let (indicator, since) = self.inputs().take(needed).find_map(|(indicator, reading)| {
             let IndicatorReading::NoSamples { since, .. } = reading else { return None };
             Some((indicator, since))
         })?;

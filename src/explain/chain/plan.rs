@@ -179,7 +179,7 @@ impl<'a> ChainWalk<'a> {
         self.pass_certificate(&plan);
         Err(if plan.record.applied {
             self.pass(Link::Agent, "applied");
-            let detail = if self.policy.evaluates_plan_effects() {
+            let detail = if self.policy.is_evaluated_under(self.cycle.state().genesis().rules) {
                 "not evaluated yet"
             } else if self.cycle.learned_scaling(self.index).is_some() {
                 "added workers are judged by the throughput that they gain while jobs wait"

@@ -7,11 +7,12 @@ use super::{ChainWalk, losses::Loss};
 use crate::{
     explanation::{Link, Obstacle},
     holds,
-    problems::{ProblemKey, ProblemKind, Subject},
-    text::describe_symptom,
+    problems::{Fault, ProblemKey, ProblemKind, Subject},
+    text::{describe_condition, describe_symptom, escape_line},
 };
 use quorate_documents::{
     finding::{Certainty, Finding, Interval, Symptom},
+    governance::{CalendarBound, SizeBounds},
     plan::DesiredState,
     policy::{
         ActionKind, Condition, PolicyAction, SuccessCriterion, TargetKind, ThresholdSide, split_instance_name,
@@ -150,6 +151,7 @@ impl ChainWalk<'_> {
         judgement.since = (finding.symptom != Symptom::Capacity).then_some(finding.since);
         if judgement.verdict == Verdict::Held {
             judgement.causes.push(ProblemKind::Stopped.about(target()));
+            judgement.causes.extend(self.pause_cap());
             if judgement.obstacle.as_ref().is_some_and(|obstacle| obstacle.step.link == Link::Approval) {
                 judgement.causes.push(ProblemKind::AwaitingReview.about(Subject::Cluster));
             }
@@ -169,6 +171,37 @@ impl ChainWalk<'_> {
                 .push(ProblemKind::PolicySuspended.about(Subject::Policy(self.policy.name.clone())));
         }
         Some(judgement)
+    }
+
+    /// Returns the key that the problem would have if the policy's template had paused as many targets as it may.
+    fn pause_cap(&self) -> Option<ProblemKey> {
+        let (template, _) = split_instance_name(&self.policy.name)?;
+        Some(ProblemKind::PauseCap.about(Subject::Policy(template.to_owned())))
+    }
+
+    /// Returns whether the policy would page for a symptom. One in shadow mode does not.
+    pub(super) fn would_page(&self) -> bool {
+        self.cycle.state().genesis().governance.asks_for_page(&self.policy.name)
+            && self.policy.action.as_ref().is_none_or(|action| self.shadow_obstacle(action).is_none())
+    }
+
+    /// Returns the page that the policy asks for. It lasts as long as the symptom, or the policy's pause of its target.
+    pub(super) fn requested_page(&self) -> Option<Fault> {
+        let (state, since) = (self.cycle.state(), self.cycle.symptom_start(self.index));
+        let target =
+            self.policy.action.as_ref().and_then(|action| state.genesis().target_index(&action.target));
+        let has_paused = target.and_then(|index| state.paused_by(index)) == Some(&self.policy.name);
+        if since.is_none() && !has_paused || !self.would_page() {
+            return None;
+        }
+        let symptom = self.symptom().map(|finding| describe_symptom(self.policy, finding));
+        let mut cause = symptom.unwrap_or_else(|| describe_condition(self.policy));
+        if has_paused {
+            cause += "; its target is paused until you resume it in the engine";
+        }
+        let subject = Subject::Policy(self.policy.name.clone());
+        let fault = Fault::new(ProblemKind::Symptom, subject, escape_line(&cause));
+        Some(fault.since(since).caused_by(self.pause_cap()))
     }
 
     /// Returns the policy's finding, if it is certain or only its detector's budget holds it back.
@@ -196,7 +229,8 @@ impl ChainWalk<'_> {
                 let mut walks = self.dependencies().map(|index| self.of_policy(index));
                 walks.find_map(|walk| walk.lost_input().map(|lost| (walk, lost)))
             })?;
-        let would_act = || self.policy.action.as_ref().is_some_and(|action| self.would_act(action));
+        let would_act =
+            || self.policy.action.as_ref().map_or_else(|| self.would_page(), |action| self.would_act(action));
         let verdict = match lost.loss {
             Loss::NeverRead | Loss::StoppedBeforeStart(_) => Verdict::NoData,
             // The silence itself made a sum low, so the target's state does not answer the symptom.
@@ -413,7 +447,11 @@ impl ChainWalk<'_> {
                 band => format!("; its dead band forbids a step of less than {band}"),
             };
             let symptom = describe_symptom(self.policy, finding);
-            holds::at_maximum(format!("{symptom}, with {}{state}{band}", action.target))
+            holds::at_maximum(format!(
+                "{symptom}, with {}{state}{band}{}",
+                action.target,
+                self.lowered_max_note(action)
+            ))
         })
     }
 
@@ -428,14 +466,26 @@ impl ChainWalk<'_> {
             return Some(holds::bottleneck(limit, action));
         }
         let (need, max) = self.cycle.required_size_above_max(self.index)?;
-        let obstacle =
-            holds::at_maximum(format!("its load and backlog need {need} slots, but its `max` is {max}"));
-        Some(obstacle.next(if learned.is_some_and(|learned| learned.is_stalled) {
+        let obstacle = holds::at_maximum(format!(
+            "its load and backlog need {need} slots, but its `max` is {max}{}",
+            self.lowered_max_note(action)
+        ));
+        Some(obstacle.next(if learned.is_some_and(|learned| learned.is_checking) {
+            "the pool is kept smaller, to measure whether its workers slow each other down; wait for the result"
+        } else if learned.is_some_and(|learned| learned.is_stalled) {
             "no job finishes, so check that the workers start and that `completions` counts, before you raise `max`"
         } else {
             "check that all workers have started; then find the source of the load, or raise `max` with `quorate policy \
              apply`"
         }))
+    }
+
+    /// Names the policy that has lowered the target's `max`, if one has.
+    fn lowered_max_note(&self, action: &PolicyAction) -> String {
+        let SizeBounds { max, max_by, .. } = self.cycle.state().size_bounds(&action.target);
+        max_by.map_or_else(String::new, |policy| {
+            format!("; the calendar of policy {policy} allows at most {max} now")
+        })
     }
 
     fn target_state(&self) -> Option<DesiredState> {
@@ -476,8 +526,12 @@ impl ChainWalk<'_> {
         else {
             return None;
         };
-        let min = i64::from(min);
-        let max = i64::from(max);
+        if amount > max.into() && matches!(action.change, ActionKind::AddSlots(1..)) {
+            return Some(Demand::Change);
+        }
+        let bounds = self.cycle.state().size_bounds(&action.target);
+        let min = i64::from(min.max(bounds.min));
+        let max = i64::from(max.min(bounds.max));
         // A dead band forbids smaller steps, also the last one to a limit.
         let can_rise_to =
             |wanted: i64| wanted.min(max) - amount >= i64::from(action.controls.up.dead_band.max(1));
@@ -485,14 +539,18 @@ impl ChainWalk<'_> {
             |wanted: i64| amount - wanted.max(min) >= i64::from(action.controls.down.dead_band.max(1));
         let change_if = |is_possible, otherwise| if is_possible { Demand::Change } else { otherwise };
         Some(match action.change {
-            ActionKind::AddSlots(1..) if amount > max => Demand::Change,
             ActionKind::AddSlots(1..) if !self.restores_capacity(action) => {
                 change_if(can_rise_to(max), Demand::BeyondLimit)
             }
             ActionKind::AddSlots(1..) => change_if(can_rise_to(max), Demand::Met),
             ActionKind::AddSlots(_) => change_if(can_fall_to(min), Demand::Met),
             ActionKind::SetSlots(wanted) => {
-                change_if(can_rise_to(wanted.into()) || can_fall_to(wanted.into()), Demand::Met)
+                let is_possible = match self.policy.calendar_bound() {
+                    Some(CalendarBound::Min(_)) => can_rise_to(wanted.into()),
+                    Some(CalendarBound::Max(_)) => can_fall_to(wanted.into()),
+                    None => can_rise_to(wanted.into()) || can_fall_to(wanted.into()),
+                };
+                change_if(is_possible, Demand::Met)
             }
             ActionKind::Scale => {
                 let size = finding.observed?;

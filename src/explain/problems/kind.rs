@@ -196,6 +196,15 @@ kinds! {
     PolicyHalted(Degraded, Settled, Policies)
         "policy NAME has been halted" / "policies are halted", lacks "the policy NAME (halted)",
         next "`quorate why NAME`";
+    /// A policy with `for_each` holds as many of its targets paused as it may, and pauses no others.
+    PauseCap(Degraded, AtOnce, Policies)
+        "policy NAME has been at its cap on paused targets" / "policies are at their cap on paused targets",
+        lacks "the policy NAME (too many targets are paused)",
+        next "fix the cause, then resume the targets in the engine; `quorate why NAME` lists them";
+    /// A policy with `page = true` has its symptom.
+    Symptom(Full, AtOnce, Policies)
+        "policy NAME has had its symptom" / "policies have their symptom", lacks "an end to the symptom of NAME",
+        next "`quorate why NAME`";
     /// An acting policy has a symptom, and the loop cannot do more about it.
     Unanswered(Full, Lasting, Policies)
         "the symptom of NAME has been unanswered" / "symptoms are unanswered", lacks "an answer to NAME",

@@ -12,10 +12,11 @@ use quorate_documents::{
     genesis::Genesis,
     plan::{DesiredState, Plan, PlanReason},
     policy::{
-        ActionKind, Condition, Policy, Statistic, ThresholdSide,
+        ActionKind, Condition, IfWorse, Policy, Statistic, ThresholdSide,
         expression::{Expression, StepValue, Truth},
     },
     reading::IndicatorReading,
+    rules::Rules,
 };
 use quorate_types::{CycleNumber, Digest, Quantity, UnixMillis};
 
@@ -95,6 +96,11 @@ impl PlanAwaitingEvaluation {
             let pauses = if is_proposed { plan.desired == DesiredState::Paused {} } else { policy_pauses };
             policy.indicator.statistic == Statistic::Increase && pauses
         });
+        if !is_proposed
+            && self.policy(genesis).is_some_and(|policy| policy.pauses_until_resumed(genesis.rules))
+        {
+            return PlanEffect::Inconclusive; // FOLD-E14
+        }
         let evaluate = if is_proposed { compare_symptom } else { evaluate_symptom };
         match self
             .policy
@@ -137,6 +143,13 @@ impl AdviceRecord {
         };
         *counter = counter.saturating_add(1);
     }
+}
+
+/// Returns whether a plan added capacity that stays even if the symptom gets worse, which does not show harm (FOLD-E14).
+pub(super) fn keeps_added_capacity(plan: &Plan, policy: &Policy, rules: Rules) -> bool {
+    rules.keeps_added_capacity()
+        && plan.desired.numeric_value() > plan.rollback.numeric_value()
+        && policy.action.as_ref().is_some_and(|action| action.controls.if_worse == IfWorse::Keep)
 }
 
 /// Evaluates how a policy's symptom has changed between the earlier values `seen` and the window `closed`,
@@ -190,6 +203,8 @@ pub(super) fn compare_symptom(
         (Condition::Threshold { .. }, Some(IndicatorReading::NoSamples { .. }))
         | (Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Inactivity { .. }, Some(IndicatorReading::Unknown) | None)
         | (Condition::Expression { .. }, None)
+        // Only a later run can end a series of failures, and none may be due.
+        | (Condition::Failing(_), _)
         // A conservation check has no action.
         | (Condition::Conservation { .. }, _)
         // A recommendation has no threshold to return to. Added workers are judged by their gain (FOLD-E12).

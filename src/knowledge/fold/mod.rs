@@ -114,6 +114,13 @@
 //!   `absent` if two of these gaps exceed the lookback, up to three times their median.
 //!   When only senders without an interval are left, the last
 //!   export interval is raised to two thirds of the lookback.
+//! - **FOLD-R11** The reading of a policy with `failing` is the range of its failures since the last success. A failure
+//!   counts one export interval after its own export, so that every sender has reported its successes. A success removes
+//!   the failures that were exported before its period began, and makes the others only possible.
+//! - **FOLD-R12** A success may be hidden in a gap, an unconfirmed window, a loss of samples, or an outage of a source that
+//!   sent steadily. Failures that may precede it are only possible. Failures that were lost are not counted.
+//! - **FOLD-R13** The count starts over when its switch is resumed or changed manually, and stays zero during a manual
+//!   pause. It survives any change of policies that leaves its series and its target as they are.
 //!
 //! # Plans
 //!
@@ -562,6 +569,8 @@
 //!   is never rolled back, and causes no backoff.
 //! - **FOLD-E13** Under rules 4, a threshold's baseline follows a worsening value for one export interval after the
 //!   plan, less one window, and the plan is not evaluated as worse in that time.
+//! - **FOLD-E14** Under rules 4, a policy's pause is inconclusive, and a resume neither undoes it (FOLD-S5) nor is a
+//!   setback, unless the policy has `if_worse = "resume"`. Nor is a worse result a setback if added capacity is kept.
 //!
 //! # Evidence
 //!
@@ -618,6 +627,8 @@ mod selections;
 mod setbacks;
 mod sliding_counts;
 mod state;
+mod streak;
+mod streaks;
 mod target_controls;
 mod targets;
 mod tracking;

@@ -103,6 +103,7 @@ fn increase_mode(policy: &Policy, rules: Rules) -> IncreaseMode {
         | Condition::Absence { .. }
         | Condition::Inactivity { .. }
         | Condition::Conservation { .. }
+        | Condition::Failing(_)
         | Condition::Detection { .. } => IncreaseMode::InWindow,
     }
 }

@@ -150,7 +150,7 @@ impl TargetRecord {
     pub(super) fn pending_evaluation(&self, genesis: &Genesis) -> Option<PendingEvaluation> {
         let pending =
             self.pending.as_ref().filter(|pending| pending.applied && !self.newest_plan_is_fallback())?;
-        let policy = pending.policy(genesis).filter(|policy| policy.evaluates_plan_effects())?;
+        let policy = pending.policy(genesis).filter(|policy| policy.is_evaluated_under(genesis.rules))?;
         Some(PendingEvaluation { policy: policy.name.clone(), by: pending.by })
     }
 

@@ -12,11 +12,13 @@ mod encoding;
 mod evidence;
 mod heads;
 mod members;
+mod pauses;
 mod plans;
 mod proposal_progress;
 mod proposal_requests;
 mod proposers;
 mod reports;
+mod size_bounds;
 mod state_reports;
 mod succession;
 mod timers;
@@ -38,6 +40,7 @@ use super::{
     readings::IndicatorHistory,
     selections::SeriesSelectionHistory,
     sliding_counts::SlidingCounts,
+    streaks::Streaks,
     target_controls::TargetControls,
     targets::TargetTable,
     waiting::WaitingRequests,
@@ -95,6 +98,7 @@ pub struct ReplicatedState {
     /// The history of each indicator, in indicator order.
     histories: Vec<IndicatorHistory>,
     sliding_counts: SlidingCounts,
+    streaks: Streaks,
     /// The number of the newest control cycle.
     cycle: CycleNumber,
     targets: TargetTable,
@@ -174,6 +178,7 @@ impl ReplicatedState {
             selections: SeriesSelectionHistory::new(&genesis),
             histories: vec![IndicatorHistory::default(); genesis.indicators().count()],
             sliding_counts: SlidingCounts::default(),
+            streaks: Streaks::default(),
             cycle: CycleNumber::ZERO,
             targets: TargetTable::new(&genesis),
             operations: OperatorState::new(&genesis),
@@ -333,6 +338,8 @@ impl ReplicatedState {
     fn planning_blockers(&self, now: UnixMillis) -> PlanningBlockers {
         let mut blockers = self.targets.restraints(&self.genesis, &self.sliding_counts);
         blockers.proposals = self.proposal_inputs(now);
+        blockers.pauses = self.pause_quotas();
+        blockers.minimums = self.manual_minimums();
         self.block_leaving_members(&mut blockers, now);
         blockers
     }

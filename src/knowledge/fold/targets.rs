@@ -16,7 +16,7 @@ use std::{
 
 use super::{
     claim::{self, AgentReportedState},
-    effect::{PlanAwaitingEvaluation, evaluate_symptom, has_worsened},
+    effect::{PlanAwaitingEvaluation, evaluate_symptom, has_worsened, keeps_added_capacity},
     operations::OperatorState,
     provenance::MAX_PLANS_ACCEPTING_RECEIPTS,
     readings::IndicatorHistory,
@@ -622,6 +622,7 @@ impl TargetTable {
                 && is_own
                 && genesis.rules.halts_templates()
                 && let Some(policy) = pending.policy(genesis)
+                && !plan.is_some_and(|plan| keeps_added_capacity(plan, policy, genesis.rules))
             {
                 self.setbacks.record_failure(&policy.name, &target.id, closed.closed_at, genesis); // FOLD-S9
             }

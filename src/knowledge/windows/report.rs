@@ -18,7 +18,7 @@ use quorate_documents::{
         IncompleteSeries, PendingSeries, SeriesKey, SeriesSummary, UnconfirmedSources, WindowSummary,
         buckets::Buckets,
     },
-    policy::{Indicator, Selector, SeriesAggregation, Statistic},
+    policy::{Indicator, LabelFilter, Selector, SeriesAggregation, Statistic},
     rules::Rules,
 };
 use quorate_types::{Quantity, SourceId};
@@ -169,6 +169,20 @@ impl<'a> IndexedReport<'a> {
             return compute();
         }
         self.readings.borrow_mut().entry((indicator.clone(), query)).or_insert_with(compute).clone()
+    }
+
+    /// Like [`Self::read`], for only the series that the filter allows.
+    pub(super) fn read_filtered(
+        &self,
+        indicator: &Indicator,
+        filter: &LabelFilter,
+        query: Query,
+    ) -> ReportReading {
+        let selector = &indicator.selector;
+        let matching = self.series.entries(selector).chain(self.awaited.series.entries(selector));
+        let allowed = matching.filter(|(key, _)| filter.allows(key));
+        let series = Vec::from_iter(allowed.filter_map(|(_, summary)| combined::to_combined(summary)));
+        combined::read(indicator, query, &series, self.proves_no_samples(selector))
     }
 
     /// Returns an indicator's value, or `None` if the report has no samples for it.

@@ -26,6 +26,29 @@ pub struct PlanningBlockers {
     pub proposals: ProposalInputs,
     /// The sizes below which policies may not take pools (PLAN-41).
     pub floors: BTreeMap<TargetId, CapacityFloor>,
+    /// The pauses of each template, under the keys of `halts` (PLAN-45). A snapshot encodes them only under rules 4.
+    #[borsh(skip)]
+    pub pauses: BTreeMap<String, PauseQuota>,
+    /// The `min` of the members that a person has enlarged (PLAN-47). A snapshot encodes them only under rules 4.
+    #[borsh(skip)]
+    pub minimums: BTreeMap<TargetId, u32>,
+}
+
+/// How many targets of one group a template holds paused, and how many it may.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct PauseQuota {
+    /// The targets that it has paused, or has a plan to pause.
+    pub held: usize,
+    pub cap: usize,
+    pub targets: usize,
+}
+
+impl PauseQuota {
+    /// Returns whether the cap keeps the template from pausing its other targets.
+    #[must_use]
+    pub const fn is_used_up(self) -> bool {
+        self.held >= self.cap && self.held < self.targets
+    }
 }
 
 /// The size that a pool's load needs.

@@ -10,6 +10,7 @@ use super::restraints::PlanningBlockers;
 use quorate_documents::{
     finding::Interval,
     genesis::{Genesis, PLAN_HISTORY_RETENTION},
+    governance::SizeBounds,
     observation::MissedSamples,
     plan::{DesiredState, PlanReason},
     reading::IndicatorReading,
@@ -221,11 +222,25 @@ pub struct Snapshot<'a> {
     pub restraints: PlanningBlockers,
 }
 
+impl Snapshot<'_> {
+    /// Returns the range that calendars and people leave to a target's policies (PLAN-46, PLAN-47).
+    #[must_use]
+    pub fn size_bounds(&self, target: &TargetId) -> SizeBounds<'_> {
+        self.genesis.size_bounds(target, self.now, self.restraints.minimums.get(target).copied())
+    }
+}
+
 impl BorshSerialize for Snapshot<'_> {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         let Self { cluster, epoch, cycle, now, window, finality, reporters, readings, .. } = self;
         (cluster, epoch, cycle, now, window, finality, reporters, readings).serialize(writer)?;
         (&self.targets, &self.stopped, &self.awaiting, self.genesis).serialize(writer)?;
-        if self.genesis.rules.observes_targets() { self.restraints.serialize(writer) } else { Ok(()) }
+        if self.genesis.rules.observes_targets() {
+            self.restraints.serialize(writer)?;
+        }
+        if self.genesis.rules.caps_pauses() {
+            (&self.restraints.pauses, &self.restraints.minimums).serialize(writer)?;
+        }
+        Ok(())
     }
 }

@@ -159,14 +159,18 @@ impl Metrics {
         }
     }
 
-    /// Counts the findings of a cycle for each policy without an action.
+    /// Counts the findings of a cycle for each of `policies`, which do nothing else.
     ///
     /// The instances of a template share one series, so the number of series does not grow with the targets. A
     /// policy without a finding has the value 0, so that an alert can take the median over the replicas.
-    pub(crate) fn record_findings<'a>(&self, policies: &[Policy], found: impl Iterator<Item = &'a str>) {
+    pub(crate) fn record_findings<'a>(
+        &self,
+        policies: impl IntoIterator<Item = &'a Policy>,
+        found: impl Iterator<Item = &'a str>,
+    ) {
         let found: BTreeSet<&str> = found.collect();
         let mut counts = BTreeMap::<&str, i64>::new();
-        for Policy { name, .. } in policies.iter().filter(|policy| policy.action.is_none()) {
+        for Policy { name, .. } in policies {
             let template = name.split_once('@').map_or(name.as_str(), |(template, _)| template);
             *counts.entry(template).or_default() += i64::from(found.contains(name.as_str()));
         }

@@ -1,7 +1,7 @@
 //! The requests that each engine sends in one window. The engines follow a script and do not react to plans.
 //!
-//! Airflow, Temporal and OpenLineage follow recordings of the real programs. Prefect and Dagster follow
-//! `examples/engines/poll.py`. Argo follows its documentation and source code.
+//! Airflow, Temporal and OpenLineage follow recordings of the real programs. Argo and kube-state-metrics
+//! follow their documentation and source code.
 
 use jiff::Timestamp;
 use opentelemetry_proto::tonic::metrics::v1::Metric;
@@ -52,6 +52,9 @@ pub(super) fn airflow_requests(at: ScenarioWindow, fault: AirflowFault) -> Vec<E
         let export = ExportTimes { start: at.incident_start_time(), ..export };
         let failed = at.running_total(0, 1).div_ceil(3);
         metrics.push(export.timer("airflow.dagrun.duration.failed", &run("nightly_load"), failed));
+        if at.phase() == ScenarioPhase::Recovery {
+            metrics.push(export.timer("airflow.dagrun.duration.success", &run("nightly_load"), 1));
+        }
     }
     let resource = [
         ("service.name", "airflow"),
@@ -97,7 +100,10 @@ pub(super) fn argo_requests(at: ScenarioWindow, fault: ArgoFault) -> Vec<EngineR
         is_leader(export, 1),
         pods("Running", 20),
         pods("Pending", if fault == ArgoFault::PendingPods { at.value_for_phase(3, 80) } else { 3 }),
-        workflows("Succeeded", INITIAL_COUNT + at.running_total(8, 8)),
+        workflows(
+            "Succeeded",
+            INITIAL_COUNT + at.running_total(8, if fault == ArgoFault::Failures { 0 } else { 8 }),
+        ),
     ];
     if fault == ArgoFault::Failures && at.phase() != ScenarioPhase::Healthy {
         // The series appears with the first failure, but has the start time of the process.
@@ -165,54 +171,15 @@ pub(super) fn temporal_requests(at: ScenarioWindow, fault: TemporalFault) -> Vec
     vec![worker(Millis::ZERO), worker(Millis::new(500))]
 }
 
-/// Builds the request of `poll.py` from each sample's name, kind, value and attributes.
-fn poller_requests(
-    at: ScenarioWindow,
-    source: &str,
-    samples: &[(&str, &str, u32, Value)],
-) -> Vec<EngineRequest> {
-    let sample = |(name, kind, value, attributes): &(&str, &str, u32, Value)| {
-        let at_ms = at.time().as_millis();
-        json!({"name": name, "kind": kind, "value": value, "attributes": attributes, "at_ms": at_ms})
-    };
-    let samples: Vec<Value> = samples.iter().map(sample).collect();
-    vec![EngineRequest::json(IngestProtocol::Samples, &json!({"source": source, "samples": samples}))]
-}
-
-pub(super) fn prefect_requests(
-    at: ScenarioWindow,
-    late: u32,
-    failed: u32,
-    workers: u32,
-) -> Vec<EngineRequest> {
-    let samples = [
-        ("prefect.flow_runs", "gauge", late, json!({"work_pool": "etl", "state": "Late"})),
-        ("prefect.flow_runs", "gauge", 30, json!({"work_pool": "etl", "state": "Pending"})),
-        ("prefect.flow_runs_failed", "increase", failed, json!({"work_pool": "etl"})),
-        ("prefect.workers_online", "gauge", workers, json!({"work_pool": "etl"})),
-    ];
-    poller_requests(at, "prefect", &samples)
-}
-
-pub(super) fn dagster_requests(
-    at: ScenarioWindow,
-    queued: u32,
-    failed: u32,
-    heartbeat_age: u32,
-) -> Vec<EngineRequest> {
-    let samples = [
-        ("dagster.runs", "gauge", queued, json!({"status": "queued"})),
-        ("dagster.runs", "gauge", 4, json!({"status": "started"})),
-        ("dagster.runs_failed", "increase", failed, json!({})),
-        ("dagster.daemon_silent_seconds", "gauge", 15, json!({"daemon": "SCHEDULER"})),
-        (
-            "dagster.daemon_silent_seconds",
-            "gauge",
-            heartbeat_age,
-            json!({"daemon": "QUEUED_RUN_COORDINATOR"}),
-        ),
-    ];
-    poller_requests(at, "dagster", &samples)
+/// Returns the metrics of a Deployment whose jobs normally need its 5 pods, and queue up during the incident.
+pub(super) fn kubernetes_requests(at: ScenarioWindow, unavailable: u32) -> Vec<EngineRequest> {
+    let (export, labels) = (ExportTimes::new(at), &[("namespace", "workers"), ("deployment", "mail")]);
+    application_export(vec![
+        counter(at, "jobs_finished_total", labels, 10, 11),
+        export.gauge("jobs_waiting", labels, at.value_for_phase(0, at.running_total(0, 20))),
+        export.gauge("jobs_running", labels, at.value_for_phase(4, 5)),
+        export.gauge("kube_deployment_status_replicas_unavailable", labels, unavailable),
+    ])
 }
 
 /// Builds an OpenLineage event for one run of an Airflow task. Each run belongs to a separate DAG run.

@@ -4,8 +4,8 @@ use super::{
     bodies::EngineRequest,
     engines::{
         AirflowFault, ArgoFault, TemporalFault, airflow_requests, all_symptoms_requests, argo_requests,
-        dagster_requests, drop_during_incident, job_queue_requests, pool_deadlock_requests, prefect_requests,
-        race_events, rate_limited_requests, service_requests, temporal_requests,
+        drop_during_incident, job_queue_requests, kubernetes_requests, pool_deadlock_requests, race_events,
+        rate_limited_requests, service_requests, temporal_requests,
     },
     timeline::ScenarioWindow,
 };
@@ -44,6 +44,8 @@ pub(super) enum ExpectedReaction {
     /// The policy has a goal, so it has a finding in every window. It adds slots in the incident and removes
     /// slots afterwards.
     ScaleUpAndDown,
+    /// The policy confirms another one's plans while the system is healthy, but not in the incident.
+    Witness,
 }
 
 /// The desired state of a plan.
@@ -64,6 +66,15 @@ switch = { initially = "running" }
 cooldown = "5m"
 plans_per_hour = 4
 each = [{ dag_id = "nightly_load" }, { dag_id = "steady_etl" }]
+"#;
+
+const DEPLOYMENT_TOML: &str = r#"
+[[target]]
+id = "kubernetes/deployment/workers/mail"
+labels = { deployment = "mail" }
+pool = { initial = 5, min = 5, max = 20, max_step = 5 }
+cooldown = "1m"
+plans_per_hour = 30
 "#;
 
 const POOL_TARGETS_TOML: &str = r#"
@@ -142,29 +153,15 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         file: "failing-dag.toml",
         incident: "a task is killed",
         targets: "",
-        minutes: [1, 2, 32],
+        minutes: [1, 2, 1],
         engine: |at| airflow_requests(at, AirflowFault::KilledTask),
-        expected: &[
-            ("nightly-load-keeps-failing", ExpectedReaction::Plan(Goal::State("paused"))),
-            ("nightly-load-was-paused", ExpectedReaction::Plan(Goal::Notice)),
-        ],
+        expected: &[("nightly-load-keeps-failing", ExpectedReaction::Plan(Goal::State("paused")))],
     },
     PolicyScenario {
         file: "fleet.toml",
         incident: "a task is killed",
         targets: DAG_TARGETS_TOML,
-        minutes: [1, 2, 32],
-        engine: |at| airflow_requests(at, AirflowFault::KilledTask),
-        expected: &[(
-            "keeps-failing@airflow/dag/nightly_load",
-            ExpectedReaction::Plan(Goal::State("paused")),
-        )],
-    },
-    PolicyScenario {
-        file: "pattern.toml",
-        incident: "a task is killed",
-        targets: DAG_TARGETS_TOML,
-        minutes: [1, 2, 32],
+        minutes: [1, 2, 1],
         engine: |at| airflow_requests(at, AirflowFault::KilledTask),
         expected: &[(
             "keeps-failing@airflow/dag/nightly_load",
@@ -194,12 +191,9 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         file: "argo.toml",
         incident: "pods are pending",
         targets: "",
-        minutes: [6, 4, 8],
+        minutes: [1, 11, 1],
         engine: |at| argo_requests(at, ArgoFault::PendingPods),
-        expected: &[
-            ("pods-wait", ExpectedReaction::Plan(Goal::State("paused"))),
-            ("pods-fit", ExpectedReaction::Restore(Goal::State("running"))),
-        ],
+        expected: &[("pods-wait", ExpectedReaction::Finding)],
     },
     PolicyScenario {
         file: "argo.toml",
@@ -207,13 +201,13 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         targets: "",
         minutes: [1, 2, 1],
         engine: |at| argo_requests(at, ArgoFault::Failures),
-        expected: &[("workflows-fail", ExpectedReaction::Finding)],
+        expected: &[("workflows-keep-failing", ExpectedReaction::Finding)],
     },
     PolicyScenario {
         file: "argo.toml",
         incident: "no controller leads",
         targets: "",
-        minutes: [1, 2, 1],
+        minutes: [1, 4, 1],
         engine: |at| argo_requests(at, ArgoFault::NoLeader),
         expected: &[("no-leader", ExpectedReaction::Finding)],
     },
@@ -221,12 +215,12 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         file: "argo.toml",
         incident: "all controllers are dead",
         targets: "",
-        minutes: [1, 2, 1],
+        minutes: [1, 4, 1],
         engine: |at| drop_during_incident(at, argo_requests(at, ArgoFault::Nothing)),
         expected: &[("controller-silent", ExpectedReaction::Finding)],
     },
     PolicyScenario {
-        file: "temporal.toml",
+        file: "../temporal/policy.toml",
         incident: "activities wait, then the load is light",
         targets: "",
         minutes: [1, 2, 12],
@@ -237,7 +231,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         ],
     },
     PolicyScenario {
-        file: "temporal.toml",
+        file: "../temporal/policy.toml",
         incident: "activities wait, then the queue is empty",
         targets: "",
         minutes: [1, 2, 12],
@@ -248,7 +242,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         ],
     },
     PolicyScenario {
-        file: "temporal.toml",
+        file: "../temporal/policy.toml",
         incident: "waits stay below the threshold",
         targets: "",
         minutes: [1, 2, 1],
@@ -256,7 +250,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         expected: &[],
     },
     PolicyScenario {
-        file: "temporal.toml",
+        file: "../temporal/policy.toml",
         incident: "activities fail",
         targets: "",
         minutes: [1, 2, 1],
@@ -264,7 +258,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         expected: &[("ingest-fails", ExpectedReaction::Finding)],
     },
     PolicyScenario {
-        file: "temporal.toml",
+        file: "../temporal/policy.toml",
         incident: "all workers are dead",
         targets: "",
         minutes: [1, 2, 1],
@@ -272,71 +266,31 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         expected: &[("ingest-without-workers", ExpectedReaction::Finding)],
     },
     PolicyScenario {
-        file: "prefect.toml",
-        incident: "runs are late",
-        targets: "",
-        minutes: [1, 2, 1],
-        engine: |at| prefect_requests(at, at.value_for_phase(1, 25), 0, 2),
-        expected: &[("etl-late", ExpectedReaction::Plan(Goal::State("8 slots")))],
+        file: "../starters/kubernetes.toml",
+        incident: "the load triples",
+        targets: DEPLOYMENT_TOML,
+        minutes: [3, 8, 12],
+        engine: |at| kubernetes_requests(at, 0),
+        expected: &[("pool-size@kubernetes/deployment/workers/mail", ExpectedReaction::ScaleUpAndDown)],
     },
     PolicyScenario {
-        file: "prefect.toml",
-        incident: "runs fail",
-        targets: "",
-        minutes: [1, 2, 1],
-        engine: |at| prefect_requests(at, 1, at.value_for_phase(0, 4), 2),
-        expected: &[("etl-fails", ExpectedReaction::Finding)],
-    },
-    PolicyScenario {
-        file: "prefect.toml",
-        incident: "no worker is online",
-        targets: "",
-        minutes: [1, 2, 1],
-        engine: |at| prefect_requests(at, 1, 0, at.value_for_phase(2, 0)),
-        expected: &[("etl-without-workers", ExpectedReaction::Finding)],
-    },
-    PolicyScenario {
-        file: "prefect.toml",
-        incident: "the server is down",
-        targets: "",
-        minutes: [1, 2, 1],
-        engine: |at| drop_during_incident(at, prefect_requests(at, 1, 0, 2)),
-        expected: &[("prefect-silent", ExpectedReaction::Finding)],
-    },
-    PolicyScenario {
-        file: "dagster.toml",
-        incident: "runs are queued",
-        targets: "",
-        minutes: [1, 2, 11],
-        engine: |at| dagster_requests(at, at.value_for_phase(0, 25), 0, 15),
+        file: "../starters/kubernetes.toml",
+        incident: "jobs wait because pods do not start",
+        targets: DEPLOYMENT_TOML,
+        minutes: [3, 11, 1],
+        engine: |at| kubernetes_requests(at, at.value_for_phase(0, 2)),
         expected: &[
-            ("runs-wait", ExpectedReaction::Plan(Goal::State("8 slots"))),
-            ("nothing-waits", ExpectedReaction::Restore(Goal::State("4 slots"))),
+            ("pods-do-not-start@kubernetes/deployment/workers/mail", ExpectedReaction::Finding),
+            ("pods-start@kubernetes/deployment/workers/mail", ExpectedReaction::Witness),
         ],
     },
     PolicyScenario {
-        file: "dagster.toml",
-        incident: "runs fail",
-        targets: "",
-        minutes: [1, 2, 1],
-        engine: |at| dagster_requests(at, 0, at.value_for_phase(0, 4), 15),
-        expected: &[("runs-fail", ExpectedReaction::Finding)],
-    },
-    PolicyScenario {
-        file: "dagster.toml",
-        incident: "a daemon is dead",
-        targets: "",
-        minutes: [1, 3, 1],
-        engine: |at| dagster_requests(at, 0, 0, at.value_for_phase(15, 15 + at.running_total(0, 10))),
-        expected: &[("daemon-dead", ExpectedReaction::Finding)],
-    },
-    PolicyScenario {
-        file: "dagster.toml",
-        incident: "the web server is down",
-        targets: "",
-        minutes: [1, 2, 1],
-        engine: |at| drop_during_incident(at, dagster_requests(at, 0, 0, 15)),
-        expected: &[("dagster-silent", ExpectedReaction::Finding)],
+        file: "../starters/kubernetes.toml",
+        incident: "the metrics stop",
+        targets: DEPLOYMENT_TOML,
+        minutes: [1, 4, 1],
+        engine: |at| drop_during_incident(at, kubernetes_requests(at, 0)),
+        expected: &[("metrics-silent", ExpectedReaction::Finding)],
     },
     PolicyScenario {
         file: "races.toml",

@@ -1,41 +1,16 @@
-//! One replica on virtual time: the production decoders, monitor, fold, analyzer and planner, with an agent
-//! that applies every plan.
-
-use std::sync::Arc;
+//! Runs a scenario on one replica, and sorts what happens by policy.
 
 use super::{
-    bodies::EngineRequest,
+    replica::{ScenarioReplica, WindowOutcome},
     scenarios::PolicyScenario,
     timeline::{START_TIME, ScenarioWindow, WINDOW},
 };
-use quorate_config::{GenesisDefaults, PolicyFile};
-use quorate_consensus::{Block, Command, CommittedBlock, Payload, QuorumCertificate};
-use quorate_cycle::{Cycle, CycleConfig, CycleDriver, DriverOutput, DriverStart};
 use quorate_documents::{
-    finding::Symptom,
-    genesis::Genesis,
-    observation::{AttributeValue, Attributes, SeriesKey},
-    plan::{DesiredState, Plan},
-    policy::Policy,
-    reading::IndicatorReading,
-    receipt::{RECEIPT_TYPE, Receipt, ReceiptOutcome},
-    root::Operators,
-    rules::Rules,
+    finding::Symptom, genesis::Genesis, plan::DesiredState, policy::Policy, reading::IndicatorReading,
 };
-use quorate_ingest::body::MAX_BODY_BYTES;
-use quorate_knowledge::log::{
-    change::FoldChange,
-    command::{ControlCommand, EncodedCommand},
-};
-use quorate_lineage::{EventInbox, Gauge, PROCESSING_DELAY, Tracker};
-use quorate_monitor::{
-    Batch, LINEAGE_SOURCE, MetricKind, MetricSample, Monitor, MonitorParameters, SampleValue, UnixNanos,
-};
+use quorate_knowledge::log::change::FoldChange;
 use quorate_plan::PolicyDecision;
-use quorate_types::{
-    Committee, Digest, Envelope, Epoch, Millis, Quantity, ReplicaIndex, SecretKey, SourceId, UnixMillis,
-    View, WindowIndex, encode_pae,
-};
+use quorate_types::{Digest, Millis, WindowIndex};
 
 /// What one policy read, found and did in one window.
 pub(super) struct PolicyObservation {
@@ -49,224 +24,45 @@ pub(super) struct PolicyObservation {
 
 /// Runs a scenario under a policy file, and returns each policy or instance with its observations.
 pub(super) fn simulate(text: &str, scenario: &PolicyScenario) -> Vec<(Policy, Vec<PolicyObservation>)> {
-    let file = PolicyFile::parse(scenario.file, text).expect("the file is valid");
-    let agent = SecretKey::from_seed(&[2; 32]);
-    let agents = file.targets_without_agent().map(|target| (target.clone(), agent.public())).collect();
-    let completion = GenesisDefaults { agents, owner: Some("owner-0".to_owned()), rules: Rules::NEWEST };
-    let mut replica =
-        ScenarioReplica::new(file.genesis(&completion).expect("every target is complete"), agent);
+    let mut replica = ScenarioReplica::new(scenario.file, text, START_TIME);
+    let genesis = replica.state().genesis().clone();
+    let mut histories = Vec::from_iter(genesis.policies.iter().map(|policy| (policy.clone(), Vec::new())));
     for at in ScenarioWindow::all_windows(scenario.minutes) {
         for body in (scenario.engine)(at) {
-            replica.receive(&body, at.time().plus(Millis::from_secs(1)));
+            assert_eq!(
+                replica.receive(&body, at.time().plus(Millis::from_secs(1))),
+                None,
+                "points were rejected"
+            );
         }
-        replica.close_window(at);
+        let outcome = replica.close_window(WindowIndex::from_time(at.time(), WINDOW));
+        for (index, (_, history)) in histories.iter_mut().enumerate() {
+            history.push(observe(&genesis, index, at, &outcome));
+        }
     }
-    replica.genesis.policies.iter().cloned().zip(replica.histories).collect()
+    histories
 }
 
-struct ScenarioReplica {
-    genesis: Genesis,
-    monitor: Monitor,
-    inbox: EventInbox,
-    tracker: Tracker,
-    driver: CycleDriver,
-    tip: QuorumCertificate,
-    submitted: Vec<EncodedCommand>,
-    agent: SecretKey,
-    receipts: u64,
-    /// Each policy's observations, one per window. Policies are in the order of the genesis.
-    histories: Vec<Vec<PolicyObservation>>,
-}
-
-impl ScenarioReplica {
-    fn new(genesis: Genesis, agent: SecretKey) -> Self {
-        assert_eq!(genesis.parameters.window, WINDOW, "the scenarios assume the default window");
-        let key = SecretKey::from_seed(&[1; 32]);
-        let committee = Committee::new(Digest::of(b"cluster"), Epoch::new(1), vec![key.public()]);
-        let committee = Arc::new(committee.expect("one replica is a committee"));
-        let tip = QuorumCertificate::genesis(&committee);
-        let config = CycleConfig {
-            genesis: genesis.clone(),
-            committee,
-            operators: Operators::default(),
-            former: Vec::new(),
-            me: ReplicaIndex::new(0),
-            key,
-        };
-        let cycle = Cycle::new(config).expect("the genesis is valid");
-        let mut monitor = Monitor::new(
-            MonitorParameters::from_cluster_parameters(genesis.rules, &genesis.parameters),
-            // The scenarios show a replica that has run for more than a lookback.
-            START_TIME.minus(genesis.parameters.longest_hold),
-        );
-        monitor.set_named_sources(genesis.named_sources().into_iter().cloned().collect());
-        monitor.set_selection(Arc::clone(cycle.state().selection()));
-        let window = genesis.parameters.window;
-        monitor.close(WindowIndex::from_time(START_TIME.minus(window), window)).expect("the window is open");
-        let mut driver = CycleDriver::new(cycle, DriverStart::default(), START_TIME);
-        driver.finish_replay(START_TIME);
-        Self {
-            histories: genesis.policies.iter().map(|_| Vec::new()).collect(),
-            genesis,
-            monitor,
-            inbox: EventInbox::default(),
-            tracker: Tracker::default(),
-            driver,
-            tip,
-            submitted: Vec::new(),
-            agent,
-            receipts: 0,
-        }
-    }
-
-    fn receive(&mut self, body: &EngineRequest, now: UnixMillis) {
-        let form = body.protocol.body_format(Some(body.content_type)).expect("the content type is supported");
-        let mut batch = form.decode(&body.bytes, None, MAX_BODY_BYTES).expect("the body is valid");
-        for event in std::mem::take(&mut batch.events) {
-            self.inbox.add(event, now).expect("the event is on time");
-        }
-        let ingested = self.monitor.ingest(&batch, now);
-        assert!(ingested.rejected.is_empty(), "points were rejected: {:?}", ingested.examples);
-    }
-
-    /// Passes the gauges that are derived from a window's OpenLineage events to the monitor. It replaces the
-    /// production ingest task, which needs an async runtime and a clock.
-    fn measure_lineage(&mut self, window: WindowIndex) {
-        let until = window.end_time(WINDOW).minus(PROCESSING_DELAY);
-        let mut batch = Batch::default();
-        for Gauge { name, attributes, value } in
-            self.tracker.advance(self.inbox.take_before(until), until).gauges
-        {
-            let attributes =
-                attributes.into_iter().map(|(key, text)| (key.to_owned(), AttributeValue::Text(text)));
-            let series = SeriesKey {
-                source: SourceId::new(LINEAGE_SOURCE).expect("the name is valid"),
-                name: name.to_owned(),
-                attributes: attributes.collect(),
-                resource: Attributes::default(),
-            };
-            let measure =
-                SampleValue::Level(Quantity::from_i64(i64::try_from(value).expect("the count is small")));
-            let start = UnixNanos::ZERO;
-            let time = UnixNanos::from_millis(window.start(WINDOW));
-            batch.push(&series, MetricSample { kind: MetricKind::Gauge, start, time, measure });
-        }
-        self.monitor.ingest(&batch, window.end_time(WINDOW));
-    }
-
-    /// Runs the ticks at which the window is reported and its plans are logged.
-    fn close_window(&mut self, at: ScenarioWindow) {
-        for history in &mut self.histories {
-            history.push(PolicyObservation {
-                at,
-                readings: Vec::new(),
-                symptom: None,
-                decision: None,
-                plan: None,
-            });
-        }
-        let window = WindowIndex::from_time(at.time(), WINDOW);
-        let reported_at = window.end_time(WINDOW).plus(self.genesis.parameters.grace);
-        for delay in [Millis::ZERO, Millis::new(100), self.genesis.parameters.settle] {
-            let now = reported_at.plus(delay);
-            self.driver.handle_tick(now);
-            self.run_until_idle(now);
-        }
-    }
-
-    fn run_until_idle(&mut self, now: UnixMillis) {
-        loop {
-            while let Some(output) = self.driver.poll_output() {
-                self.handle_output(output, now);
-            }
-            if self.submitted.is_empty() {
-                return;
-            }
-            let commands = std::mem::take(&mut self.submitted).into_iter();
-            let commands = commands.map(|command| {
-                Command::new(command.head, command.body).expect("the value is within the limit")
-            });
-            let view = View::new(self.tip.view.number() + 1);
-            let payload = Payload::new(commands.collect());
-            let block = Arc::new(Block::new(view, ReplicaIndex::new(0), self.tip.clone(), payload));
-            self.tip =
-                QuorumCertificate { view, height: block.height(), block: block.id(), signatures: Vec::new() };
-            self.driver.handle_commit(&CommittedBlock { block, certificate: self.tip.clone() });
-        }
-    }
-
-    fn handle_output(&mut self, output: DriverOutput, now: UnixMillis) {
-        match output {
-            DriverOutput::CloseWindow(window) => {
-                self.measure_lineage(window);
-                let closed = self.monitor.close(window).expect("windows close in order");
-                assert!(self.driver.report_window(closed, None, now), "nothing blocks the report");
-            }
-            DriverOutput::Send(batch) => self.submitted.extend(batch.commands),
-            DriverOutput::Folded(folded) => {
-                for change in &folded.changes {
-                    self.record_fold_change(change, now);
-                }
-            }
-            DriverOutput::Decided(decided) => {
-                for (index, line) in decided.report.policies.into_iter().enumerate() {
-                    self.latest_observation(index).decision = Some(line.decision);
-                }
-            }
-            DriverOutput::Alarm(alarm) => panic!("a single honest replica raises no alarm: {alarm:?}"),
-            DriverOutput::AdjustTimers(_)
-            | DriverOutput::PlanCertified(_)
-            | DriverOutput::ServeAdvice(..)
-            | DriverOutput::ServeHead(_) => {}
-        }
-    }
-
-    fn record_fold_change(&mut self, change: &FoldChange, now: UnixMillis) {
-        assert!(!matches!(change, FoldChange::ReceiptRefused { .. }), "{change:?}");
+fn observe(
+    genesis: &Genesis,
+    index: usize,
+    at: ScenarioWindow,
+    outcome: &WindowOutcome,
+) -> PolicyObservation {
+    let (policy, decision) = (&genesis.policies[index], outcome.decisions.get(index).cloned());
+    let mut seen = PolicyObservation { at, readings: Vec::new(), symptom: None, decision, plan: None };
+    for change in &outcome.changes {
         if let FoldChange::WindowClosed(closed) = change {
-            for index in 0..self.histories.len() {
-                let readings = self.genesis.readings_for_policy(index, &closed.readings);
-                self.latest_observation(index).readings = readings;
-            }
+            seen.readings = genesis.readings_for_policy(index, &closed.readings);
         } else if let FoldChange::Found { finding, .. } = change {
             let name =
                 finding.policy.as_ref().unwrap_or_else(|| panic!("the loop itself failed: {finding:?}"));
-            let index = self.genesis.policy_index(name).expect("a finding names a policy");
-            self.latest_observation(index).symptom = Some(finding.symptom);
-        } else if let FoldChange::PlanLogged(certified) = change {
-            let plan = certified.document();
-            let index =
-                self.genesis.policies.iter().position(|policy| Digest::of_value(policy) == plan.policy);
-            self.latest_observation(index.expect("a plan names a policy")).plan =
-                Some((plan.preconditions.state, plan.desired));
-            self.apply(plan, now);
+            seen.symptom = (*name == policy.name).then_some(finding.symptom).or(seen.symptom);
+        } else if let FoldChange::PlanLogged(certified) = change
+            && certified.document().policy == Digest::of_value(policy)
+        {
+            seen.plan = Some((certified.document().preconditions.state, certified.document().desired));
         }
     }
-
-    fn latest_observation(&mut self, index: usize) -> &mut PolicyObservation {
-        self.histories[index].last_mut().expect("a window has started")
-    }
-
-    /// Submits the agent's receipt, so that the next plan starts from the new state.
-    fn apply(&mut self, plan: &Plan, now: UnixMillis) {
-        self.receipts += 1;
-        let body = Receipt {
-            v: 1,
-            cluster: plan.cluster,
-            target: plan.target.clone(),
-            seq: plan.seq,
-            plan: Digest::of(&plan.to_bytes()),
-            outcome: ReceiptOutcome::Applied {},
-            before: plan.preconditions.state,
-            after: plan.desired,
-            at: now,
-            counter: self.receipts,
-            refused_documents: 0,
-            lost_receipts: 0,
-        }
-        .to_bytes();
-        let signature = (self.agent.public().id(), self.agent.sign(&encode_pae(RECEIPT_TYPE, &body)));
-        let envelope = Envelope::new(RECEIPT_TYPE, body, vec![signature]).to_json();
-        self.submitted.push(ControlCommand::Receipt { envelope }.encode());
-    }
+    seen
 }

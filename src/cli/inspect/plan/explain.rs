@@ -310,6 +310,7 @@ fn describe_inputs(policy: &Policy, say: impl Fn(usize, &Indicator) -> String) -
         Condition::Capacity(_) | Condition::Goal(_) => {
             policy.job_series().into_iter().map(<&str>::from).collect()
         }
+        Condition::Failing(_) => vec!["failures since the last success", "successes"],
         Condition::Detection { detection, .. } => match **detection {
             DetectorSpec::BurnRate { .. } => vec!["errors", "of"],
             DetectorSpec::Stall { .. } => vec!["completions", "backlog"],

@@ -19,6 +19,7 @@ use quorate_config::{
     PolicyFile, attribute_text,
     coverage::{CoverageReport, TemplateCoverage},
     time_zones::{next_periods, time_zone_warnings},
+    warnings_under_rules,
 };
 use quorate_documents::{
     genesis::{Genesis, format_truncated_names},
@@ -115,6 +116,7 @@ pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
         warnings: [
             file.relay_warnings(),
             file.conflict_warnings(),
+            warnings_under_rules(genesis),
             time_zone_warnings(&genesis.governance, wall_clock()),
             coverage.warnings,
             warnings,
@@ -185,6 +187,7 @@ fn policy_warnings(name: &str, policies: &[Policy], known: &ReportedSeriesIndex<
         policies.iter().map(|policy| missing_statistic_warnings(&what, policy, known).collect::<Vec<_>>());
     doubts.extend(misread.find(|reported| !reported.is_empty()).unwrap_or_default());
     doubts.extend(policies.iter().find_map(|policy| sample_interval_warning(&what, policy, known)));
+    doubts.extend(policies.iter().find_map(|policy| missing_label_warning(&what, policy, known)));
     doubts
 }
 
@@ -321,6 +324,22 @@ fn missing_statistic_warnings(
     })
 }
 
+/// Returns a warning if a policy with `failing` filters its series by a label that none of them has.
+fn missing_label_warning(what: &str, policy: &Policy, known: &ReportedSeriesIndex<'_>) -> Option<String> {
+    let Condition::Failing(failing) = &policy.condition else { return None };
+    let filters =
+        [(&policy.indicator, &failing.failure_filter), (&failing.successes, &failing.success_filter)];
+    filters.into_iter().find_map(|(Indicator { selector, .. }, filter)| {
+        let keys = Vec::from_iter(known.matching_series(selector).map(|posted| &posted.key));
+        let is_missing = |label: &&String| {
+            !keys.is_empty()
+                && keys.iter().all(|key| key.attributes.get(*label).or(key.resource.get(*label)).is_none())
+        };
+        let label = filter.only.keys().chain(filter.except.keys()).find(is_missing)?;
+        Some(format!("{what} filters {} by the label `{label}`, which none of its series has", selector.name))
+    })
+}
+
 /// Returns a warning if the samples of a policy's series are too far apart for one of its durations, or so far
 /// apart that its detector needs more than an hour to learn.
 fn sample_interval_warning(what: &str, policy: &Policy, known: &ReportedSeriesIndex<'_>) -> Option<String> {
@@ -371,6 +390,7 @@ fn sample_interval_warning(what: &str, policy: &Policy, known: &ReportedSeriesIn
         | Condition::Capacity(_)
         | Condition::Goal(_)
         | Condition::Brake { .. }
+        | Condition::Failing(_)
         | Condition::Detection { .. }
         | Condition::Expression { .. } => None,
     }

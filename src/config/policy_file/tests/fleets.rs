@@ -14,7 +14,7 @@ use quorate_knowledge::operator_request::{
 };
 use quorate_types::{Digest, Epoch, UnixMillis};
 
-const FLEET_POLICY_TOML: &str = include_str!("../../../../examples/policies/fleet.toml");
+const FLEET_POLICY_TOML: &str = include_str!("../../../../tests/data/policies/failures-over-a-period.toml");
 
 const POOL_TARGETS_TOML: &str = r#"
 [[target]]

@@ -7,7 +7,7 @@ use crate::{GenesisDefaults, PolicyFile, coverage::cut_off_sources, policy_text}
 use quorate_documents::{genesis::Genesis, pattern::stand_in_for, plan::DesiredState};
 use quorate_types::{Digest, PublicKey, SecretKey, TargetId};
 
-const EXAMPLE: &str = include_str!("../../../../examples/policies/pattern.toml");
+const EXAMPLE: &str = include_str!("../../../../tests/data/policies/pattern.toml");
 const POOLS: &str = r#"
 [[pattern]]
 target = "staging/pool/team_*"

@@ -2,7 +2,7 @@
 
 use super::{
     DagFleetFixture, EXAMPLE, NO_PLANS, genesis,
-    observed::{RUNNING, dag_target_id, expected_pause_plan},
+    observed::{EVALUATED, RUNNING, dag_target_id, expected_pause_plan},
 };
 use quorate_documents::{
     fixtures::{agent_key, operator_keys},
@@ -265,7 +265,8 @@ fn members_neither_raise_nor_use_the_allowance_of_other_targets() {
 
 #[test]
 fn members_halt_a_template_only_for_their_pattern_and_stay_while_it_is_halted() {
-    let mut fleet = DagFleetFixture::from_genesis(&ordinary());
+    let mut fleet =
+        DagFleetFixture::from_genesis(&with_pattern("max_members = 10\nmax_changing = 10", EVALUATED));
     fleet.keep_listing(3, &["a", "b", "c", "d"]);
     assert_eq!(fleet.fail_dags_until_plan(&["a", "b", "c"], 1).len(), 3);
     for dag in ["a", "b", "c"] {
@@ -346,6 +347,19 @@ fn a_pools_limits_follow_from_its_first_size_and_stay_below_the_ceiling() {
     assert_eq!(fleet.members(), ["b"]);
     list(&mut fleet, &[("a", 8), ("b", 12)]);
     assert_eq!(kinds(&fleet), expected, "growing and returning raises no limit");
+}
+
+#[test]
+fn a_pool_that_a_person_has_enlarged_gets_the_min_for_that_size() {
+    let keys = "max_members = 9\nmax_changing = 1\npool = { min = 'initial', max = '4 * initial', max_step = 4, ceiling = 20 }";
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(&(pattern(POOLS, keys) + EXAMPLE), "row"));
+    let list = fleet.list_of(POOLS, &[("a", DesiredState::Slots { slots: 2 })]);
+    fleet.commit_list(&list, &agent_key());
+    let pool = TargetId::new("airflow/pool/a").expect("a valid name");
+    for (slots, min) in [(2, 0), (5, 5), (3, 3), (2, 0)] {
+        fleet.report_state(&pool, DesiredState::Slots { slots });
+        assert_eq!(fleet.state().size_bounds(&pool).min, min);
+    }
 }
 
 #[test]

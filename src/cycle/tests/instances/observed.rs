@@ -23,6 +23,9 @@ use quorate_types::{CycleNumber, Millis, SecretKey, TargetId};
 pub(super) const RUNNING: TargetReadResult = TargetReadResult::State(DesiredState::Running {});
 const PAUSED: TargetReadResult = TargetReadResult::State(DesiredState::Paused {});
 
+/// The keys with which a resume counts against a pause, as it does against any other plan.
+pub(super) const EVALUATED: &str = "if_worse = 'resume'";
+
 pub(super) fn dag_target_id(dag: &str) -> TargetId {
     TargetId::new(format!("airflow/dag/{dag}")).expect("a valid name")
 }
@@ -81,6 +84,14 @@ impl DagFleetFixture {
     pub(super) fn report_dag_state(&mut self, dag: &str, found: TargetReadResult) -> Vec<&'static str> {
         let observation = self.next_observation(dag, found);
         self.commit_state_report(dag, observation, &agent_key())
+    }
+
+    pub(super) fn report_state(&mut self, target: &TargetId, state: DesiredState) {
+        self.counter += 1;
+        let (cluster, at) = (self.cluster.committee.cluster(), self.now());
+        let seen = TargetObservation { seq: CycleNumber::ZERO, at, found: TargetReadResult::State(state) };
+        let report = StateReport { v: 1, cluster, at, targets: [(target.clone(), seen)].into() };
+        self.commit_command(ControlCommand::StateReport { envelope: report.sign(&agent_key()).to_json() });
     }
 
     pub(super) fn resume(&mut self, operator: usize, dag: &str) {
@@ -204,7 +215,7 @@ fn a_target_that_was_paused_before_it_was_added_stays_paused() {
 
 #[test]
 fn a_target_that_keeps_being_reset_gets_no_plan_until_its_owner_resumes_it() {
-    let created = genesis(&short_cooldown_policy(""), "a");
+    let created = genesis(&short_cooldown_policy(EVALUATED), "a");
     let mut fleet = DagFleetFixture::from_genesis(&created);
     for _ in 0..3 {
         assert_eq!(fleet.fail_dags_until_plan(&["a"], 9), expected_pause_plan("a"));
@@ -219,7 +230,7 @@ fn a_target_that_keeps_being_reset_gets_no_plan_until_its_owner_resumes_it() {
 
 #[test]
 fn a_plan_between_two_manual_resets_does_not_clear_the_reset_count() {
-    let mut fleet = DagFleetFixture::from_genesis(&genesis(&short_cooldown_policy(""), "a"));
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(&short_cooldown_policy(EVALUATED), "a"));
     for resets in 1..=2 {
         assert_eq!(fleet.fail_dags_until_plan(&["a"], 9), expected_pause_plan("a"));
         fleet.report_dag_state("a", RUNNING);
@@ -233,7 +244,7 @@ fn a_plan_between_two_manual_resets_does_not_clear_the_reset_count() {
 
 #[test]
 fn a_template_halts_when_people_undo_three_of_its_plans() {
-    let created = genesis(EXAMPLE, "a b c d e");
+    let created = genesis(&format!("{EXAMPLE}{EVALUATED}"), "a b c d e");
     let mut fleet = DagFleetFixture::from_genesis(&created);
     assert_eq!(fleet.fail_dags_until_plan(&["a", "b", "c"], 1).len(), 3);
     fleet.report_dag_state("a", RUNNING);

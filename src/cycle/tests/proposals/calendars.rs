@@ -78,3 +78,32 @@ fn a_new_freeze_or_schedule_withdraws_a_plan_that_is_not_applied_yet() {
         assert_eq!(pool.may_apply(), stays, "{wanted}");
     }
 }
+
+fn bound(change: &str) -> String {
+    format!(
+        "[[policy]]\nname = 'bound'\nwhen.during = 'night'\nthen = {{ target = 'extract_pool', {change}, risk = 'low', mode = 'act' }}\n{NIGHT}"
+    )
+}
+
+fn sizes(moves: Vec<(PlanReason, u32)>) -> Vec<u32> {
+    moves.into_iter().map(|(_, size)| size).collect()
+}
+
+#[test]
+fn other_policies_work_above_a_calendars_min() {
+    let idle = "[[policy]]\nname = 'idle'\nseries.name = 'backlog'\nstatistic = 'last'\nwhen = { below = 2, until = 5 }\n\
+                then = { target = 'extract_pool', set_slots = 3, risk = 'low', mode = 'act', judged = false }\n";
+    let mut pool = PoolFixture::new(&format!("{SCALES}{idle}{}", bound("min = 6")));
+    assert_eq!(sizes(pool.moves(10, CALM)), [6]);
+    assert_eq!(sizes(pool.moves(1, BACKLOG)), [7]);
+    assert_eq!(sizes(pool.moves(7, CALM)), [6]);
+    assert_eq!(sizes(pool.moves(3, CALM)), [3]);
+}
+
+#[test]
+fn other_policies_work_below_a_calendars_max() {
+    let mut pool = PoolFixture::new(&format!("{SCALES}{}", bound("max = 3")));
+    assert_eq!(sizes(pool.moves(6, BACKLOG)), [4]);
+    assert_eq!(sizes(pool.moves(12, BACKLOG)), [3]);
+    assert_eq!(sizes(pool.moves(4, BACKLOG)), [4]);
+}

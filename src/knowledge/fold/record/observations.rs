@@ -200,13 +200,19 @@ impl TargetRecord {
         }
         self.tracking.restraints.changed_by_hand = Some(when.later_of_agreed_and_agent_time());
         self.state.failed = None;
+        if let Some(provenance) = &mut self.provenance {
+            provenance.manual_amount = to.numeric_value(); // PLAN-47
+        }
         let applied = self.state.recent_plans.iter().rfind(|plan| plan.applied);
         let undone = applied.filter(|plan| {
             let is_back = match (plan.from.numeric_value(), from.numeric_value(), to.numeric_value()) {
                 (Some(before), Some(planned), Some(now)) => (before < planned) == (now < planned),
                 (_, _, _) => true,
             };
-            plan.to == from && is_back && when.agreed.since(plan.at) < PLAN_HISTORY_RETENTION
+            // FOLD-E14
+            let is_pause =
+                genesis.policy(&plan.policy).is_some_and(|policy| policy.pauses_until_resumed(genesis.rules));
+            plan.to == from && is_back && !is_pause && when.agreed.since(plan.at) < PLAN_HISTORY_RETENTION
         });
         let is_new = undone.is_some_and(|plan| self.tracking.undone.replace(plan.at) != Some(plan.at));
         let resets = &mut self.tracking.restraints.resets;

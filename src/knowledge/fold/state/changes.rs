@@ -85,6 +85,7 @@ impl ReplicatedState {
         let (before, after, ran) = (old.declared_policies(), self.genesis.declared_policies(), old.policies);
         self.targets.update_halts(&before, &self.genesis); // FOLD-S10
         self.sliding_counts.change_policies(&ran, &self.genesis); // FOLD-F1
+        self.streaks.change_policies(&ran, &self.genesis); // FOLD-R13
         self.policies = indexes_by_digest(&self.genesis.policies);
         self.selections.update(&self.genesis); // MERGE-12
         let settled = self.targets.change_policies(&ran, &self.genesis); // FOLD-F3, FOLD-F4

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use super::{
     AgreedTime, ConductState, EvidenceLog, IndicatorHistory, Inventory, OpenWindows, OperatorState,
-    ProposalBook, ReplicatedState, SeriesSelectionHistory, SlidingCounts, TargetTable, WaitingRequests,
-    indexes_by_digest,
+    ProposalBook, ReplicatedState, SeriesSelectionHistory, SlidingCounts, Streaks, TargetTable,
+    WaitingRequests, indexes_by_digest,
 };
 use crate::fold::{restore_error::RestoreError, targets::VerifiedPlans};
 use quorate_documents::{genesis::Genesis, rules::Rules};
@@ -79,6 +79,9 @@ impl BorshSerialize for ReplicatedState {
             (&self.operations.patterns, &self.operations.recently_unbound, &self.inventory)
                 .serialize(writer)?;
         }
+        if self.genesis.rules.counts_failures_in_a_row() {
+            self.streaks.serialize(writer)?;
+        }
         self.conduct().map_or(Ok(()), |conduct| conduct.serialize(writer))
     }
 }
@@ -123,6 +126,7 @@ impl ReplicatedState {
         let proposals = decode_proposals(&genesis, &mut operations, bytes)?;
         let waiting = decode_authority(&genesis, &mut targets, &mut operations, bytes)?;
         let inventory = decode_inventory(&genesis, &mut operations, bytes)?;
+        let streaks = decode_streaks(&genesis, bytes)?;
         let size = committee.size();
         let conduct =
             if genesis.rules.tracks_conduct() { decode_value(bytes)? } else { ConductState::new(size) };
@@ -153,6 +157,7 @@ impl ReplicatedState {
             windows,
             histories,
             sliding_counts,
+            streaks,
             cycle,
             targets,
             operations,
@@ -229,6 +234,15 @@ fn decode_inventory(
     let inventory =
         Some(decode_value::<Inventory>(bytes)?).filter(|inventory| inventory.is_consistent_with(genesis));
     inventory.ok_or(RestoreError::Unsound("its object lists do not match its patterns"))
+}
+
+/// Decodes the counts of failures in a row, which exist since rules 4.
+fn decode_streaks(genesis: &Genesis, bytes: &mut &[u8]) -> Result<Streaks, RestoreError> {
+    if !genesis.rules.counts_failures_in_a_row() {
+        return Ok(Streaks::default());
+    }
+    let streaks = Some(decode_value::<Streaks>(bytes)?).filter(|streaks| streaks.is_consistent_with(genesis));
+    streaks.ok_or(RestoreError::Unsound("its counts of failures do not match its policies"))
 }
 
 const NON_CANONICAL_MESSAGE: &str = "its encoding is not canonical";

@@ -82,6 +82,9 @@ impl ReplicatedState {
         }
         let policy =
             origin.policy.filter(|_| !origin.is_proposal).and_then(|index| self.genesis.policies.get(index));
+        if policy.is_some_and(|policy| self.exceeds_pause_cap(plan, policy, index)) {
+            return Err(PlanRefusal::TooManyChanging); // PLAN-45
+        }
         let (genesis, operations) = (&self.genesis, &self.operations);
         let superseded = self.targets.log_plan(index, origin, certified, genesis, operations, now)?;
 

@@ -8,6 +8,7 @@ use crate::{
     fold::{
         readings::{IndicatorHistory, Silence, indicator_usages, treat_zero_increase_as_no_samples},
         sliding_counts::SlidingCounts,
+        streaks::StreakInput,
         windows::{
             ClosingWindow, ReportsByReplica, StoredReport, awaited_series, is_selector_too_new,
             is_sum_incomplete, weighted_summaries,
@@ -19,7 +20,7 @@ use crate::{
         refusal::ReportRefusal,
     },
     windows::{
-        merge::{CountedReports, PerReportValues},
+        merge::{CountedReports, PerReportValues, has_source, readings::MergedIndicator},
         snapshot::Finality,
         uneven_telemetry,
     },
@@ -102,6 +103,7 @@ impl ReplicatedState {
             if let Some((first, last)) = closing.gap {
                 self.cycle = self.cycle.next(); // FOLD-W9
                 self.histories.iter_mut().for_each(|memory| memory.mark_uncertain(last)); // FOLD-R4
+                self.streaks.skip_until(last.end_time(self.genesis.parameters.window)); // FOLD-R12
                 changes.push(FoldChange::Gap { first, last, cycle: self.cycle });
             }
             let trusted = self.trusted_reports(&closing.reports); // COND-R4
@@ -156,9 +158,14 @@ impl ReplicatedState {
         };
         let uneven = uneven_telemetry::compare(&summaries, is_read, size);
         let counted = CountedReports::new(self.genesis.rules, size, reports, named);
+        let series = counted.merge_all_series();
+        let is_sending = &|source: &_| has_source(&series, source);
+        let input = StreakInput { window: closing.window, finality, reports: &counted, is_sending };
+        let streaks = self.streaks.read(&self.genesis, &self.targets, &input);
         let readings = read_indicators(
             &self.genesis,
             &counted,
+            streaks,
             (closing.window, finality),
             &mut self.histories,
             &mut self.sliding_counts,
@@ -179,7 +186,7 @@ impl ReplicatedState {
                 })
                 .collect(),
             readings,
-            series: counted.merge_all_series(),
+            series,
             by_report: self.per_report_values(&counted),
             uneven,
         }
@@ -202,6 +209,7 @@ impl ReplicatedState {
             | Condition::Capacity(_)
             | Condition::Goal(_)
             | Condition::Brake { .. }
+            | Condition::Failing(_)
             | Condition::Detection { .. } => None,
         });
         compared.collect()
@@ -212,6 +220,7 @@ impl ReplicatedState {
 fn read_indicators(
     genesis: &Genesis,
     counted: &CountedReports<'_>,
+    mut streaks: BTreeMap<usize, MergedIndicator>,
     closed: (WindowIndex, Finality),
     histories: &mut [IndicatorHistory],
     counts: &mut SlidingCounts,
@@ -225,7 +234,8 @@ fn read_indicators(
         };
         if genesis.rules.tracks_senders() {
             let query = history.query(usage, window, genesis.parameters.window);
-            let mut merged = counted.merge_reading(indicator, query);
+            let mut merged =
+                streaks.remove(&index).unwrap_or_else(|| counted.merge_reading(indicator, query));
             merged.outcome = as_used(merged.outcome);
             let silent_since = history.silent_since(genesis.parameters.window);
             counts.replace_with_sum(genesis, index, closed, silent_since, &mut merged);

@@ -230,6 +230,8 @@ impl TargetTable {
             halts: self.setbacks.halts.clone(),
             proposals: ProposalInputs::default(),
             floors: BTreeMap::new(),
+            pauses: BTreeMap::new(),
+            minimums: BTreeMap::new(),
             answered: spans.policies_with_handled_events(genesis, answered_until).collect(),
         }
     }

@@ -7,7 +7,7 @@ use crate::windows::{combined::ReportReading, query::Query};
 use quorate_documents::{
     finding::Interval,
     observation::combined::IncreaseAge,
-    policy::{Indicator, Statistic},
+    policy::{Indicator, LabelFilter, Statistic},
 };
 use quorate_types::{Millis, Quantity};
 
@@ -25,12 +25,24 @@ pub(crate) struct MergedIndicator {
 
 impl CountedReports<'_> {
     pub(crate) fn merge_reading(&self, indicator: &Indicator, query: Query) -> MergedIndicator {
+        self.merge_filtered_reading(indicator, None, query)
+    }
+
+    pub(crate) fn merge_filtered_reading(
+        &self,
+        indicator: &Indicator,
+        filter: Option<&LabelFilter>,
+        query: Query,
+    ) -> MergedIndicator {
         let selector = &indicator.selector;
         let mut readings = Vec::with_capacity(self.counted);
         let mut silent = 0;
         for (group, indexed) in self.distinct.iter().zip(&self.indexed) {
             if self.is_usable_for_selector(group, selector) {
-                let reading = indexed.read(indicator, query);
+                let reading = match filter {
+                    Some(filter) => indexed.read_filtered(indicator, filter, query),
+                    None => indexed.read(indicator, query),
+                };
                 if reading.value.is_none() && indexed.proves_no_samples(selector) {
                     silent += group.reports;
                 }

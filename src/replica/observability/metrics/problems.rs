@@ -12,8 +12,11 @@ use tokio::sync::watch;
 use crate::status::problems::SharedProblems;
 use quorate_api::status::StatusSnapshot;
 use quorate_documents::policy::split_instance_name;
-use quorate_explain::problems::Subject;
+use quorate_explain::problems::{ProblemKind, Subject};
 use quorate_types::CommitteeSize;
+
+/// The number of requested pages that get a series of their own. Further ones are counted for their template.
+const MAX_NAMED_INSTANCES: usize = 100;
 
 #[derive(Debug)]
 pub(super) struct ProblemMetrics {
@@ -45,10 +48,16 @@ impl Collector for ProblemMetrics {
             )?)?;
         }
         let mut counts = BTreeMap::<[&str; 3], u64>::new();
+        let mut named_instances = 0;
         for problem in &problems {
             let name = problem.subject.name();
-            let template =
-                split_instance_name(name).filter(|_| matches!(problem.subject, Subject::Policy(_)));
+            // Each of these is an incident of its own, which an alert that already fires for the template would hide.
+            let is_named = problem.kind == ProblemKind::Symptom
+                && problem.caused_by.is_none()
+                && named_instances < MAX_NAMED_INSTANCES;
+            named_instances += usize::from(is_named);
+            let template = split_instance_name(name)
+                .filter(|_| matches!(problem.subject, Subject::Policy(_)) && !is_named);
             let subject = template.map_or(name, |(template, _)| template);
             *counts.entry([problem.kind.as_str(), subject, problem.severity.into()]).or_default() += 1;
         }

@@ -61,7 +61,7 @@ impl TargetRowTracker {
         }
         let is_judged = |policy: &&Policy| {
             let scales = policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Scale);
-            policy.evaluates_plan_effects() || scales && genesis.rules.learns_scaling()
+            policy.is_evaluated_under(genesis.rules) || scales && genesis.rules.learns_scaling()
         };
         for policy in genesis.policies.iter().filter(is_judged) {
             if let Some(line) = policy.action.as_ref().and_then(|action| self.row_of(&action.target, state)) {

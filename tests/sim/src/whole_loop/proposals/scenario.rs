@@ -154,6 +154,8 @@ impl ProposalScenario {
         genesis.governance = Governance {
             ha_labels: std::collections::BTreeSet::new(),
             patterns: Vec::new(),
+            pages: std::collections::BTreeSet::new(),
+            pause_caps: std::collections::BTreeMap::new(),
             proposals: ProposalSettings {
                 approvals: self.approvals,
                 approve_within: Millis::from_secs(9 * WINDOW),

@@ -1,0 +1,146 @@
+//! Finds pairs of policies that would undo each other on one target, because their conditions can hold together.
+//!
+//! Two conditions count as exclusive only if the file shows it. Invariant: this module never rejects a policy.
+
+use super::advice::may_share_a_target;
+use quorate_documents::{
+    genesis::Genesis,
+    governance::{CalendarBound, Schedule},
+    policy::{
+        ActionKind, Condition, DirectionState, Policy, PolicyAction, PolicyMode, TargetKind, ThresholdSide,
+        expression::{StepValue, Truth},
+    },
+};
+use quorate_types::{Millis, UnixMillis};
+
+/// The time from which calendars in UTC are compared. Their weeks are all alike.
+const ANY_DATE: UnixMillis = UnixMillis::new(1_800_000_000_000);
+/// The period over which calendars are compared. It includes both changes of the clocks.
+const YEAR: Millis = Millis::from_secs(366 * 86_400);
+const DAY: Millis = Millis::from_secs(86_400);
+
+pub(super) fn opposition_warnings(genesis: &Genesis) -> Vec<String> {
+    let acting = genesis.declarations().filter_map(|(policy, _)| {
+        // A goal engages and releases its brake in turn.
+        let action = policy.action.as_ref().filter(|_| !matches!(policy.condition, Condition::Brake { .. }));
+        Some((policy, action.filter(|action| action.controls.mode == PolicyMode::Act)?))
+    });
+    let acting = Vec::from_iter(acting);
+    let mut warnings = Vec::new();
+    for (index, (one, first)) in acting.iter().enumerate() {
+        for (other, second) in &acting[index + 1..] {
+            let kind =
+                genesis.target(&first.target).or(genesis.target(&second.target)).map(|target| &target.kind);
+            let opposes = match (one.calendar_bound(), other.calendar_bound()) {
+                (Some(CalendarBound::Min(min)), Some(CalendarBound::Max(max)))
+                | (Some(CalendarBound::Max(max)), Some(CalendarBound::Min(min))) => min > max,
+                (Some(_), _) | (_, Some(_)) if genesis.rules.calendars_set_bounds() => false,
+                (_, _) => undoes(first, second, kind) || undoes(second, first, kind),
+            };
+            if opposes && may_share_a_target(one, other) && can_hold_together(one, other, genesis) {
+                warnings.push(describe(one, other));
+            }
+        }
+    }
+    warnings
+}
+
+fn describe(one: &Policy, other: &Policy) -> String {
+    let has_calendar = one.calendar_condition().is_some() || other.calendar_condition().is_some();
+    let advice = if one.calendar_bound().is_some() && other.calendar_bound().is_some() {
+        "give them calendars that do not overlap"
+    } else if one.calendar_bound().or(other.calendar_bound()).is_some() {
+        "a bound holds for other policies only under rules 4"
+    } else if has_calendar
+        && one
+            .action
+            .as_ref()
+            .is_some_and(|action| matches!(action.change, ActionKind::AddSlots(_) | ActionKind::SetSlots(_)))
+    {
+        "let the calendar set `min` or `max` instead of a size"
+    } else if has_calendar {
+        "limit the other one with `during` or `outside`"
+    } else {
+        "use one series with thresholds that do not overlap, or add `!found('NAME')` to one expression"
+    };
+    format!(
+        "policies {} and {} change the same target in opposite directions, and their conditions can hold together; {advice}",
+        one.name, other.name
+    )
+}
+
+/// Returns whether `down` would take back what `up` does.
+fn undoes(up: &PolicyAction, down: &PolicyAction, kind: Option<&TargetKind>) -> bool {
+    let (min, max) = match kind {
+        Some(TargetKind::Pool { min, max, .. } | TargetKind::Number { min, max, .. }) => (*min, *max),
+        Some(_) | None => (0, u32::MAX),
+    };
+    let (highest, lowest) = match (up.change, down.change) {
+        (ActionKind::Resume | ActionKind::ResumeManualPause, ActionKind::Pause) => return true,
+        (ActionKind::Choose(one), ActionKind::Choose(other)) => return one != other,
+        (ActionKind::AddSlots(1..), ActionKind::AddSlots(..0)) => (max, min),
+        (ActionKind::AddSlots(1..), ActionKind::SetSlots(lowest)) => (max, lowest),
+        (ActionKind::SetSlots(highest), ActionKind::AddSlots(..0)) => (highest, min),
+        (ActionKind::SetSlots(highest), ActionKind::SetSlots(lowest)) => (highest, lowest),
+        (_, _) => return false,
+    };
+    // A delay before reversals shows that the author expects the two to take turns.
+    let take_turns = up.controls.up.after_reversal.max(down.controls.down.after_reversal) > Millis::ZERO;
+    highest > lowest
+        && !take_turns
+        && [up.controls.up.way, down.controls.down.way] == [DirectionState::Open; 2]
+}
+
+fn can_hold_together(one: &Policy, other: &Policy, genesis: &Genesis) -> bool {
+    let times = |policy: &Policy| {
+        policy.calendar_condition().into_iter().chain(genesis.governance.schedule_for(&policy.name).cloned())
+    };
+    !excludes(one, other)
+        && !excludes(other, one)
+        && overlap(&Vec::from_iter(times(one).chain(times(other))), genesis)
+}
+
+/// Returns whether the condition of `one` is false while `other` has its symptom.
+fn excludes(one: &Policy, other: &Policy) -> bool {
+    let is_same_series = (&one.indicator, one.over) == (&other.indicator, other.over);
+    match (&one.condition, &other.condition) {
+        (
+            Condition::Threshold { side: ThresholdSide::Below, enter: low, leave: low_until, .. },
+            Condition::Threshold { side: ThresholdSide::Above, enter: high, leave: high_until, .. },
+            // The value that starts either symptom ends the other one.
+        ) => is_same_series && low <= high_until && high >= low_until,
+        (Condition::Absence { .. }, Condition::Threshold { .. }) => {
+            one.indicator.selector == other.indicator.selector && other.over.is_none()
+        }
+        (Condition::Expression { expression, .. }, _) => {
+            let inputs = vec![None; expression.names().len()];
+            let found = |name: &str| Some(if name == other.name { Truth::Every } else { Truth::Some });
+            expression.evaluate_final_value(&inputs, found) == StepValue::Condition(Truth::None)
+        }
+        (_, _) => false,
+    }
+}
+
+/// Returns whether there is a time that lies in all of these schedules.
+fn overlap(schedules: &[Schedule], genesis: &Genesis) -> bool {
+    let calendars = schedules.iter().filter_map(|schedule| {
+        Some((genesis.governance.calendars.get(&schedule.calendar)?, schedule.is_during))
+    });
+    let calendars = Vec::from_iter(calendars);
+    let is_in_all =
+        |time| calendars.iter().all(|(calendar, is_during)| calendar.contains(time) == Some(*is_during));
+    let has_overlap = |(from, until): (UnixMillis, UnixMillis)| {
+        let next = |time: &UnixMillis| {
+            calendars.iter().filter_map(|(calendar, _)| calendar.next_change(*time, until.since(*time))).min()
+        };
+        std::iter::successors(Some(from), next).any(is_in_all)
+    };
+    let known_from =
+        calendars.iter().filter_map(|(calendar, _)| Some(calendar.zone.offsets.first()?.0)).max();
+    let start = known_from.filter(|from| *from > UnixMillis::ZERO).unwrap_or(ANY_DATE);
+    let one_off = calendars.iter().flat_map(|(calendar, _)| &calendar.once).map(|(from, _)| {
+        let from = UnixMillis::new(from * 60_000);
+        (from.minus(DAY), from.plus(DAY.times(8)))
+    });
+    std::iter::once((start, start.plus(YEAR))).chain(one_off).any(has_overlap)
+}

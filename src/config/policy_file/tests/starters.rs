@@ -1,0 +1,111 @@
+//! Tests the starter policies, and the keys, defaults and warnings that they rely on.
+
+use super::genesis_defaults_for;
+use crate::{GenesisDefaults, PolicyFile, policy_text, warnings_under_rules};
+use quorate_documents::{genesis::Genesis, policy::IfWorse, rules::Rules};
+use quorate_types::Millis;
+
+const STARTERS: [&str; 6] = [
+    include_str!("../../../../examples/starters/airflow.toml"),
+    include_str!("../../../../examples/starters/argo.toml"),
+    include_str!("../../../../examples/starters/dagster.toml"),
+    include_str!("../../../../examples/starters/kubernetes.toml"),
+    include_str!("../../../../examples/starters/prefect.toml"),
+    include_str!("../../../../examples/starters/temporal.toml"),
+];
+const POOL: &str = "
+[[target]]
+id = 'pool'
+pool = { initial = 3, min = 1, max = 12, max_step = 9 }
+cooldown = '7m'
+plans_per_hour = 4
+
+[[policy]]
+name = 'backlog'
+series.name = 'backlog'
+statistic = 'last'
+when = { above = 20, until = 5 }
+then = { target = 'pool', add_slots = 1, risk = 'low', mode = 'act' }
+";
+const OFFICE: &str = "[[calendar]]\nname = 'office'\ntime_zone = 'UTC'\nweekly = [{ days = ['mon'], from = '08:00', to = '18:00' }]\n";
+
+fn parse(text: &str) -> PolicyFile {
+    PolicyFile::parse("policy.toml", text).expect("it is valid")
+}
+
+fn complete(text: &str, rules: Rules) -> Genesis {
+    let file = parse(text);
+    file.genesis(&GenesisDefaults { rules, ..genesis_defaults_for(&file) }).expect("it is complete")
+}
+
+fn policy(name: &str, when: &str, change: &str) -> String {
+    format!(
+        "[[policy]]\nname = '{name}'\n{when}\nthen = {{ target = 'pool', {change}, risk = 'low', mode = 'act' }}\n"
+    )
+}
+
+#[test]
+fn the_starters_get_no_advice_raise_no_tickets_and_round_trip() {
+    for text in STARTERS {
+        let (file, genesis) = (parse(text), complete(text, Rules::NEWEST));
+        assert_eq!(Vec::from_iter(file.policy_notes().chain(file.conflict_warnings())), [""; 0]);
+        assert_eq!(genesis.reporting_policies().count(), 0);
+        assert_eq!(complete(&policy_text(&genesis), Rules::NEWEST), genesis);
+    }
+}
+
+#[test]
+fn added_capacity_stays_by_default_only_under_rules_4_and_the_cooldown_is_the_targets() {
+    for (rules, if_worse, warnings) in
+        [(Rules::NEWEST, IfWorse::Keep, 0), (Rules::Three, IfWorse::Rollback, 1)]
+    {
+        let genesis = complete(POOL, rules);
+        let action = genesis.policies[0].action.as_ref().expect("it acts");
+        assert_eq!((action.controls.if_worse, action.cooldown), (if_worse, Millis::from_secs(420)));
+        assert_eq!(warnings_under_rules(&genesis).len(), warnings);
+    }
+    let stored = complete(&POOL.replace("risk", "if_worse = 'rollback', risk"), Rules::NEWEST);
+    assert_eq!(complete(&policy_text(&stored), Rules::NEWEST), stored);
+}
+
+#[test]
+fn only_opposing_policies_that_can_hold_together_get_a_warning() {
+    let idle = |series: &str| {
+        format!("series.name = '{series}'\nstatistic = 'last'\nwhen = {{ below = 0, until = 9 }}")
+    };
+    let (during, outside) = ("when.during = 'office'", "when.outside = 'office'");
+    for (more, warnings) in [
+        (policy("other", during, "set_slots = 6"), 1),
+        (policy("other", during, "min = 6"), 0),
+        (policy("other", &idle("cpu"), "add_slots = -1"), 1),
+        (policy("other", &idle("backlog"), "add_slots = -1"), 0),
+        (policy("day", during, "min = 6") + &policy("night", outside, "max = 4"), 0),
+        (policy("day", during, "min = 6") + &policy("also", during, "max = 4"), 1),
+    ] {
+        assert_eq!(parse(&format!("{POOL}{more}{OFFICE}")).conflict_warnings().len(), warnings, "{more}");
+    }
+}
+
+#[test]
+fn a_bound_needs_a_calendar_and_round_trips() {
+    let genesis = complete(
+        &format!("{POOL}{}{OFFICE}", policy("day", "when.during = 'office'", "min = 6")),
+        Rules::NEWEST,
+    );
+    assert_eq!(complete(&policy_text(&genesis), Rules::NEWEST), genesis);
+    let error =
+        PolicyFile::parse("policy.toml", &POOL.replace("add_slots", "min")).expect_err("it has no calendar");
+    assert!(error.to_string().contains("need a calendar"), "{error}");
+}
+
+#[test]
+fn a_calendar_that_rarely_means_what_it_says_gets_a_warning() {
+    let zone = "[[time_zone]]\nname = 'EST'\nuntil = '2030-01-01T00:00:00Z'\noffsets = ['2026-01-01T00:00:00Z -05:00']";
+    for (calendar, advice) in [
+        (OFFICE.replace("18:00", "23:59"), "write 24:00"),
+        (OFFICE.replace("UTC", "EST") + zone, "America/New_York"),
+    ] {
+        let warnings = parse(&format!("{POOL}{calendar}")).conflict_warnings();
+        assert!(matches!(&warnings[..], [warning] if warning.contains(advice)), "{warnings:?}");
+    }
+}

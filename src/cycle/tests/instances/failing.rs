@@ -1,0 +1,40 @@
+//! Tests `examples/policies/fleet.toml`: failures since the last success, resumes, and the cap on pauses.
+
+use super::{
+    DagFleetFixture, NO_PLANS, genesis,
+    observed::{RUNNING, expected_pause_plan},
+};
+
+const FLEET: &str = include_str!("../../../../examples/policies/fleet.toml");
+
+/// Fails each DAG three times, and returns the plans of the next minutes.
+fn fail(fleet: &mut DagFleetFixture, dags: &[&str]) -> Vec<String> {
+    let failures = Vec::from_iter(dags.iter().map(|dag| (*dag, 3)));
+    let first = fleet.run_window_with_failures(&failures);
+    first.into_iter().chain((0..12).flat_map(|_| fleet.run_window_with_failures(&[]))).collect()
+}
+
+#[test]
+fn a_count_survives_a_restart_and_a_policy_change() {
+    let created = genesis(FLEET, "a b");
+    let mut fleet = DagFleetFixture::from_genesis(&created);
+    assert_eq!(fleet.run_window_with_failures(&[("b", 2)]), NO_PLANS);
+    fleet.restart(&created);
+    fleet.sign_policy_change(&[0, 1, 2], &genesis(&format!("{FLEET}cooldown = '9m'\n"), "a a2 b"));
+    assert_eq!(fleet.current_genesis().policies.len(), 3);
+    fleet.run_idle_windows(30);
+    let plans = fleet.run_window_with_failures(&[("a", 1), ("a2", 1), ("b", 1)]);
+    assert_eq!(Vec::from_iter(plans.into_iter().chain(fail(&mut fleet, &[]))), expected_pause_plan("b"));
+}
+
+#[test]
+fn a_template_pauses_only_up_to_its_cap_and_resumes_free_it_without_a_halt() {
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(FLEET, "a b c d e f"));
+    assert_eq!(fail(&mut fleet, &["a", "b", "c", "d"]).len(), 3);
+    assert!(fleet.state().pause_quotas()["keeps-failing"].is_used_up());
+    for dag in ["a", "b", "c"] {
+        assert_eq!(fleet.report_dag_state(dag, RUNNING), ["changed_by_hand"]);
+    }
+    assert_eq!(fail(&mut fleet, &[]), expected_pause_plan("d"), "a resume resets the count");
+    assert_eq!(fail(&mut fleet, &["e"]), expected_pause_plan("e"));
+}

@@ -1,0 +1,83 @@
+//! The bounds that calendars put on a pool or a number (rule PLAN-46, since rules version 4).
+//!
+//! A bound is a policy whose condition is a calendar, and which sets an amount in one direction only. That policy moves
+//! its target into the bound. This module tells the target's other policies to stay inside it.
+
+use crate::{
+    genesis::Genesis,
+    policy::{ActionKind, DirectionState, Policy, PolicyMode, Risk, instance_name},
+};
+use quorate_types::{TargetId, UnixMillis};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CalendarBound {
+    Min(u32),
+    Max(u32),
+}
+
+/// The range that calendars and people leave to a target's policies at one time. A `max` overrides a larger `min`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SizeBounds<'a> {
+    pub min: u32,
+    pub max: u32,
+    /// The policy that sets `max`, if one does.
+    pub max_by: Option<&'a str>,
+}
+
+impl Policy {
+    /// Returns the bound that the policy sets during its calendar, if it is such a policy.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn calendar_bound(&self) -> Option<CalendarBound> {
+        let action = self.action.as_ref()?;
+        let ActionKind::SetSlots(amount) = action.change else { return None };
+        let bound = match (action.controls.up.way, action.controls.down.way) {
+            (DirectionState::Open, DirectionState::Paused) => CalendarBound::Min(amount),
+            (DirectionState::Paused, DirectionState::Open) => CalendarBound::Max(amount),
+            (DirectionState::Open, DirectionState::Open)
+            | (DirectionState::Paused, DirectionState::Paused) => return None,
+        };
+        self.calendar_condition().map(|_| bound)
+    }
+}
+
+impl Genesis {
+    /// Returns the bounds on a target at `now`. A policy that cannot act by itself now sets none. `manual_min` is the
+    /// `min` that follows from a person's change (PLAN-47).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn size_bounds(&self, target: &TargetId, now: UnixMillis, manual_min: Option<u32>) -> SizeBounds<'_> {
+        let mut bounds = SizeBounds { min: manual_min.unwrap_or(0), max: u32::MAX, max_by: None };
+        if !self.rules.calendars_set_bounds() || self.governance.calendars.is_empty() {
+            return bounds;
+        }
+        for (policy, _) in self.declarations() {
+            match policy.calendar_bound().filter(|_| self.binds(policy, target, now)) {
+                Some(CalendarBound::Min(min)) => bounds.min = bounds.min.max(min),
+                Some(CalendarBound::Max(max)) if max < bounds.max => {
+                    bounds.max = max;
+                    bounds.max_by = Some(&policy.name);
+                }
+                Some(CalendarBound::Max(_)) | None => {}
+            }
+        }
+        SizeBounds { min: bounds.min.min(bounds.max), ..bounds }
+    }
+
+    fn binds(&self, declared: &Policy, target: &TargetId, now: UnixMillis) -> bool {
+        let Some(action) = &declared.action else { return false };
+        let covers = if declared.acts_on_each_target() {
+            self.policy(&instance_name(&declared.name, target)).is_some()
+        } else {
+            action.target == *target
+        };
+        let condition = declared.calendar_condition();
+        let mut schedules = condition.iter().chain(self.governance.schedule_for(&declared.name));
+        covers
+            && (action.controls.mode, action.risk) == (PolicyMode::Act, Risk::Low)
+            && schedules.all(|schedule| {
+                let calendar = self.governance.calendars.get(&schedule.calendar);
+                calendar.and_then(|calendar| calendar.contains(now)) == Some(schedule.is_during)
+            })
+    }
+}

@@ -1,0 +1,65 @@
+//! Counts the targets that each template holds paused (rule PLAN-45, since rules version 4).
+//!
+//! Invariant: a plan counts from the moment it is logged, so plans in flight cannot exceed the cap together.
+
+use std::collections::BTreeMap;
+
+use super::ReplicatedState;
+use crate::{fold::authority::ApplyObstacle, windows::restraints::PauseQuota};
+use quorate_documents::{
+    genesis::Template,
+    plan::{DesiredState, Plan, PlanReason},
+    policy::{Policy, Target},
+};
+
+impl ReplicatedState {
+    /// Returns the quota of each template that pauses, separately for the listed targets and each pattern's members.
+    #[must_use]
+    pub fn pause_quotas(&self) -> BTreeMap<String, PauseQuota> {
+        let templates = self.genesis.templates().iter();
+        let capped = templates.filter(|template| template.policy.has_pause_cap(self.genesis.rules));
+        let quotas = capped.flat_map(|template| {
+            let groups = self.quotas_of(template).into_values();
+            groups.map(|(target, quota)| (target.halt_name(&template.policy.name), quota))
+        });
+        quotas.collect()
+    }
+
+    /// Returns whether a new plan of `policy` for the target at this index would exceed its template's cap.
+    pub(super) fn exceeds_pause_cap(&self, plan: &Plan, policy: &Policy, index: usize) -> bool {
+        let is_pause = plan.desired == DesiredState::Paused {} && plan.reason != PlanReason::Fallback;
+        let template = self.genesis.template_for_policy(policy).filter(|_| is_pause);
+        template.filter(|template| template.policy.has_pause_cap(self.genesis.rules)).is_some_and(
+            |template| {
+                let quota = self.quotas_of(template).remove(&self.genesis.targets[index].pattern());
+                quota.is_some_and(|(_, quota)| quota.is_used_up()) && !self.holds_paused(policy, index)
+            },
+        )
+    }
+
+    /// Returns the quota of each group, with one of its targets.
+    fn quotas_of(&self, template: &Template) -> BTreeMap<Option<&str>, (&Target, PauseQuota)> {
+        let mut groups = BTreeMap::new();
+        for (instance, index) in self.genesis.policies[template.places.clone()].iter().zip(&template.targets)
+        {
+            let target = &self.genesis.targets[*index];
+            let (_, quota) = groups.entry(target.pattern()).or_insert((target, PauseQuota::default()));
+            quota.targets += 1;
+            quota.held += usize::from(self.holds_paused(instance, *index));
+        }
+        for (_, quota) in groups.values_mut() {
+            quota.cap = self.genesis.governance.pause_cap(&template.policy.name, quota.targets);
+        }
+        groups
+    }
+
+    fn holds_paused(&self, instance: &Policy, index: usize) -> bool {
+        let is_pausing = || {
+            let plan = self.targets.plan_without_receipt(index)?.document();
+            let author = self.genesis.policies.get(*self.policies.get(&plan.policy)?)?;
+            let is_valid = matches!(self.apply_obstacle(index), None | Some(ApplyObstacle::Unapproved));
+            Some(plan.desired == DesiredState::Paused {} && author.name == instance.name && is_valid)
+        };
+        self.paused_by(index) == Some(&instance.name) || is_pausing() == Some(true)
+    }
+}

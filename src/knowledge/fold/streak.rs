@@ -1,0 +1,225 @@
+//! Counts one policy's failures since the last success (rules FOLD-R11 to FOLD-R13, since rules version 4).
+//!
+//! Counters do not show the order of their events. Invariant: the lower end of the count has only failures that no
+//! success can have followed, and the upper end has every reported failure that no success is known to have followed.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use crate::windows::merge::{MergeOutcome, readings::MergedIndicator};
+use quorate_documents::{finding::Interval, genesis::Parameters, observation::combined::IncreaseAge};
+use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
+
+#[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
+pub(super) struct Streak {
+    /// The failures, oldest first. Those that are older than one lookback share the first entry.
+    batches: Vec<Batch>,
+    /// The time of the last resume, or at which the count began.
+    reset_at: UnixMillis,
+    /// The latest time at which a success may have happened.
+    doubt_until: UnixMillis,
+    /// The end of the newest window in which no success can have been missed.
+    complete_until: UnixMillis,
+    /// The first and the last time of the source's newest stretch of sending.
+    sending: (UnixMillis, UnixMillis),
+    was_paused: bool,
+    has_series: bool,
+}
+
+/// The failures that were exported in one window.
+#[derive(Clone, Copy, Debug, BorshSerialize, BorshDeserialize)]
+struct Batch {
+    /// The earliest time at which the certain ones may have happened.
+    began: UnixMillis,
+    /// The end of the window.
+    exported: UnixMillis,
+    /// The time by which every sender has exported the successes that may lie between these failures.
+    due: UnixMillis,
+    certain: Quantity,
+    possible: Quantity,
+}
+
+/// The state of the switch whose resume resets the count.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Switch {
+    pub(super) is_paused: bool,
+    pub(super) is_paused_by_hand: bool,
+    pub(super) changed_by_hand: Option<UnixMillis>,
+}
+
+/// A window that is being closed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Span {
+    start: UnixMillis,
+    end: UnixMillis,
+    lookback: Millis,
+}
+
+impl Span {
+    pub(super) const fn new(window: WindowIndex, parameters: &Parameters) -> Self {
+        Self {
+            start: window.start(parameters.window),
+            end: window.end_time(parameters.window),
+            lookback: parameters.longest_hold,
+        }
+    }
+
+    fn length(self) -> Millis {
+        self.end.since(self.start)
+    }
+
+    /// Returns the start of the window in which the period of an increase of this age starts.
+    fn start_of(self, age: IncreaseAge) -> UnixMillis {
+        age.windows().map_or(UnixMillis::ZERO, |windows| self.start.minus(self.length().times(windows)))
+    }
+}
+
+impl Streak {
+    pub(super) fn new(span: Span) -> Self {
+        Self { reset_at: span.start, doubt_until: span.start, ..Self::default() }
+    }
+
+    /// Records that a success may have happened as late as `time`.
+    pub(super) fn doubt(&mut self, time: UnixMillis) {
+        self.doubt_until = self.doubt_until.max(time);
+        for batch in self.batches.iter_mut().filter(|batch| batch.began < time) {
+            batch.certain = Quantity::ZERO;
+        }
+    }
+
+    /// Starts over after a resume, and stays at zero while a person has paused the target (FOLD-R13).
+    pub(super) fn follow_switch(&mut self, switch: Switch, span: Span) {
+        let was_paused = std::mem::replace(&mut self.was_paused, switch.is_paused);
+        let is_idle = switch.is_paused_by_hand || was_paused && !switch.is_paused;
+        if let Some(time) =
+            is_idle.then_some(span.end).max(switch.changed_by_hand).filter(|time| *time > self.reset_at)
+        {
+            self.reset_at = time;
+            self.batches.retain(|batch| batch.exported > time);
+            self.doubt(time);
+        }
+    }
+
+    /// Treats an outage of a source that used to send steadily as a gap. Its deltas and restarts may be lost in it.
+    pub(super) fn follow_source(&mut self, is_sending: bool, span: Span) {
+        let (first, last) = self.sending;
+        let is_interrupted = span.start.since(last) > span.lookback;
+        if is_sending {
+            self.sending = (if is_interrupted { span.start } else { first }, span.end);
+        } else if is_interrupted && last.since(first) > span.lookback.times(2) {
+            self.doubt(span.end);
+        }
+    }
+
+    /// Adds a confirmed window's increases, and returns the count (FOLD-R11, FOLD-R12).
+    pub(super) fn count(
+        &mut self,
+        failures: &MergedIndicator,
+        successes: &MergedIndicator,
+        span: Span,
+    ) -> MergeOutcome {
+        let is_complete = !is_incomplete(successes);
+        self.add_successes(successes, span);
+        self.add_failures(failures, successes, span);
+        self.join_old_batches(span);
+        self.has_series |= matches!(failures.outcome, MergeOutcome::Value(_));
+        if !self.has_series {
+            return failures.outcome;
+        }
+        let due = || self.batches.iter().filter(|batch| batch.due <= span.end);
+        let certain = due().map(|batch| batch.certain).fold(Quantity::ZERO, Quantity::plus);
+        let high = due().map(|batch| batch.possible).fold(Quantity::ZERO, Quantity::plus);
+        let low = if is_complete { certain } else { Quantity::ZERO };
+        let count = Interval { low, median: low, high };
+        MergeOutcome::Value(if is_complete && !is_incomplete(failures) {
+            count
+        } else {
+            count.without_upper_bound()
+        })
+    }
+
+    fn add_successes(&mut self, successes: &MergedIndicator, span: Span) {
+        // Reports stay incomplete for one lookback after a loss, so the loss lies at least that far back when they recover.
+        let lost_until = span.end.minus(span.lookback);
+        let incomplete_for = span.start.since(self.complete_until);
+        if !is_incomplete(successes) {
+            self.complete_until = span.end;
+        }
+        if is_incomplete(successes) || incomplete_for.plus(span.length()) >= span.lookback {
+            self.doubt(lost_until);
+        } else if incomplete_for > Millis::ZERO {
+            self.doubt(span.start);
+        }
+        if let Some((age, _)) = successes.increases.first() {
+            let earliest = span.start_of(*age).plus(span.length());
+            self.batches.retain(|batch| batch.exported > earliest);
+        }
+        if may_have_risen(successes) {
+            self.batches.iter_mut().for_each(|batch| batch.certain = Quantity::ZERO);
+            // The period of the sender's next export starts in this window, after the success.
+            self.doubt(span.start);
+        }
+    }
+
+    fn add_failures(&mut self, failures: &MergedIndicator, successes: &MergedIndicator, span: Span) {
+        let MergeOutcome::Value(total) = failures.outcome else { return };
+        let has_success = may_have_risen(successes);
+        let interval = failures.interval.max(successes.interval).unwrap_or(Millis::ZERO);
+        let due = span.end.plus(interval.min(span.lookback));
+        let mut batch = Batch {
+            began: span.start,
+            exported: span.end,
+            due,
+            certain: Quantity::ZERO,
+            possible: Quantity::ZERO,
+        };
+        for (age, increase) in &failures.increases {
+            let began = span.start_of(*age);
+            // A counter that was just selected brings its whole history.
+            if began >= self.reset_at.minus(span.lookback) {
+                batch.possible = batch.possible.plus(*increase);
+            }
+            if began >= self.doubt_until && !has_success {
+                batch.certain = batch.certain.plus(*increase);
+                batch.began = began;
+            }
+        }
+        // Together with a success, failures of unknown age would make every healthy target a suspect.
+        if !total.is_unbounded() && !has_success {
+            batch.possible = batch.possible.plus(total.high.minus(total.low));
+        }
+        if batch.possible > Quantity::ZERO && span.end > self.reset_at {
+            self.batches.push(batch);
+        }
+    }
+
+    fn join_old_batches(&mut self, span: Span) {
+        while let [first, second, ..] = self.batches[..]
+            && second.exported.plus(span.lookback) < span.end
+        {
+            self.batches[1] = Batch {
+                began: first.began.min(second.began),
+                certain: first.certain.plus(second.certain),
+                possible: first.possible.plus(second.possible),
+                ..second
+            };
+            self.batches.remove(0);
+        }
+    }
+}
+
+fn is_incomplete(counter: &MergedIndicator) -> bool {
+    match counter.outcome {
+        MergeOutcome::Value(increase) => increase.is_unbounded(),
+        MergeOutcome::NoSamples => false,
+        MergeOutcome::Unknown => true,
+    }
+}
+
+/// Returns whether the reports show an increase, even one that may be old.
+fn may_have_risen(counter: &MergedIndicator) -> bool {
+    let MergeOutcome::Value(increase) = counter.outcome else { return false };
+    (if increase.is_unbounded() { increase.low } else { increase.high }) > Quantity::ZERO
+}
+
+#[cfg(test)]
+mod tests;

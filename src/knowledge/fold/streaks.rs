@@ -1,0 +1,119 @@
+//! Keeps a [`Streak`] for each policy with `failing`, and feeds it the reports of each window.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::collections::BTreeMap;
+
+use super::{
+    streak::{Span, Streak, Switch},
+    targets::TargetTable,
+};
+use crate::windows::{
+    merge::{CountedReports, MergeOutcome, readings::MergedIndicator},
+    query::{IncreaseMode, Query},
+    snapshot::Finality,
+};
+use quorate_documents::{
+    genesis::Genesis,
+    plan::DesiredState,
+    policy::{Condition, Failing, Policy, TargetKind, split_instance_name},
+};
+use quorate_types::{SourceId, TargetId, UnixMillis, WindowIndex};
+
+/// The counts, by the index of their policy.
+#[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
+pub(super) struct Streaks(BTreeMap<usize, Streak>);
+
+/// A closed window, as far as the counts need it.
+pub(super) struct StreakInput<'a> {
+    pub(super) window: WindowIndex,
+    pub(super) finality: Finality,
+    pub(super) reports: &'a CountedReports<'a>,
+    pub(super) is_sending: &'a dyn Fn(&SourceId) -> bool,
+}
+
+impl Streaks {
+    /// Adds a window. Returns the count and the successes of each policy, by their positions in `Genesis::indicators`.
+    pub(super) fn read(
+        &mut self,
+        genesis: &Genesis,
+        targets: &TargetTable,
+        input: &StreakInput<'_>,
+    ) -> BTreeMap<usize, MergedIndicator> {
+        let span = Span::new(input.window, &genesis.parameters);
+        let query = Query::new(IncreaseMode::InWindow);
+        let mut readings = BTreeMap::new();
+        let mut position = genesis.policies.len();
+        for (index, policy) in genesis.policies.iter().enumerate() {
+            if let Some(failing) = failing_of(policy) {
+                let read =
+                    |indicator, filter| input.reports.merge_filtered_reading(indicator, Some(filter), query);
+                let mut failures = read(&policy.indicator, &failing.failure_filter);
+                let successes = read(&failing.successes, &failing.success_filter);
+                let streak = self.0.entry(index).or_insert_with(|| Streak::new(span));
+                streak.follow_switch(switch_of(policy, genesis, targets).unwrap_or_default(), span);
+                if let Some(source) = &failing.successes.selector.source {
+                    streak.follow_source((input.is_sending)(source), span);
+                }
+                failures.outcome = match input.finality {
+                    Finality::Confirmed => streak.count(&failures, &successes, span),
+                    Finality::Unconfirmed => {
+                        streak.doubt(input.window.end_time(genesis.parameters.window));
+                        MergeOutcome::Unknown
+                    }
+                };
+                failures.is_sampled = true;
+                readings.extend([(index, failures), (position, successes)]);
+            }
+            position += policy.condition.additional_indicators().len();
+        }
+        readings
+    }
+
+    /// Records that no replica reported the windows before `end`.
+    pub(super) fn skip_until(&mut self, end: UnixMillis) {
+        self.0.values_mut().for_each(|streak| streak.doubt(end));
+    }
+
+    /// Keeps the count of each policy that reads the same series for the same target as one in `before`, whatever else has
+    /// changed (FOLD-F1).
+    pub(super) fn change_policies(&mut self, before: &[Policy], genesis: &Genesis) {
+        let old = std::mem::take(&mut self.0);
+        let known = BTreeMap::from_iter(
+            old.iter().filter_map(|(index, streak)| Some((identity(before.get(*index)?)?, streak))),
+        );
+        let policies = genesis.policies.iter().enumerate();
+        self.0 = policies
+            .filter_map(|(index, policy)| Some((index, Streak::clone(known.get(&identity(policy)?)?))))
+            .collect();
+    }
+
+    pub(super) fn is_consistent_with(&self, genesis: &Genesis) -> bool {
+        self.0.keys().all(|index| genesis.policies.get(*index).and_then(failing_of).is_some())
+    }
+}
+
+fn failing_of(policy: &Policy) -> Option<&Failing> {
+    if let Condition::Failing(failing) = &policy.condition { Some(failing) } else { None }
+}
+
+fn identity(policy: &Policy) -> Option<impl Ord> {
+    let Failing { times: _, failure_filter, successes, success_filter } = failing_of(policy)?;
+    Some((&policy.indicator, failure_filter, successes, success_filter, watched_target(policy)))
+}
+
+/// Returns the name of the target whose runs the policy counts: that of an instance, or else that of its action.
+fn watched_target(policy: &Policy) -> Option<&str> {
+    let own = split_instance_name(&policy.name).map(|(_, target)| target);
+    own.or_else(|| Some(policy.action.as_ref()?.target.as_str()))
+}
+
+fn switch_of(policy: &Policy, genesis: &Genesis, targets: &TargetTable) -> Option<Switch> {
+    let index = genesis.target_index(&TargetId::new(watched_target(policy)?).ok()?)?;
+    let view =
+        targets.belief(index).filter(|_| matches!(genesis.targets[index].kind, TargetKind::Switch { .. }))?;
+    Some(Switch {
+        is_paused: view.state == Some(DesiredState::Paused {}),
+        is_paused_by_hand: view.restraints.is_paused_by_hand,
+        changed_by_hand: view.restraints.changed_by_hand,
+    })
+}
