@@ -1,4 +1,4 @@
-"""A real Airflow whose runs end as a situation prescribes. Its exporter keeps the default interval of 60 s."""
+"""A real Airflow whose runs end as a situation prescribes. It exports every 60 s, the default."""
 
 import json
 import os
@@ -15,7 +15,7 @@ from rig import Cluster, stop_process
 from run import Engine, State, poll
 
 WORKLOAD = Path(__file__).with_name("workloads") / "airflow_dags.py"
-# DAGs that never run. With them, the fleet is large enough that the cap on pauses exceeds the single incidents.
+# DAGs that never run. They raise the cap on pauses above the number of single incidents.
 IDLE_DAGS = 110
 
 
@@ -54,11 +54,12 @@ class Airflow(Engine):
         self.deploy("fleet", self.dags)
         self.deploy("idle", {f"idle_{number}": {"kind": "idle"} for number in range(IDLE_DAGS)})
         self.deploy(
-            "jobs", {f"jobs_{pool}": {"kind": "jobs", "pool": pool} for pool in [*POOLS, "new", "roomy"]}
+            "jobs",
+            {f"jobs_{pool}": {"kind": "jobs", "pool": pool} for pool in [*POOLS, "new", "roomy", "lock"]},
         )
         lab.start()
-        for pool, size in (POOLS | {"roomy": 4}).items():
-            self.create_pool(pool, size)
+        for pool, size in (POOLS | {"roomy": 2}).items():
+            self.create_pool(pool, size * self.unit)
 
     def agent_tables(self) -> str:
         return f"""
@@ -79,7 +80,10 @@ airflow_pool = "{{target.pool}}"
         return [line.split("|") for line in self.lab.sql(query, "postgres").splitlines()]
 
     def states(self) -> dict[str, State]:
-        query = "SELECT 'dag/' || dag_id, is_paused::text FROM dag UNION SELECT 'pool/' || pool, slots::text FROM slot_pool"
+        query = (
+            "SELECT 'dag/' || dag_id, is_paused::text FROM dag "
+            "UNION SELECT 'pool/' || pool, slots::text FROM slot_pool"
+        )
         return {f"airflow/{name}": json.loads(state) for name, state in self.rows(query)}
 
     def create_pool(self, name: str, size: int) -> None:
@@ -130,7 +134,8 @@ airflow_pool = "{{target.pool}}"
         """Returns the time at which the last of this many runs ended."""
         query = (
             f"SELECT extract(epoch FROM end_date) FROM dag_run WHERE dag_id = '{dag}' AND state = '{state}' "
-            f"AND run_type LIKE '{run_type}' AND end_date > to_timestamp({since}) ORDER BY 1 OFFSET {count - 1} LIMIT 1"
+            f"AND run_type LIKE '{run_type}' AND end_date > to_timestamp({since}) "
+            f"ORDER BY 1 OFFSET {count - 1} LIMIT 1"
         )
         return float(poll(lambda: self.rows(query), f"{count} {state} runs of {dag}", 900)[0][0])
 

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from airflow_engine import Airflow
-from pool_situations import outage, pool_situations, submit_surge
+from pool_situations import lock_situation, outage, pool_situations, submit_surge
 from run import Run, sleep_until
 from situation import ALLOWED, Kind, Situation, Trial
 
@@ -47,7 +47,7 @@ class Situations:
         trial.wait_for("pause", "page")
 
     def retire(self, trial: Trial, *dags: str) -> None:
-        """Takes DAGs over from the loop and leaves them off, so that they neither page nor count towards its cap."""
+        """Takes DAGs over and leaves them off, so that they neither page nor count towards the cap."""
         trial.forbid("pause", "page")
         for dag in dags:
             self.airflow.prescribe(dag, "S")
@@ -165,7 +165,7 @@ class Situations:
         self.switch(["attended"], True)
 
     def limited_by_its_dag(self, _: Trial) -> None:
-        submit_surge(self.run, "roomy", 4)
+        submit_surge(self.run, "roomy", 2)
         time.sleep(480)
 
     def bad_deploy(self, _: Trial) -> None:
@@ -290,4 +290,4 @@ class Situations:
 
 def airflow_situations(run: Run, airflow: Airflow) -> list[Situation]:
     situations = Situations(run, airflow)
-    return [*situations.incidents(), *pool_situations(run), *situations.look_alikes()]
+    return [*situations.incidents(), *pool_situations(run), lock_situation(run), *situations.look_alikes()]

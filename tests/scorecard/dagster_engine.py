@@ -1,11 +1,14 @@
 """A real Dagster web server and daemon, and their situations."""
 
+import contextlib
+import sqlite3
 import time
 from functools import partial
+from pathlib import Path
 from typing import Any
 
-from polled_engine import WORKLOADS, PolledEngine, install, query, request
-from pool_situations import JOB_SECONDS, POOLS, outage, pool_situations, restart, submit_surge
+from polled_engine import WORKLOADS, PolledEngine, install, request
+from pool_situations import JOB_SECONDS, POOLS, lock_situation, outage, pool_situations, restart, submit_surge
 from rig import RigError, fetch
 from run import Run, State, poll
 from situation import Situation, Trial
@@ -21,6 +24,11 @@ concurrency:
 LAUNCH = """
 mutation ($run: ExecutionParams!) { launchRun(executionParams: $run) { __typename } }
 """
+
+
+def query(database: Path, statement: str, *parameters: object) -> list[Any]:
+    with contextlib.closing(sqlite3.connect(f"file:{database}?mode=ro", uri=True, timeout=60)) as connection:
+        return connection.execute(statement, parameters).fetchall()
 
 
 class Dagster(PolledEngine):
@@ -40,8 +48,8 @@ class Dagster(PolledEngine):
         self.spawn("server", programs / "dagster-webserver", "--host=127.0.0.1", f"--port={self.port}", *code)
         poll(lambda: fetch(f"http://127.0.0.1:{self.port}/server_info"), "Dagster to start")
         self.spawn("daemon", programs / "dagster-daemon", "run", *code)
-        for pool, size in (POOLS | {"roomy": 4}).items():
-            self.create_pool(pool, size)
+        for pool, size in (POOLS | {"roomy": 2}).items():
+            self.create_pool(pool, size * self.unit)
         self.start_polling()
 
     def call(self, text: str, **variables: object) -> Any:
@@ -87,7 +95,7 @@ class Dagster(PolledEngine):
 
 def dagster_situations(run: Run, dagster: Dagster) -> list[Situation]:
     def roomy(_: Trial) -> None:
-        submit_surge(run, "roomy")
+        submit_surge(run, "roomy", 2)
         time.sleep(480)
 
     def alternating(_: Trial) -> None:
@@ -109,6 +117,7 @@ def dagster_situations(run: Run, dagster: Dagster) -> list[Situation]:
 
     return [
         *pool_situations(run),
+        lock_situation(run),
         Situation("a limit on a tag causes a backlog", roomy, {}, [dagster.pool_prefix + "roomy"], True),
         Situation("every other run fails", alternating, is_look_alike=True),
         Situation("every run fails", failing, {"page": 120}, ["runs-keep-failing"], phase=2),

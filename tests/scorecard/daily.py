@@ -4,6 +4,7 @@ A backtest shows no pages, so these situations score only actions.
 """
 
 import json
+import subprocess
 import sys
 import time
 from pathlib import Path
@@ -51,7 +52,8 @@ def run_plant() -> None:
         samples = [{"name": "airflow.scheduler_heartbeat", "value": step}]
         for (dag, letter), total in totals.items():
             state, run_type = SERIES[letter]
-            labels = {"dag_id": dag, "run_type": run_type}
+            # Each scheduler process has its own counters.
+            labels = {"dag_id": dag, "run_type": run_type, "process": str(day + (second >= 12 * HOUR))}
             samples.append({"name": f"airflow.dagrun.duration.{state}", "value": total, "attributes": labels})
         exported = [
             sample | {"source": "airflow", "kind": "counter"} for sample in samples if second % 60 == 0
@@ -71,7 +73,8 @@ def play_daily(cluster: Cluster, events: list[Event]) -> list[Trial]:
     flags = ["--policy=daily.toml", f"--plant={plant}", f"--step={STEP}s", "--max-time=4d", "--output=jsonl"]
     # Virtual time starts long ago, so that it cannot meet the windows of real situations.
     start = time.time() // DAY * DAY - 10 * DAY
-    for event in map(json.loads, cluster.run("backtest", *flags).splitlines()):
+    output = subprocess.check_output([cluster.program, "backtest", *flags], cwd=cluster.directory)
+    for event in map(json.loads, output.splitlines()):
         if event["event"] == "plan":
             events.append(
                 Event(start + event["after_ms"] / 1000, "pause", event["target"], "on virtual time")

@@ -1,8 +1,6 @@
-"""What Prefect and Dagster share: an installation from PyPI, a SQLite database, and `poll.py`."""
+"""What Prefect and Dagster share: an installation from PyPI, and `poll.py`."""
 
-import contextlib
 import json
-import sqlite3
 import subprocess
 import sys
 import urllib.request
@@ -35,11 +33,6 @@ def request(method: str, url: str, body: object = None) -> Any:
         return json.loads(response.read() or "null")
 
 
-def query(database: Path, statement: str, *parameters: object) -> list[Any]:
-    with contextlib.closing(sqlite3.connect(f"file:{database}?mode=ro", uri=True, timeout=60)) as connection:
-        return connection.execute(statement, parameters).fetchall()
-
-
 class PolledEngine(Engine):
     url: str
     # The file in examples/engines with the agent's requests, and the address that it has.
@@ -48,6 +41,8 @@ class PolledEngine(Engine):
 
     def __init__(self, cluster: Cluster, home: Path) -> None:
         super().__init__(cluster)
+        cluster.environment["PYTHONPYCACHEPREFIX"] = str(home / "pycache")
+        cluster.environment.pop("PYTHONDONTWRITEBYTECODE", None)
         self.home, self.port = home, cluster.base_port + 20
         self.processes: dict[str, tuple[Process, tuple[str | Path, ...]]] = {}
 

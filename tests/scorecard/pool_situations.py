@@ -6,7 +6,7 @@ from collections.abc import Callable
 from run import Run, poll, sleep_until
 from situation import ALLOWED, Kind, Situation, Trial
 
-# The pools that an engine creates before the run, with their sizes.
+# The pools that an engine creates before the run, with their sizes in its `unit`.
 POOLS = {"surge": 1, "frozen": 1, "held": 1, "raised": 1, "lowered": 2, "deleted": 1}
 JOB_SECONDS = 120
 GROW_AND_SHRINK: dict[Kind, float] = {"grow": 180, "shrink": JOB_SECONDS + 600}
@@ -23,7 +23,7 @@ def work_off(run: Run, trial: Trial, pool: str) -> None:
 
 
 def submit_surge(run: Run, pool: str, jobs: int = 4) -> None:
-    run.engine.submit(pool, jobs, JOB_SECONDS)
+    run.engine.submit(pool, jobs * run.engine.unit, JOB_SECONDS)
     poll(lambda: run.engine.waiting(pool), f"a backlog in {pool}")
 
 
@@ -38,7 +38,7 @@ def pool_situations(run: Run) -> list[Situation]:
         work_off(run, trial, "surge")
 
     def new_pool(trial: Trial) -> None:
-        engine.create_pool("new", 1)
+        engine.create_pool("new", engine.unit)
         run.wait_for_member(target("new"))
         submit_surge(run, "new", 5)
         work_off(run, trial, "new")
@@ -52,7 +52,7 @@ def pool_situations(run: Run) -> list[Situation]:
         return script
 
     def resize(pool: str, size: int) -> None:
-        run.by_hand(target(pool), size, lambda: engine.resize_pool(pool, size))
+        run.by_hand(target(pool), size * engine.unit, lambda: engine.resize_pool(pool, size * engine.unit))
 
     def raised(_: Trial) -> None:
         resize("raised", 2)
@@ -82,6 +82,18 @@ def pool_situations(run: Run) -> list[Situation]:
         ),
         Situation("a pool is deleted", deleted, {}, [target("deleted")], True),
     ]
+
+
+def lock_situation(run: Run) -> Situation:
+    def script(_: Trial) -> None:
+        run.engine.create_pool("lock", 1)
+        run.wait_for_member(run.engine.pool_prefix + "lock")
+        run.engine.submit("lock", 3, JOB_SECONDS)
+        time.sleep(420)
+
+    return Situation(
+        "a pool with one slot serializes jobs", script, {}, [run.engine.pool_prefix + "lock"], True
+    )
 
 
 def restart(name: str, action: Callable[[], None], phase: int) -> Situation:

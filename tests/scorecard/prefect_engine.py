@@ -1,17 +1,19 @@
 """A real Prefect server with a process worker for each work pool, and its situations."""
 
+import subprocess
 import time
+import urllib.parse
 from functools import partial
 from typing import Any
 
-from polled_engine import WORKLOADS, PolledEngine, install, query, request
-from pool_situations import POOLS, outage, pool_situations, restart, submit_surge
+from polled_engine import WORKLOADS, PolledEngine, install, request
+from pool_situations import POOLS, lock_situation, outage, pool_situations, restart, submit_surge
 from rig import fetch
 from run import Run, State, poll
 from situation import Situation, Trial
 
 # Further pools with their limits.
-OWN_POOLS = {"unstaffed": 1, "paused": 1, "roomy": 4, "failing": 4}
+OWN_POOLS = {"unstaffed": 1, "paused": 1, "roomy": 2, "failing": 2}
 WITHOUT_WORKERS = ("raised", "deleted", "unstaffed")
 
 
@@ -24,7 +26,7 @@ class Prefect(PolledEngine):
     def start(self) -> None:
         self.program = install(self.home, "prefect==3.9.8") / "prefect"
         self.url = f"http://127.0.0.1:{self.port}/api"
-        self.database = self.cluster.directory / ".prefect/prefect.db"
+        self.create_database()
         self.deployments: dict[str, str] = {}
         self.cluster.environment |= {"PREFECT_API_URL": self.url, "PREFECT_SERVER_ANALYTICS_ENABLED": "false"}
         self.cluster.environment["DO_NOT_TRACK"] = "1"
@@ -34,17 +36,28 @@ class Prefect(PolledEngine):
         poll(lambda: fetch(f"{self.url}/health"), "Prefect to start")
         self.flow = self.call("POST", "flows/", {"name": "job"})["id"]
         for pool, size in (POOLS | OWN_POOLS).items():
-            self.create_pool(pool, size)
+            self.create_pool(pool, size * self.unit)
         self.start_polling()
 
     def call(self, method: str, path: str, body: object = None) -> Any:
         return request(method, f"{self.url}/{path}", body)
 
+    def rows(self, statement: str) -> list[list[str]]:
+        output = subprocess.check_output(["psql", self.database, "-XAtc", statement], text=True)
+        return [line.split("|") for line in output.splitlines()]
+
+    def create_database(self) -> None:
+        """Uses the replica's Postgres server, because SQLite cannot serve this many workers."""
+        self.database = self.cluster.info["databases"][0]
+        self.rows("CREATE DATABASE prefect")
+        self.database = self.database.replace("quorate_r0", "prefect")
+        options = dict(urllib.parse.parse_qsl(urllib.parse.urlsplit(self.database).query))
+        url = f"postgresql+asyncpg://{options['user']}@/prefect?host={options['host']}"
+        self.cluster.environment["PREFECT_API_DATABASE_CONNECTION_URL"] = url
+
     def states(self) -> dict[str, State]:
-        rows = query(
-            self.database, "SELECT name, concurrency_limit FROM work_pool WHERE concurrency_limit NOT NULL"
-        )
-        return {self.pool_prefix + name: limit for name, limit in rows}
+        rows = self.rows("SELECT name, concurrency_limit FROM work_pool WHERE concurrency_limit IS NOT NULL")
+        return {self.pool_prefix + name: int(limit) for name, limit in rows}
 
     def create_pool(self, name: str, size: int) -> None:
         template = self.call("GET", "collections/views/aggregate-worker-metadata")["prefect"]["process"]
@@ -77,8 +90,12 @@ class Prefect(PolledEngine):
             self.call("POST", f"deployments/{self.deployments[name]}/create_flow_run", body)
 
     def count(self, name: str, state: str) -> int:
-        statement = "SELECT count(*) FROM flow_run WHERE deployment_id = ? AND state_type = ?"
-        return int(query(self.database, statement, self.deployments[name], state)[0][0])
+        deployment = self.deployments[name]
+        return len(
+            self.rows(
+                f"SELECT 1 FROM flow_run WHERE deployment_id = '{deployment}' AND state_type = '{state}'"
+            )
+        )
 
     def waiting(self, name: str) -> int:
         return self.count(name, "SCHEDULED")
@@ -96,7 +113,7 @@ def prefect_situations(run: Run, prefect: Prefect) -> list[Situation]:
         time.sleep(600)
 
     def roomy(_: Trial) -> None:
-        submit_surge(run, "roomy")
+        submit_surge(run, "roomy", 2)
         time.sleep(480)
 
     def failing(trial: Trial) -> None:
@@ -110,6 +127,7 @@ def prefect_situations(run: Run, prefect: Prefect) -> list[Situation]:
 
     return [
         *pool_situations(run),
+        lock_situation(run),
         Situation("every run in a pool fails", failing, {"page": 120}, pool("failing")),
         Situation("a backlog has no workers", unstaffed, {"page": 360}, pool("unstaffed"), True),
         Situation("a person pauses a pool with a backlog", paused, {}, pool("paused"), True),

@@ -19,14 +19,21 @@ class Recorder(http.server.ThreadingHTTPServer):
         self.requests: list[tuple[dict[str, Any], bytes]] = []
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
-    def save(self, path: Path, metrics: Collection[str]) -> None:
-        """Writes the requests that contain one of these metrics."""
+    def save(self, path: Path, metrics: Collection[str], kept_millis: int) -> int:
+        """Writes the requests with one of these metrics that arrived in the first `kept_millis` of a window.
+
+        Returns the arrival time of the first.
+        """
         names = [name.encode() for name in metrics]
         requests = [(head, body) for head, body in self.requests if any(name in body for name in names)]
+        requests = [(head, body) for head, body in requests if head["received_at_ms"] % 10_000 < kept_millis]
+        start: int = requests[0][0]["received_at_ms"]
         with gzip.GzipFile(path, "wb", mtime=0) as file:
             file.write(b'{"format": "quorate-otlp-recording/1"}\n')
             for number, (head, body) in enumerate(requests):
-                file.write(json.dumps({"n": number, **head, "bytes": len(body)}).encode() + b"\n" + body)
+                counted = {"n": number, "received_at_ms": head["received_at_ms"] - start, "bytes": len(body)}
+                file.write(json.dumps(head | counted).encode() + b"\n" + body)
+        return start
 
 
 class Handler(http.server.BaseHTTPRequestHandler):

@@ -3,6 +3,7 @@
 Actions are read from the engine's own database, and never from quorate.
 """
 
+import base64
 import itertools
 import json
 import threading
@@ -29,6 +30,10 @@ class Engine(ABC):
 
     name: str
     pool_prefix: str
+    # The size of the situations' smallest pools. A size of one would make a pool a lock.
+    unit = 2
+    # How much of each 10 s window the recording keeps.
+    recorded_millis = 10_000
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -103,10 +108,9 @@ class Run:
             trials = [Trial(situation, self.events) for situation in group]
             self.trials += trials
             print(f"{time.strftime('%T')} phase {phase}: {len(trials)} situations", flush=True)
-            threads = [threading.Thread(target=play_script, args=[trial], daemon=True) for trial in trials]
-            for thread in threads:
-                thread.start()
-            while any(thread.is_alive() for thread in threads):
+            for trial in trials:
+                threading.Thread(target=play_script, args=[trial], daemon=True).start()
+            while not all(trial.is_over for trial in trials):
                 self.watch_for(1)
 
     def watch_for(self, seconds: float) -> None:
@@ -154,7 +158,8 @@ class Run:
 
     def wait_for_member(self, target: str) -> None:
         def is_member() -> bool:
-            return f'"{target}"' in (fetch(f"{self.cluster.replicas[0]}/v1/members") or "")
+            page = fetch(f"{self.cluster.replicas[0]}/v1/members?after={target[:-1]}")
+            return page is not None and target.encode() in base64.b64decode(json.loads(page)["targets"])
 
         poll(is_member, f"{target} to become a target")
 
@@ -190,8 +195,11 @@ def play_script(trial: Trial) -> None:
     try:
         trial.situation.script(trial)
     except Exception:
-        trial.error = traceback.format_exc()
+        trial.error = traceback.format_exc(limit=4, chain=False)
         print(f"the script of {trial.situation.name!r} failed:\n{trial.error}", flush=True)
+    trial.is_over = True
+    # A process that the script has started would get its parent-death signal when this thread ends.
+    threading.Event().wait()
 
 
 def poll(probe: Callable[[], T], what: str, seconds: float = 600) -> T:

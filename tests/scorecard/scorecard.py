@@ -9,11 +9,11 @@ import math
 import re
 import statistics
 import sys
-import tomllib
 from collections import Counter
 from pathlib import Path
 
 from airflow_engine import Airflow
+from airflow_further_situations import further_situations
 from airflow_situations import airflow_situations
 from dagster_engine import Dagster, dagster_situations
 from daily import play_daily
@@ -24,13 +24,16 @@ from situation import FAULTS, VERDICTS, Mark, Situation, Trial, score
 from temporal_engine import Temporal, temporal_situations
 
 ENGINES = ("airflow", "temporal", "prefect", "dagster")
+# Situations that the starter was not written for. It fails some, so they run only on request.
+FURTHER = "airflow-further"
 
 
 def prepare(name: str, cluster: Cluster, installations: Path) -> tuple[Run, list[Situation]]:
-    home = installations / f"quorate-{name}"
-    if name == "airflow":
+    home = installations / f"quorate-{name.partition('-')[0]}"
+    if name in ("airflow", FURTHER):
         airflow = Airflow(cluster, home)
-        return (run := Run(airflow)), airflow_situations(run, airflow)
+        situations = further_situations if name == FURTHER else airflow_situations
+        return (run := Run(airflow)), situations(run, airflow)
     if name == "temporal":
         temporal = Temporal(cluster, home)
         return (run := Run(temporal)), temporal_situations(run, temporal)
@@ -47,37 +50,8 @@ def state_document(state: State) -> dict[str, object]:
     return {"kind": "slots", "slots": state}
 
 
-def target_rows(run: Run, first_states: dict[str, State]) -> str:
-    """Returns the patterns' members as `[[target]]` tables, for a replay that has no agent to list them."""
-    tables = []
-    for pattern in tomllib.loads(run.starter)["pattern"]:
-        for target, state in first_states.items():
-            if target.startswith(pattern["target"][:-1]) and target not in pattern.get("except", []):
-                limits = [
-                    f"{key} = {json.dumps(value)}"
-                    for key, value in pattern.get("pool", {}).items()
-                    if key != "ceiling"
-                ]
-                kind = (
-                    f"pool = {{ initial = {state}, {', '.join(limits)} }}"
-                    if limits
-                    else 'switch = { initially = "running" }'
-                )
-                label = (
-                    "work_pool"
-                    if "work-pool" in target
-                    else "deployment"
-                    if "deployment" in target
-                    else "name"
-                )
-                labels = f'labels = {{ {label} = "{target.rpartition("/")[2]}" }}'
-                pace = f'cooldown = "{pattern["cooldown"]}"\nplans_per_hour = {pattern["plans_per_hour"]}'
-                tables.append(f'[[target]]\nid = "{target}"\n{kind}\n{labels}\n{pace}\n')
-    return "\n".join(tables)
-
-
 def save_replay(run: Run, directory: Path) -> None:
-    """Writes the traffic, and what a replay of it must do. The targets that operators restrained are left out."""
+    """Writes the traffic, and what a replay of it must do. Restrained targets are left out."""
 
     def millis(moment: float) -> int | None:
         return int(moment * 1000) if math.isfinite(moment) else None
@@ -90,14 +64,15 @@ def save_replay(run: Run, directory: Path) -> None:
         for window in trial.windows
         if window.kind != "page" and run.restrained.isdisjoint(window.subjects)
     ]
+    metrics = set(re.findall(r'name = "(\w+[._][\w.]+)"', run.starter))
     replay = {
-        "targets": target_rows(run, {target: state for _, target, state in reversed(manual)}),
+        "start": run.recorder.save(
+            directory / f"{run.engine.name}.otlp.gz", metrics, run.engine.recorded_millis
+        ),
         "manual": [[millis(moment), target, state_document(state)] for moment, target, state in manual],
         "windows": windows,
     }
     (directory / f"{run.engine.name}.json").write_text(json.dumps(replay) + "\n")
-    metrics = set(re.findall(r'name = "(\w+[._][\w.]+)"', run.starter))
-    run.recorder.save(directory / f"{run.engine.name}.otlp.gz", metrics)
 
 
 def table_row(name: str, trials: list[Trial], marks: list[Mark]) -> str:
@@ -121,27 +96,30 @@ def play(name: str, arguments: argparse.Namespace) -> tuple[str, bool]:
     with Cluster(arguments.program.resolve(), directory, arguments.base_port) as cluster:
         run, situations = prepare(name, cluster, arguments.installations)
         run.start()
-        run.play([situation for situation in situations if re.search(arguments.only, situation.name)])
+        run.play([it for it in situations if it.phase in (arguments.phase or [it.phase])])
         (directory / "history.txt").write_text(cluster.run("history", "--limit=5000", *cluster.access()))
     trials = run.trials + (
-        play_daily(cluster, run.events) if name == "airflow" and not arguments.only else []
+        play_daily(cluster, run.events) if name == "airflow" and not arguments.phase else []
     )
     marks = score(trials, run.events)
     for mark in marks:
         if not mark.verdict.startswith("right"):
             print(f"{mark.verdict}: {mark.situation}: {mark.detail}")
     is_clean = not any(mark.verdict in FAULTS for mark in marks) and not any(trial.error for trial in trials)
-    save_replay(run, REPOSITORY / "tests/data/scorecard" if arguments.save and is_clean else directory)
+    save_replay(
+        run,
+        REPOSITORY / "tests/data/scorecard" if arguments.save and is_clean and name != FURTHER else directory,
+    )
     return table_row(name, trials, marks), is_clean
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", type=Path)
-    parser.add_argument("--engine", action="append", choices=ENGINES, help="default: all")
     parser.add_argument(
-        "--only", default="", metavar="REGEX", help="run only the situations with such a name"
+        "--engine", action="append", choices=[*ENGINES, FURTHER], help="default: the four engines"
     )
+    parser.add_argument("--phase", action="append", type=int, help="default: all")
     parser.add_argument("--save", action="store_true", help="replace the recordings that CI replays")
     parser.add_argument(
         "--installations", type=Path, default=Path("/var/tmp"), help="where engines are installed"

@@ -23,7 +23,7 @@ class Situation:
 
     name: str
     script: Callable[["Trial"], None]
-    # The seconds within which each reaction is required, once the script allows it. Other reactions are forbidden.
+    # The seconds within which each reaction is required, once the script allows it. Others are forbidden.
     expect: dict[Kind, float] = field(default_factory=dict)
     # The targets that belong to this situation, and the policies without a target whose pages do.
     subjects: Sequence[str] = ()
@@ -59,12 +59,12 @@ class Window:
 
 
 class Trial:
-    """One run of a situation. Its script uses it to state from when a reaction is right, and to wait for it."""
+    """One run of a situation. Its script states from when a reaction is right, and waits for it."""
 
     def __init__(self, situation: Situation, events: list[Event]) -> None:
         self.situation, self.events = situation, events
         self.windows: list[Window] = []
-        self.error = ""
+        self.error, self.is_over = "", False
 
     def allow(self, *kinds: Kind, since: float | None = None, subjects: Sequence[str] = ()) -> None:
         start = since or time.time()

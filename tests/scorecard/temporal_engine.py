@@ -1,4 +1,4 @@
-"""A real Temporal server, whose workers are Deployments in a real Kubernetes API server, and their situations.
+"""A real Temporal server, with Deployments in a real Kubernetes API server, and their situations.
 
 There is no kubelet, so this module runs one local worker for each replica of a Deployment.
 """
@@ -25,6 +25,9 @@ OWN_POOLS = {"short": 1, "steady": 1, "unstaffed": 1, "failing": 1}
 class Temporal(Engine):
     name = "temporal"
     pool_prefix = "kubernetes/deployment/temporal-workers/"
+    unit = 1
+    # Workers export their totals every second, and all of that would take 8 MB.
+    recorded_millis = 1_050
 
     def __init__(self, cluster: Cluster, home: Path) -> None:
         super().__init__(cluster)
@@ -91,7 +94,7 @@ kubernetes = "deployment/{target.namespace}/{target.deployment}"
             workers = self.workers.setdefault(name, [])
             while len(workers) < count:
                 arguments = [f"127.0.0.1:{self.port}", self.cluster.url("relay"), name, str(SLOTS)]
-                command = [self.python, WORKLOADS / "temporal_worker.py", *arguments]
+                command = [self.python, "-B", WORKLOADS / "temporal_worker.py", *arguments]
                 workers.append(self.cluster.start_other(f"{name}-{next(self.numbers)}", *map(str, command)))
             while len(workers) > count:
                 workers.pop(0).terminate()

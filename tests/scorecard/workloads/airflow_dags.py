@@ -1,9 +1,10 @@
 """Builds the scorecard's DAGs.
 
-The file `outcomes/DAG.RUN_TYPE` has one letter for each of the next runs, and its last letter repeats. If it ends
-in `*`, all of them repeat. Without a file, runs succeed.
+The file `outcomes/DAG.RUN_TYPE` has one letter for each of the next runs, and its last letter repeats.
+If it ends in `*`, all of them repeat. Without a file, runs succeed.
 
-S succeeds, F fails, K is killed, T outlasts the run's timeout, R fails only its first try, and D needs the warehouse.
+S succeeds, F fails, K is killed, T outlasts the run's timeout, R fails only its first try,
+and D needs the warehouse.
 """
 
 # mypy: disable-error-code="import-not-found,import-untyped,untyped-decorator"

@@ -23,5 +23,5 @@ def build(name: str) -> Any:
     return job
 
 
-NAMES = ("surge", "new", "frozen", "held", "lowered", "roomy", "unpooled")
+NAMES = ("surge", "new", "frozen", "held", "lowered", "roomy", "lock", "unpooled")
 definitions = dagster.Definitions(jobs=[build(name) for name in NAMES])

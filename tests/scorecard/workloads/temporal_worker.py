@@ -1,4 +1,4 @@
-"""The scorecard's worker, with the exporter's default settings: `temporal_worker.py SERVER RELAY QUEUE SLOTS`."""
+"""A worker with the exporter's default settings: `temporal_worker.py SERVER RELAY QUEUE SLOTS`."""
 
 # mypy: disable-error-code="import-not-found,untyped-decorator"
 import asyncio
