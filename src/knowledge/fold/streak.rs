@@ -22,6 +22,7 @@ pub(super) struct Streak {
     /// The first and the last time of the source's newest stretch of sending.
     sending: (UnixMillis, UnixMillis),
     was_paused: bool,
+    was_held_back: bool,
     has_series: bool,
 }
 
@@ -96,6 +97,19 @@ impl Streak {
             self.reset_at = time;
             self.batches.retain(|batch| batch.exported > time);
             self.doubt(time);
+        }
+    }
+
+    /// Lowers the count to `most` when the cap on pauses stops holding the target back (FOLD-R13). People resume targets
+    /// once their common cause is fixed, so only a further failure shows that this one is still broken.
+    pub(super) fn follow_cap(&mut self, is_held_back: bool, most: Quantity) {
+        if std::mem::replace(&mut self.was_held_back, is_held_back) && !is_held_back && !self.was_paused {
+            let mut left = most;
+            for batch in self.batches.iter_mut().rev() {
+                batch.possible = batch.possible.min(left);
+                batch.certain = batch.certain.min(batch.possible);
+                left = left.minus(batch.possible);
+            }
         }
     }
 

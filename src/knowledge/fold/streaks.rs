@@ -10,6 +10,7 @@ use super::{
 use crate::windows::{
     merge::{CountedReports, MergeOutcome, readings::MergedIndicator},
     query::{IncreaseMode, Query},
+    restraints::PauseQuota,
     snapshot::Finality,
 };
 use quorate_documents::{
@@ -17,7 +18,7 @@ use quorate_documents::{
     plan::DesiredState,
     policy::{Condition, Failing, Policy, TargetKind, split_instance_name},
 };
-use quorate_types::{SourceId, TargetId, UnixMillis, WindowIndex};
+use quorate_types::{Quantity, SourceId, TargetId, UnixMillis, WindowIndex};
 
 /// The counts, by the index of their policy.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
@@ -29,6 +30,7 @@ pub(super) struct StreakInput<'a> {
     pub(super) finality: Finality,
     pub(super) reports: &'a CountedReports<'a>,
     pub(super) is_sending: &'a dyn Fn(&SourceId) -> bool,
+    pub(super) pauses: &'a BTreeMap<String, PauseQuota>,
 }
 
 impl Streaks {
@@ -51,6 +53,8 @@ impl Streaks {
                 let successes = read(&failing.successes, &failing.success_filter);
                 let streak = self.0.entry(index).or_insert_with(|| Streak::new(span));
                 streak.follow_switch(switch_of(policy, genesis, targets).unwrap_or_default(), span);
+                let is_held_back = pause_quota(policy, genesis, input).is_some_and(PauseQuota::is_used_up);
+                streak.follow_cap(is_held_back, failing.threshold().minus(Quantity::ONE));
                 if let Some(source) = &failing.successes.selector.source {
                     streak.follow_source((input.is_sending)(source), span);
                 }
@@ -105,6 +109,11 @@ fn identity(policy: &Policy) -> Option<impl Ord> {
 fn watched_target(policy: &Policy) -> Option<&str> {
     let own = split_instance_name(&policy.name).map(|(_, target)| target);
     own.or_else(|| Some(policy.action.as_ref()?.target.as_str()))
+}
+
+fn pause_quota(policy: &Policy, genesis: &Genesis, input: &StreakInput<'_>) -> Option<PauseQuota> {
+    let (template, _) = split_instance_name(&policy.name)?;
+    input.pauses.get(&genesis.target(&policy.action.as_ref()?.target)?.halt_name(template)).copied()
 }
 
 fn switch_of(policy: &Policy, genesis: &Genesis, targets: &TargetTable) -> Option<Switch> {

@@ -35,6 +35,9 @@ fn a_template_pauses_only_up_to_its_cap_and_resumes_free_it_without_a_halt() {
     for dag in ["a", "b", "c"] {
         assert_eq!(fleet.report_dag_state(dag, RUNNING), ["changed_by_hand"]);
     }
-    assert_eq!(fail(&mut fleet, &[]), expected_pause_plan("d"), "a resume resets the count");
+    assert_eq!(fail(&mut fleet, &[]), NO_PLANS, "the common cause may be fixed");
+    let plans =
+        fleet.run_window_with_failures(&[("a", 1), ("d", 1)]).into_iter().chain(fail(&mut fleet, &[]));
+    assert_eq!(Vec::from_iter(plans), expected_pause_plan("d"), "only a resume resets the count");
     assert_eq!(fail(&mut fleet, &["e"]), expected_pause_plan("e"));
 }

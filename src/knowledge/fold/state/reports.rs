@@ -160,7 +160,8 @@ impl ReplicatedState {
         let counted = CountedReports::new(self.genesis.rules, size, reports, named);
         let series = counted.merge_all_series();
         let is_sending = &|source: &_| has_source(&series, source);
-        let input = StreakInput { window: closing.window, finality, reports: &counted, is_sending };
+        let pauses = &self.pause_quotas();
+        let input = StreakInput { window: closing.window, finality, reports: &counted, is_sending, pauses };
         let streaks = self.streaks.read(&self.genesis, &self.targets, &input);
         let readings = read_indicators(
             &self.genesis,
