@@ -12,7 +12,7 @@ from typing import Any
 from lab import Lab
 from pool_situations import POOLS
 from rig import Cluster, stop_process
-from run import Engine, State, poll
+from runner import Engine, State, poll
 
 WORKLOAD = Path(__file__).with_name("workloads") / "airflow_dags.py"
 # DAGs that never run. They raise the cap on pauses above the number of single incidents.

@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 from urllib.parse import quote
 
 from airflow_engine import Airflow
-from run import Run, poll, sleep_until
+from runner import Run, poll, sleep_until
 from situation import ALLOWED, Situation, Trial
 
 # How long a script watches for a needless page. The default delay of a page is ten minutes.

@@ -8,7 +8,7 @@ from typing import Any
 
 from airflow_engine import Airflow
 from pool_situations import lock_situation, outage, pool_situations, submit_surge
-from run import Run, sleep_until
+from runner import Run, sleep_until
 from situation import ALLOWED, Kind, Situation, Trial
 
 Script = Callable[[Trial], None]

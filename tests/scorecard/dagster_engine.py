@@ -10,7 +10,7 @@ from typing import Any
 from polled_engine import WORKLOADS, PolledEngine, install, request
 from pool_situations import JOB_SECONDS, POOLS, lock_situation, outage, pool_situations, restart, submit_surge
 from rig import RigError, fetch
-from run import Run, State, poll
+from runner import Run, State, poll
 from situation import Situation, Trial
 
 # In the pool `roomy`, a limit on a tag holds the runs back.

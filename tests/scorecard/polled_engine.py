@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from rig import HTTP, REPOSITORY, Cluster, Process, stop_process
-from run import Engine
+from runner import Engine
 
 WORKLOADS = Path(__file__).resolve().with_name("workloads")
 

@@ -3,7 +3,7 @@
 import time
 from collections.abc import Callable
 
-from run import Run, poll, sleep_until
+from runner import Run, poll, sleep_until
 from situation import ALLOWED, Kind, Situation, Trial
 
 # The pools that an engine creates before the run, with their sizes in its `unit`.

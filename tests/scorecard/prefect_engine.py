@@ -9,7 +9,7 @@ from typing import Any
 from polled_engine import WORKLOADS, PolledEngine, install, request
 from pool_situations import POOLS, lock_situation, outage, pool_situations, restart, submit_surge
 from rig import fetch
-from run import Run, State, poll
+from runner import Run, State, poll
 from situation import Situation, Trial
 
 # Further pools with their limits.

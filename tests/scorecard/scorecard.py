@@ -19,7 +19,7 @@ from dagster_engine import Dagster, dagster_situations
 from daily import play_daily
 from prefect_engine import Prefect, prefect_situations
 from rig import REPOSITORY, Cluster, make_directory
-from run import Run, State
+from runner import Run, State
 from situation import FAULTS, VERDICTS, Mark, Situation, Trial, score
 from temporal_engine import Temporal, temporal_situations
 

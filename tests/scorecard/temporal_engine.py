@@ -14,7 +14,7 @@ from pathlib import Path
 from polled_engine import WORKLOADS, install, request
 from pool_situations import GROW_AND_SHRINK, POOLS, pool_situations, restart, submit_surge, work_off
 from rig import REPOSITORY, Cluster, Process, fetch, stop_process
-from run import Engine, Run, State, poll
+from runner import Engine, Run, State, poll
 from situation import Situation, Trial
 
 # The activities that one worker runs at once.
