@@ -234,7 +234,10 @@ impl ScaleUpEvaluator {
             }
             Some(Verdict::DidNotHelp) => {
                 let before = trial.suspicion.before;
-                Judgement::Done(Some(self.reject(before, trial.crowded, Some(COLLAPSE_GROWTH), context)))
+                let verdict = self.reject(before, trial.crowded, Some(COLLAPSE_GROWTH), context);
+                // The jobs may have become shorter during the trial. The throughput then falls from the trial's.
+                self.bottleneck.iter_mut().for_each(|it| it.crowded = Some(period));
+                Judgement::Done(Some(verdict))
             }
             None => Judgement::Undecided,
         }

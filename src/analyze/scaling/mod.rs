@@ -286,13 +286,14 @@ impl Scaler {
     /// Returns the largest size that is allowed now, if `wanted` exceeds it.
     fn size_limit(&mut self, now: f64, wanted: f64, assumed: Assumed) -> Option<Quantity> {
         let (learner, pool) = (&mut self.state.learner, self.state.pool.as_ref()?);
-        // Series that contradict each other measure no throughput, so they must not shrink the pool.
-        let is_wrong = self.model.checks().is_some_and(|checks| checks.audit.contradiction().is_some());
-        if is_wrong {
+        // Series that may be wrong must not be the reason for a new limit. One from before them still applies.
+        if learner.judge.bottleneck.is_none()
+            && self.model.checks().is_some_and(|checks| checks.audit.has_doubts(now))
+        {
+            learner.interrupt();
             learner.judge.abandon_check(now);
         }
-        let limit = learner.limit(now, wanted, pool, assumed)?;
-        Some(to_quantity(if is_wrong { limit.max(pool.size) } else { limit }))
+        learner.limit(now, wanted, pool, assumed).map(to_quantity)
     }
 
     /// Records the pool's size and the brake's position.

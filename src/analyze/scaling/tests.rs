@@ -187,6 +187,15 @@ fn a_pool_that_collapses_at_its_largest_size_returns_to_its_calm_size() {
 }
 
 #[test]
+fn a_step_back_is_lifted_if_the_jobs_had_only_become_shorter_during_the_trial() {
+    let mut pool = pool_in_a_trial();
+    let mut sizes = (0..55).map(|_| pool.run(1, 100, [exact(10), exact(1000), exact(10), exact(2000)]));
+    assert_eq!(sizes.find(|size| *size < Some(100)), Some(Some(10)));
+    let mut sizes = (0..60).map(|_| pool.run(1, 10, [exact(1), exact(100), exact(1), exact(2000)]));
+    assert!(sizes.any(|size| size >= Some(100)));
+}
+
+#[test]
 fn a_pool_whose_jobs_have_become_longer_grows_again_and_has_only_two_trials() {
     let mut pool = pool_in_a_trial();
     assert!(pool.run(45, 100, [exact(5), exact(1000), exact(5), exact(2000)]) >= Some(200));
