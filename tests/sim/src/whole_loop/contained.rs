@@ -49,6 +49,8 @@ struct TargetPlanHistory {
     /// The number of this target's plans that were manually undone in a way that the cluster must have
     /// detected.
     undone: usize,
+    /// Whether a manual change is the normal end of this target's plans.
+    expects_resumes: bool,
     /// Whether any plan for this target was manually undone or made the symptom worse.
     is_setback: bool,
     /// The number of plans that have changed the target.
@@ -101,6 +103,7 @@ impl PlanLimitChecker {
         let forbidden_reason = objections.into_iter().find_map(|(holds, why)| holds.then_some(why));
         let (seq, desired, is_rollback) = (plan.seq, plan.desired, plan.reason == PlanReason::Rollback);
         self.0[watch].is_setback |= is_rollback;
+        self.0[watch].expects_resumes = scenario.watches[watch].expects_resumes();
         self.0[watch].plans.push(DecidedPlan { seq, at: now, desired, is_rollback, forbidden_reason });
     }
 
@@ -140,6 +143,7 @@ impl PlanLimitChecker {
         }
         if now == plan.at + UNDO_DETECTION_DELAY {
             let is_undone = is_applied
+                && !record.expects_resumes
                 && forgiven < plan.at
                 && target.observable_since.is_some_and(|since| since < plan.at)
                 && target.changed_by_hand.is_some_and(|at| (plan.at..=plan.at + MANUAL_UNDO_DEADLINE).contains(&at))

@@ -15,7 +15,7 @@ use quorate_documents::{
     genesis::{Genesis, Parameters},
     observation::{AttributeValue, Attributes},
     policy::{
-        ActionKind, CapacityModelSpec, Condition, DetectorSpec, ForEach, Goal, Indicator, Policy,
+        ActionKind, CapacityModelSpec, Condition, DetectorSpec, ForEach, Goal, IfWorse, Indicator, Policy,
         PolicyAction, PolicyControls, PolicyMode, Risk, Selector, SeriesAggregation, Statistic,
         SuccessCriterion, Target, TargetKind, TargetLabels, ThresholdSide,
         expression::{Comparison, Expression, ExpressionStep},
@@ -180,6 +180,11 @@ impl PolicyWithTarget {
         self.kind == PolicyKind::Failures && !self.setup.adds_slots
     }
 
+    /// Returns whether a resume is the normal end of the policy's pauses. Otherwise it undoes a plan, as any reset does.
+    pub(super) fn expects_resumes(&self) -> bool {
+        self.pauses_dags() && (self.setup.is_judged || self.setup.is_limited)
+    }
+
     pub(super) fn max_slots(&self) -> u32 {
         if self.kind.sizes_a_pool() { 24 } else { 100 }
     }
@@ -311,6 +316,11 @@ impl PolicyWithTarget {
                 // them back.
                 judged: if is_judged { SuccessCriterion::BySymptom } else { SuccessCriterion::ByNothing },
                 changing_milli: is_limited.then_some(100),
+                if_worse: if self.pauses_dags() && !self.expects_resumes() {
+                    IfWorse::Resume
+                } else {
+                    IfWorse::Rollback
+                },
                 ..PolicyControls::ACTING
             },
             witnesses: Vec::new(),
