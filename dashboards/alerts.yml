@@ -284,7 +284,7 @@ groups:
           summary: "Template {{ $labels.policy }} has paused as many targets as it may: look for a common cause"
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratepausecap'
 
-      # A policy without an action makes no plan, so only this alert brings its finding to a person, unless it pages or is a witness.
+      # A policy without an action makes no plan, so only this alert brings its finding to a person, unless it pages or is a goal's witness.
       # Its own `for` has already filtered out brief symptoms. A template is one alert, however many of its targets have the symptom.
       - alert: QuorateFindingWithoutAction
         expr: floor(quantile by (policy) (0.5, quorate_findings_without_action)) > 0

@@ -12,7 +12,7 @@ use std::{
 
 use quorate_documents::{
     genesis::{Genesis, Template, format_truncated_names},
-    policy::{ActionKind, PolicyMode, Selector, matches_glob},
+    policy::{ActionKind, Policy, PolicyMode, Selector, matches_glob},
 };
 use quorate_types::{SourceId, TargetId};
 
@@ -183,7 +183,9 @@ fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
 fn overlap_warnings(genesis: &Genesis) -> Vec<String> {
     let declared: Vec<_> = genesis.declarations().collect();
     let mut by_target: BTreeMap<&TargetId, BTreeSet<usize>> = BTreeMap::new();
-    for (index, (_, instances)) in declared.iter().enumerate() {
+    let is_bound =
+        |policy: &Policy| policy.calendar_bound().is_some() && genesis.rules.calendars_set_bounds();
+    for (index, (_, instances)) in declared.iter().enumerate().filter(|(_, (policy, _))| !is_bound(policy)) {
         let actions = genesis.policies[instances.clone()].iter().filter_map(|policy| policy.action.as_ref());
         for action in actions.filter(|action| action.change != ActionKind::Notify) {
             by_target.entry(&action.target).or_default().insert(index);

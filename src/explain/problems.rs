@@ -8,6 +8,7 @@ mod facts;
 mod inputs;
 mod kind;
 mod merge;
+mod pages;
 mod patterns;
 mod policies;
 mod summary;

@@ -303,7 +303,9 @@ impl DecisionRecorder {
         let window = &evaluation.window;
         // A detector keeps its symptom through a window with an unknown reading.
         let lasting: BTreeSet<&str> = cycle.policies_with_symptom().collect();
-        for (index, policy) in state.genesis().policies.iter().enumerate() {
+        let witnesses = state.genesis().goal_witnesses();
+        let policies = state.genesis().policies.iter().enumerate();
+        for (index, policy) in policies.filter(|(_, policy)| !witnesses.contains(policy.name.as_str())) {
             let finding = evaluation.finding(index);
             // A capacity model has a finding in every window. A doubtful finding neither starts nor ends a
             // symptom.

@@ -164,7 +164,7 @@ pub fn describe_symptom(policy: &Policy, finding: &Finding) -> String {
             ThresholdSide::Below => format!("{value} < {leave} after reaching {enter}"),
         },
         (Condition::Failing(_), Symptom::Threshold, Some(count)) => {
-            format!("{count} failures since the last success")
+            format!("{count} failures in a row")
         }
         (Condition::Expression { expression, .. }, Symptom::Expression, _) => {
             format!("{} is true", escape_line(&expression.text()))

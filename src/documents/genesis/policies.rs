@@ -28,19 +28,30 @@ const MAX_FORECAST_HORIZON: Millis = Millis::from_secs(30 * 24 * 3600);
 const MAX_EVENT_COUNT_PERIOD: Millis = Millis::from_secs(31 * 24 * 3600);
 
 impl Genesis {
-    /// Iterates over the policies whose only effect is their finding. Under rules 4, that excludes those that page, and
-    /// witnesses, whose condition may describe a healthy system.
+    /// Returns the policies that only tell a goal when it may resize its pool (since rules version 4). A goal also shrinks
+    /// an idle pool, so their condition holds in a healthy system, and is no symptom.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn goal_witnesses(&self) -> BTreeSet<&str> {
+        let is_goal = |policy: &&Policy| {
+            matches!(policy.condition, Condition::Goal(_)) && self.rules.counts_failures_in_a_row()
+        };
+        let actions = self.policies.iter().filter(is_goal).filter_map(|goal| goal.action.as_ref());
+        let witnesses = actions.flat_map(|action| &action.witnesses).filter_map(|name| self.policy(name));
+        witnesses.filter(|witness| self.only_reports(witness)).map(|witness| witness.name.as_str()).collect()
+    }
+
+    /// Iterates over the policies whose symptom reaches a person only as a finding.
     #[doc(hidden)]
     pub fn reporting_policies(&self) -> impl Iterator<Item = &Policy> {
-        let actions = self.policies.iter().filter_map(|policy| policy.action.as_ref());
-        let witnesses =
-            actions.flat_map(|action| &action.witnesses).filter(|_| self.rules.counts_failures_in_a_row());
-        let witnesses = BTreeSet::from_iter(witnesses);
-        self.policies.iter().filter(move |policy| {
-            policy.action.is_none()
-                && !witnesses.contains(&policy.name)
-                && !self.governance.asks_for_page(&policy.name)
-        })
+        let witnesses = self.goal_witnesses();
+        self.policies
+            .iter()
+            .filter(move |policy| self.only_reports(policy) && !witnesses.contains(policy.name.as_str()))
+    }
+
+    fn only_reports(&self, policy: &Policy) -> bool {
+        policy.action.is_none() && !self.governance.asks_for_page(&policy.name)
     }
 
     /// Validates all policies, including the per-target policies that `for_each` generates.

@@ -195,13 +195,13 @@ impl ChainWalk<'_> {
             return None;
         }
         let symptom = self.symptom().map(|finding| describe_symptom(self.policy, finding));
-        let mut cause = symptom.unwrap_or_else(|| describe_condition(self.policy));
-        if has_paused {
-            cause += "; its target is paused until you resume it in the engine";
-        }
+        let cause = match (has_paused, symptom) {
+            (true, Some(symptom)) => format!("paused until you resume it in the engine; {symptom}"),
+            (true, None) => "paused until you resume it in the engine".to_owned(),
+            (false, symptom) => symptom.unwrap_or_else(|| describe_condition(self.policy)),
+        };
         let subject = Subject::Policy(self.policy.name.clone());
-        let fault = Fault::new(ProblemKind::Symptom, subject, escape_line(&cause));
-        Some(fault.since(since).caused_by(self.pause_cap()))
+        Some(Fault::new(ProblemKind::Symptom, subject, escape_line(&cause)).since(since))
     }
 
     /// Returns the policy's finding, if it is certain or only its detector's budget holds it back.
@@ -243,6 +243,10 @@ impl ChainWalk<'_> {
             Loss::Unusable | Loss::Unknown { has_had_data: false } => Verdict::Blind { would_act: false },
             Loss::Stopped(_) | Loss::SourceSilent(_) | Loss::StoppedWithoutInterval(_) => {
                 Verdict::Blind { would_act: true }
+            }
+            // A paused target has no runs that could narrow its count.
+            Loss::Imprecise if matches!(self.policy.condition, Condition::Failing(_)) && !would_act() => {
+                return None;
             }
             Loss::Unknown { .. } | Loss::Imprecise => Verdict::Blind { would_act: would_act() },
         };

@@ -9,6 +9,7 @@ use super::{
     Fault, Problem, ProblemKey, ProblemKind, SETTLING_TIME, Subject,
     inputs::{Durations, InputActivity},
     list_problems,
+    pages::PolicyPages,
     patterns::{
         MissingTargets, excuse_leaving_members, find_missing_targets, missing_target_faults, pattern_faults,
     },
@@ -21,15 +22,11 @@ use crate::{
     text::format_date,
 };
 use quorate_cycle::Cycle;
-use quorate_documents::{genesis::Parameters, pattern::split_halt_name, policy::split_instance_name};
-use quorate_knowledge::{
-    fold::ReplicatedState,
-    log::change::FoldChange,
-    windows::{restraints::PauseQuota, snapshot::Finality},
-};
+use quorate_documents::{genesis::Parameters, pattern::split_halt_name};
+use quorate_knowledge::{fold::ReplicatedState, log::change::FoldChange, windows::snapshot::Finality};
 use quorate_monitor::{Catalog, UnselectedSeries};
 use quorate_plan::HoldReason;
-use quorate_types::{Millis, SourceId, TargetId, UnixMillis};
+use quorate_types::{Millis, SourceId, UnixMillis};
 
 /// How far the agreed time may be ahead of this replica's clock. The loop pauses for that long.
 const MAX_TIME_AHEAD: Millis = Millis::from_secs(30);
@@ -57,8 +54,7 @@ pub struct ProblemWatch {
     named_sources: Vec<SourceId>,
     policies: BTreeMap<String, PolicyState>,
     missing_targets: MissingTargets,
-    /// The pages that policies ask for, and those of templates that have paused as many targets as they may.
-    policy_pages: Vec<Fault>,
+    policy_pages: PolicyPages,
 }
 
 impl ProblemWatch {
@@ -76,7 +72,7 @@ impl ProblemWatch {
             named_sources: Vec::new(),
             policies: BTreeMap::new(),
             missing_targets: MissingTargets::new(),
-            policy_pages: Vec::new(),
+            policy_pages: PolicyPages::default(),
         }
     }
 
@@ -153,8 +149,7 @@ impl ProblemWatch {
             self.policies.insert(policy.name.clone(), known);
         }
         if let Some(pages) = recorder.requested_pages(cycle) {
-            self.policy_pages = pause_cap_faults(state, &pages);
-            self.policy_pages.extend(pages);
+            self.policy_pages.update(pages, state);
         }
         let with_gaps = self.policies.iter().filter(|(_, state)| state.blames_gaps);
         self.inputs.record_repeated_gaps(with_gaps.map(|(name, _)| name.clone()).collect());
@@ -207,12 +202,7 @@ impl ProblemWatch {
             )
         }));
         faults.extend(self.policies.values().filter_map(|policy| policy.fault.clone()));
-        // The pages are from the last evaluated window, which may have had members that are now retired.
-        let exists = |page: &&Fault| {
-            page.problem.kind != ProblemKind::Symptom
-                || state.genesis().policy(page.problem.subject.name()).is_some()
-        };
-        faults.extend(self.policy_pages.iter().filter(exists).cloned());
+        faults.extend(self.policy_pages.faults(state.genesis()).cloned());
         faults.extend(pattern_faults(state).into_iter().chain(missing_target_faults(&self.missing_targets)));
         excuse_leaving_members(&mut faults, state);
         let before = std::mem::take(&mut self.first_seen);
@@ -243,29 +233,6 @@ impl ProblemWatch {
         };
         Some(Fault::new(ProblemKind::Stalled, Subject::Cluster, cause).since(Some(last.wall)))
     }
-}
-
-/// Returns the templates that are at their cap. Targets that page count too, because their pauses are logged a moment later,
-/// and one outage must not page for each of them until then.
-fn pause_cap_faults(state: &ReplicatedState, pages: &[Fault]) -> Vec<Fault> {
-    let mut paging = BTreeMap::<String, usize>::new();
-    for (template, target) in pages.iter().filter_map(|page| split_instance_name(page.problem.subject.name()))
-    {
-        if let Some(target) = TargetId::new(target).ok().and_then(|id| state.genesis().target(&id)) {
-            *paging.entry(target.halt_name(template)).or_default() += 1;
-        }
-    }
-    let fault = |(name, quota): (String, PauseQuota)| {
-        let affected = quota.held.max(paging.get(&name).copied().unwrap_or(0));
-        (affected >= quota.cap && quota.cap < quota.targets).then(|| {
-            let cause = format!(
-                "{affected} of {} targets are paused or have the symptom, so look for a common cause",
-                quota.targets
-            );
-            Fault::new(ProblemKind::PauseCap, Subject::Policy(split_halt_name(&name).0.to_owned()), cause)
-        })
-    };
-    state.pause_quotas().into_iter().filter_map(fault).collect()
 }
 
 pub(super) const fn time_between(earlier: Millis, later: Millis) -> Millis {

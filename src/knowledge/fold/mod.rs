@@ -120,8 +120,8 @@
 //! - **FOLD-R12** A success may be hidden in a gap, an unconfirmed window, a loss of samples, or an outage of a source that
 //!   sent steadily. Failures that may precede it are only possible. Failures that were lost are not counted.
 //! - **FOLD-R13** The count starts over when its switch is resumed or changed manually, and stays zero during a manual
-//!   pause. It survives any change of policies that leaves its series and its target as they are. When the cap of PLAN-45 stops
-//!   holding a target back, its count is lowered to one less than its threshold.
+//!   pause. It survives any change of policies that leaves its series and its target as they are. When a template is at the
+//!   cap of PLAN-45 and one of its targets is resumed, the counts of those that run are lowered to one less than the threshold.
 //!
 //! # Plans
 //!

@@ -22,7 +22,7 @@ pub(super) struct Streak {
     /// The first and the last time of the source's newest stretch of sending.
     sending: (UnixMillis, UnixMillis),
     was_paused: bool,
-    was_held_back: bool,
+    was_at_cap: bool,
     has_series: bool,
 }
 
@@ -100,10 +100,14 @@ impl Streak {
         }
     }
 
-    /// Lowers the count to `most` when the cap on pauses stops holding the target back (FOLD-R13). People resume targets
-    /// once their common cause is fixed, so only a further failure shows that this one is still broken.
-    pub(super) fn follow_cap(&mut self, is_held_back: bool, most: Quantity) {
-        if std::mem::replace(&mut self.was_held_back, is_held_back) && !is_held_back && !self.was_paused {
+    pub(super) const fn is_resumed(&self, switch: Switch) -> bool {
+        self.was_paused && !switch.is_paused
+    }
+
+    /// Lowers the count to `most` if a target of its template is resumed at the cap (FOLD-R13). People resume targets once their common
+    /// cause is fixed, so only a further failure shows that this one is still broken.
+    pub(super) fn follow_cap(&mut self, is_at_cap: bool, has_resume: bool, most: Quantity) {
+        if std::mem::replace(&mut self.was_at_cap, is_at_cap) && has_resume && !self.was_paused {
             let mut left = most;
             for batch in self.batches.iter_mut().rev() {
                 batch.possible = batch.possible.min(left);

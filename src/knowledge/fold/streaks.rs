@@ -1,7 +1,7 @@
 //! Keeps a [`Streak`] for each policy with `failing`, and feeds it the reports of each window.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     streak::{Span, Streak, Switch},
@@ -43,7 +43,7 @@ impl Streaks {
     ) -> BTreeMap<usize, MergedIndicator> {
         let span = Span::new(input.window, &genesis.parameters);
         let query = Query::new(IncreaseMode::InWindow);
-        let mut readings = BTreeMap::new();
+        let (resumed, mut readings) = (self.groups_with_a_resume(genesis, targets), BTreeMap::new());
         let mut position = genesis.policies.len();
         for (index, policy) in genesis.policies.iter().enumerate() {
             if let Some(failing) = failing_of(policy) {
@@ -53,8 +53,13 @@ impl Streaks {
                 let successes = read(&failing.successes, &failing.success_filter);
                 let streak = self.0.entry(index).or_insert_with(|| Streak::new(span));
                 streak.follow_switch(switch_of(policy, genesis, targets).unwrap_or_default(), span);
-                let is_held_back = pause_quota(policy, genesis, input).is_some_and(PauseQuota::is_used_up);
-                streak.follow_cap(is_held_back, failing.threshold().minus(Quantity::ONE));
+                let group = pause_group(policy, genesis).unwrap_or_default();
+                let is_at_cap = input.pauses.get(&group).is_some_and(|quota| quota.is_used_up());
+                streak.follow_cap(
+                    is_at_cap,
+                    resumed.contains(&group),
+                    failing.threshold().minus(Quantity::ONE),
+                );
                 if let Some(source) = &failing.successes.selector.source {
                     streak.follow_source((input.is_sending)(source), span);
                 }
@@ -71,6 +76,14 @@ impl Streaks {
             position += policy.condition.additional_indicators().len();
         }
         readings
+    }
+
+    fn groups_with_a_resume(&self, genesis: &Genesis, targets: &TargetTable) -> BTreeSet<String> {
+        let group = |(index, streak): (&usize, &Streak)| {
+            let policy = &genesis.policies[*index];
+            streak.is_resumed(switch_of(policy, genesis, targets)?).then(|| pause_group(policy, genesis))?
+        };
+        self.0.iter().filter_map(group).collect()
     }
 
     /// Records that no replica reported the windows before `end`.
@@ -111,9 +124,10 @@ fn watched_target(policy: &Policy) -> Option<&str> {
     own.or_else(|| Some(policy.action.as_ref()?.target.as_str()))
 }
 
-fn pause_quota(policy: &Policy, genesis: &Genesis, input: &StreakInput<'_>) -> Option<PauseQuota> {
+/// Returns the key of the quota that an instance's pauses use.
+fn pause_group(policy: &Policy, genesis: &Genesis) -> Option<String> {
     let (template, _) = split_instance_name(&policy.name)?;
-    input.pauses.get(&genesis.target(&policy.action.as_ref()?.target)?.halt_name(template)).copied()
+    Some(genesis.target(&policy.action.as_ref()?.target)?.halt_name(template))
 }
 
 fn switch_of(policy: &Policy, genesis: &Genesis, targets: &TargetTable) -> Option<Switch> {

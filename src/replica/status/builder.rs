@@ -352,6 +352,10 @@ impl ReplicaStatusBuilder {
                 self.add_finding(finding);
             } else if let FoldChange::WindowClosed(closed) = change {
                 self.record_closed_window(closed);
+                let witnesses = state.genesis().goal_witnesses();
+                self.snapshot
+                    .findings
+                    .retain(|it| it.policy.as_deref().is_none_or(|name| !witnesses.contains(name)));
                 self.visibility.record_window(closed, state.genesis());
             }
         }

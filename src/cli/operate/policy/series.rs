@@ -167,8 +167,15 @@ async fn fetch_series_and_policies(
 /// Returns the warnings for a policy or for the instances of a template. A problem that affects many
 /// instances is reported once.
 fn policy_warnings(name: &str, policies: &[Policy], known: &ReportedSeriesIndex<'_>) -> Vec<String> {
-    let blind: Vec<&Policy> =
+    let mut blind: Vec<&Policy> =
         policies.iter().filter(|policy| known.has_unmatched_selector(policy.selectors())).collect();
+    // An engine exports these counters only after their first event, so only a policy without any of them is suspect.
+    let is_read = |policy: &Policy| {
+        !policy.selectors().into_iter().all(|selector| known.has_unmatched_selector([selector]))
+    };
+    if policies.iter().any(|policy| matches!(policy.condition, Condition::Failing(_)) && is_read(policy)) {
+        blind.clear();
+    }
     let mut doubts = Vec::new();
     if let Some(first) = blind.first() {
         let what = match (blind.len(), policies.len()) {

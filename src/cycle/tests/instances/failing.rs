@@ -41,3 +41,11 @@ fn a_template_pauses_only_up_to_its_cap_and_resumes_free_it_without_a_halt() {
     assert_eq!(Vec::from_iter(plans), expected_pause_plan("d"), "only a resume resets the count");
     assert_eq!(fail(&mut fleet, &["e"]), expected_pause_plan("e"));
 }
+
+#[test]
+fn a_higher_cap_pauses_the_targets_that_were_held_back() {
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(FLEET, "a b c d e f"));
+    assert_eq!(fail(&mut fleet, &["a", "b", "c", "d"]).len(), 3);
+    fleet.sign_policy_change(&[0, 1, 2], &genesis(&format!("{FLEET}max_paused = 0.9\n"), "a b c d e f"));
+    assert_eq!(fail(&mut fleet, &[]), expected_pause_plan("d"));
+}
