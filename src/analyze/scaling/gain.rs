@@ -243,11 +243,14 @@ impl ScaleUpEvaluator {
         }
     }
 
-    /// Ends a second comparison whose measurements cannot be trusted.
+    /// Ends a second comparison whose measurements cannot be trusted. A trial that ends this way does not count.
     pub(super) fn abandon_check(&mut self, now: f64) {
         match self.check {
-            Check::Trial(trial) => self.end_trial(trial, now),
-            Check::Pause(_) => self.start_over(),
+            Check::Trial(Trial { is_last: true, .. }) => {
+                self.start_over();
+                self.check = Check::Rest(now);
+            }
+            Check::Trial(_) | Check::Pause(_) => self.start_over(),
             Check::None | Check::Rest(_) => {}
         }
     }

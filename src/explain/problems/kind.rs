@@ -198,7 +198,7 @@ kinds! {
         next "`quorate why NAME`";
     /// A policy with `for_each` holds as many of its targets paused as it may, and pauses no others.
     PauseCap(Degraded, AtOnce, Policies)
-        "policy NAME has been at its cap on paused targets" / "policies are at their cap on paused targets",
+        "policy NAME has had many targets paused" / "policies have many targets paused",
         lacks "the policy NAME (too many targets are paused)",
         next "fix the cause, then resume the targets in the engine; `quorate why NAME` lists them";
     /// A policy with `page = true` has its symptom.

@@ -41,7 +41,7 @@ impl PolicyPages {
                 .push(page.caused_by([ProblemKind::PauseCap.about(Subject::Policy(template.clone()))]));
             left_over.insert(
                 template,
-                "it is below the cap again, but targets from that time still need a person".to_owned(),
+                "it is below its cap again, but some of the targets still need a person".to_owned(),
             );
             self.merged.insert(name);
         }

@@ -155,7 +155,7 @@ impl ProposalScenario {
             ha_labels: std::collections::BTreeSet::new(),
             patterns: Vec::new(),
             pages: std::collections::BTreeSet::new(),
-            pause_caps: std::collections::BTreeMap::new(),
+            pause_caps: BTreeMap::new(),
             proposals: ProposalSettings {
                 approvals: self.approvals,
                 approve_within: Millis::from_secs(9 * WINDOW),
