@@ -6,6 +6,7 @@
 
 mod bodies;
 mod engines;
+mod replay;
 mod replica;
 mod scenarios;
 mod simulation;

@@ -203,11 +203,8 @@ class Situations:
         self.retire(trial, *WAREHOUSE)
 
     def no_workers(self, trial: Trial) -> None:
-        self.airflow.submit("surge", 4, 60)
-        while not self.airflow.waiting("surge"):
-            time.sleep(0.5)
         self.airflow.signal_workers(signal.SIGSTOP)
-        self.airflow.submit("held", 4, 60)
+        self.airflow.trigger("unstaffed")
         trial.allow("page")
         trial.wait_for("page")
 
@@ -250,6 +247,7 @@ class Situations:
         scheduler = self.restarts("steady_0", partial(airflow.restart, "scheduler"), 100)
         api = self.restarts("steady_1", partial(airflow.restart, "api-server"), 190)
         relay = self.restarts("steady_2", self.run.restart_relay, 20)
+        dags("unstaffed", kind="batch", pool="surge", paused=False)
         hang = partial(airflow.lab.children.signal, "scheduler", signal.SIGKILL)
         return [
             quiet("a backfill fails", self.backfill_fails, dags("backfilled", kind="cron")),

@@ -53,7 +53,7 @@ def durations() -> list[int]:
 
 
 def build(name: str, kind: str = "scheduled", pool: str = "", retries: int = 0, paused: bool = True) -> Any:
-    schedules = {"idle": None, "jobs": None, "consumer": [Asset("feed")], "cron": "* * * * *"}
+    schedules = {"idle": None, "jobs": None, "batch": None, "consumer": [Asset("feed")], "cron": "* * * * *"}
     with DAG(
         name,
         schedule=schedules.get(kind, INTERVAL),
@@ -64,6 +64,10 @@ def build(name: str, kind: str = "scheduled", pool: str = "", retries: int = 0, 
     ) as dag:
         if kind == "idle":
             EmptyOperator(task_id="nothing")
+        elif kind == "batch":
+            # Unlike mapped tasks, these reach their pool without a worker.
+            for number in range(6):
+                task(sleep, task_id=f"job_{number}", pool=pool)(60)
         elif kind == "jobs":
             # In the pool `roomy`, the DAG's own limit holds the jobs back.
             limit = 1 if pool == "roomy" else None
