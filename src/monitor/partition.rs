@@ -185,6 +185,11 @@ impl SourcePartition {
         evicted
     }
 
+    /// Removes and returns the name and source of each metric whose sender has stopped without a final export.
+    pub(crate) fn take_cut_off_metrics(&mut self) -> BTreeSet<(String, SourceId)> {
+        std::mem::take(&mut self.senders.cut_off)
+    }
+
     fn oldest_window(&self) -> Option<WindowIndex> {
         self.windows.oldest_window().into_iter().chain(self.senders.exports.oldest_window()).min()
     }

@@ -17,6 +17,34 @@ pub struct CombinedSeries {
     /// The longest export interval among the senders, or zero if none is known.
     pub interval: Millis,
     pub value: CombinedValue,
+    /// Present if every sender exports a running total with a start time.
+    pub totals: Option<Totals>,
+}
+
+/// The running totals of some counters. Comparing two of them shows what happened in a gap between them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Totals {
+    /// A checksum of the streams' start times, which is zero without streams. A restarted sender changes it.
+    pub streams: u32,
+    pub events: u32,
+}
+
+impl Totals {
+    /// Returns the totals of one stream, if its count is a whole number that fits.
+    #[must_use]
+    pub fn of_stream(start_nanos: u64, total: Quantity) -> Option<Self> {
+        let events = u32::try_from(total.to_i64()?).ok()?;
+        let streams = u32::try_from(start_nanos % u64::from(u32::MAX)).ok()? + 1;
+        Some(Self { streams, events })
+    }
+
+    /// Adds up totals. The result is unknown if one of them is.
+    pub fn sum(mut parts: impl Iterator<Item = Option<Self>>) -> Option<Self> {
+        parts.try_fold(Self::default(), |sum, part| {
+            let Self { streams, events } = part?;
+            Some(Self { streams: sum.streams.wrapping_add(streams), events: sum.events.checked_add(events)? })
+        })
+    }
 }
 
 /// How recently the most punctual sender of a series has exported.

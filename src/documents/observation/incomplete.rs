@@ -40,6 +40,13 @@ impl IncompleteSeries {
                     selector.attributes.clone(),
                 ))
     }
+
+    /// Returns whether a sender of the selector's metric was cut off. Its last events may have had any labels.
+    #[must_use]
+    pub fn has_cut_off_sender(&self, selector: &Selector) -> bool {
+        let sources = self.cut_off.get(&selector.name);
+        sources.is_some_and(|sources| selector.source.as_ref().is_none_or(|source| sources.contains(source)))
+    }
 }
 
 impl WindowSummary {

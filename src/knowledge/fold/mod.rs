@@ -117,8 +117,9 @@
 //! - **FOLD-R11** The reading of a policy with `failing` is the range of its failures since the last success. A failure
 //!   counts one export interval after its own export, so that every sender has reported its successes. A success removes
 //!   the failures that were exported before its period began, and makes the others only possible.
-//! - **FOLD-R12** A success may be hidden in a gap, an unconfirmed window, a loss of samples, or an outage of a source that
-//!   sent steadily. Failures that may precede it are only possible. Failures that were lost are not counted.
+//! - **FOLD-R12** A success may be hidden in a gap: an unreported or unconfirmed window, a loss of samples, an outage of a
+//!   source that sent steadily, or a sender of either metric that stops without a final export. Failures that may precede
+//!   it are only possible. One lookback later, the running totals of the same senders show what the gap hid, if anything.
 //! - **FOLD-R13** The count starts over when its switch is resumed or changed manually, and stays zero during a manual
 //!   pause. It survives any change of policies that leaves its series and its target as they are. When a template is at the
 //!   cap of PLAN-45 and one of its targets is resumed, the counts of those that run are lowered to one less than the threshold.

@@ -385,6 +385,7 @@ mod tests {
                 is_sampled: true,
                 interval: Some(exports),
                 increases: Vec::new(),
+                continuity: crate::windows::merge::readings::Continuity::default(),
             };
             let window = WindowIndex::new(*number);
             let reading = history.read((window, Finality::Confirmed), &merged, usage, &genesis.parameters);
@@ -427,6 +428,7 @@ mod tests {
                 is_sampled: true,
                 interval: Some(Millis::from_secs(*interval)),
                 increases: Vec::new(),
+                continuity: crate::windows::merge::readings::Continuity::default(),
             };
             history.read(
                 (WindowIndex::new(*window), Finality::Confirmed),

@@ -3,8 +3,11 @@
 //! Counters do not show the order of their events. Invariant: the lower end of the count has only failures that no
 //! success can have followed, and the upper end has every reported failure that no success is known to have followed.
 
+mod baseline;
+
 use borsh::{BorshDeserialize, BorshSerialize};
 
+use self::baseline::{Baseline, Missed};
 use crate::windows::merge::{MergeOutcome, readings::MergedIndicator};
 use quorate_documents::{finding::Interval, genesis::Parameters, observation::combined::IncreaseAge};
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
@@ -17,6 +20,12 @@ pub(super) struct Streak {
     reset_at: UnixMillis,
     /// The latest time at which a success may have happened.
     doubt_until: UnixMillis,
+    /// The end of a gap of which it is not yet known whether it hides a success.
+    gap_until: Option<UnixMillis>,
+    /// The running totals before that gap, or else the newest.
+    baseline: Option<Baseline>,
+    /// The newest known export interval. A restarted sender has none at first.
+    interval: Millis,
     /// The end of the newest window in which no success can have been missed.
     complete_until: UnixMillis,
     /// The first and the last time of the source's newest stretch of sending.
@@ -79,8 +88,13 @@ impl Streak {
         Self { reset_at: span.start, doubt_until: span.start, ..Self::default() }
     }
 
+    /// Records that events may have been missed as late as `time`.
+    pub(super) fn record_gap(&mut self, time: UnixMillis) {
+        self.gap_until = self.gap_until.max(Some(time));
+    }
+
     /// Records that a success may have happened as late as `time`.
-    pub(super) fn doubt(&mut self, time: UnixMillis) {
+    fn doubt(&mut self, time: UnixMillis) {
         self.doubt_until = self.doubt_until.max(time);
         for batch in self.batches.iter_mut().filter(|batch| batch.began < time) {
             batch.certain = Quantity::ZERO;
@@ -124,7 +138,7 @@ impl Streak {
         if is_sending {
             self.sending = (if is_interrupted { span.start } else { first }, span.end);
         } else if is_interrupted && last.since(first) > span.lookback.times(2) {
-            self.doubt(span.end);
+            self.record_gap(span.end);
         }
     }
 
@@ -136,15 +150,22 @@ impl Streak {
         span: Span,
     ) -> MergeOutcome {
         let is_complete = !is_incomplete(successes);
+        if failures.continuity.has_cut_off_sender || successes.continuity.has_cut_off_sender {
+            self.record_gap(span.start);
+        }
         self.add_successes(successes, span);
         self.add_failures(failures, successes, span);
+        if is_complete {
+            self.compare_totals(Baseline::new(failures, successes, span.end), span);
+        }
         self.join_old_batches(span);
         self.has_series |= matches!(failures.outcome, MergeOutcome::Value(_));
         if !self.has_series {
             return failures.outcome;
         }
         let due = || self.batches.iter().filter(|batch| batch.due <= span.end);
-        let certain = due().map(|batch| batch.certain).fold(Quantity::ZERO, Quantity::plus);
+        let after_gap = due().filter(|batch| Some(batch.began) >= self.gap_until);
+        let certain = after_gap.map(|batch| batch.certain).fold(Quantity::ZERO, Quantity::plus);
         let high = due().map(|batch| batch.possible).fold(Quantity::ZERO, Quantity::plus);
         let low = if is_complete { certain } else { Quantity::ZERO };
         let count = Interval { low, median: low, high };
@@ -163,9 +184,9 @@ impl Streak {
             self.complete_until = span.end;
         }
         if is_incomplete(successes) || incomplete_for.plus(span.length()) >= span.lookback {
-            self.doubt(lost_until);
+            self.record_gap(lost_until);
         } else if incomplete_for > Millis::ZERO {
-            self.doubt(span.start);
+            self.record_gap(span.start);
         }
         if let Some((age, _)) = successes.increases.first() {
             let earliest = span.start_of(*age).plus(span.length());
@@ -179,10 +200,14 @@ impl Streak {
     }
 
     fn add_failures(&mut self, failures: &MergedIndicator, successes: &MergedIndicator, span: Span) {
+        if let Some(interval) =
+            failures.interval.max(successes.interval).filter(|known| *known > Millis::ZERO)
+        {
+            self.interval = interval.min(span.lookback);
+        }
         let MergeOutcome::Value(total) = failures.outcome else { return };
         let has_success = may_have_risen(successes);
-        let interval = failures.interval.max(successes.interval).unwrap_or(Millis::ZERO);
-        let due = span.end.plus(interval.min(span.lookback));
+        let due = span.end.plus(self.interval);
         let mut batch = Batch {
             began: span.start,
             exported: span.end,
@@ -192,6 +217,7 @@ impl Streak {
         };
         for (age, increase) in &failures.increases {
             let began = span.start_of(*age);
+            self.baseline.iter_mut().for_each(|baseline| baseline.add_counted_failures(*increase));
             // A counter that was just selected brings its whole history.
             if began >= self.reset_at.minus(span.lookback) {
                 batch.possible = batch.possible.plus(*increase);
@@ -208,6 +234,36 @@ impl Streak {
         if batch.possible > Quantity::ZERO && span.end > self.reset_at {
             self.batches.push(batch);
         }
+    }
+
+    /// Ends a gap once every sender has had the time to export again, and keeps the totals for the next one.
+    fn compare_totals(&mut self, now: Option<Baseline>, span: Span) {
+        if let Some(gap_until) = self.gap_until {
+            if span.end.since(gap_until) < span.lookback {
+                return;
+            }
+            self.gap_until = None;
+            let since = self.baseline.map_or(UnixMillis::ZERO, |before| before.at);
+            match self.baseline.take().zip(now).map_or(Missed::Unknown, |(before, now)| now.since(before)) {
+                Missed::Failures(failures) if failures > Quantity::ZERO && since >= self.reset_at => {
+                    let began = since.minus(span.lookback);
+                    self.batches.push(Batch {
+                        began,
+                        exported: span.end,
+                        due: span.end,
+                        certain: if began >= self.doubt_until { failures } else { Quantity::ZERO },
+                        possible: failures,
+                    });
+                }
+                Missed::Failures(_) => {}
+                Missed::Success => {
+                    self.batches.retain(|batch| batch.exported > since);
+                    self.doubt(gap_until);
+                }
+                Missed::Unknown => self.doubt(gap_until),
+            }
+        }
+        self.baseline = now.or(self.baseline);
     }
 
     fn join_old_batches(&mut self, span: Span) {

@@ -43,7 +43,8 @@ impl Streaks {
     ) -> BTreeMap<usize, MergedIndicator> {
         let span = Span::new(input.window, &genesis.parameters);
         let query = Query::new(IncreaseMode::InWindow);
-        let (resumed, mut readings) = (self.groups_with_a_resume(genesis, targets), BTreeMap::new());
+        let resumed = self.groups_with_a_resume(genesis, targets);
+        let mut readings = BTreeMap::new();
         let mut position = genesis.policies.len();
         for (index, policy) in genesis.policies.iter().enumerate() {
             if let Some(failing) = failing_of(policy) {
@@ -66,7 +67,7 @@ impl Streaks {
                 failures.outcome = match input.finality {
                     Finality::Confirmed => streak.count(&failures, &successes, span),
                     Finality::Unconfirmed => {
-                        streak.doubt(input.window.end_time(genesis.parameters.window));
+                        streak.record_gap(input.window.end_time(genesis.parameters.window));
                         MergeOutcome::Unknown
                     }
                 };
@@ -88,7 +89,7 @@ impl Streaks {
 
     /// Records that no replica reported the windows before `end`.
     pub(super) fn skip_until(&mut self, end: UnixMillis) {
-        self.0.values_mut().for_each(|streak| streak.doubt(end));
+        self.0.values_mut().for_each(|streak| streak.record_gap(end));
     }
 
     /// Keeps the count of each policy that reads the same series for the same target as one in `before`, whatever else has

@@ -19,7 +19,7 @@ use quorate_documents::{
         buckets::Buckets,
         combined::{
             CombinedGrowth, CombinedLevel, CombinedSeries, CombinedValue, Freshness, IncreaseAge,
-            NewestValues,
+            NewestValues, Totals,
         },
     },
     policy::{Indicator, SeriesAggregation, Statistic},
@@ -37,6 +37,14 @@ pub(super) struct ReportReading {
     pub(super) interval: Option<Millis>,
     /// The sum of the window's increases of each known age. Filled only for [`IncreaseMode::InWindow`].
     pub(super) increases: BTreeMap<IncreaseAge, Quantity>,
+    pub(super) continuity: Continuity,
+}
+
+/// What shows whether events of a counter were missed. Only counts of failures read it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Continuity {
+    pub(crate) totals: Option<Totals>,
+    pub(crate) has_cut_off_sender: bool,
 }
 
 /// Returns the series in the form of rules 4. A summary of the earlier form counts as one sender's export.
@@ -68,7 +76,12 @@ pub(super) fn to_combined(summary: &SeriesSummary) -> Option<Cow<'_, CombinedSer
             growth(Quantity::from_u64(count), Some(values))
         }
     };
-    Some(Cow::Owned(CombinedSeries { freshness: Freshness::Sampled, interval: Millis::ZERO, value }))
+    Some(Cow::Owned(CombinedSeries {
+        freshness: Freshness::Sampled,
+        interval: Millis::ZERO,
+        value,
+        totals: None,
+    }))
 }
 
 /// Reads an indicator from the series that match it. `is_complete` is false if the replica may lack samples.
@@ -105,7 +118,7 @@ pub(super) fn read(
     }
     let value = combine(indicator, query, &series);
     let value = if is_complete { value } else { value.and_then(|value| to_bound(value, indicator, &series)) };
-    ReportReading { value, is_sampled, interval, increases }
+    ReportReading { value, is_sampled, interval, increases, continuity: Continuity::default() }
 }
 
 /// Returns the bound that a value gives if samples may be missing (READ-2).

@@ -8,7 +8,7 @@ use std::{
 
 pub(crate) use super::query::IncreaseMode;
 use super::{
-    combined::{self, ReportReading},
+    combined::{self, Continuity, ReportReading},
     query::{Query, to_one_sided_interval},
     selection::SeriesLookup,
 };
@@ -16,7 +16,7 @@ use quorate_documents::{
     finding::Interval,
     observation::{
         IncompleteSeries, PendingSeries, SeriesKey, SeriesSummary, UnconfirmedSources, WindowSummary,
-        buckets::Buckets,
+        buckets::Buckets, combined::Totals,
     },
     policy::{Indicator, LabelFilter, Selector, SeriesAggregation, Statistic},
     rules::Rules,
@@ -182,7 +182,13 @@ impl<'a> IndexedReport<'a> {
         let matching = self.series.entries(selector).chain(self.awaited.series.entries(selector));
         let allowed = matching.filter(|(key, _)| filter.allows(key));
         let series = Vec::from_iter(allowed.filter_map(|(_, summary)| combined::to_combined(summary)));
-        combined::read(indicator, query, &series, self.proves_no_samples(selector))
+        let is_complete = self.proves_no_samples(selector);
+        let list = self.awaited.incomplete.as_ref();
+        let continuity = Continuity {
+            totals: Totals::sum(series.iter().map(|series| series.totals)).filter(|_| is_complete),
+            has_cut_off_sender: list.is_some_and(|(list, _)| list.has_cut_off_sender(selector)),
+        };
+        ReportReading { continuity, ..combined::read(indicator, query, &series, is_complete) }
     }
 
     /// Returns an indicator's value, or `None` if the report has no samples for it.

@@ -6,7 +6,7 @@ use super::{AlreadyClosed, MAX_SUMMARY_BYTES, Monitor, UnseenSources, WindowResu
 use crate::{
     capacity::ReportCapacity,
     loss::LossCause,
-    partition::{SortedSummaries, SummariesByKind},
+    partition::{SortedSummaries, SourcePartition, SummariesByKind},
     point::LINEAGE_SOURCE,
     recent_losses::LostPart,
     streams::Closing,
@@ -38,7 +38,9 @@ impl Monitor {
         if self.parameters.rules.tracks_senders() {
             drop_replaced_series(&mut kinds);
             self.catalog.record_export_intervals(&kinds, self.parameters.window);
-            incomplete = self.recent_losses.to_list(lower_bounds);
+            let partitions = self.dedicated.values_mut().chain([&mut self.others]);
+            let cut_off = partitions.flat_map(SourcePartition::take_cut_off_metrics).collect();
+            incomplete = self.recent_losses.to_list(lower_bounds, cut_off);
         } else if let Some(selection) = &selection {
             awaited = self.awaited_series(window, selection, lower_bounds);
         }

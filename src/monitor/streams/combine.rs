@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{point::MetricKind, samples::SampleSet, series::SeriesEntry, windows::WindowSamples};
 use quorate_documents::observation::combined::{
-    CombinedGrowth, CombinedLevel, CombinedSeries, CombinedValue, Freshness,
+    CombinedGrowth, CombinedLevel, CombinedSeries, CombinedValue, Freshness, Totals,
 };
 use quorate_documents::observation::time_unit::TimeUnit;
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
@@ -20,6 +20,7 @@ struct Part<'a> {
     freshness: Freshness,
     interval: Option<Millis>,
     is_one_process: bool,
+    totals: Option<Totals>,
     /// The statistics of a level's samples in the window.
     sampled: Option<CombinedLevel>,
 }
@@ -33,6 +34,7 @@ pub(super) struct SeriesCombiner<'a> {
     has_regular_sender: bool,
     /// The time of the newest sample of each recent counter, including those that no longer have a value.
     recent_times: Vec<UnixMillis>,
+    pub(super) has_cut_off_sender: bool,
 }
 
 impl<'a> SeriesCombiner<'a> {
@@ -49,6 +51,7 @@ impl<'a> SeriesCombiner<'a> {
         stream.has_ended |= ended.is_some_and(|ended| ended.to_millis() >= stream.newest);
         self.has_regular_sender |= stream.gaps.interval(window.closing.lookback).is_some();
         self.recent_times.extend(stream.is_recent_counter(window.closing).then_some(stream.newest));
+        self.has_cut_off_sender |= stream.is_cut_off(window);
         // A counter's last increase happened, even if the stream has ended since.
         if is_counted || stream.is_live(window.closing) {
             let freshness = if is_counted || sampled.is_some() {
@@ -63,6 +66,7 @@ impl<'a> SeriesCombiner<'a> {
                 freshness,
                 interval: stream.established_interval(window),
                 is_one_process: window.key.sender.is_one_process(),
+                totals: stream.totals(window.key),
                 sampled,
             });
         }
@@ -132,7 +136,8 @@ impl<'a> SeriesCombiner<'a> {
             growth.unit =
                 if entry.unit_changed_at.is_some_and(is_recent) { Some(TimeUnit::Mixed) } else { entry.unit };
         }
-        Some(CombinedSeries { freshness, interval: interval.unwrap_or(Millis::ZERO), value })
+        let totals = Totals::sum(self.parts.iter().map(|part| part.totals));
+        Some(CombinedSeries { freshness, interval: interval.unwrap_or(Millis::ZERO), value, totals })
     }
 
     pub(super) fn clear(&mut self) {
@@ -140,6 +145,7 @@ impl<'a> SeriesCombiner<'a> {
         self.increases.clear();
         self.has_regular_sender = false;
         self.recent_times.clear();
+        self.has_cut_off_sender = false;
     }
 
     fn newest_level(&self) -> Option<CombinedLevel> {

@@ -43,6 +43,8 @@ pub(super) struct Counter {
     pub(super) is_catching_up: bool,
     /// Whether the newest window has an increase that is only known to be at most the running total.
     pub(super) is_undated: bool,
+    /// Whether the running total fell in the newest window with samples.
+    pub(super) was_reset: bool,
     /// Whether the newest export left the counter out.
     is_left_out: bool,
 }
@@ -82,6 +84,7 @@ impl Counter {
                 }
                 Some((last, since)) => Some((total.increase_since(last), *since)),
             };
+            self.was_reset |= totals.restarts && self.total() > Some(total.value);
             self.total = Some((total.clone(), time));
             let Some((increase, since)) = known else {
                 self.add_doubtful(total);
@@ -181,6 +184,10 @@ impl Counter {
         } else {
             (increase, period)
         }
+    }
+
+    pub(super) fn total(&self) -> Option<Quantity> {
+        self.total.as_ref().map(|(total, _)| total.value)
     }
 
     pub(super) const fn has_total(&self) -> bool {

@@ -13,7 +13,7 @@ mod histogram;
 pub(crate) mod quota;
 mod stream;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use self::{
     combine::SeriesCombiner,
@@ -61,13 +61,21 @@ impl Closing<'_> {
 pub(crate) struct SenderStreams {
     streams: BTreeMap<StreamKey, Stream>,
     pub(crate) exports: Exports,
+    /// The name and source of each metric that has lost a sender since the last report.
+    pub(crate) cut_off: BTreeSet<(String, SourceId)>,
     limit: usize,
     started_at: UnixNanos,
 }
 
 impl SenderStreams {
     pub(crate) const fn new(limit: usize, started_at: UnixNanos) -> Self {
-        Self { streams: BTreeMap::new(), exports: Exports::new(limit), limit, started_at }
+        Self {
+            streams: BTreeMap::new(),
+            exports: Exports::new(limit),
+            cut_off: BTreeSet::new(),
+            limit,
+            started_at,
+        }
     }
 
     /// Moves the streams of the series in `moved` into a new collection, under their new IDs.
@@ -78,6 +86,7 @@ impl SenderStreams {
                 .map(|(key, stream)| (StreamKey { series: moved[&key.series], ..key }, stream))
                 .collect(),
             exports: self.exports.clone(),
+            cut_off: BTreeSet::new(),
             ..*self
         }
     }
@@ -113,6 +122,8 @@ impl SenderStreams {
             }
             let combined = entry.and_then(|entry| combiner.finish(closing, entry, lost_until));
             *summaries.slot(series) = combined.map(SeriesSummary::Combined);
+            let cut_off = entry.filter(|_| combiner.has_cut_off_sender);
+            self.cut_off.extend(cut_off.map(|entry| (entry.key.name.clone(), entry.key.source.clone())));
             combiner.clear();
         }
         self.exports.finish(exports, closing.oldest_live());

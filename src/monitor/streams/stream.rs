@@ -1,8 +1,8 @@
 //! One sender's stream of one series: its last value, and when its next sample is due.
 
 use super::{Closing, counter::Counter};
-use crate::windows::StreamKey;
-use quorate_documents::observation::combined::longest_export_interval;
+use crate::{point::UnixNanos, windows::StreamKey};
+use quorate_documents::observation::combined::{Totals, longest_export_interval};
 use quorate_types::{Millis, Quantity, UnixMillis};
 
 /// The number of gaps between samples from which the export interval is taken. The two servers of a high-availability
@@ -37,6 +37,8 @@ pub(super) struct Stream {
     pub(super) newest: UnixMillis,
     pub(super) gaps: Gaps,
     pub(super) has_ended: bool,
+    /// Whether the newest sample came clearly before it was due, as the export of a process that shuts down does.
+    is_early: bool,
     /// Whether the stream's process had exported before the stream began, unlike a task that exports once.
     pub(super) has_periodic_sender: bool,
     pub(super) value: StreamValue,
@@ -100,6 +102,7 @@ impl Stream {
             newest: UnixMillis::ZERO,
             gaps: Gaps::default(),
             has_ended: false,
+            is_early: false,
             has_periodic_sender: false,
             value,
         }
@@ -111,8 +114,10 @@ impl Stream {
         for time in times {
             if self.first == UnixMillis::ZERO {
                 self.first = time;
-            } else {
-                longest = longest.max(time.since(self.newest));
+            } else if time > self.newest {
+                let gap = time.since(self.newest);
+                longest = longest.max(gap);
+                self.is_early = self.gaps.iter().min().is_some_and(|usual| gap.times(20) < usual.times(19));
             }
             self.newest = self.newest.max(time);
             self.has_ended = false;
@@ -143,6 +148,28 @@ impl Stream {
             .interval(closing.lookback)
             .filter(|_| is_established)
             .map(|interval| window.allow_for_pair(interval))
+    }
+
+    /// Returns whether this window is the first to show that a regular counter has stopped without a final export.
+    pub(super) fn is_cut_off(&self, window: &StreamWindow<'_>) -> bool {
+        let StreamValue::Counter(counter) = &self.value else { return false };
+        let closing = window.closing;
+        // If processes share an identity, a missing delta may only mean that the counter has stopped rising.
+        let is_expected = counter.has_total() || window.key.sender.is_one_process();
+        let is_newly_overdue = |interval| {
+            is_overdue(closing.end().since(self.newest), interval)
+                && !is_overdue(closing.start().since(self.newest), interval)
+        };
+        counter.was_reset && self.newest >= closing.start()
+            || is_expected
+                && (!self.is_early || window.is_paired)
+                && self.established_interval(window).is_some_and(is_newly_overdue)
+    }
+
+    /// Returns the running total, if a start time tells the stream from that of a restarted sender.
+    pub(super) fn totals(&self, key: &StreamKey) -> Option<Totals> {
+        let StreamValue::Counter(counter) = &self.value else { return None };
+        Totals::of_stream(key.start.as_nanos(), counter.total()?).filter(|_| key.start > UnixNanos::ZERO)
     }
 
     /// Returns whether the stream is a counter whose newest sample may directly precede one that still has a value.

@@ -331,3 +331,43 @@ fn a_counter_is_reported_with_its_unit_of_time_unless_its_points_state_different
     let seconds = |window| Some(TimeUnit::Seconds).filter(|_| window % 2 == 1);
     assert_eq!((3..40).map(|window| export(window, seconds(window))).last(), Some(Some(TimeUnit::Seconds)));
 }
+
+#[test]
+fn a_sender_is_cut_off_unless_it_stops_with_a_final_export() {
+    for (what, last, cut_off_in) in [
+        ("killed", None, vec![27]),
+        ("stopped", Some((215, 4)), vec![]),
+        ("stopped just after an export", Some((187, 4)), vec![]),
+        ("restarted under one identity", Some((245, 1)), vec![24, 33]),
+    ] {
+        let mut monitor = monitor(100);
+        let exports = Vec::from_iter([(5, 1), (65, 2), (125, 3), (185, 4)].into_iter().chain(last));
+        let is_cut_off = |window: &u64| {
+            for (at, total) in exports.iter().filter(|(at, _)| at / 10 == *window) {
+                let total = count(Temporality::Restarting, *total);
+                send(&mut monitor, SenderId::new(1, true), "done", (0, *at), total);
+            }
+            let closed = close(&mut monitor, *window);
+            closed.summary.incomplete_series().is_some_and(|list| list.cut_off.contains_key("done"))
+        };
+        assert_eq!(Vec::from_iter((0..40).filter(is_cut_off)), cut_off_in, "{what}");
+    }
+}
+
+#[test]
+fn a_restarted_replica_reports_the_same_totals_unless_the_sender_has_restarted_too() {
+    let totals = |start| {
+        let mut monitor = monitor(100);
+        send(&mut monitor, SenderId::new(1, true), "done", (start, 5), count(Temporality::Cumulative, 4));
+        let Some(SeriesSummary::Combined(series)) =
+            close(&mut monitor, 0).summary.series.remove(&key("done"))
+        else {
+            panic!("the counter is reported");
+        };
+        series.totals
+    };
+    assert_eq!(totals(1).map(|totals| totals.events), Some(4));
+    assert_eq!(totals(1), totals(1));
+    assert_ne!(totals(1), totals(2));
+    assert_eq!(totals(0), None, "there is no start time");
+}

@@ -6,6 +6,8 @@ use super::{
     IncreaseAge, Interval, MergeOutcome, MergedIndicator, Millis, Parameters, Quantity, Span, Streak, Switch,
     WindowIndex,
 };
+use crate::windows::merge::readings::Continuity;
+use quorate_documents::observation::combined::Totals;
 
 const WINDOWS_PER_EXPORT: u64 = 6;
 
@@ -14,6 +16,8 @@ struct Dag {
     window: u64,
     is_sending: bool,
     switch: Switch,
+    /// The running totals of failures and successes, if the sender exports any.
+    totals: Option<[Totals; 2]>,
 }
 
 fn span(window: u64) -> Span {
@@ -28,6 +32,7 @@ fn counter(events: usize, windows: u64) -> MergedIndicator {
         is_sampled: true,
         interval: Some(Millis::from_secs(60)),
         increases: Vec::from_iter((events > 0).then(|| (IncreaseAge::from_windows(windows), increase))),
+        continuity: Continuity::default(),
     }
 }
 
@@ -38,6 +43,7 @@ impl Dag {
             window: 1000,
             is_sending: true,
             switch: Switch::default(),
+            totals: None,
         };
         dag.run("||||");
         dag
@@ -48,7 +54,12 @@ impl Dag {
         let span = span(self.window);
         self.streak.follow_switch(self.switch, span);
         self.streak.follow_source(self.is_sending, span);
-        let MergeOutcome::Value(count) = self.streak.count(failures, successes, span) else {
+        let mut counters = [failures.clone(), successes.clone()];
+        for (counter, totals) in counters.iter_mut().zip(self.totals.iter_mut().flatten()) {
+            totals.events += u32::from(!counter.increases.is_empty());
+            counter.continuity.totals = Some(*totals);
+        }
+        let MergeOutcome::Value(count) = self.streak.count(&counters[0], &counters[1], span) else {
             panic!("the series exists")
         };
         count
@@ -115,6 +126,42 @@ fn a_gap_leaves_earlier_failures_only_possible() {
         }
         assert_eq!(dag.run("|F|"), "1..3", "{windows}");
     }
+}
+
+#[test]
+fn running_totals_show_what_a_gap_has_hidden() {
+    let unknown = MergedIndicator { outcome: MergeOutcome::Unknown, ..counter(0, 0) };
+    let totals = |streams, events| Totals { streams, events };
+    let none = Totals::default();
+    for (what, successes, after, count) in [
+        ("nothing", totals(7, 5), [totals(1, 2), totals(7, 5)], "3"),
+        ("nothing, and there never was a success", none, [totals(1, 2), none], "3"),
+        ("a failure", totals(7, 5), [totals(1, 3), totals(7, 5)], "4"),
+        ("a success", totals(7, 5), [totals(1, 2), totals(7, 6)], "1"),
+        ("the first success", none, [totals(1, 2), totals(7, 1)], "1"),
+        ("a restart of the sender", totals(7, 5), [totals(2, 2), totals(8, 5)], "1..3"),
+        ("a restart before the first success", none, [totals(2, 2), none], "1..3"),
+    ] {
+        let mut dag = Dag { totals: Some([totals(1, 0), successes]), ..Dag::new() };
+        dag.run("F|F|");
+        for _ in 0..10 {
+            dag.close(&unknown, &unknown);
+        }
+        dag.totals = Some(after);
+        assert_eq!(dag.run("|F|"), count, "{what}");
+    }
+}
+
+#[test]
+fn a_sender_that_is_cut_off_may_have_hidden_a_success() {
+    let mut dag = Dag::new();
+    dag.run("F|F|");
+    let continuity = Continuity { has_cut_off_sender: true, totals: None };
+    assert_eq!(
+        dag.close(&counter(0, 0), &MergedIndicator { continuity, ..counter(0, 0) }).to_string(),
+        "0..2"
+    );
+    assert_eq!(dag.run("F||"), "1..3");
 }
 
 #[test]

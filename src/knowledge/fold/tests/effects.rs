@@ -519,6 +519,7 @@ fn exports_from_before_a_plan_do_not_make_it_worse() {
             freshness: Freshness::Sampled,
             interval: Millis::from_secs(60),
             value: CombinedValue::Level(level),
+            totals: None,
         };
         summary.series.values_mut().for_each(|entry| *entry = SeriesSummary::Combined(series.clone()));
         summary

@@ -1,8 +1,9 @@
-//! Merges what the reports of one window say about an indicator, under rules 4 (rules MERGE-18 to MERGE-20).
+//! Merges what the reports of one window say about an indicator, under rules 4 (rules MERGE-18 to MERGE-21).
 
 use std::collections::BTreeSet;
 
 use super::{CountedReports, MergeOutcome, has_enough_reports};
+pub(crate) use crate::windows::combined::Continuity;
 use crate::windows::{combined::ReportReading, query::Query};
 use quorate_documents::{
     finding::Interval,
@@ -21,6 +22,7 @@ pub(crate) struct MergedIndicator {
     pub(crate) interval: Option<Millis>,
     /// How the lower end of the window's increase is divided by age, youngest first.
     pub(crate) increases: Vec<(IncreaseAge, Quantity)>,
+    pub(crate) continuity: Continuity,
 }
 
 impl CountedReports<'_> {
@@ -89,6 +91,17 @@ impl CountedReports<'_> {
             is_sampled: valued().filter(|reading| reading.is_sampled).count() >= self.size.weak_quorum(),
             interval: has_series.then(|| interval.copied().unwrap_or(Millis::ZERO)),
             increases,
+            continuity: self.merge_continuity(&each().map(|reading| reading.continuity)),
+        }
+    }
+
+    /// Returns what at least one honest replica reports (MERGE-21).
+    fn merge_continuity(&self, reports: &(impl Iterator<Item = Continuity> + Clone)) -> Continuity {
+        let enough = self.size.weak_quorum();
+        let totals = || reports.clone().filter_map(|report| report.totals);
+        Continuity {
+            totals: totals().find(|one| totals().filter(|other| other == one).count() >= enough),
+            has_cut_off_sender: reports.clone().filter(|report| report.has_cut_off_sender).count() >= enough,
         }
     }
 }
