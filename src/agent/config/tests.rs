@@ -40,6 +40,15 @@ fn config_errors_are_reported_with_their_location() {
     }
 }
 
+#[test]
+fn airflow_gets_fewer_concurrent_requests_than_other_engines_by_default() {
+    let text = AGENT_EXAMPLE.replace("at_once =", "# at_once =");
+    let file = AgentFile::parse("f", &text, Path::new("")).expect("the example is valid");
+    let limits = file.engines.iter().map(|engine| (engine.name.as_str(), engine.max_concurrency.get()));
+    let limits = std::collections::BTreeMap::from_iter(limits);
+    assert_eq!((limits["airflow"], limits["prefect"]), (8, 48));
+}
+
 #[tokio::test]
 async fn targets_of_one_engine_are_read_by_their_own_names_and_share_one_login() {
     let asked = Arc::new(Mutex::new(Vec::new()));
