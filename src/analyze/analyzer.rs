@@ -397,7 +397,8 @@ impl PolicyAnalyzer {
             }
             // The fold turns the policy's reading into the count (FOLD-R11).
             Condition::Failing(failing) => {
-                let (side, enter) = (ThresholdSide::Above, failing.threshold());
+                let side = ThresholdSide::Above;
+                let enter = failing.threshold();
                 let leave = enter.minus(Quantity::ONE);
                 ConditionDetector::Threshold(ThresholdDetector::new(side, enter, leave, Millis::ZERO))
             }

@@ -158,7 +158,8 @@ pub fn run_from(
         return Err(SettingsError::NoGrace);
     }
     let mut world = BacktestCluster::new(&with_backtest_keys(genesis), settings.replicas, start)?;
-    let (begin, mut counters) = (world.started_at, CounterStarts::default());
+    let begin = world.started_at;
+    let mut counters = CounterStarts::default();
     let (mut span, mut ended) = (StepRange { from: begin, now: begin }, BacktestEndReason::TimeOver);
     let (mut last, mut account): (Option<PlantAnswer>, Option<CostAndViolations>) = (None, None);
     while span.now.since(begin).plus(step) <= settings.at_most {

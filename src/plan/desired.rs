@@ -253,7 +253,8 @@ fn step_toward_requested(
         return Err(HoldReason::NeededByLoad { by: policy.clone() }); // PLAN-41
     }
     // PLAN-46, PLAN-47
-    let (min, max) = (min.max(start.bounds.min.min(amount)), max.min(start.bounds.max.max(amount)));
+    let min = min.max(start.bounds.min.min(amount));
+    let max = max.min(start.bounds.max.max(amount));
     let is_confined = wanted < amount.into() && start.bounds.min >= amount.max(1)
         || wanted > amount.into() && start.bounds.max <= amount;
     if is_confined {

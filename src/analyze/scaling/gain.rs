@@ -73,13 +73,13 @@ enum Check {
     Pause(Suspicion),
     Trial(Trial),
     /// A trial did not show a bottleneck. A shared resource may have been slow just then, so one more may start at this time.
-    Rest(f64),
+    Cooldown(f64),
 }
 
 impl Check {
     const fn suspicion(self) -> Option<Suspicion> {
         match self {
-            Self::None | Self::Rest(_) => None,
+            Self::None | Self::Cooldown(_) => None,
             Self::Pause(suspicion) | Self::Trial(Trial { suspicion, .. }) => Some(suspicion),
         }
     }
@@ -131,7 +131,7 @@ impl ScaleUpEvaluator {
     /// Forgets all verdicts. The last measurement from before any crowding stays, because without it a pool that
     /// returns to its largest size at once would never be judged.
     pub(super) fn relearn(&mut self) {
-        let reference = self.check.suspicion().map(|it| it.before).or(self.reference);
+        let reference = self.check.suspicion().map(|suspicion| suspicion.before).or(self.reference);
         *self = Self { reference, calm: self.calm, ..Self::default() };
     }
 
@@ -182,8 +182,8 @@ impl ScaleUpEvaluator {
             Check::Pause(it) if now >= it.expires_at => self.check = Check::None,
             Check::Trial(trial) if now >= trial.suspicion.expires_at => self.end_trial(trial, now),
             // The pool keeps up with its longer jobs, so it can measure a new calm period.
-            Check::Rest(_) if self.was_enough => (self.check, self.calm) = (Check::None, None),
-            Check::None | Check::Pause(_) | Check::Trial(_) | Check::Rest(_) => {}
+            Check::Cooldown(_) if self.was_enough => (self.check, self.calm) = (Check::None, None),
+            Check::None | Check::Pause(_) | Check::Trial(_) | Check::Cooldown(_) => {}
         }
         let is_due = self.larger_since.is_none() && self.bottleneck.is_some_and(|it| now >= it.probe_at);
         // A limit that the load does not need, or that the pool cannot reach, is no evidence of a current
@@ -196,7 +196,10 @@ impl ScaleUpEvaluator {
             (it.limit, it.probe_at) = ((from * growth).ceil(), now + probe_interval(startup));
             self.larger_since = Some(now);
         }
-        let limit = self.bottleneck.map(|it| it.limit).or(self.check.suspicion().map(|it| it.size));
+        let limit = self
+            .bottleneck
+            .map(|bottleneck| bottleneck.limit)
+            .or(self.check.suspicion().map(|suspicion| suspicion.size));
         limit.filter(|it| wanted > *it)
     }
 
@@ -236,7 +239,7 @@ impl ScaleUpEvaluator {
                 let before = trial.suspicion.before;
                 let verdict = self.reject(before, trial.crowded, Some(COLLAPSE_GROWTH), context);
                 // The jobs may have become shorter during the trial. The throughput then falls from the trial's.
-                self.bottleneck.iter_mut().for_each(|it| it.crowded = Some(period));
+                self.bottleneck.iter_mut().for_each(|bottleneck| bottleneck.crowded = Some(period));
                 Judgement::Done(Some(verdict))
             }
             None => Judgement::Undecided,
@@ -248,10 +251,10 @@ impl ScaleUpEvaluator {
         match self.check {
             Check::Trial(Trial { is_last: true, .. }) => {
                 self.start_over();
-                self.check = Check::Rest(now);
+                self.check = Check::Cooldown(now);
             }
             Check::Trial(_) | Check::Pause(_) => self.start_over(),
-            Check::None | Check::Rest(_) => {}
+            Check::None | Check::Cooldown(_) => {}
         }
     }
 
@@ -262,7 +265,7 @@ impl ScaleUpEvaluator {
             // The jobs have become longer, so the earlier measurements no longer describe them.
             self.calm = None;
         } else {
-            self.check = Check::Rest(now + TRIAL_INTERVAL);
+            self.check = Check::Cooldown(now + TRIAL_INTERVAL);
         }
     }
 
@@ -371,12 +374,13 @@ impl ScaleUpEvaluator {
         context: Context<'_>,
     ) -> Option<Verdict> {
         let (_, limit) = self.best_size(before, period);
-        let rest = if let Check::Rest(until) = self.check { Some(until) } else { None };
-        if rest.is_some_and(|until| context.now < until) {
+        let cooldown = if let Check::Cooldown(until) = self.check { Some(until) } else { None };
+        if cooldown.is_some_and(|until| context.now < until) {
             return None;
         }
         let shrunk_by = context.now + patience(context.startup);
-        let trial = Trial { is_last: rest.is_some(), ..Trial::new(before, period, shrunk_by, context.pool) };
+        let trial =
+            Trial { is_last: cooldown.is_some(), ..Trial::new(before, period, shrunk_by, context.pool) };
         if context.expects_long_jobs && self.bottleneck.is_none() && limit < trial.suspicion.size {
             self.start_over();
             self.check = Check::Trial(trial);

@@ -285,7 +285,8 @@ impl Scaler {
 
     /// Returns the largest size that is allowed now, if `wanted` exceeds it.
     fn size_limit(&mut self, now: f64, wanted: f64, assumed: Assumed) -> Option<Quantity> {
-        let (learner, pool) = (&mut self.state.learner, self.state.pool.as_ref()?);
+        let learner = &mut self.state.learner;
+        let pool = self.state.pool.as_ref()?;
         // Series that may be wrong must not be the reason for a new limit. One from before them still applies.
         if learner.judge.bottleneck.is_none()
             && self.model.checks().is_some_and(|checks| checks.audit.has_doubts(now))

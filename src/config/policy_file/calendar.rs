@@ -105,7 +105,8 @@ pub(super) fn calendar_warnings(calendars: &BTreeMap<String, Calendar>) -> impl 
         let of_once = calendar.once.iter().filter_map(|(_, to)| u16::try_from(to % u64::from(MINUTES_PER_DAY)).ok());
         let mut ends = calendar.weekly.iter().map(|period| period.to).chain(of_once);
         let short = ends.find(|end| end % 60 == 59).map(|end| {
-            let (written, meant) = (format_minutes(end), format_minutes(end + 1));
+            let written = format_minutes(end);
+            let meant = format_minutes(end + 1);
             format!("calendar {name} has a period that ends at {written}, which leaves out that minute; to include it, write {meant}")
         });
         let zone = &calendar.zone.name;

@@ -69,7 +69,7 @@ fn describe(one: &Policy, other: &Policy) -> String {
     )
 }
 
-/// Returns whether `down` would take back what `up` does.
+/// Returns whether `down` would undo what `up` does.
 fn undoes(up: &PolicyAction, down: &PolicyAction, kind: Option<&TargetKind>) -> bool {
     let (min, max) = match kind {
         Some(TargetKind::Pool { min, max, .. } | TargetKind::Number { min, max, .. }) => (*min, *max),

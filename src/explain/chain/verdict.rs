@@ -187,7 +187,8 @@ impl ChainWalk<'_> {
 
     /// Returns the page that the policy asks for. It lasts as long as the symptom, or the policy's pause of its target.
     pub(super) fn requested_page(&self) -> Option<Fault> {
-        let (state, since) = (self.cycle.state(), self.cycle.symptom_start(self.index));
+        let state = self.cycle.state();
+        let since = self.cycle.symptom_start(self.index);
         let target =
             self.policy.action.as_ref().and_then(|action| state.genesis().target_index(&action.target));
         let has_paused = target.and_then(|index| state.paused_by(index)) == Some(&self.policy.name);

@@ -26,7 +26,8 @@ impl PolicyPages {
 
     /// `caps` has the cause for each template that is at its cap.
     fn merge(&mut self, pages: Vec<Fault>, caps: BTreeMap<String, String>) {
-        let (before, mut left_over) = (std::mem::take(&mut self.merged), BTreeMap::new());
+        let before = std::mem::take(&mut self.merged);
+        let mut left_over = BTreeMap::new();
         self.faults.clear();
         for page in pages {
             let name = page.problem.subject.name().to_owned();

@@ -355,7 +355,7 @@ impl ReplicaStatusBuilder {
                 let witnesses = state.genesis().goal_witnesses();
                 self.snapshot
                     .findings
-                    .retain(|it| it.policy.as_deref().is_none_or(|name| !witnesses.contains(name)));
+                    .retain(|finding| finding.policy.as_deref().is_none_or(|name| !witnesses.contains(name)));
                 self.visibility.record_window(closed, state.genesis());
             }
         }

@@ -173,7 +173,8 @@ pub(super) fn temporal_requests(at: ScenarioWindow, fault: TemporalFault) -> Vec
 
 /// Returns the metrics of a Deployment whose jobs normally need its 5 pods, and queue up during the incident.
 pub(super) fn kubernetes_requests(at: ScenarioWindow, unavailable: u32) -> Vec<EngineRequest> {
-    let (export, labels) = (ExportTimes::new(at), &[("namespace", "workers"), ("deployment", "mail")]);
+    let export = ExportTimes::new(at);
+    let labels = &[("namespace", "workers"), ("deployment", "mail")];
     application_export(vec![
         counter(at, "jobs_finished_total", labels, 10, 11),
         export.gauge("jobs_waiting", labels, at.value_for_phase(0, at.running_total(0, 20))),

@@ -53,7 +53,8 @@ impl AllowedPeriod {
 impl ScenarioReplica {
     /// Signs the list of each pattern, and the state of each member.
     fn report(&mut self, states: &BTreeMap<TargetId, DesiredState>, at: UnixMillis) {
-        let (state, cluster) = (self.state(), Self::cluster());
+        let state = self.state();
+        let cluster = Self::cluster();
         let genesis = state.genesis();
         let mut commands = Vec::new();
         for pattern in genesis.patterns() {
@@ -86,10 +87,12 @@ fn replay(engine: &str, script: &Script) -> Vec<(UnixMillis, Plan)> {
         recording::read(&root.join(format!("tests/data/scorecard/{engine}.otlp.gz"))).expect("it is valid");
     let arrival =
         |request: &recording::RecordedRequest| script.start.plus(Millis::new(request.received_at_ms));
-    let (mut requests, mut manual) = (requests.into_iter().peekable(), script.manual.iter().peekable());
+    let mut requests = requests.into_iter().peekable();
+    let mut manual = script.manual.iter().peekable();
     let mut window = WindowIndex::from_time(script.start, WINDOW);
     let mut replica = ScenarioReplica::new(engine, &text, window.start(WINDOW));
-    let (mut states, mut plans) = (BTreeMap::new(), Vec::new());
+    let mut states = BTreeMap::new();
+    let mut plans = Vec::new();
     while requests.peek().is_some() {
         let now = window.end_time(WINDOW).plus(replica.state().genesis().parameters.grace);
         while let Some(request) = requests.next_if(|request| arrival(request) < now) {

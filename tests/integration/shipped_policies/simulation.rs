@@ -49,7 +49,8 @@ fn observe(
     at: ScenarioWindow,
     outcome: &WindowOutcome,
 ) -> PolicyObservation {
-    let (policy, decision) = (&genesis.policies[index], outcome.decisions.get(index).cloned());
+    let policy = &genesis.policies[index];
+    let decision = outcome.decisions.get(index).cloned();
     let mut seen = PolicyObservation { at, readings: Vec::new(), symptom: None, decision, plan: None };
     for change in &outcome.changes {
         if let FoldChange::WindowClosed(closed) = change {

@@ -47,7 +47,8 @@ fn policy(name: &str, when: &str, change: &str) -> String {
 #[test]
 fn the_starters_get_no_advice_raise_no_tickets_and_round_trip() {
     for text in STARTERS {
-        let (file, genesis) = (parse(text), complete(text, Rules::NEWEST));
+        let file = parse(text);
+        let genesis = complete(text, Rules::NEWEST);
         assert_eq!(Vec::from_iter(file.policy_notes().chain(file.conflict_warnings())), [""; 0]);
         assert_eq!(genesis.reporting_policies().count(), 0);
         assert_eq!(complete(&policy_text(&genesis), Rules::NEWEST), genesis);
@@ -73,7 +74,8 @@ fn only_opposing_policies_that_can_hold_together_get_a_warning() {
     let idle = |series: &str| {
         format!("series.name = '{series}'\nstatistic = 'last'\nwhen = {{ below = 0, until = 9 }}")
     };
-    let (during, outside) = ("when.during = 'office'", "when.outside = 'office'");
+    let during = "when.during = 'office'";
+    let outside = "when.outside = 'office'";
     for (more, warnings) in [
         (policy("other", during, "set_slots = 6"), 1),
         (policy("other", during, "min = 6"), 0),

@@ -88,7 +88,8 @@ impl DagFleetFixture {
 
     pub(super) fn report_state(&mut self, target: &TargetId, state: DesiredState) {
         self.counter += 1;
-        let (cluster, at) = (self.cluster.committee.cluster(), self.now());
+        let cluster = self.cluster.committee.cluster();
+        let at = self.now();
         let seen = TargetObservation { seq: CycleNumber::ZERO, at, found: TargetReadResult::State(state) };
         let report = StateReport { v: 1, cluster, at, targets: [(target.clone(), seen)].into() };
         self.commit_command(ControlCommand::StateReport { envelope: report.sign(&agent_key()).to_json() });
