@@ -402,7 +402,7 @@ fn signed_plan_envelope(plan: &Plan) -> Vec<u8> {
 /// set to zero, because the recording is too short for them.
 #[test]
 fn the_temporal_policy_adds_workers_when_activities_wait() {
-    let text = include_str!("../../examples/temporal/policy.toml");
+    let text = include_str!("../../examples/policies/temporal.toml");
     let genesis =
         parse_genesis(&text.replace("for = \"30s\"", "for = \"0s\"").replace("for = \"1m\"", "for = \"0s\""));
     let telemetry = decode_telemetry(&read_recording("tests/data/temporal-cumulative.otlp.gz"));

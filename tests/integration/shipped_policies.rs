@@ -1,8 +1,8 @@
 //! Runs every policy in `examples/policies/` through an incident, on requests in the format of its engine.
 //!
 //! Each scenario has three phases: healthy, incident and recovery. It runs in this process on virtual time,
-//! and starts no engine. A file or a policy without a scenario fails the test, except for the starter policies that
-//! [`replay`] runs on recorded traffic.
+//! and starts no engine. A file or a policy without a scenario fails the test. [`replay`] also runs the starter
+//! policies on recorded traffic.
 
 mod bodies;
 mod engines;
@@ -47,11 +47,9 @@ fn every_shipped_policy_has_a_scenario() {
     for entry in policies_directory().read_dir().expect("the directory exists") {
         let path = entry.expect("the directory is readable").path();
         let name = path.file_name().expect("it is a file").to_string_lossy().into_owned();
-        if ["dagster.toml", "prefect.toml", "temporal.toml"].contains(&name.as_str()) {
-            continue;
-        }
-        let policies =
-            PolicyFile::read(&path).expect("the file is valid").placeholder_genesis().declared_policies();
+        let file = PolicyFile::read(&path).expect("the file is valid");
+        assert_eq!(file.conflict_warnings(), [""; 0], "{name}");
+        let policies = file.placeholder_genesis().declared_policies();
         assert!(!policies.is_empty(), "{name} declares no policy");
         shipped.extend(policies.iter().map(|policy| format!("{name}: {}", policy.name)));
     }

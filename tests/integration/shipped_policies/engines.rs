@@ -1,7 +1,7 @@
 //! The requests that each engine sends in one window. The engines follow a script and do not react to plans.
 //!
-//! Airflow, Temporal and OpenLineage follow recordings of the real programs. Argo and kube-state-metrics
-//! follow their documentation and source code.
+//! Airflow, Temporal and OpenLineage follow recordings of the real programs. Prefect and Dagster follow
+//! `examples/engines/poll.py`. Argo and kube-state-metrics follow their documentation and source code.
 
 use jiff::Timestamp;
 use opentelemetry_proto::tonic::metrics::v1::Metric;
@@ -71,6 +71,7 @@ pub(super) enum ArgoFault {
     Nothing,
     PendingPods,
     Failures,
+    OnlyFailures,
     NoLeader,
 }
 
@@ -102,10 +103,11 @@ pub(super) fn argo_requests(at: ScenarioWindow, fault: ArgoFault) -> Vec<EngineR
         pods("Pending", if fault == ArgoFault::PendingPods { at.value_for_phase(3, 80) } else { 3 }),
         workflows(
             "Succeeded",
-            INITIAL_COUNT + at.running_total(8, if fault == ArgoFault::Failures { 0 } else { 8 }),
+            INITIAL_COUNT + at.running_total(8, if fault == ArgoFault::OnlyFailures { 0 } else { 8 }),
         ),
     ];
-    if fault == ArgoFault::Failures && at.phase() != ScenarioPhase::Healthy {
+    if matches!(fault, ArgoFault::Failures | ArgoFault::OnlyFailures) && at.phase() != ScenarioPhase::Healthy
+    {
         // The series appears with the first failure, but has the start time of the process.
         metrics.push(workflows("Failed", at.running_total(0, 6)));
     }
@@ -169,6 +171,69 @@ pub(super) fn temporal_requests(at: ScenarioWindow, fault: TemporalFault) -> Vec
         EngineRequest::otlp(&resource, "temporal-core-sdk", metrics)
     };
     vec![worker(Millis::ZERO), worker(Millis::new(500))]
+}
+
+/// Builds the request of `poll.py` from each sample's name, kind, value and attributes.
+fn poller_requests(
+    at: ScenarioWindow,
+    source: &str,
+    samples: &[(&str, &str, u32, Value)],
+) -> Vec<EngineRequest> {
+    let sample = |(name, kind, value, attributes): &(&str, &str, u32, Value)| {
+        let at_ms = at.time().as_millis();
+        json!({"name": name, "kind": kind, "value": value, "attributes": attributes, "at_ms": at_ms})
+    };
+    let samples: Vec<Value> = samples.iter().map(sample).collect();
+    vec![EngineRequest::json(IngestProtocol::Samples, &json!({"source": source, "samples": samples}))]
+}
+
+pub(super) fn prefect_requests(
+    at: ScenarioWindow,
+    late: u32,
+    failed: u32,
+    workers: u32,
+) -> Vec<EngineRequest> {
+    let samples = [
+        ("prefect.flow_runs", "gauge", late, json!({"work_pool": "etl", "state": "Late"})),
+        ("prefect.flow_runs", "gauge", 30, json!({"work_pool": "etl", "state": "Pending"})),
+        ("prefect.flow_runs_failed", "increase", failed, json!({"work_pool": "etl"})),
+        ("prefect.workers_online", "gauge", workers, json!({"work_pool": "etl"})),
+    ];
+    poller_requests(at, "prefect", &samples)
+}
+
+pub(super) fn dagster_requests(
+    at: ScenarioWindow,
+    queued: u32,
+    failed: u32,
+    heartbeat_age: u32,
+) -> Vec<EngineRequest> {
+    let samples = [
+        ("dagster.runs", "gauge", queued, json!({"status": "queued"})),
+        ("dagster.runs", "gauge", 4, json!({"status": "started"})),
+        ("dagster.runs_failed", "increase", failed, json!({})),
+        ("dagster.daemon_silent_seconds", "gauge", 15, json!({"daemon": "SCHEDULER"})),
+        (
+            "dagster.daemon_silent_seconds",
+            "gauge",
+            heartbeat_age,
+            json!({"daemon": "QUEUED_RUN_COORDINATOR"}),
+        ),
+    ];
+    poller_requests(at, "dagster", &samples)
+}
+
+/// Returns the gauges of an Airflow pool of 8 slots, in which one task runs during the incident.
+pub(super) fn stuck_pool_requests(at: ScenarioWindow) -> Vec<EngineRequest> {
+    let slots = [
+        ("airflow.pool.scheduled_slots", at.value_for_phase(0, 100)),
+        ("airflow.pool.queued_slots", at.value_for_phase(0, 7)),
+        ("airflow.pool.running_slots", 1),
+        ("airflow.pool.open_slots", at.value_for_phase(7, 0)),
+    ];
+    let mut samples = slots.map(|(name, slots)| (name, "gauge", slots, json!({"pool_name": "etl"}))).to_vec();
+    samples.push(("airflow.scheduler_heartbeat", "increase", 2, json!({})));
+    poller_requests(at, "airflow", &samples)
 }
 
 /// Returns the metrics of a Deployment whose jobs normally need its 5 pods, and queue up during the incident.

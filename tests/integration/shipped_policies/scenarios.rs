@@ -4,8 +4,9 @@ use super::{
     bodies::EngineRequest,
     engines::{
         AirflowFault, ArgoFault, TemporalFault, airflow_requests, all_symptoms_requests, argo_requests,
-        drop_during_incident, job_queue_requests, kubernetes_requests, pool_deadlock_requests, race_events,
-        rate_limited_requests, service_requests, temporal_requests,
+        dagster_requests, drop_during_incident, job_queue_requests, kubernetes_requests,
+        pool_deadlock_requests, prefect_requests, race_events, rate_limited_requests, service_requests,
+        stuck_pool_requests, temporal_requests,
     },
     timeline::ScenarioWindow,
 };
@@ -75,6 +76,15 @@ labels = { deployment = "mail" }
 pool = { initial = 5, min = 5, max = 20, max_step = 5 }
 cooldown = "1m"
 plans_per_hour = 30
+"#;
+
+const STUCK_POOL_TOML: &str = r#"
+[[target]]
+id = "airflow/pool/etl"
+labels = { pool_name = "etl" }
+pool = { initial = 8, min = 8, max = 16, max_step = 8 }
+cooldown = "2m"
+plans_per_hour = 10
 "#;
 
 const POOL_TARGETS_TOML: &str = r#"
@@ -191,9 +201,12 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         file: "argo.toml",
         incident: "pods are pending",
         targets: "",
-        minutes: [1, 11, 1],
+        minutes: [6, 4, 8],
         engine: |at| argo_requests(at, ArgoFault::PendingPods),
-        expected: &[("pods-wait", ExpectedReaction::Finding)],
+        expected: &[
+            ("pods-wait", ExpectedReaction::Plan(Goal::State("paused"))),
+            ("pods-fit", ExpectedReaction::Restore(Goal::State("running"))),
+        ],
     },
     PolicyScenario {
         file: "argo.toml",
@@ -201,13 +214,13 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         targets: "",
         minutes: [1, 2, 1],
         engine: |at| argo_requests(at, ArgoFault::Failures),
-        expected: &[("workflows-keep-failing", ExpectedReaction::Finding)],
+        expected: &[("workflows-fail", ExpectedReaction::Finding)],
     },
     PolicyScenario {
         file: "argo.toml",
         incident: "no controller leads",
         targets: "",
-        minutes: [1, 4, 1],
+        minutes: [1, 2, 1],
         engine: |at| argo_requests(at, ArgoFault::NoLeader),
         expected: &[("no-leader", ExpectedReaction::Finding)],
     },
@@ -215,12 +228,12 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         file: "argo.toml",
         incident: "all controllers are dead",
         targets: "",
-        minutes: [1, 4, 1],
+        minutes: [1, 2, 1],
         engine: |at| drop_during_incident(at, argo_requests(at, ArgoFault::Nothing)),
         expected: &[("controller-silent", ExpectedReaction::Finding)],
     },
     PolicyScenario {
-        file: "../temporal/policy.toml",
+        file: "temporal.toml",
         incident: "activities wait, then the load is light",
         targets: "",
         minutes: [1, 2, 12],
@@ -231,7 +244,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         ],
     },
     PolicyScenario {
-        file: "../temporal/policy.toml",
+        file: "temporal.toml",
         incident: "activities wait, then the queue is empty",
         targets: "",
         minutes: [1, 2, 12],
@@ -242,7 +255,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         ],
     },
     PolicyScenario {
-        file: "../temporal/policy.toml",
+        file: "temporal.toml",
         incident: "waits stay below the threshold",
         targets: "",
         minutes: [1, 2, 1],
@@ -250,7 +263,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         expected: &[],
     },
     PolicyScenario {
-        file: "../temporal/policy.toml",
+        file: "temporal.toml",
         incident: "activities fail",
         targets: "",
         minutes: [1, 2, 1],
@@ -258,12 +271,136 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         expected: &[("ingest-fails", ExpectedReaction::Finding)],
     },
     PolicyScenario {
-        file: "../temporal/policy.toml",
+        file: "temporal.toml",
         incident: "all workers are dead",
         targets: "",
         minutes: [1, 2, 1],
         engine: |at| drop_during_incident(at, temporal_requests(at, TemporalFault::Nothing)),
         expected: &[("ingest-without-workers", ExpectedReaction::Finding)],
+    },
+    PolicyScenario {
+        file: "prefect.toml",
+        incident: "runs are late",
+        targets: "",
+        minutes: [1, 2, 11],
+        engine: |at| prefect_requests(at, at.value_for_phase(1, 25), 0, 2),
+        expected: &[
+            ("etl-late", ExpectedReaction::Plan(Goal::State("8 slots"))),
+            ("etl-on-time", ExpectedReaction::Restore(Goal::State("4 slots"))),
+        ],
+    },
+    PolicyScenario {
+        file: "prefect.toml",
+        incident: "runs fail",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| prefect_requests(at, 1, at.value_for_phase(0, 4), 2),
+        expected: &[("etl-fails", ExpectedReaction::Finding)],
+    },
+    PolicyScenario {
+        file: "prefect.toml",
+        incident: "no worker is online",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| prefect_requests(at, at.value_for_phase(1, 25), 0, at.value_for_phase(2, 0)),
+        expected: &[("etl-without-workers", ExpectedReaction::Finding)],
+    },
+    PolicyScenario {
+        file: "prefect.toml",
+        incident: "the server is down",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| drop_during_incident(at, prefect_requests(at, 1, 0, 2)),
+        expected: &[("prefect-silent", ExpectedReaction::Finding)],
+    },
+    PolicyScenario {
+        file: "dagster.toml",
+        incident: "runs are queued",
+        targets: "",
+        minutes: [1, 2, 11],
+        engine: |at| dagster_requests(at, at.value_for_phase(0, 25), 0, 15),
+        expected: &[
+            ("runs-wait", ExpectedReaction::Plan(Goal::State("8 slots"))),
+            ("nothing-waits", ExpectedReaction::Restore(Goal::State("4 slots"))),
+        ],
+    },
+    PolicyScenario {
+        file: "dagster.toml",
+        incident: "runs fail",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| dagster_requests(at, 0, at.value_for_phase(0, 4), 15),
+        expected: &[("runs-fail", ExpectedReaction::Finding)],
+    },
+    PolicyScenario {
+        file: "dagster.toml",
+        incident: "a daemon is dead",
+        targets: "",
+        minutes: [1, 3, 1],
+        engine: |at| dagster_requests(at, 0, 0, at.value_for_phase(15, 15 + at.running_total(0, 10))),
+        expected: &[("daemon-dead", ExpectedReaction::Finding)],
+    },
+    PolicyScenario {
+        file: "dagster.toml",
+        incident: "the web server is down",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| drop_during_incident(at, dagster_requests(at, 0, 0, 15)),
+        expected: &[("dagster-silent", ExpectedReaction::Finding)],
+    },
+    PolicyScenario {
+        file: "../starters/airflow.toml",
+        incident: "most workers are lost",
+        targets: STUCK_POOL_TOML,
+        minutes: [1, 11, 1],
+        engine: stuck_pool_requests,
+        expected: &[
+            ("few-tasks-start@airflow/pool/etl", ExpectedReaction::Finding),
+            ("pool-is-the-limit@airflow/pool/etl", ExpectedReaction::Witness),
+        ],
+    },
+    PolicyScenario {
+        file: "../starters/dagster.toml",
+        incident: "the web server is down",
+        targets: "",
+        minutes: [1, 4, 1],
+        engine: |at| drop_during_incident(at, dagster_requests(at, 0, 0, 15)),
+        expected: &[("dagster-silent", ExpectedReaction::Finding)],
+    },
+    PolicyScenario {
+        file: "../starters/argo.toml",
+        incident: "pods are pending",
+        targets: "",
+        minutes: [1, 11, 1],
+        engine: |at| argo_requests(at, ArgoFault::PendingPods),
+        expected: &[("pods-wait", ExpectedReaction::Finding)],
+    },
+    PolicyScenario {
+        file: "../starters/argo.toml",
+        incident: "workflows fail",
+        targets: "",
+        minutes: [1, 2, 12],
+        engine: |at| argo_requests(at, ArgoFault::OnlyFailures),
+        expected: &[
+            ("workflows-keep-failing", ExpectedReaction::Finding),
+            ("workflows-fail", ExpectedReaction::Finding),
+        ],
+    },
+    PolicyScenario {
+        file: "../starters/argo.toml",
+        incident: "no controller leads",
+        targets: "",
+        minutes: [1, 4, 1],
+        engine: |at| argo_requests(at, ArgoFault::NoLeader),
+        expected: &[("no-leader", ExpectedReaction::Finding)],
+    },
+    PolicyScenario {
+        file: "../starters/argo.toml",
+        incident: "all controllers are dead",
+        targets: "",
+        minutes: [1, 4, 1],
+        engine: |at| drop_during_incident(at, argo_requests(at, ArgoFault::Nothing)),
+        expected: &[("controller-silent", ExpectedReaction::Finding)],
     },
     PolicyScenario {
         file: "../starters/kubernetes.toml",

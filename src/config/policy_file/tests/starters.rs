@@ -45,12 +45,12 @@ fn policy(name: &str, when: &str, change: &str) -> String {
 }
 
 #[test]
-fn the_starters_get_no_advice_raise_no_tickets_and_round_trip() {
+fn the_starters_get_no_advice_raise_tickets_only_for_failures_and_round_trip() {
     for text in STARTERS {
         let file = parse(text);
         let genesis = complete(text, Rules::NEWEST);
         assert_eq!(Vec::from_iter(file.policy_notes().chain(file.conflict_warnings())), [""; 0]);
-        assert_eq!(genesis.reporting_policies().count(), 0);
+        assert!(genesis.reporting_policies().all(|policy| policy.name == "workflows-fail"));
         assert_eq!(complete(&policy_text(&genesis), Rules::NEWEST), genesis);
     }
 }
