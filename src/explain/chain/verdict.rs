@@ -20,7 +20,7 @@ use quorate_documents::{
     reading::IndicatorReading,
 };
 use quorate_plan::{HoldReason, PolicyDecision, calendar_hold, referenced_policies};
-use quorate_types::{Quantity, UnixMillis};
+use quorate_types::{Quantity, TargetId, UnixMillis};
 
 /// The state of a policy that has a symptom or lacks data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,6 +183,17 @@ impl ChainWalk<'_> {
     pub(super) fn would_page(&self) -> bool {
         self.cycle.state().genesis().governance.asks_for_page(&self.policy.name)
             && self.policy.action.as_ref().is_none_or(|action| self.shadow_obstacle(action).is_none())
+            && !self.expects_silence()
+    }
+
+    /// Returns whether the policy watches for the silence of its own target, which is scaled to zero.
+    fn expects_silence(&self) -> bool {
+        let state = self.cycle.state();
+        let size = || {
+            let (_, target) = split_instance_name(&self.policy.name)?;
+            state.target(state.genesis().target_index(&TargetId::new(target).ok()?)?)?.state.numeric_value()
+        };
+        self.watches_silence() && size() == Some(0)
     }
 
     /// Returns the page that the policy asks for. It lasts as long as the symptom, or the policy's pause of its target.
