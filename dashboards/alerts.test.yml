@@ -613,7 +613,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, policy: failing}
             exp_annotations:
-              summary: "Template failing has paused as many targets as it may: look for a common cause"
+              summary: "Template failing has reached its cap of failing or paused targets: look for a common cause"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratepausecap
 
   - name: A finding without an action fires the alert if most replicas report it, and the runbook link uses the configured base

@@ -281,7 +281,7 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: "Template {{ $labels.policy }} has paused as many targets as it may: look for a common cause"
+          summary: "Template {{ $labels.policy }} has reached its cap of failing or paused targets: look for a common cause"
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratepausecap'
 
       # A policy without an action makes no plan, so only this alert brings its finding to a person, unless it pages or is a goal's witness.

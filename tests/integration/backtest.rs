@@ -66,7 +66,8 @@ fn a_backtest_against_a_python_simulation_completes_deterministically() {
 }
 
 /// Runs the example policy `name` against the plant (simulated system) that it was written for, with metrics
-/// once a minute. It ends at a time at which no cooldown can, whatever its jitter. Asserts that its plans set the `expected` states, in order.
+/// once a minute. The run does not end near the end of a cooldown, so jitter cannot change the result.
+/// Asserts that its plans set the `expected` states, in order.
 fn assert_planned_states(name: &str, expected: &[&str]) {
     let policy = format!("examples/policies/{name}.toml");
     let run =

@@ -1,7 +1,7 @@
 //! The bounds that calendars put on a pool or a number (rule PLAN-46, since rules version 4).
 //!
 //! A bound is a policy whose condition is a calendar, and which sets an amount in one direction only. That policy moves
-//! its target into the bound. This module tells the target's other policies to stay inside it.
+//! its target into the bound. This module computes the limits within which the target's other policies stay.
 
 use crate::{
     genesis::Genesis,

@@ -181,7 +181,7 @@ impl ChainWalk<'_> {
         if is_bounded && matches!(self.policy.condition, Condition::Failing(_)) {
             let summary = "it may be failing, but a success may lie between its failures";
             return Obstacle::new((Link::Reading, StepState::Blocked), "undecided", summary, detail)
-                .next("check the latest runs in the engine; a success, further failures or a manual pause ends this");
+                .next("check the latest runs in the engine; a success or further failures end this, and so does a manual pause of a switch");
         }
         Obstacle::new((Link::Reading, StepState::Blocked), "undecided", "its metric value is too imprecise", detail)
             .next(

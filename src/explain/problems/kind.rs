@@ -198,12 +198,12 @@ kinds! {
         next "`quorate why NAME`";
     /// A policy with `for_each` holds as many of its targets paused as it may, and pauses no others.
     PauseCap(Degraded, AtOnce, Policies)
-        "policy NAME has had many targets paused" / "policies have many targets paused",
-        lacks "the policy NAME (too many targets are paused)",
+        "policy NAME has found many failing targets" / "policies find many failing targets",
+        lacks "the policy NAME (too many targets are failing)",
         next "fix the cause, then resume the targets in the engine; `quorate why NAME` lists them";
     /// A policy with `page = true` has its symptom.
     Symptom(Full, AtOnce, Policies)
-        "policy NAME has had its symptom" / "policies have their symptom", lacks "an end to the symptom of NAME",
+        "policy NAME has asked for a person" / "policies ask for a person", lacks "an end to the symptom of NAME",
         next "`quorate why NAME`";
     /// An acting policy has a symptom, and the loop cannot do more about it.
     Unanswered(Full, Lasting, Policies)

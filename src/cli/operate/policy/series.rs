@@ -100,6 +100,9 @@ pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
         series = Some(posted.len());
     }
     let coverage = CoverageReport::from_genesis(genesis, in_force.as_ref());
+    let under_rules = warnings_under_rules(genesis);
+    let mut notes = file.advisory_notes();
+    notes.retain(|note| !under_rules.contains(note));
     output.event(&PolicyCheckReport {
         file: arguments.file.display().to_string(),
         policies: genesis.declarations().count(),
@@ -112,11 +115,11 @@ pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
             .iter()
             .map(|(name, calendar)| (name.clone(), next_periods(calendar, wall_clock(), PERIODS_LISTED)))
             .collect(),
-        notes: file.advisory_notes(),
+        notes,
         warnings: [
             file.relay_warnings(),
             file.conflict_warnings(),
-            warnings_under_rules(genesis),
+            under_rules,
             time_zone_warnings(&genesis.governance, wall_clock()),
             coverage.warnings,
             warnings,
