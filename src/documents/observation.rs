@@ -280,9 +280,9 @@ pub struct IncompleteSeries {
     pub series: BTreeSet<SeriesKey>,
     /// The source, name and attributes of each selector that was added. Other selectors are not affected, even if they match the same series.
     pub selectors: BTreeSet<(Option<SourceId>, String, Attributes)>,
-    /// The sources of each counter of which a sender was found in this window to have stopped without a final export. Only counts of
+    /// The sources of which a sender was found in this window to have stopped without a final export. Only counts of
     /// failures read this, because the lost events change other readings no more than a late export does.
-    pub cut_off: BTreeMap<String, BTreeSet<SourceId>>,
+    pub cut_off: BTreeSet<SourceId>,
 }
 
 /// The last known value of a series that is still being exported but has no sample in this window. Reports

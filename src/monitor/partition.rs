@@ -185,8 +185,8 @@ impl SourcePartition {
         evicted
     }
 
-    /// Removes and returns the name and source of each metric whose sender has stopped without a final export.
-    pub(crate) fn take_cut_off_metrics(&mut self) -> BTreeSet<(String, SourceId)> {
+    /// Removes and returns the sources of which a sender has stopped without a final export.
+    pub(crate) fn take_cut_off_sources(&mut self) -> BTreeSet<SourceId> {
         std::mem::take(&mut self.senders.cut_off)
     }
 

@@ -151,11 +151,7 @@ impl RecentLosses {
     }
 
     /// Returns the list for a report, if it is not empty. `also` are further series whose values are lower bounds.
-    pub(crate) fn to_list(
-        &self,
-        also: Vec<SeriesKey>,
-        cut_off: Vec<(String, SourceId)>,
-    ) -> Option<IncompleteSeries> {
+    pub(crate) fn to_list(&self, also: Vec<SeriesKey>, cut_off: Vec<SourceId>) -> Option<IncompleteSeries> {
         let everything = IncompleteSeries { everything: true, ..IncompleteSeries::default() };
         if self.all.is_some() {
             return Some(everything);
@@ -163,9 +159,7 @@ impl RecentLosses {
         let mut list =
             IncompleteSeries { unnamed_sources: self.others.is_some(), ..IncompleteSeries::default() };
         list.series.extend(also);
-        for (metric, source) in cut_off {
-            list.cut_off.entry(metric).or_default().insert(source);
-        }
+        list.cut_off.extend(cut_off);
         list.selectors.extend(
             self.added.iter().flat_map(|(_, added)| added.selectors()).map(|selector| {
                 (selector.source.clone(), selector.name.clone(), selector.attributes.clone())

@@ -187,6 +187,12 @@ impl CombinedGrowth {
     }
 }
 
+/// Returns the longest gap after which a sample that is expected every `interval` is still on time.
+#[must_use]
+pub const fn overdue_after(interval: Millis) -> Millis {
+    Millis::new(interval.times(3).as_millis() / 2)
+}
+
 /// Returns the longest export interval whose samples become overdue within `lookback`: 60 s by default.
 #[must_use]
 pub const fn longest_export_interval(lookback: Millis) -> Millis {

@@ -41,11 +41,10 @@ impl IncompleteSeries {
                 ))
     }
 
-    /// Returns whether a sender of the selector's metric was cut off. Its last events may have had any labels.
+    /// Returns whether a sender of the selector's source was cut off. Its last events may belong to any series.
     #[must_use]
     pub fn has_cut_off_sender(&self, selector: &Selector) -> bool {
-        let sources = self.cut_off.get(&selector.name);
-        sources.is_some_and(|sources| selector.source.as_ref().is_none_or(|source| sources.contains(source)))
+        self.cut_off.iter().any(|source| selector.source.as_ref().is_none_or(|selected| selected == source))
     }
 }
 

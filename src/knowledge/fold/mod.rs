@@ -115,11 +115,11 @@
 //!   When only senders without an interval are left, the last
 //!   export interval is raised to two thirds of the lookback.
 //! - **FOLD-R11** The reading of a policy with `failing` is the range of its failures since the last success. A failure
-//!   counts one export interval after its own export, so that every sender has reported its successes. A success removes
+//!   counts 1.5 export intervals after its own export, when every sender has reported or is overdue. A success removes
 //!   the failures that were exported before its period began, and makes the others only possible.
-//! - **FOLD-R12** A success may be hidden in a gap: an unreported or unconfirmed window, a loss of samples, an outage of a
-//!   source that sent steadily, or a sender of either metric that stops without a final export. Failures that may precede
-//!   it are only possible. One lookback later, the running totals of the same senders show what the gap hid, if anything.
+//! - **FOLD-R12** A success may be hidden in a gap: an unreported or unconfirmed window, a loss of samples, or an outage of
+//!   a source that sent steadily. Failures that may precede it are only possible. One lookback later, the running totals of
+//!   the same senders show the missed events, if any. They cannot for a sender that stops without a final export.
 //! - **FOLD-R13** The count starts over when its switch is resumed or changed manually, and stays zero during a manual
 //!   pause. It survives any change of policies that leaves its series and its target as they are. When a template is at the
 //!   cap of PLAN-45 and one of its targets is resumed, the counts of those that run are lowered to one less than the threshold.

@@ -7,9 +7,13 @@ mod baseline;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use self::baseline::{Baseline, Missed};
+use self::baseline::{Baseline, GapContents};
 use crate::windows::merge::{MergeOutcome, readings::MergedIndicator};
-use quorate_documents::{finding::Interval, genesis::Parameters, observation::combined::IncreaseAge};
+use quorate_documents::{
+    finding::Interval,
+    genesis::Parameters,
+    observation::combined::{IncreaseAge, overdue_after},
+};
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
@@ -42,7 +46,7 @@ struct Batch {
     began: UnixMillis,
     /// The end of the window.
     exported: UnixMillis,
-    /// The time by which every sender has exported the successes that may lie between these failures.
+    /// The time by which every sender has exported the successes that may lie between these failures, or is overdue.
     due: UnixMillis,
     certain: Quantity,
     possible: Quantity,
@@ -150,8 +154,9 @@ impl Streak {
         span: Span,
     ) -> MergeOutcome {
         let is_complete = !is_incomplete(successes);
-        if failures.continuity.has_cut_off_sender || successes.continuity.has_cut_off_sender {
-            self.record_gap(span.start);
+        if successes.continuity.has_cut_off_sender {
+            // The totals of other senders cannot show what this one has lost.
+            self.doubt(span.start);
         }
         self.add_successes(successes, span);
         self.add_failures(failures, successes, span);
@@ -207,7 +212,7 @@ impl Streak {
         }
         let MergeOutcome::Value(total) = failures.outcome else { return };
         let has_success = may_have_risen(successes);
-        let due = span.end.plus(self.interval);
+        let due = span.end.plus(overdue_after(self.interval));
         let mut batch = Batch {
             began: span.start,
             exported: span.end,
@@ -244,8 +249,13 @@ impl Streak {
             }
             self.gap_until = None;
             let since = self.baseline.map_or(UnixMillis::ZERO, |before| before.at);
-            match self.baseline.take().zip(now).map_or(Missed::Unknown, |(before, now)| now.since(before)) {
-                Missed::Failures(failures) if failures > Quantity::ZERO && since >= self.reset_at => {
+            match self
+                .baseline
+                .take()
+                .zip(now)
+                .map_or(GapContents::Unknown, |(before, now)| now.since(before))
+            {
+                GapContents::Failures(failures) if failures > Quantity::ZERO && since >= self.reset_at => {
                     let began = since.minus(span.lookback);
                     self.batches.push(Batch {
                         began,
@@ -255,12 +265,12 @@ impl Streak {
                         possible: failures,
                     });
                 }
-                Missed::Failures(_) => {}
-                Missed::Success => {
+                GapContents::Failures(_) => {}
+                GapContents::Success => {
                     self.batches.retain(|batch| batch.exported > since);
                     self.doubt(gap_until);
                 }
-                Missed::Unknown => self.doubt(gap_until),
+                GapContents::Unknown => self.doubt(gap_until),
             }
         }
         self.baseline = now.or(self.baseline);

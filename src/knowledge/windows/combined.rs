@@ -40,7 +40,7 @@ pub(super) struct ReportReading {
     pub(super) continuity: Continuity,
 }
 
-/// What shows whether events of a counter were missed. Only counts of failures read it.
+/// The evidence of whether events of a counter were missed. Only counts of failures read it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Continuity {
     pub(crate) totals: Option<Totals>,

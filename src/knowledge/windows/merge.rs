@@ -67,8 +67,8 @@
 //!   of zero. A replica that has restarted does not know the delta counters that have not risen since.
 //! - **MERGE-20** Under rules 4, the increases up to each age are merged like any other value. A faulty replica
 //!   therefore cannot make an increase look recent.
-//! - **MERGE-21** Under rules 4, a counter's running totals count if f + 1 complete reports have the same, and a sender
-//!   is cut off if f + 1 reports say so.
+//! - **MERGE-21** Under rules 4, a counter's running totals count if f + 1 complete reports contain the same totals, and a
+//!   sender is cut off if f + 1 reports flag its source.
 
 pub(crate) mod readings;
 

@@ -39,7 +39,7 @@ impl Monitor {
             drop_replaced_series(&mut kinds);
             self.catalog.record_export_intervals(&kinds, self.parameters.window);
             let partitions = self.dedicated.values_mut().chain([&mut self.others]);
-            let cut_off = partitions.flat_map(SourcePartition::take_cut_off_metrics).collect();
+            let cut_off = partitions.flat_map(SourcePartition::take_cut_off_sources).collect();
             incomplete = self.recent_losses.to_list(lower_bounds, cut_off);
         } else if let Some(selection) = &selection {
             awaited = self.awaited_series(window, selection, lower_bounds);

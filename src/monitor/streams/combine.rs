@@ -7,7 +7,9 @@ use super::{
     histogram::PooledValues,
     stream::{Stream, StreamValue, StreamWindow, is_overdue},
 };
-use crate::{point::MetricKind, samples::SampleSet, series::SeriesEntry, windows::WindowSamples};
+use crate::{
+    point::MetricKind, samples::SampleSet, senders::SenderId, series::SeriesEntry, windows::WindowSamples,
+};
 use quorate_documents::observation::combined::{
     CombinedGrowth, CombinedLevel, CombinedSeries, CombinedValue, Freshness, Totals,
 };
@@ -34,7 +36,11 @@ pub(super) struct SeriesCombiner<'a> {
     has_regular_sender: bool,
     /// The time of the newest sample of each recent counter, including those that no longer have a value.
     recent_times: Vec<UnixMillis>,
-    pub(super) has_cut_off_sender: bool,
+    /// The sender, the time of the newest sample and the interval of each recent counter that should have a further one.
+    unfinished: Vec<(SenderId, UnixMillis, Option<Millis>)>,
+    /// The longest export interval of any stream, including those that no longer have a value.
+    longest_interval: Option<Millis>,
+    pub(super) was_reset: bool,
 }
 
 impl<'a> SeriesCombiner<'a> {
@@ -51,7 +57,12 @@ impl<'a> SeriesCombiner<'a> {
         stream.has_ended |= ended.is_some_and(|ended| ended.to_millis() >= stream.newest);
         self.has_regular_sender |= stream.gaps.interval(window.closing.lookback).is_some();
         self.recent_times.extend(stream.is_recent_counter(window.closing).then_some(stream.newest));
-        self.has_cut_off_sender |= stream.is_cut_off(window);
+        let interval = stream.established_interval(window);
+        self.longest_interval = self.longest_interval.max(interval);
+        self.was_reset |= stream.was_reset_in(window.closing);
+        if stream.is_recent_counter(window.closing) && stream.is_unfinished(window) {
+            self.unfinished.push((window.key.sender, stream.newest, interval));
+        }
         // A counter's last increase happened, even if the stream has ended since.
         if is_counted || stream.is_live(window.closing) {
             let freshness = if is_counted || sampled.is_some() {
@@ -64,7 +75,7 @@ impl<'a> SeriesCombiner<'a> {
             self.parts.push(Part {
                 stream,
                 freshness,
-                interval: stream.established_interval(window),
+                interval,
                 is_one_process: window.key.sender.is_one_process(),
                 totals: stream.totals(window.key),
                 sampled,
@@ -140,12 +151,27 @@ impl<'a> SeriesCombiner<'a> {
         Some(CombinedSeries { freshness, interval: interval.unwrap_or(Millis::ZERO), value, totals })
     }
 
+    /// Returns the senders whose counters became overdue in this window, each with the time of its last export. A process
+    /// that is killed soon after its start has no interval yet, so it gets that of the series' other senders.
+    pub(super) fn newly_overdue(
+        &self,
+        closing: &Closing<'_>,
+    ) -> impl Iterator<Item = (SenderId, UnixMillis)> {
+        self.unfinished.iter().filter_map(|(sender, newest, interval)| {
+            let interval = interval.or(self.longest_interval)?;
+            let is_overdue_at = |time: UnixMillis| is_overdue(time.since(*newest), interval);
+            (is_overdue_at(closing.end()) && !is_overdue_at(closing.start())).then_some((*sender, *newest))
+        })
+    }
+
     pub(super) fn clear(&mut self) {
         self.parts.clear();
         self.increases.clear();
         self.has_regular_sender = false;
         self.recent_times.clear();
-        self.has_cut_off_sender = false;
+        self.unfinished.clear();
+        self.longest_interval = None;
+        self.was_reset = false;
     }
 
     fn newest_level(&self) -> Option<CombinedLevel> {

@@ -22,7 +22,7 @@ use self::{
 use crate::{
     point::{MetricKind, UnixNanos},
     recent_losses::RecentLosses,
-    senders::{Export, Exports, SenderId, WindowExports},
+    senders::{Export, Exports, SenderId, WindowExports, export_spread},
     series::{SERIES_IDLE_TIMEOUT, SeriesEntry, SeriesId, SeriesIndex, SeriesTable},
     windows::{StreamKey, WindowSamples},
 };
@@ -61,8 +61,8 @@ impl Closing<'_> {
 pub(crate) struct SenderStreams {
     streams: BTreeMap<StreamKey, Stream>,
     pub(crate) exports: Exports,
-    /// The name and source of each metric that has lost a sender since the last report.
-    pub(crate) cut_off: BTreeSet<(String, SourceId)>,
+    /// The sources that have lost a sender since the last report.
+    pub(crate) cut_off: BTreeSet<SourceId>,
     limit: usize,
     started_at: UnixNanos,
 }
@@ -104,6 +104,7 @@ impl SenderStreams {
         let mut summaries = SeriesTable::for_index(index);
         let mut streams = self.streams.iter_mut().peekable();
         let mut combiner = SeriesCombiner::default();
+        let mut overdue = BTreeSet::new();
         while let Some(series) = streams.peek().map(|(key, _)| key.series) {
             let entry = index.entry(series);
             let lost_until = entry.and_then(|entry| closing.losses.lost_until(&entry.key, closing.has_quota));
@@ -122,12 +123,35 @@ impl SenderStreams {
             }
             let combined = entry.and_then(|entry| combiner.finish(closing, entry, lost_until));
             *summaries.slot(series) = combined.map(SeriesSummary::Combined);
-            let cut_off = entry.filter(|_| combiner.has_cut_off_sender);
-            self.cut_off.extend(cut_off.map(|entry| (entry.key.name.clone(), entry.key.source.clone())));
+            if let Some(source) = entry.map(|entry| &entry.key.source) {
+                self.cut_off.extend(combiner.was_reset.then(|| source.clone()));
+                overdue.extend(combiner.newly_overdue(closing).map(|(sender, at)| (source, sender, at)));
+            }
             combiner.clear();
         }
+        self.record_cut_off_senders(overdue, export_spread(closing.length));
         self.exports.finish(exports, closing.oldest_live());
         summaries
+    }
+
+    /// Records the sources of the senders whose last export was not a final one. A counter that began shortly before a
+    /// final export cannot show that it came early, but the sender's older ones do.
+    fn record_cut_off_senders(
+        &mut self,
+        overdue: BTreeSet<(&SourceId, SenderId, UnixMillis)>,
+        spread: Millis,
+    ) {
+        if overdue.is_empty() {
+            return;
+        }
+        let early =
+            self.streams.iter().filter(|(key, stream)| stream.is_early && key.start > UnixNanos::ZERO);
+        let finals = BTreeSet::from_iter(early.map(|(key, stream)| (key.sender, stream.newest)));
+        for (source, sender, at) in overdue {
+            if finals.range((sender, at.minus(spread))..=(sender, at.plus(spread))).next().is_none() {
+                self.cut_off.insert(source.clone());
+            }
+        }
     }
 
     fn add_new_streams(

@@ -2,7 +2,7 @@
 
 use super::{Closing, counter::Counter};
 use crate::{point::UnixNanos, windows::StreamKey};
-use quorate_documents::observation::combined::{Totals, longest_export_interval};
+use quorate_documents::observation::combined::{Totals, longest_export_interval, overdue_after};
 use quorate_types::{Millis, Quantity, UnixMillis};
 
 /// The number of gaps between samples from which the export interval is taken. The two servers of a high-availability
@@ -38,7 +38,7 @@ pub(super) struct Stream {
     pub(super) gaps: Gaps,
     pub(super) has_ended: bool,
     /// Whether the newest sample came clearly before it was due, as the export of a process that shuts down does.
-    is_early: bool,
+    pub(super) is_early: bool,
     /// Whether the stream's process had exported before the stream began, unlike a task that exports once.
     pub(super) has_periodic_sender: bool,
     pub(super) value: StreamValue,
@@ -83,7 +83,7 @@ impl Gaps {
 
 /// Returns whether a sample that is expected every `interval` is overdue after `gap`.
 pub(super) fn is_overdue(gap: Millis, interval: Millis) -> bool {
-    gap.times(2) > interval.times(3)
+    gap > overdue_after(interval)
 }
 
 impl Stream {
@@ -150,20 +150,16 @@ impl Stream {
             .map(|interval| window.allow_for_pair(interval))
     }
 
-    /// Returns whether this window is the first to show that a regular counter has stopped without a final export.
-    pub(super) fn is_cut_off(&self, window: &StreamWindow<'_>) -> bool {
+    /// Returns whether the stream is a counter that should have a further sample, because its newest was no final export.
+    pub(super) fn is_unfinished(&self, window: &StreamWindow<'_>) -> bool {
         let StreamValue::Counter(counter) = &self.value else { return false };
-        let closing = window.closing;
         // If processes share an identity, a missing delta may only mean that the counter has stopped rising.
-        let is_expected = counter.has_total() || window.key.sender.is_one_process();
-        let is_newly_overdue = |interval| {
-            is_overdue(closing.end().since(self.newest), interval)
-                && !is_overdue(closing.start().since(self.newest), interval)
-        };
-        counter.was_reset && self.newest >= closing.start()
-            || is_expected
-                && (!self.is_early || window.is_paired)
-                && self.established_interval(window).is_some_and(is_newly_overdue)
+        (counter.has_total() || window.key.sender.is_one_process()) && (!self.is_early || window.is_paired)
+    }
+
+    pub(super) fn was_reset_in(&self, closing: &Closing<'_>) -> bool {
+        matches!(&self.value, StreamValue::Counter(counter) if counter.was_reset)
+            && self.newest >= closing.start()
     }
 
     /// Returns the running total, if a start time tells the stream from that of a restarted sender.

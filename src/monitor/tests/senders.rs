@@ -348,9 +348,40 @@ fn a_sender_is_cut_off_unless_it_stops_with_a_final_export() {
                 send(&mut monitor, SenderId::new(1, true), "done", (0, *at), total);
             }
             let closed = close(&mut monitor, *window);
-            closed.summary.incomplete_series().is_some_and(|list| list.cut_off.contains_key("done"))
+            closed.summary.incomplete_series().is_some_and(|list| list.cut_off.contains(&key("done").source))
         };
         assert_eq!(Vec::from_iter((0..40).filter(is_cut_off)), cut_off_in, "{what}");
+    }
+}
+
+#[test]
+fn a_sender_that_is_killed_after_its_first_export_is_cut_off() {
+    let mut monitor = monitor(100);
+    let exports = [(1, 5), (1, 65), (1, 125), (1, 140), (2, 215)];
+    let is_cut_off = |window: &u64| {
+        for (sender, at) in exports.iter().filter(|(_, at)| at / 10 == *window) {
+            send(
+                &mut monitor,
+                SenderId::new(sender, true),
+                "done",
+                (0, *at),
+                count(Temporality::Cumulative, 1),
+            );
+        }
+        close(&mut monitor, *window).summary.incomplete_series().is_some()
+    };
+    assert_eq!(Vec::from_iter((0..40).filter(is_cut_off)), [30]);
+}
+
+#[test]
+fn a_final_export_also_covers_a_counter_that_began_just_before_it() {
+    let mut monitor = monitor(100);
+    let exports = [("done", 5), ("done", 65), ("done", 125), ("new", 125), ("done", 175), ("new", 175)];
+    for window in 0..40 {
+        for (name, at) in exports.iter().filter(|(_, at)| at / 10 == window) {
+            send(&mut monitor, SenderId::new(1, true), name, (1, *at), count(Temporality::Cumulative, 1));
+        }
+        assert_eq!(close(&mut monitor, window).summary.incomplete_series(), None, "window {window}");
     }
 }
 

@@ -56,6 +56,18 @@ fn the_starters_get_no_advice_raise_tickets_only_for_failures_and_round_trip() {
 }
 
 #[test]
+fn the_released_policies_for_one_target_are_valid_under_rules_3() {
+    for text in [
+        include_str!("../../../../examples/policies/argo.toml"),
+        include_str!("../../../../examples/policies/dagster.toml"),
+        include_str!("../../../../examples/policies/prefect.toml"),
+        include_str!("../../../../examples/policies/temporal.toml"),
+    ] {
+        assert_eq!(complete(text, Rules::Three).check(), Ok(()));
+    }
+}
+
+#[test]
 fn added_capacity_stays_by_default_only_under_rules_4_and_the_cooldown_is_the_targets() {
     for (rules, if_worse, warnings) in
         [(Rules::NEWEST, IfWorse::Keep, 0), (Rules::Three, IfWorse::Rollback, 1)]

@@ -1,4 +1,4 @@
-//! Finds out what a gap has hidden, from the running totals on both sides of it (rule FOLD-R12).
+//! Computes the events that were missed in a gap, from the running totals on both sides of it (rule FOLD-R12).
 //!
 //! Invariant: totals are compared only if the same processes have exported them.
 
@@ -18,8 +18,8 @@ pub(super) struct Baseline {
     counted: Quantity,
 }
 
-/// What happened between two baselines.
-pub(super) enum Missed {
+/// The events between two baselines.
+pub(super) enum GapContents {
     /// No success, and at least this many failures that were not counted.
     Failures(Quantity),
     Success,
@@ -43,21 +43,21 @@ impl Baseline {
         self.counted = self.counted.plus(failures);
     }
 
-    pub(super) fn since(self, before: Self) -> Missed {
+    pub(super) fn since(self, before: Self) -> GapContents {
         let continues = |before: Totals, now: Totals| before.streams != 0 && before.streams == now.streams;
         let failures_continue = continues(before.failures, self.failures);
         // A process exports no counter of successes until its first one.
         let has_same_senders =
             continues(before.successes, self.successes) || before.successes.streams == 0 && failures_continue;
         if !has_same_senders {
-            Missed::Unknown
+            GapContents::Unknown
         } else if self.successes.events != before.successes.events {
-            Missed::Success
+            GapContents::Success
         } else if failures_continue {
             let failures = self.failures.events.saturating_sub(before.failures.events);
-            Missed::Failures(Quantity::from_u64(failures.into()).minus(before.counted))
+            GapContents::Failures(Quantity::from_u64(failures.into()).minus(before.counted))
         } else {
-            Missed::Failures(Quantity::ZERO)
+            GapContents::Failures(Quantity::ZERO)
         }
     }
 }

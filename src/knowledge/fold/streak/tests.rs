@@ -82,15 +82,15 @@ impl Dag {
 #[test]
 fn the_count_is_a_range_only_where_the_order_is_unknown() {
     for (exports, count) in [
-        ("F|F|F|", "3"),
-        ("FFF|", "3"),
+        ("F|F|F||", "3"),
+        ("FFF||", "3"),
         ("F|F|F|S", "0"),
-        ("F|F|S|F|", "1"),
-        ("F|S|F|S|F|S|F|", "1"),
-        ("F|F|SF|", "0..1"),
-        ("SFFF|", "0..3"),
-        ("SF|F|F|", "2..3"),
-        ("SF|F|F|F|", "3..4"),
+        ("F|F|S|F||", "1"),
+        ("F|S|F|S|F|S|F||", "1"),
+        ("F|F|SF||", "0..1"),
+        ("SFFF||", "0..3"),
+        ("SF|F|F||", "2..3"),
+        ("SF|F|F|F||", "3..4"),
     ] {
         assert_eq!(Dag::new().run(exports), count, "{exports}");
     }
@@ -100,19 +100,19 @@ fn the_count_is_a_range_only_where_the_order_is_unknown() {
 fn daily_failures_add_up_in_a_bounded_state() {
     let mut dag = Dag::new();
     assert_eq!(dag.run(&format!("F{}", "|".repeat(1440)).repeat(3)), "3");
-    assert_eq!(dag.run(&"F|".repeat(100)), "103");
+    assert_eq!(dag.run(&("F|".repeat(100) + "|")), "103");
     assert!(dag.streak.batches.len() <= 3);
 }
 
 #[test]
 fn a_failure_waits_for_the_export_of_a_second_scheduler() {
     let mut dag = Dag::new();
-    assert_eq!(dag.run("F|F|F"), "2");
+    assert_eq!(dag.run("F|F||F"), "2");
     // That scheduler exports half a minute later, so its success may lie before the last failure.
     dag.close(&counter(0, 0), &counter(0, 0));
     dag.close(&counter(0, 0), &counter(0, 0));
     dag.close(&counter(0, 0), &counter(1, WINDOWS_PER_EXPORT));
-    assert_eq!(dag.run(""), "0..1");
+    assert_eq!(dag.run("|"), "0..1");
 }
 
 #[test]
@@ -120,11 +120,11 @@ fn a_gap_leaves_earlier_failures_only_possible() {
     let unknown = MergedIndicator { outcome: MergeOutcome::Unknown, ..counter(0, 0) };
     for windows in [1, 9, 50] {
         let mut dag = Dag::new();
-        dag.run("F|F|");
+        dag.run("F|F||");
         for _ in 0..windows {
             assert_eq!(dag.close(&counter(0, 0), &unknown).to_string(), "at least 0");
         }
-        assert_eq!(dag.run("|F|"), "1..3", "{windows}");
+        assert_eq!(dag.run("|F||"), "1..3", "{windows}");
     }
 }
 
@@ -143,36 +143,37 @@ fn running_totals_show_what_a_gap_has_hidden() {
         ("a restart before the first success", none, [totals(2, 2), none], "1..3"),
     ] {
         let mut dag = Dag { totals: Some([totals(1, 0), successes]), ..Dag::new() };
-        dag.run("F|F|");
+        dag.run("F|F||");
         for _ in 0..10 {
             dag.close(&unknown, &unknown);
         }
         dag.totals = Some(after);
-        assert_eq!(dag.run("|F|"), count, "{what}");
+        assert_eq!(dag.run("|F||"), count, "{what}");
     }
 }
 
 #[test]
 fn a_sender_that_is_cut_off_may_have_hidden_a_success() {
-    let mut dag = Dag::new();
-    dag.run("F|F|");
+    // The totals are those of another sender, and do not change.
+    let mut dag = Dag { totals: Some([Totals { streams: 1, events: 0 }; 2]), ..Dag::new() };
+    dag.run("F|F||");
     let continuity = Continuity { has_cut_off_sender: true, totals: None };
     assert_eq!(
         dag.close(&counter(0, 0), &MergedIndicator { continuity, ..counter(0, 0) }).to_string(),
         "0..2"
     );
-    assert_eq!(dag.run("F||"), "1..3");
+    assert_eq!(dag.run("F|||"), "1..3");
 }
 
 #[test]
 fn an_outage_of_the_source_is_a_gap_but_a_quick_restart_is_not() {
-    for (silence, count) in [("", "3"), ("||", "1..3")] {
+    for (silence, count) in [("", "3"), ("|||", "1..3")] {
         let mut dag = Dag::new();
-        dag.run("F|F|");
+        dag.run("F|F||");
         dag.is_sending = false;
         dag.run(silence);
         dag.is_sending = true;
-        assert_eq!(dag.run("|F|"), count);
+        assert_eq!(dag.run("|F||"), count);
     }
 }
 
@@ -183,7 +184,7 @@ fn a_resume_resets_the_count_but_the_policys_own_pause_does_not() {
     dag.switch.is_paused = true;
     assert_eq!(dag.run("|"), "3");
     dag.switch.is_paused = false;
-    assert_eq!(dag.run("|F|"), "1");
+    assert_eq!(dag.run("|F||"), "1");
     dag.switch = Switch { is_paused: true, is_paused_by_hand: true, changed_by_hand: None };
     assert_eq!(dag.run("FFF|"), "0");
 }
@@ -199,7 +200,7 @@ proptest! {
     #[test]
     fn the_range_contains_the_true_count(exports in vec("[FFS]{0,3}", 1..30)) {
         let mut dag = Dag::new();
-        dag.run(&(exports.join("|") + "|"));
+        dag.run(&(exports.join("|") + "||"));
         let count = dag.close(&counter(0, 0), &counter(0, 0));
         let truth = Quantity::from_u64(exports.concat().chars().rev().take_while(|run| *run == 'F').count() as u64);
         prop_assert!(count.low <= truth && truth <= count.high, "{count}");

@@ -95,7 +95,7 @@ impl CountedReports<'_> {
         }
     }
 
-    /// Returns what at least one honest replica reports (MERGE-21).
+    /// Returns the totals and the flag that at least one honest replica reports (MERGE-21).
     fn merge_continuity(&self, reports: &(impl Iterator<Item = Continuity> + Clone)) -> Continuity {
         let enough = self.size.weak_quorum();
         let totals = || reports.clone().filter_map(|report| report.totals);
