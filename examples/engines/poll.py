@@ -12,6 +12,7 @@ import argparse
 import base64
 import collections
 import http.client
+import itertools
 import json
 import os
 import sys
@@ -25,6 +26,15 @@ SECONDS = 10
 MAX_TIMEOUTS = 3
 # For each Prefect pool that a poll skipped, the time from which its failed runs are not yet reported. Dagster's key is None.
 UNREAD_SINCE = {}
+# A job's failures in a row are counted if one of them is at most this old, and only up to `MAX_IN_A_ROW`.
+FAILURE_SECONDS = 26 * 3_600
+MAX_IN_A_ROW = 10
+# The pages of Dagster runs in which one poll looks for runs that are not part of a backfill.
+MAX_PAGES = 10
+# The number of jobs whose runs one poll reads.
+MAX_FAILING_JOBS = 20
+# The jobs that have succeeded since they failed, each with its newest failed run.
+RECOVERED = {}
 # What a failed request or an unexpected response raises.
 ERRORS = (OSError, http.client.HTTPException, ValueError, KeyError, TypeError, AttributeError)
 
@@ -62,12 +72,54 @@ def pages(url: str):
         offset += len(page)
 
 
+def count_failures_in_a_row(failed: list, newest_outcomes) -> dict:
+    """Returns the count of each job that is failing now.
+
+    `failed` has the job and the ID of each recently failed run, and `newest_outcomes(job)` whether each run has failed. Both start with the newest.
+    """
+    newest = dict(reversed(failed))
+    for job in [job for job in RECOVERED if RECOVERED[job] != newest.get(job)]:
+        del RECOVERED[job]
+    suspects = collections.Counter(job for job, _ in failed if job not in RECOVERED).most_common(MAX_FAILING_JOBS)
+    counts = {job: sum(itertools.takewhile(bool, newest_outcomes(job))) for job, _ in suspects}
+    RECOVERED.update({job: newest[job] for job, count in counts.items() if not count})
+    return {job: count for job, count in counts.items() if count}
+
+
+def failure_levels(engine: str, label: str, read_counts) -> list:
+    """Returns a series for each failing job, and a zero that is always there. An error affects only these series."""
+    name = f"{engine}.failures_in_a_row"
+    try:
+        return [level(name, 0), *(level(name, count, **{label: job}) for job, count in read_counts().items())]
+    except ERRORS as error:
+        print(f"poll: {name}: {error}", file=sys.stderr, flush=True)
+        return []
+
+
+def prefect_failures(api: str, now: float) -> dict:
+    def runs(states: list, limit: int, **flow_runs) -> list:
+        # A run that crashes before it starts has no end time.
+        asked = {"flow_runs": {"state": {"type": {"any_": states}}, **flow_runs}, "sort": "EXPECTED_START_TIME_DESC", "limit": limit}
+        return post(f"{api}/flow_runs/filter", asked)
+
+    def newest_outcomes(deployment: str) -> list:
+        ended = runs(["COMPLETED", "FAILED", "CRASHED"], MAX_IN_A_ROW, deployment_id={"any_": [deployment]})
+        return [run["state_type"] != "COMPLETED" for run in ended]
+
+    failed = runs(["FAILED", "CRASHED"], 200, expected_start_time={"after_": utc(now - FAILURE_SECONDS)}, deployment_id={"is_null_": False})
+    counts = count_failures_in_a_row([(run["deployment_id"], run["id"]) for run in failed], newest_outcomes)
+    deployments = post(f"{api}/deployments/filter", {"deployments": {"id": {"any_": list(counts)}}}) if counts else []
+    # Deployments of different flows may share a name, which then gets the highest count.
+    return {deployment["name"]: counts[deployment["id"]] for deployment in sorted(deployments, key=lambda deployment: counts[deployment["id"]])
+            if not deployment["paused"]}
+
+
 def prefect(api: str, since: float, now: float) -> list:
-    """For each work pool: runs by state, free slots, runs that ended, and workers that are there."""
+    """For each work pool: runs by state, free slots, runs that failed, and workers that are there."""
     samples, timeouts = [], 0
-    for name, limit in {pool.get("name"): pool.get("concurrency_limit") for pool in pages(f"{api}/work_pools/filter")}.items():
+    for name, pool in {pool.get("name"): pool for pool in pages(f"{api}/work_pools/filter")}.items():
         try:
-            samples += prefect_pool(api, name, limit, min(since, UNREAD_SINCE.get(name, since)), now)
+            samples += prefect_pool(api, pool, min(since, UNREAD_SINCE.get(name, since)), now)
             timeouts = 0
         except ERRORS as error:
             # Only this pool's series are missing. Its failed runs are counted by a later poll.
@@ -76,27 +128,29 @@ def prefect(api: str, since: float, now: float) -> list:
             if timeouts == MAX_TIMEOUTS:
                 raise
             print(f"poll: work pool {name!r}: {error}", file=sys.stderr, flush=True)
-    return samples
+    return samples + failure_levels("prefect", "deployment", lambda: prefect_failures(api, now))
 
 
-def prefect_pool(api: str, name: str, limit: int | None, since: float, now: float) -> list:
+def prefect_pool(api: str, pool: dict, since: float, now: float) -> list:
+    name, limit = pool.get("name"), pool.get("concurrency_limit")
+
     def count(**flow_runs) -> int:
         asked = {"work_pools": {"name": {"any_": [name]}}, "flow_runs": flow_runs}
         return int(post(f"{api}/flow_runs/count", asked))
 
     ended = {"after_": utc(since), "before_": utc(now)}
     failed = count(state={"type": {"any_": ["FAILED", "CRASHED"]}}, end_time=ended)
-    completed = count(state={"type": {"any_": ["COMPLETED"]}}, end_time=ended)
     runs = {state: count(state={"name": {"any_": [state]}}) for state in ("Late", "Pending", "Running")}
     # Prefect counts runs against the limit by the type of their state, which has more names than these two.
     open_slots = [] if limit is None else [max(0, limit - count(state={"type": {"any_": ["PENDING", "RUNNING"]}}))]
     workers = pages(f"{api}/work_pools/{urllib.parse.quote(name, safe='')}/workers/filter")
+    online = sum(worker["status"] == "ONLINE" for worker in workers)
     return [
         *(level("prefect.flow_runs", number, work_pool=name, state=state) for state, number in runs.items()),
         *(level("prefect.open_slots", number, work_pool=name) for number in open_slots),
         rise("prefect.flow_runs_failed", failed, work_pool=name),
-        rise("prefect.flow_runs_completed", completed, work_pool=name),
-        level("prefect.workers_online", sum(worker["status"] == "ONLINE" for worker in workers), work_pool=name),
+        level("prefect.workers_online", online, work_pool=name),
+        level("prefect.late_without_workers", runs["Late"] if limit is None and not online and not pool.get("is_paused") else 0, work_pool=name),
     ]
 
 
@@ -105,7 +159,6 @@ query ($since: Float!, $now: Float!) {
   queued: runsOrError(filter: {statuses: [QUEUED]}, limit: 1000) { ... on Runs { count results { rootConcurrencyKeys } } }
   started: runsOrError(filter: {statuses: [STARTING, STARTED]}) { ... on Runs { count } }
   failed: runsOrError(filter: {statuses: [FAILURE], updatedAfter: $since, updatedBefore: $now}) { ... on Runs { count } }
-  succeeded: runsOrError(filter: {statuses: [SUCCESS], updatedAfter: $since, updatedBefore: $now}) { ... on Runs { count } }
   instance {
     concurrencyLimits { concurrencyKey limit activeSlotCount pendingStepCount }
     daemonHealth { allDaemonStatuses { daemonType required lastHeartbeatTime } }
@@ -114,24 +167,50 @@ query ($since: Float!, $now: Float!) {
 """
 
 
-def dagster(api: str, since: float, now: float) -> list:
-    """Runs that wait, that run, that ended; the steps, backlog and free slots of each pool; and how old each daemon's last sign of life is."""
-    since = UNREAD_SINCE.setdefault(None, since)
-    answer = post(api, {"query": DAGSTER, "variables": {"since": since, "now": now}})
+DAGSTER_RUNS = """
+query ($filter: RunsFilter!, $cursor: String) { runsOrError(filter: $filter, cursor: $cursor, limit: 200) { ... on Runs { results { id jobName status tags { key } } } } }
+"""
+
+
+def graphql(api: str, query: str, **variables) -> dict:
+    answer = post(api, {"query": query, "variables": variables})
     if errors := answer.get("errors"):
         raise ValueError(errors[0]["message"])
-    data = answer["data"]
+    return answer["data"]
+
+
+def dagster_failures(api: str, now: float) -> dict:
+    def runs(limit: int, **conditions) -> list:
+        found, cursor = [], None
+        for _ in range(MAX_PAGES):
+            page = graphql(api, DAGSTER_RUNS, filter=conditions, cursor=cursor)["runsOrError"]["results"]
+            found += [run for run in page if {"key": "dagster/backfill"} not in run["tags"]]
+            if len(found) >= limit or len(page) < 200:
+                break
+            cursor = page[-1]["id"]
+        return found[:limit]
+
+    def newest_outcomes(job: str) -> list:
+        return [run["status"] == "FAILURE" for run in runs(MAX_IN_A_ROW, statuses=["SUCCESS", "FAILURE"], pipelineName=job)]
+
+    failed = runs(200, statuses=["FAILURE"], updatedAfter=now - FAILURE_SECONDS)
+    return count_failures_in_a_row([(run["jobName"], run["id"]) for run in failed], newest_outcomes)
+
+
+def dagster(api: str, since: float, now: float) -> list:
+    """Runs that wait, that run, that failed; the steps, backlog and free slots of each pool; and how old each daemon's last sign of life is."""
+    data = graphql(api, DAGSTER, since=UNREAD_SINCE.setdefault(None, since), now=now)
     daemons = data["instance"]["daemonHealth"]["allDaemonStatuses"]
     pools = data["instance"]["concurrencyLimits"]
-    # If `runsOrError` is an error, it has no count. Only that series is missing, and a later poll counts the runs that ended.
-    if missing := [runs for runs in ("queued", "started", "failed", "succeeded") if "count" not in data[runs]]:
+    # If `runsOrError` is an error, it has no count. Only that series is missing, and a later poll counts the runs that failed.
+    if missing := [runs for runs in ("queued", "started", "failed") if "count" not in data[runs]]:
         print(f"poll: Dagster returned no count of {' or '.join(missing)} runs", file=sys.stderr, flush=True)
-    ended = () if {"failed", "succeeded"} & set(missing) else ("failed", "succeeded")
     # A run stays in the queue while a pool of its first steps is full, so it is part of that pool's backlog.
     queued = collections.Counter(key for run in data["queued"].get("results", []) for key in run["rootConcurrencyKeys"] or [])
     return [
         *(level("dagster.runs", data[status]["count"], status=status) for status in ("queued", "started") if status not in missing),
-        *(rise(f"dagster.runs_{outcome}", data[outcome]["count"]) for outcome in ended),
+        *([] if "failed" in missing else [rise("dagster.runs_failed", data["failed"]["count"])]),
+        *failure_levels("dagster", "job", lambda: dagster_failures(api, now)),
         *(level("dagster.pool_backlog", pool["pendingStepCount"] + queued[pool["concurrencyKey"]], pool=pool["concurrencyKey"])
           for pool in pools if "queued" not in missing),
         *(level("dagster.open_slots", max(0, pool["limit"] - pool["activeSlotCount"]), pool=pool["concurrencyKey"])

@@ -19,6 +19,16 @@ from typing import Any
 from unittest import mock
 
 ENGINES = Path(__file__).resolve().parents[2] / "examples/engines"
+# The ID and job of each run that has ended, newest first, and whether it has failed.
+RUNS = [
+    (7, "broken", True),
+    (6, "fixed", False),
+    (5, "experiment", True),
+    (4, "broken", True),
+    (3, "fixed", True),
+    (2, "broken", False),
+    (1, "broken", True),
+]
 PAGE = 200
 # Responses other than JSON with status 200.
 ERROR = b"HTTP/1.0 500 Internal Server Error\r\n\r\n"
@@ -112,6 +122,17 @@ class Prefect(PollTest):
                 ][:PAGE]
             case ["work_pools", name, "workers", "filter"] if urllib.parse.unquote(name) in self.pools:
                 return [{"status": status} for status in self.workers][body.get("offset", 0) :][:PAGE]
+            case ["flow_runs", "filter"]:
+                asked = body["flow_runs"]
+                return [
+                    {"id": number, "deployment_id": job, "state_type": state}
+                    for number, job, has_failed in RUNS
+                    if (state := "CRASHED" if has_failed else "COMPLETED") in asked["state"]["type"]["any_"]
+                    and job in asked["deployment_id"].get("any_", [job])
+                ]
+            case ["deployments", "filter"]:
+                jobs = body["deployments"]["id"]["any_"]
+                return [{"id": job, "name": job, "paused": job == "experiment"} for job in jobs]
             case ["flow_runs", "count"]:
                 [name], runs = body["work_pools"]["name"]["any_"], body["flow_runs"]
                 if (self.now, name) in self.faults:
@@ -130,10 +151,13 @@ class Prefect(PollTest):
         )
         self.assertEqual(self.values("prefect.workers_online"), {"etl": 1})
         self.assertEqual(self.values("prefect.open_slots"), {"etl": 3})
-        self.assertEqual(self.values("prefect.flow_runs_completed"), {"etl": 10})
         failed = {"name": "prefect.flow_runs_failed", "kind": "increase", "value": 10, "at_ms": 10_000}
         self.assertIn(failed | {"attributes": {"work_pool": "etl"}}, self.posts[10]["samples"])
         self.assertEqual(self.posts[10]["source"], "prefect")
+
+    def test_counts_the_failures_of_each_deployment_that_is_not_paused(self) -> None:
+        self.poll(times=2)
+        self.assertEqual(self.values("prefect.failures_in_a_row", 20), {"": 0, "broken": 2})
 
     def test_source_flag_names_the_source(self) -> None:
         self.poll("--source", "staging")
@@ -198,6 +222,22 @@ class Dagster(PollTest):
     engine, path = "dagster", "/graphql/"
 
     def respond_as_engine(self, path: str, body: Json) -> Any:
+        if asked := body["variables"].get("filter"):
+            runs = [
+                {"id": number, "jobName": job, "status": status}
+                | {"tags": [{"key": "dagster/backfill"}] if job == "experiment" else []}
+                for number, job, has_failed in RUNS
+                if (status := "FAILURE" if has_failed else "SUCCESS") in asked["statuses"]
+                and asked.get("pipelineName", job) == job
+            ]
+            backfill = {
+                "id": 0,
+                "jobName": "broken",
+                "status": "FAILURE",
+                "tags": [{"key": "dagster/backfill"}],
+            }
+            page = runs if body["variables"]["cursor"] is not None else [backfill] * PAGE
+            return {"data": {"runsOrError": {"results": page}}}
         pools = [{"concurrencyKey": "größe 1", "limit": 3, "activeSlotCount": 2, "pendingStepCount": 5}]
         daemons = [
             {"daemonType": "SCHEDULER", "required": True, "lastHeartbeatTime": 4.0},
@@ -209,7 +249,6 @@ class Dagster(PollTest):
                 "count": 7,
                 "results": [{"rootConcurrencyKeys": keys} for keys in (["größe 1"], None)],
             },
-            "succeeded": {"count": 4},
             "started": {"count": 3},
             "failed": {"count": body["variables"]["now"] - body["variables"]["since"]},
             "instance": {"concurrencyLimits": pools, "daemonHealth": {"allDaemonStatuses": daemons}},
@@ -220,11 +259,14 @@ class Dagster(PollTest):
         self.poll()
         self.assertEqual(self.values("dagster.runs"), {"queued": 7, "started": 3})
         self.assertEqual(self.values("dagster.runs_failed"), {"": 10})
-        self.assertEqual(self.values("dagster.runs_succeeded"), {"": 4})
         self.assertEqual(self.values("dagster.pool_backlog"), {"größe 1": 6})
         self.assertEqual(self.values("dagster.open_slots"), {"größe 1": 1})
         self.assertEqual(self.values("dagster.steps"), {"größe 1/pending": 5, "größe 1/active": 2})
         self.assertEqual(self.values("dagster.daemon_silent_seconds"), {"SCHEDULER": 6})
+
+    def test_counts_the_failures_of_each_job_without_its_backfills(self) -> None:
+        self.poll(times=2)
+        self.assertEqual(self.values("dagster.failures_in_a_row", 20), {"": 0, "broken": 2})
 
     def test_dagster_plus_gets_its_token_header_and_the_relay_does_not(self) -> None:
         self.poll(ENGINE_TOKEN="for-dagster", QUORATE_TOKEN="for-quorate")
