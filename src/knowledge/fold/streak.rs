@@ -196,6 +196,8 @@ impl Streak {
         if let Some((age, _)) = successes.increases.first() {
             let earliest = span.start_of(*age).plus(span.length());
             self.batches.retain(|batch| batch.exported > earliest);
+            // The events of an earlier gap no longer matter.
+            self.baseline.take_if(|_| self.gap_until.is_some_and(|until| until <= earliest));
         }
         if may_have_risen(successes) {
             self.batches.iter_mut().for_each(|batch| batch.certain = Quantity::ZERO);
@@ -248,32 +250,35 @@ impl Streak {
                 return;
             }
             self.gap_until = None;
-            let since = self.baseline.map_or(UnixMillis::ZERO, |before| before.at);
-            match self
-                .baseline
-                .take()
-                .zip(now)
-                .map_or(GapContents::Unknown, |(before, now)| now.since(before))
-            {
-                GapContents::Failures(failures) if failures > Quantity::ZERO && since >= self.reset_at => {
-                    let began = since.minus(span.lookback);
-                    self.batches.push(Batch {
-                        began,
-                        exported: span.end,
-                        due: span.end,
-                        certain: if began >= self.doubt_until { failures } else { Quantity::ZERO },
-                        possible: failures,
-                    });
-                }
-                GapContents::Failures(_) => {}
-                GapContents::Success => {
-                    self.batches.retain(|batch| batch.exported > since);
-                    self.doubt(gap_until);
-                }
-                GapContents::Unknown => self.doubt(gap_until),
+            match self.baseline.take().zip(now) {
+                Some((before, now)) => self.add_gap(now.since(before), (before.at, gap_until), span),
+                None => self.doubt(gap_until),
             }
         }
-        self.baseline = now.or(self.baseline);
+        // The series of an unreachable sender end, but return with their totals.
+        let earlier = self.baseline.filter(|before| before.has_series());
+        self.baseline = now.filter(|now| now.has_series()).or(earlier).or(now);
+    }
+
+    fn add_gap(&mut self, missed: GapContents, (since, until): (UnixMillis, UnixMillis), span: Span) {
+        if missed.has_success == Some(true) {
+            self.batches.retain(|batch| batch.exported > since);
+        }
+        if missed.has_success != Some(false) {
+            self.doubt(until);
+        }
+        if missed.failures > Quantity::ZERO && since >= self.reset_at {
+            let began = since.minus(span.lookback);
+            let is_certain = missed.are_failures_dated && began >= self.doubt_until;
+            let certain = if is_certain { missed.failures } else { Quantity::ZERO };
+            self.batches.push(Batch {
+                began,
+                exported: span.end,
+                due: span.end,
+                certain,
+                possible: missed.failures,
+            });
+        }
     }
 
     fn join_old_batches(&mut self, span: Span) {

@@ -11,7 +11,7 @@ use crate::{
     point::MetricKind, samples::SampleSet, senders::SenderId, series::SeriesEntry, windows::WindowSamples,
 };
 use quorate_documents::observation::combined::{
-    CombinedGrowth, CombinedLevel, CombinedSeries, CombinedValue, Freshness, Totals,
+    CombinedGrowth, CombinedLevel, CombinedSeries, CombinedValue, Freshness, Totals, longest_export_interval,
 };
 use quorate_documents::observation::time_unit::TimeUnit;
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
@@ -61,7 +61,9 @@ impl<'a> SeriesCombiner<'a> {
         self.longest_interval = self.longest_interval.max(interval);
         self.was_reset |= stream.was_reset_in(window.closing);
         if stream.is_recent_counter(window.closing) && stream.is_unfinished(window) {
-            self.unfinished.push((window.key.sender, stream.newest, interval));
+            // A counter that is older than this replica belongs to a process that runs for long.
+            let assumed = stream.is_undated().then(|| longest_export_interval(window.closing.lookback));
+            self.unfinished.push((window.key.sender, stream.newest, interval.or(assumed)));
         }
         // A counter's last increase happened, even if the stream has ended since.
         if is_counted || stream.is_live(window.closing) {

@@ -157,6 +157,11 @@ impl Stream {
         (counter.has_total() || window.key.sender.is_one_process()) && (!self.is_early || window.is_paired)
     }
 
+    /// Returns whether the stream is a counter of whose newest increase only the running total is known.
+    pub(super) fn is_undated(&self) -> bool {
+        matches!(&self.value, StreamValue::Counter(counter) if counter.is_undated)
+    }
+
     pub(super) fn was_reset_in(&self, closing: &Closing<'_>) -> bool {
         matches!(&self.value, StreamValue::Counter(counter) if counter.was_reset)
             && self.newest >= closing.start()

@@ -374,6 +374,14 @@ fn a_sender_that_is_killed_after_its_first_export_is_cut_off() {
 }
 
 #[test]
+fn an_old_counter_that_a_restarted_replica_receives_only_once_is_cut_off() {
+    let mut monitor = monitor(100);
+    send(&mut monitor, SenderId::new(1, true), "done", (0, 5), count(Temporality::Cumulative, 4));
+    let is_cut_off = |window: &u64| close(&mut monitor, *window).summary.incomplete_series().is_some();
+    assert_eq!(Vec::from_iter((0..20).filter(is_cut_off)), [9]);
+}
+
+#[test]
 fn a_final_export_also_covers_a_counter_that_began_just_before_it() {
     let mut monitor = monitor(100);
     let exports = [("done", 5), ("done", 65), ("done", 125), ("new", 125), ("done", 175), ("new", 175)];

@@ -19,15 +19,17 @@ pub(super) struct Baseline {
 }
 
 /// The events between two baselines.
-pub(super) enum GapContents {
-    /// No success, and at least this many failures that were not counted.
-    Failures(Quantity),
-    Success,
-    Unknown,
+pub(super) struct GapContents {
+    /// Whether there was a success, if that is known.
+    pub(super) has_success: Option<bool>,
+    /// The failures that were not counted. If a sender has restarted, there may have been more.
+    pub(super) failures: Quantity,
+    /// Whether those failures certainly lie between the baselines.
+    pub(super) are_failures_dated: bool,
 }
 
 impl Baseline {
-    /// Returns `None` unless there is a series, and all series have totals.
+    /// Returns `None` unless all series have totals.
     pub(super) fn new(
         failures: &MergedIndicator,
         successes: &MergedIndicator,
@@ -35,8 +37,11 @@ impl Baseline {
     ) -> Option<Self> {
         let failures = failures.continuity.totals?;
         let successes = successes.continuity.totals?;
-        let has_series = failures.streams != 0 || successes.streams != 0;
-        has_series.then_some(Self { at, failures, successes, counted: Quantity::ZERO })
+        Some(Self { at, failures, successes, counted: Quantity::ZERO })
+    }
+
+    pub(super) const fn has_series(self) -> bool {
+        self.failures.streams != 0 || self.successes.streams != 0
     }
 
     pub(super) const fn add_counted_failures(&mut self, failures: Quantity) {
@@ -49,15 +54,11 @@ impl Baseline {
         // A process exports no counter of successes until its first one.
         let has_same_senders =
             continues(before.successes, self.successes) || before.successes.streams == 0 && failures_continue;
-        if !has_same_senders {
-            GapContents::Unknown
-        } else if self.successes.events != before.successes.events {
-            GapContents::Success
-        } else if failures_continue {
-            let failures = self.failures.events.saturating_sub(before.failures.events);
-            GapContents::Failures(Quantity::from_u64(failures.into()).minus(before.counted))
-        } else {
-            GapContents::Failures(Quantity::ZERO)
+        let failures = self.failures.events.saturating_sub(before.failures.events);
+        GapContents {
+            has_success: has_same_senders.then_some(self.successes.events != before.successes.events),
+            failures: Quantity::from_u64(failures.into()).minus(before.counted),
+            are_failures_dated: failures_continue,
         }
     }
 }

@@ -138,6 +138,7 @@ fn running_totals_show_what_a_gap_has_hidden() {
         ("nothing, and there never was a success", none, [totals(1, 2), none], "3"),
         ("a failure", totals(7, 5), [totals(1, 3), totals(7, 5)], "4"),
         ("a success", totals(7, 5), [totals(1, 2), totals(7, 6)], "1"),
+        ("a success and a failure", totals(7, 5), [totals(1, 3), totals(7, 6)], "1..2"),
         ("the first success", none, [totals(1, 2), totals(7, 1)], "1"),
         ("a restart of the sender", totals(7, 5), [totals(2, 2), totals(8, 5)], "1..3"),
         ("a restart before the first success", none, [totals(2, 2), none], "1..3"),
@@ -149,6 +150,20 @@ fn running_totals_show_what_a_gap_has_hidden() {
         }
         dag.totals = Some(after);
         assert_eq!(dag.run("|F||"), count, "{what}");
+    }
+}
+
+#[test]
+fn first_failures_in_a_gap_are_possible_until_a_success_follows() {
+    let unknown = MergedIndicator { outcome: MergeOutcome::Unknown, ..counter(0, 0) };
+    for (exports, count) in [("||", "0..3"), ("|S|", "0")] {
+        let mut dag = Dag { totals: Some([Totals::default(); 2]), ..Dag::new() };
+        dag.run("");
+        for _ in 0..10 {
+            dag.close(&unknown, &unknown);
+        }
+        dag.totals = Some([Totals { streams: 1, events: 3 }, Totals::default()]);
+        assert_eq!(dag.run(exports), count, "{exports}");
     }
 }
 
