@@ -35,6 +35,7 @@ class DefaultLab(Lab):
 class Airflow(Engine):
     name = "airflow"
     pool_prefix = "airflow/pool/"
+    warm_up_seconds = 150
 
     def __init__(self, cluster: Cluster, home: Path) -> None:
         super().__init__(cluster)

@@ -9,10 +9,8 @@ from urllib.parse import quote
 
 from airflow_engine import Airflow
 from runner import Run, poll, sleep_until
-from situation import ALLOWED, Situation, Trial
+from situation import ALLOWED, PAGE_SECONDS, Situation, Trial
 
-# How long a script watches for a needless page. The default delay of a page is ten minutes.
-WATCH_SECONDS = 750
 HEADER = """\
 import time
 from datetime import UTC, datetime, timedelta
@@ -211,7 +209,7 @@ class Team:
         self.set_paused(parked, True)
         time.sleep(30)
         self.airflow.trigger(busy)
-        sleep_until(start + WATCH_SECONDS)
+        sleep_until(start + PAGE_SECONDS)
         # A wrong growth counts once, and its reversal does not count against the loop.
         trial.allow("shrink", since=start)
         self.cancel(parked)
@@ -226,7 +224,7 @@ class Team:
         self.run.wait_for_member(pool(name))
         self.run.by_hand(pool(name), -1, lambda: self.airflow.resize_pool(name, -1))
         self.airflow.trigger(jobs)
-        sleep_until(start + WATCH_SECONDS)
+        sleep_until(start + PAGE_SECONDS)
         self.run.by_hand(pool(name), 2, lambda: self.airflow.resize_pool(name, 2))
 
     def expect_growth(self, trial: Trial, name: str, jobs: str) -> None:

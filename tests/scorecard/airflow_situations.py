@@ -7,16 +7,15 @@ from functools import partial
 from typing import Any
 
 from airflow_engine import Airflow
-from pool_situations import lock_situation, outage, pool_situations, submit_surge
-from runner import Run, sleep_until
-from situation import ALLOWED, Kind, Situation, Trial
+from pool_situations import limited_elsewhere, lock_situation, outage, pool_situations
+from runner import Run, poll, sleep_until
+from situation import ALLOWED, Kind, Situation, Trial, Window
 
 Script = Callable[[Trial], None]
 # The time from the third failure: its export, the one after it, and up to two runs whose order was unknown.
 PAUSE: dict[Kind, float] = {"pause": 330, "page": 330}
-# How long a look-alike is watched after its last run of interest.
-WATCH_SECONDS = 180
 FIXED = ["orders", "invoices", "stock"]
+UNSTAFFED = {"unstaffed": "surge", "unstaffed_default": "default_pool"}
 WAREHOUSE = [f"warehouse_{number}" for number in range(18)]
 
 
@@ -64,10 +63,10 @@ class Situations:
         return script
 
     def stays_healthy(self, dag: str, outcomes: str, successes: int) -> Script:
-        def script(_: Trial) -> None:
+        def script(trial: Trial) -> None:
             self.begin(dag, outcomes)
             self.airflow.wait_for_runs(dag, "success", successes)
-            time.sleep(WATCH_SECONDS)
+            trial.linger()
             self.switch([dag], True)
 
         return script
@@ -131,42 +130,38 @@ class Situations:
 
         return script
 
-    def backfill_fails(self, _: Trial) -> None:
+    def backfill_fails(self, trial: Trial) -> None:
         self.airflow.prescribe("backfilled", "F", "backfill")
         self.begin("backfilled", "S")
         self.airflow.backfill("backfilled", 6)
         self.airflow.wait_for_runs("backfilled", "failed", 5)
-        time.sleep(WATCH_SECONDS)
+        trial.linger()
         self.switch(["backfilled"], True)
 
-    def manual_runs_fail(self, _: Trial) -> None:
+    def manual_runs_fail(self, trial: Trial) -> None:
         self.begin("tried_out", "F", "manual")
         for _number in range(4):
             self.airflow.trigger("tried_out")
         self.airflow.wait_for_runs("tried_out", "failed", 4)
-        time.sleep(WATCH_SECONDS)
+        trial.linger()
         self.switch(["tried_out"], True)
 
-    def manual_success(self, _: Trial) -> None:
+    def manual_success(self, trial: Trial) -> None:
         self.begin("nursed", "SFFFFS")
         self.airflow.wait_for_runs("nursed", "failed", 2)
         self.airflow.trigger("nursed")
         self.airflow.wait_for_runs("nursed", "failed", 4)
-        time.sleep(WATCH_SECONDS)
+        trial.linger()
         self.switch(["nursed"], True)
 
-    def paused_by_a_person(self, _: Trial) -> None:
+    def paused_by_a_person(self, trial: Trial) -> None:
         self.begin("attended", "SSF")
         self.airflow.wait_for_runs("attended", "failed", 3)
         self.switch(["attended"], True)
-        time.sleep(WATCH_SECONDS)
+        time.sleep(180)
         self.begin("attended", "S")
-        time.sleep(WATCH_SECONDS)
+        trial.linger()
         self.switch(["attended"], True)
-
-    def limited_by_its_dag(self, _: Trial) -> None:
-        submit_surge(self.run, "roomy", 2)
-        time.sleep(480)
 
     def bad_deploy(self, _: Trial) -> None:
         self.airflow.write("deployed", "# airflow dag\nimport a_module_that_is_missing\n")
@@ -181,11 +176,12 @@ class Situations:
         self.airflow.write("unreadable", None)
 
     def restarts(self, dag: str, restart: Callable[[], None], after: float) -> Script:
-        def script(_: Trial) -> None:
+        def script(trial: Trial) -> None:
             self.begin(dag, "S")
             time.sleep(after)
             restart()
-            time.sleep(420 - after)
+            time.sleep(30)
+            trial.linger()
             self.switch([dag], True)
 
         return script
@@ -196,16 +192,23 @@ class Situations:
             self.begin(dag, "D")
         third = self.airflow.wait_for_runs(WAREHOUSE[0], "failed", 3)
         trial.allow("pause", since=third - 45)
-        trial.allow("page", since=third - 45)
+        # A DAG may page by itself only until the failures are known to have a common cause.
+        singles = Window("page", targets(*WAREHOUSE), third - 45, ALLOWED)
+        trial.windows.append(singles)
+        trial.allow("page", since=third - 45, subjects=["keeps-failing"])
         trial.wait_for("page")
+        singles.end = time.time()
         sleep_until(third + 270)
         self.airflow.lab.sql("ALTER DATABASE warehouse ALLOW_CONNECTIONS true", "postgres")
         self.retire(trial, *WAREHOUSE)
 
     def no_workers(self, trial: Trial) -> None:
+        busy = "SELECT 1 FROM task_instance WHERE state IN ('queued', 'running')"
+        poll(lambda: not self.airflow.rows(busy), "the workers to be idle")
         self.airflow.signal_workers(signal.SIGSTOP)
-        self.airflow.trigger("unstaffed")
-        trial.allow("page")
+        for dag, subject in zip(UNSTAFFED, trial.situation.subjects, strict=True):
+            self.airflow.trigger(dag)
+            trial.allow("page", subjects=[subject])
         trial.wait_for("page")
 
     def incidents(self) -> list[Situation]:
@@ -247,7 +250,9 @@ class Situations:
         scheduler = self.restarts("steady_0", partial(airflow.restart, "scheduler"), 100)
         api = self.restarts("steady_1", partial(airflow.restart, "api-server"), 190)
         relay = self.restarts("steady_2", self.run.restart_relay, 20)
-        dags("unstaffed", kind="batch", pool="surge", paused=False)
+        for dag, pool in UNSTAFFED.items():
+            dags(dag, kind="batch", pool=pool, paused=False)
+        stuck = ["airflow/pool/surge", "default-pool-tasks-do-not-start"]
         hang = partial(airflow.lab.children.signal, "scheduler", signal.SIGKILL)
         return [
             quiet("a backfill fails", self.backfill_fails, dags("backfilled", kind="cron")),
@@ -258,7 +263,7 @@ class Situations:
             quiet("a manual run succeeds between failures", self.manual_success, dags("nursed")),
             quiet("a person pauses a failing DAG first", self.paused_by_a_person, dags("attended")),
             quiet("a DAG is deleted after two failures", self.deleted_dag, targets("doomed")),
-            quiet("a DAG's own limit causes a backlog", self.limited_by_its_dag, ["airflow/pool/roomy"]),
+            limited_elsewhere(self.run, "a DAG's own limit causes a backlog"),
             quiet("a bad deploy is fixed within two minutes", self.bad_deploy, targets("deployed")),
             quiet("the relay restarts", relay, dags("steady_2"), 2),
             quiet("the scheduler restarts", scheduler, dags("steady_0"), 2),
@@ -269,7 +274,7 @@ class Situations:
                 {"page": 540},
                 ["dag-files-broken"],
                 True,
-                2,
+                3,
             ),
             Situation(
                 "a shared database fails all DAGs",
@@ -281,8 +286,8 @@ class Situations:
                 # A tenth of the DAGs.
                 most_actions=16,
             ),
-            Situation("a backlog has no workers", self.no_workers, {"page": 480}, ["*"], True, 4),
-            outage("the scheduler dies", hang, 330, 5),
+            Situation("a backlog has no workers", self.no_workers, {"page": 480}, stuck, True, 4),
+            outage("the scheduler dies", hang, "scheduler-silent", 5),
         ]
 
 

@@ -8,7 +8,15 @@ from pathlib import Path
 from typing import Any
 
 from polled_engine import WORKLOADS, PolledEngine, install, request
-from pool_situations import JOB_SECONDS, POOLS, lock_situation, outage, pool_situations, restart, submit_surge
+from pool_situations import (
+    JOB_SECONDS,
+    POOLS,
+    limited_elsewhere,
+    lock_situation,
+    outage,
+    pool_situations,
+    restart,
+)
 from rig import RigError, fetch
 from runner import Run, State, poll
 from situation import Situation, Trial
@@ -94,10 +102,6 @@ class Dagster(PolledEngine):
 
 
 def dagster_situations(run: Run, dagster: Dagster) -> list[Situation]:
-    def roomy(_: Trial) -> None:
-        submit_surge(run, "roomy", 2)
-        time.sleep(480)
-
     def alternating(_: Trial) -> None:
         for fails in [True, False] * 5:
             dagster.submit("unpooled", 1, 0, fails)
@@ -105,10 +109,12 @@ def dagster_situations(run: Run, dagster: Dagster) -> list[Situation]:
         time.sleep(60)
 
     def failing(trial: Trial) -> None:
-        before = dagster.count("unpooled", "FAILURE")
-        dagster.submit("unpooled", 5, 0, fails=True)
-        poll(lambda: dagster.count("unpooled", "FAILURE") == before + 5, "five failed runs")
+        for _ in range(4):
+            dagster.submit("broken", 1, 0, fails=True)
+            time.sleep(60)
+        poll(lambda: dagster.count("broken", "FAILURE") == 4, "four failed runs")
         trial.allow("page")
+        dagster.submit("broken", 1, 0, fails=True)
         trial.wait_for("page")
 
     def kill_daemon() -> None:
@@ -118,11 +124,11 @@ def dagster_situations(run: Run, dagster: Dagster) -> list[Situation]:
     return [
         *pool_situations(run),
         lock_situation(run),
-        Situation("a limit on a tag causes a backlog", roomy, {}, [dagster.pool_prefix + "roomy"], True),
+        limited_elsewhere(run, "a limit on a tag causes a backlog"),
         Situation("every other run fails", alternating, is_look_alike=True),
-        Situation("every run fails", failing, {"page": 120}, ["runs-keep-failing"], phase=2),
-        restart("the daemon restarts", partial(dagster.restart, "daemon"), 3),
-        restart("the web server restarts", partial(dagster.restart, "server"), 3),
-        restart("the relay restarts", run.restart_relay, 3),
-        outage("a backlog has no daemon", kill_daemon, 330, 4),
+        Situation("one job fails while others succeed", failing, {"page": 120}, ["runs-keep-failing"]),
+        restart("the daemon restarts", partial(dagster.restart, "daemon")),
+        restart("the web server restarts", partial(dagster.restart, "server")),
+        restart("the relay restarts", run.restart_relay),
+        outage("a backlog has no daemon", kill_daemon, "daemon-dead", 2),
     ]

@@ -14,11 +14,11 @@ GROW_AND_SHRINK: dict[Kind, float] = {"grow": 180, "shrink": JOB_SECONDS + 600}
 
 def work_off(run: Run, trial: Trial, pool: str) -> None:
     """Allows a pool to grow while its jobs last, and requires it to return to its first size afterwards."""
-    trial.allow("grow")
+    trial.allow_resize("grow", run.engine.unit)
     trial.wait_for("grow")
     poll(lambda: run.engine.waiting(pool) == 0, f"the backlog of {pool} to end", 900)
     trial.forbid("grow", after=JOB_SECONDS)
-    trial.allow("shrink")
+    trial.allow_resize("shrink", run.engine.unit)
     trial.wait_for("shrink")
 
 
@@ -96,22 +96,33 @@ def lock_situation(run: Run) -> Situation:
     )
 
 
-def restart(name: str, action: Callable[[], None], phase: int) -> Situation:
-    """Returns a restart, after which nothing may happen."""
+def limited_elsewhere(run: Run, name: str) -> Situation:
+    """Returns a backlog in the pool `roomy`, whose jobs another limit holds back."""
+
+    def script(trial: Trial) -> None:
+        # The backlog outlasts the delay of a page.
+        submit_surge(run, "roomy", 4)
+        trial.linger()
+
+    return Situation(name, script, {}, [run.engine.pool_prefix + "roomy"], True)
+
+
+def restart(name: str, action: Callable[[], None]) -> Situation:
+    """Returns a restart, after which nothing may happen. It is first, so later phases show a late page."""
 
     def script(_: Trial) -> None:
         action()
-        time.sleep(200)
+        time.sleep(30)
 
-    return Situation(name, script, is_look_alike=True, phase=phase)
+    return Situation(name, script, is_look_alike=True, phase=0)
 
 
-def outage(name: str, begin: Callable[[], None], seconds: float, phase: int) -> Situation:
-    """Returns an outage of the whole engine, which must page. It lasts, so it belongs in the last phase."""
+def outage(name: str, begin: Callable[[], None], policy: str, phase: int) -> Situation:
+    """Returns an outage of the whole engine, for which `policy` must page. It belongs in the last phase."""
 
     def script(trial: Trial) -> None:
         begin()
         trial.allow("page")
         trial.wait_for("page")
 
-    return Situation(name, script, {"page": seconds}, ["*"], True, phase)
+    return Situation(name, script, {"page": 330}, [policy], True, phase)

@@ -7,14 +7,22 @@ from functools import partial
 from typing import Any
 
 from polled_engine import WORKLOADS, PolledEngine, install, request
-from pool_situations import POOLS, lock_situation, outage, pool_situations, restart, submit_surge
+from pool_situations import (
+    POOLS,
+    limited_elsewhere,
+    lock_situation,
+    outage,
+    pool_situations,
+    restart,
+    submit_surge,
+)
 from rig import fetch
 from runner import Run, State, poll
 from situation import Situation, Trial
 
 # Further pools with their limits.
-OWN_POOLS = {"unstaffed": 1, "paused": 1, "roomy": 2, "failing": 2}
-WITHOUT_WORKERS = ("raised", "deleted", "unstaffed")
+OWN_POOLS = {"unstaffed": 1, "paused": 1, "roomy": 2, "failing": 2, "stuck": 1}
+WITHOUT_WORKERS = ("raised", "deleted", "unstaffed", "unlimited")
 
 
 class Prefect(PolledEngine):
@@ -59,7 +67,7 @@ class Prefect(PolledEngine):
         rows = self.rows("SELECT name, concurrency_limit FROM work_pool WHERE concurrency_limit IS NOT NULL")
         return {self.pool_prefix + name: int(limit) for name, limit in rows}
 
-    def create_pool(self, name: str, size: int) -> None:
+    def create_pool(self, name: str, size: int | None) -> None:
         template = self.call("GET", "collections/views/aggregate-worker-metadata")["prefect"]["process"]
         pool = {"name": name, "type": "process", "concurrency_limit": size}
         self.call(
@@ -76,6 +84,8 @@ class Prefect(PolledEngine):
             # In the pool `roomy`, the worker's own limit holds the runs back.
             limit = ["--limit=1"] if name == "roomy" else []
             self.spawn(f"worker-{name}", self.program, "worker", "start", f"--pool={name}", *limit)
+            # The last situation stops the server, without which a worker does not exit.
+            self.cluster.callback(self.processes[f"worker-{name}"][0].kill)
             poll(lambda: self.call("POST", f"work_pools/{name}/workers/filter", {}), f"a worker for {name}")
 
     def resize_pool(self, name: str, size: int) -> None:
@@ -84,8 +94,10 @@ class Prefect(PolledEngine):
     def delete_pool(self, name: str) -> None:
         self.call("DELETE", f"work_pools/{name}")
 
-    def submit(self, name: str, jobs: int, seconds: int, fails: bool = False) -> None:
-        body = {"parameters": {"seconds": seconds, "fails": fails}, "state": {"type": "SCHEDULED"}}
+    def submit(
+        self, name: str, jobs: int, seconds: int, fails: bool = False, state: str = "SCHEDULED"
+    ) -> None:
+        body = {"parameters": {"seconds": seconds, "fails": fails}, "state": {"type": state}}
         for _ in range(jobs):
             self.call("POST", f"deployments/{self.deployments[name]}/create_flow_run", body)
 
@@ -107,18 +119,29 @@ def prefect_situations(run: Run, prefect: Prefect) -> list[Situation]:
         trial.allow("page")
         trial.wait_for("page")
 
-    def paused(_: Trial) -> None:
+    def paused(trial: Trial) -> None:
         prefect.call("PATCH", "work_pools/paused", {"is_paused": True})
         submit_surge(run, "paused")
-        time.sleep(600)
-
-    def roomy(_: Trial) -> None:
-        submit_surge(run, "roomy", 2)
-        time.sleep(480)
+        trial.linger()
 
     def failing(trial: Trial) -> None:
-        prefect.submit("failing", 5, 0, fails=True)
-        poll(lambda: prefect.count("failing", "FAILED") == 5, "five failed runs")
+        prefect.submit("failing", 4, 0, fails=True)
+        poll(lambda: prefect.count("failing", "FAILED") == 4, "four failed runs")
+        time.sleep(30)
+        trial.allow("page")
+        prefect.submit("failing", 1, 0, fails=True)
+        trial.wait_for("page")
+
+    def unlimited(trial: Trial) -> None:
+        prefect.create_pool("unlimited", None)
+        submit_surge(run, "unlimited", 1)
+        trial.allow("page")
+        trial.wait_for("page")
+
+    def stuck(trial: Trial) -> None:
+        """A lost worker has left one run pending, and another one running."""
+        for state in ("PENDING", "RUNNING", "SCHEDULED"):
+            prefect.submit("stuck", 1, 0, state=state)
         trial.allow("page")
         trial.wait_for("page")
 
@@ -128,11 +151,19 @@ def prefect_situations(run: Run, prefect: Prefect) -> list[Situation]:
     return [
         *pool_situations(run),
         lock_situation(run),
-        Situation("every run in a pool fails", failing, {"page": 120}, pool("failing")),
+        Situation("every run of a deployment fails", failing, {"page": 120}, ["runs-keep-failing"]),
+        Situation("a lost worker's runs fill a pool", stuck, {"page": 720}, pool("stuck"), True),
+        Situation(
+            "a pool without a limit has no workers",
+            unlimited,
+            {"page": 360},
+            ["unlimited-pool-has-no-workers"],
+            True,
+        ),
         Situation("a backlog has no workers", unstaffed, {"page": 360}, pool("unstaffed"), True),
         Situation("a person pauses a pool with a backlog", paused, {}, pool("paused"), True),
-        Situation("a worker's own limit causes a backlog", roomy, {}, pool("roomy"), True),
-        restart("the server restarts", partial(prefect.restart, "server"), 2),
-        restart("the relay restarts", run.restart_relay, 2),
-        outage("the server dies", partial(prefect.stop, "server"), 330, 3),
+        limited_elsewhere(run, "a worker's own limit causes a backlog"),
+        restart("the server restarts", partial(prefect.restart, "server")),
+        restart("the relay restarts", run.restart_relay),
+        outage("the server dies", partial(prefect.stop, "server"), "prefect-silent", 2),
     ]

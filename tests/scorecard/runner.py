@@ -21,8 +21,6 @@ from situation import Event, Kind, Situation, Trial
 T = TypeVar("T")
 # A pool's size, or whether a switch is paused.
 State = int | bool
-# How long a new cluster's readings are only bounds, and one more export.
-WARM_UP_SECONDS = 150
 
 
 class Engine(ABC):
@@ -32,6 +30,8 @@ class Engine(ABC):
     pool_prefix: str
     # The size of the situations' smallest pools. A size of one would make a pool a lock.
     unit = 2
+    # How long a new target's readings are only bounds, and one more export.
+    warm_up_seconds = 100
     # How much of each 10 s window the recording keeps.
     recorded_millis = 10_000
 
@@ -81,6 +81,7 @@ class Run:
         # The targets that operators have stopped or frozen.
         self.restrained: set[str] = set()
         self.pages: set[tuple[str, str]] = set()
+        self.ended_at = 0.0
         self.lock = threading.RLock()
         self.recorder = self.cluster.enter_context(Recorder(self.cluster.base_port + 7))
 
@@ -102,7 +103,7 @@ class Run:
         self.cluster.start("relay", "relay", listen, "--queue=queue", *destinations)
 
     def play(self, situations: Sequence[Situation]) -> None:
-        self.watch_for(WARM_UP_SECONDS)
+        self.watch_for(self.engine.warm_up_seconds)
         ordered = sorted(situations, key=lambda situation: situation.phase)
         for phase, group in itertools.groupby(ordered, lambda situation: situation.phase):
             trials = [Trial(situation, self.events) for situation in group]
@@ -110,8 +111,11 @@ class Run:
             print(f"{time.strftime('%T')} phase {phase}: {len(trials)} situations", flush=True)
             for trial in trials:
                 threading.Thread(target=play_script, args=[trial], daemon=True).start()
-            while not all(trial.is_over for trial in trials):
+            while not all(trial.is_over or trial.is_lingering for trial in trials):
                 self.watch_for(1)
+        while not all(trial.is_over for trial in self.trials):
+            self.watch_for(1)
+        self.ended_at = time.time()
 
     def watch_for(self, seconds: float) -> None:
         end = time.time() + seconds
@@ -128,7 +132,8 @@ class Run:
             if before is None:
                 self.manual.append((time.time(), target, state))
             elif before != state:
-                self.record(action_kind(before, state), target, f"{before} -> {state}")
+                size = None if isinstance(state, bool) else state
+                self.record(action_kind(before, state), target, f"{before} -> {state}", size)
         self.states = states
 
     def watch_pages(self) -> None:
@@ -136,16 +141,14 @@ class Run:
         if status is None:
             return
         paging = [problem for problem in json.loads(status)["problems"] if problem["severity"] == "page"]
-        keys = {problem_key(problem) for problem in paging}
-        for problem in paging:
-            kind, name = problem_key(problem)
-            is_consequence = "caused_by" in problem and problem_key(problem["caused_by"]) in keys
-            if (kind, name) not in self.pages and not is_consequence:
-                self.record("page", name.partition("@")[2] or name, f"{kind} {name}: {problem['cause']}")
-        self.pages = keys
+        # The alert rules leave out a problem that another one has caused.
+        pages = {problem_key(problem): problem["cause"] for problem in paging if "caused_by" not in problem}
+        for kind, name in sorted(pages.keys() - self.pages):
+            self.record("page", name.partition("@")[2] or name, f"{kind} {name}: {pages[kind, name]}")
+        self.pages = set(pages)
 
-    def record(self, kind: Kind, subject: str, detail: str) -> None:
-        self.events.append(Event(time.time(), kind, subject, detail))
+    def record(self, kind: Kind, subject: str, detail: str, size: int | None = None) -> None:
+        self.events.append(Event(time.time(), kind, subject, detail, size))
         print(f"{time.strftime('%T')}   {kind} {subject}: {detail}", flush=True)
 
     def by_hand(self, target: str, state: State, change: Callable[[], object]) -> None:

@@ -60,15 +60,17 @@ def save_replay(run: Run, directory: Path) -> None:
     windows = [
         {"situation": trial.situation.name, "kind": window.kind, "targets": window.subjects}
         | {"start": millis(window.start), "deadline": millis(window.deadline), "end": millis(window.end)}
+        | {"sizes": window.sizes, "goal": window.goal}
         for trial in run.trials
         for window in trial.windows
-        if window.kind != "page" and run.restrained.isdisjoint(window.subjects)
+        if run.restrained.isdisjoint(window.subjects)
     ]
     metrics = set(re.findall(r'name = "(\w+[._][\w.]+)"', run.starter))
     replay = {
         "start": run.recorder.save(
             directory / f"{run.engine.name}.otlp.gz", metrics, run.engine.recorded_millis
         ),
+        "end": millis(run.ended_at),
         "manual": [[millis(moment), target, state_document(state)] for moment, target, state in manual],
         "windows": windows,
     }
@@ -96,7 +98,7 @@ def play(name: str, arguments: argparse.Namespace) -> tuple[str, bool]:
     with Cluster(arguments.program.resolve(), directory, arguments.base_port) as cluster:
         run, situations = prepare(name, cluster, arguments.installations)
         run.start()
-        run.play([it for it in situations if it.phase in (arguments.phase or [it.phase])])
+        run.play([each for each in situations if each.phase in (arguments.phase or [each.phase])])
         (directory / "history.txt").write_text(cluster.run("history", "--limit=5000", *cluster.access()))
     trials = run.trials + (
         play_daily(cluster, run.events) if name == "airflow" and not arguments.phase else []

@@ -13,6 +13,8 @@ from typing import Literal
 Kind = Literal["pause", "resume", "grow", "shrink", "page"]
 # An expectation without a deadline: the loop may do it, but need not.
 ALLOWED = math.inf
+# How long a needless page can take. A problem that lasts pages after ten minutes by default.
+PAGE_SECONDS = 750
 VERDICTS = ("right action", "right page", "false action", "miss that paged", "silent miss", "needless page")
 FAULTS = ("false action", "silent miss", "needless page")
 
@@ -40,7 +42,9 @@ class Event:
     time: float
     kind: Kind
     subject: str
+    # For a page, this starts with the problem's kind and name, and a colon.
     detail: str
+    size: int | None = None
 
 
 @dataclass
@@ -52,10 +56,14 @@ class Window:
     start: float
     deadline: float
     end: float = math.inf
+    # The lowest and the highest size that an action may set, and the one that it must reach.
+    sizes: tuple[int, int] | None = None
+    goal: int | None = None
 
     def contains(self, event: Event) -> bool:
-        is_about = event.subject in self.subjects or "*" in self.subjects
-        return event.kind == self.kind and is_about and self.start <= event.time <= self.end
+        fits = not self.sizes or event.size is None or self.sizes[0] <= event.size <= self.sizes[1]
+        is_about = event.kind == self.kind and event.subject in self.subjects
+        return is_about and fits and self.start <= event.time <= self.end
 
 
 class Trial:
@@ -65,6 +73,18 @@ class Trial:
         self.situation, self.events = situation, events
         self.windows: list[Window] = []
         self.error, self.is_over = "", False
+        # Whether the next phase may start, although the script still watches for a needless page.
+        self.is_lingering = False
+
+    def linger(self, seconds: float = PAGE_SECONDS) -> None:
+        self.is_lingering = True
+        time.sleep(seconds)
+
+    def allow_resize(self, kind: Kind, first: int) -> None:
+        """Allows a pool to grow to twice its first size, or requires it to return to that size."""
+        self.allow(kind)
+        self.windows[-1].sizes = first, 2 * first
+        self.windows[-1].goal = first if kind == "shrink" else None
 
     def allow(self, *kinds: Kind, since: float | None = None, subjects: Sequence[str] = ()) -> None:
         start = since or time.time()
@@ -78,7 +98,8 @@ class Trial:
                 window.end = min(window.end, time.time() + after)
 
     def first_event(self, window: Window) -> Event | None:
-        return next((event for event in self.events if window.contains(event)), None)
+        events = (event for event in self.events if window.contains(event))
+        return next((event for event in events if window.goal in (None, event.size)), None)
 
     def wait_for(self, *kinds: Kind) -> None:
         """Waits until each required reaction of these kinds has happened, or is overdue."""
@@ -101,6 +122,7 @@ class Mark:
 def score(trials: Sequence[Trial], events: Iterable[Event]) -> list[Mark]:
     marks = [mark for trial in trials for mark in mark_requirements(trial)]
     used: dict[str, int] = {}
+    paged: set[tuple[int, str]] = set()
     for event in events:
         allowing = [trial for trial in trials if any(window.contains(event) for window in trial.windows)]
         owners = allowing or [trial for trial in trials if event.subject in trial.situation.subjects]
@@ -109,7 +131,11 @@ def score(trials: Sequence[Trial], events: Iterable[Event]) -> list[Mark]:
             f"{event.kind} {event.subject} at {time.strftime('%T', time.gmtime(event.time))}: {event.detail}"
         )
         if event.kind == "page":
-            marks.append(Mark("right page" if allowing else "needless page", name, detail))
+            windows = [window for trial in allowing for window in trial.windows if window.contains(event)]
+            # One problem may page once in a window.
+            unused = {(id(window), event.detail.partition(": ")[0]) for window in windows} - paged
+            paged |= unused
+            marks.append(Mark("right page" if unused else "needless page", name, detail))
             continue
         used[name] = used.get(name, 0) + 1
         most = allowing[0].situation.most_actions if allowing else 0
@@ -132,7 +158,7 @@ def mark_requirements(trial: Trial) -> Iterable[Mark]:
         event = trial.first_event(window)
         if window.deadline == ALLOWED or (event and event.time <= window.deadline):
             continue
-        page = dataclasses.replace(window, kind="page", end=window.deadline)
+        page = dataclasses.replace(window, kind="page", end=window.deadline, goal=None)
         verdict = "miss that paged" if window.kind != "page" and trial.first_event(page) else "silent miss"
         late = f"came {event.time - window.deadline:.0f} s late" if event else "never came"
         yield Mark(verdict, trial.situation.name, f"{window.kind} {window.subjects[0]} {late}")

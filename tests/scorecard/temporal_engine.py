@@ -19,7 +19,7 @@ from situation import Situation, Trial
 
 # The activities that one worker runs at once.
 SLOTS = 2
-OWN_POOLS = {"short": 1, "steady": 1, "unstaffed": 1, "failing": 1}
+OWN_POOLS = {"short": 1, "steady": 1, "unstaffed": 1, "failing": 1, "off": 1}
 
 
 class Temporal(Engine):
@@ -158,6 +158,10 @@ def temporal_situations(run: Run, temporal: Temporal) -> list[Situation]:
         trial.allow("page")
         trial.wait_for("page")
 
+    def switched_off(trial: Trial) -> None:
+        run.by_hand(temporal.pool_prefix + "off", 0, lambda: temporal.resize_pool("off", 0))
+        trial.linger()
+
     def restart_server() -> None:
         stop_process(temporal.server)
         temporal.start_server()
@@ -172,6 +176,7 @@ def temporal_situations(run: Run, temporal: Temporal) -> list[Situation]:
         Situation("a backlog has no workers", unstaffed, {"page": 360}, pool("unstaffed"), True),
         Situation("a rolling deploy under a light load", rolling_deploy, {}, pool("steady"), True),
         Situation("retries succeed", retries, {}, pool("steady"), True),
-        restart("the server restarts", restart_server, 2),
-        restart("the relay restarts", run.restart_relay, 2),
+        Situation("a person scales a Deployment to zero", switched_off, {}, pool("off"), True),
+        restart("the server restarts", restart_server),
+        restart("the relay restarts", run.restart_relay),
     ]

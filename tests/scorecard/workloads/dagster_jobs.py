@@ -8,7 +8,7 @@ import dagster
 
 
 def build(name: str) -> Any:
-    pool = None if name == "unpooled" else name
+    pool = None if name in ("unpooled", "broken") else name
 
     @dagster.op(name=f"work_{name}", pool=pool, config_schema={"seconds": int, "fails": bool})
     def work(context: dagster.OpExecutionContext) -> None:
@@ -23,5 +23,5 @@ def build(name: str) -> Any:
     return job
 
 
-NAMES = ("surge", "new", "frozen", "held", "lowered", "roomy", "lock", "unpooled")
+NAMES = ("surge", "new", "frozen", "held", "lowered", "roomy", "lock", "unpooled", "broken")
 definitions = dagster.Definitions(jobs=[build(name) for name in NAMES])

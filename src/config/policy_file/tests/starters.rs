@@ -49,7 +49,9 @@ fn the_starters_get_no_advice_raise_tickets_only_for_failures_and_round_trip() {
     for text in STARTERS {
         let file = parse(text);
         let genesis = complete(text, Rules::NEWEST);
-        assert_eq!(Vec::from_iter(file.policy_notes().chain(file.conflict_warnings())), [""; 0]);
+        let mut advice = Vec::from_iter(file.policy_notes().chain(file.conflict_warnings()));
+        advice.retain(|note| !note.ends_with("-fail has no action: it only raises findings"));
+        assert_eq!(advice, [""; 0]);
         assert!(genesis.reporting_policies().all(|policy| policy.name == "workflows-fail"));
         assert_eq!(complete(&policy_text(&genesis), Rules::NEWEST), genesis);
     }

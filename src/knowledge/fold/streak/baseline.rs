@@ -19,6 +19,7 @@ pub(super) struct Baseline {
 }
 
 /// The events between two baselines.
+#[derive(Clone, Copy)]
 pub(super) struct GapContents {
     /// Whether there was a success, if that is known.
     pub(super) has_success: Option<bool>,
