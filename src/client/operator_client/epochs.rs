@@ -197,9 +197,10 @@ impl OperatorClient {
         root: &VerifiedRoot,
         mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> ClusterTopology {
-        let size = root.committee().size().replicas();
         let mut poll = self.poll_status(StatusPart::Targets);
-        let mut addresses = vec![String::new(); size];
+        // A cluster's only replica has no peer that could report its address.
+        let stated = root.root().replicas.iter().map(|replica| replica.address.clone().unwrap_or_default());
+        let mut addresses = Vec::from_iter(stated);
         let mut has_agent = BTreeMap::new();
         while poll.next(&mut progress).await {
             for line in poll.responses().flat_map(|status| &status.targets) {
