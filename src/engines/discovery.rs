@@ -5,8 +5,10 @@
 //! removal.
 
 mod kubernetes;
+mod metrics;
 mod scope;
 
+pub use metrics::MetricsPoller;
 pub use scope::DiscoveryScope;
 
 use axum::http::{
@@ -55,6 +57,21 @@ pub enum EngineKind {
     /// Deployments and StatefulSets: kubernetes/deployment/{namespace}/{deployment},
     /// kubernetes/statefulset/{namespace}/{statefulset}
     Kubernetes,
+}
+
+impl EngineKind {
+    /// Returns the URL below which requests go, given that or the server's own.
+    #[must_use]
+    pub fn api_url(self, url: &str) -> String {
+        let url = url.trim_end_matches('/');
+        let suffix = match self {
+            // Prefect's own API URL setting already contains /api, optionally followed by a workspace path.
+            Self::Prefect if !url.split('/').skip(3).any(|part| part == "api") => "/api",
+            Self::Dagster if !url.ends_with("/graphql") => "/graphql",
+            Self::Airflow | Self::Prefect | Self::Dagster | Self::Kubernetes => "",
+        };
+        format!("{url}{suffix}")
+    }
 }
 
 impl From<ObjectKind> for EngineKind {
@@ -116,7 +133,7 @@ impl EngineClient {
     pub fn new(engine: EngineKind, client: HttpClient, url: &str) -> Self {
         let headers =
             HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
-        Self { engine, client, url: url.trim_end_matches('/').to_owned(), headers, secrets: Vec::new() }
+        Self { engine, client, url: engine.api_url(url), headers, secrets: Vec::new() }
     }
 
     /// Creates a client with a Kubernetes cluster's current credentials, which it does not renew.
@@ -243,27 +260,30 @@ impl EngineClient {
     }
 
     async fn list_prefect_work_pools(&self) -> Result<DiscoveredItems, ListError> {
-        // Prefect's own API URL setting already contains /api, optionally followed by a workspace path.
-        let api = if self.url.split('/').skip(3).any(|part| part == "api") { "" } else { "/api" };
+        let total: usize = deserialize_field(&self.call("/work_pools/count", Some(json!({}))).await?, "")?;
+        let all = self.list_prefect_items("/work_pools/filter").await?;
+        if all.len() == total {
+            extract_pools(&all, &["/name"], "/concurrency_limit")
+        } else {
+            Err(ListError::Changed)
+        }
+    }
+
+    async fn list_prefect_items(&self, path: &str) -> Result<Vec<Value>, ListError> {
         let mut all = Vec::new();
-        let total: usize =
-            deserialize_field(&self.call(&format!("{api}/work_pools/count"), Some(json!({}))).await?, "")?;
         for _ in 0..MAX_PAGES {
-            let page =
-                self.call(&format!("{api}/work_pools/filter"), Some(json!({ "offset": all.len() }))).await?;
-            let page: Vec<Value> = deserialize_field(&page, "")?;
-            match page.is_empty() {
-                true if all.len() == total => return extract_pools(&all, &["/name"], "/concurrency_limit"),
-                true => return Err(ListError::Changed),
-                false => all.extend(page),
+            let page: Vec<Value> =
+                deserialize_field(&self.call(path, Some(json!({ "offset": all.len() }))).await?, "")?;
+            if page.is_empty() {
+                return Ok(all);
             }
+            all.extend(page);
         }
         Err(ListError::TooManyPages)
     }
 
     async fn list_dagster_pools(&self) -> Result<DiscoveredItems, ListError> {
-        let path = if self.url.ends_with("/graphql") { "" } else { "/graphql" };
-        let answer = self.call(path, Some(json!({ "query": DAGSTER_POOLS_QUERY }))).await?;
+        let answer = self.call("", Some(json!({ "query": DAGSTER_POOLS_QUERY }))).await?;
         let pools: Vec<Value> = deserialize_field(&answer, "/data/instance/concurrencyLimits")?;
         extract_pools(&pools, &["/concurrencyKey"], "/limit")
     }

@@ -1,0 +1,134 @@
+//! Reads the runs and the workers of each Prefect work pool, and the failures of each deployment.
+
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+use super::{FAILURE_AGE, LOG_TARGET, MAX_IN_A_ROW, MetricsPoller, RUNS_PER_PAGE, Run, gauge, increase};
+use crate::{
+    discovery::{EngineClient, ListError, deserialize_field},
+    percent_encode_value,
+};
+use quorate_types::UnixMillis;
+
+const FAILED: [&str; 2] = ["FAILED", "CRASHED"];
+
+impl MetricsPoller {
+    pub(super) async fn read_prefect(
+        &mut self,
+        api: &EngineClient,
+        now: UnixMillis,
+    ) -> Result<Vec<Value>, ListError> {
+        let mut samples = Vec::new();
+        for pool in api.list_prefect_items("/work_pools/filter").await? {
+            let name: String = deserialize_field(&pool, "/name")?;
+            // A list that changes while it is read can repeat a pool.
+            if self.polled.contains_key(&name) {
+                continue;
+            }
+            match read_pool(api, &name, &pool, (self.counted_until(&name), now)).await {
+                Ok(read) => {
+                    samples.extend(read);
+                    self.polled.insert(name, now);
+                }
+                Err(error @ ListError::Http(_)) => return Err(error),
+                Err(error) => {
+                    tracing::warn!(target: LOG_TARGET, "cannot read the work pool {name:?}: {error}");
+                }
+            }
+        }
+        Ok(samples)
+    }
+
+    pub(super) async fn prefect_failures(
+        &mut self,
+        api: &EngineClient,
+        now: UnixMillis,
+    ) -> Result<BTreeMap<String, u64>, ListError> {
+        // A run that crashes before it starts has no end time.
+        let recent = json!({
+            "state": { "type": { "any_": FAILED } },
+            "expected_start_time": { "after_": format_time(now.minus(FAILURE_AGE)) },
+            "deployment_id": { "is_null_": false },
+        });
+        let failed = newest_runs(api, recent, RUNS_PER_PAGE).await?;
+        let mut by_id = BTreeMap::new();
+        for suspect in self.suspects(&failed) {
+            let ended = json!({
+                "state": { "type": { "any_": ["COMPLETED", FAILED[0], FAILED[1]] } },
+                "deployment_id": { "any_": [suspect.job] },
+            });
+            by_id.extend(self.count_failures(suspect, &newest_runs(api, ended, MAX_IN_A_ROW).await?));
+        }
+        let mut by_name = BTreeMap::new();
+        if !by_id.is_empty() {
+            let filter = json!({ "deployments": { "id": { "any_": Vec::from_iter(by_id.keys()) } } });
+            let deployments: Vec<Value> =
+                deserialize_field(&api.call("/deployments/filter", Some(filter)).await?, "")?;
+            for deployment in deployments.iter().filter(|deployment| deployment["paused"] != true) {
+                let count = by_id.get(&deserialize_field::<String>(deployment, "/id")?).copied().unwrap_or(0);
+                // Deployments of different flows may share a name.
+                let highest: &mut u64 = by_name.entry(deserialize_field(deployment, "/name")?).or_default();
+                *highest = count.max(*highest);
+            }
+        }
+        Ok(by_name)
+    }
+}
+
+async fn read_pool(
+    api: &EngineClient,
+    name: &str,
+    pool: &Value,
+    (since, now): (UnixMillis, UnixMillis),
+) -> Result<Vec<Value>, ListError> {
+    let labels = json!({ "work_pool": name });
+    let ended = json!({ "after_": format_time(since), "before_": format_time(now) });
+    let failed =
+        count_runs(api, name, json!({ "state": { "type": { "any_": FAILED } }, "end_time": ended })).await?;
+    let mut samples = vec![increase("prefect.flow_runs_failed", failed, &labels)];
+    let mut late = 0;
+    for state in ["Pending", "Running", "Late"] {
+        let runs = count_runs(api, name, json!({ "state": { "name": { "any_": [state] } } })).await?;
+        samples.push(gauge("prefect.flow_runs", runs, &json!({ "work_pool": name, "state": state })));
+        late = runs;
+    }
+    let limit = pool["concurrency_limit"].as_u64();
+    if let Some(limit) = limit {
+        // Prefect counts runs against the limit by the type of their state, which has more names than these two.
+        let active =
+            count_runs(api, name, json!({ "state": { "type": { "any_": ["PENDING", "RUNNING"] } } })).await?;
+        samples.push(gauge("prefect.open_slots", limit.saturating_sub(active), &labels));
+    }
+    let workers =
+        api.list_prefect_items(&format!("/work_pools/{}/workers/filter", percent_encode_value(name))).await?;
+    let online = workers.iter().filter(|worker| worker["status"] == "ONLINE").count() as u64;
+    let needs_workers = limit.is_none() && online == 0 && pool["is_paused"] != true;
+    samples.push(gauge("prefect.workers_online", online, &labels));
+    samples.push(gauge("prefect.late_without_workers", if needs_workers { late } else { 0 }, &labels));
+    Ok(samples)
+}
+
+async fn count_runs(api: &EngineClient, pool: &str, runs: Value) -> Result<u64, ListError> {
+    let filter = json!({ "work_pools": { "name": { "any_": [pool] } }, "flow_runs": runs });
+    deserialize_field(&api.call("/flow_runs/count", Some(filter)).await?, "")
+}
+
+async fn newest_runs(api: &EngineClient, runs: Value, limit: usize) -> Result<Vec<Run>, ListError> {
+    let filter = json!({ "flow_runs": runs, "sort": "EXPECTED_START_TIME_DESC", "limit": limit });
+    let runs: Vec<Value> = deserialize_field(&api.call("/flow_runs/filter", Some(filter)).await?, "")?;
+    let parse = |run: &Value| {
+        let has_failed = run["state_type"] != "COMPLETED";
+        Ok(Run {
+            id: deserialize_field(run, "/id")?,
+            job: deserialize_field(run, "/deployment_id")?,
+            has_failed,
+        })
+    };
+    runs.iter().map(parse).collect()
+}
+
+fn format_time(time: UnixMillis) -> String {
+    jiff::Timestamp::from_millisecond(time.as_millis().cast_signed())
+        .unwrap_or(jiff::Timestamp::MAX)
+        .to_string()
+}
