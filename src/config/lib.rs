@@ -16,6 +16,7 @@ mod example;
 pub mod key_file;
 mod on_call;
 mod policy_diff;
+mod policy_edit;
 mod policy_file;
 mod policy_text;
 mod replica;
@@ -29,6 +30,7 @@ pub use check::{ValidatedFile, check_file};
 pub use example::{POLICY_EXAMPLE, REPLICA_EXAMPLE};
 pub use on_call::OnCallSettings;
 pub use policy_diff::{DifferenceKind, PolicyDiff, PolicyDiffEntry};
+pub use policy_edit::{enable_policy, without_defaults};
 pub use policy_file::{
     DiscoveredState, DiscoveryProposal, EngineListing, GenesisDefaults, IncompleteTarget, MetricLabel,
     PolicyFile, warnings_under_rules,

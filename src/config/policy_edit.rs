@@ -1,0 +1,117 @@
+//! Edits the text of a policy file, and leaves its comments and its layout as they are.
+
+use serde::Deserialize;
+use toml::Spanned;
+
+use crate::{GenesisDefaults, PolicyFile};
+use quorate_runtime::config_file::{ConfigError, ConfigText, suggestion_suffix};
+
+#[derive(Deserialize)]
+struct Policies {
+    #[serde(default)]
+    policy: Vec<NamedPolicy>,
+}
+
+#[derive(Deserialize)]
+struct NamedPolicy {
+    name: String,
+    then: Option<Action>,
+}
+
+#[derive(Deserialize)]
+struct Action {
+    mode: Option<Spanned<String>>,
+    risk: Option<Spanned<String>>,
+}
+
+/// Returns the text in which the policy `name` has `mode = "act"`.
+///
+/// # Errors
+/// Returns [`ConfigError`] if the file is invalid, or has no such policy with an action.
+pub fn enable_policy(source: ConfigText<'_>, name: &str) -> Result<String, ConfigError> {
+    let wrong = |message: String| ConfigError::for_whole_file(source.file, message);
+    let action_in = |text: &str| {
+        let Policies { policy: policies } = ConfigText { text, ..source }.parse()?;
+        let near = suggestion_suffix(name, policies.iter().map(|policy| policy.name.as_str()));
+        let policy = policies.into_iter().find(|policy| policy.name == name);
+        let policy = policy.ok_or_else(|| wrong(format!("there is no policy named {name:?}{near}")))?;
+        policy.then.ok_or_else(|| wrong(format!("policy {name} has no action, so it is always enabled")))
+    };
+    let Action { mode, risk } = action_in(source.text)?;
+    let text = source.text;
+    if let Some(span) = mode.map(|mode| mode.span()) {
+        return Ok(format!("{}\"act\"{}", &text[..span.start], &text[span.end..]));
+    }
+    // The action may be an inline table, a table, or dotted keys.
+    let insertions = [", mode = \"act\"", "\nthen.mode = \"act\"", "\nmode = \"act\""];
+    let (before, after) = text.split_at(risk.map_or(text.len(), |risk| risk.span().end));
+    let mut edits = insertions.into_iter().map(|insertion| format!("{before}{insertion}{after}"));
+    let edited = edits.find(|edited| action_in(edited).is_ok_and(|action| action.mode.is_some()));
+    edited.ok_or_else(|| wrong(format!("add `mode = \"act\"` to the action of policy {name}")))
+}
+
+/// Returns a complete policy file without the settings that have their default value. Its rules stay.
+#[must_use]
+pub fn without_defaults(text: &str) -> String {
+    let genesis = |lines: &[&str]| {
+        PolicyFile::parse("", &lines.join("\n")).ok()?.genesis(&GenesisDefaults::default()).ok()
+    };
+    let mut lines = Vec::from_iter(text.lines());
+    let Some(meaning) = genesis(&lines) else { return text.to_owned() };
+    for index in (0..lines.len()).rev() {
+        let is_setting = lines[index].starts_with(|first: char| first.is_ascii_lowercase());
+        if is_setting && !lines[index].starts_with("rules ") {
+            let line = lines.remove(index);
+            if genesis(&lines).as_ref() != Some(&meaning) {
+                lines.insert(index, line);
+            }
+        }
+    }
+    lines.join("\n") + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ConfigText, GenesisDefaults, PolicyFile, enable_policy, without_defaults};
+    use crate::policy_text;
+
+    #[test]
+    fn only_the_named_policy_is_enabled_however_its_action_is_written() {
+        for (action, enabled) in [
+            (
+                "then = { risk = 'low', mode = 'shadow' } # why",
+                "then = { risk = 'low', mode = \"act\" } # why",
+            ),
+            ("then = { risk = 'low' }", "then = { risk = 'low', mode = \"act\" }"),
+            ("[policy.then]\nrisk = 'low'", "[policy.then]\nrisk = 'low'\nmode = \"act\""),
+            ("then.risk = 'low'", "then.risk = 'low'\nthen.mode = \"act\""),
+        ] {
+            let file =
+                |second| format!("[[policy]]\nname = 'one'\n{action}\n[[policy]]\nname = 'two'\n{second}\n");
+            let source = ConfigText { file: "policy.toml", text: &file(action) };
+            assert_eq!(enable_policy(source, "two").expect("it exists"), file(enabled));
+            assert!(
+                enable_policy(source, "twoo")
+                    .expect_err("it is misspelled")
+                    .to_string()
+                    .contains("did you mean")
+            );
+        }
+    }
+
+    #[test]
+    fn a_brief_file_means_the_same() {
+        let file =
+            PolicyFile::parse("", include_str!("../../examples/starters/airflow.toml")).expect("it is valid");
+        let text = policy_text(file.placeholder_genesis());
+        let brief = without_defaults(&text);
+        let genesis = |text| {
+            PolicyFile::parse("", text).expect("it is valid").genesis(&GenesisDefaults::default()).ok()
+        };
+        assert_eq!(genesis(&brief), genesis(&text));
+        assert!(
+            text.contains("\nwindow =") && !brief.contains("\nwindow =") && brief.contains("\nrules ="),
+            "{brief}"
+        );
+    }
+}
