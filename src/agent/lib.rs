@@ -37,7 +37,7 @@ pub use event::{AgentEvent, TargetEvent};
 pub use fault::ResponseFaultKind;
 pub use fleet::{FleetAgent, FleetSettings, TargetProvider};
 pub use insight::{AgentStatus, AgentStatusHandle, AgentTargetStatus};
-pub use listing::EngineLister;
+pub use listing::{EngineLister, ListingError};
 pub use pull::{AgentReplicaClient, ReplicasError};
 pub use run::{Agent, AgentSettings};
 pub use state_file::{AgentStateDir, StateFile, StateFileError};

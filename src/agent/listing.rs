@@ -15,10 +15,10 @@ use std::{
 use futures_util::future::{join_all, select_all};
 use tokio::time::Instant;
 
-pub use self::engine::EngineLister;
+pub use self::engine::{EngineLister, ListingError};
 use self::{
     comparison::{Comparison, KnownTargets},
-    engine::{ListingError, Objects, listing_scope},
+    engine::{Objects, listing_scope},
 };
 pub(crate) use self::{
     engine::{EngineAccess, EngineLogin},
@@ -55,7 +55,7 @@ pub(crate) async fn list_objects(
         .iter()
         .find(|lister| lister.serves(pattern))
         .ok_or_else(|| ListingError::NoEngine(no_lister_error(pattern)))?;
-    let listed = tokio::time::timeout(LISTING_TIMEOUT, Box::pin(lister.list(pattern))).await;
+    let listed = tokio::time::timeout(LISTING_TIMEOUT, Box::pin(lister.list(&pattern.names.target))).await;
     listed.map_err(|_| ListingError::Timeout { seconds: LISTING_TIMEOUT.as_secs() })?
 }
 
@@ -116,7 +116,10 @@ impl ObjectReporter<'_> {
         for pattern in all_patterns.iter().filter(is_own) {
             match self.listers.iter().position(|lister| lister.serves(pattern)) {
                 engine if engine != self.engine => {}
-                Some(lister) => by_listing.entry((lister, listing_scope(pattern))).or_default().push(pattern),
+                Some(lister) => by_listing
+                    .entry((lister, listing_scope(&pattern.names.target, pattern.objects.into())))
+                    .or_default()
+                    .push(pattern),
                 // Another agent may share the key, and an error from this one would replace its list.
                 None => {
                     context.own_lists.record(&pattern.names.target, None, context.stopwatch.elapsed());

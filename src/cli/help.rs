@@ -8,30 +8,29 @@ use clap_complete::Shell;
 
 use crate::{ExitCode, Failure, output::CliOutput};
 
+/// The groups that `--help` shows.
+const FIRST_GROUPS: usize = 2;
+
 /// The visible commands grouped by task, with the most common group first.
-const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
-    (
-        "Everyday commands",
-        &[
-            "status", "console", "why", "history", "review", "propose", "proposal", "proposer", "plan",
-            "policy", "stop", "resume", "relearn", "targets",
-        ],
-    ),
-    ("Try it out", &["dev", "backtest", "hazards", "analyze", "replay-otlp", "inspect-otlp"]),
+const COMMAND_GROUPS: [(&str, &[&str]); 8] = [
+    ("Everyday commands", &["status", "why", "history", "policy", "proposal", "stop", "resume"]),
+    ("Go live and recover", &["init", "backtest", "up", "backup", "restore"]),
+    ("Review and adjust", &["console", "review", "plan", "check", "relearn", "targets"]),
+    ("Try it out", &["dev", "hazards", "analyze", "replay-otlp", "inspect-otlp"]),
     ("Run services", &["run", "relay", "agent"]),
     (
         "Set up and change a cluster",
-        &["init", "key", "cluster", "root", "join", "profile", "operator", "token", "config"],
+        &["key", "cluster", "root", "join", "profile", "operator", "token", "config"],
     ),
     ("Verify and troubleshoot", &["doctor", "verify", "audit", "replica", "evidence", "drill", "debug"]),
     ("Other commands", &["version", "completions", "man", "api", "bench"]),
 ];
 
-/// Replaces the flat list of commands in the top-level help with [`COMMAND_GROUPS`].
-pub(crate) fn group_commands_in_help(command: Command) -> Command {
+/// Replaces the flat list of commands in the top-level help with [`COMMAND_GROUPS`], or with the first of them.
+pub(crate) fn group_commands_in_help(command: Command, lists_all: bool) -> Command {
     let mut template = "{about}\n\n{usage-heading} {usage}\n\n".to_owned();
     let heading = *command.get_styles().get_header();
-    for (title, names) in COMMAND_GROUPS {
+    for (title, names) in COMMAND_GROUPS.into_iter().take(if lists_all { usize::MAX } else { FIRST_GROUPS }) {
         let _ = writeln!(template, "{heading}{title}:{heading:#}");
         for name in names {
             let about = command.find_subcommand(name).and_then(Command::get_about);

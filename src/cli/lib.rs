@@ -14,6 +14,7 @@ pub mod operate;
 pub mod output;
 pub mod services;
 pub mod setup;
+mod team;
 pub mod tools;
 
 pub use common::client_flags::ClientFlags;
@@ -31,18 +32,16 @@ use output::{CliOutput, OutputFormat};
 
 const HELP_EXAMPLES: &str = "\
 Examples:
-  quorate dev
-      run four replicas, a relay and an agent on this machine
-  quorate status
-      check the health of the cluster
-  quorate config example > policy.toml
-      write a policy file that explains every key
-  quorate why extract-backlog
+  quorate init --engine airflow --url https://airflow.example --user quorate --password-file password
+  quorate up
+      go live on this machine, with policies that only watch at first
+  quorate why keeps-failing
       show why a policy does not act
-  quorate stop --all --operator-key operator.key
+  quorate stop --all
       emergency stop: no agent applies a new plan until `quorate resume`
 
-Run `quorate COMMAND --help` for details. New users should start with docs/tutorial.md.
+`quorate help --all` lists every command, and `quorate COMMAND --help` explains one.
+docs/one-team.md is the guide, and docs/tutorial.md needs no engine.
 
 Exit codes:
   0 done, 1 failed, 2 usage, 3 degraded, 4 refused (verification, permission), 78 configuration";
@@ -65,7 +64,11 @@ struct CommandLine {
 #[derive(Debug, Subcommand)]
 enum CliCommand {
     Dev(dev::DevArgs),
-    Init(init::InitArgs),
+    Init(Box<init::InitArgs>),
+    Up(team::up::UpArgs),
+    Backup(team::backup::BackupArgs),
+    Restore(team::backup::RestoreArgs),
+    Check(Box<config::CheckArgs>),
     Key(key::KeyArgs),
     Cluster(cluster::ClusterArgs),
     Root(root::RootArgs),
@@ -81,8 +84,10 @@ enum CliCommand {
     History(Box<history::HistoryArgs>),
     Review(Box<review::ReviewArgs>),
     Audit(Box<audit::AuditArgs>),
+    #[command(hide = true)]
     Propose(Box<operate::propose::ProposeArgs>),
     Proposal(Box<operate::proposal::ProposalArgs>),
+    #[command(hide = true)]
     Proposer(Box<operate::proposal::ProposerArgs>),
     Stop(Box<stop::StopArgs>),
     Resume(Box<resume::ResumeArgs>),
@@ -121,7 +126,10 @@ pub fn main() -> ExitCode {
         Ok(command) => command,
         Err(failure) => return report_failure(&failure),
     };
-    let matches = help::group_commands_in_help(command).try_get_matches();
+    let mut words = Vec::from_iter(std::env::args_os());
+    let lists_all = words.get(1..).is_some_and(|words| words == ["help", "--all"]);
+    words.truncate(words.len() - usize::from(lists_all));
+    let matches = help::group_commands_in_help(command, lists_all).try_get_matches_from(words);
     let line = match matches.and_then(|matches| CommandLine::from_arg_matches(&matches)) {
         Ok(line) => line,
         Err(error) => {
@@ -143,6 +151,10 @@ fn dispatch(command: CliCommand, output: CliOutput) -> Result<ExitCode, Failure>
     match command {
         CliCommand::Dev(arguments) => run_async(dev::run(arguments, output)),
         CliCommand::Init(arguments) => init::run(&arguments, output),
+        CliCommand::Up(arguments) => run_async(team::up::run(arguments, output)),
+        CliCommand::Backup(arguments) => run_async(team::backup::run_backup(arguments, output)),
+        CliCommand::Restore(arguments) => run_async(team::backup::run_restore(arguments, output)),
+        CliCommand::Check(arguments) => run_async(config::check(*arguments, output)),
         CliCommand::Key(arguments) => key::run(&arguments, output),
         CliCommand::Cluster(arguments) => cluster::run(arguments, output),
         CliCommand::Root(arguments) => root::run(arguments, output),

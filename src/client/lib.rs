@@ -48,3 +48,4 @@ pub use operator_client::{
 pub use progress::{Progress, ProgressLevel};
 pub use replica_client::{PlanHistory, ReplicaClient, ReplicaClientError, RootChainError};
 pub use round::{Agreement, Round, most_frequent};
+pub use session::user_directory;

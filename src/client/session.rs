@@ -84,7 +84,7 @@ pub(crate) fn cache_file(name: &str) -> Option<PathBuf> {
 }
 
 /// Returns quorate's directory under the one that `variable` names, or else under `in_home`.
-pub(crate) fn user_directory(variable: &str, in_home: &str) -> Option<PathBuf> {
+pub fn user_directory(variable: &str, in_home: &str) -> Option<PathBuf> {
     let absolute = |name| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     absolute(variable).or_else(|| Some(absolute("HOME")?.join(in_home))).map(|base| base.join("quorate"))
 }

@@ -15,6 +15,7 @@ use std::{
 
 use crate::{
     GenesisDefaults, IncompleteTarget, PolicyFile, ReplaySpeed,
+    draft::ROOT_LIFETIME,
     key_file::{KeyFileError, generate_secret_key, read_secret_key},
     policy_text, scale_genesis,
 };
@@ -28,10 +29,7 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_runtime::{config_file::ConfigError, durable::replace_file, text_file};
-use quorate_types::{CommitteeSize, Digest, Epoch, Millis, Protocol, SecretKey, TargetId, UnixMillis};
-
-/// The validity period of the first root.
-const ROOT_LIFETIME: Millis = Millis::from_secs(10 * 365 * 24 * 3600);
+use quorate_types::{CommitteeSize, Digest, Epoch, Protocol, SecretKey, TargetId, UnixMillis};
 
 /// The settings for creating a cluster.
 #[derive(Clone, Debug)]

@@ -42,6 +42,9 @@ use quorate_runtime::{
 };
 use quorate_types::{Digest, Millis, Protocol, PublicKey, SecretKey, Signature, UnixMillis};
 
+/// The default validity period of a root, used if the draft sets no expiry date.
+pub const ROOT_LIFETIME: Millis = Millis::from_secs(10 * 365 * 24 * 3600);
+
 /// The maximum length of a name. It equals the limit for operator names.
 const MAX_NAME_BYTES: usize = 64;
 

@@ -52,7 +52,8 @@ fn is_product_source(path: &str) -> bool {
 /// Appends the help of a command and all its subcommands to `list`.
 fn append_help(command: &[&str], list: &mut String) {
     let mut program = Command::new(env!("CARGO_BIN_EXE_quorate"));
-    let help = program.env_clear().args(command).arg("--help").output().expect("the program starts");
+    let flags: &[&str] = if command.is_empty() { &["help", "--all"] } else { &["--help"] };
+    let help = program.env_clear().args(command).args(flags).output().expect("the program starts");
     let help = String::from_utf8(help.stdout).expect("help is text");
     let name = ["quorate"].iter().chain(command).copied().collect::<Vec<_>>().join(" ");
     write!(list, "== {name} --help\n{help}\n").expect("writing to memory does not fail");

@@ -30,6 +30,7 @@ pub(crate) const IO_ALLOWED_FILES: &[&str] = &[
     "src/relay/",
     "src/replica/",
     "src/runtime/",
+    "src/team/",
     "tests/sim/src/main.rs",
 ];
 

@@ -19,7 +19,7 @@ pub(crate) type Objects = BTreeMap<Vec<String>, DiscoveredState>;
 
 /// The reason that there is no complete list of an engine's objects.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ListingError {
+pub enum ListingError {
     #[error("{0}")]
     NoEngine(String),
     #[error(transparent)]
@@ -58,21 +58,24 @@ pub(crate) struct EngineLogin {
 }
 
 /// The part of an engine that one request lists. Patterns with the same one share the result.
-pub(crate) fn listing_scope(pattern: &ServedPattern) -> (&str, Option<&str>) {
-    let name = &pattern.names.target;
+pub(crate) fn listing_scope(name: &str, engine: EngineKind) -> (&str, Option<&str>) {
     let below_base = prefix_of(name).strip_prefix(base_of(name)).and_then(|rest| rest.strip_prefix('/'));
     let namespace = below_base.and_then(|rest| rest.split_once('/')).map(|(namespace, _)| namespace);
-    (base_of(name), namespace.filter(|_| EngineKind::from(pattern.objects) == EngineKind::Kubernetes))
+    (base_of(name), namespace.filter(|_| engine == EngineKind::Kubernetes))
 }
 
 impl EngineLister {
-    /// Returns whether this engine has the pattern's kind of object, and the agent serves names like the pattern's in it.
-    pub(crate) fn serves(&self, pattern: &ServedPattern) -> bool {
-        let engine = match &self.access {
+    #[must_use]
+    pub const fn engine(&self) -> EngineKind {
+        match &self.access {
             EngineAccess::Http(_, login) => login.engine,
             EngineAccess::Kubernetes(_) => EngineKind::Kubernetes,
-        };
-        engine == pattern.objects.into()
+        }
+    }
+
+    /// Returns whether this engine has the pattern's kind of object, and the agent serves names like the pattern's in it.
+    pub(crate) fn serves(&self, pattern: &ServedPattern) -> bool {
+        self.engine() == pattern.objects.into()
             && self.selectors.iter().any(|selector| selector.may_overlap(&pattern.names.target))
     }
 
@@ -80,9 +83,9 @@ impl EngineLister {
         self.selectors.iter().any(|selector| selector.match_target(target, labels).is_some())
     }
 
-    /// Lists the objects of the pattern's kind. The error says why the list would be incomplete.
-    pub(crate) async fn list(&self, pattern: &ServedPattern) -> Result<Objects, ListingError> {
-        let (base, namespace) = listing_scope(pattern);
+    /// Lists the objects of the kind of the pattern with this name. The error says why the list would be incomplete.
+    pub async fn list(&self, pattern: &str) -> Result<Objects, ListingError> {
+        let (base, namespace) = listing_scope(pattern, self.engine());
         let scope = DiscoveryScope {
             prefix: base.split('/').next().unwrap_or_default().to_owned(),
             namespace: namespace.map(str::to_owned),
@@ -100,7 +103,7 @@ impl EngineLister {
     }
 
     /// Logs in again for every list, so that a renewed secret needs no restart.
-    async fn connect(&self) -> Result<EngineClient, ListingError> {
+    pub async fn connect(&self) -> Result<EngineClient, ListingError> {
         match &self.access {
             EngineAccess::Kubernetes(cluster) => Ok(EngineClient::for_cluster(cluster).await?),
             EngineAccess::Http(client, EngineLogin { engine, url, user, secret }) => {

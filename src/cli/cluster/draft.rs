@@ -16,7 +16,7 @@ use crate::{ExitCode, Failure, common::roots::expiry_warning, output::CliOutput}
 use quorate_config::{
     GenesisDefaults, IncompleteTarget, PolicyFile,
     bootstrap::check_parameters,
-    draft::{Draft, DraftError, DraftMember, KeyRole},
+    draft::{Draft, DraftError, DraftMember, KeyRole, ROOT_LIFETIME},
     key_file::{read_public_key, read_secret_key},
     signer::Signer,
 };
@@ -27,7 +27,7 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_runtime::{clock::wall_clock, config_file::suggestion_suffix};
-use quorate_types::{Digest, Millis, PublicKey, SourceId, TargetId};
+use quorate_types::{Digest, PublicKey, SourceId, TargetId};
 
 const HELP_EXAMPLES: &str = "\
 Examples:
@@ -48,9 +48,6 @@ Pass the file from party to party until all have added their keys. It contains n
 holder. Then create the root with `quorate root`, and each replica's directory with `quorate join`.
 
 Exit codes: 0 written, 2 usage, 4 a key is refused, 78 the draft or the policy file is invalid.";
-
-/// The default validity period of a root, used if the draft sets no expiry date.
-pub(crate) const ROOT_LIFETIME: Millis = Millis::from_secs(10 * 365 * 24 * 3600);
 
 /// Add keys, addresses and policies to the draft that the parties share
 #[derive(Debug, clap::Args)]

@@ -11,9 +11,25 @@ use std::{
 
 use crate::{Failure, output::print_error};
 use quorate_client::profile::{DEFAULT_PROFILE, Profile, profile_path};
+use quorate_team::TeamDirectory;
+
+/// The variable that names the policy file of the commands that take one.
+pub(crate) const POLICY_VARIABLE: &str = "QUORATE_POLICY_FILE";
 
 /// The commands that have keys and configuration files of their own.
-const SERVICES: [&str; 7] = ["run", "relay", "dev", "replay-otlp", "agent run", "agent check", "agent clear"];
+const SERVICES: [&str; 11] = [
+    "init",
+    "up",
+    "backup",
+    "restore",
+    "run",
+    "relay",
+    "dev",
+    "replay-otlp",
+    "agent run",
+    "agent check",
+    "agent clear",
+];
 
 /// The commands that use nothing from a profile. `profile` must work so that an unusable one can be replaced.
 const WITHOUT_PROFILE: [&str; 6] = ["profile", "version", "completions", "man", "key new", "config example"];
@@ -39,6 +55,7 @@ pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {
     if SERVICES.iter().chain(&WITHOUT_PROFILE).any(|name| names.starts_with(&format!("{name} "))) {
         return Ok(command);
     }
+    let mut team = None;
     let (path, profile) = if let Some(name) = given("--profile", "QUORATE_PROFILE") {
         let path = profile_path(Path::new(&name))?;
         (path.clone(), Profile::read(&path)?)
@@ -51,7 +68,16 @@ pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {
             };
             root.is_none() && path.exists() && replicas.as_ref().is_none_or(lists_any)
         };
-        let path = profile_path(Path::new(DEFAULT_PROFILE)).ok().filter(applies);
+        team = selects_team()
+            .filter(|team| TeamDirectory::named_by_environment().is_some() || team.profile().exists());
+        let path = team
+            .as_ref()
+            .map(TeamDirectory::profile)
+            .or_else(|| profile_path(Path::new(DEFAULT_PROFILE)).ok());
+        if root.is_none() && replicas.is_none() && team.is_some() {
+            TeamDirectory::find(None)?;
+        }
+        let path = path.filter(applies);
         match path.map(|path| (Profile::read(&path), path)) {
             Some((Ok(profile), path)) => (path, profile),
             Some((Err(error), _)) => {
@@ -67,10 +93,18 @@ pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {
         ("QUORATE_ROOT", Some(path.clone().into_os_string())),
         ("QUORATE_OPERATOR_KEY", beside(profile.operator_key)),
         ("QUORATE_REPLICAS", (!profile.replicas.is_empty()).then(|| profile.replicas.join(",").into())),
+        (POLICY_VARIABLE, team.map(|team| team.policy().into_os_string())),
         ("QUORATE_CA", beside(profile.ca)),
         ("QUORATE_TOKEN_FILE", beside(profile.token_file)),
     ];
     Ok(command.mut_subcommands(|subcommand| set_defaults(subcommand, &defaults)))
+}
+
+/// Returns the team's directory that takes the place of the profile `default`, unless that profile exists and the environment
+/// names no directory.
+pub(crate) fn selects_team() -> Option<TeamDirectory> {
+    let has_default = profile_path(Path::new(DEFAULT_PROFILE)).is_ok_and(|path| path.exists());
+    (TeamDirectory::named_by_environment().is_some() || !has_default).then(|| TeamDirectory::locate(None))
 }
 
 /// Sets the default of each flag that is read from one of these environment variables.

@@ -76,6 +76,9 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
     }
     if lines.is_empty() {
         output.human_line(format_args!("no policy acts on {name}"))?;
+        if !name.contains('/') {
+            output.human_line("  next: if this is a policy with `for_each`, it has no targets yet; `quorate status` shows why")?;
+        }
     } else if lines.len() > MAX_SHOWN_IN_FULL {
         output.human_line(ReasonGroups(&lines))?;
         lines.iter().try_for_each(|line| output.record(line))?;

@@ -3,28 +3,35 @@
 //! A change takes effect only after operators of enough owners have signed the same policies. Invariant: the
 //! operator signs exactly the diff that was printed, against active policies confirmed by f+1 replicas.
 
-mod series;
+pub(crate) mod series;
 mod zones;
 
+use anyhow::Context as _;
 use std::{fmt, path::PathBuf};
 
 use crate::{
     ExitCode, Failure,
-    common::operator::{OperatorArguments, ReplicaQueryArgs, submit_and_report},
+    common::{
+        files::rewrite_file,
+        operator::{OperatorArguments, ReplicaQueryArgs, submit_and_report},
+        profile::POLICY_VARIABLE,
+    },
     output::{CliOutput, Printed},
 };
 use quorate_client::policy_change::{PolicyChange, PolicyProgress};
-use quorate_config::{PolicyFile, time_zones::time_zone_warnings, warnings_under_rules};
+use quorate_config::{
+    PolicyFile, enable_policy, time_zones::time_zone_warnings, warnings_under_rules, without_defaults,
+};
 use quorate_knowledge::operator_request::OperatorAction;
-use quorate_runtime::clock::wall_clock;
+use quorate_runtime::{clock::wall_clock, config_file::ConfigText, text_file};
 use quorate_types::Utc;
 
 const HELP_EXAMPLES: &str = "\
 Examples:
-  quorate policy show > policy.toml
+  quorate policy enable keeps-failing
+      let a policy of your team's file act
+  quorate policy show --brief > policy.toml
       save the active policies to a file that you can edit
-  quorate policy check policy.toml --replica http://10.0.0.1:8100
-      validate the file, and check that the cluster receives the series it refers to
   quorate policy diff policy.toml
       list the changes key by key, and who has signed them
   quorate policy apply policy.toml --operator-key operator.key
@@ -35,7 +42,7 @@ checkpoint_interval needs a new epoch: see `quorate cluster propose`.
 
 Exit codes: 0 done, 1 the replicas do not respond or do not agree, 4 refused, 78 the file is invalid.";
 
-/// Show the active policies, or change them together with other owners
+/// Show, enable or change the policies
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP_EXAMPLES)]
 pub struct PolicyArgs {
@@ -46,9 +53,23 @@ pub struct PolicyArgs {
 #[derive(Debug, clap::Subcommand)]
 enum PolicyCommand {
     /// Validate a policy file; with --replica or `QUORATE_REPLICAS`, also check that its series exist
+    #[command(hide = true)]
     Check(series::PolicyCheckArgs),
     /// Print the active policies as a policy file
-    Show(ReplicaQueryArgs),
+    Show {
+        /// Leave out the settings that have their default value
+        #[arg(long)]
+        brief: bool,
+        #[command(flatten)]
+        replicas: ReplicaQueryArgs,
+    },
+    /// Set a policy's mode to "act" in a policy file, and apply that file
+    Enable {
+        /// The policy's name
+        name: String,
+        #[command(flatten)]
+        apply: ApplyArguments,
+    },
     /// Show the changes that a policy file would make, and who has signed them
     Diff(DiffArguments),
     /// Vote to replace the active policies with those in a file
@@ -61,7 +82,8 @@ enum PolicyCommand {
 
 #[derive(Debug, clap::Args)]
 struct DiffArguments {
-    /// The policy file
+    /// The policy file [default: the team's]
+    #[arg(env = POLICY_VARIABLE, hide_env = true)]
     file: PathBuf,
     #[command(flatten)]
     replicas: ReplicaQueryArgs,
@@ -69,7 +91,8 @@ struct DiffArguments {
 
 #[derive(Debug, clap::Args)]
 struct ApplyArguments {
-    /// The policy file
+    /// The policy file [default: the team's]
+    #[arg(env = POLICY_VARIABLE, hide_env = true)]
     file: PathBuf,
     /// Sign the change even if it leaves a source that policies read without a relay
     #[arg(long)]
@@ -84,11 +107,12 @@ struct ApplyArguments {
 /// Returns [`Failure`] if the file is invalid, the replicas do not agree, or the request is refused.
 pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.command {
-        PolicyCommand::Check(arguments) => series::run(arguments, output).await,
+        PolicyCommand::Check(arguments) => series::run(arguments, output).await.map(|_| ExitCode::Done),
+        PolicyCommand::Enable { name, apply } => enable(&name, apply, output).await,
         PolicyCommand::Zones(arguments) => zones::run(&arguments, output),
-        PolicyCommand::Show(replicas) => {
+        PolicyCommand::Show { brief, replicas } => {
             let served = replicas.connect(output).await?.await_policies(|_| true).await?;
-            output.document(&served.text)?;
+            output.document(if brief { without_defaults(&served.text) } else { served.text.clone() })?;
             if let Ok(file) = PolicyFile::parse("the policies in force", &served.text) {
                 warnings_under_rules(file.placeholder_genesis())
                     .iter()
@@ -110,6 +134,20 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
             submit_and_report(&session, OperatorAction::WithdrawPolicies {}, output).await
         }
     }
+}
+
+async fn enable(name: &str, arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode, Failure> {
+    let file = arguments.file.display().to_string();
+    let text = text_file::read(&arguments.file).context(file.clone()).map_err(Failure::config_error)?;
+    let text = enable_policy(ConfigText { file: &file, text: &text }, name).map_err(Failure::config_error)?;
+    PolicyFile::parse(&file, &text).map_err(Failure::config_error)?;
+    rewrite_file(&arguments.file, &text)?;
+    output.human_line(format_args!("{file}: policy {name} has mode = \"act\""))?;
+    let code = apply(arguments, output).await?;
+    output.human_line(format_args!(
+        "  next: `quorate why {name}`, and `quorate backup FILE` to keep the change"
+    ))?;
+    Ok(code)
 }
 
 async fn apply(arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode, Failure> {

@@ -25,24 +25,25 @@ const MIN_ID_LENGTH: usize = 12;
 
 const PROPOSAL_EXAMPLES: &str = "\
 Examples:
+  quorate proposal new airflow/pool/extract --slots 6 --for 2h --reason \"backfill of March\"
   quorate proposal list
   quorate proposal approve 3f9c01ab77de --operator-key operator.key
   quorate proposal release 3f9c01ab77de --operator-key operator.key
 
-`quorate propose` makes a proposal, and `quorate review` shows each one before you sign.
+`quorate propose` is short for `quorate proposal new`. `quorate review` shows each proposal before you sign.
 
 Exit codes: 0 done, 1 the replicas do not respond or do not agree, 4 refused.";
 
 const PROPOSER_EXAMPLES: &str = "\
 Examples:
-  quorate proposer list
-  quorate proposer disable on-call-agent --operator-key operator.key
+  quorate proposal proposer list
+  quorate proposal proposer disable on-call-agent --operator-key operator.key
 
 Proposers are defined in the policy file: see docs/proposals.md.
 
 Exit codes: 0 done, 1 the replicas do not respond or do not agree, 4 refused.";
 
-/// List, approve or reject proposals, or end their holds
+/// Propose a change to a target, or list, approve or reject proposals
 #[derive(Debug, clap::Args)]
 #[command(after_help = PROPOSAL_EXAMPLES)]
 pub(crate) struct ProposalArgs {
@@ -52,6 +53,7 @@ pub(crate) struct ProposalArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum ProposalCommand {
+    New(Box<super::propose::ProposeArgs>),
     /// List the unfinished and the recent proposals, oldest first
     List {
         /// List only this target's proposals
@@ -66,6 +68,7 @@ enum ProposalCommand {
     Reject(DecisionArgs),
     /// End a proposal's hold now, which restores the earlier state
     Release(DecisionArgs),
+    Proposer(ProposerArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -105,6 +108,8 @@ struct NamedProposer {
 pub(crate) async fn run(arguments: ProposalArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let (DecisionArgs { id, operator }, action): (_, fn(TargetId, Digest) -> ProposalAction) =
         match arguments.command {
+            ProposalCommand::New(arguments) => return super::propose::run(*arguments, output).await,
+            ProposalCommand::Proposer(arguments) => return run_proposer(arguments, output).await,
             ProposalCommand::List { target, replicas } => {
                 let mut all = replicas.connect(output).await?.fetch_proposals().await?.proposals;
                 all.retain(|status| {

@@ -8,12 +8,12 @@ use anyhow::{Context as _, anyhow};
 use serde::Serialize;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt, fs,
+    fmt,
     path::PathBuf,
     time::Duration,
 };
 
-use crate::{ExitCode, Failure, output::CliOutput};
+use crate::{ExitCode, Failure, common::files::rewrite_file, output::CliOutput};
 use quorate_config::{DiscoveredState, DiscoveryProposal, PolicyFile, coverage::CoverageReport};
 use quorate_documents::genesis::format_truncated_names;
 use quorate_engines::{
@@ -23,7 +23,6 @@ use quorate_engines::{
 };
 use quorate_runtime::{
     config_file::ConfigText,
-    durable::replace_file,
     http::client::{HttpClient, HttpError, is_confidential},
     text_file,
 };
@@ -95,31 +94,31 @@ struct DiscoverArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Engine connection")]
-struct EngineConnectionArgs {
+pub(crate) struct EngineConnectionArgs {
     /// URL of the engine's API server [default for Kubernetes: the one in the kubeconfig]
     #[arg(long, value_name = "URL", required_if_eq_any([("engine", "airflow"), ("engine", "prefect"), ("engine", "dagster")]))]
-    url: Option<String>,
+    pub(crate) url: Option<String>,
     /// Kubeconfig file [default: $KUBECONFIG, the pod's service account, or ~/.kube/config]
     #[arg(long, value_name = "FILE", conflicts_with = "url")]
-    kubeconfig: Option<PathBuf>,
+    pub(crate) kubeconfig: Option<PathBuf>,
     /// Context in the kubeconfig file [default: its current context]
     #[arg(long, value_name = "NAME", conflicts_with = "url")]
-    kube_context: Option<String>,
+    pub(crate) kube_context: Option<String>,
     /// File containing a bearer token
     #[arg(long, value_name = "FILE", conflicts_with_all = ["user", "kubeconfig", "kube_context"], requires = "url")]
-    engine_token_file: Option<PathBuf>,
+    pub(crate) engine_token_file: Option<PathBuf>,
     /// User name for Airflow's login, or for basic authentication with other engines
     #[arg(long, value_name = "NAME", requires_all = ["password_file", "url"], conflicts_with_all = ["kubeconfig", "kube_context"])]
-    user: Option<String>,
+    pub(crate) user: Option<String>,
     /// File containing the user's password
     #[arg(long, value_name = "FILE", requires = "user")]
-    password_file: Option<PathBuf>,
+    pub(crate) password_file: Option<PathBuf>,
     /// CA certificates (PEM) for verifying the engine's certificate [default: the system's CAs]
     #[arg(long, value_name = "FILE")]
-    engine_ca: Option<PathBuf>,
+    pub(crate) engine_ca: Option<PathBuf>,
     /// Allow sending the password or token to another machine over unencrypted http://
     #[arg(long = "allow-http", alias = "in-clear")]
-    in_clear: bool,
+    pub(crate) in_clear: bool,
 }
 
 /// Runs `quorate targets discover`. The file is unchanged if it fails.
@@ -180,11 +179,7 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
             "check --url and this login's permissions; if the targets really were deleted, add --force",
         ));
     } else {
-        let written = fs::canonicalize(&asked.file).and_then(|path| {
-            let permissions = fs::metadata(&path)?.permissions();
-            replace_file(&path, text.as_bytes()).and_then(|()| fs::set_permissions(&path, permissions))
-        });
-        written.with_context(|| format!("cannot write {file}")).map_err(Failure::operation_error)?;
+        rewrite_file(&asked.file, &text)?;
         output.human_line(format_args!(
             "wrote {file}; next: `quorate policy diff {file}`, then `quorate policy apply`"
         ))?;

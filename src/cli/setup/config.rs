@@ -11,7 +11,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{ExitCode, Failure, common::runtime, output::CliOutput};
+use crate::{
+    ExitCode, Failure,
+    common::runtime,
+    operate::policy::series::{self, PolicyCheckArgs},
+    output::CliOutput,
+};
 use quorate_agent::config::{AGENT_EXAMPLE, AgentFile, ConfiguredTargets};
 use quorate_api::listener::ApiListener;
 use quorate_config::{
@@ -30,6 +35,7 @@ pub struct ConfigArgs {
 #[derive(Debug, clap::Subcommand)]
 enum ConfigSubcommand {
     /// Check a policy file, a replica file or an agent's file, without starting anything
+    #[command(hide = true)]
     Check {
         /// The configuration file to check
         file: PathBuf,
@@ -63,16 +69,7 @@ struct ConfigExampleArgs {
 pub fn run(arguments: &ConfigArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match &arguments.action {
         ConfigSubcommand::Check { file, strict } => {
-            let report = if AgentFile::is_config_file(file) {
-                check_agent_config(file)?
-            } else {
-                check_config_file(file)?
-            };
-            output.event(&report)?;
-            if *strict && !report.warnings.is_empty() {
-                let error = anyhow::anyhow!("{} has warnings, which --strict treats as errors", report.file);
-                return Err(Failure::config_error(error));
-            }
+            return exit_code(file, check_offline(file, output)? && *strict);
         }
         ConfigSubcommand::Example(ConfigExampleArgs { agent: true, .. }) => output.document(AGENT_EXAMPLE)?,
         ConfigSubcommand::Example(ConfigExampleArgs { replica: true, .. }) => {
@@ -81,6 +78,44 @@ pub fn run(arguments: &ConfigArgs, output: CliOutput) -> Result<ExitCode, Failur
         ConfigSubcommand::Example(ConfigExampleArgs { replica: false, .. }) => {
             output.document(POLICY_EXAMPLE)?;
         }
+    }
+    Ok(ExitCode::Done)
+}
+
+/// Check a policy file against the cluster's series, or a replica's or an agent's file
+#[derive(Debug, clap::Args)]
+pub(crate) struct CheckArgs {
+    #[command(flatten)]
+    policy: PolicyCheckArgs,
+    /// Exit with 78 if there is a warning
+    #[arg(long)]
+    strict: bool,
+}
+
+pub(crate) async fn check(
+    CheckArgs { policy, strict }: CheckArgs,
+    output: CliOutput,
+) -> Result<ExitCode, Failure> {
+    let file = policy.file.clone();
+    let is_policy =
+        !AgentFile::is_config_file(&file) && matches!(check_file(&file), Ok(ValidatedFile::Policy(_)));
+    let has_warnings =
+        if is_policy { series::run(policy, output).await? } else { check_offline(&file, output)? };
+    exit_code(&file, has_warnings && strict)
+}
+
+/// Prints the result, and returns whether it has warnings.
+fn check_offline(file: &Path, output: CliOutput) -> Result<bool, Failure> {
+    let report =
+        if AgentFile::is_config_file(file) { check_agent_config(file)? } else { check_config_file(file)? };
+    output.event(&report)?;
+    Ok(!report.warnings.is_empty())
+}
+
+fn exit_code(file: &Path, fails_strictly: bool) -> Result<ExitCode, Failure> {
+    if fails_strictly {
+        let error = anyhow::anyhow!("{} has warnings, which --strict treats as errors", file.display());
+        return Err(Failure::config_error(error));
     }
     Ok(ExitCode::Done)
 }

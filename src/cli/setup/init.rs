@@ -10,7 +10,7 @@ use std::{
     path::PathBuf,
 };
 
-use crate::{ExitCode, Failure, output::CliOutput};
+use crate::{ExitCode, Failure, common::runtime::run_async, output::CliOutput, team};
 use quorate_config::{
     PolicyFile, ReplaySpeed,
     bootstrap::{
@@ -24,28 +24,30 @@ use quorate_types::Digest;
 
 const EXAMPLES: &str = "\
 Examples:
+  quorate init --engine airflow --url https://airflow.example --user quorate --password-file password
+      one team on one machine; docs/one-team.md is the guide
   quorate init --dir cluster --policy examples/policies/airflow.toml
   quorate init --dir cluster --policy policy.toml \\
       --replica 10.0.0.1:7100=10.0.0.1:8100 --replica 10.0.0.2:7100=10.0.0.2:8100 \\
       --replica 10.0.0.3:7100=10.0.0.3:8100 --replica 10.0.0.4:7100=10.0.0.4:8100
 
-Give each owner its replica's directory from DIR/replicas, and give every agent DIR/root.json. The owners' keys in \
+With --policy, give each owner its replica's directory from DIR/replicas, and give every agent DIR/root.json. The owners' keys in \
 DIR/owners sign the next root, so keep them offline.";
 
-/// Create a cluster: keys, a signed root, a genesis file and replica directories
+/// Create one team's deployment, or the files of a larger cluster
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct InitArgs {
-    /// The output directory
-    #[arg(long, value_name = "DIR")]
-    dir: PathBuf,
+    /// The output directory [default with --engine: $QUORATE_DIR, or else the one that `quorate up` uses]
+    #[arg(long, value_name = "DIR", required_unless_present = "engine")]
+    dir: Option<PathBuf>,
     /// Policy file with timing settings, targets and policies; `quorate config example` prints one
-    #[arg(long, value_name = "FILE")]
-    policy: PathBuf,
+    #[arg(long, value_name = "FILE", required_unless_present = "engine", conflicts_with_all = ["url", "kubeconfig"])]
+    policy: Option<PathBuf>,
     /// Number of replicas, all on this machine
     #[arg(long, value_name = "COUNT", default_value_t = 4, conflicts_with = "replica")]
     replicas: u16,
-    /// First port for the replicas on this machine; each replica uses two ports
+    /// First port for the replicas on this machine; each replica uses two ports, and a team three
     #[arg(long, value_name = "PORT", default_value_t = 7100, conflicts_with = "replica")]
     base_port: u16,
     /// A replica's peer address and HTTP API address, each as HOST:PORT; repeat for each replica. With a DNS
@@ -55,6 +57,8 @@ pub struct InitArgs {
     /// Generate one agent key for all targets, DIR/agent/agent.key, instead of one per target
     #[arg(long)]
     one_agent: bool,
+    #[command(flatten)]
+    team: team::init::TeamFlags,
 }
 
 fn parse_replica_addresses(text: &str) -> Result<(String, SocketAddr), String> {
@@ -85,7 +89,17 @@ pub(super) fn bind_address(address: &str) -> SocketAddr {
 
 /// Creates the cluster's files.
 pub fn run(arguments: &InitArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let policies = PolicyFile::read(&arguments.policy).map_err(Failure::config_error)?;
+    if let Some(starter) = arguments.team.engine {
+        return run_async(team::init::run(
+            starter,
+            &arguments.team,
+            (arguments.dir.as_deref(), arguments.base_port),
+            output,
+        ));
+    }
+    let (directory, policy) =
+        arguments.dir.clone().zip(arguments.policy.as_ref()).expect("the parser requires both");
+    let policies = PolicyFile::read(policy).map_err(Failure::config_error)?;
     check_parameters(policies.parameters()).map_err(bootstrap_failure)?;
     let addresses = if arguments.replica.is_empty() {
         let local = local_addresses(arguments.replicas, arguments.base_port).ok_or_else(|| {
@@ -104,7 +118,7 @@ pub fn run(arguments: &InitArgs, output: CliOutput) -> Result<ExitCode, Failure>
         )));
     }
     let bootstrap = BootstrapConfig {
-        folder: arguments.dir.clone(),
+        folder: directory,
         policies,
         speed: ReplaySpeed::REAL_TIME,
         replicas: addresses

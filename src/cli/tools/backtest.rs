@@ -49,8 +49,10 @@ use quorate_types::{Digest, Millis, TargetId, UnixMillis};
 
 const EXAMPLES: &str = "\
 Examples:
+  quorate backtest --prometheus http://localhost:9090
+      show what your team's policies would have done last week
   quorate backtest --policy POLICY.toml --prometheus http://localhost:9090 --since '7d ago'
-      show what the policies would have done last week; needs no cluster
+      the same for any file; needs no cluster
   quorate backtest --policy POLICY.toml --prometheus http://localhost:9090 \\
       --map 'pool.depth=depth{env=\"prod\"}' --map-label pool_name=pool
       the same, where Prometheus has other names than the policies
@@ -75,9 +77,9 @@ const DEFAULT_MAX_TIME: Millis = Millis::from_secs(24 * 3600);
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, group = clap::ArgGroup::new("input").required(true).args(["plant", "prometheus", "history"]))]
 pub struct BacktestArgs {
-    /// The policy file
-    #[arg(long, value_name = "FILE")]
-    policy: PathBuf,
+    /// The policy file [default with --prometheus or --history: the team's]
+    #[arg(long, value_name = "FILE", required_unless_present_any = RECORDED)]
+    policy: Option<PathBuf>,
     /// The simulated system (plant): a command that implements the plant protocol, or the built-in `queue`
     #[arg(long, value_name = "COMMAND", conflicts_with_all = ["since", "until", "compare_with", "limit", "map", "map_label", "prometheus_headers", "prometheus_ca"])]
     plant: Option<String>,
@@ -107,6 +109,10 @@ pub struct BacktestArgs {
 }
 
 impl BacktestArgs {
+    fn policy_file(&self) -> &std::path::Path {
+        self.policy.as_deref().expect("with --plant, the parser requires --policy")
+    }
+
     fn start_time(&self, of_trace: Option<UnixMillis>) -> UnixMillis {
         self.start.as_ref().map(|start| start.at).or(of_trace).unwrap_or(quorate_backtest::DEFAULT_START)
     }
@@ -173,9 +179,9 @@ fn parse_job_time(text: &str) -> anyhow::Result<JobTime> {
 pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let Some(plant) = &arguments.plant else {
         let report = arguments.report.as_deref();
-        return run_async(recorded::run(&arguments.policy, &arguments.recorded, report, output));
+        return run_async(recorded::run(arguments.policy.as_deref(), &arguments.recorded, report, output));
     };
-    let file = PolicyFile::read(&arguments.policy).map_err(Failure::config_error)?;
+    let file = PolicyFile::read(arguments.policy_file()).map_err(Failure::config_error)?;
     file.policy_notes().chain(file.conflict_warnings()).try_for_each(|note| output.human_line(note))?;
     let genesis = recorded::complete_genesis(&file, Rules::NEWEST)?;
     let settings = BacktestSettings {
@@ -243,7 +249,7 @@ fn run_and_print(
     let end = BacktestEndRecord::new(start, &finished, &observer, genesis);
     let written = charts.map(|(path, charts)| {
         let summary = maud::html! { "The times are those of the simulation." pre { (end) } };
-        report::write_charts(path, &arguments.policy, &charts, &summary)
+        report::write_charts(path, arguments.policy_file(), &charts, &summary)
     });
     output.event(&end)?;
     if let BacktestEndReason::Failed(failure) = finished.ended {

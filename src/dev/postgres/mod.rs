@@ -1,7 +1,7 @@
-//! A private Postgres server for `quorate dev` and for tests. It runs the installed binaries on a dedicated
+//! A private Postgres server for `quorate dev`, `quorate up` and tests. It runs the installed binaries on a dedicated
 //! directory and listens only on a Unix socket.
 //!
-//! Production replicas do not use it. They are given a database URL. Invariant: the server stops whenever the
+//! Invariant: the server stops whenever the
 //! process that started it exits, even after a crash. A helper process holds one end of a pipe. When this
 //! process closes the other end, by calling [`PrivatePostgres::stop`], by dropping the server or by dying,
 //! the helper shuts the server down.
@@ -17,4 +17,5 @@ mod server;
 mod user;
 
 pub use error::{EnsureDatabaseError, PostgresError};
+pub use programs::program_path;
 pub use server::PrivatePostgres;

@@ -33,6 +33,14 @@ impl PostgresBinaries {
     }
 }
 
+/// Returns a client program of the installed server, or else its bare name, which is looked up in `PATH`.
+#[doc(hidden)]
+#[must_use]
+pub fn program_path(name: &str) -> PathBuf {
+    let beside_server = PostgresBinaries::find().ok().map(|binaries| binaries.program(name));
+    beside_server.filter(|path| path.is_file()).unwrap_or_else(|| name.into())
+}
+
 fn directory_from_pg_config() -> Option<PathBuf> {
     let output = Command::new("pg_config").arg("--bindir").stdin(Stdio::null()).output().ok()?;
     let directory = String::from_utf8(output.stdout).ok()?;

@@ -147,6 +147,20 @@ impl Membership {
         closing.ok_or_else(|| cannot("its journal was lost, so it has no record of what it signed"))
     }
 
+    /// Opens the newest journal, and returns whether an epoch could continue from its state. It signs nothing.
+    #[doc(hidden)]
+    pub fn has_recoverable_state(&mut self) -> Result<bool, ReplicaError> {
+        let entered = self.open_newest_epoch(None, &mut None)?;
+        Ok(entered.is_some_and(|entered| entered.opened.committed_height() > Height::ZERO))
+    }
+
+    /// Ends the epoch that this replica has closed with a signed recovery root, and creates the next one's journal.
+    #[doc(hidden)]
+    pub fn enter_recovery_epoch(&mut self, root: &[u8]) -> Result<(), ReplicaError> {
+        self.epochs.record_own_ending(&EpochEndProof::Lost { next: root.to_vec() })?;
+        self.open_newest_epoch(Some(self.epochs.chain.epoch()), &mut None).map(drop)
+    }
+
     /// Enters the newest epoch recorded in this replica's journals. Creates the epoch's journal if this is
     /// the first start in it. `ended` is the final state of the epoch that has just run.
     pub(crate) async fn enter_epoch(

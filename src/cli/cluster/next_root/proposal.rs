@@ -75,11 +75,20 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> 
             })
             .into_iter()
             .chain(signature_threshold_warning(root.root(), &next))
+            .chain(second_operator_warning(root.root(), &next))
             .chain(lost_replicas_warning(&draft.replicas_still_open(&root, &next), &next))
             .collect(),
         ..RootProposal::new(file, root.root(), &addresses, rules, &next)
     })?;
     Ok(ExitCode::Done)
+}
+
+fn second_operator_warning(before: &Root, next: &Root) -> Option<String> {
+    (before.operators.len() == 1 && next.operators.len() > 1).then(|| {
+        "a cluster with one operator needs no approvals for proposals; once this root is in force, set `approvals = 1` under \
+         [proposals] in the policy file, and run `quorate policy apply`"
+            .to_owned()
+    })
 }
 
 /// Returns a warning if a recovery root keeps replicas that have not closed the epoch, which are usually the

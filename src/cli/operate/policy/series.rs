@@ -11,7 +11,7 @@ use std::{
     path::PathBuf,
 };
 
-use crate::{ExitCode, Failure, common::connection::AccessFlags, output::CliOutput};
+use crate::{Failure, common::connection::AccessFlags, output::CliOutput};
 use quorate_analyze::series::DetectionMethod;
 use quorate_api::{SeriesList, ServedHistogram, ServedSeries};
 use quorate_client::served_genesis;
@@ -44,9 +44,10 @@ const PERIODS_LISTED: usize = 3;
 /// Check a policy file
 
 #[derive(Debug, clap::Args)]
-pub(super) struct PolicyCheckArgs {
-    /// The policy file
-    file: PathBuf,
+pub(crate) struct PolicyCheckArgs {
+    /// The file [default: the team's policy file]
+    #[arg(env = crate::common::profile::POLICY_VARIABLE, hide_env = true)]
+    pub(crate) file: PathBuf,
     /// A replica's address; each policy instance is listed with the series that it matches there [default:
     /// the first replica of the profile or QUORATE_REPLICAS that responds; if none responds, a warning is printed]
     #[arg(long, value_name = "URL")]
@@ -59,11 +60,11 @@ pub(super) struct PolicyCheckArgs {
     access: AccessFlags,
 }
 
-/// Checks the policy file and prints the result.
+/// Checks the policy file and prints the result. Returns whether it has warnings.
 ///
 /// # Errors
 /// Returns [`Failure`] with code 78 if the file is invalid, and 1 if the replica does not respond.
-pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result<bool, Failure> {
     let file = PolicyFile::read(&arguments.file).map_err(Failure::config_error)?;
     let mut series = None;
     let mut warnings = Vec::new();
@@ -103,7 +104,7 @@ pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
     let under_rules = warnings_under_rules(genesis);
     let mut notes = file.advisory_notes();
     notes.retain(|note| !under_rules.contains(note));
-    output.event(&PolicyCheckReport {
+    let report = PolicyCheckReport {
         file: arguments.file.display().to_string(),
         policies: genesis.declarations().count(),
         series,
@@ -125,8 +126,9 @@ pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
             warnings,
         ]
         .concat(),
-    })?;
-    Ok(ExitCode::Done)
+    };
+    output.event(&report)?;
+    Ok(!report.warnings.is_empty())
 }
 
 /// Fetches a replica's series, and its policies if needed. If the replicas come from `QUORATE_REPLICAS`, a

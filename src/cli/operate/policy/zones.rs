@@ -2,11 +2,11 @@
 
 use anyhow::{Context as _, anyhow};
 use jiff::{Span, Timestamp, civil::Date, tz::TimeZone};
-use std::{fs, path::PathBuf};
+use std::path::PathBuf;
 
-use crate::{ExitCode, Failure, output::CliOutput};
+use crate::{ExitCode, Failure, common::files::rewrite_file, output::CliOutput};
 use quorate_config::{PolicyFile, time_zones::write_time_zones};
-use quorate_runtime::{clock::wall_clock, config_file::ConfigText, durable::replace_file, text_file};
+use quorate_runtime::{clock::wall_clock, config_file::ConfigText, text_file};
 use quorate_types::UnixMillis;
 
 /// The default and the largest number of years for which offsets are written. Governments change the rules often.
@@ -45,11 +45,7 @@ pub(super) fn run(
     );
     let (text, zones) = written.map_err(Failure::config_error)?;
     PolicyFile::parse(&file, &text).map_err(Failure::config_error)?;
-    let replaced = fs::canonicalize(path).and_then(|path| {
-        let permissions = fs::metadata(&path)?.permissions();
-        replace_file(&path, text.as_bytes()).and_then(|()| fs::set_permissions(&path, permissions))
-    });
-    replaced.with_context(|| format!("cannot write {file}")).map_err(Failure::operation_error)?;
+    rewrite_file(path, &text)?;
     if zones.is_empty() {
         output.human_line(format_args!("{file} has no calendar outside UTC, so it needs no offsets"))?;
     } else {

@@ -32,6 +32,7 @@ use quorate_documents::{genesis::Genesis, rules::Rules};
 use quorate_explain::text::format_date;
 use quorate_knowledge::fold::preview_members;
 use quorate_runtime::clock::wall_clock;
+use quorate_team::{TeamDirectory, list_members, prometheus_names};
 use quorate_types::{Millis, UnixMillis};
 
 /// The value of `--compare-with` that selects the policies in force.
@@ -90,11 +91,15 @@ fn parse_pair(text: &str) -> anyhow::Result<(String, String)> {
 }
 
 pub(super) async fn run(
-    path: &Path,
+    path: Option<&Path>,
     flags: &MetricsReplayFlags,
     report_path: Option<&Path>,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
+    let team = path.is_none().then(|| TeamDirectory::find(None)).transpose();
+    let team = team.map_err(|error| Failure::from(error).with_hint("or name a policy file with --policy"))?;
+    let own = team.as_ref().map(TeamDirectory::policy).unwrap_or_default();
+    let path = path.unwrap_or(&own);
     let requested = requested_period(flags, output)?;
     let file = PolicyFile::read(path).map_err(Failure::config_error)?;
     let other = flags.compare_with.as_deref().filter(|path| *path != Path::new(CLUSTER));
@@ -108,7 +113,15 @@ pub(super) async fn run(
     };
     let baseline = other_file.map(|file| build_genesis(&file, in_force.as_ref())).transpose()?;
     let baseline = baseline.or_else(|| in_force.clone());
-    let file = build_genesis(&file, in_force.as_ref())?;
+    let mut file = build_genesis(&file, in_force.as_ref())?;
+    let mut names = NameMapping { metrics: flags.map.clone(), labels: flags.map_label.clone() };
+    if let Some(team) = team.as_ref().filter(|_| !flags.history) {
+        file = list_members(team, &file).await?;
+        let is_mapped = |metric: &str| {
+            flags.map.iter().any(|(own, _)| metric == own || metric.ends_with(&format!(":{own}")))
+        };
+        names.metrics.extend(prometheus_names(&file).into_iter().filter(|(metric, _)| !is_mapped(metric)));
+    }
     let requested_start = requested.start;
     let mut replays = Replays::new(file, baseline, requested, |line| print_error(format_args!("... {line}")));
     replays.charts = report_path.map(|_| BacktestCharts::new(&replays.file));
@@ -119,7 +132,7 @@ pub(super) async fn run(
         ));
     }
     let input = if let Some(url) = &flags.prometheus {
-        replay_prometheus(url, flags, &mut replays).await.map_err(prometheus_failure)?
+        replay_prometheus(url, flags, &names, &mut replays).await.map_err(prometheus_failure)?
     } else {
         let in_force = in_force.expect("without --prometheus, the parser requires --history");
         replay_history(flags, &in_force, &mut replays).await?
@@ -136,17 +149,21 @@ pub(super) async fn run(
     }
     let baseline = other.map_or("the policies in force".to_owned(), |path| path.display().to_string());
     report::print(&replays, outcomes, &input, &baseline, flags.limit, output)?;
+    team.map_or(Ok(()), |_| {
+        output.human_line("  next: `quorate up`, and then `quorate policy enable NAME`")
+    })?;
     Ok(ExitCode::Done)
 }
 
 async fn replay_prometheus(
     url: &str,
     flags: &MetricsReplayFlags,
+    names: &NameMapping,
     replays: &mut Replays,
 ) -> Result<String, PrometheusError> {
     let reader =
         PrometheusReader::new(url, flags.prometheus_ca.as_deref(), flags.prometheus_headers.as_deref())?;
-    reader.replay(&NameMapping { metrics: flags.map.clone(), labels: flags.map_label.clone() }, replays).await
+    reader.replay(names, replays).await
 }
 
 fn prometheus_failure(error: PrometheusError) -> Failure {

@@ -1,0 +1,160 @@
+//! `quorate backup` and `quorate restore`.
+
+use serde::Serialize;
+use std::{fmt, path::PathBuf};
+
+use super::{DirectoryFlag, init::print_how_to_select};
+use crate::{ExitCode, Failure, output::CliOutput};
+use quorate_config::ReplicaFlags;
+use quorate_explain::text::format_date;
+use quorate_team::{RestoreSettings, TeamDirectory, back_up, restore};
+use quorate_types::{Epoch, UnixMillis};
+
+const BACKUP_EXAMPLES: &str = "\
+Examples:
+  quorate backup /mnt/backups/quorate.tar
+      a team's directory, with its database
+  quorate backup r0.tar --config replica.toml
+      any other replica
+
+The replica can keep running. The archive holds secret keys and passwords, and is not encrypted.
+
+Exit codes: 0 written, 1 failed, 2 usage, 4 the file exists.";
+
+const RESTORE_EXAMPLES: &str = "\
+Examples:
+  quorate restore /mnt/backups/quorate.tar
+  quorate restore quorate.tar --after agent/roots.json
+      if an agent has survived, check the backup against the roots that it has seen
+
+Restore only a replica that is gone for good. It continues in a new epoch, in which every target is stopped. \
+A member of a larger committee needs a new key instead. docs/recovery.md explains both.
+
+Exit codes: 0 restored, 1 failed, 2 usage, 4 refused, and nothing was changed.";
+
+/// Write a replica, its keys and its database to one archive
+#[derive(Debug, clap::Args)]
+#[command(after_help = BACKUP_EXAMPLES)]
+pub(crate) struct BackupArgs {
+    /// The new archive, a tar file
+    file: PathBuf,
+    #[command(flatten)]
+    directory: DirectoryFlag,
+    /// Back up the replica with this configuration file, instead of a team's directory
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// That replica's data directory, if its file has none
+    #[arg(long, value_name = "DIR", requires = "config")]
+    data_dir: Option<PathBuf>,
+    /// That replica's secret key, if its file names none
+    #[arg(long, value_name = "FILE", requires = "config")]
+    key_file: Option<PathBuf>,
+}
+
+/// Bring a cluster's only replica back from an archive
+#[derive(Debug, clap::Args)]
+#[command(after_help = RESTORE_EXAMPLES)]
+pub(crate) struct RestoreArgs {
+    /// The archive
+    file: PathBuf,
+    #[command(flatten)]
+    directory: DirectoryFlag,
+    /// The owner's key, which signs the new epoch; repeat for each owner [default: the one in the archive]
+    #[arg(long, value_name = "KEY")]
+    owner_key: Vec<PathBuf>,
+    /// A root that may be newer than the archive, or an agent's roots.json; may be repeated
+    #[arg(long, value_name = "FILE")]
+    after: Vec<PathBuf>,
+    /// File with the URL of an empty Postgres database [default: as in the archive]
+    #[arg(long, value_name = "FILE")]
+    database_url_file: Option<PathBuf>,
+}
+
+pub(crate) async fn run_backup(arguments: BackupArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    let BackupArgs { file, directory, config, data_dir, key_file } = arguments;
+    let flags = ReplicaFlags { config, data_dir, key_file, ..ReplicaFlags::default() };
+    output.human_line("copying the database and the journal")?;
+    let backup = back_up(&file, directory.dir.as_deref(), flags).await?;
+    output.event(&BackupWritten { file, at_ms: backup.at, has_database: backup.has_database })?;
+    if backup.replicas > 1 {
+        output.warn("this replica is one of several, so after a loss it needs a new key; the archive only keeps its history")?;
+    }
+    Ok(ExitCode::Done)
+}
+
+pub(crate) async fn run_restore(arguments: RestoreArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    let RestoreArgs { file, directory, owner_key, after, database_url_file } = arguments;
+    let directory = TeamDirectory::locate(directory.dir.as_deref());
+    output.human_line("checking the archive, and loading its database")?;
+    let settings = RestoreSettings { archive: file, owner_keys: owner_key, after, database_url_file };
+    let restored = restore(&directory, &settings).await?;
+    let is_team = directory.profile().exists();
+    let event = ReplicaRestored {
+        directory: directory.path().to_owned(),
+        backup_at_ms: restored.backup_time,
+        epoch: restored.epoch,
+        is_team,
+    };
+    output.event(&event)?;
+    if is_team {
+        print_how_to_select(&directory, output)?;
+    }
+    output.warn(
+        "every stop, suspension, revocation and change of policies or members after the backup is gone; repeat them before \
+         you resume. If other replicas have joined since then, delete this directory and replace the key instead",
+    )?;
+    match restored.record {
+        Ok(file) => output.human_line(format_args!("keep {} with the archive, in case you restore it again", file.display()))?,
+        Err(error) => output.warn(format_args!(
+            "cannot record the new root beside the archive ({error}); to restore it again, pass root-{}.json as --after",
+            restored.epoch
+        ))?,
+    }
+    Ok(ExitCode::Done)
+}
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "backup_written")]
+struct BackupWritten {
+    file: PathBuf,
+    at_ms: UnixMillis,
+    has_database: bool,
+}
+
+impl fmt::Display for BackupWritten {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let database = if self.has_database { "with its database" } else { "which has no database" };
+        writeln!(
+            f,
+            "wrote {}: the replica as of {}, {database}",
+            self.file.display(),
+            format_date(self.at_ms)
+        )?;
+        writeln!(f, "It holds secret keys and passwords, so only you can read it.")?;
+        write!(f, "  next: encrypt it, and copy it to another machine")
+    }
+}
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "restored")]
+struct ReplicaRestored {
+    directory: PathBuf,
+    backup_at_ms: UnixMillis,
+    epoch: Epoch,
+    #[serde(skip)]
+    is_team: bool,
+}
+
+impl fmt::Display for ReplicaRestored {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { directory, backup_at_ms, epoch, is_team } = self;
+        let directory = directory.display();
+        writeln!(f, "restored the backup of {} to {directory}", format_date(*backup_at_ms))?;
+        writeln!(f, "It continues in epoch {epoch}, in which every target is stopped.")?;
+        let start = if *is_team { "up".to_owned() } else { format!("run --config {directory}/replica.toml") };
+        write!(
+            f,
+            "  next: `quorate {start}`, check the targets in the engine, and then `quorate resume --all`"
+        )
+    }
+}

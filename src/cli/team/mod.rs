@@ -1,0 +1,50 @@
+//! The commands for one team's directory: `init --engine`, `up`, `backup` and `restore`.
+
+pub(crate) mod backup;
+pub(crate) mod init;
+pub(crate) mod up;
+
+use std::path::PathBuf;
+
+use crate::{ExitCode, Failure};
+use quorate_team::TeamError;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct DirectoryFlag {
+    /// The team's directory [default: ~/.local/share/quorate, or /var/lib/quorate/team for root and the package's user]
+    #[arg(long, env = quorate_team::DIRECTORY_VARIABLE, value_name = "DIR")]
+    dir: Option<PathBuf>,
+}
+
+impl From<TeamError> for Failure {
+    fn from(error: TeamError) -> Self {
+        let code = match &error {
+            TeamError::Missing(_) | TeamError::ArchiveInside(_) | TeamError::NoOwnerKey => ExitCode::Usage,
+            TeamError::Config(_) | TeamError::Secret(_) | TeamError::DatabaseUrl(_) | TeamError::Draft(_) => {
+                ExitCode::Configuration
+            }
+            TeamError::Exited { status, .. } if status.code() == Some(ExitCode::Configuration as i32) => {
+                ExitCode::Configuration
+            }
+            TeamError::Exists(_)
+            | TeamError::InUse(_)
+            | TeamError::Damaged { .. }
+            | TeamError::CommitteeMember(_)
+            | TeamError::OlderThanRoot(_)
+            | TeamError::DatabaseInUse
+            | TeamError::Signer(_)
+            | TeamError::Root(_) => ExitCode::Refused,
+            TeamError::NoState
+            | TeamError::Database(_)
+            | TeamError::Exited { .. }
+            | TeamError::Io { .. }
+            | TeamError::Engine(_)
+            | TeamError::Key(_)
+            | TeamError::Client(_)
+            | TeamError::Replica(_)
+            | TeamError::Postgres(_)
+            | TeamError::CreateDatabase(_) => ExitCode::Failed,
+        };
+        Self::new(code, error)
+    }
+}

@@ -1,0 +1,105 @@
+//! `quorate up`: runs a team's replica, agent, database and console until shutdown is requested.
+
+use std::{
+    io::{self, IsTerminal as _},
+    time::Duration,
+};
+
+use super::DirectoryFlag;
+use crate::{
+    ClientFlags, ExitCode, Failure,
+    operate::console,
+    output::{CliOutput, OutputFormat, Printed},
+};
+use quorate_client::{ClusterAccess, profile::Profile};
+use quorate_runtime::{
+    durable::replace_private_file,
+    lifecycle::{notify_ready, wait_for_shutdown_request},
+    telemetry,
+};
+use quorate_team::{Supervisor, TeamDirectory, poll_metrics};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate up
+  quorate up --console-port 7103
+      keep the console's port, for an SSH tunnel
+
+It restarts a part that exits. The console's address, with its secret, is in the directory's console.url.
+
+Exit codes: 0 shut down on request, 1 the replica keeps failing, 2 there is no directory, 4 it is already running, 78 a \
+file is invalid.";
+
+/// The delay between attempts to reach a replica that is still starting.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Run one team's replica, agent, database and console
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct UpArgs {
+    #[command(flatten)]
+    directory: DirectoryFlag,
+    /// The console's port on 127.0.0.1 [default: one that the system picks]
+    #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
+    console_port: u16,
+    /// Send the metrics of Prefect or Dagster to this relay, once there are several replicas [default: the replica]
+    #[arg(long, env = "QUORATE_METRICS_TO", value_name = "URL")]
+    metrics_to: Option<String>,
+    #[command(flatten)]
+    client: ClientFlags,
+}
+
+pub(crate) async fn run(arguments: UpArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    let directory = TeamDirectory::find(arguments.directory.dir.as_deref())?;
+    let telemetry =
+        telemetry::init(&telemetry::TelemetryConfig::default()).map_err(Failure::operation_error)?;
+    let config = directory.replica_config()?;
+    let scheme = if config.entrance.tls.is_some() { "https" } else { "http" };
+    let metrics_url = arguments.metrics_to.unwrap_or_else(|| format!("{scheme}://{}", config.http));
+    let polling = poll_metrics(&directory, arguments.client.client(&[])?.direct(), &metrics_url)?;
+    let shutdown = tokio::spawn(wait_for_shutdown_request());
+    let format = if output.format() == OutputFormat::Jsonl { "jsonl" } else { "human" };
+    let mut supervisor = Supervisor::new(directory.clone(), format).await?;
+    notify_ready();
+    let console = async {
+        let started = start_console(&directory, arguments.console_port, output).await;
+        started
+            .inspect_err(|failure| drop(output.warn(format_args!("the console is not available: {failure}"))))
+    };
+    let ended = tokio::select! {
+        Err(error) = supervisor.run() => Err(error.into()),
+        // Polling never ends, so the console lives until the shutdown.
+        _ = async { tokio::join!(console, polling) } => Ok(ExitCode::Done),
+        _ = shutdown => Ok(ExitCode::Done),
+    };
+    supervisor.stop().await?;
+    telemetry.shutdown().await;
+    ended
+}
+
+/// Serves the console once the replica answers.
+async fn start_console(
+    directory: &TeamDirectory,
+    port: u16,
+    output: CliOutput,
+) -> Result<quorate_console::RunningConsole, Failure> {
+    let operator_key =
+        Profile::read(&directory.profile())?.operator_key.map(|key| directory.path().join(key));
+    let access = ClusterAccess { root: Some(directory.profile()), operator_key, ..ClusterAccess::default() };
+    while access.connect_to_one().await?.fetch_policies().await.is_err() {
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    let console = console::start(access, port, false, output).await?;
+    let file = directory.console_url();
+    replace_private_file(&file, format!("{}\n", console.url).as_bytes()).map_err(Failure::operation_error)?;
+    // The address lets its reader sign, so it is kept out of a service's log.
+    if io::stdout().is_terminal() {
+        output.event(&Printed(&console))?;
+    } else {
+        output.human_line(format_args!("the console's address is in {}", file.display()))?;
+    }
+    output.human_line(
+        "  next: `quorate why POLICY` shows what a policy sees, and `quorate policy enable POLICY` lets it act",
+    )?;
+    Ok(console)
+}

@@ -1,0 +1,176 @@
+//! Copies a replica, which may be running, into one archive.
+//!
+//! The copy of the journal is like one that a crash has left. Invariant: the database is copied before the journal, and the
+//! agent's state after it, because the database must not be ahead of the journal, nor the journal ahead of the agent.
+
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+};
+use toml::{Table, toml};
+
+use crate::{
+    TeamDirectory, TeamError,
+    archive::{list_files, pack},
+    database,
+    directory::{
+        CONSOLE_URL, DATABASE_URL, LOCK, POSTGRES, POSTGRES_URL, REPLICA_CONFIG, REPLICA_DATA, Staging,
+        create_private,
+    },
+    error::at,
+};
+use quorate_config::{ReplicaConfig, ReplicaFlags};
+use quorate_replica::Membership;
+use quorate_runtime::{clock::wall_clock, config_file::ConfigText, text_file};
+use quorate_types::UnixMillis;
+
+pub(crate) const DUMP: &str = "database.dump";
+/// A copy is unusable if the replica deletes a segment or ends its epoch just then.
+const COPY_ATTEMPTS: u32 = 5;
+
+#[derive(Debug)]
+pub struct Backup {
+    pub at: UnixMillis,
+    pub has_database: bool,
+    pub replicas: usize,
+}
+
+/// Backs up the replica that `flags` describe, or else a whole team's directory.
+pub async fn back_up(
+    archive: &Path,
+    directory: Option<&Path>,
+    mut flags: ReplicaFlags,
+) -> Result<Backup, TeamError> {
+    let archive = std::path::absolute(archive).map_err(at(archive))?;
+    let team = flags.config.is_none().then(|| TeamDirectory::find(directory)).transpose()?;
+    if archive.exists() {
+        return Err(TeamError::Exists(archive));
+    }
+    if let Some(team) = &team {
+        flags.config = Some(team.join(REPLICA_CONFIG));
+        let resolved = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        if resolved(&archive.with_file_name("")).starts_with(resolved(team.path())) {
+            return Err(TeamError::ArchiveInside(team.path().to_owned()));
+        }
+    }
+    let config_file = flags.config.clone().unwrap_or_default();
+    let config = ReplicaConfig::resolve(flags)?;
+    if !config.data_dir.exists() {
+        return Err(TeamError::NoState);
+    }
+    let staging = Staging::beside(&archive)?;
+    let copy = &staging.directory;
+    let has_database = dump_database(&config, team.as_ref(), &copy.join(DUMP)).await?;
+    copy_identity(&config, &config_file, copy)?;
+    let mut attempts = 1..=COPY_ATTEMPTS;
+    let (time, replicas) = loop {
+        let time = wall_clock();
+        match copy_journals(&config.data_dir, copy) {
+            Ok(replicas) => break (time, replicas),
+            Err(error) if attempts.next().is_none() => return Err(error),
+            Err(_) => {}
+        }
+    };
+    if let Some(team) = &team {
+        let is_wanted = |name: &str| {
+            ![POSTGRES, POSTGRES_URL, CONSOLE_URL, LOCK].contains(&name) && !copy.join(name).exists()
+        };
+        copy_files(team.path(), &is_wanted, copy.path()).map_err(at(team.path()))?;
+    }
+    let packed = copy.join("archive.partial");
+    pack(copy.path(), time, &packed).map_err(at(&archive))?;
+    staging.publish(&packed)?;
+    Ok(Backup { at: time, has_database, replicas })
+}
+
+/// Returns whether the replica has a database.
+async fn dump_database(
+    config: &ReplicaConfig,
+    team: Option<&TeamDirectory>,
+    dump: &Path,
+) -> Result<bool, TeamError> {
+    match (&config.database, team) {
+        (Some(url), _) => database::dump(url.reveal(), dump).await?,
+        (None, None) => return Ok(false),
+        (None, Some(team)) => {
+            if let Some(_lock) = team.try_lock()? {
+                let (server, url) = database::start_private(team).await?;
+                database::dump(&url, dump).await?;
+                server.stop().await?;
+            } else {
+                let path = team.join(POSTGRES_URL);
+                database::dump(&fs::read_to_string(&path).map_err(at(&path))?, dump).await?;
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// Copies the replica's key and configuration, wherever they are, to their places in a team's directory.
+fn copy_identity(config: &ReplicaConfig, config_file: &Path, copy: &TeamDirectory) -> Result<(), TeamError> {
+    let text = text_file::read(config_file).map_err(at(config_file))?;
+    let mut keys: Table = ConfigText { file: &config_file.display().to_string(), text: &text }.parse()?;
+    keys.extend(toml! { data_dir = REPLICA_DATA });
+    for (key, name, file) in [
+        ("key_file", "replica.key", Some(&config.key_file)),
+        ("root_file", "root.json", Some(&config.root_file)),
+        ("genesis_file", "genesis.toml", Some(&config.genesis_file)),
+        ("next_root_file", "next-root.json", config.next_root_file.as_ref()),
+    ] {
+        let Some(file) = file else { continue };
+        copy.write(name, fs::read(file).map_err(at(file))?)?;
+        keys.insert(key.to_owned(), name.into());
+    }
+    if let Some(url) = &config.database {
+        copy.write(DATABASE_URL, url.reveal())?;
+        keys.remove("database_url");
+        keys.insert("database_url_file".to_owned(), DATABASE_URL.into());
+    }
+    copy.write(REPLICA_CONFIG, keys.to_string())
+}
+
+/// Copies the journals, and checks that the copy opens. Returns the size of the committee.
+fn copy_journals(data_dir: &Path, copy: &TeamDirectory) -> Result<usize, TeamError> {
+    let copied = copy.join(REPLICA_DATA);
+    // It exists only after a failed attempt.
+    drop(fs::remove_dir_all(&copied));
+    let is_wanted =
+        |name: &str| name == "started" || name.starts_with("journal") || name.starts_with("ended-");
+    copy_files(data_dir, &is_wanted, &copied).map_err(at(data_dir))?;
+    let mut member = read_membership(copy)?;
+    if !member.has_recoverable_state()? {
+        return Err(TeamError::NoState);
+    }
+    Ok(member.root.committee().size().replicas())
+}
+
+/// Reads the replica of a copy, whose configuration may name further files that are not there.
+pub(crate) fn read_membership(copy: &TeamDirectory) -> Result<Membership, TeamError> {
+    let file = |name| Some(copy.join(name));
+    let unused = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
+    let flags = ReplicaFlags {
+        data_dir: file(REPLICA_DATA),
+        key_file: file("replica.key"),
+        root_file: file("root.json"),
+        genesis_file: file("genesis.toml"),
+        listen: Some(unused),
+        http: Some(unused),
+        peers: vec![unused.to_string()],
+        ..ReplicaFlags::default()
+    };
+    Ok(Membership::read(&ReplicaConfig::resolve(flags)?)?)
+}
+
+fn copy_files(from: &Path, is_wanted: &dyn Fn(&str) -> bool, to: &Path) -> io::Result<()> {
+    let names: Vec<PathBuf> = list_files(from, is_wanted)?;
+    for name in names {
+        match File::open(from.join(&name)) {
+            Ok(mut file) => drop(io::copy(&mut file, &mut create_private(&to.join(name))?)?),
+            // It was a temporary file or an old segment.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}

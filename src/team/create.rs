@@ -1,0 +1,240 @@
+//! Creates a team's directory: its keys, its signed root, the starter policy, and the files of its replica and its agent.
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use std::{
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+};
+use toml::{Table, toml};
+
+use crate::{
+    Starter, TeamDirectory, TeamError, database,
+    directory::{AGENT_CONFIG, DATABASE_URL, OWNER_KEY, REPLICA_CONFIG, REPLICA_DATA, Staging},
+    error::at,
+    list_members,
+};
+use quorate_client::profile::Profile;
+use quorate_config::{
+    GenesisDefaults, PolicyFile,
+    draft::{Draft, DraftMember, KeyRole, ROOT_LIFETIME},
+    key_file::generate_secret_key,
+    policy_text,
+};
+use quorate_documents::{genesis::Genesis, root::OperatorScope, rules::Rules};
+use quorate_engines::{SecretSource, discovery::EngineKind};
+use quorate_runtime::clock::wall_clock;
+
+const PARTY: &str = "team";
+const SECRET: &str = "engine.secret";
+
+#[derive(Debug)]
+pub struct TeamSettings {
+    pub starter: Starter,
+    pub engine: EngineAccess,
+    /// The name or address at which other parties would reach this machine.
+    pub host: String,
+    /// The ports for peers, for clients with keys, and for telemetry.
+    pub ports: [u16; 3],
+    pub database_url_file: Option<PathBuf>,
+}
+
+#[derive(Debug)]
+pub struct EngineAccess {
+    pub url: Option<String>,
+    pub user: Option<String>,
+    /// The user's password, or without a user a token.
+    pub secret_file: Option<PathBuf>,
+    pub ca_file: Option<PathBuf>,
+    pub allows_http: bool,
+    pub kubeconfig: Option<PathBuf>,
+    pub kube_context: Option<String>,
+}
+
+/// Creates the directory, unless the engine or the database refuses its login. Returns the genesis, with the engine's
+/// objects as members.
+pub async fn create(destination: &TeamDirectory, settings: &TeamSettings) -> Result<Genesis, TeamError> {
+    let staging = Staging::beside(destination.path())?;
+    let directory = &staging.directory;
+    let genesis = write_cluster(directory, settings)?;
+    write_replica(directory, settings).await?;
+    write_agent(directory, settings)?;
+    let genesis = list_members(directory, &genesis).await?;
+    staging.publish(directory.path())?;
+    Ok(genesis)
+}
+
+fn write_cluster(directory: &TeamDirectory, settings: &TeamSettings) -> Result<Genesis, TeamError> {
+    let [peer, api, _] = settings.ports.map(|port| format!("{}:{port}", settings.host));
+    let new_key = |name| generate_secret_key(&directory.join(name));
+    let owner = new_key(OWNER_KEY)?;
+    let replica = new_key("replica.key")?;
+    let agent = new_key("agent.key")?;
+    let mut draft = Draft::new(wall_clock().plus(ROOT_LIFETIME));
+    draft.add_key(PARTY, KeyRole::Owner, "", &owner)?;
+    draft.add_key(PARTY, KeyRole::Operator, "operator", &new_key("operator.key")?)?;
+    let member = DraftMember {
+        party: PARTY,
+        role: KeyRole::Replica,
+        name: &peer,
+        key: replica.public(),
+        api: Some(&api),
+        scope: OperatorScope::UNLIMITED,
+    };
+    draft.add_member::<TeamError>(member, |message| Ok(replica.sign(message)))?;
+    let text = settings.starter.policy_text();
+    let file = PolicyFile::parse("the starter policy", &text)?;
+    let agents = file.targets_without_agent().map(|target| (target.clone(), agent.public())).collect();
+    draft.set_policies(
+        &file,
+        &GenesisDefaults { agents, owner: Some(PARTY.to_owned()), rules: Rules::NEWEST },
+    )?;
+    let genesis = draft.parse_genesis()?;
+    let root = String::from_utf8_lossy(&draft.build_first_root()?.sign(None, &owner)?.to_json()).into_owned();
+    directory.write("policy.toml", text)?;
+    directory.write("genesis.toml", policy_text(&genesis))?;
+    directory.write("root.json", &root)?;
+    let operator_key = Some("operator.key".into());
+    let profile = Profile { operator_key, replicas: Vec::new(), ca: None, token_file: None, root };
+    directory.write("profile.toml", toml::to_string(&profile).expect("a table of strings is valid TOML"))?;
+    Ok(genesis)
+}
+
+async fn write_replica(directory: &TeamDirectory, settings: &TeamSettings) -> Result<(), TeamError> {
+    let [peer, _, http] = settings.ports;
+    let address = format!("{}:{peer}", settings.host);
+    let listen = address.parse().unwrap_or(SocketAddr::from((Ipv4Addr::UNSPECIFIED, peer))).to_string();
+    let http = format!("127.0.0.1:{http}");
+    let mut keys = toml! {
+        data_dir = REPLICA_DATA
+        key_file = "replica.key"
+        root_file = "root.json"
+        genesis_file = "genesis.toml"
+        listen = listen
+        peers = [address]
+        http = http
+    };
+    if let Some(file) = &settings.database_url_file {
+        let url = SecretSource::File(file.clone()).read()?;
+        database::require_unused(url.expose()).await?;
+        directory.write(DATABASE_URL, url.expose())?;
+        keys.insert("database_url_file".to_owned(), DATABASE_URL.into());
+    }
+    directory
+        .write(REPLICA_CONFIG, format!("# `quorate config example --replica` explains every key.\n{keys}"))
+}
+
+fn write_agent(directory: &TeamDirectory, settings: &TeamSettings) -> Result<(), TeamError> {
+    let access = &settings.engine;
+    let url = access.url.as_deref().unwrap_or_default();
+    let login = write_login(directory, access)?;
+    let mut engine = match settings.starter {
+        Starter::Airflow => toml! {
+            name = "airflow"
+            airflow = login
+            target = [
+                { id = "airflow/dag/{dag_id}", airflow_dag = "{target.dag_id}" },
+                { id = "airflow/pool/{pool}", airflow_pool = "{target.pool}" },
+            ]
+        },
+        Starter::Prefect => {
+            let text = include_str!("../../examples/engines/prefect-work-pools.toml");
+            let text = text.replace("http://127.0.0.1:4200/api", &EngineKind::Prefect.api_url(url));
+            write_requests(directory, access, &text)?;
+            toml! {
+                name = "prefect"
+                prefect = login
+                target = [{ id = "prefect/work-pool/{work_pool}", http_file = "requests.toml" }]
+            }
+        }
+        Starter::Dagster => {
+            let text = include_str!("../../examples/engines/dagster-pools.toml");
+            let text = text.replace("http://127.0.0.1:3000/graphql", &EngineKind::Dagster.api_url(url));
+            write_requests(directory, access, &text)?;
+            toml! {
+                name = "dagster"
+                dagster = login
+                target = [{ id = "dagster/pool/{pool}", http_file = "requests.toml" }]
+            }
+        }
+        Starter::Temporal | Starter::Kubernetes => {
+            let kubeconfig = access.kubeconfig.as_deref().map(absolute).transpose()?;
+            let cluster =
+                table([("kubeconfig", kubeconfig.as_deref()), ("context", access.kube_context.as_deref())]);
+            toml! {
+                name = "kubernetes"
+                kubernetes = cluster
+                target = [{
+                    id = "kubernetes/deployment/{namespace}/{deployment}",
+                    kubernetes = "deployment/{target.namespace}/{target.deployment}",
+                }]
+            }
+        }
+        // Its starter has no targets.
+        Starter::Argo => return Ok(()),
+    };
+    if let Some(file) = &access.ca_file {
+        directory.write("engine-ca.pem", fs::read(file).map_err(at(file))?)?;
+        engine.insert("ca_file".to_owned(), "engine-ca.pem".into());
+    }
+    let keys = toml! {
+        root_file = "root.json"
+        key_file = "agent.key"
+        state_dir = "agent"
+        engine = [engine]
+    };
+    directory.write(AGENT_CONFIG, format!("# `quorate config example --agent` explains every key.\n{keys}"))
+}
+
+/// Copies the engine's secret, so that a backup has it. Returns the agent's keys for the login.
+fn write_login(directory: &TeamDirectory, access: &EngineAccess) -> Result<Table, TeamError> {
+    if let Some(file) = &access.secret_file {
+        directory.write(SECRET, SecretSource::File(file.clone()).read()?.expose())?;
+    }
+    let secret_key = if access.user.is_some() { "password_file" } else { "token_file" };
+    let mut login = table([
+        ("url", access.url.as_deref()),
+        ("user", access.user.as_deref()),
+        (secret_key, access.secret_file.as_ref().and(Some(SECRET))),
+    ]);
+    login.extend(access.allows_http.then(|| ("in_clear".to_owned(), true.into())));
+    Ok(login)
+}
+
+/// Writes the requests of the `http` actuator, with the engine's login.
+fn write_requests(directory: &TeamDirectory, access: &EngineAccess, text: &str) -> Result<(), TeamError> {
+    let mut requests: Table = quorate_runtime::config_file::ConfigText { file: "--url", text }.parse()?;
+    if access.secret_file.is_some() {
+        let (file, headers) = if let Some(user) = &access.user {
+            let password = SecretSource::File(directory.join(SECRET)).read()?;
+            directory
+                .write("engine.basic", BASE64_STANDARD.encode(format!("{user}:{}", password.expose())))?;
+            ("engine.basic", toml! { authorization = "Basic {secret.login}" })
+        } else {
+            let mut headers = toml! { authorization = "Bearer {secret.login}" };
+            let is_dagster = text.contains("concurrencyLimit(");
+            headers
+                .extend(is_dagster.then(|| ("dagster-cloud-api-token".to_owned(), "{secret.login}".into())));
+            (SECRET, headers)
+        };
+        for (_, request) in requests.iter_mut().filter(|(name, _)| *name != "state") {
+            request
+                .as_table_mut()
+                .and_then(|request| request.insert("headers".to_owned(), headers.clone().into()));
+        }
+        let in_clear = access.allows_http;
+        requests.extend(toml! {
+            in_clear = in_clear
+            secret = { login = { file = file } }
+        });
+    }
+    directory.write("requests.toml", requests.to_string())
+}
+
+fn table<const N: usize>(entries: [(&str, Option<&str>); N]) -> Table {
+    entries.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?.into()))).collect()
+}
+
+fn absolute(path: &Path) -> Result<String, TeamError> {
+    Ok(std::path::absolute(path).map_err(at(path))?.display().to_string())
+}

@@ -1,0 +1,103 @@
+//! Starts a team's private Postgres, and dumps and loads a replica's database with the programs of Postgres.
+//!
+//! Invariant: no password appears on a command line, where other users could read it.
+
+use percent_encoding::percent_decode_str;
+use sqlx::{Connection as _, PgConnection};
+use std::{fs::File, path::Path, process::Stdio};
+use tokio::process::Command;
+use url::Url;
+
+use crate::{
+    TeamDirectory, TeamError,
+    directory::{POSTGRES, create_private},
+    error::at,
+};
+use quorate_dev::postgres::{PrivatePostgres, program_path};
+
+const DATABASE_NAME: &str = "quorate";
+
+/// Returns the server, and the URL of the replica's database.
+pub(crate) async fn start_private(directory: &TeamDirectory) -> Result<(PrivatePostgres, String), TeamError> {
+    let server = PrivatePostgres::start(&directory.join(POSTGRES)).await?;
+    server.ensure_database(DATABASE_NAME).await?;
+    let url = server.url(DATABASE_NAME);
+    Ok((server, url))
+}
+
+pub(crate) async fn require_unused(url: &str) -> Result<(), TeamError> {
+    let mut connection =
+        PgConnection::connect_with(&quorate_store::connect_options(url).map_err(TeamError::DatabaseUrl)?)
+            .await?;
+    let query = sqlx::query_scalar("SELECT to_regclass('replica_meta') IS NOT NULL");
+    if query.fetch_one(&mut connection).await? { Err(TeamError::DatabaseInUse) } else { Ok(()) }
+}
+
+pub(crate) async fn dump(url: &str, file: &Path) -> Result<(), TeamError> {
+    let output = create_private(file).map_err(at(file))?;
+    run("pg_dump", &["--format=custom"], url, Stdio::null(), output.into()).await
+}
+
+/// Loads a dump completely or not at all.
+pub(crate) async fn load(url: &str, file: &Path) -> Result<(), TeamError> {
+    let input = File::open(file).map_err(at(file))?;
+    let flags = ["--single-transaction", "--no-owner", "--no-privileges"];
+    run("pg_restore", &flags, url, input.into(), Stdio::null()).await
+}
+
+async fn run(
+    name: &'static str,
+    flags: &[&str],
+    url: &str,
+    input: Stdio,
+    output: Stdio,
+) -> Result<(), TeamError> {
+    let program = program_path(name);
+    let (url, password) = split_password(url);
+    let mut command = Command::new(&program);
+    command
+        .args(flags)
+        .args(["--no-password", "--dbname", &url])
+        .stdin(input)
+        .stdout(output)
+        .kill_on_drop(true);
+    let status = command
+        .envs(password.map(|password| ("PGPASSWORD", password)))
+        .status()
+        .await
+        .map_err(at(&program))?;
+    if status.success() { Ok(()) } else { Err(TeamError::Exited { name, status }) }
+}
+
+/// Returns a URL without its password, and that password.
+fn split_password(text: &str) -> (String, Option<String>) {
+    let Ok(mut url) = Url::parse(text) else { return (text.to_owned(), None) };
+    let query = url.query().unwrap_or_default().to_owned();
+    let (secret, others): (Vec<_>, Vec<_>) = query.split('&').partition(|pair| pair.starts_with("password="));
+    let encoded = secret.last().and_then(|pair| pair.strip_prefix("password=")).or(url.password());
+    let password = encoded.map(|password| percent_decode_str(password).decode_utf8_lossy().into_owned());
+    // This fails only for a URL without a host, which cannot have a password there.
+    let _ = url.set_password(None);
+    url.set_query(Some(others.join("&")).filter(|query| !query.is_empty()).as_deref());
+    (url.into(), password)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::split_password;
+
+    #[test]
+    fn a_password_is_removed_from_either_part_of_a_url() {
+        for (url, public, password) in [
+            (
+                "postgres://me:a%40b@host/db?sslmode=require",
+                "postgres://me@host/db?sslmode=require",
+                Some("a@b"),
+            ),
+            ("postgres://host/db?password=secret&user=me", "postgres://host/db?user=me", Some("secret")),
+            ("postgres:///db?host=%2Frun%20pg", "postgres:///db?host=%2Frun%20pg", None),
+        ] {
+            assert_eq!(split_password(url), (public.to_owned(), password.map(str::to_owned)));
+        }
+    }
+}

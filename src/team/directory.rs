@@ -1,0 +1,151 @@
+//! Finds a team's directory, and names its files.
+
+use std::{
+    env,
+    fs::{self, DirBuilder, File, Permissions},
+    io,
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _},
+    path::{Path, PathBuf},
+};
+
+use crate::error::{TeamError, at};
+use quorate_config::{ReplicaConfig, ReplicaFlags};
+use quorate_disk::FileLock;
+use quorate_runtime::durable::replace_private_file;
+
+pub const DIRECTORY_VARIABLE: &str = "QUORATE_DIR";
+/// The directory of root and of the Debian package's user, who owns its parent.
+const SYSTEM_DIRECTORY: &str = "/var/lib/quorate/team";
+
+pub(crate) const REPLICA_CONFIG: &str = "replica.toml";
+pub(crate) const REPLICA_DATA: &str = "replica";
+pub(crate) const AGENT_CONFIG: &str = "agent.toml";
+pub(crate) const OWNER_KEY: &str = "owner.key";
+pub(crate) const DATABASE_URL: &str = "database.url";
+pub(crate) const POSTGRES: &str = "postgres";
+/// The files that only describe a running `quorate up`.
+pub(crate) const LOCK: &str = "up.lock";
+pub(crate) const POSTGRES_URL: &str = "postgres.url";
+pub(crate) const CONSOLE_URL: &str = "console.url";
+
+#[derive(Clone, Debug)]
+pub struct TeamDirectory(PathBuf);
+
+impl TeamDirectory {
+    /// Returns the given directory, or else the one that the environment names, or else this user's. It may not exist.
+    #[must_use]
+    pub fn locate(given: Option<&Path>) -> Self {
+        let path =
+            given.map(Path::to_owned).or_else(Self::named_by_environment).unwrap_or_else(Self::default_path);
+        Self(std::path::absolute(&path).unwrap_or(path))
+    }
+
+    /// Like [`Self::locate`], for a directory that has a deployment.
+    pub fn find(given: Option<&Path>) -> Result<Self, TeamError> {
+        let directory = Self::locate(given);
+        if directory.profile().exists() { Ok(directory) } else { Err(TeamError::Missing(directory.0)) }
+    }
+
+    #[must_use]
+    pub fn named_by_environment() -> Option<PathBuf> {
+        env::var_os(DIRECTORY_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from)
+    }
+
+    fn default_path() -> PathBuf {
+        let system = PathBuf::from(SYSTEM_DIRECTORY);
+        let user = rustix::process::geteuid();
+        let is_owner = |parent: &Path| parent.metadata().is_ok_and(|parent| parent.uid() == user.as_raw());
+        // Postgres does not run as root, so it could not reach a directory in root's home.
+        let is_system = user.is_root() || system.parent().is_some_and(is_owner);
+        let own = quorate_client::user_directory("XDG_DATA_HOME", ".local/share");
+        own.filter(|_| !is_system).unwrap_or(system)
+    }
+
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    #[must_use]
+    pub fn policy(&self) -> PathBuf {
+        self.0.join("policy.toml")
+    }
+
+    #[must_use]
+    pub fn profile(&self) -> PathBuf {
+        self.0.join("profile.toml")
+    }
+
+    #[must_use]
+    pub fn console_url(&self) -> PathBuf {
+        self.0.join(CONSOLE_URL)
+    }
+
+    pub(crate) fn join(&self, name: &str) -> PathBuf {
+        self.0.join(name)
+    }
+
+    pub fn replica_config(&self) -> Result<ReplicaConfig, TeamError> {
+        let flags = ReplicaFlags { config: Some(self.join(REPLICA_CONFIG)), ..ReplicaFlags::default() };
+        Ok(ReplicaConfig::resolve(flags)?)
+    }
+
+    /// Writes a file that only this user can read.
+    pub(crate) fn write(&self, name: &str, bytes: impl AsRef<[u8]>) -> Result<(), TeamError> {
+        replace_private_file(&self.join(name), bytes.as_ref()).map_err(at(&self.join(name)))
+    }
+
+    /// Returns `None` if another process has the lock.
+    pub(crate) fn try_lock(&self) -> Result<Option<FileLock>, TeamError> {
+        let path = self.join(LOCK);
+        let file = File::options().create(true).append(true).open(&path);
+        file.and_then(|file| FileLock::try_acquire(&file)).map_err(at(&path))
+    }
+}
+
+/// A directory beside a path that is being created. It is deleted unless it is published.
+#[derive(Debug)]
+pub(crate) struct Staging {
+    pub(crate) directory: TeamDirectory,
+    destination: PathBuf,
+}
+
+impl Staging {
+    /// Fails unless `destination` is missing or an empty directory.
+    pub(crate) fn beside(destination: &Path) -> Result<Self, TeamError> {
+        let is_empty = fs::read_dir(destination).is_ok_and(|mut entries| entries.next().is_none());
+        if destination.exists() && !is_empty {
+            return Err(TeamError::Exists(destination.to_owned()));
+        }
+        let path = destination.with_added_extension(format!("{}.partial", std::process::id()));
+        fs::create_dir_all(destination.with_file_name("")).map_err(at(destination))?;
+        DirBuilder::new().mode(0o700).create(&path).map_err(at(&path))?;
+        // A private Postgres may run as another user, who must reach its own directory. Every other entry is private.
+        fs::set_permissions(&path, Permissions::from_mode(0o711)).map_err(at(&path))?;
+        Ok(Self { directory: TeamDirectory(path), destination: destination.to_owned() })
+    }
+
+    /// Moves `staged`, which is this directory or a file in it, to the destination.
+    pub(crate) fn publish(&self, staged: &Path) -> Result<(), TeamError> {
+        let publish = || -> io::Result<()> {
+            rustix::fs::syncfs(File::open(staged)?)?;
+            fs::rename(staged, &self.destination)?;
+            File::open(self.destination.with_file_name(""))?.sync_all()
+        };
+        publish().map_err(at(&self.destination))
+    }
+}
+
+impl Drop for Staging {
+    fn drop(&mut self) {
+        // It no longer exists once it is published.
+        drop(fs::remove_dir_all(self.directory.path()));
+    }
+}
+
+/// Creates a file that only this user can read, and its missing directories.
+pub(crate) fn create_private(path: &Path) -> io::Result<File> {
+    use std::os::unix::fs::OpenOptionsExt as _;
+    DirBuilder::new().recursive(true).mode(0o700).create(path.with_file_name(""))?;
+    File::options().write(true).create(true).truncate(true).mode(0o600).open(path)
+}

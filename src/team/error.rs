@@ -1,0 +1,83 @@
+//! The errors of this crate. Each message names the next step.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    process::ExitStatus,
+};
+
+use quorate_agent::ListingError;
+use quorate_client::ClientError;
+use quorate_config::{draft::DraftError, key_file::KeyFileError, signer::SignerError};
+use quorate_dev::postgres::{EnsureDatabaseError, PostgresError};
+use quorate_documents::root::RootError;
+use quorate_engines::SecretError;
+use quorate_replica::ReplicaError;
+use quorate_runtime::config_file::ConfigError;
+use quorate_types::Epoch;
+
+#[derive(Debug, thiserror::Error)]
+pub enum TeamError {
+    #[error("{0} has no deployment; create one with `quorate init --engine NAME`, or set QUORATE_DIR")]
+    Missing(PathBuf),
+    #[error("{0} already exists; choose another path, or move it away")]
+    Exists(PathBuf),
+    #[error("`quorate up` or `quorate backup` is already running in {0}")]
+    InUse(PathBuf),
+    #[error("the replica has no state to back up yet; start it, and try again after its first window")]
+    NoState,
+    #[error("the archive would be lost together with {0}; write it to another disk")]
+    ArchiveInside(PathBuf),
+    #[error("{path} is damaged or incomplete, so nothing was changed: {cause}; restore another backup")]
+    Damaged { path: PathBuf, cause: io::Error },
+    #[error(
+        "nothing was restored, because the replica is one of {0}, and may have cast votes that the backup lacks. Its key must \
+         not sign again: create a new one with `quorate key new`, and run `quorate cluster replace` (docs/recovery.md). To keep \
+         its history, extract database.dump from the archive with tar, and load it with pg_restore"
+    )]
+    CommitteeMember(usize),
+    #[error(
+        "nothing was restored, because the backup is older than the root of epoch {0}; restore a newer backup. If there is none \
+         and the cluster still had one replica, omit --after, and start each surviving agent with a new state directory"
+    )]
+    OlderThanRoot(Epoch),
+    #[error("the backup has no owner key, which must sign the recovery; pass it as --owner-key")]
+    NoOwnerKey,
+    #[error("the database is in use by a replica; create an empty one, and name it with --database-url-file")]
+    DatabaseInUse,
+    #[error("cannot use the database; check that it exists, and its URL")]
+    Database(#[from] sqlx::Error),
+    #[error(transparent)]
+    DatabaseUrl(quorate_store::ConnectError),
+    #[error("{name} has failed ({status}); its messages are above")]
+    Exited { name: &'static str, status: ExitStatus },
+    #[error("cannot access {path}")]
+    Io { path: PathBuf, source: io::Error },
+    #[error("cannot list the engine's objects; check its URL and the login")]
+    Engine(#[from] ListingError),
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Secret(#[from] SecretError),
+    #[error(transparent)]
+    Key(#[from] KeyFileError),
+    #[error(transparent)]
+    Signer(#[from] SignerError),
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error(transparent)]
+    Draft(#[from] DraftError),
+    #[error(transparent)]
+    Root(#[from] RootError),
+    #[error(transparent)]
+    Replica(#[from] ReplicaError),
+    #[error(transparent)]
+    Postgres(#[from] PostgresError),
+    #[error(transparent)]
+    CreateDatabase(#[from] EnsureDatabaseError),
+}
+
+pub(crate) fn at(path: &Path) -> impl FnOnce(io::Error) -> TeamError + use<> {
+    let path = path.to_owned();
+    move |source| TeamError::Io { path, source }
+}

@@ -1,0 +1,24 @@
+//! One team's deployment: a replica, its agent and its database in one directory. Also backs up and restores replicas.
+//!
+//! It only arranges the parts that any cluster has, and makes no decisions. Invariant: a directory appears complete or
+//! not at all.
+
+mod archive;
+mod backup;
+mod create;
+mod database;
+mod directory;
+mod engine;
+mod error;
+mod restore;
+mod starter;
+mod supervise;
+
+pub use backup::{Backup, back_up};
+pub use create::{EngineAccess, TeamSettings, create};
+pub use directory::{DIRECTORY_VARIABLE, TeamDirectory};
+pub use engine::{list_members, poll_metrics};
+pub use error::TeamError;
+pub use restore::{RestoreSettings, Restored, restore};
+pub use starter::{Starter, prometheus_names};
+pub use supervise::Supervisor;

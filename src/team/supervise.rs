@@ -1,0 +1,153 @@
+//! Keeps a team's replica, agent and private Postgres running.
+//!
+//! The replica keeps running while the agent fails, because it is the replica that pages for that. Invariant: no child
+//! outlives this process, because its standard input closes.
+
+use std::{env, ffi::OsString, path::PathBuf, process::Stdio, time::Duration};
+use tokio::{
+    process::{Child, ChildStdin, Command},
+    time::Instant,
+};
+
+use crate::{
+    TeamDirectory, TeamError, database,
+    directory::{AGENT_CONFIG, POSTGRES_URL, REPLICA_CONFIG},
+    error::at,
+};
+use quorate_dev::postgres::PrivatePostgres;
+use quorate_disk::FileLock;
+use quorate_runtime::lifecycle::EXIT_WITH_PARENT_ENV;
+
+const LOG_TARGET: &str = "quorate::team::supervise";
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// The delay before a restart grows by this much with each failure in a row.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+/// A child that has run for this long has started well. It is also the longest delay before a restart.
+const STABLE_AFTER: Duration = Duration::from_secs(30);
+/// The replica's failures in a row that end the supervisor. Their delays outlast the replica of a killed supervisor.
+const MAX_FAILURES: u32 = 6;
+/// The exit codes for wrong usage and configuration, which a restart cannot fix.
+const PERMANENT_FAILURES: [i32; 2] = [2, 78];
+/// Longer than a child's own timeouts for its shutdown.
+const STOP_TIMEOUT: Duration = Duration::from_secs(25);
+/// The variables that children inherit. The others would configure two programs at once.
+const INHERITED_VARIABLES: [&str; 2] = ["QUORATE_LOG_FILTER", "QUORATE_OTLP_TRACES"];
+
+#[derive(Debug)]
+pub struct Supervisor {
+    directory: TeamDirectory,
+    postgres: Option<PrivatePostgres>,
+    replica: Service,
+    agent: Option<Service>,
+    _lock: FileLock,
+}
+
+#[derive(Debug)]
+struct Service {
+    name: &'static str,
+    program: PathBuf,
+    arguments: Vec<OsString>,
+    running: Option<(Child, Option<ChildStdin>)>,
+    /// When it was started, or is to be started again.
+    starts_at: Instant,
+    failures: u32,
+}
+
+impl Supervisor {
+    /// Locks the directory and starts the database. The children print in the format `output`.
+    pub async fn new(directory: TeamDirectory, output: &str) -> Result<Self, TeamError> {
+        let lock = directory.try_lock()?.ok_or_else(|| TeamError::InUse(directory.path().to_owned()))?;
+        let program = env::current_exe().map_err(at(directory.path()))?;
+        let service = |name, command: &[&str], config| {
+            let mut arguments =
+                Vec::from_iter(command.iter().chain(&["--output", output, "--config"]).map(OsString::from));
+            arguments.push(directory.join(config).into());
+            Service {
+                name,
+                program: program.clone(),
+                arguments,
+                running: None,
+                starts_at: Instant::now(),
+                failures: 0,
+            }
+        };
+        let mut replica = service("the replica", &["run"], REPLICA_CONFIG);
+        let agent = directory
+            .join(AGENT_CONFIG)
+            .exists()
+            .then(|| service("the agent", &["agent", "run"], AGENT_CONFIG));
+        let mut postgres = None;
+        if directory.replica_config()?.database.is_none() {
+            let (server, url) = database::start_private(&directory).await?;
+            directory.write(POSTGRES_URL, &url)?;
+            replica.arguments.extend(["--database-url".into(), url.into()]);
+            postgres = Some(server);
+        }
+        Ok(Self { directory, postgres, replica, agent, _lock: lock })
+    }
+
+    /// Starts the children, and starts again those that exit. Returns when that cannot help.
+    pub async fn run(&mut self) -> Result<std::convert::Infallible, TeamError> {
+        loop {
+            self.replica.keep_running(true)?;
+            self.agent.iter_mut().try_for_each(|agent| agent.keep_running(false))?;
+            if let Some(status) = self.postgres.as_mut().and_then(PrivatePostgres::exit_status) {
+                tracing::error!(target: LOG_TARGET, "Postgres has exited ({status}); starting it again");
+                self.postgres = None;
+                self.postgres = Some(database::start_private(&self.directory).await?.0);
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Stops the agent, the replica and then Postgres, so that each can finish its work.
+    pub async fn stop(self) -> Result<(), TeamError> {
+        for service in self.agent.into_iter().chain([self.replica]) {
+            let Some((mut child, input)) = service.running else { continue };
+            drop(input);
+            if tokio::time::timeout(STOP_TIMEOUT, child.wait()).await.is_err() {
+                tracing::warn!(target: LOG_TARGET, "{} did not exit in time; killing it", service.name);
+            }
+        }
+        match self.postgres {
+            Some(postgres) => Ok(postgres.stop().await?),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Service {
+    fn keep_running(&mut self, is_essential: bool) -> Result<(), TeamError> {
+        let Some((child, _)) = &mut self.running else {
+            return if Instant::now() < self.starts_at { Ok(()) } else { self.start() };
+        };
+        let Some(status) = child.try_wait().map_err(at(&self.program))? else { return Ok(()) };
+        self.running = None;
+        self.failures = if self.starts_at.elapsed() < STABLE_AFTER { self.failures + 1 } else { 1 };
+        let is_permanent = status.code().is_some_and(|code| PERMANENT_FAILURES.contains(&code));
+        if is_essential && (is_permanent || self.failures >= MAX_FAILURES) {
+            return Err(TeamError::Exited { name: self.name, status });
+        }
+        let delay = STABLE_AFTER.min(RESTART_DELAY * self.failures);
+        tracing::error!(target: LOG_TARGET, "{} has exited ({status}); starting it again in {delay:?}", self.name);
+        self.starts_at = Instant::now() + delay;
+        Ok(())
+    }
+
+    fn start(&mut self) -> Result<(), TeamError> {
+        let mut command = Command::new(&self.program);
+        let is_own = |name: &str| {
+            name.starts_with("QUORATE_") && !INHERITED_VARIABLES.contains(&name) || name == "NOTIFY_SOCKET"
+        };
+        for (name, _) in env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_own)) {
+            command.env_remove(name);
+        }
+        // In its own process group, a child does not receive Ctrl-C, and so can be stopped in its turn.
+        command.args(&self.arguments).env(EXIT_WITH_PARENT_ENV, "1").stdin(Stdio::piped()).process_group(0);
+        let mut child = command.kill_on_drop(true).spawn().map_err(at(&self.program))?;
+        let input = child.stdin.take();
+        self.running = Some((child, input));
+        self.starts_at = Instant::now();
+        Ok(())
+    }
+}
