@@ -423,6 +423,12 @@ patterns *flags:
     PYTHONPATH="{{rig_path}}:examples/airflow" exec python3 -B tests/patterns/real_engines.py \
         "${CARGO_TARGET_DIR:-target}/release/quorate" {{flags}}
 
+# Follow docs/one-team.md, then crash, restore twice and grow to four parties (takes five minutes, mostly waiting)
+one-team:
+    [ -n "${QUORATE_PROGRAM:-}" ] || cargo test --locked --workspace --exclude quorate-sim --no-run --quiet
+    PYTHONPATH="{{rig_path}}" exec python3 -B tests/one_team/follow_guide.py \
+        "${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}"
+
 # Requires Postgres, PyPI, `temporal` and the programs listed in tests/external/kube-server. `--save` replaces the
 # recordings that CI replays.
 # Score the starter policies against a real Airflow, Temporal, Prefect and Dagster

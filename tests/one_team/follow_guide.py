@@ -1,0 +1,198 @@
+"""Follows docs/one-team.md with a copy of the program, a private Postgres and a real Prometheus.
+
+Only addresses and paths are replaced. Usage: `just one-team`.
+"""
+
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+from engine import PASSWORD, Airflow
+from rig import REPOSITORY, Cluster, fetch, require, work_directory
+
+BASE_PORT = 24700
+ARCHIVE = "backups/quorate.tar"
+# Each check pauses another DAG, because a change starts its target's cooldown.
+SPARE_DAGS = [f"spare_{number}" for number in range(5)]
+
+
+class Team:
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster, self.home = cluster, cluster.directory / "team"
+        cluster.environment["QUORATE_DIR"] = str(self.home)
+        self.airflow = Airflow(BASE_PORT + 3, f"http://127.0.0.1:{BASE_PORT + 2}", ["broken", *SPARE_DAGS])
+        self.spare = iter(SPARE_DAGS)
+        guide = (REPOSITORY / "docs/one-team.md").read_text()
+        guide = guide.replace("https://airflow.example", f"{self.airflow.url} --base-port {BASE_PORT}")
+        guide = guide.replace("prometheus:9090", f"127.0.0.1:{BASE_PORT + 4}").replace("/mnt/", "")
+        self.steps = [shlex.split(block)[1:] for block in re.findall(r"```sh\n(.*?)```", guide, re.DOTALL)]
+
+    def step(self, command: str) -> list[str]:
+        """Returns the guide's next command."""
+        require(self.steps[0][0] == command, f"the guide's next command is {command}")
+        return self.steps.pop(0)
+
+    def up(self) -> None:
+        (self.home / "console.url").unlink(missing_ok=True)
+        self.cluster.start("up", "up")
+        self.cluster.wait_until((self.home / "console.url").exists, "the console to start")
+
+    def refused(self, cause: str, *arguments: str) -> None:
+        result = self.cluster.attempt(*arguments)
+        said = result.stdout + result.stderr
+        require(result.returncode == 4 and cause in said, f"{arguments[0]} is refused: {said.strip()[-300:]}")
+
+    def check_acts(self) -> None:
+        dag = next(self.spare)
+        proposal = ["propose", f"airflow/dag/{dag}", "--pause"]
+        allowed = lambda: self.cluster.attempt(*proposal, "--dry-run").returncode == 0  # noqa: E731
+        self.cluster.wait_until(allowed, "a proposal to be allowed")
+        self.cluster.run(*proposal, "--reason=a test")
+        require(self.airflow.is_paused(dag), f"the agent has paused {dag}")
+
+    def check_history(self) -> None:
+        def has_pause() -> bool:
+            return "airflow/dag/broken" in self.cluster.attempt("history", "--limit=1000").stdout
+
+        self.cluster.wait_until(has_pause, "the history to show the first plan")
+
+    def lose_disk(self) -> None:
+        """Deletes the directory, but keeps the agent's state as `survivor`."""
+        self.cluster.stop("up")
+        shutil.rmtree("survivor", ignore_errors=True)
+        shutil.move(self.home / "agent", "survivor")
+        shutil.rmtree(self.home)
+
+    def check_stopped(self) -> None:
+        self.refused("stop", "propose", "airflow/dag/spare_4", "--pause", "--dry-run")
+
+
+def start_prometheus(cluster: Cluster) -> None:
+    """Serves one hour under OpenTelemetry's names. The DAG `broken` fails in its second half."""
+    start = int(time.time()) - 5 * 3_600
+    series = {
+        "airflow_scheduler_heartbeat_total{": range(60),
+        'airflow_dagrun_duration_failed_milliseconds_count{dag_id="broken",run_type="scheduled",': [
+            max(0, minute - 30) for minute in range(60)
+        ],
+    }
+    lines = [
+        f'{name}job="collector"}} {value} {start + 60 * minute}\n'
+        for name, values in series.items()
+        for minute, value in enumerate(values)
+    ]
+    Path("week.txt").write_text("".join(lines) + "# EOF\n")
+    Path("prometheus.yml").touch()
+    subprocess.run(["promtool", "tsdb", "create-blocks-from", "openmetrics", "-q", "week.txt"], check=True)
+    address = f"127.0.0.1:{BASE_PORT + 4}"
+    cluster.start_other(
+        "prometheus", "prometheus", f"--web.listen-address={address}", "--storage.tsdb.path=data"
+    )
+    cluster.wait_until(lambda: fetch(f"http://{address}/-/ready"), "Prometheus to start")
+
+
+def go_live(team: Team) -> None:
+    cluster = team.cluster
+    password = Path("password")
+    password.touch(0o600)
+    password.write_text("wrong\n")
+    init = team.step("init")
+    require(
+        cluster.attempt(*init).returncode == 1 and not team.home.exists(), "a wrong login creates nothing"
+    )
+    password.write_text(PASSWORD + "\n")
+    require(f"OTEL_EXPORTER_OTLP_ENDPOINT={team.airflow.metrics_url}" in cluster.run(*init), "init prints")
+    start_prometheus(cluster)
+    backtest = cluster.run(*team.step("backtest"))
+    require(re.search(r"airflow/dag/broken.*paused", backtest), "the backtest pauses the broken DAG")
+    require(team.step("up") == ["up"], "`up` needs no flags")
+    team.up()
+    why = team.step("why")
+    cluster.wait_until(lambda: "shadow" in cluster.attempt(*why).stdout, "the policy to give advice", 240)
+    require(not team.airflow.is_paused("broken"), "a policy in shadow mode does not act")
+    cluster.run(*team.step("policy"))
+    cluster.wait_until(lambda: team.airflow.is_paused("broken"), "the first plan to be applied")
+    cluster.run(*team.step("propose"))
+    require(team.airflow.objects["pools"]["extract"]["slots"] == 6, "a lone operator needs no approval")
+
+
+def recover(team: Team) -> None:
+    cluster = team.cluster
+    cluster.run(*team.step("backup"))
+    require(Path(ARCHIVE).stat().st_mode & 0o077 == 0, "only its owner can read the archive")
+    cluster.stop("up", signal.SIGKILL)
+    team.up()
+    team.check_acts()
+    team.lose_disk()
+    Path("cut.tar").write_bytes(Path(ARCHIVE).read_bytes()[:-5_000])
+    team.refused("damaged or incomplete", "restore", "cut.tar")
+    require(not list(cluster.directory.glob("team*")), "a damaged archive leaves nothing behind")
+    restore, resume = team.step("restore"), team.step("resume")
+    for epoch, has_survived in ((2, False), (3, True)):
+        require(f"epoch {epoch}" in cluster.run(*restore), f"the restore starts epoch {epoch}")
+        if has_survived:
+            shutil.rmtree(team.home / "agent")
+            shutil.move("survivor", team.home / "agent")
+        team.up()
+        team.check_history()
+        team.check_stopped()
+        cluster.run(*resume)
+        team.check_acts()
+        if not has_survived:
+            team.lose_disk()
+    require(not team.steps, "every command of the guide has run")
+
+
+def add_party(team: Team, party: int, epoch: int) -> None:
+    """Adds one party by the steps of docs/deploy.md."""
+    cluster, name, port = team.cluster, f"party{party}", BASE_PORT + 2 + 3 * party
+    draft, root = f"next-{epoch}.toml", team.home / f"root-{epoch}.json"
+    Path(name).mkdir()
+    cluster.run("key", "new", *(f"{name}/{key}.key" for key in ("owner", "operator", "replica")))
+    cluster.run("cluster", "propose", draft)
+    keys = [f"--owner={name}/owner.key", f"--operator={name}={name}/operator.key"]
+    addresses = [f"--replica=127.0.0.1:{port}={name}/replica.key", f"--api=127.0.0.1:{port + 1}"]
+    cluster.run("cluster", "draft", draft, f"--party={name}", *keys, *addresses)
+    proposal = cluster.run("cluster", "propose", draft)
+    require(("approvals = 1" in proposal) == (party == 1), "the second operator is a reason for approvals")
+    sign = [draft, f"--after={team.home}/root-{epoch - 1}.json", f"--root={root}"]
+    for owner in [team.home, *(f"party{number}" for number in range(1, party + 1))]:
+        fingerprint = proposal.rpartition("fingerprint: ")[2].strip()
+        cluster.run("root", "sign", *sign, f"--owner-key={owner}/owner.key", f"--fingerprint={fingerprint}")
+    first = [f"--root={team.home}/root.json", f"--genesis={team.home}/genesis.toml"]
+    cluster.run("join", *first, f"--next-root={root}", f"--dir={name}", f"--http=127.0.0.1:{port + 2}")
+    cluster.start(name, "run", f"--config={name}/replica.toml")
+    cluster.run("cluster", "submit", root)
+    cluster.wait_until(lambda: fetch(f"http://127.0.0.1:{port + 2}/readyz"), f"{name} to be ready")
+
+
+def grow(team: Team) -> None:
+    for party in (1, 2, 3):
+        add_party(team, party, 3 + party)
+    team.check_history()
+    team.check_acts()
+    require("has exited" not in team.cluster.log("up"), "the agent and the replica have never restarted")
+    team.refused("older than the root", "restore", ARCHIVE, "--dir=old", f"--after={team.home}/root-6.json")
+    team.cluster.run("backup", "member.tar", "--config=party1/replica.toml")
+    team.refused("create a new one", "restore", "member.tar", "--dir=member")
+
+
+def main() -> None:
+    built = Path(sys.argv[1]).resolve()
+    with (
+        work_directory("one-team") as directory,
+        Cluster(shutil.copy(built, directory / "quorate"), directory, BASE_PORT) as cluster,
+    ):
+        team = Team(cluster)
+        go_live(team)
+        recover(team)
+        grow(team)
+
+
+if __name__ == "__main__":
+    main()
