@@ -62,20 +62,8 @@ class Airflow(Engine):
         for pool, size in (POOLS | {"roomy": 2}).items():
             self.create_pool(pool, size * self.unit)
 
-    def agent_tables(self) -> str:
-        return f"""
-[[engine]]
-name = "airflow"
-airflow = {{ url = "{self.lab.url}", user = "admin", password_file = "{self.lab.password_file}" }}
-
-[[engine.target]]
-id = "airflow/dag/{{dag_id}}"
-airflow_dag = "{{target.dag_id}}"
-
-[[engine.target]]
-id = "airflow/pool/{{pool}}"
-airflow_pool = "{{target.pool}}"
-"""
+    def init_flags(self) -> list[str]:
+        return [f"--url={self.lab.url}", "--user=admin", f"--password-file={self.lab.password_file}"]
 
     def rows(self, query: str) -> list[list[str]]:
         return [line.split("|") for line in self.lab.sql(query, "postgres").splitlines()]

@@ -42,8 +42,6 @@ def query(database: Path, statement: str, *parameters: object) -> list[Any]:
 class Dagster(PolledEngine):
     name = "dagster"
     pool_prefix = "dagster/pool/"
-    requests = ("dagster-pools.toml", "127.0.0.1:3000")
-    label = "pool"
 
     def start(self) -> None:
         programs = install(self.home, "dagster==1.13.28", "dagster-webserver==1.13.28")
@@ -58,7 +56,6 @@ class Dagster(PolledEngine):
         self.spawn("daemon", programs / "dagster-daemon", "run", *code)
         for pool, size in (POOLS | {"roomy": 2}).items():
             self.create_pool(pool, size * self.unit)
-        self.start_polling()
 
     def call(self, text: str, **variables: object) -> Any:
         answer = request("POST", self.url, {"query": text, "variables": variables})

@@ -1,4 +1,4 @@
-"""What Prefect and Dagster share: an installation from PyPI, and `poll.py`."""
+"""What Prefect and Dagster share: an installation from PyPI, whose API `quorate up` polls."""
 
 import json
 import subprocess
@@ -7,7 +7,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-from rig import HTTP, REPOSITORY, Cluster, Process, stop_process
+from rig import HTTP, Cluster, Process, stop_process
 from runner import Engine
 
 WORKLOADS = Path(__file__).resolve().with_name("workloads")
@@ -35,9 +35,6 @@ def request(method: str, url: str, body: object = None) -> Any:
 
 class PolledEngine(Engine):
     url: str
-    # The file in examples/engines with the agent's requests, and the address that it has.
-    requests: tuple[str, str]
-    label: str
 
     def __init__(self, cluster: Cluster, home: Path) -> None:
         super().__init__(cluster)
@@ -56,20 +53,5 @@ class PolledEngine(Engine):
         self.stop(name)
         self.spawn(name, *self.processes[name][1])
 
-    def start_polling(self) -> None:
-        script = REPOSITORY / "examples/engines/poll.py"
-        self.spawn("poll", sys.executable, script, self.name, self.url, f"--to={self.cluster.url('relay')}")
-
-    def agent_tables(self) -> str:
-        file, address = self.requests
-        text = (REPOSITORY / "examples/engines" / file).read_text()
-        (self.cluster.directory / file).write_text(text.replace(address, f"127.0.0.1:{self.port}"))
-        return f"""
-[[engine]]
-name = "{self.name}"
-{self.name} = {{ url = "{self.url}" }}
-
-[[engine.target]]
-id = "{self.pool_prefix}{{{self.label}}}"
-http_file = "{file}"
-"""
+    def init_flags(self) -> list[str]:
+        return [f"--url={self.url}"]

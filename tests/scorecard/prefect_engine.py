@@ -2,10 +2,10 @@
 
 import subprocess
 import time
-import urllib.parse
 from functools import partial
 from typing import Any
 
+from lab import Lab
 from polled_engine import WORKLOADS, PolledEngine, install, request
 from pool_situations import (
     POOLS,
@@ -28,8 +28,6 @@ WITHOUT_WORKERS = ("raised", "deleted", "unstaffed", "unlimited")
 class Prefect(PolledEngine):
     name = "prefect"
     pool_prefix = "prefect/work-pool/"
-    requests = ("prefect-work-pools.toml", "127.0.0.1:4200")
-    label = "work_pool"
 
     def start(self) -> None:
         self.program = install(self.home, "prefect==3.9.8") / "prefect"
@@ -45,7 +43,6 @@ class Prefect(PolledEngine):
         self.flow = self.call("POST", "flows/", {"name": "job"})["id"]
         for pool, size in (POOLS | OWN_POOLS).items():
             self.create_pool(pool, size * self.unit)
-        self.start_polling()
 
     def call(self, method: str, path: str, body: object = None) -> Any:
         return request(method, f"{self.url}/{path}", body)
@@ -55,13 +52,13 @@ class Prefect(PolledEngine):
         return [line.split("|") for line in output.splitlines()]
 
     def create_database(self) -> None:
-        """Uses the replica's Postgres server, because SQLite cannot serve this many workers."""
-        self.database = self.cluster.info["databases"][0]
-        self.rows("CREATE DATABASE prefect")
-        self.database = self.database.replace("quorate_r0", "prefect")
-        options = dict(urllib.parse.parse_qsl(urllib.parse.urlsplit(self.database).query))
-        url = f"postgresql+asyncpg://{options['user']}@/prefect?host={options['host']}"
-        self.cluster.environment["PREFECT_API_DATABASE_CONNECTION_URL"] = url
+        """Uses Postgres, because SQLite cannot serve this many workers."""
+        lab = Lab(self.home, "")
+        self.cluster.callback(lab.stop)
+        lab.prepare()
+        address = lab._start_postgres()
+        self.database = f"postgresql://{address}"
+        self.cluster.environment["PREFECT_API_DATABASE_CONNECTION_URL"] = f"postgresql+asyncpg://{address}"
 
     def states(self) -> dict[str, State]:
         rows = self.rows("SELECT name, concurrency_limit FROM work_pool WHERE concurrency_limit IS NOT NULL")

@@ -8,6 +8,7 @@ import itertools
 import json
 import threading
 import time
+import tomllib
 import traceback
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
@@ -42,8 +43,8 @@ class Engine(ABC):
     def start(self) -> None: ...
 
     @abstractmethod
-    def agent_tables(self) -> str:
-        """Returns the `[[engine]]` tables of the agent's configuration."""
+    def init_flags(self) -> list[str]:
+        """Returns the flags with which `quorate init` reaches the engine."""
 
     @abstractmethod
     def states(self) -> dict[str, State]:
@@ -67,12 +68,11 @@ class Engine(ABC):
 
 
 class Run:
-    """A cluster of one replica with its relay and its agent, and what a team does to them."""
+    """A deployment as in docs/one-team.md, and what a team does to it."""
 
     def __init__(self, engine: Engine) -> None:
         self.engine, self.cluster = engine, engine.cluster
         self.starter = (REPOSITORY / f"examples/starters/{engine.name}.toml").read_text()
-        self.calendars = ""
         self.events: list[Event] = []
         self.trials: list[Trial] = []
         self.states: dict[str, State] = {}
@@ -87,15 +87,18 @@ class Run:
 
     def start(self) -> None:
         cluster = self.cluster
-        # The relay of `quorate dev` cannot be restarted by itself, so it moves aside for a separate one.
-        cluster.start_dev("--replicas=1", policies=self.starter, otlp_port=cluster.base_port + 6)
-        self.start_relay()
+        cluster.environment["QUORATE_DIR"] = str(cluster.data)
+        cluster.replicas = [f"http://127.0.0.1:{cluster.base_port + 2}"]
         self.engine.start()
-        (cluster.directory / "agent.toml").write_text(
-            'root_file = "data/root.json"\nkey_file = "data/agent/agent.key"\nstate_dir = "state"\n'
-            f"replicas = {json.dumps(cluster.replicas)}\n{self.engine.agent_tables()}"
-        )
-        cluster.start("agent", "agent", "run", "--config=agent.toml", "--output=jsonl")
+        flags = self.engine.init_flags()
+        cluster.run("init", f"--engine={self.engine.name}", f"--base-port={cluster.base_port}", *flags)
+        # One team needs no relay. This one feeds the recorder, and some situations restart it.
+        cluster.start("up", "up", f"--metrics-to={cluster.url('relay')}")
+        cluster.wait_until((cluster.data / "console.url").exists, "`quorate up` to start", 300)
+        self.start_relay()
+        for policy in tomllib.loads(self.starter)["policy"]:
+            if "then" in policy:
+                cluster.run("policy", "enable", policy["name"])
 
     def start_relay(self) -> None:
         destinations = [f"--to={self.cluster.replicas[0]}", f"--to={self.recorder.url}"]
@@ -170,7 +173,7 @@ class Run:
         """Stops a target as an operator, and returns when the stop ends."""
         self.restrained.add(target)
         end = time.time() + seconds
-        self.cluster.run("stop", f"--target={target}", f"--for={seconds}s", *self.cluster.access(0))
+        self.cluster.run("stop", f"--target={target}", f"--for={seconds}s")
         return end
 
     def freeze(self, target: str, minutes: int) -> float:
@@ -180,12 +183,12 @@ class Run:
             start = time.time() // 60 * 60
             end = start + 60 * (minutes + 1)
             begins, ends = (f"{datetime.fromtimestamp(at, UTC):%Y-%m-%d %H:%M}" for at in (start, end))
-            self.calendars += (
-                f'\n[[calendar]]\nname = "{target}"\ntime_zone = "UTC"\nfreezes = ["{target}"]\n'
-                f'once = [{{ from = "{begins}", to = "{ends}" }}]\n'
-            )
-            (self.cluster.directory / "frozen.toml").write_text(self.starter + self.calendars)
-            self.cluster.run("policy", "apply", "frozen.toml", *self.cluster.access(0))
+            with (self.cluster.data / "policy.toml").open("a") as file:
+                file.write(
+                    f'\n[[calendar]]\nname = "{target}"\ntime_zone = "UTC"\nfreezes = ["{target}"]\n'
+                    f'once = [{{ from = "{begins}", to = "{ends}" }}]\n'
+                )
+            self.cluster.run("policy", "apply")
         return end
 
     def restart_relay(self) -> None:

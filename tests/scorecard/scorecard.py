@@ -99,7 +99,7 @@ def play(name: str, arguments: argparse.Namespace) -> tuple[str, bool]:
         run, situations = prepare(name, cluster, arguments.installations)
         run.start()
         run.play([each for each in situations if each.phase in (arguments.phase or [each.phase])])
-        (directory / "history.txt").write_text(cluster.run("history", "--limit=5000", *cluster.access()))
+        (directory / "history.txt").write_text(cluster.run("history", "--limit=5000"))
     trials = run.trials + (
         play_daily(cluster, run.events) if name == "airflow" and not arguments.phase else []
     )

@@ -58,16 +58,8 @@ class Temporal(Engine):
         self.server = self.cluster.start_other("temporal", *command.split())
         poll(lambda: fetch(self.api), "Temporal to start")
 
-    def agent_tables(self) -> str:
-        return """
-[[engine]]
-name = "kubernetes"
-kubernetes = { kubeconfig = "kube/kubeconfig" }
-
-[[engine.target]]
-id = "kubernetes/deployment/{namespace}/{deployment}"
-kubernetes = "deployment/{target.namespace}/{target.deployment}"
-"""
+    def init_flags(self) -> list[str]:
+        return ["--kubeconfig=kube/kubeconfig"]
 
     def kubectl(self, arguments: str) -> str:
         command = [
