@@ -11,6 +11,7 @@ with `absent` finds. docs/engines.md tells what the series mean.
 import argparse
 import base64
 import collections
+import functools
 import http.client
 import itertools
 import json
@@ -168,7 +169,7 @@ query ($since: Float!, $now: Float!) {
 
 
 DAGSTER_RUNS = """
-query ($filter: RunsFilter!, $cursor: String) { runsOrError(filter: $filter, cursor: $cursor, limit: 200) { ... on Runs { results { id jobName status tags { key } } } } }
+query ($filter: RunsFilter!, $cursor: String) { runsOrError(filter: $filter, cursor: $cursor, limit: 200) { ... on Runs { results { id jobName status assetSelection { path } tags { key } } } } }
 """
 
 
@@ -190,11 +191,21 @@ def dagster_failures(api: str, now: float) -> dict:
             cursor = page[-1]["id"]
         return found[:limit]
 
-    def newest_outcomes(job: str) -> list:
-        return [run["status"] == "FAILURE" for run in runs(MAX_IN_A_ROW, statuses=["SUCCESS", "FAILURE"], pipelineName=job)]
+    def name(run: dict) -> str:
+        # All runs that materialize assets without a named job belong to one job, so their assets tell them apart.
+        assets = sorted("/".join(asset["path"]) for asset in run.get("assetSelection") or [])
+        return ",".join(assets)[:200] if assets and run["jobName"].startswith("__ASSET_JOB") else run["jobName"]
+
+    @functools.cache
+    def ended(job: str) -> list:
+        return runs(400 if job.startswith("__ASSET_JOB") else MAX_IN_A_ROW, statuses=["SUCCESS", "FAILURE"], pipelineName=job)
 
     failed = runs(200, statuses=["FAILURE"], updatedAfter=now - FAILURE_SECONDS)
-    return count_failures_in_a_row([(run["jobName"], run["id"]) for run in failed], newest_outcomes)
+    jobs = {name(run): run["jobName"] for run in failed}
+    return count_failures_in_a_row(
+        [(name(run), run["id"]) for run in failed],
+        lambda job: [run["status"] == "FAILURE" for run in ended(jobs[job]) if name(run) == job][:MAX_IN_A_ROW],
+    )
 
 
 def dagster(api: str, since: float, now: float) -> list:

@@ -24,7 +24,10 @@ const RUNS_PER_PAGE: usize = 200;
 /// One run that has ended.
 struct Run {
     id: String,
+    /// The name under which its failures are counted.
     job: String,
+    /// The job or deployment by which the engine lists it.
+    definition: String,
     has_failed: bool,
 }
 
@@ -98,7 +101,8 @@ impl MetricsPoller {
 
     /// Returns a suspect's failures since its last success, if there are any. `newest` has its runs, newest first.
     fn count_failures(&mut self, suspect: &Run, newest: &[Run]) -> Option<(String, u64)> {
-        let count = newest.iter().take(MAX_IN_A_ROW).take_while(|run| run.has_failed).count() as u64;
+        let own = newest.iter().filter(|run| run.job == suspect.job);
+        let count = own.take(MAX_IN_A_ROW).take_while(|run| run.has_failed).count() as u64;
         if count == 0 {
             self.recovered.insert(suspect.job.clone(), suspect.id.clone());
         }
@@ -112,4 +116,38 @@ fn gauge(name: &str, value: u64, attributes: &Value) -> Value {
 
 fn increase(name: &str, value: u64, attributes: &Value) -> Value {
     json!({ "name": name, "kind": "increase", "value": value, "attributes": attributes })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{MetricsPoller, Run, UnixMillis};
+
+    #[test]
+    fn each_job_has_its_own_count_and_a_recovered_one_is_read_again_only_after_a_new_failure() {
+        let run = |(id, job, has_failed): (&str, &str, bool)| Run {
+            id: id.to_owned(),
+            job: job.to_owned(),
+            definition: String::new(),
+            has_failed,
+        };
+        let mut poller = MetricsPoller::new(UnixMillis::ZERO);
+        let mut poll = |runs: &[(&str, &str, bool)]| {
+            let failed = Vec::from_iter(runs.iter().copied().filter(|(.., has_failed)| *has_failed).map(run));
+            let all = Vec::from_iter(runs.iter().copied().map(run));
+            let suspects = poller.suspects(&failed);
+            Vec::from_iter(
+                suspects.iter().map(|suspect| poller.count_failures(suspect, &all).map(|(_, count)| count)),
+            )
+        };
+        let runs = [
+            ("5", "fixed", true),
+            ("4", "broken", true),
+            ("3", "fixed", false),
+            ("2", "broken", true),
+            ("1", "fixed", true),
+        ];
+        assert_eq!(poll(&runs[1..]), [Some(2), None]);
+        assert_eq!(poll(&runs[1..]), [Some(2)]);
+        assert_eq!(poll(&runs), [Some(2), Some(1)]);
+    }
 }

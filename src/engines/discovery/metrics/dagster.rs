@@ -17,8 +17,11 @@ const STATE_QUERY: &str = "query ($since: Float!, $now: Float!) {
   }
 }";
 const RUNS_QUERY: &str = "query ($filter: RunsFilter!, $cursor: String, $limit: Int!) {
-  runsOrError(filter: $filter, cursor: $cursor, limit: $limit) { ... on Runs { results { id jobName status tags { key } } } }
+  runsOrError(filter: $filter, cursor: $cursor, limit: $limit) { ... on Runs { results { id jobName status assetSelection { path } tags { key } } } }
 }";
+/// The job of all runs that materialize assets without a named job. Their assets tell them apart.
+const ASSET_JOB: &str = "__ASSET_JOB";
+const MAX_NAME_CHARS: usize = 200;
 /// The pages in which one poll looks for runs that are not part of a backfill.
 const MAX_RUN_PAGES: usize = 10;
 
@@ -63,9 +66,15 @@ impl MetricsPoller {
         let recent = json!({ "statuses": ["FAILURE"], "updatedAfter": seconds(now.minus(FAILURE_AGE)) });
         let failed = newest_runs(api, &recent, RUNS_PER_PAGE).await?;
         let mut counts = BTreeMap::new();
+        let mut ended = BTreeMap::new();
         for suspect in self.suspects(&failed) {
-            let ended = json!({ "statuses": ["SUCCESS", "FAILURE"], "pipelineName": suspect.job });
-            counts.extend(self.count_failures(suspect, &newest_runs(api, &ended, MAX_IN_A_ROW).await?));
+            let job = &suspect.definition;
+            if !ended.contains_key(job) {
+                let wanted = if job.starts_with(ASSET_JOB) { 2 * RUNS_PER_PAGE } else { MAX_IN_A_ROW };
+                let filter = json!({ "statuses": ["SUCCESS", "FAILURE"], "pipelineName": job });
+                ended.insert(job, newest_runs(api, &filter, wanted).await?);
+            }
+            counts.extend(self.count_failures(suspect, &ended[job]));
         }
         Ok(counts)
     }
@@ -103,12 +112,7 @@ async fn newest_runs(api: &EngineClient, filter: &Value, wanted: usize) -> Resul
         let answer = api.call("", Some(json!({ "query": RUNS_QUERY, "variables": variables }))).await?;
         let page: Vec<Value> = deserialize_field(&answer, "/data/runsOrError/results")?;
         for run in page.iter().filter(|run| !is_backfill(run)) {
-            let has_failed = run["status"] == "FAILURE";
-            found.push(Run {
-                id: deserialize_field(run, "/id")?,
-                job: deserialize_field(run, "/jobName")?,
-                has_failed,
-            });
+            found.push(parse_run(run)?);
         }
         match page.get(RUNS_PER_PAGE - 1) {
             Some(last) if found.len() < wanted => cursor = last["id"].clone(),
@@ -116,6 +120,18 @@ async fn newest_runs(api: &EngineClient, filter: &Value, wanted: usize) -> Resul
         }
     }
     Ok(found)
+}
+
+fn parse_run(run: &Value) -> Result<Run, ListError> {
+    let definition: String = deserialize_field(run, "/jobName")?;
+    let path = |asset| deserialize_field::<Vec<String>>(asset, "/path").map(|path| path.join("/"));
+    let mut assets: Vec<String> =
+        run["assetSelection"].as_array().into_iter().flatten().map(path).collect::<Result<_, _>>()?;
+    assets.sort();
+    let is_named = assets.is_empty() || !definition.starts_with(ASSET_JOB);
+    let job =
+        if is_named { definition.clone() } else { assets.join(",").chars().take(MAX_NAME_CHARS).collect() };
+    Ok(Run { id: deserialize_field(run, "/id")?, job, definition, has_failed: run["status"] == "FAILURE" })
 }
 
 fn seconds(time: UnixMillis) -> f64 {

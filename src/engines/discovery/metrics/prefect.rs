@@ -118,11 +118,8 @@ async fn newest_runs(api: &EngineClient, runs: Value, limit: usize) -> Result<Ve
     let runs: Vec<Value> = deserialize_field(&api.call("/flow_runs/filter", Some(filter)).await?, "")?;
     let parse = |run: &Value| {
         let has_failed = run["state_type"] != "COMPLETED";
-        Ok(Run {
-            id: deserialize_field(run, "/id")?,
-            job: deserialize_field(run, "/deployment_id")?,
-            has_failed,
-        })
+        let job: String = deserialize_field(run, "/deployment_id")?;
+        Ok(Run { id: deserialize_field(run, "/id")?, definition: job.clone(), job, has_failed })
     };
     runs.iter().map(parse).collect()
 }
