@@ -104,8 +104,10 @@ class Team:
         """An engineer debugs one failed run. A pause would block the attempt that has the fix."""
         name = "x_cleared"
         self.airflow.prescribe(name, "F")
-        self.deploy(name, dag_source(name, daily(1)[0], "task(act)()"))
-        self.set_paused(name, False)
+        # A failure just after a resume would not count as certain, unlike that of an established DAG.
+        self.deploy(name, dag_source(name, "schedule=None", "task(act)()", is_paused=False))
+        time.sleep(150)
+        self.airflow.write(name, HEADER + dag_source(name, daily(1)[0], "task(act)()", is_paused=False))
         self.airflow.wait_for_runs(name, "failed", 1)
         for _ in range(2):
             time.sleep(30)

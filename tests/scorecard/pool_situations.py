@@ -66,6 +66,7 @@ def pool_situations(run: Run) -> list[Situation]:
         time.sleep(420)
 
     def deleted(_: Trial) -> None:
+        run.not_replayed.add(target("deleted"))
         engine.delete_pool("deleted")
         time.sleep(600)
 

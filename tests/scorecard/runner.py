@@ -78,8 +78,8 @@ class Run:
         self.states: dict[str, State] = {}
         # Each target's first state, and the states that people gave it.
         self.manual: list[tuple[float, str, State]] = []
-        # The targets that operators have stopped or frozen.
-        self.restrained: set[str] = set()
+        # The targets that CI's replay leaves out, because it has no stops, freezes, deletions or sizes of zero.
+        self.not_replayed: set[str] = set()
         self.pages: set[tuple[str, str]] = set()
         self.ended_at = 0.0
         self.lock = threading.RLock()
@@ -171,14 +171,14 @@ class Run:
 
     def hold(self, target: str, seconds: int) -> float:
         """Stops a target as an operator, and returns when the stop ends."""
-        self.restrained.add(target)
+        self.not_replayed.add(target)
         end = time.time() + seconds
         self.cluster.run("stop", f"--target={target}", f"--for={seconds}s")
         return end
 
     def freeze(self, target: str, minutes: int) -> float:
         """Adds a calendar that freezes a target from now on, and returns when it ends."""
-        self.restrained.add(target)
+        self.not_replayed.add(target)
         with self.lock:
             start = time.time() // 60 * 60
             end = start + 60 * (minutes + 1)

@@ -51,19 +51,19 @@ def state_document(state: State) -> dict[str, object]:
 
 
 def save_replay(run: Run, directory: Path) -> None:
-    """Writes the traffic, and what a replay of it must do. Restrained targets are left out."""
+    """Writes the traffic, and what a replay of it must do."""
 
     def millis(moment: float) -> int | None:
         return int(moment * 1000) if math.isfinite(moment) else None
 
-    manual = [change for change in run.manual if change[1] not in run.restrained]
+    manual = [change for change in run.manual if change[1] not in run.not_replayed]
     windows = [
         {"situation": trial.situation.name, "kind": window.kind, "targets": window.subjects}
         | {"start": millis(window.start), "deadline": millis(window.deadline), "end": millis(window.end)}
         | {"sizes": window.sizes, "goal": window.goal}
         for trial in run.trials
         for window in trial.windows
-        if run.restrained.isdisjoint(window.subjects)
+        if run.not_replayed.isdisjoint(window.subjects)
     ]
     metrics = set(re.findall(r'name = "(\w+[._][\w.]+)"', run.starter))
     replay = {

@@ -28,7 +28,7 @@ const MAX_FORECAST_HORIZON: Millis = Millis::from_secs(30 * 24 * 3600);
 const MAX_EVENT_COUNT_PERIOD: Millis = Millis::from_secs(31 * 24 * 3600);
 
 impl Genesis {
-    /// Returns the policies that only tell a goal when it may resize its pool (since rules version 4). A goal also shrinks
+    /// Returns the policies that only decide when a goal may resize its pool (since rules version 4). A goal also shrinks
     /// an idle pool, so their condition holds in a healthy system, and is no symptom.
     #[doc(hidden)]
     #[must_use]
