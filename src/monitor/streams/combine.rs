@@ -51,7 +51,8 @@ impl<'a> SeriesCombiner<'a> {
         samples: &mut WindowSamples,
         window: &StreamWindow<'_>,
     ) {
-        let sampled = samples.levels.remove(window.key).and_then(|levels| apply_levels(stream, &levels));
+        let sampled =
+            samples.levels.remove(window.key).and_then(|levels| apply_levels(stream, &levels, window));
         let is_counted = self.apply_counts(stream, samples, window);
         let ended = samples.ended.get(&window.key.without_start());
         stream.has_ended |= ended.is_some_and(|ended| ended.to_millis() >= stream.newest);
@@ -103,7 +104,10 @@ impl<'a> SeriesCombiner<'a> {
         }
         let previous = (stream.first > UnixMillis::ZERO).then_some(stream.newest);
         let of_totals = totals.iter().flat_map(|totals| totals.samples.times());
-        let gap = stream.advance(of_totals.chain(deltas.iter().flat_map(SampleSet::times)).chain(export));
+        let gap = stream.advance(
+            of_totals.chain(deltas.iter().flat_map(SampleSet::times)).chain(export),
+            window.closing.lookback,
+        );
         let StreamValue::Counter(counter) = &mut stream.value else { return false };
         counter.begin_window(previous.map_or(Millis::ZERO, |previous| stream.newest.since(previous)));
         if let Some(totals) = totals {
@@ -327,9 +331,13 @@ const fn constant(value: Quantity) -> CombinedLevel {
 }
 
 /// Applies the samples of a gauge or an up-down counter, and returns their statistics.
-fn apply_levels(stream: &mut Stream, levels: &SampleSet<Quantity>) -> Option<CombinedLevel> {
+fn apply_levels(
+    stream: &mut Stream,
+    levels: &SampleSet<Quantity>,
+    window: &StreamWindow<'_>,
+) -> Option<CombinedLevel> {
     let statistics = levels.statistics()?;
-    let gap = stream.advance(levels.times());
+    let gap = stream.advance(levels.times(), window.closing.lookback);
     stream.gaps.push(gap);
     stream.value = StreamValue::Level(statistics.last);
     Some(statistics)

@@ -144,11 +144,15 @@ impl SenderStreams {
         if overdue.is_empty() {
             return;
         }
-        let early =
-            self.streams.iter().filter(|(key, stream)| stream.is_early && key.start > UnixNanos::ZERO);
-        let finals = BTreeSet::from_iter(early.map(|(key, stream)| (key.sender, stream.newest)));
+        let counters = self.streams.iter().filter(|(key, _)| key.start > UnixNanos::ZERO);
+        let timed = BTreeSet::from_iter(
+            counters.filter_map(|(key, stream)| Some((key.sender, stream.newest, stream.is_early?))),
+        );
         for (source, sender, at) in overdue {
-            if finals.range((sender, at.minus(spread))..=(sender, at.plus(spread))).next().is_none() {
+            let mut last_export =
+                timed.range((sender, at.minus(spread), false)..=(sender, at.plus(spread), true));
+            // A young counter whose only gap has a lost export seems early, which an older one disproves.
+            if last_export.clone().next().is_none() || !last_export.all(|(_, _, is_early)| *is_early) {
                 self.cut_off.insert(source.clone());
             }
         }

@@ -37,8 +37,9 @@ pub(super) struct Stream {
     pub(super) newest: UnixMillis,
     pub(super) gaps: Gaps,
     pub(super) has_ended: bool,
-    /// Whether the newest sample came clearly before it was due, as the export of a process that shuts down does.
-    pub(super) is_early: bool,
+    /// Whether the newest sample came clearly before it was due, as the export of a process that shuts down does. It is
+    /// `None` while the stream has shown no export interval.
+    pub(super) is_early: Option<bool>,
     /// Whether the stream's process had exported before the stream began, unlike a task that exports once.
     pub(super) has_periodic_sender: bool,
     pub(super) value: StreamValue,
@@ -102,14 +103,14 @@ impl Stream {
             newest: UnixMillis::ZERO,
             gaps: Gaps::default(),
             has_ended: false,
-            is_early: false,
+            is_early: None,
             has_periodic_sender: false,
             value,
         }
     }
 
     /// Records the times of a window's samples, oldest first. Returns the longest gap before one of them.
-    pub(super) fn advance(&mut self, times: impl Iterator<Item = UnixMillis>) -> Millis {
+    pub(super) fn advance(&mut self, times: impl Iterator<Item = UnixMillis>, lookback: Millis) -> Millis {
         let mut longest = Millis::ZERO;
         for time in times {
             if self.first == UnixMillis::ZERO {
@@ -117,7 +118,8 @@ impl Stream {
             } else if time > self.newest {
                 let gap = time.since(self.newest);
                 longest = longest.max(gap);
-                self.is_early = self.gaps.iter().min().is_some_and(|usual| gap.times(20) < usual.times(19));
+                let interval = self.gaps.iter().min().filter(|shortest| *shortest <= lookback);
+                self.is_early = interval.map(|interval| gap.times(20) < interval.times(19));
             }
             self.newest = self.newest.max(time);
             self.has_ended = false;
@@ -154,7 +156,8 @@ impl Stream {
     pub(super) fn is_unfinished(&self, window: &StreamWindow<'_>) -> bool {
         let StreamValue::Counter(counter) = &self.value else { return false };
         // If processes share an identity, a missing delta may only mean that the counter has stopped rising.
-        (counter.has_total() || window.key.sender.is_one_process()) && (!self.is_early || window.is_paired)
+        (counter.has_total() || window.key.sender.is_one_process())
+            && (self.is_early != Some(true) || window.is_paired)
     }
 
     /// Returns whether the stream is a counter of whose newest increase only the running total is known.

@@ -382,6 +382,23 @@ fn an_old_counter_that_a_restarted_replica_receives_only_once_is_cut_off() {
 }
 
 #[test]
+fn a_regular_export_after_a_lost_one_is_no_final_export() {
+    let slow = vec![("new", 5), ("new", 125), ("new", 185)];
+    let fast =
+        [5, 25, 45, 85, 105].map(|at| ("done", at)).into_iter().chain([45, 85, 105].map(|at| ("new", at)));
+    for (exports, killed_in) in [(slow, 18), (fast.collect(), 10)] {
+        let mut monitor = monitor(100);
+        let is_cut_off = |window: &u64| {
+            for (name, at) in exports.iter().filter(|(_, at)| at / 10 == *window) {
+                send(&mut monitor, SenderId::new(1, true), name, (1, *at), count(Temporality::Cumulative, 1));
+            }
+            close(&mut monitor, *window).summary.incomplete_series().is_some()
+        };
+        assert!((0..40).filter(is_cut_off).last() > Some(killed_in), "{exports:?}");
+    }
+}
+
+#[test]
 fn a_final_export_also_covers_a_counter_that_began_just_before_it() {
     let mut monitor = monitor(100);
     let exports = [("done", 5), ("done", 65), ("done", 125), ("new", 125), ("done", 175), ("new", 175)];
