@@ -241,8 +241,10 @@ impl ChainWalk<'_> {
                 let mut walks = self.dependencies().map(|index| self.of_policy(index));
                 walks.find_map(|walk| walk.lost_input().map(|lost| (walk, lost)))
             })?;
-        let would_act =
-            || self.policy.action.as_ref().map_or_else(|| self.would_page(), |action| self.would_act(action));
+        let would_act = || match &self.policy.action {
+            Some(action) => self.would_act(action) && !self.is_switched_off(action),
+            None => self.would_page(),
+        };
         let verdict = match lost.loss {
             Loss::NeverRead | Loss::StoppedBeforeStart(_) => Verdict::NoData,
             // The silence itself made a sum low, so the target's state does not answer the symptom.
@@ -297,6 +299,13 @@ impl ChainWalk<'_> {
     /// Returns whether a symptom would lead to a plan.
     fn would_act(&self, action: &PolicyAction) -> bool {
         !self.is_at_rest(action) && self.standing_hold(action).is_none()
+    }
+
+    /// Returns whether a person has scaled the pool to zero, which no plan could have done. It then exports nothing.
+    fn is_switched_off(&self, action: &PolicyAction) -> bool {
+        let kind = self.cycle.state().genesis().target(&action.target).map(|target| &target.kind);
+        matches!(kind, Some(TargetKind::Pool { min: 1.., .. } | TargetKind::Pool { max: 0, .. }))
+            && self.target_state().and_then(DesiredState::numeric_value) == Some(0)
     }
 
     /// Returns whether the target is where the policy would put it, so that a symptom would change nothing. A paused
