@@ -39,11 +39,15 @@ pub fn policy_text(genesis: &Genesis) -> String {
     render_with_targets(genesis, |lines| tables.iter().for_each(|targets| write_target_group(lines, targets)))
 }
 
-/// Returns the same policy file as [`policy_text`], but with a separate table for each target.
+/// Returns the same policy file as [`policy_text`], but with a separate table for each target, and always with `[proposals]`.
 pub(crate) fn flat_policy_text(genesis: &Genesis) -> String {
     let genesis = &*genesis.without_members();
     render_with_targets(genesis, |lines| {
         genesis.present_targets().for_each(|(_, target)| write_target(lines, target));
+        // Otherwise a return to the defaults would look like a removal.
+        if genesis.governance.proposals == ProposalSettings::default() {
+            write_proposal_settings(lines, &genesis.governance.proposals);
+        }
     })
 }
 
@@ -121,13 +125,17 @@ fn write_pattern(lines: &mut PolicyTextWriter, pattern: &Pattern) {
     lines.write_key("agent", Digest::from_bytes(pattern.agent.to_bytes()));
 }
 
+fn write_proposal_settings(lines: &mut PolicyTextWriter, proposals: &ProposalSettings) {
+    lines.write_line("\n[proposals]");
+    lines.write_key("approvals", proposals.approvals);
+    lines.write_key("approve_within", format_duration(proposals.approve_within));
+    lines.write_key("max_hold", format_duration(proposals.max_hold));
+    lines.write_key("verify_within", format_duration(proposals.verify_within));
+}
+
 fn write_proposers(lines: &mut PolicyTextWriter, Governance { proposals, proposers, .. }: &Governance) {
     if *proposals != ProposalSettings::default() {
-        lines.write_line("\n[proposals]");
-        lines.write_key("approvals", proposals.approvals);
-        lines.write_key("approve_within", format_duration(proposals.approve_within));
-        lines.write_key("max_hold", format_duration(proposals.max_hold));
-        lines.write_key("verify_within", format_duration(proposals.verify_within));
+        write_proposal_settings(lines, proposals);
     }
     for (name, proposer) in proposers {
         lines.write_line("\n[[proposer]]");
