@@ -14,7 +14,7 @@ use crate::{
 use quorate_api::status::StopStatus;
 use quorate_client::{ClusterConnection, operator::resume_request, text::mode_name};
 use quorate_explain::text::describe_stop_details;
-use quorate_types::{TargetId, Utc};
+use quorate_types::{KeyId, TargetId, Utc};
 
 const HELP_EXAMPLES: &str = "\
 Examples:
@@ -39,6 +39,9 @@ the head did not arrive in time, 4 the key or the request was refused.";
 pub struct ResumeArgs {
     #[command(flatten)]
     targets: TargetArguments,
+    /// Lift only the stops that a restore or a recovery has set, and keep those of operators
+    #[arg(long)]
+    recovery_only: bool,
     #[command(flatten)]
     operator: OperatorArguments,
 }
@@ -48,13 +51,16 @@ pub async fn run(arguments: ResumeArgs, output: CliOutput) -> Result<ExitCode, F
     let session = arguments.operator.open_session(output).await?;
     let targets = arguments.targets.selection();
     let ClusterConnection { client, root, progress, .. } = &session.replicas;
-    let stops = client.fetch_active_stops(&targets, root, progress.of_responses()).await?;
+    let mut stops = client.fetch_active_stops(&targets, root, progress.of_responses()).await?;
     if !stops.stops.values().all(Vec::is_empty) {
         output.event(&ActiveStopsEvent {
             asked: client.replica_count(),
             said_by: stops.said_by,
             stops: &stops.stops,
         })?;
+    }
+    if arguments.recovery_only {
+        stops.stops.values_mut().for_each(|stops| stops.retain(|stop| stop.keyid == KeyId::ZERO)); // FOLD-N8
     }
     submit_and_report(&session, resume_request(targets, &stops, session.key_id()), output).await
 }
