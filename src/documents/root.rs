@@ -25,7 +25,7 @@ use quorate_types::{
 
 pub use chain::{PredecessorRoot, Roots, is_address};
 pub use parameters::EpochParameters;
-pub use recovery::RecoveryPoint;
+pub use recovery::{RECOVERY_SEQUENCE_OFFSET, RecoveryPoint};
 pub use scope::{OperatorScope, RequestKind};
 
 pub const ROOT_TYPE: &str = "application/vnd.quorate.root.v1+json";

@@ -208,7 +208,12 @@ fn own_faults(status: &StatusSnapshot) -> Vec<Fault> {
     faults.extend(
         status.vitals.iter().filter_map(|vital| Some(own(ProblemKind::Declining, vital.warning.as_ref()?))),
     );
-    faults.extend(status.store.gap.map(|gap| {
+    // No block has the heights that a recovery skips.
+    let lacks_blocks = |gap: &super::GapStatus| {
+        let heights = gap.last.number().saturating_sub(gap.first.number()).saturating_add(1);
+        !heights.is_multiple_of(quorate_documents::root::RECOVERY_SEQUENCE_OFFSET)
+    };
+    faults.extend(status.store.gap.filter(lacks_blocks).map(|gap| {
         own(ProblemKind::DatabaseGap, "")
             .details([format!("it lacks the blocks from {} to {}", gap.first, gap.last)])
     }));

@@ -9,7 +9,8 @@ use quorate_types::{Digest, EpochOrigin, Height};
 
 /// The amount by which block heights and control cycle numbers jump ahead when a cluster recovers from a lost
 /// quorum. It exceeds the number of blocks or cycles that could have been lost, so no number is used twice.
-const RECOVERY_SEQUENCE_OFFSET: u64 = 1 << 32;
+#[doc(hidden)]
+pub const RECOVERY_SEQUENCE_OFFSET: u64 = 1 << 32;
 
 /// The newest replicated state that survived when an epoch lost its quorum. The next epoch starts from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
