@@ -10,6 +10,8 @@ use crate::{
 };
 use quorate_types::UnixMillis;
 
+/// After this many pools in a row without a response, the server counts as down.
+const MAX_UNANSWERED: u32 = 3;
 const FAILED: [&str; 2] = ["FAILED", "CRASHED"];
 
 impl MetricsPoller {
@@ -19,6 +21,7 @@ impl MetricsPoller {
         now: UnixMillis,
     ) -> Result<Vec<Value>, ListError> {
         let mut samples = Vec::new();
+        let mut unanswered = 0;
         for pool in api.list_prefect_items("/work_pools/filter").await? {
             let name: String = deserialize_field(&pool, "/name")?;
             // A list that changes while it is read can repeat a pool.
@@ -28,10 +31,14 @@ impl MetricsPoller {
             match read_pool(api, &name, &pool, (self.counted_until(&name), now)).await {
                 Ok(read) => {
                     samples.extend(read);
+                    unanswered = 0;
                     self.polled.insert(name, now);
                 }
-                Err(error @ ListError::Http(_)) => return Err(error),
                 Err(error) => {
+                    unanswered = if matches!(error, ListError::Http(_)) { unanswered + 1 } else { 0 };
+                    if unanswered == MAX_UNANSWERED {
+                        return Err(error);
+                    }
                     tracing::warn!(target: LOG_TARGET, "cannot read the work pool {name:?}: {error}");
                 }
             }
