@@ -128,7 +128,9 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
             output.event(&Printed(&wanted.progress(&replicas.root)))?;
             Ok(ExitCode::Done)
         }
-        PolicyCommand::Apply(arguments) => apply(arguments, output).await,
+        PolicyCommand::Apply(arguments) => {
+            apply(PolicyFile::read(&arguments.file).map_err(Failure::config_error)?, &arguments, output).await
+        }
         PolicyCommand::Withdraw(operator) => {
             let session = operator.open_session(output).await?;
             submit_and_report(&session, OperatorAction::WithdrawPolicies {}, output).await
@@ -140,18 +142,18 @@ async fn enable(name: &str, arguments: ApplyArguments, output: CliOutput) -> Res
     let file = arguments.file.display().to_string();
     let text = text_file::read(&arguments.file).context(file.clone()).map_err(Failure::config_error)?;
     let text = enable_policy(ConfigText { file: &file, text: &text }, name).map_err(Failure::config_error)?;
-    PolicyFile::parse(&file, &text).map_err(Failure::config_error)?;
+    let code =
+        apply(PolicyFile::parse(&file, &text).map_err(Failure::config_error)?, &arguments, output).await?;
+    // After a failure, the edit would take effect with the next unrelated change.
     rewrite_file(&arguments.file, &text)?;
     output.human_line(format_args!("{file}: policy {name} has mode = \"act\""))?;
-    let code = apply(arguments, output).await?;
     output.human_line(format_args!(
         "  next: `quorate why {name}`, and `quorate backup FILE` to keep the change"
     ))?;
     Ok(code)
 }
 
-async fn apply(arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode, Failure> {
-    let file = PolicyFile::read(&arguments.file).map_err(Failure::config_error)?;
+async fn apply(file: PolicyFile, arguments: &ApplyArguments, output: CliOutput) -> Result<ExitCode, Failure> {
     file.conflict_warnings().iter().try_for_each(|warning| output.warn(warning))?;
     let session = arguments.operator.open_session(output).await?;
     let wanted = PolicyChange::from_file(file, &session.replicas).await?;
