@@ -127,8 +127,9 @@ pub fn main() -> ExitCode {
         Err(failure) => return report_failure(&failure),
     };
     let mut words = Vec::from_iter(std::env::args_os());
-    let lists_all = words.get(1..).is_some_and(|words| words == ["help", "--all"]);
-    words.truncate(words.len() - usize::from(lists_all));
+    let all = words.array_windows().position(|[command, flag]| command == "help" && flag == "--all");
+    words.truncate(all.map_or(words.len(), |help| help + 1));
+    let lists_all = all.is_some();
     let matches = help::group_commands_in_help(command, lists_all).try_get_matches_from(words);
     let line = match matches.and_then(|matches| CommandLine::from_arg_matches(&matches)) {
         Ok(line) => line,

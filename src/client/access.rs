@@ -111,8 +111,13 @@ impl ClusterAccess {
 
 /// Returns the chain from `pinned` to the newest root that an earlier command has seen.
 pub fn open_follower(client: HttpClient, pinned: VerifiedRoot) -> RootFollower {
-    let file = cache_file(&format!("{:.32}.roots", pinned.committee().root().to_string()));
+    let file = roots_cache_file(&pinned);
     RootFollower::open(client, pinned, file)
+}
+
+/// Returns the file in which commands keep the successors of `pinned`, one on each line.
+pub fn roots_cache_file(pinned: &VerifiedRoot) -> Option<PathBuf> {
+    cache_file(&format!("{:.32}.roots", pinned.committee().root().to_string()))
 }
 
 pub fn has_api_addresses(root: &VerifiedRoot) -> bool {

@@ -49,13 +49,13 @@ pub(crate) fn list_files(directory: &Path, is_wanted: &dyn Fn(&str) -> bool) -> 
 pub(crate) fn pack(directory: &Path, at_ms: UnixMillis, archive: &Path) -> io::Result<()> {
     let names = list_files(directory, &|_| true)?;
     let mut manifest = Manifest { format: FORMAT, at_ms, sha256: BTreeMap::new() };
-    let mut tar = tar::Builder::new(BufWriter::new(create_private(archive)?));
+    let mut tar = tar::Builder::new(BufWriter::new(create_private(archive, 0)?));
     for name in names {
         tar.append_path_with_name(directory.join(&name), &name)?;
         manifest.sha256.insert(name.clone(), checksum(&directory.join(name))?);
     }
     let path = directory.join(MANIFEST);
-    serde_json::to_writer(create_private(&path)?, &manifest)?;
+    serde_json::to_writer(create_private(&path, 0)?, &manifest)?;
     tar.append_path_with_name(path, MANIFEST)?;
     tar.into_inner()?.into_inner().map(drop).map_err(io::IntoInnerError::into_error)
 }
@@ -65,7 +65,8 @@ pub(crate) fn unpack(archive: File, directory: &Path) -> io::Result<UnixMillis> 
     let invalid = |cause: &str| io::Error::new(io::ErrorKind::InvalidData, cause);
     let mut found = BTreeMap::new();
     for entry in tar::Archive::new(BufReader::new(archive)).entries()? {
-        let mut entry = entry?;
+        // The library would quote the bytes that it cannot read.
+        let mut entry = entry.map_err(|_| invalid("it is not a whole tar file"))?;
         let name = entry.path()?.into_owned();
         if !name.components().all(|part| matches!(part, Component::Normal(_)))
             || !entry.header().entry_type().is_file()
@@ -81,7 +82,8 @@ pub(crate) fn unpack(archive: File, directory: &Path) -> io::Result<UnixMillis> 
             };
         }
         let path = directory.join(&name);
-        io::copy(&mut entry, &mut create_private(&path)?)?;
+        let mut file = create_private(&path, entry.header().mode()?)?;
+        io::copy(&mut entry, &mut file)?;
         found.insert(name, checksum(&path)?);
     }
     Err(invalid("it ends before its list of checksums"))

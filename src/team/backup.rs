@@ -6,19 +6,21 @@
 use std::{
     fs::{self, File},
     io,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
-use toml::{Table, toml};
+use toml::{Table, Value, toml};
 
 use crate::{
     TeamDirectory, TeamError,
     archive::{list_files, pack},
     database,
     directory::{
-        CONSOLE_URL, DATABASE_URL, LOCK, POSTGRES, POSTGRES_URL, REPLICA_CONFIG, REPLICA_DATA, Staging,
-        create_private,
+        AGENT_CONFIG, CONSOLE_URL, DATABASE_URL, LOCK, LOST_AND_FOUND, OWNER_KEY, POSTGRES, POSTGRES_URL,
+        REPLICA_CONFIG, REPLICA_DATA, REQUESTS, Staging, create_private,
     },
     error::at,
+    restore::read_table,
 };
 use quorate_config::{ReplicaConfig, ReplicaFlags};
 use quorate_replica::Membership;
@@ -34,6 +36,9 @@ pub struct Backup {
     pub at: UnixMillis,
     pub has_database: bool,
     pub replicas: usize,
+    pub has_owner_key: bool,
+    /// The files that the configuration names, and that the archive lacks.
+    pub outside: Vec<PathBuf>,
 }
 
 /// Backs up the replica that `flags` describe, or else a whole team's directory.
@@ -43,7 +48,15 @@ pub async fn back_up(
     mut flags: ReplicaFlags,
 ) -> Result<Backup, TeamError> {
     let archive = std::path::absolute(archive).map_err(at(archive))?;
-    let team = flags.config.is_none().then(|| TeamDirectory::find(directory)).transpose()?;
+    let team = match &flags.config {
+        None => Some(TeamDirectory::find(directory)?),
+        Some(file) if file.ends_with(REPLICA_CONFIG) => {
+            TeamDirectory::find(Some(&Path::new(".").join(file).with_file_name("")))
+                .ok()
+                .filter(|team| team.policy().exists())
+        }
+        Some(_) => None,
+    };
     if archive.exists() {
         return Err(TeamError::Exists(archive));
     }
@@ -59,7 +72,10 @@ pub async fn back_up(
     if !config.data_dir.exists() {
         return Err(TeamError::NoState);
     }
-    let staging = Staging::beside(&archive)?;
+    // Creating the directory would hide a volume that is not mounted.
+    let parent = archive.with_file_name("");
+    fs::metadata(&parent).map_err(at(&parent))?;
+    let staging = Staging::new(&archive)?;
     let copy = &staging.directory;
     let has_database = dump_database(&config, team.as_ref(), &copy.join(DUMP)).await?;
     copy_identity(&config, &config_file, copy)?;
@@ -74,14 +90,38 @@ pub async fn back_up(
     };
     if let Some(team) = &team {
         let is_wanted = |name: &str| {
-            ![POSTGRES, POSTGRES_URL, CONSOLE_URL, LOCK].contains(&name) && !copy.join(name).exists()
+            ![POSTGRES, POSTGRES_URL, CONSOLE_URL, LOCK, LOST_AND_FOUND].contains(&name)
+                && !copy.join(name).exists()
         };
         copy_files(team.path(), &is_wanted, copy.path()).map_err(at(team.path()))?;
     }
+    let original = std::path::absolute(&config_file).map_err(at(&config_file))?.with_file_name("");
+    let outside = list_outside_files(&original, copy);
     let packed = copy.join("archive.partial");
     pack(copy.path(), time, &packed).map_err(at(&archive))?;
     staging.publish(&packed)?;
-    Ok(Backup { at: time, has_database, replicas })
+    Ok(Backup { at: time, has_database, replicas, has_owner_key: copy.join(OWNER_KEY).exists(), outside })
+}
+
+/// Returns the existing files that a value in the copy's configuration names, and that a restore would not bring back.
+fn list_outside_files(original: &Path, copy: &TeamDirectory) -> Vec<PathBuf> {
+    let tables = [REPLICA_CONFIG, AGENT_CONFIG, REQUESTS].map(|name| read_table(&copy.join(name)));
+    let mut values: Vec<Value> = tables.into_iter().flatten().map(Value::Table).collect();
+    let mut outside = Vec::new();
+    while let Some(value) = values.pop() {
+        match value {
+            Value::Table(table) => values.extend(table.into_iter().map(|(_, value)| value)),
+            Value::Array(array) => values.extend(array),
+            Value::String(text) => {
+                let path = original.join(&text);
+                let is_copied = !text.contains("../")
+                    && path.strip_prefix(original).is_ok_and(|name| copy.path().join(name).exists());
+                outside.extend((path.is_file() && !is_copied).then_some(path));
+            }
+            Value::Integer(_) | Value::Float(_) | Value::Boolean(_) | Value::Datetime(_) => {}
+        }
+    }
+    outside
 }
 
 /// Returns whether the replica has a database.
@@ -166,7 +206,10 @@ fn copy_files(from: &Path, is_wanted: &dyn Fn(&str) -> bool, to: &Path) -> io::R
     let names: Vec<PathBuf> = list_files(from, is_wanted)?;
     for name in names {
         match File::open(from.join(&name)) {
-            Ok(mut file) => drop(io::copy(&mut file, &mut create_private(&to.join(name))?)?),
+            Ok(mut file) => {
+                let mut copy = create_private(&to.join(name), file.metadata()?.mode())?;
+                io::copy(&mut file, &mut copy)?;
+            }
             // It was a temporary file or an old segment.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),

@@ -10,7 +10,9 @@ use toml::{Table, toml};
 
 use crate::{
     Starter, TeamDirectory, TeamError, database,
-    directory::{AGENT_CONFIG, DATABASE_URL, OWNER_KEY, REPLICA_CONFIG, REPLICA_DATA, Staging},
+    directory::{
+        AGENT_CONFIG, DATABASE_URL, OWNER_KEY, PROFILE, REPLICA_CONFIG, REPLICA_DATA, REQUESTS, Staging,
+    },
     error::at,
     list_members,
 };
@@ -54,7 +56,7 @@ pub struct EngineAccess {
 /// Creates the directory, unless the engine or the database refuses its login. Returns the genesis, with the engine's
 /// objects as members.
 pub async fn create(destination: &TeamDirectory, settings: &TeamSettings) -> Result<Genesis, TeamError> {
-    let staging = Staging::beside(destination.path())?;
+    let staging = Staging::new(destination.path())?;
     let directory = &staging.directory;
     let genesis = write_cluster(directory, settings)?;
     write_replica(directory, settings).await?;
@@ -96,24 +98,21 @@ fn write_cluster(directory: &TeamDirectory, settings: &TeamSettings) -> Result<G
     directory.write("root.json", &root)?;
     let operator_key = Some("operator.key".into());
     let profile = Profile { operator_key, replicas: Vec::new(), ca: None, token_file: None, root };
-    directory.write("profile.toml", toml::to_string(&profile).expect("a table of strings is valid TOML"))?;
+    directory.write(PROFILE, toml::to_string(&profile).expect("a table of strings is valid TOML"))?;
     Ok(genesis)
 }
 
 async fn write_replica(directory: &TeamDirectory, settings: &TeamSettings) -> Result<(), TeamError> {
     let [peer, _, http] = settings.ports;
-    let address = format!("{}:{peer}", settings.host);
-    let listen = address.parse().unwrap_or(SocketAddr::from((Ipv4Addr::UNSPECIFIED, peer))).to_string();
     let http = format!("127.0.0.1:{http}");
     let mut keys = toml! {
         data_dir = REPLICA_DATA
         key_file = "replica.key"
         root_file = "root.json"
         genesis_file = "genesis.toml"
-        listen = listen
-        peers = [address]
         http = http
     };
+    keys.extend(peer_keys(&format!("{}:{peer}", settings.host), peer));
     if let Some(file) = &settings.database_url_file {
         let url = SecretSource::File(file.clone()).read()?;
         database::require_unused(url.expose()).await?;
@@ -122,6 +121,15 @@ async fn write_replica(directory: &TeamDirectory, settings: &TeamSettings) -> Re
     }
     directory
         .write(REPLICA_CONFIG, format!("# `quorate config example --replica` explains every key.\n{keys}"))
+}
+
+/// Returns the keys of the only replica's peer address. A host name does not identify an interface, so it listens on all.
+pub(crate) fn peer_keys(address: &str, port: u16) -> Table {
+    let listen = address.parse().unwrap_or(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))).to_string();
+    toml! {
+        listen = listen
+        peers = [address]
+    }
 }
 
 fn write_agent(directory: &TeamDirectory, settings: &TeamSettings) -> Result<(), TeamError> {
@@ -140,21 +148,21 @@ fn write_agent(directory: &TeamDirectory, settings: &TeamSettings) -> Result<(),
         Starter::Prefect => {
             let text = include_str!("../../examples/engines/prefect-work-pools.toml");
             let text = text.replace("http://127.0.0.1:4200/api", &EngineKind::Prefect.api_url(url));
-            write_requests(directory, access, &text)?;
+            write_requests(directory, settings, &text)?;
             toml! {
                 name = "prefect"
                 prefect = login
-                target = [{ id = "prefect/work-pool/{work_pool}", http_file = "requests.toml" }]
+                target = [{ id = "prefect/work-pool/{work_pool}", http_file = REQUESTS }]
             }
         }
         Starter::Dagster => {
             let text = include_str!("../../examples/engines/dagster-pools.toml");
             let text = text.replace("http://127.0.0.1:3000/graphql", &EngineKind::Dagster.api_url(url));
-            write_requests(directory, access, &text)?;
+            write_requests(directory, settings, &text)?;
             toml! {
                 name = "dagster"
                 dagster = login
-                target = [{ id = "dagster/pool/{pool}", http_file = "requests.toml" }]
+                target = [{ id = "dagster/pool/{pool}", http_file = REQUESTS }]
             }
         }
         Starter::Temporal | Starter::Kubernetes => {
@@ -202,7 +210,8 @@ fn write_login(directory: &TeamDirectory, access: &EngineAccess) -> Result<Table
 }
 
 /// Writes the requests of the `http` actuator, with the engine's login.
-fn write_requests(directory: &TeamDirectory, access: &EngineAccess, text: &str) -> Result<(), TeamError> {
+fn write_requests(directory: &TeamDirectory, settings: &TeamSettings, text: &str) -> Result<(), TeamError> {
+    let access = &settings.engine;
     let mut requests: Table = quorate_runtime::config_file::ConfigText { file: "--url", text }.parse()?;
     if access.secret_file.is_some() {
         let (file, headers) = if let Some(user) = &access.user {
@@ -212,7 +221,7 @@ fn write_requests(directory: &TeamDirectory, access: &EngineAccess, text: &str) 
             ("engine.basic", toml! { authorization = "Basic {secret.login}" })
         } else {
             let mut headers = toml! { authorization = "Bearer {secret.login}" };
-            let is_dagster = text.contains("concurrencyLimit(");
+            let is_dagster = settings.starter == Starter::Dagster;
             headers
                 .extend(is_dagster.then(|| ("dagster-cloud-api-token".to_owned(), "{secret.login}".into())));
             (SECRET, headers)
@@ -228,7 +237,7 @@ fn write_requests(directory: &TeamDirectory, access: &EngineAccess, text: &str) 
             secret = { login = { file = file } }
         });
     }
-    directory.write("requests.toml", requests.to_string())
+    directory.write(REQUESTS, requests.to_string())
 }
 
 fn table<const N: usize>(entries: [(&str, Option<&str>); N]) -> Table {

@@ -34,7 +34,7 @@ pub(crate) async fn require_unused(url: &str) -> Result<(), TeamError> {
 }
 
 pub(crate) async fn dump(url: &str, file: &Path) -> Result<(), TeamError> {
-    let output = create_private(file).map_err(at(file))?;
+    let output = create_private(file, 0).map_err(at(file))?;
     run("pg_dump", &["--format=custom"], url, Stdio::null(), output.into()).await
 }
 

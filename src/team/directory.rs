@@ -2,9 +2,9 @@
 
 use std::{
     env,
-    fs::{self, DirBuilder, File, Permissions},
+    fs::{self, DirBuilder, DirEntry, File, Permissions},
     io,
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _},
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
 };
 
@@ -20,9 +20,13 @@ const SYSTEM_DIRECTORY: &str = "/var/lib/quorate/team";
 pub(crate) const REPLICA_CONFIG: &str = "replica.toml";
 pub(crate) const REPLICA_DATA: &str = "replica";
 pub(crate) const AGENT_CONFIG: &str = "agent.toml";
+pub(crate) const PROFILE: &str = "profile.toml";
+pub(crate) const REQUESTS: &str = "requests.toml";
 pub(crate) const OWNER_KEY: &str = "owner.key";
 pub(crate) const DATABASE_URL: &str = "database.url";
 pub(crate) const POSTGRES: &str = "postgres";
+/// Even an empty file system has this directory.
+pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 /// The files that only describe a running `quorate up`.
 pub(crate) const LOCK: &str = "up.lock";
 pub(crate) const POSTGRES_URL: &str = "postgres.url";
@@ -73,7 +77,7 @@ impl TeamDirectory {
 
     #[must_use]
     pub fn profile(&self) -> PathBuf {
-        self.0.join("profile.toml")
+        self.0.join(PROFILE)
     }
 
     #[must_use]
@@ -103,7 +107,7 @@ impl TeamDirectory {
     }
 }
 
-/// A directory beside a path that is being created. It is deleted unless it is published.
+/// A directory in which a path is prepared. It is deleted unless it is published.
 #[derive(Debug)]
 pub(crate) struct Staging {
     pub(crate) directory: TeamDirectory,
@@ -112,16 +116,23 @@ pub(crate) struct Staging {
 
 impl Staging {
     /// Fails unless `destination` is missing or an empty directory.
-    pub(crate) fn beside(destination: &Path) -> Result<Self, TeamError> {
-        let is_empty = fs::read_dir(destination).is_ok_and(|mut entries| entries.next().is_none());
+    pub(crate) fn new(destination: &Path) -> Result<Self, TeamError> {
+        let has_content =
+            |entry: io::Result<DirEntry>| !entry.is_ok_and(|it| it.file_name() == LOST_AND_FOUND);
+        let is_empty = fs::read_dir(destination).is_ok_and(|mut entries| !entries.any(has_content));
         if destination.exists() && !is_empty {
             return Err(TeamError::Exists(destination.to_owned()));
         }
-        let path = destination.with_added_extension(format!("{}.partial", std::process::id()));
-        fs::create_dir_all(destination.with_file_name("")).map_err(at(destination))?;
-        DirBuilder::new().mode(0o700).create(&path).map_err(at(&path))?;
+        let name = format!("{}.partial", std::process::id());
+        // An existing directory is kept, because it may be a mount point or a link, or have a read-only parent.
+        let path = if is_empty { destination.join(name) } else { destination.with_added_extension(name) };
+        fs::create_dir_all(path.with_file_name("")).map_err(at(destination))?;
+        DirBuilder::new().mode(0o700).create(&path).map_err(at(destination))?;
         // A private Postgres may run as another user, who must reach its own directory. Every other entry is private.
-        fs::set_permissions(&path, Permissions::from_mode(0o711)).map_err(at(&path))?;
+        for directory in [path.as_path()].into_iter().chain(is_empty.then_some(destination)) {
+            // Only its owner can change an existing directory.
+            drop(fs::set_permissions(directory, Permissions::from_mode(0o711)));
+        }
         Ok(Self { directory: TeamDirectory(path), destination: destination.to_owned() })
     }
 
@@ -129,8 +140,18 @@ impl Staging {
     pub(crate) fn publish(&self, staged: &Path) -> Result<(), TeamError> {
         let publish = || -> io::Result<()> {
             rustix::fs::syncfs(File::open(staged)?)?;
-            fs::rename(staged, &self.destination)?;
-            File::open(self.destination.with_file_name(""))?.sync_all()
+            if staged.starts_with(&self.destination) {
+                let mut names: Vec<_> =
+                    fs::read_dir(staged)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<_>>()?;
+                // Nothing starts without these files.
+                names.sort_by_key(|name| (name == PROFILE, name == REPLICA_CONFIG));
+                names
+                    .iter()
+                    .try_for_each(|name| fs::rename(staged.join(name), self.destination.join(name)))?;
+            } else {
+                fs::rename(staged, &self.destination)?;
+            }
+            File::open(self.directory.path().with_file_name(""))?.sync_all()
         };
         publish().map_err(at(&self.destination))
     }
@@ -138,14 +159,38 @@ impl Staging {
 
 impl Drop for Staging {
     fn drop(&mut self) {
-        // It no longer exists once it is published.
+        // It is gone or empty once it is published.
         drop(fs::remove_dir_all(self.directory.path()));
     }
 }
 
-/// Creates a file that only this user can read, and its missing directories.
-pub(crate) fn create_private(path: &Path) -> io::Result<File> {
-    use std::os::unix::fs::OpenOptionsExt as _;
+/// Creates a file that only this user can read, and its missing directories. It is executable if `mode` is.
+pub(crate) fn create_private(path: &Path, mode: u32) -> io::Result<File> {
     DirBuilder::new().recursive(true).mode(0o700).create(path.with_file_name(""))?;
-    File::options().write(true).create(true).truncate(true).mode(0o600).open(path)
+    File::options().write(true).create(true).truncate(true).mode(0o600 | mode & 0o100).open(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{LOST_AND_FOUND, PROFILE, Staging, fs};
+
+    #[test]
+    fn an_empty_directory_is_filled_in_place_and_only_when_it_is_published() {
+        let root = tempfile::tempdir().expect("a temporary directory");
+        let [volume, link] = ["volume", "link"].map(|name| root.path().join(name));
+        fs::create_dir_all(volume.join(LOST_AND_FOUND)).expect("it is writable");
+        std::os::unix::fs::symlink(&volume, &link).expect("it is writable");
+        for is_published in [false, true] {
+            let staging = Staging::new(&link).expect("it is empty");
+            staging.directory.write(PROFILE, "").expect("it is writable");
+            if is_published {
+                staging.publish(staging.directory.path()).expect("it is writable");
+            }
+            drop(staging);
+            assert_eq!(volume.join(PROFILE).exists(), is_published);
+            assert_eq!(fs::read_dir(&volume).expect("it exists").count(), 1 + usize::from(is_published));
+        }
+        assert!(link.is_symlink());
+        assert!(Staging::new(&link).is_err());
+    }
 }

@@ -6,7 +6,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::{TeamDirectory, TeamError, directory::AGENT_CONFIG};
 use quorate_agent::{
-    EngineLister, TargetProvider as _,
+    EngineLister, ListingError, TargetProvider as _,
     config::{AgentFile, ConfiguredTargets},
 };
 use quorate_config::DiscoveredState;
@@ -31,8 +31,8 @@ fn listers(directory: &TeamDirectory) -> Result<Vec<EngineLister>, TeamError> {
     Ok(ConfiguredTargets::open(&AgentFile::read(&path)?, &directory.join("agent"))?.listers())
 }
 
-/// Returns `genesis` with the engine's present objects as the members of its patterns. Every switch runs, because it
-/// may have been paused only recently.
+/// Returns `genesis` with the engine's present objects as the members of its patterns. A paused object starts as running,
+/// because it may have been running during the period of a backtest.
 pub async fn list_members(directory: &TeamDirectory, genesis: &Genesis) -> Result<Genesis, TeamError> {
     let listers = listers(directory)?;
     let mut targets = genesis.targets.clone();
@@ -58,28 +58,38 @@ pub async fn list_members(directory: &TeamDirectory, genesis: &Genesis) -> Resul
     Ok(genesis.with_targets(targets).unwrap_or_else(|_| genesis.clone()))
 }
 
-/// Returns a future that posts the metrics of Prefect or Dagster to `url`, and never ends.
-pub fn poll_metrics(
-    directory: &TeamDirectory,
-    client: HttpClient,
-    url: &str,
-) -> Result<impl Future<Output = ()> + use<>, TeamError> {
-    let is_polled =
-        |lister: &EngineLister| matches!(lister.engine(), EngineKind::Prefect | EngineKind::Dagster);
-    let lister = listers(directory)?.into_iter().find(is_polled);
+fn is_polled(lister: &EngineLister) -> bool {
+    matches!(lister.engine(), EngineKind::Prefect | EngineKind::Dagster)
+}
+
+/// Returns whether [`poll_metrics`] has anything to deliver.
+#[must_use]
+pub fn has_polled_engine(directory: &TeamDirectory) -> bool {
+    listers(directory).is_ok_and(|listers| listers.iter().any(is_polled))
+}
+
+/// Posts the metrics of Prefect or Dagster to `url`, and never returns. Errors are only logged, because the replica pages
+/// for an engine that stays silent.
+pub async fn poll_metrics(directory: &TeamDirectory, client: &HttpClient, url: &str) {
     let url = format!("{}/v1/samples", url.trim_end_matches('/'));
-    Ok(async move {
-        let Some(lister) = lister else { return std::future::pending().await };
-        let mut poller = MetricsPoller::new(wall_clock());
-        let mut ticks = tokio::time::interval(POLL_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            ticks.tick().await;
-            if let Err(error) = poll_once(&lister, &mut poller, &client, &url).await {
-                tracing::warn!(target: LOG_TARGET, "no metrics were delivered: {}", error_chain(&*error));
-            }
+    let mut poller = MetricsPoller::new(wall_clock());
+    let mut ticks = tokio::time::interval(POLL_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let lister = loop {
+        ticks.tick().await;
+        // The agent reports an error in its configuration.
+        match listers(directory).map(|listers| listers.into_iter().find(is_polled)) {
+            Ok(Some(lister)) => break lister,
+            Ok(None) => return std::future::pending().await,
+            Err(_) => {}
         }
-    })
+    };
+    loop {
+        if let Err(error) = poll_once(&lister, &mut poller, client, &url).await {
+            tracing::warn!(target: LOG_TARGET, "no metrics were delivered: {}", error_chain(&error));
+        }
+        ticks.tick().await;
+    }
 }
 
 async fn poll_once(
@@ -87,15 +97,16 @@ async fn poll_once(
     poller: &mut MetricsPoller,
     client: &HttpClient,
     url: &str,
-) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let mut samples = poller.poll(&lister.connect().await?, wall_clock()).await?;
+) -> Result<(), TeamError> {
+    let mut samples =
+        poller.poll(&lister.connect().await?, wall_clock()).await.map_err(ListingError::from)?;
     // A slow poll would be too late for the window in which it began.
     let now = wall_clock();
     samples.iter_mut().for_each(|sample| sample["at_ms"] = json!(now));
     let body = json!({ "source": <&str>::from(lister.engine()), "samples": samples }).to_string();
     let answer = client.post(url, "application/json", body, POST_LIMITS).await?;
     if !answer.status.is_success() {
-        return Err(format!("{url} returned {}", answer.status).into());
+        return Err(TeamError::MetricsRefused { url: url.to_owned(), status: answer.status.as_u16() });
     }
     poller.confirm();
     Ok(())

@@ -1,4 +1,4 @@
-//! The errors of this crate. Each message names the next step.
+//! The errors of this crate.
 
 use std::{
     io,
@@ -28,7 +28,9 @@ pub enum TeamError {
     NoState,
     #[error("the archive would be lost together with {0}; write it to another disk")]
     ArchiveInside(PathBuf),
-    #[error("{path} is damaged or incomplete, so nothing was changed: {cause}; restore another backup")]
+    #[error(
+        "{path} is damaged or incomplete, so nothing was changed: {cause}. If it is compressed or encrypted, undo that first; otherwise restore another backup"
+    )]
     Damaged { path: PathBuf, cause: io::Error },
     #[error(
         "nothing was restored, because the replica is one of {0}, and may have cast votes that the backup lacks. Its key must \
@@ -37,10 +39,15 @@ pub enum TeamError {
     )]
     CommitteeMember(usize),
     #[error(
-        "nothing was restored, because the backup is older than the root of epoch {0}; restore a newer backup. If there is none \
-         and the cluster still had one replica, omit --after, and start each surviving agent with a new state directory"
+        "nothing was restored, because the backup is older than the root of epoch {epoch} in {file}; restore a newer backup. If \
+         that root is from a trial restore, or there is no newer backup and the cluster still had one replica, move that file away \
+         (docs/recovery.md)"
     )]
-    OlderThanRoot(Epoch),
+    OlderThanRoot { epoch: Epoch, file: PathBuf },
+    #[error("{url} returned {status}")]
+    MetricsRefused { url: String, status: u16 },
+    #[error(transparent)]
+    Http(#[from] quorate_runtime::http::client::HttpError),
     #[error("the backup has no owner key, which must sign the recovery; pass it as --owner-key")]
     NoOwnerKey,
     #[error("the database is in use by a replica; create an empty one, and name it with --database-url-file")]
@@ -53,7 +60,7 @@ pub enum TeamError {
     Exited { name: &'static str, status: ExitStatus },
     #[error("cannot access {path}")]
     Io { path: PathBuf, source: io::Error },
-    #[error("cannot list the engine's objects; check its URL and the login")]
+    #[error("cannot read from the engine; check its URL and the login")]
     Engine(#[from] ListingError),
     #[error(transparent)]
     Config(#[from] ConfigError),

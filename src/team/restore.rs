@@ -14,16 +14,17 @@ use crate::{
     TeamDirectory, TeamError,
     archive::unpack,
     backup::{DUMP, read_membership},
+    create::peer_keys,
     database,
-    directory::{DATABASE_URL, OWNER_KEY, REPLICA_CONFIG, Staging},
+    directory::{AGENT_CONFIG, DATABASE_URL, OWNER_KEY, PROFILE, REPLICA_CONFIG, Staging},
     error::at,
 };
-use quorate_client::files::read_root;
+use quorate_client::{access::roots_cache_file, files::read_root};
 use quorate_config::{
     draft::{Draft, ROOT_LIFETIME},
     signer::Signer,
 };
-use quorate_documents::root::{Root, VerifiedRoot};
+use quorate_documents::root::{Root, RootReplica, VerifiedRoot};
 use quorate_engines::SecretSource;
 use quorate_replica::Membership;
 use quorate_runtime::{clock::wall_clock, config_file::ConfigText, durable::replace_file};
@@ -36,20 +37,27 @@ pub struct RestoreSettings {
     /// Files with a root or a list of roots that may be newer than the backup.
     pub after: Vec<PathBuf>,
     pub database_url_file: Option<PathBuf>,
+    /// The name or address of the new machine, if it differs.
+    pub host: Option<String>,
 }
 
 #[derive(Debug)]
-pub struct Restored {
+pub struct RestoreOutcome {
     pub backup_time: UnixMillis,
     pub epoch: Epoch,
+    /// The address at which clients now reach the replica.
+    pub api: Option<String>,
     /// The file that lists the recovery roots of this archive, or why it could not be written.
     pub record: io::Result<PathBuf>,
 }
 
-pub async fn restore(destination: &TeamDirectory, settings: &RestoreSettings) -> Result<Restored, TeamError> {
+pub async fn restore(
+    destination: &TeamDirectory,
+    settings: &RestoreSettings,
+) -> Result<RestoreOutcome, TeamError> {
     let path = &settings.archive;
     let archive = File::open(path).map_err(at(path))?;
-    let staging = Staging::beside(destination.path())?;
+    let staging = Staging::new(destination.path())?;
     let copy = &staging.directory;
     let backup_time = unpack(archive, copy.path()).map_err(|cause| match cause.raw_os_error() {
         Some(_) => at(destination.path())(cause),
@@ -59,34 +67,59 @@ pub async fn restore(destination: &TeamDirectory, settings: &RestoreSettings) ->
     if let replicas @ 2.. = member.root.committee().size().replicas() {
         return Err(TeamError::CommitteeMember(replicas));
     }
-    let mut keys: Table = {
-        let text = fs::read_to_string(copy.join(REPLICA_CONFIG)).map_err(at(path))?;
-        ConfigText { file: REPLICA_CONFIG, text: &text }.parse()?
-    };
+    let mut keys = read_table(&copy.join(REPLICA_CONFIG))?;
     if let Some(file) = &settings.database_url_file {
         copy.write(DATABASE_URL, SecretSource::File(file.clone()).read()?.expose())?;
         keys.insert("database_url_file".to_owned(), DATABASE_URL.into());
-        copy.write(REPLICA_CONFIG, keys.to_string())?;
     }
     let record = path.with_added_extension("roots");
+    let cached = read_root(&copy.profile()).ok().and_then(|pinned| roots_cache_file(&pinned));
     let mut known = Vec::new();
-    for file in settings.after.iter().chain(record.exists().then_some(&record)) {
-        known.extend(read_roots(file)?);
+    for file in settings.after.iter().chain(cached.iter().chain([&record]).filter(|file| file.exists())) {
+        known.extend(read_roots(file)?.into_iter().map(|root| (root, file.as_path())));
     }
-    let peers: Vec<String> = keys.remove("peers").and_then(|peers| peers.try_into().ok()).unwrap_or_default();
-    let roots = recover(&mut member, &peers, &known, &owners(copy, settings)?)?;
+    let peer = keys.get("peers").and_then(|peers| peers.get(0)?.as_str());
+    let addresses = NewAddresses { peer, host: settings.host.as_deref() };
+    let roots = recover(&mut member, addresses, &known, &owners(copy, settings)?)?;
     let epoch = member.root.committee().epoch();
-    copy.write(&format!("root-{epoch}.json"), member.root.envelope().to_json())?;
+    let root_file = format!("root-{epoch}.json");
+    copy.write(&root_file, member.root.envelope().to_json())?;
+    let replica = member.root.root().replicas[0].clone();
+    if let Some(address) = replica.address.filter(|_| settings.host.is_some()) {
+        keys.extend(peer_keys(&address, port_of(&address).parse().unwrap_or_default()));
+        // The earlier roots would send the clients to the lost machine.
+        let root = String::from_utf8_lossy(&member.root.envelope().to_json()).into_owned();
+        replace_key(copy, PROFILE, "root", root)?;
+        replace_key(copy, AGENT_CONFIG, "root_file", root_file)?;
+    }
+    copy.write(REPLICA_CONFIG, keys.to_string())?;
     load_database(copy, keys.contains_key("database_url_file")).await?;
     let listed = serde_json::to_vec(&roots).expect("envelopes are valid JSON");
     let record = replace_file(&record, &listed).map(|()| record);
     staging.publish(copy.path())?;
-    Ok(Restored { backup_time, epoch, record })
+    Ok(RestoreOutcome { backup_time, epoch, api: replica.api, record })
 }
 
-/// Reads a root, or a list of them such as an agent keeps.
+pub(crate) fn read_table(file: &Path) -> Result<Table, TeamError> {
+    let text = fs::read_to_string(file).map_err(at(file))?;
+    Ok(ConfigText { file: &file.display().to_string(), text: &text }.parse()?)
+}
+
+/// Sets a key in a file, if the archive has that file.
+fn replace_key(copy: &TeamDirectory, name: &str, key: &str, value: String) -> Result<(), TeamError> {
+    if !copy.join(name).exists() {
+        return Ok(());
+    }
+    let mut keys = read_table(&copy.join(name))?;
+    keys.insert(key.to_owned(), value.into());
+    copy.write(name, keys.to_string())
+}
+
+/// Reads one root, a JSON list of them as an agent keeps it, or one on each line as commands do.
 fn read_roots(file: &Path) -> Result<Vec<VerifiedRoot>, TeamError> {
-    let Ok(listed) = serde_json::from_slice::<Vec<Envelope>>(&fs::read(file).map_err(at(file))?) else {
+    let bytes = fs::read(file).map_err(at(file))?;
+    let in_lines = || serde_json::Deserializer::from_slice(&bytes).into_iter().collect();
+    let Ok(listed) = serde_json::from_slice::<Vec<Envelope>>(&bytes).or_else(|_| in_lines()) else {
         return Ok(vec![read_root(file)?]);
     };
     Ok(listed.iter().map(|root| VerifiedRoot::verify_pinned(&root.to_json())).collect::<Result<_, _>>()?)
@@ -97,29 +130,37 @@ fn owners(copy: &TeamDirectory, settings: &RestoreSettings) -> Result<Vec<Signer
     settings.owner_keys.iter().chain(&archived).map(|key| Ok(Signer::open(key)?)).collect()
 }
 
-/// Passes through the recovery epochs of earlier restores, and enters a new one. Returns their roots.
+#[derive(Clone, Copy)]
+struct NewAddresses<'a> {
+    /// The peer address in the replica's configuration, for a first root that has none.
+    peer: Option<&'a str>,
+    host: Option<&'a str>,
+}
+
+/// Passes through the recovery epochs of earlier restores, and enters a new one. Returns their roots. `known` has roots
+/// that may be newer than the backup, each with its file.
 fn recover(
     member: &mut Membership,
-    peers: &[String],
-    known: &[VerifiedRoot],
+    addresses: NewAddresses<'_>,
+    known: &[(VerifiedRoot, &Path)],
     owners: &[Signer],
 ) -> Result<Vec<Envelope>, TeamError> {
     let cluster = member.root.committee().cluster();
     let epoch_of = |root: &VerifiedRoot| root.committee().epoch();
     let mut roots = Vec::new();
     loop {
-        let before = member.root.clone();
-        let next = close_epoch(member, peers)?;
-        let later =
-            known.iter().filter(|root| root.committee().cluster() == cluster && epoch_of(root) >= next.epoch);
-        let Some(earlier) = later.min_by_key(|root| epoch_of(root)) else {
-            let signed = sign(&next, &before, owners)?;
+        let next = close_epoch(member, addresses)?;
+        let later = known
+            .iter()
+            .filter(|(root, _)| root.committee().cluster() == cluster && epoch_of(root) >= next.epoch);
+        let Some((earlier, file)) = later.min_by_key(|(root, _)| epoch_of(root)) else {
+            let signed = sign(&next, &member.root, owners)?;
             member.enter_recovery_epoch(&signed.to_json())?;
             roots.push(signed);
             return Ok(roots);
         };
-        if (Root { not_after: next.not_after, ..earlier.root().clone() }) != next {
-            return Err(TeamError::OlderThanRoot(epoch_of(earlier)));
+        if (earlier.root().prev, earlier.root().recovery) != (next.prev, next.recovery) {
+            return Err(TeamError::OlderThanRoot { epoch: epoch_of(earlier), file: file.to_path_buf() });
         }
         member.enter_recovery_epoch(&earlier.envelope().to_json())?;
         roots.push(earlier.envelope().clone());
@@ -127,17 +168,27 @@ fn recover(
 }
 
 /// Closes the replica's epoch, and returns the root that continues from its state.
-fn close_epoch(member: &mut Membership, peers: &[String]) -> Result<Root, TeamError> {
+fn close_epoch(
+    member: &mut Membership,
+    NewAddresses { peer, host }: NewAddresses<'_>,
+) -> Result<Root, TeamError> {
     let closing = member.close(member.root.committee().epoch())?;
     let before = &member.root;
-    let address = before.root().replicas[0].address.iter().chain(peers).next().cloned();
-    let not_after = wall_clock().plus(ROOT_LIFETIME);
-    let mut draft = Draft::from_root(before.root(), address.as_slice(), not_after);
+    let address = before.root().replicas[0].address.as_deref().or(peer).map(str::to_owned);
+    let mut draft = Draft::from_root(before.root(), address.as_slice(), wall_clock().plus(ROOT_LIFETIME));
     let rules = before.root().rules.unwrap_or(member.genesis.rules.number());
     draft.set_rules_version(Draft::default_rules_version(Some(rules)));
     draft.add_closing_statement(&closing, before);
-    // Two restores that know nothing of each other must not get the same root, or their plans would share numbers.
-    Ok(Root { not_after, ..draft.build_next_root(before)? })
+    let mut next = draft.build_next_root(before)?;
+    let RootReplica { address, api, .. } = &mut next.replicas[0];
+    for (address, host) in address.iter_mut().chain(api).zip(host.into_iter().cycle()) {
+        *address = format!("{host}:{}", port_of(address));
+    }
+    Ok(next)
+}
+
+fn port_of(address: &str) -> &str {
+    address.rsplit_once(':').unwrap_or_default().1
 }
 
 fn sign(next: &Root, before: &VerifiedRoot, owners: &[Signer]) -> Result<Envelope, TeamError> {

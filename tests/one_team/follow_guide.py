@@ -69,7 +69,8 @@ class Team:
         shutil.rmtree(self.home)
 
     def check_stopped(self) -> None:
-        self.refused("stop", "propose", "airflow/dag/spare_4", "--pause", "--dry-run")
+        for change in ("airflow/dag/spare_4 --pause", "airflow/pool/extract --slots=5"):
+            self.refused("has stopped the target", "propose", *change.split(), "--dry-run")
 
 
 def start_prometheus(cluster: Cluster) -> None:
@@ -102,6 +103,7 @@ def go_live(team: Team) -> None:
     password.touch(0o600)
     password.write_text("wrong\n")
     init = team.step("init")
+    require("Go live" in cluster.run("--help"), "the help needs no directory")
     require(
         cluster.attempt(*init).returncode == 1 and not team.home.exists(), "a wrong login creates nothing"
     )
@@ -123,7 +125,11 @@ def go_live(team: Team) -> None:
 
 def recover(team: Team) -> None:
     cluster = team.cluster
-    cluster.run(*team.step("backup"))
+    cluster.run("stop", "--target=airflow/dag/broken", "--reason=kept by a restore")
+    backup = team.step("backup")
+    require(cluster.attempt(*backup).returncode == 1, "a volume that is not mounted is not created")
+    Path(ARCHIVE).parent.mkdir()
+    require("warning" not in cluster.attempt(*backup).stderr, "the archive lacks nothing")
     require(Path(ARCHIVE).stat().st_mode & 0o077 == 0, "only its owner can read the archive")
     cluster.stop("up", signal.SIGKILL)
     team.up()
@@ -134,7 +140,9 @@ def recover(team: Team) -> None:
     require(not list(cluster.directory.glob("team*")), "a damaged archive leaves nothing behind")
     restore, resume = team.step("restore"), team.step("resume")
     for epoch, has_survived in ((2, False), (3, True)):
-        require(f"epoch {epoch}" in cluster.run(*restore), f"the restore starts epoch {epoch}")
+        # The second machine has another address.
+        restored = cluster.run(*restore, *["--host=127.0.0.2"] * has_survived)
+        require(f"epoch {epoch}" in restored, f"the restore starts epoch {epoch}")
         if has_survived:
             shutil.rmtree(team.home / "agent")
             shutil.move("survivor", team.home / "agent")
@@ -142,9 +150,13 @@ def recover(team: Team) -> None:
         team.check_history()
         team.check_stopped()
         cluster.run(*resume)
+        require("kept by a restore" in cluster.attempt("status").stdout, "an operator's stop remains")
         team.check_acts()
         if not has_survived:
+            require("gap" not in cluster.attempt("status").stdout, "the history is whole")
             team.lose_disk()
+            # The second restore finds an empty volume.
+            team.home.mkdir()
     require(not team.steps, "every command of the guide has run")
 
 
@@ -178,7 +190,14 @@ def grow(team: Team) -> None:
     team.check_acts()
     require("has exited" not in team.cluster.log("up"), "the agent and the replica have never restarted")
     team.refused("older than the root", "restore", ARCHIVE, "--dir=old", f"--after={team.home}/root-6.json")
-    team.cluster.run("backup", "member.tar", "--config=party1/replica.toml")
+    with Path("party1/replica.toml").open("r+") as config:
+        text = config.read()
+        config.seek(0)
+        config.write('webhook_url_file = "../hook"\n' + text)
+    Path("hook").touch(0o600)
+    Path("hook").write_text(team.airflow.url)
+    backup = team.cluster.attempt("backup", "member.tar", "--config=party1/replica.toml")
+    require(re.search("lacks .*hook", backup.stderr), "a backup names what it leaves out")
     team.refused("create a new one", "restore", "member.tar", "--dir=member")
 
 

@@ -17,19 +17,11 @@ use quorate_team::TeamDirectory;
 pub(crate) const POLICY_VARIABLE: &str = "QUORATE_POLICY_FILE";
 
 /// The commands that have keys and configuration files of their own.
-const SERVICES: [&str; 11] = [
-    "init",
-    "up",
-    "backup",
-    "restore",
-    "run",
-    "relay",
-    "dev",
-    "replay-otlp",
-    "agent run",
-    "agent check",
-    "agent clear",
-];
+const SERVICES: [&str; 8] =
+    ["init", "run", "relay", "dev", "replay-otlp", "agent run", "agent check", "agent clear"];
+
+/// The commands that work on a team's directory.
+const TEAM_COMMANDS: [&str; 3] = ["up", "backup", "restore"];
 
 /// The commands that use nothing from a profile. `profile` must work so that an unusable one can be replaced.
 const WITHOUT_PROFILE: [&str; 6] = ["profile", "version", "completions", "man", "key new", "config example"];
@@ -52,6 +44,10 @@ pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {
         .filter_map(|(_, word)| word.to_str().filter(|word| !word.starts_with('-')))
         .flat_map(|name| [name, " "])
         .collect();
+    if TEAM_COMMANDS.iter().any(|name| names.starts_with(&format!("{name} "))) {
+        let error = anyhow::anyhow!("this command takes a directory as --dir, and no profile");
+        return if given("--profile", "").is_some() { Err(Failure::usage_error(error)) } else { Ok(command) };
+    }
     if SERVICES.iter().chain(&WITHOUT_PROFILE).any(|name| names.starts_with(&format!("{name} "))) {
         return Ok(command);
     }
@@ -74,8 +70,13 @@ pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {
             .as_ref()
             .map(TeamDirectory::profile)
             .or_else(|| profile_path(Path::new(DEFAULT_PROFILE)).ok());
-        if root.is_none() && replicas.is_none() && team.is_some() {
-            TeamDirectory::find(None)?;
+        let uses_team = root.is_none()
+            && replicas.is_none()
+            && team.is_some()
+            && !names.is_empty()
+            && !names.starts_with("help ");
+        if let Some(error) = TeamDirectory::find(None).err().filter(|_| uses_team) {
+            print_error(format_args!("warning: {error}"));
         }
         let path = path.filter(applies);
         match path.map(|path| (Profile::read(&path), path)) {

@@ -8,7 +8,9 @@ mod report;
 use std::path::PathBuf;
 
 use self::report::Report;
-use crate::{ExitCode, Failure, common::connection::ClusterFlags, output::CliOutput};
+use crate::{
+    ExitCode, Failure, common::connection::ClusterFlags, common::profile::selects_team, output::CliOutput,
+};
 use quorate_client::files::read_root;
 
 const EXAMPLES: &str = "\
@@ -27,9 +29,9 @@ Exit codes: 0 no problems, 3 only warnings, 1 a check failed.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct DoctorArgs {
-    /// The directory with this party's keys
-    #[arg(long, value_name = "DIR", default_value = ".")]
-    dir: PathBuf,
+    /// The directory with this party's keys [default: the team's directory if there is one, or else the current one]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
     /// The replica's configuration file [default: replica.toml in --dir, if it exists]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -41,6 +43,8 @@ pub(crate) async fn run(
     DoctorArgs { dir, config, mut cluster }: DoctorArgs,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
+    let team = || selects_team().filter(|team| cluster.access.root == Some(team.profile()));
+    let dir = dir.or_else(|| Some(team()?.path().to_owned())).unwrap_or_else(|| ".".into());
     let mut report = Report::default();
     files::check_secret_files(&dir, &mut report);
     let config = config.or_else(|| Some(dir.join("replica.toml")).filter(|file| file.exists()));

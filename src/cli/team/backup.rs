@@ -3,7 +3,7 @@
 use serde::Serialize;
 use std::{fmt, path::PathBuf};
 
-use super::{DirectoryFlag, init::print_how_to_select};
+use super::{DirectoryFlag, init::print_how_to_select, unless_interrupted};
 use crate::{ExitCode, Failure, output::CliOutput};
 use quorate_config::ReplicaFlags;
 use quorate_explain::text::format_date;
@@ -49,6 +49,11 @@ pub(crate) struct BackupArgs {
     /// That replica's secret key, if its file names none
     #[arg(long, value_name = "FILE", requires = "config")]
     key_file: Option<PathBuf>,
+    /// The file with that replica's database URL, if its file names none
+    #[arg(long, env = "QUORATE_DATABASE_URL_FILE", value_name = "FILE")]
+    database_url_file: Option<PathBuf>,
+    #[arg(long, env = "QUORATE_DATABASE_URL", hide = true)]
+    database_url: Option<String>,
 }
 
 /// Bring a cluster's only replica back from an archive
@@ -68,14 +73,35 @@ pub(crate) struct RestoreArgs {
     /// File with the URL of an empty Postgres database [default: as in the archive]
     #[arg(long, value_name = "FILE")]
     database_url_file: Option<PathBuf>,
+    /// The name or address of this machine [default: as in the archive]
+    #[arg(long, value_name = "HOST")]
+    host: Option<String>,
 }
 
 pub(crate) async fn run_backup(arguments: BackupArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let BackupArgs { file, directory, config, data_dir, key_file } = arguments;
-    let flags = ReplicaFlags { config, data_dir, key_file, ..ReplicaFlags::default() };
+    let BackupArgs { file, directory, config, data_dir, key_file, database_url_file, database_url } =
+        arguments;
+    let mut flags = ReplicaFlags { config, data_dir, key_file, ..ReplicaFlags::default() };
+    // `quorate up` ignores these variables.
+    if flags.config.is_some() {
+        flags.database_url_file = database_url_file;
+        flags.database_url = database_url;
+    }
     output.human_line("copying the database and the journal")?;
-    let backup = back_up(&file, directory.dir.as_deref(), flags).await?;
+    let backup = unless_interrupted(back_up(&file, directory.dir.as_deref(), flags)).await?;
     output.event(&BackupWritten { file, at_ms: backup.at, has_database: backup.has_database })?;
+    if !backup.has_database {
+        output.warn("the archive has no history; if the replica has a database, pass --database-url-file")?;
+    }
+    for file in &backup.outside {
+        output.warn(format_args!(
+            "the archive lacks {}, which the configuration names; keep a copy",
+            file.display()
+        ))?;
+    }
+    if backup.replicas == 1 && !backup.has_owner_key {
+        output.warn("the archive has no owner key, and a restore needs one; keep it on another machine")?;
+    }
     if backup.replicas > 1 {
         output.warn("this replica is one of several, so after a loss it needs a new key; the archive only keeps its history")?;
     }
@@ -83,22 +109,19 @@ pub(crate) async fn run_backup(arguments: BackupArgs, output: CliOutput) -> Resu
 }
 
 pub(crate) async fn run_restore(arguments: RestoreArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let RestoreArgs { file, directory, owner_key, after, database_url_file } = arguments;
+    let RestoreArgs { file, directory, owner_key, after, database_url_file, host } = arguments;
     let directory = TeamDirectory::locate(directory.dir.as_deref());
     output.human_line("checking the archive, and loading its database")?;
-    let settings = RestoreSettings { archive: file, owner_keys: owner_key, after, database_url_file };
-    let restored = restore(&directory, &settings).await?;
+    let settings = RestoreSettings { archive: file, owner_keys: owner_key, after, database_url_file, host };
+    let restored = unless_interrupted(restore(&directory, &settings)).await?;
     let is_team = directory.profile().exists();
     let event = ReplicaRestored {
         directory: directory.path().to_owned(),
         backup_at_ms: restored.backup_time,
         epoch: restored.epoch,
+        api: restored.api,
         is_team,
     };
-    output.event(&event)?;
-    if is_team {
-        print_how_to_select(&directory, output)?;
-    }
     output.warn(
         "every stop, suspension, revocation and change of policies or members after the backup is gone; repeat them before \
          you resume. If other replicas have joined since then, delete this directory and replace the key instead",
@@ -109,6 +132,10 @@ pub(crate) async fn run_restore(arguments: RestoreArgs, output: CliOutput) -> Re
             "cannot record the new root beside the archive ({error}); to restore it again, pass root-{}.json as --after",
             restored.epoch
         ))?,
+    }
+    output.event(&event)?;
+    if is_team {
+        print_how_to_select(&directory, output)?;
     }
     Ok(ExitCode::Done)
 }
@@ -141,20 +168,24 @@ struct ReplicaRestored {
     directory: PathBuf,
     backup_at_ms: UnixMillis,
     epoch: Epoch,
+    api: Option<String>,
     #[serde(skip)]
     is_team: bool,
 }
 
 impl fmt::Display for ReplicaRestored {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { directory, backup_at_ms, epoch, is_team } = self;
+        let Self { directory, backup_at_ms, epoch, api, is_team } = self;
         let directory = directory.display();
         writeln!(f, "restored the backup of {} to {directory}", format_date(*backup_at_ms))?;
         writeln!(f, "It continues in epoch {epoch}, in which every target is stopped.")?;
+        if let Some(api) = api.as_ref().filter(|api| !api.starts_with("127.0.0.1:")) {
+            writeln!(f, "Clients connect to {api}. If that is not this machine, restore again with --host.")?;
+        }
         let start = if *is_team { "up".to_owned() } else { format!("run --config {directory}/replica.toml") };
         write!(
             f,
-            "  next: `quorate {start}`, check the targets in the engine, and then `quorate resume --all`"
+            "  next: `quorate {start}`, check the targets in the engine, `quorate resume --all --recovery-only`, and take a new backup"
         )
     }
 }

@@ -46,7 +46,7 @@ pub(crate) async fn run(
         database_url_file: flags.database_url_file.clone(),
     };
     let directory = TeamDirectory::locate(directory);
-    let genesis = create(&directory, &settings).await?;
+    let genesis = super::unless_interrupted(create(&directory, &settings)).await?;
     let metrics_url = format!("http://127.0.0.1:{last_port}");
     output.event(&TeamCreated {
         directory: directory.path(),
@@ -65,7 +65,7 @@ pub(super) fn print_how_to_select(directory: &TeamDirectory, output: CliOutput) 
     if selects_team().is_none_or(|selected| selected.path() != directory.path()) {
         let quoted = directory.path().display().to_string().replace('\'', r"'\''");
         output.human_line(format_args!(
-            "  first, so that commands find the directory: export QUORATE_DIR='{quoted}'"
+            "  note: other commands use this directory only after: export QUORATE_DIR='{quoted}'"
         ))?;
     }
     Ok(())
@@ -75,7 +75,10 @@ fn engine_access(starter: Starter, flags: &EngineConnectionArgs) -> Result<Engin
     let secret_file = flags.password_file.clone().or_else(|| flags.engine_token_file.clone());
     let wrong = |message: &str| Err(Failure::usage_error(anyhow!("{message}")));
     match (starter, &flags.url) {
-        (Starter::Temporal | Starter::Kubernetes | Starter::Argo, Some(_)) => wrong(
+        (Starter::Argo, Some(_)) => {
+            wrong("Argo takes no --url, because its starter policy only reads metrics")
+        }
+        (Starter::Temporal | Starter::Kubernetes, Some(_)) => wrong(
             "this engine takes no --url; Temporal's workers and Kubernetes are reached through --kubeconfig",
         ),
         (Starter::Airflow, _) if secret_file.is_none() => {
@@ -113,7 +116,7 @@ struct TeamCreated<'a> {
 impl fmt::Display for TeamCreated<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { directory, policy, targets, settings, is_polled, metrics_url: _ } = self;
-        writeln!(f, "created {}, for {targets} targets", directory.display())?;
+        writeln!(f, "created {}; targets found in the engine: {targets}", directory.display())?;
         writeln!(
             f,
             "The file to edit is {}. No policy acts until you enable it.\n\n{settings}",

@@ -7,6 +7,7 @@ pub(crate) mod up;
 use std::path::PathBuf;
 
 use crate::{ExitCode, Failure};
+use quorate_runtime::lifecycle::wait_for_shutdown_request;
 use quorate_team::TeamError;
 
 #[derive(Debug, clap::Args)]
@@ -14,6 +15,15 @@ pub(crate) struct DirectoryFlag {
     /// The team's directory [default: ~/.local/share/quorate, or /var/lib/quorate/team for root and the package's user]
     #[arg(long, env = quorate_team::DIRECTORY_VARIABLE, value_name = "DIR")]
     dir: Option<PathBuf>,
+}
+
+/// Runs `work` until Ctrl-C or SIGTERM. Dropping it then deletes its unfinished files, which hold keys.
+async fn unless_interrupted<T>(work: impl Future<Output = Result<T, TeamError>>) -> Result<T, Failure> {
+    tokio::select! {
+        biased;
+        () = wait_for_shutdown_request() => Err(Failure::operation_error(anyhow::anyhow!("interrupted; nothing was written"))),
+        done = Box::pin(work) => Ok(done?),
+    }
 }
 
 impl From<TeamError> for Failure {
@@ -30,11 +40,13 @@ impl From<TeamError> for Failure {
             | TeamError::InUse(_)
             | TeamError::Damaged { .. }
             | TeamError::CommitteeMember(_)
-            | TeamError::OlderThanRoot(_)
+            | TeamError::OlderThanRoot { .. }
             | TeamError::DatabaseInUse
             | TeamError::Signer(_)
             | TeamError::Root(_) => ExitCode::Refused,
             TeamError::NoState
+            | TeamError::MetricsRefused { .. }
+            | TeamError::Http(_)
             | TeamError::Database(_)
             | TeamError::Exited { .. }
             | TeamError::Io { .. }

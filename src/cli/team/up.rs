@@ -17,7 +17,7 @@ use quorate_runtime::{
     lifecycle::{notify_ready, wait_for_shutdown_request},
     telemetry,
 };
-use quorate_team::{Supervisor, TeamDirectory, poll_metrics};
+use quorate_team::{Supervisor, TeamDirectory, has_polled_engine, poll_metrics};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -25,7 +25,7 @@ Examples:
   quorate up --console-port 7103
       keep the console's port, for an SSH tunnel
 
-It restarts a part that exits. The console's address, with its secret, is in the directory's console.url.
+It restarts the replica, the agent or Postgres if one exits. The console's address, with its secret, is in the directory's console.url.
 
 Exit codes: 0 shut down on request, 1 the replica keeps failing, 2 there is no directory, 4 it is already running, 78 a \
 file is invalid.";
@@ -54,15 +54,24 @@ pub(crate) async fn run(arguments: UpArgs, output: CliOutput) -> Result<ExitCode
     let telemetry =
         telemetry::init(&telemetry::TelemetryConfig::default()).map_err(Failure::operation_error)?;
     let config = directory.replica_config()?;
-    let scheme = if config.entrance.tls.is_some() { "https" } else { "http" };
-    let metrics_url = arguments.metrics_to.unwrap_or_else(|| format!("{scheme}://{}", config.http));
-    let polling = poll_metrics(&directory, arguments.client.client(&[])?.direct(), &metrics_url)?;
+    let is_guarded = config.entrance.tls.is_some() || config.entrance.tokens.is_some();
+    if is_guarded && arguments.metrics_to.is_none() && has_polled_engine(&directory) {
+        let error = anyhow::anyhow!(
+            "the replica has `tls` or `tokens`, so it would refuse the engine's polled metrics"
+        );
+        return Err(Failure::config_error(error)
+            .with_hint("pass its URL as --metrics-to, with --ca and --token-file"));
+    }
+    let metrics_url = arguments.metrics_to.unwrap_or_else(|| format!("http://{}", config.http));
+    let client = arguments.client.client(std::slice::from_ref(&metrics_url))?.direct();
+    let polling = poll_metrics(&directory, &client, &metrics_url);
+    super::init::print_how_to_select(&directory, output)?;
     let shutdown = tokio::spawn(wait_for_shutdown_request());
     let format = if output.format() == OutputFormat::Jsonl { "jsonl" } else { "human" };
     let mut supervisor = Supervisor::new(directory.clone(), format).await?;
-    notify_ready();
     let console = async {
         let started = start_console(&directory, arguments.console_port, output).await;
+        notify_ready();
         started
             .inspect_err(|failure| drop(output.warn(format_args!("the console is not available: {failure}"))))
     };

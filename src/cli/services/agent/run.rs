@@ -314,7 +314,7 @@ fn agent_failure(error: AgentError) -> Failure {
         AgentError::Equivocation { .. } => Failure::refusal_error(error).with_hint(
             "more replicas have signed conflicting documents than the committee tolerates; show the \
                  two saved documents to the owners, and see `quorate agent clear --help` for how to \
-                 continue",
+                 continue. A restore that did not know the newest root also causes this (docs/recovery.md)",
         ),
         AgentError::State(error) => state_failure(error),
         AgentError::Envelopes { .. } => Failure::operation_error(error),
