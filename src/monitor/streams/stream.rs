@@ -68,6 +68,13 @@ impl Gaps {
         self.0.into_iter().filter(|gap| *gap > 0).map(|gap| Millis::new(gap.into()))
     }
 
+    /// Returns whether the only gap so far is as long as one or two lost exports at this interval would make it.
+    fn may_be_lost_exports(self, interval: Millis) -> bool {
+        let [only, earlier, ..] = self.0.map(u64::from);
+        earlier == 0
+            && [2, 3].iter().any(|count| interval.times(*count).as_millis().abs_diff(only) <= only / 20)
+    }
+
     /// Returns the export interval. A gap longer than the lookback was an outage.
     pub(super) fn interval(self, lookback: Millis) -> Option<Millis> {
         self.iter().filter(|gap| *gap <= lookback).max()
@@ -119,6 +126,7 @@ impl Stream {
                 let gap = time.since(self.newest);
                 longest = longest.max(gap);
                 let interval = self.gaps.iter().min().filter(|shortest| *shortest <= lookback);
+                let interval = interval.filter(|_| !self.gaps.may_be_lost_exports(gap));
                 self.is_early = interval.map(|interval| gap.times(20) < interval.times(19));
             }
             self.newest = self.newest.max(time);

@@ -386,7 +386,9 @@ fn a_regular_export_after_a_lost_one_is_no_final_export() {
     let slow = vec![("new", 5), ("new", 125), ("new", 185)];
     let fast =
         [5, 25, 45, 85, 105].map(|at| ("done", at)).into_iter().chain([45, 85, 105].map(|at| ("new", at)));
-    for (exports, killed_in) in [(slow, 18), (fast.collect(), 10)] {
+    for (exports, killed_in) in
+        [(slow, 18), (fast.collect(), 10), (vec![("new", 5), ("new", 65), ("new", 95)], 9)]
+    {
         let mut monitor = monitor(100);
         let is_cut_off = |window: &u64| {
             for (name, at) in exports.iter().filter(|(_, at)| at / 10 == *window) {
