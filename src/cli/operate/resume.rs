@@ -61,6 +61,11 @@ pub async fn run(arguments: ResumeArgs, output: CliOutput) -> Result<ExitCode, F
     }
     if arguments.recovery_only {
         stops.stops.values_mut().for_each(|stops| stops.retain(|stop| stop.keyid == KeyId::ZERO)); // FOLD-N8
+        // An empty request would clear halts and backoffs instead.
+        if stops.stops.values().all(Vec::is_empty) {
+            output.human_line("nothing to resume: no target has a stop from a recovery")?;
+            return Ok(ExitCode::Done);
+        }
     }
     submit_and_report(&session, resume_request(targets, &stops, session.key_id()), output).await
 }

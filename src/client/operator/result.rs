@@ -64,10 +64,10 @@ impl fmt::Display for RequestCommittedEvent {
                 (Mode::Waiting, OperatorAction::Reject { .. }) => "waiting for its next plan",
                 (Mode::Waiting, OperatorAction::Resume { .. }) => "active; its next plan applies",
                 (Mode::Hold, OperatorAction::Resume { .. }) => {
-                    "on hold until the next plan, or longer if it has a stop that you may not lift"
+                    "on hold until the next plan, or longer if it still has a stop"
                 }
                 (Mode::Revoked, OperatorAction::Resume { .. }) => {
-                    "revoked until the next plan, or longer if it has a stop that you may not lift"
+                    "revoked until the next plan, or longer if it still has a stop"
                 }
                 (Mode::Waiting | Mode::Hold | Mode::Revoked, _) => mode_name(*mode),
             };
