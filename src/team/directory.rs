@@ -2,7 +2,7 @@
 
 use std::{
     env,
-    fs::{self, DirBuilder, DirEntry, File, Permissions},
+    fs::{self, DirBuilder, File, Permissions},
     io,
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
@@ -117,11 +117,13 @@ pub(crate) struct Staging {
 impl Staging {
     /// Fails unless `destination` is missing or an empty directory.
     pub(crate) fn new(destination: &Path) -> Result<Self, TeamError> {
-        let has_content =
-            |entry: io::Result<DirEntry>| !entry.is_ok_and(|it| it.file_name() == LOST_AND_FOUND);
-        let is_empty = fs::read_dir(destination).is_ok_and(|mut entries| !entries.any(has_content));
+        let mut entries = fs::read_dir(destination).into_iter().flatten().flatten().map(|entry| entry.path());
+        let first = entries.find(|path| !path.ends_with(LOST_AND_FOUND));
+        let is_empty = destination.is_dir() && first.is_none();
         if destination.exists() && !is_empty {
-            return Err(TeamError::Exists(destination.to_owned()));
+            // A command that was killed has left this.
+            let unfinished = first.filter(|path| path.extension().is_some_and(|kind| kind == "partial"));
+            return Err(TeamError::Exists(unfinished.unwrap_or_else(|| destination.to_owned())));
         }
         let name = format!("{}.partial", std::process::id());
         // An existing directory is kept, because it may be a mount point or a link, or have a read-only parent.

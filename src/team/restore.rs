@@ -73,19 +73,23 @@ pub async fn restore(
         keys.insert("database_url_file".to_owned(), DATABASE_URL.into());
     }
     let record = path.with_added_extension("roots");
-    let cached = read_root(&copy.profile()).ok().and_then(|pinned| roots_cache_file(&pinned));
     let mut known = Vec::new();
-    for file in settings.after.iter().chain(cached.iter().chain([&record]).filter(|file| file.exists())) {
-        known.extend(read_roots(file)?.into_iter().map(|root| (root, file.as_path())));
+    for file in settings.after.iter().chain(record.exists().then_some(&record)) {
+        known.extend(read_roots(file)?.into_iter().map(|root| (root, file.clone())));
     }
+    known.extend(cached_roots(&member.root));
     let peer = keys.get("peers").and_then(|peers| peers.get(0)?.as_str());
     let addresses = NewAddresses { peer, host: settings.host.as_deref() };
+    let archived = member.root.root().replicas[0].clone();
+    let archived = (archived.address.or(peer.map(str::to_owned)), archived.api);
     let roots = recover(&mut member, addresses, &known, &owners(copy, settings)?)?;
     let epoch = member.root.committee().epoch();
     let root_file = format!("root-{epoch}.json");
     copy.write(&root_file, member.root.envelope().to_json())?;
     let replica = member.root.root().replicas[0].clone();
-    if let Some(address) = replica.address.filter(|_| settings.host.is_some()) {
+    // An earlier restore may also have changed the host.
+    let has_moved = (&replica.address, &replica.api) != (&archived.0, &archived.1);
+    if let Some(address) = replica.address.filter(|_| has_moved) {
         keys.extend(peer_keys(&address, port_of(&address).parse().unwrap_or_default()));
         // The earlier roots would send the clients to the lost machine.
         let root = String::from_utf8_lossy(&member.root.envelope().to_json()).into_owned();
@@ -115,6 +119,16 @@ fn replace_key(copy: &TeamDirectory, name: &str, key: &str, value: String) -> Re
     copy.write(name, keys.to_string())
 }
 
+/// Returns the roots that this user's commands have seen, each with its file. A file is named after the root that a profile
+/// pins, which changes with the host, so all are read.
+fn cached_roots(any: &VerifiedRoot) -> impl Iterator<Item = (VerifiedRoot, PathBuf)> + use<> {
+    let entries = roots_cache_file(any).and_then(|file| fs::read_dir(file.parent()?).ok());
+    let files = entries.into_iter().flatten().flatten().map(|entry| entry.path());
+    files.filter(|file| file.extension().is_some_and(|kind| kind == "roots")).flat_map(|file| {
+        read_roots(&file).unwrap_or_default().into_iter().map(move |root| (root, file.clone()))
+    })
+}
+
 /// Reads one root, a JSON list of them as an agent keeps it, or one on each line as commands do.
 fn read_roots(file: &Path) -> Result<Vec<VerifiedRoot>, TeamError> {
     let bytes = fs::read(file).map_err(at(file))?;
@@ -142,7 +156,7 @@ struct NewAddresses<'a> {
 fn recover(
     member: &mut Membership,
     addresses: NewAddresses<'_>,
-    known: &[(VerifiedRoot, &Path)],
+    known: &[(VerifiedRoot, PathBuf)],
     owners: &[Signer],
 ) -> Result<Vec<Envelope>, TeamError> {
     let cluster = member.root.committee().cluster();
@@ -160,7 +174,7 @@ fn recover(
             return Ok(roots);
         };
         if (earlier.root().prev, earlier.root().recovery) != (next.prev, next.recovery) {
-            return Err(TeamError::OlderThanRoot { epoch: epoch_of(earlier), file: file.to_path_buf() });
+            return Err(TeamError::OlderThanRoot { epoch: epoch_of(earlier), file: file.clone() });
         }
         member.enter_recovery_epoch(&earlier.envelope().to_json())?;
         roots.push(earlier.envelope().clone());

@@ -129,7 +129,7 @@ def recover(team: Team) -> None:
     backup = team.step("backup")
     require(cluster.attempt(*backup).returncode == 1, "a volume that is not mounted is not created")
     Path(ARCHIVE).parent.mkdir()
-    require("warning" not in cluster.attempt(*backup).stderr, "the archive lacks nothing")
+    require("warning" not in cluster.run(*backup), "the archive lacks nothing")
     require(Path(ARCHIVE).stat().st_mode & 0o077 == 0, "only its owner can read the archive")
     cluster.stop("up", signal.SIGKILL)
     team.up()
@@ -140,8 +140,8 @@ def recover(team: Team) -> None:
     require(not list(cluster.directory.glob("team*")), "a damaged archive leaves nothing behind")
     restore, resume = team.step("restore"), team.step("resume")
     for epoch, has_survived in ((2, False), (3, True)):
-        # The second machine has another address.
-        restored = cluster.run(*restore, *["--host=127.0.0.2"] * has_survived)
+        # The new machine has another address, which the second restore inherits.
+        restored = cluster.run(*restore, *["--host=127.0.0.2"] * (not has_survived))
         require(f"epoch {epoch}" in restored, f"the restore starts epoch {epoch}")
         if has_survived:
             shutil.rmtree(team.home / "agent")
@@ -151,6 +151,7 @@ def recover(team: Team) -> None:
         team.check_stopped()
         cluster.run(*resume)
         require("kept by a restore" in cluster.attempt("status").stdout, "an operator's stop remains")
+        require("nothing to resume" in cluster.run(*resume), "a second resume changes nothing")
         team.check_acts()
         if not has_survived:
             require("gap" not in cluster.attempt("status").stdout, "the history is whole")
@@ -196,8 +197,8 @@ def grow(team: Team) -> None:
         config.write('webhook_url_file = "../hook"\n' + text)
     Path("hook").touch(0o600)
     Path("hook").write_text(team.airflow.url)
-    backup = team.cluster.attempt("backup", "member.tar", "--config=party1/replica.toml")
-    require(re.search("lacks .*hook", backup.stderr), "a backup names what it leaves out")
+    backup = team.cluster.run("backup", "member.tar", "--config=party1/replica.toml")
+    require(re.search("lacks .*hook", backup), "a backup names what it leaves out")
     team.refused("create a new one", "restore", "member.tar", "--dir=member")
 
 

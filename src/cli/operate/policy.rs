@@ -145,7 +145,10 @@ async fn enable(name: &str, arguments: ApplyArguments, output: CliOutput) -> Res
     let code =
         apply(PolicyFile::parse(&file, &text).map_err(Failure::config_error)?, &arguments, output).await?;
     // After a failure, the edit would take effect with the next unrelated change.
-    rewrite_file(&arguments.file, &text)?;
+    rewrite_file(&arguments.file, &text).map_err(|failure| {
+        failure
+            .with_hint("the change is signed; make it in the file too, or the next `policy apply` undoes it")
+    })?;
     output.human_line(format_args!("{file}: policy {name} has mode = \"act\""))?;
     output.human_line(format_args!(
         "  next: `quorate why {name}`, and `quorate backup FILE` to keep the change"

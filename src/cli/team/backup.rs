@@ -74,7 +74,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "FILE")]
     database_url_file: Option<PathBuf>,
     /// The name or address of this machine [default: as in the archive]
-    #[arg(long, value_name = "HOST")]
+    #[arg(long, value_name = "HOST", value_parser = super::parse_host)]
     host: Option<String>,
 }
 

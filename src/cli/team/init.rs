@@ -24,7 +24,7 @@ pub(crate) struct TeamFlags {
     #[arg(long, value_name = "FILE", requires = "engine")]
     database_url_file: Option<PathBuf>,
     /// The name or address of this machine, if other parties may join later [default: 127.0.0.1]
-    #[arg(long, value_name = "HOST", requires = "engine")]
+    #[arg(long, value_name = "HOST", value_parser = super::parse_host, requires = "engine")]
     host: Option<String>,
     #[command(flatten)]
     access: EngineConnectionArgs,

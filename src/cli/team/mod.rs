@@ -4,9 +4,10 @@ pub(crate) mod backup;
 pub(crate) mod init;
 pub(crate) mod up;
 
-use std::path::PathBuf;
+use std::{net::Ipv6Addr, path::PathBuf};
 
 use crate::{ExitCode, Failure};
+use quorate_documents::root::is_address;
 use quorate_runtime::lifecycle::wait_for_shutdown_request;
 use quorate_team::TeamError;
 
@@ -15,6 +16,15 @@ pub(crate) struct DirectoryFlag {
     /// The team's directory [default: ~/.local/share/quorate, or /var/lib/quorate/team for root and the package's user]
     #[arg(long, env = quorate_team::DIRECTORY_VARIABLE, value_name = "DIR")]
     dir: Option<PathBuf>,
+}
+
+/// Parses a name or an IP address, to which a port is appended later.
+fn parse_host(text: &str) -> Result<String, &'static str> {
+    match text.trim_matches(['[', ']']).parse::<Ipv6Addr>() {
+        Ok(address) => Ok(format!("[{address}]")),
+        Err(_) if !text.contains(':') && is_address(&format!("{text}:1")) => Ok(text.to_owned()),
+        Err(_) => Err("give a name or an IP address, without a scheme or a port"),
+    }
 }
 
 /// Runs `work` until Ctrl-C or SIGTERM. Dropping it then deletes its unfinished files, which hold keys.
