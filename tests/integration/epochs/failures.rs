@@ -64,8 +64,9 @@ fn start_expecting_refusal(cluster: &mut ManualCluster, index: usize) -> String 
 /// Returns the names of the files that the documentation tells operators to back up, for a replica in
 /// epoch 2.
 fn documented_backup_files() -> Vec<String> {
-    let table = include_str!("../../../docs/recovery.md").lines().filter(|line| line.starts_with("| "));
-    let names = table.flat_map(|row| row.split('|').nth(1).unwrap_or_default().split('`').skip(1).step_by(2));
+    let mut paragraphs = include_str!("../../../docs/recovery.md").split("\n\n");
+    let list = paragraphs.find(|text| text.starts_with("To move a replica")).expect("the guide lists them");
+    let names = list.split('`').skip(1).step_by(2);
     names.flat_map(|name| ["-1", "-2"].map(|epoch| name.replace("-N", epoch))).collect()
 }
 
