@@ -1,13 +1,18 @@
 //! Replays the traffic that `just scorecard --save` recorded from real engines, against the starter policies.
 //!
-//! The test is the agent: it lists the engine's objects, and reports what people did to them. Every plan must lie in a
-//! period in which a situation allowed it, and every required plan must meet its deadline.
+//! The test is the agent: it lists the engine's objects, and reports what people did to them. Every plan, and every
+//! start of a symptom that pages, must lie in a period in which a situation allowed it. Every required one must meet its deadline.
 
 use serde::Deserialize;
-use std::{collections::BTreeMap, fs, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::Path,
+};
 
-use super::{bodies::EngineRequest, replica::ScenarioReplica, timeline::WINDOW};
+use super::{bodies::EngineRequest, replica::ScenarioReplica, scenarios::SCENARIOS, timeline::WINDOW};
 use quorate_documents::{
+    finding::Certainty,
     object_list::{ListedObject, ObjectList},
     plan::{DesiredState, Plan},
     state_report::{StateReport, TargetObservation, TargetReadResult},
@@ -20,6 +25,7 @@ use quorate_types::{Millis, TargetId, UnixMillis, WindowIndex};
 struct Script {
     /// The arrival time of the first request.
     start: UnixMillis,
+    end: UnixMillis,
     /// The first state of each object, and the states that people gave it.
     manual: Vec<(UnixMillis, TargetId, DesiredState)>,
     windows: Vec<AllowedPeriod>,
@@ -33,20 +39,51 @@ struct AllowedPeriod {
     start: UnixMillis,
     deadline: Option<UnixMillis>,
     end: Option<UnixMillis>,
+    /// The lowest and the highest size that a plan may set, and the one that it must reach.
+    sizes: Option<(u32, u32)>,
+    goal: Option<u32>,
 }
 
-impl AllowedPeriod {
-    fn contains(&self, (time, plan): &(UnixMillis, Plan)) -> bool {
-        let kind = match plan.desired.numeric_value() {
-            Some(size) if Some(size) > plan.preconditions.state.numeric_value() => "grow",
+/// A plan, or the start of a symptom of a policy that pages.
+#[derive(Debug)]
+struct Reaction {
+    time: UnixMillis,
+    kind: &'static str,
+    /// The target, and for a page the policy's declared name before it.
+    subjects: Vec<String>,
+    size: Option<u32>,
+}
+
+impl Reaction {
+    fn of_plan(plan: &Plan, time: UnixMillis) -> Self {
+        let size = plan.desired.numeric_value();
+        let kind = match size {
+            Some(_) if size > plan.preconditions.state.numeric_value() => "grow",
             Some(_) => "shrink",
             None if plan.desired == (DesiredState::Paused {}) => "pause",
             None => "resume",
         };
-        self.kind == kind
-            && self.targets.iter().any(|target| target == plan.target.as_str())
-            && *time >= self.start
-            && self.end.is_none_or(|end| *time <= end)
+        Self { time, kind, subjects: vec![plan.target.to_string()], size }
+    }
+
+    fn of_page(policy: &str, time: UnixMillis) -> Self {
+        Self { time, kind: "page", subjects: policy.split('@').map(str::to_owned).collect(), size: None }
+    }
+}
+
+impl AllowedPeriod {
+    fn contains(&self, reaction: &Reaction) -> bool {
+        self.kind == reaction.kind
+            && self.targets.iter().any(|target| reaction.subjects.contains(target))
+            && reaction.time >= self.start
+            && self.end.is_none_or(|end| reaction.time <= end)
+            && self.sizes.zip(reaction.size).is_none_or(|((low, high), size)| (low..=high).contains(&size))
+    }
+
+    fn is_met_by(&self, reaction: &Reaction) -> bool {
+        self.contains(reaction)
+            && Some(reaction.time) <= self.deadline
+            && self.goal.is_none_or(|goal| reaction.size == Some(goal))
     }
 }
 
@@ -78,8 +115,8 @@ impl ScenarioReplica {
     }
 }
 
-/// Returns the plans, with the times at which they were logged.
-fn replay(engine: &str, script: &Script) -> Vec<(UnixMillis, Plan)> {
+/// Returns the reactions, and the declared names of the policies that can page.
+fn replay(engine: &str, script: &Script) -> (Vec<Reaction>, BTreeSet<String>) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let text =
         fs::read_to_string(root.join(format!("examples/starters/{engine}.toml"))).expect("the file exists");
@@ -92,8 +129,9 @@ fn replay(engine: &str, script: &Script) -> Vec<(UnixMillis, Plan)> {
     let mut window = WindowIndex::from_time(script.start, WINDOW);
     let mut replica = ScenarioReplica::new(engine, &text, window.start(WINDOW));
     let mut states = BTreeMap::new();
-    let mut plans = Vec::new();
-    while requests.peek().is_some() {
+    let mut reactions = Vec::new();
+    let mut paging = BTreeSet::new();
+    while window.start(WINDOW) < script.end {
         let now = window.end_time(WINDOW).plus(replica.state().genesis().parameters.grace);
         while let Some(request) = requests.next_if(|request| arrival(request) < now) {
             let at = arrival(&request);
@@ -110,35 +148,54 @@ fn replay(engine: &str, script: &Script) -> Vec<(UnixMillis, Plan)> {
             states.insert(target.clone(), *state);
         }
         replica.report(&states, now);
+        let before = std::mem::take(&mut paging);
         for change in replica.close_window(window).changes {
             if let FoldChange::PlanLogged(certified) = change {
-                let plan = certified.document().clone();
+                let plan = certified.document();
                 states.insert(plan.target.clone(), plan.desired);
-                plans.push((now, plan));
+                reactions.push(Reaction::of_plan(plan, now));
+            } else if let FoldChange::Found { finding, .. } = change
+                && finding.symptom.certainty() == Certainty::Proven
+            {
+                let governance = &replica.state().genesis().governance;
+                paging.extend(finding.policy.clone().filter(|policy| governance.asks_for_page(policy)));
             }
         }
+        reactions.extend(paging.difference(&before).map(|policy| Reaction::of_page(policy, now)));
         window = window.next();
     }
-    plans
+    let genesis = replica.state().genesis();
+    let names = genesis.declarations().map(|(policy, _)| policy.name.clone());
+    (reactions, names.filter(|name| genesis.governance.asks_for_page(name)).collect())
 }
 
 fn check(engine: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/data/scorecard/{engine}.json"));
     let script: Script =
         serde_json::from_slice(&fs::read(path).expect("the file exists")).expect("it is valid");
-    let plans = replay(engine, &script);
+    let (reactions, can_page) = replay(engine, &script);
     let mut faults = Vec::new();
-    for (time, plan) in plans.iter().filter(|plan| !script.windows.iter().any(|period| period.contains(plan)))
-    {
-        faults.push(format!("false action at {}: {} -> {}", time.as_millis(), plan.target, plan.desired));
+    for reaction in &reactions {
+        if !script.windows.iter().any(|period| period.contains(reaction)) {
+            faults.push(format!("not allowed: {reaction:?}"));
+        }
     }
-    for period in &script.windows {
-        let is_met = |deadline| plans.iter().any(|plan| period.contains(plan) && plan.0 <= deadline);
-        if !period.deadline.is_none_or(is_met) {
+    for period in script.windows.iter().filter(|period| period.deadline.is_some()) {
+        if !reactions.iter().any(|reaction| period.is_met_by(reaction)) {
             faults.push(format!("missed in \"{}\": {period:?}", period.situation));
         }
     }
-    assert!(faults.is_empty() && !plans.is_empty(), "{} plans\n{}", plans.len(), faults.join("\n"));
+    let scenarios = SCENARIOS.iter().filter(|scenario| scenario.file == format!("../starters/{engine}.toml"));
+    let scripted =
+        scenarios.flat_map(|scenario| scenario.expected).filter_map(|(name, _)| name.split('@').next());
+    let tested = BTreeSet::from_iter(scripted.chain(reactions.iter().map(|reaction| &*reaction.subjects[0])));
+    let untested = can_page.iter().filter(|policy| !tested.contains(policy.as_str()));
+    faults.extend(untested.map(|policy| format!("nothing makes {policy} page")));
+    assert!(
+        faults.is_empty() && reactions.iter().any(|reaction| reaction.kind == "shrink"),
+        "{}",
+        faults.join("\n")
+    );
 }
 
 #[test]
