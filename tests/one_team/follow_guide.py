@@ -119,7 +119,7 @@ def go_live(team: Team) -> None:
     require(not team.airflow.is_paused("broken"), "a policy in shadow mode does not act")
     cluster.run(*team.step("policy"))
     cluster.wait_until(lambda: team.airflow.is_paused("broken"), "the first plan to be applied")
-    cluster.run(*team.step("propose"))
+    cluster.run(*team.step("proposal"))
     require(team.airflow.objects["pools"]["extract"]["slots"] == 6, "a lone operator needs no approval")
 
 
