@@ -78,7 +78,7 @@ class Run:
         self.states: dict[str, State] = {}
         # Each target's first state, and the states that people gave it.
         self.manual: list[tuple[float, str, State]] = []
-        # The targets that CI's replay leaves out, because it has no stops, freezes, deletions or sizes of zero.
+        # CI's replay leaves out these targets, because it has no stops, freezes, deletions or sizes of zero.
         self.not_replayed: set[str] = set()
         self.pages: set[tuple[str, str]] = set()
         self.ended_at = 0.0
