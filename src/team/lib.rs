@@ -19,6 +19,6 @@ pub use create::{EngineAccess, TeamSettings, create};
 pub use directory::{DIRECTORY_VARIABLE, TeamDirectory};
 pub use engine::{has_polled_engine, list_members, poll_metrics};
 pub use error::TeamError;
-pub use restore::{RestoreOutcome, RestoreSettings, restore};
+pub use restore::{RestoreOutcome, RestoreSettings, remember_root, restore};
 pub use starter::{Starter, prometheus_names};
 pub use supervise::Supervisor;

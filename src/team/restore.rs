@@ -119,6 +119,17 @@ fn replace_key(copy: &TeamDirectory, name: &str, key: &str, value: String) -> Re
     copy.write(name, keys.to_string())
 }
 
+/// Saves the root of a running deployment's profile for later restores. Commands save only its successors, and after a
+/// change of host the profile has the newest root itself.
+pub fn remember_root(directory: &TeamDirectory) {
+    if let Ok(pinned) = read_root(&directory.profile())
+        && let Some(file) = roots_cache_file(&pinned).map(|file| file.with_extension("pinned.roots"))
+    {
+        // The cache is optional, and a service's user may have none.
+        drop(replace_file(&file, &pinned.envelope().to_json()));
+    }
+}
+
 /// Returns the roots that this user's commands have seen, each with its file. A file is named after the root that a profile
 /// pins, which changes with the host, so all are read.
 fn cached_roots(any: &VerifiedRoot) -> impl Iterator<Item = (VerifiedRoot, PathBuf)> + use<> {

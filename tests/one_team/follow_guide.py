@@ -156,6 +156,9 @@ def recover(team: Team) -> None:
         if not has_survived:
             require("gap" not in cluster.attempt("status").stdout, "the history is whole")
             team.lose_disk()
+            shutil.copy(ARCHIVE, "copy.tar")
+            trial = cluster.run("restore", "copy.tar", "--dir=trial")
+            require("epoch 3" in trial, "a copy of the archive does not use an epoch again")
             # The second restore finds an empty volume.
             team.home.mkdir()
     require(not team.steps, "every command of the guide has run")

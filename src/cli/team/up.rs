@@ -17,7 +17,7 @@ use quorate_runtime::{
     lifecycle::{notify_ready, wait_for_shutdown_request},
     telemetry,
 };
-use quorate_team::{Supervisor, TeamDirectory, has_polled_engine, poll_metrics};
+use quorate_team::{Supervisor, TeamDirectory, has_polled_engine, poll_metrics, remember_root};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -98,6 +98,7 @@ async fn start_console(
     while access.connect_to_one().await?.fetch_policies().await.is_err() {
         tokio::time::sleep(RETRY_DELAY).await;
     }
+    remember_root(directory);
     let console = console::start(access, port, false, output).await?;
     let file = directory.console_url();
     replace_private_file(&file, format!("{}\n", console.url).as_bytes()).map_err(Failure::operation_error)?;
