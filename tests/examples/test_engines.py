@@ -221,18 +221,21 @@ class Dagster(PollTest):
 
     engine, path = "dagster", "/graphql/"
 
+    shared_job = ""
+
     def respond_as_engine(self, path: str, body: Json) -> Any:
         if asked := body["variables"].get("filter"):
             runs = [
                 {
                     "id": number,
-                    "jobName": "__ASSET_JOB",
+                    "jobName": self.shared_job or job,
                     "status": status,
                     "assetSelection": [{"path": [job]}],
                 }
                 | {"tags": [{"key": "dagster/backfill"}] if job == "experiment" else []}
                 for number, job, has_failed in RUNS
                 if (status := "FAILURE" if has_failed else "SUCCESS") in asked["statuses"]
+                and asked.get("pipelineName") in (None, self.shared_job or job)
             ]
             backfill = {
                 "id": 0,
@@ -268,7 +271,12 @@ class Dagster(PollTest):
         self.assertEqual(self.values("dagster.steps"), {"größe 1/pending": 5, "größe 1/active": 2})
         self.assertEqual(self.values("dagster.daemon_silent_seconds"), {"SCHEDULER": 6})
 
+    def test_counts_the_failures_of_each_job_without_its_backfills(self) -> None:
+        self.poll(times=2)
+        self.assertEqual(self.values("dagster.failures_in_a_row", 20), {"": 0, "broken": 2})
+
     def test_counts_the_failures_of_each_asset_without_its_backfills(self) -> None:
+        self.shared_job = "__ASSET_JOB"
         self.poll(times=2)
         self.assertEqual(self.values("dagster.failures_in_a_row", 20), {"": 0, "broken": 2})
 
