@@ -11,10 +11,12 @@ with `absent` finds. docs/engines.md tells what the series mean.
 import argparse
 import base64
 import collections
+import dataclasses
 import functools
 import http.client
 import itertools
 import json
+import math
 import os
 import sys
 import time
@@ -30,12 +32,13 @@ UNREAD_SINCE = {}
 # A job's failures in a row are counted if one of them is at most this old, and only up to `MAX_IN_A_ROW`.
 FAILURE_SECONDS = 26 * 3_600
 MAX_IN_A_ROW = 10
-# The pages of Dagster runs in which one poll looks for runs that are not part of a backfill.
+# The pages of Dagster runs in which one request looks for runs that count.
 MAX_PAGES = 10
-# The number of jobs whose runs one poll reads.
+PAGE = 200
+# The number of jobs whose runs one poll reads, and of those that get a series.
 MAX_FAILING_JOBS = 20
-# The jobs that have succeeded since they failed, each with its newest failed run.
-RECOVERED = {}
+# The state of each job that has failed lately.
+FAILED_JOBS = {}
 # What a failed request or an unexpected response raises.
 ERRORS = (OSError, http.client.HTTPException, ValueError, KeyError, TypeError, AttributeError)
 
@@ -73,46 +76,70 @@ def pages(url: str):
         offset += len(page)
 
 
-def count_failures_in_a_row(failed: list, newest_outcomes) -> dict:
-    """Returns the count of each job that is failing now.
+@dataclasses.dataclass
+class JobState:
+    newest_failed_run: object = None
+    noticed_at: float = 0
+    has_unread_failure: bool = False
+    read_at: float = 0
+    failures: int = 0
 
-    `failed` has the job and the ID of each recently failed run, and `newest_outcomes(job)` whether each run has failed. Both start with the newest.
+
+def count_failures_in_a_row(failed: list, is_truncated: bool, now: float, count) -> dict:
+    """Returns the count of each job that is failing now, highest first.
+
+    `failed` has the job and the ID of each recently failed run, newest first. `is_truncated` says that it lacks older ones.
+    `count(jobs)` returns the failures of each of these jobs since its last success.
     """
     newest = dict(reversed(failed))
-    for job in [job for job in RECOVERED if RECOVERED[job] != newest.get(job)]:
-        del RECOVERED[job]
-    suspects = collections.Counter(job for job, _ in failed if job not in RECOVERED).most_common(MAX_FAILING_JOBS)
-    counts = {job: sum(itertools.takewhile(bool, newest_outcomes(job))) for job, _ in suspects}
-    RECOVERED.update({job: newest[job] for job, count in counts.items() if not count})
-    return {job: count for job, count in counts.items() if count}
+    for job, state in list(FAILED_JOBS.items()):
+        if job not in newest and not (is_truncated and state.noticed_at + FAILURE_SECONDS > now):
+            del FAILED_JOBS[job]
+    for job, run in newest.items():
+        state = FAILED_JOBS.setdefault(job, JobState())
+        if state.newest_failed_run != run:
+            state.newest_failed_run, state.noticed_at, state.has_unread_failure = run, now, True
+    due = [job for job, state in FAILED_JOBS.items() if state.has_unread_failure or state.failures]
+    due = sorted(due, key=lambda job: FAILED_JOBS[job].read_at)[:MAX_FAILING_JOBS]
+    for job, failures in zip(due, count(due)):
+        state = FAILED_JOBS[job]
+        state.has_unread_failure, state.read_at, state.failures = False, now, min(failures, MAX_IN_A_ROW)
+    ranked = sorted(FAILED_JOBS.items(), key=lambda item: -item[1].failures)
+    return {job: state.failures for job, state in ranked if state.failures}
 
 
-def failure_levels(engine: str, label: str, read_counts) -> list:
-    """Returns a series for each failing job, and a zero that is always there. An error affects only these series."""
+def failure_levels(engine: str, read_counts) -> list:
+    """Returns a series for the jobs that fail most, and a zero that is always there. An error affects only these series.
+
+    `read_counts()` returns a label, its value and a count for each job, highest first.
+    """
     name = f"{engine}.failures_in_a_row"
     try:
-        return [level(name, 0), *(level(name, count, **{label: job}) for job, count in read_counts().items())]
+        levels = {}
+        for label, job, count in read_counts():
+            # Two jobs can share a name.
+            levels.setdefault((label, job), level(name, count, **{label: job}))
+        return [level(name, 0), *list(levels.values())[:MAX_FAILING_JOBS]]
     except ERRORS as error:
         print(f"poll: {name}: {error}", file=sys.stderr, flush=True)
         return []
 
 
-def prefect_failures(api: str, now: float) -> dict:
+def prefect_failures(api: str, now: float) -> list:
     def runs(states: list, limit: int, **flow_runs) -> list:
         # A run that crashes before it starts has no end time.
         asked = {"flow_runs": {"state": {"type": {"any_": states}}, **flow_runs}, "sort": "EXPECTED_START_TIME_DESC", "limit": limit}
         return post(f"{api}/flow_runs/filter", asked)
 
-    def newest_outcomes(deployment: str) -> list:
+    def count(deployment: str) -> int:
         ended = runs(["COMPLETED", "FAILED", "CRASHED"], MAX_IN_A_ROW, deployment_id={"any_": [deployment]})
-        return [run["state_type"] != "COMPLETED" for run in ended]
+        return sum(itertools.takewhile(bool, (run["state_type"] != "COMPLETED" for run in ended)))
 
-    failed = runs(["FAILED", "CRASHED"], 200, expected_start_time={"after_": utc(now - FAILURE_SECONDS)}, deployment_id={"is_null_": False})
-    counts = count_failures_in_a_row([(run["deployment_id"], run["id"]) for run in failed], newest_outcomes)
-    deployments = post(f"{api}/deployments/filter", {"deployments": {"id": {"any_": list(counts)}}}) if counts else []
-    # Deployments of different flows may share a name, which then gets the highest count.
-    return {deployment["name"]: counts[deployment["id"]] for deployment in sorted(deployments, key=lambda deployment: counts[deployment["id"]])
-            if not deployment["paused"]}
+    failed = runs(["FAILED", "CRASHED"], PAGE, expected_start_time={"after_": utc(now - FAILURE_SECONDS)}, deployment_id={"is_null_": False})
+    counts = count_failures_in_a_row([(run["deployment_id"], run["id"]) for run in failed], len(failed) >= PAGE, now, lambda due: map(count, due))
+    deployments = post(f"{api}/deployments/filter", {"deployments": {"id": {"any_": list(counts)[:PAGE]}}}) if counts else []
+    names = {deployment["id"]: deployment["name"] for deployment in deployments if not deployment["paused"]}
+    return [("deployment", names[deployment], failures) for deployment, failures in counts.items() if deployment in names]
 
 
 def prefect(api: str, since: float, now: float) -> list:
@@ -129,7 +156,7 @@ def prefect(api: str, since: float, now: float) -> list:
             if timeouts == MAX_TIMEOUTS:
                 raise
             print(f"poll: work pool {name!r}: {error}", file=sys.stderr, flush=True)
-    return samples + failure_levels("prefect", "deployment", lambda: prefect_failures(api, now))
+    return samples + failure_levels("prefect", lambda: prefect_failures(api, now))
 
 
 def prefect_pool(api: str, pool: dict, since: float, now: float) -> list:
@@ -169,7 +196,21 @@ query ($since: Float!, $now: Float!) {
 
 
 DAGSTER_RUNS = """
-query ($filter: RunsFilter!, $cursor: String) { runsOrError(filter: $filter, cursor: $cursor, limit: 200) { ... on Runs { results { id jobName status assetSelection { path } tags { key } } } } }
+query ($filter: RunsFilter!, $cursor: String, $limit: Int!) {
+  runsOrError(filter: $filter, cursor: $cursor, limit: $limit) {
+    ... on Runs { results { id jobName status creationTime assetSelection { path } tags { key value } } }
+  }
+}
+"""
+
+
+DAGSTER_ASSET = """
+query ($asset: AssetKeyInput!, $limit: Int!) {
+  assetOrError(assetKey: $asset) { ... on Asset {
+    assetMaterializations(limit: $limit) { runOrError { ... on Run { status creationTime } } }
+    assetObservations(limit: $limit) { runOrError { ... on Run { status creationTime } } }
+  } }
+}
 """
 
 
@@ -180,32 +221,56 @@ def graphql(api: str, query: str, **variables) -> dict:
     return answer["data"]
 
 
-def dagster_failures(api: str, now: float) -> dict:
-    def runs(limit: int, **conditions) -> list:
-        found, cursor = [], None
-        for _ in range(MAX_PAGES):
-            page = graphql(api, DAGSTER_RUNS, filter=conditions, cursor=cursor)["runsOrError"]["results"]
-            found += [run for run in page if {"key": "dagster/backfill"} not in run["tags"]]
-            if len(found) >= limit or len(page) < 200:
-                break
-            cursor = page[-1]["id"]
-        return found[:limit]
+def dagster_runs(api: str, wanted: float, **conditions) -> tuple:
+    """Returns the newest runs, except backfills and attempts that Dagster retries, and whether there may be older ones."""
+    found, cursor = [], None
+    for _ in range(MAX_PAGES):
+        page = graphql(api, DAGSTER_RUNS, filter=conditions, cursor=cursor, limit=PAGE)["runsOrError"]["results"]
+        cursor = page[-1]["id"] if len(page) == PAGE else None
+        for run in page:
+            tags = {tag["key"]: tag["value"] for tag in run["tags"]}
+            if "dagster/backfill" not in tags and tags.get("dagster/will_retry") != "true":
+                found.append(run)
+        if cursor is None or len(found) >= wanted:
+            break
+    return found, cursor is not None
 
-    def name(run: dict) -> str:
-        # All runs that materialize assets without a named job belong to one job, so their assets tell them apart.
-        assets = sorted("/".join(asset["path"]) for asset in run.get("assetSelection") or [])
-        return ",".join(assets)[:200] if assets and run["jobName"].startswith("__ASSET_JOB") else run["jobName"]
+
+def dagster_jobs(run: dict) -> list:
+    """Returns the job and the asset of each count that a run is part of. Only the assets of the job without a name have their own counts."""
+    assets = run["assetSelection"] if run["jobName"].startswith("__ASSET_JOB") else None
+    return [(run["jobName"], tuple(asset["path"])) for asset in assets] if assets else [(run["jobName"], None)]
+
+
+def dagster_failures(api: str, now: float) -> list:
+    @functools.cache
+    def succeeded(name: str) -> list:
+        return dagster_runs(api, PAGE, statuses=["SUCCESS"], pipelineName=name)[0]
 
     @functools.cache
-    def ended(job: str) -> list:
-        return runs(400 if job.startswith("__ASSET_JOB") else MAX_IN_A_ROW, statuses=["SUCCESS", "FAILURE"], pipelineName=job)
+    def failed_since(name: str, start: float) -> list:
+        return dagster_runs(api, math.inf, statuses=["FAILURE"], pipelineName=name, createdAfter=start)[0]
 
-    failed = runs(200, statuses=["FAILURE"], updatedAfter=now - FAILURE_SECONDS)
-    jobs = {name(run): run["jobName"] for run in failed}
-    return count_failures_in_a_row(
-        [(name(run), run["id"]) for run in failed],
-        lambda job: [run["status"] == "FAILURE" for run in ended(jobs[job]) if name(run) == job][:MAX_IN_A_ROW],
-    )
+    def last_success(job: tuple) -> float:
+        events = graphql(api, DAGSTER_ASSET, asset={"path": job[1]}, limit=MAX_IN_A_ROW)["assetOrError"]
+        runs = [event["runOrError"] for kind in events.values() for event in kind]
+        # A run can succeed without an event, if it finds nothing to write.
+        runs += [run for run in succeeded(job[0]) if job in dagster_jobs(run)]
+        return max((run["creationTime"] for run in runs if run.get("status") == "SUCCESS"), default=0)
+
+    def count(due: list):
+        successes = {job: last_success(job) for job in due if job[1]}
+        for job in due:
+            if job in successes:
+                runs = failed_since(job[0], min(successes.values()))
+                yield sum(run["creationTime"] > successes[job] and job in dagster_jobs(run) for run in runs)
+            else:
+                runs, _ = dagster_runs(api, MAX_IN_A_ROW, statuses=["SUCCESS", "FAILURE"], pipelineName=job[0])
+                yield sum(itertools.takewhile(bool, (run["status"] == "FAILURE" for run in runs if job in dagster_jobs(run))))
+
+    failed, is_truncated = dagster_runs(api, PAGE, statuses=["FAILURE"], updatedAfter=now - FAILURE_SECONDS)
+    counts = count_failures_in_a_row([(job, run["id"]) for run in failed for job in dagster_jobs(run)], is_truncated, now, count)
+    return [("asset", "/".join(asset)[:200], failures) if asset else ("job", name, failures) for (name, asset), failures in counts.items()]
 
 
 def dagster(api: str, since: float, now: float) -> list:
@@ -221,7 +286,7 @@ def dagster(api: str, since: float, now: float) -> list:
     return [
         *(level("dagster.runs", data[status]["count"], status=status) for status in ("queued", "started") if status not in missing),
         *([] if "failed" in missing else [rise("dagster.runs_failed", data["failed"]["count"])]),
-        *failure_levels("dagster", "job", lambda: dagster_failures(api, now)),
+        *failure_levels("dagster", lambda: dagster_failures(api, now)),
         *(level("dagster.pool_backlog", pool["pendingStepCount"] + queued[pool["concurrencyKey"]], pool=pool["concurrencyKey"])
           for pool in pools if "queued" not in missing),
         *(level("dagster.open_slots", max(0, pool["limit"] - pool["activeSlotCount"]), pool=pool["concurrencyKey"])

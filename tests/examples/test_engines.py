@@ -224,26 +224,29 @@ class Dagster(PollTest):
     shared_job = ""
 
     def respond_as_engine(self, path: str, body: Json) -> Any:
-        if asked := body["variables"].get("filter"):
-            runs = [
-                {
-                    "id": number,
-                    "jobName": self.shared_job or job,
-                    "status": status,
-                    "assetSelection": [{"path": [job]}],
-                }
-                | {"tags": [{"key": "dagster/backfill"}] if job == "experiment" else []}
-                for number, job, has_failed in RUNS
-                if (status := "FAILURE" if has_failed else "SUCCESS") in asked["statuses"]
-                and asked.get("pipelineName") in (None, self.shared_job or job)
-            ]
-            backfill = {
-                "id": 0,
-                "jobName": "broken",
-                "status": "FAILURE",
-                "tags": [{"key": "dagster/backfill"}],
+        backfill = [{"key": "dagster/backfill", "value": "abc"}]
+        runs = [
+            {
+                "id": number,
+                "creationTime": number,
+                "jobName": self.shared_job or job,
+                "status": "FAILURE" if has_failed else "SUCCESS",
+                "assetSelection": [{"path": [job]}, {"path": [f"once-{number}"]}][: 1 + (number == 4)],
+                "tags": backfill if job == "experiment" else [],
             }
-            page = runs if body["variables"]["cursor"] is not None else [backfill] * PAGE
+            for number, job, has_failed in RUNS
+        ]
+        if asset := body["variables"].get("asset"):
+            events = [{"runOrError": run} for run in runs if asset in run["assetSelection"]]
+            return {"data": {"assetOrError": {"assetMaterializations": events, "assetObservations": []}}}
+        if asked := body["variables"].get("filter"):
+            page = [
+                run
+                for run in runs
+                if run["status"] in asked["statuses"] and asked.get("pipelineName") in (None, run["jobName"])
+            ]
+            if body["variables"]["cursor"] is None:
+                page = [runs[0] | {"tags": backfill}] * PAGE
             return {"data": {"runsOrError": {"results": page}}}
         pools = [{"concurrencyKey": "größe 1", "limit": 3, "activeSlotCount": 2, "pendingStepCount": 5}]
         daemons = [
@@ -278,7 +281,7 @@ class Dagster(PollTest):
     def test_counts_the_failures_of_each_asset_without_its_backfills(self) -> None:
         self.shared_job = "__ASSET_JOB"
         self.poll(times=2)
-        self.assertEqual(self.values("dagster.failures_in_a_row", 20), {"": 0, "broken": 2})
+        self.assertEqual(self.values("dagster.failures_in_a_row", 20), {"": 0, "broken": 2, "once-4": 1})
 
     def test_dagster_plus_gets_its_token_header_and_the_relay_does_not(self) -> None:
         self.poll(ENGINE_TOKEN="for-dagster", QUORATE_TOKEN="for-quorate")

@@ -1,9 +1,12 @@
 //! Reads the runs and the workers of each Prefect work pool, and the failures of each deployment.
 
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 
-use super::{FAILURE_AGE, LOG_TARGET, MAX_IN_A_ROW, MetricsPoller, RUNS_PER_PAGE, Run, gauge, increase};
+use super::{
+    LOG_TARGET, MetricsPoller, RUNS_PER_PAGE,
+    failing_jobs::{FAILURE_AGE, MAX_IN_A_ROW},
+    gauge, increase,
+};
 use crate::{
     discovery::{EngineClient, ListError, deserialize_field},
     percent_encode_value,
@@ -46,11 +49,12 @@ impl MetricsPoller {
         Ok(samples)
     }
 
+    /// Returns the labels and the count of each failing deployment, highest first.
     pub(super) async fn prefect_failures(
         &mut self,
         api: &EngineClient,
         now: UnixMillis,
-    ) -> Result<BTreeMap<String, u64>, ListError> {
+    ) -> Result<Vec<(Value, u64)>, ListError> {
         // A run that crashes before it starts has no end time.
         let recent = json!({
             "state": { "type": { "any_": FAILED } },
@@ -58,27 +62,32 @@ impl MetricsPoller {
             "deployment_id": { "is_null_": false },
         });
         let failed = newest_runs(api, recent, RUNS_PER_PAGE).await?;
-        let mut by_id = BTreeMap::new();
-        for suspect in self.suspects(&failed) {
+        let is_truncated = failed.len() >= RUNS_PER_PAGE;
+        let ids = |run| Ok((deserialize_field(run, "/deployment_id")?, deserialize_field(run, "/id")?));
+        let failed = failed.iter().map(ids).collect::<Result<_, ListError>>()?;
+        for deployment in self.prefect_deployments.due(failed, is_truncated, now) {
             let ended = json!({
                 "state": { "type": { "any_": ["COMPLETED", FAILED[0], FAILED[1]] } },
-                "deployment_id": { "any_": [suspect.job] },
+                "deployment_id": { "any_": [deployment] },
             });
-            by_id.extend(self.count_failures(suspect, &newest_runs(api, ended, MAX_IN_A_ROW).await?));
+            let runs = newest_runs(api, ended, MAX_IN_A_ROW).await?;
+            let failures = runs.iter().take_while(|run| run["state_type"] != "COMPLETED").count();
+            self.prefect_deployments.record(&deployment, failures, now);
         }
-        let mut by_name = BTreeMap::new();
-        if !by_id.is_empty() {
-            let filter = json!({ "deployments": { "id": { "any_": Vec::from_iter(by_id.keys()) } } });
-            let deployments: Vec<Value> =
-                deserialize_field(&api.call("/deployments/filter", Some(filter)).await?, "")?;
-            for deployment in deployments.iter().filter(|deployment| deployment["paused"] != true) {
-                let count = by_id.get(&deserialize_field::<String>(deployment, "/id")?).copied().unwrap_or(0);
-                // Deployments of different flows may share a name.
-                let highest: &mut u64 = by_name.entry(deserialize_field(deployment, "/name")?).or_default();
-                *highest = count.max(*highest);
-            }
+        let mut counts = self.prefect_deployments.counts();
+        counts.truncate(RUNS_PER_PAGE);
+        if counts.is_empty() {
+            return Ok(Vec::new());
         }
-        Ok(by_name)
+        let ids = Vec::from_iter(counts.iter().map(|(id, _)| id));
+        let filter = json!({ "deployments": { "id": { "any_": ids } } });
+        let deployments: Vec<Value> =
+            deserialize_field(&api.call("/deployments/filter", Some(filter)).await?, "")?;
+        let labelled = counts.into_iter().filter_map(|(id, count)| {
+            let deployment = deployments.iter().find(|deployment| deployment["id"] == **id)?;
+            (deployment["paused"] != true).then(|| (json!({ "deployment": deployment["name"] }), count))
+        });
+        Ok(labelled.collect())
     }
 }
 
@@ -120,15 +129,9 @@ async fn count_runs(api: &EngineClient, pool: &str, runs: Value) -> Result<u64, 
     deserialize_field(&api.call("/flow_runs/count", Some(filter)).await?, "")
 }
 
-async fn newest_runs(api: &EngineClient, runs: Value, limit: usize) -> Result<Vec<Run>, ListError> {
+async fn newest_runs(api: &EngineClient, runs: Value, limit: usize) -> Result<Vec<Value>, ListError> {
     let filter = json!({ "flow_runs": runs, "sort": "EXPECTED_START_TIME_DESC", "limit": limit });
-    let runs: Vec<Value> = deserialize_field(&api.call("/flow_runs/filter", Some(filter)).await?, "")?;
-    let parse = |run: &Value| {
-        let has_failed = run["state_type"] != "COMPLETED";
-        let job: String = deserialize_field(run, "/deployment_id")?;
-        Ok(Run { id: deserialize_field(run, "/id")?, definition: job.clone(), job, has_failed })
-    };
-    runs.iter().map(parse).collect()
+    deserialize_field(&api.call("/flow_runs/filter", Some(filter)).await?, "")
 }
 
 fn format_time(time: UnixMillis) -> String {
