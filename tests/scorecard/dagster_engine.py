@@ -2,7 +2,9 @@
 
 import contextlib
 import sqlite3
+import threading
 import time
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -29,6 +31,7 @@ concurrency:
     max_concurrent_runs: 20
     tag_concurrency_limits: [{key: pool, value: roomy, limit: 1}]
 """
+ASSET_JOB = "__ASSET_JOB"
 LAUNCH = """
 mutation ($run: ExecutionParams!) { launchRun(executionParams: $run) { __typename } }
 """
@@ -78,38 +81,68 @@ class Dagster(PolledEngine):
     def delete_pool(self, name: str) -> None:
         self.call(f'mutation {{ deleteConcurrencyLimit(concurrencyKey: "{name}") }}')
 
-    def submit(self, name: str, jobs: int, seconds: int, fails: bool = False) -> None:
+    def launch(self, job: str, assets: Sequence[str] = (), **parameters: object) -> None:
         selector = {
             "repositoryLocationName": "dagster_jobs.py",
             "repositoryName": "__repository__",
-            "jobName": f"in_{name}",
+            "jobName": job,
+            "assetSelection": [{"path": [asset]} for asset in assets] or None,
         }
+        result = self.call(LAUNCH, run={"selector": selector, **parameters})["launchRun"]
+        if result["__typename"] != "LaunchRunSuccess":
+            raise RigError(f"a run of {job} was not launched: {result}")
+
+    def submit(self, name: str, jobs: int, seconds: int, fails: bool = False) -> None:
         config = {"ops": {f"work_{name}": {"config": {"seconds": seconds, "fails": fails}}}}
         for _ in range(jobs):
-            result = self.call(LAUNCH, run={"selector": selector, "runConfigData": config})["launchRun"]
-            if result["__typename"] != "LaunchRunSuccess":
-                raise RigError(f"a run of {name} was not launched: {result}")
+            self.launch(f"in_{name}", runConfigData=config)
 
-    def count(self, name: str, status: str) -> int:
+    def materialize(self, *assets: str, broken: str = "none") -> None:
+        """Runs these assets, and waits for the run's expected result."""
+        status = "FAILURE" if broken in assets else "SUCCESS"
+        before = self.count(ASSET_JOB, status)
+        self.launch(ASSET_JOB, assets, executionMetadata={"tags": [{"key": "broken", "value": broken}]})
+        poll(lambda: self.count(ASSET_JOB, status) > before, f"a run of {assets} to end")
+
+    def count(self, job: str, status: str) -> int:
         statement = "SELECT count(*) FROM runs WHERE pipeline_name = ? AND status = ?"
-        return int(query(self.storage / "history/runs.db", statement, f"in_{name}", status)[0][0])
+        return int(query(self.storage / "history/runs.db", statement, job, status)[0][0])
 
     def waiting(self, name: str) -> int:
-        return self.count(name, "QUEUED")
+        return self.count(f"in_{name}", "QUEUED")
 
 
 def dagster_situations(run: Run, dagster: Dagster) -> list[Situation]:
+    # Jobs and assets share one page.
+    asset_page_is_over = threading.Event()
+
     def alternating(_: Trial) -> None:
         for fails in [True, False] * 5:
             dagster.submit("unpooled", 1, 0, fails)
             time.sleep(30)
         time.sleep(60)
 
+    def failing_asset(trial: Trial) -> None:
+        try:
+            for others in [], ["users"], ["prices"], ["users", "prices"]:
+                dagster.materialize("orders", *others, broken="orders")
+                dagster.materialize("users")
+            time.sleep(30)
+            trial.allow("page")
+            dagster.materialize("orders", "users", broken="orders")
+            trial.wait_for("page")
+            trial.forbid("page")
+            dagster.materialize("orders", "prices")
+            poll(lambda: not any(name == "runs-keep-failing" for _, name in run.pages), "the page to end")
+        finally:
+            asset_page_is_over.set()
+
     def failing(trial: Trial) -> None:
         for _ in range(4):
             dagster.submit("broken", 1, 0, fails=True)
             time.sleep(60)
-        poll(lambda: dagster.count("broken", "FAILURE") == 4, "four failed runs")
+        poll(lambda: dagster.count("in_broken", "FAILURE") == 4, "four failed runs")
+        asset_page_is_over.wait()
         trial.allow("page")
         dagster.submit("broken", 1, 0, fails=True)
         trial.wait_for("page")
@@ -124,6 +157,7 @@ def dagster_situations(run: Run, dagster: Dagster) -> list[Situation]:
         limited_elsewhere(run, "a limit on a tag causes a backlog"),
         Situation("every other run fails", alternating, is_look_alike=True),
         Situation("one job fails while others succeed", failing, {"page": 120}, ["runs-keep-failing"]),
+        Situation("one asset fails in varying sets", failing_asset, {"page": 120}, ["runs-keep-failing"]),
         restart("the daemon restarts", partial(dagster.restart, "daemon")),
         restart("the web server restarts", partial(dagster.restart, "server")),
         restart("the relay restarts", run.restart_relay),

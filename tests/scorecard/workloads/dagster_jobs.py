@@ -1,4 +1,4 @@
-"""The scorecard's jobs: one for each pool, and one without a pool."""
+"""The scorecard's jobs: one for each pool, and two without a pool. Its assets have no named job."""
 
 # mypy: disable-error-code="import-not-found,untyped-decorator"
 import time
@@ -23,5 +23,18 @@ def build(name: str) -> Any:
     return job
 
 
+def build_asset(name: str) -> Any:
+    @dagster.asset(name=name)
+    def asset(context: dagster.AssetExecutionContext) -> None:
+        if context.run.tags["broken"] == name:
+            raise RuntimeError("the asset fails as prescribed")
+
+    return asset
+
+
 NAMES = ("surge", "new", "frozen", "held", "lowered", "roomy", "lock", "unpooled", "broken")
-definitions = dagster.Definitions(jobs=[build(name) for name in NAMES])
+definitions = dagster.Definitions(
+    jobs=[build(name) for name in NAMES],
+    assets=[build_asset(name) for name in ("orders", "users", "prices")],
+    executor=dagster.in_process_executor,
+)
