@@ -151,7 +151,6 @@ def temporal_situations(run: Run, temporal: Temporal) -> list[Situation]:
         trial.wait_for("page")
 
     def switched_off(trial: Trial) -> None:
-        run.not_replayed.update(pool("off"))
         run.by_hand(temporal.pool_prefix + "off", 0, lambda: temporal.resize_pool("off", 0))
         trial.linger()
 

@@ -1,7 +1,7 @@
 //! Replays the traffic that `just scorecard --save` recorded from real engines, against the starter policies.
 //!
-//! The test is the agent: it lists the engine's objects, and reports what people did to them. Every plan, and every
-//! start of a symptom that pages, must lie in a period in which a situation allowed it. Every required one must meet its deadline.
+//! The test is the agent: it lists the engine's objects, and reports what people did to them. Every plan and every
+//! page must lie in a period in which a situation allowed it. Every required one must meet its deadline.
 
 use serde::Deserialize;
 use std::{
@@ -12,11 +12,11 @@ use std::{
 
 use super::{bodies::EngineRequest, replica::ScenarioReplica, scenarios::SCENARIOS, timeline::WINDOW};
 use quorate_documents::{
-    finding::Certainty,
     object_list::{ListedObject, ObjectList},
     plan::{DesiredState, Plan},
     state_report::{StateReport, TargetObservation, TargetReadResult},
 };
+use quorate_explain::problems::{Problem, ProblemKey, Severity};
 use quorate_ingest::{form::IngestProtocol, recording};
 use quorate_knowledge::log::{change::FoldChange, command::ControlCommand};
 use quorate_types::{Millis, TargetId, UnixMillis, WindowIndex};
@@ -44,13 +44,15 @@ struct AllowedPeriod {
     goal: Option<u32>,
 }
 
-/// A plan, or the start of a symptom of a policy that pages.
+/// A plan, or the start of a page.
 #[derive(Debug)]
 struct Reaction {
     time: UnixMillis,
     kind: &'static str,
-    /// The target, and for a page the policy's declared name before it.
-    subjects: Vec<String>,
+    /// A target, or a policy that has none.
+    subject: String,
+    /// The declared name of the policy that pages.
+    policy: Option<String>,
     size: Option<u32>,
 }
 
@@ -63,18 +65,20 @@ impl Reaction {
             None if plan.desired == (DesiredState::Paused {}) => "pause",
             None => "resume",
         };
-        Self { time, kind, subjects: vec![plan.target.to_string()], size }
+        Self { time, kind, subject: plan.target.to_string(), policy: None, size }
     }
 
-    fn of_page(policy: &str, time: UnixMillis) -> Self {
-        Self { time, kind: "page", subjects: policy.split('@').map(str::to_owned).collect(), size: None }
+    fn of_page(problem: &ProblemKey, time: UnixMillis) -> Self {
+        let name = problem.subject.name();
+        let (policy, subject) = name.split_once('@').unwrap_or((name, name));
+        Self { time, kind: "page", subject: subject.to_owned(), policy: Some(policy.to_owned()), size: None }
     }
 }
 
 impl AllowedPeriod {
     fn contains(&self, reaction: &Reaction) -> bool {
         self.kind == reaction.kind
-            && self.targets.iter().any(|target| reaction.subjects.contains(target))
+            && self.targets.contains(&reaction.subject)
             && reaction.time >= self.start
             && self.end.is_none_or(|end| reaction.time <= end)
             && self.sizes.zip(reaction.size).is_none_or(|((low, high), size)| (low..=high).contains(&size))
@@ -148,20 +152,18 @@ fn replay(engine: &str, script: &Script) -> (Vec<Reaction>, BTreeSet<String>) {
             states.insert(target.clone(), *state);
         }
         replica.report(&states, now);
-        let before = std::mem::take(&mut paging);
         for change in replica.close_window(window).changes {
             if let FoldChange::PlanLogged(certified) = change {
                 let plan = certified.document();
                 states.insert(plan.target.clone(), plan.desired);
                 reactions.push(Reaction::of_plan(plan, now));
-            } else if let FoldChange::Found { finding, .. } = change
-                && finding.symptom.certainty() == Certainty::Proven
-            {
-                let governance = &replica.state().genesis().governance;
-                paging.extend(finding.policy.clone().filter(|policy| governance.asks_for_page(policy)));
             }
         }
-        reactions.extend(paging.difference(&before).map(|policy| Reaction::of_page(policy, now)));
+        // The alert rules leave out a problem that another one has caused.
+        let problems = replica.problems(now);
+        let pages = problems.iter().filter(|it| it.severity == Severity::Page && it.caused_by.is_none());
+        let before = std::mem::replace(&mut paging, pages.map(Problem::key).collect());
+        reactions.extend(paging.difference(&before).map(|page| Reaction::of_page(page, now)));
         window = window.next();
     }
     let genesis = replica.state().genesis();
@@ -188,14 +190,13 @@ fn check(engine: &str) {
     let scenarios = SCENARIOS.iter().filter(|scenario| scenario.file == format!("../starters/{engine}.toml"));
     let scripted =
         scenarios.flat_map(|scenario| scenario.expected).filter_map(|(name, _)| name.split('@').next());
-    let tested = BTreeSet::from_iter(scripted.chain(reactions.iter().map(|reaction| &*reaction.subjects[0])));
+    let tested = BTreeSet::from_iter(
+        scripted.chain(reactions.iter().filter_map(|reaction| reaction.policy.as_deref())),
+    );
     let untested = can_page.iter().filter(|policy| !tested.contains(policy.as_str()));
     faults.extend(untested.map(|policy| format!("nothing makes {policy} page")));
-    assert!(
-        faults.is_empty() && reactions.iter().any(|reaction| reaction.kind == "shrink"),
-        "{}",
-        faults.join("\n")
-    );
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+    assert!(reactions.iter().any(|reaction| reaction.kind == "shrink"), "no added capacity was given back");
 }
 
 #[test]

@@ -1,7 +1,7 @@
-//! One replica on virtual time: the production decoders, monitor, fold, analyzer and planner, with an agent
-//! that applies every plan.
+//! One replica on virtual time: the production decoders, monitor, fold, analyzer, planner and list of problems,
+//! with an agent that applies every plan.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use super::{bodies::EngineRequest, timeline::WINDOW};
 use quorate_config::{GenesisDefaults, PolicyFile};
@@ -14,6 +14,10 @@ use quorate_documents::{
     receipt::{RECEIPT_TYPE, Receipt, ReceiptOutcome},
     root::Operators,
     rules::Rules,
+};
+use quorate_explain::{
+    DecisionRecorder, LocalFacts,
+    problems::{DEFAULT_PAGE_AFTER, Moment, Problem, ProblemWatch},
 };
 use quorate_ingest::body::MAX_BODY_BYTES;
 use quorate_knowledge::{
@@ -39,6 +43,9 @@ pub(super) struct ScenarioReplica {
     inbox: EventInbox,
     tracker: Tracker,
     driver: CycleDriver,
+    recorder: DecisionRecorder,
+    watch: ProblemWatch,
+    received_points: BTreeMap<SourceId, u64>,
     tip: QuorumCertificate,
     submitted: Vec<EncodedCommand>,
     pub(super) agent: SecretKey,
@@ -85,6 +92,7 @@ impl ScenarioReplica {
         monitor.set_selection(Arc::clone(cycle.state().selection()));
         let window = genesis.parameters.window;
         monitor.close(WindowIndex::from_time(start.minus(window), window)).expect("the window is open");
+        let recorder = DecisionRecorder::new(&cycle, |_, _| String::new());
         let mut driver = CycleDriver::new(cycle, DriverStart::default(), start);
         driver.finish_replay(start);
         Self {
@@ -93,6 +101,9 @@ impl ScenarioReplica {
             inbox: EventInbox::default(),
             tracker: Tracker::default(),
             driver,
+            recorder,
+            watch: ProblemWatch::new(DEFAULT_PAGE_AFTER, Vec::new(), moment(start)),
+            received_points: BTreeMap::new(),
             tip,
             submitted: Vec::new(),
             agent,
@@ -119,6 +130,9 @@ impl ScenarioReplica {
         let mut batch = form.decode(&body.bytes, None, MAX_BODY_BYTES).expect("the body is valid");
         for event in std::mem::take(&mut batch.events) {
             self.inbox.add(event, now).expect("the event is on time");
+        }
+        for source in batch.points().filter_map(|point| SourceId::new(point.source()).ok()) {
+            *self.received_points.entry(source).or_default() += 1;
         }
         let ingested = self.monitor.ingest(&batch, now);
         (!ingested.rejected.is_empty()).then(|| format!("{:?}", ingested.examples))
@@ -161,6 +175,18 @@ impl ScenarioReplica {
         std::mem::take(&mut self.outcome)
     }
 
+    /// Reviews the policies, as a replica does after each window, and lists the problems.
+    pub(super) fn problems(&mut self, now: UnixMillis) -> Vec<Problem> {
+        let (cycle, now) = (self.driver.cycle(), moment(now));
+        let catalog = self.monitor.catalog();
+        let points = self.received_points.iter().map(|(source, points)| (source, *points));
+        self.watch.record_head(now);
+        self.watch.record_sources(points, catalog, &self.genesis.parameters, now);
+        let local = LocalFacts { catalog: Some(catalog), ..LocalFacts::default() };
+        self.watch.review_policies(&self.recorder, cycle, local, now);
+        self.watch.assess(Vec::new(), cycle.state(), now)
+    }
+
     fn run_until_idle(&mut self, now: UnixMillis) {
         loop {
             while let Some(output) = self.driver.poll_output() {
@@ -191,7 +217,9 @@ impl ScenarioReplica {
             }
             DriverOutput::Send(batch) => self.submitted.extend(batch.commands),
             DriverOutput::Folded(folded) => {
+                self.recorder.record_block(self.driver.cycle(), &folded, &self.driver.pending_results());
                 for change in &folded.changes {
+                    self.watch.record_change(change, moment(now));
                     assert!(!matches!(change, FoldChange::ReceiptRefused { .. }), "{change:?}");
                     if let FoldChange::PlanLogged(certified) = change {
                         self.apply(certified.document(), now);
@@ -233,4 +261,8 @@ impl ScenarioReplica {
         let envelope = Envelope::new(RECEIPT_TYPE, body, vec![signature]).to_json();
         self.submit(ControlCommand::Receipt { envelope });
     }
+}
+
+fn moment(wall: UnixMillis) -> Moment {
+    Moment { wall, elapsed: wall.since(UnixMillis::ZERO) }
 }
