@@ -236,7 +236,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life patterns pattern-churn scorecard recovery-times bench-fleet bench-history postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
+    for step in docs sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life patterns pattern-churn scorecard recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")
@@ -255,6 +255,10 @@ bench-fleet *flags:
 # Measure a replica's memory after 100 plans for each of 5,000 targets (method: docs/scale.md)
 bench-history *flags:
     cargo run --locked --release -- bench history {{flags}}
+
+# Time the decisions dashboard's queries on a week of 1,000 targets (method: docs/operations.md)
+bench-dashboards:
+    PYTHONPATH="{{rig_path}}" python3 -B tests/measure/dashboards.py
 
 # Score the detectors on a directory of labelled series (to get them, see docs/detectors.md)
 detectors-on-services directory:
@@ -305,7 +309,7 @@ demo:
     dir=$(TMPDIR=/var/tmp mktemp -d)
     trap 'rm -rf "$dir"' EXIT
     export QUORATE_DEMO_DIR=$dir QUORATE_DEMO_OTLP_PORT=24180 QUORATE_DEMO_BASE_PORT=24100 QUORATE_DEMO_PANELS=1
-    scripts/demo | tee "$dir/demo.out"
+    PYTHONPATH="{{rig_path}}" PYTHONDONTWRITEBYTECODE=1 scripts/demo | tee "$dir/demo.out"
     envelopes=$(sed -n '$s/^envelopes: //p' "$dir/demo.out")
     python3 examples/verify.py "$envelopes/root.json" "$envelopes/plan.json" "$envelopes/head.json"
 
@@ -327,8 +331,9 @@ proposers:
     QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" PYTHONPATH="{{rig_path}}:$PWD/.tools/mcp" \
         python3 -B -m unittest discover --start-directory tests/proposers
 
-# Requires Chromium and Postgres, which `scripts/setup test` installs. Set QUORATE_PROGRAM to test an existing binary.
-# Drive a browser against the console of a real cluster, and check the dashboards against Grafana's schema
+# Requires Chromium, Postgres and promtool, which `scripts/setup test` installs. Set QUORATE_PROGRAM to test an existing
+# binary.
+# Drive a browser against the console of a real cluster, and test the dashboards
 console *arguments: (_console-python "debug" "-m unittest discover --start-directory tests/console" arguments)
 
 # Requires Prometheus and libfaketime, which `scripts/setup test` installs. Set QUORATE_PROGRAM to test an existing

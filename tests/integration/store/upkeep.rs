@@ -427,46 +427,6 @@ async fn a_database_of_the_first_release_opens_with_all_its_rows() {
     }
 }
 
-#[tokio::test]
-async fn the_dashboard_queries_run_against_the_schema() {
-    let (mut writer, _, url) = fresh_store().await;
-    writer.set_budget(budget::PACKING_BUDGET);
-    writer
-        .apply(&block(1, vec![FoldChange::WindowClosed(budget::large_window(MIDNIGHT, 1))]), SIGNED_VIEW)
-        .await
-        .expect("the block has the next height");
-    let mut connection = PgConnection::connect(&url).await.expect("the server answers");
-    let dashboard: serde_json::Value =
-        serde_json::from_str(include_str!("../../../dashboards/decisions.json")).expect("it is JSON");
-    let mut asked = 0;
-    let mut rest = vec![&dashboard];
-    while let Some(value) = rest.pop() {
-        let queries = ["rawSql", "query"].into_iter().filter_map(|name| value.get(name)?.as_str());
-        for query in queries.filter(|query| query.starts_with("SELECT")) {
-            // Substitute Grafana's macro and variables, as Grafana would.
-            let query = query.replace("$__timeFilter(", "now() > (");
-            let values =
-                [("statistic", "'last'"), ("series", "'queued'"), ("target", "'*'"), ("policy", "'a'")];
-            let query = values
-                .iter()
-                .fold(query, |query, (name, value)| query.replace(&format!("${{{name}:sqlstring}}"), value));
-            let answered = sqlx::query(AssertSqlSafe(query.clone())).fetch_all(&mut connection).await;
-            let rows = answered.unwrap_or_else(|error| panic!("{query}: {error}"));
-            assert!(!query.contains("dashboard_values") || rows.len() == 1, "{query}");
-            asked += 1;
-        }
-        match value {
-            serde_json::Value::Array(items) => rest.extend(items),
-            serde_json::Value::Object(fields) => rest.extend(fields.values()),
-            serde_json::Value::Null
-            | serde_json::Value::Bool(_)
-            | serde_json::Value::Number(_)
-            | serde_json::Value::String(_) => {}
-        }
-    }
-    assert_eq!(asked, 14);
-}
-
 /// A restore under a running replica first creates an empty database, then the tables and rows, and the
 /// primary keys last.
 #[tokio::test]
