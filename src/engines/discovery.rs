@@ -237,7 +237,7 @@ impl EngineClient {
         for _ in 0..MAX_PAGES {
             let answer = self.call(&page_path(list, offset), None).await?;
             let total: usize = deserialize_field(&answer, "/total_entries")?;
-            let page: Vec<Value> = deserialize_field(&answer, entries)?;
+            let page: Vec<Value> = deserialize_list(&answer, entries)?;
             let earlier = previous_total.replace(total).unwrap_or(total);
             if total < earlier {
                 // Deletions have moved later entries into pages that were already read.
@@ -273,7 +273,7 @@ impl EngineClient {
         let mut all = Vec::new();
         for _ in 0..MAX_PAGES {
             let page: Vec<Value> =
-                deserialize_field(&self.call(path, Some(json!({ "offset": all.len() }))).await?, "")?;
+                deserialize_list(&self.call(path, Some(json!({ "offset": all.len() }))).await?, "")?;
             if page.is_empty() {
                 return Ok(all);
             }
@@ -284,7 +284,7 @@ impl EngineClient {
 
     async fn list_dagster_pools(&self) -> Result<DiscoveredItems, ListError> {
         let answer = self.call("", Some(json!({ "query": DAGSTER_POOLS_QUERY }))).await?;
-        let pools: Vec<Value> = deserialize_field(&answer, "/data/instance/concurrencyLimits")?;
+        let pools: Vec<Value> = deserialize_list(&answer, "/data/instance/concurrencyLimits")?;
         extract_pools(&pools, &["/concurrencyKey"], "/limit")
     }
 
@@ -323,6 +323,11 @@ fn dag_state(dag: &Value) -> Option<DiscoveredState> {
 fn deserialize_field<T: DeserializeOwned>(value: &Value, pointer: &str) -> Result<T, ListError> {
     let found = value.pointer(pointer).and_then(|found| T::deserialize(found).ok());
     found.ok_or_else(|| ListError::Malformed(pointer.to_owned()))
+}
+
+/// Like [`deserialize_field`], but accepts `null` for an empty list.
+fn deserialize_list<T: DeserializeOwned>(value: &Value, pointer: &str) -> Result<Vec<T>, ListError> {
+    deserialize_field(value, pointer).map(Option::unwrap_or_default)
 }
 
 fn extract_labels(item: &Value, pointers: &[&str]) -> Result<Vec<String>, ListError> {
@@ -382,6 +387,13 @@ mod tests {
             value.clone()
         };
         file.policies().iter().map(pool).collect()
+    }
+
+    #[test]
+    fn null_is_an_empty_list_but_a_missing_list_is_an_error() {
+        let list = |page| super::deserialize_list::<u32>(&page, "/items").ok();
+        assert_eq!(list(json!({ "items": null })), Some(Vec::new()));
+        assert_eq!(list(json!({})), None);
     }
 
     #[test]

@@ -14,6 +14,7 @@ mod duration_text;
 mod ids;
 mod keys;
 mod merkle;
+mod nullable;
 pub mod on_off;
 mod protocol;
 mod quantity;
@@ -43,6 +44,7 @@ pub use ids::{
 };
 pub use keys::{KeyError, KeyId, PublicKey, SecretKey, Signature, SignatureError};
 pub use merkle::{InclusionProof, MerkleTree, ProofTree, leaf_hash};
+pub use nullable::null_as_empty;
 pub use protocol::Protocol;
 pub use quantity::{Quantity, QuantityError};
 pub use quorum::{CommitteeSize, CommitteeSizeError};

@@ -84,7 +84,7 @@ pub struct PrometheusReader {
 #[derive(Deserialize)]
 struct Response<T> {
     data: T,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "quorate_types::null_as_empty")]
     warnings: Vec<String>,
     #[serde(default, rename = "isPartial")]
     is_partial: bool,
@@ -92,6 +92,7 @@ struct Response<T> {
 
 #[derive(Deserialize)]
 struct Matrix {
+    #[serde(deserialize_with = "quorate_types::null_as_empty")]
     result: Vec<RangeSeries>,
 }
 
@@ -304,8 +305,9 @@ impl PrometheusReader {
             return Vec::new();
         }
         // The names only improve the hints, so a failure to list them is not an error.
-        let response = self.get::<Response<Vec<String>>>("/api/v1/label/__name__/values", "", replays).await;
-        let names = response.map(|response| response.data).unwrap_or_default();
+        let response =
+            self.get::<Response<Option<Vec<String>>>>("/api/v1/label/__name__/values", "", replays).await;
+        let names = response.ok().and_then(|response| response.data).unwrap_or_default();
         let names = || names.iter().map(String::as_str);
         let suggest = |query: &MetricQuery| {
             let metric = &query.metric;
@@ -390,4 +392,21 @@ fn read_headers(path: &Path) -> Result<HeaderMap, PrometheusError> {
         header.ok_or_else(|| invalid(format!("line {number} does not have the form `Name: value`")))
     };
     lines.map(parse).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Matrix, Response};
+
+    #[test]
+    fn null_is_an_empty_list() {
+        let series = |data: &str| {
+            let response =
+                serde_json::from_str::<Response<Matrix>>(&format!(r#"{{"warnings": null, "data": {data}}}"#));
+            response.map(|response| response.data.result.len()).ok()
+        };
+        assert_eq!(series(r#"{"result": null}"#), Some(0));
+        assert_eq!(series(r#"{"result": [{"metric": null, "values": null, "histograms": null}]}"#), Some(1));
+        assert_eq!(series("{}"), None, "a missing list is unknown");
+    }
 }

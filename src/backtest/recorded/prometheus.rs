@@ -23,11 +23,12 @@ use quorate_types::{Millis, Quantity, UnixMillis};
 /// One series in the response to a range selector or a range query.
 #[derive(Debug, Deserialize)]
 pub struct RangeSeries {
+    #[serde(deserialize_with = "quorate_types::null_as_empty")]
     metric: BTreeMap<String, String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "quorate_types::null_as_empty")]
     values: Vec<RawSample>,
     /// The samples of a native histogram, which are not read.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "quorate_types::null_as_empty")]
     histograms: Vec<serde::de::IgnoredAny>,
 }
 

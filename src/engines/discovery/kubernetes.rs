@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use serde_json::Value;
 
 use super::{
-    DiscoveredItems, EngineClient, ListError, MAX_PAGES, deserialize_field, extract_labels, extract_pools,
+    DiscoveredItems, EngineClient, ListError, MAX_PAGES, deserialize_list, extract_labels, extract_pools,
 };
 use crate::percent_encode_value;
 use quorate_api::routes;
@@ -113,7 +113,7 @@ impl EngineClient {
         let mut next = String::new();
         for _ in 0..MAX_PAGES {
             let page = self.call(&format!("{path}?limit={PAGE_SIZE}&continue={next}"), None).await?;
-            on_page(&deserialize_field::<Vec<Value>>(&page, "/items")?)?;
+            on_page(&deserialize_list::<Value>(&page, "/items")?)?;
             next = percent_encode_value(page["metadata"]["continue"].as_str().unwrap_or_default());
             if next.is_empty() {
                 return Ok(());

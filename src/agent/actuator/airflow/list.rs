@@ -61,7 +61,7 @@ struct ListScan {
 
 #[derive(Deserialize)]
 struct AirflowListPage {
-    #[serde(alias = "dags", alias = "pools")]
+    #[serde(alias = "dags", alias = "pools", deserialize_with = "quorate_types::null_as_empty")]
     entries: Vec<AirflowListEntry>,
     total_entries: usize,
 }

@@ -451,6 +451,7 @@ fn clear_request_body(run: &str, tasks: &[Value]) -> Value {
 /// The fields that the actuator uses from a list of task instances.
 #[derive(Debug, Deserialize)]
 struct AirflowTasksResponse {
+    #[serde(deserialize_with = "quorate_types::null_as_empty")]
     task_instances: Vec<FailedTask>,
     total_entries: u64,
 }

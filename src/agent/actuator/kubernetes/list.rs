@@ -43,6 +43,7 @@ struct Snapshot {
 
 #[derive(Deserialize)]
 struct Page {
+    #[serde(deserialize_with = "quorate_types::null_as_empty")]
     items: Vec<KubernetesObject>,
     metadata: PageMetadata,
 }
@@ -114,5 +115,14 @@ impl Snapshot {
             next = format!("&continue={}", percent_encode_value(&page.metadata.next));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn null_is_an_empty_list() {
+        let page = serde_json::from_str::<super::Page>(r#"{"items": null, "metadata": {}}"#);
+        assert!(page.is_ok_and(|page| page.items.is_empty()));
     }
 }

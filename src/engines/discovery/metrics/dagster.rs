@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 use super::{MetricsPoller, gauge, increase};
-use crate::discovery::{EngineClient, ListError, deserialize_field};
+use crate::discovery::{EngineClient, ListError, deserialize_field, deserialize_list};
 use quorate_types::UnixMillis;
 
 const STATE_QUERY: &str = "query ($since: Float!, $now: Float!) {
@@ -35,10 +35,10 @@ impl MetricsPoller {
             samples.push(increase("dagster.runs_failed", failed, &json!({})));
             self.polled.insert(String::new(), now);
         }
-        for pool in deserialize_field::<Vec<Value>>(data, "/instance/concurrencyLimits")? {
+        for pool in deserialize_list::<Value>(data, "/instance/concurrencyLimits")? {
             samples.extend(pool_samples(&pool, data["queued"]["results"].as_array())?);
         }
-        for daemon in deserialize_field::<Vec<Value>>(data, "/instance/daemonHealth/allDaemonStatuses")? {
+        for daemon in deserialize_list::<Value>(data, "/instance/daemonHealth/allDaemonStatuses")? {
             if let Some(heartbeat) =
                 daemon["lastHeartbeatTime"].as_f64().filter(|_| daemon["required"] == true)
             {

@@ -8,7 +8,7 @@ use super::{
     gauge, increase,
 };
 use crate::{
-    discovery::{EngineClient, ListError, deserialize_field},
+    discovery::{EngineClient, ListError, deserialize_field, deserialize_list},
     percent_encode_value,
 };
 use quorate_types::UnixMillis;
@@ -82,7 +82,7 @@ impl MetricsPoller {
         let ids = Vec::from_iter(counts.iter().map(|(id, _)| id));
         let filter = json!({ "deployments": { "id": { "any_": ids } } });
         let deployments: Vec<Value> =
-            deserialize_field(&api.call("/deployments/filter", Some(filter)).await?, "")?;
+            deserialize_list(&api.call("/deployments/filter", Some(filter)).await?, "")?;
         let labelled = counts.into_iter().filter_map(|(id, count)| {
             let deployment = deployments.iter().find(|deployment| deployment["id"] == **id)?;
             (deployment["paused"] != true).then(|| (json!({ "deployment": deployment["name"] }), count))
@@ -131,7 +131,7 @@ async fn count_runs(api: &EngineClient, pool: &str, runs: Value) -> Result<u64, 
 
 async fn newest_runs(api: &EngineClient, runs: Value, limit: usize) -> Result<Vec<Value>, ListError> {
     let filter = json!({ "flow_runs": runs, "sort": "EXPECTED_START_TIME_DESC", "limit": limit });
-    deserialize_field(&api.call("/flow_runs/filter", Some(filter)).await?, "")
+    deserialize_list(&api.call("/flow_runs/filter", Some(filter)).await?, "")
 }
 
 fn format_time(time: UnixMillis) -> String {
