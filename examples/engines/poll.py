@@ -16,7 +16,6 @@ import functools
 import http.client
 import itertools
 import json
-import math
 import os
 import sys
 import time
@@ -32,7 +31,7 @@ UNREAD_SINCE = {}
 # A job's failures in a row are counted if one of them is at most this old, and only up to `MAX_IN_A_ROW`.
 FAILURE_SECONDS = 26 * 3_600
 MAX_IN_A_ROW = 10
-# The pages of Dagster runs in which one request looks for runs that count.
+# The pages of Dagster runs in which one search looks for runs.
 MAX_PAGES = 10
 PAGE = 200
 # The number of jobs whose runs one poll reads, and of those that get a series.
@@ -88,8 +87,8 @@ class JobState:
 def count_failures_in_a_row(failed: list, is_truncated: bool, now: float, count) -> dict:
     """Returns the count of each job that is failing now, highest first.
 
-    `failed` has the job and the ID of each recently failed run, newest first. `is_truncated` says that it lacks older ones.
-    `count(jobs)` returns the failures of each of these jobs since its last success.
+    `failed` has a job and a mark for each recently failed run, newest first. `is_truncated` says that it lacks older ones.
+    `count(job, state)` returns a job's failures since its last success.
     """
     newest = dict(reversed(failed))
     for job, state in list(FAILED_JOBS.items()):
@@ -99,11 +98,12 @@ def count_failures_in_a_row(failed: list, is_truncated: bool, now: float, count)
         state = FAILED_JOBS.setdefault(job, JobState())
         if state.newest_failed_run != run:
             state.newest_failed_run, state.noticed_at, state.has_unread_failure = run, now, True
-    due = [job for job, state in FAILED_JOBS.items() if state.has_unread_failure or state.failures]
-    due = sorted(due, key=lambda job: FAILED_JOBS[job].read_at)[:MAX_FAILING_JOBS]
-    for job, failures in zip(due, count(due)):
-        state = FAILED_JOBS[job]
-        state.has_unread_failure, state.read_at, state.failures = False, now, min(failures, MAX_IN_A_ROW)
+    due = [(job, state) for job, state in FAILED_JOBS.items() if state.has_unread_failure or state.failures]
+    # A job that has failed again is the closest to a page.
+    due.sort(key=lambda item: (not (item[1].has_unread_failure and item[1].failures), item[1].read_at))
+    for job, state in due[:MAX_FAILING_JOBS]:
+        state.failures = min(count(job, state), MAX_IN_A_ROW)
+        state.has_unread_failure, state.read_at = False, now
     ranked = sorted(FAILED_JOBS.items(), key=lambda item: -item[1].failures)
     return {job: state.failures for job, state in ranked if state.failures}
 
@@ -111,14 +111,14 @@ def count_failures_in_a_row(failed: list, is_truncated: bool, now: float, count)
 def failure_levels(engine: str, read_counts) -> list:
     """Returns a series for the jobs that fail most, and a zero that is always there. An error affects only these series.
 
-    `read_counts()` returns a label, its value and a count for each job, highest first.
+    `read_counts()` returns the labels and the count of each job, highest first.
     """
     name = f"{engine}.failures_in_a_row"
     try:
         levels = {}
-        for label, job, count in read_counts():
+        for labels, count in read_counts():
             # Two jobs can share a name.
-            levels.setdefault((label, job), level(name, count, **{label: job}))
+            levels.setdefault(str(labels), level(name, count, **labels))
         return [level(name, 0), *list(levels.values())[:MAX_FAILING_JOBS]]
     except ERRORS as error:
         print(f"poll: {name}: {error}", file=sys.stderr, flush=True)
@@ -131,15 +131,15 @@ def prefect_failures(api: str, now: float) -> list:
         asked = {"flow_runs": {"state": {"type": {"any_": states}}, **flow_runs}, "sort": "EXPECTED_START_TIME_DESC", "limit": limit}
         return post(f"{api}/flow_runs/filter", asked)
 
-    def count(deployment: str) -> int:
+    def count(deployment: str, _: JobState) -> int:
         ended = runs(["COMPLETED", "FAILED", "CRASHED"], MAX_IN_A_ROW, deployment_id={"any_": [deployment]})
         return sum(itertools.takewhile(bool, (run["state_type"] != "COMPLETED" for run in ended)))
 
     failed = runs(["FAILED", "CRASHED"], PAGE, expected_start_time={"after_": utc(now - FAILURE_SECONDS)}, deployment_id={"is_null_": False})
-    counts = count_failures_in_a_row([(run["deployment_id"], run["id"]) for run in failed], len(failed) >= PAGE, now, lambda due: map(count, due))
+    counts = count_failures_in_a_row([(run["deployment_id"], run["id"]) for run in failed], len(failed) >= PAGE, now, count)
     deployments = post(f"{api}/deployments/filter", {"deployments": {"id": {"any_": list(counts)[:PAGE]}}}) if counts else []
     names = {deployment["id"]: deployment["name"] for deployment in deployments if not deployment["paused"]}
-    return [("deployment", names[deployment], failures) for deployment, failures in counts.items() if deployment in names]
+    return [({"deployment": names[deployment]}, failures) for deployment, failures in counts.items() if deployment in names]
 
 
 def prefect(api: str, since: float, now: float) -> list:
@@ -197,21 +197,23 @@ query ($since: Float!, $now: Float!) {
 
 DAGSTER_RUNS = """
 query ($filter: RunsFilter!, $cursor: String, $limit: Int!) {
-  runsOrError(filter: $filter, cursor: $cursor, limit: $limit) {
-    ... on Runs { results { id jobName status creationTime assetSelection { path } tags { key value } } }
-  }
+  runsOrError(filter: $filter, cursor: $cursor, limit: $limit) { ... on Runs { results {
+    id jobName creationTime assetSelection { path } assetCheckSelection { assetKey { path } } tags { key value }
+  } } }
 }
 """
-
-
 DAGSTER_ASSET = """
-query ($asset: AssetKeyInput!, $limit: Int!) {
+query ($asset: AssetKeyInput!, $partitions: [String!], $limit: Int!) {
   assetOrError(assetKey: $asset) { ... on Asset {
-    assetMaterializations(limit: $limit) { runOrError { ... on Run { status creationTime } } }
-    assetObservations(limit: $limit) { runOrError { ... on Run { status creationTime } } }
+    assetMaterializations(partitions: $partitions, limit: $limit) { runOrError { ... on Run { id status creationTime } } }
   } }
 }
 """
+DAGSTER_WRITTEN = """
+query ($run: ID!) { runOrError(runId: $run) { ... on Run { assetSelection { path } assetMaterializations { assetKey { path } } } } }
+"""
+# Something that has its own count: a job or an asset, or one partition of either.
+DagsterJob = collections.namedtuple("DagsterJob", ["name", "asset", "partition"])
 
 
 def graphql(api: str, query: str, **variables) -> dict:
@@ -221,56 +223,71 @@ def graphql(api: str, query: str, **variables) -> dict:
     return answer["data"]
 
 
-def dagster_runs(api: str, wanted: float, **conditions) -> tuple:
-    """Returns the newest runs, except backfills and attempts that Dagster retries, and whether there may be older ones."""
-    found, cursor = [], None
-    for _ in range(MAX_PAGES):
-        page = graphql(api, DAGSTER_RUNS, filter=conditions, cursor=cursor, limit=PAGE)["runsOrError"]["results"]
-        cursor = page[-1]["id"] if len(page) == PAGE else None
-        for run in page:
-            tags = {tag["key"]: tag["value"] for tag in run["tags"]}
-            if "dagster/backfill" not in tags and tags.get("dagster/will_retry") != "true":
-                found.append(run)
-        if cursor is None or len(found) >= wanted:
-            break
-    return found, cursor is not None
-
-
 def dagster_jobs(run: dict) -> list:
-    """Returns the job and the asset of each count that a run is part of. Only the assets of the job without a name have their own counts."""
-    assets = run["assetSelection"] if run["jobName"].startswith("__ASSET_JOB") else None
-    return [(run["jobName"], tuple(asset["path"])) for asset in assets] if assets else [(run["jobName"], None)]
+    """Returns what a run counts for. That is nothing if it is part of a backfill, or if Dagster retries it."""
+    tags = {tag["key"]: tag["value"] for tag in run["tags"]}
+    if "dagster/backfill" in tags or tags.get("dagster/will_retry") == "true":
+        return []
+    assets = run["assetSelection"] or [check["assetKey"] for check in run["assetCheckSelection"] or []]
+    subjects = [(None, tuple(asset["path"])) for asset in assets] or [(run["jobName"], None)]
+    return [DagsterJob(*subject, partition) for subject in subjects for partition in {None, tags.get("dagster/partition")}]
 
 
 def dagster_failures(api: str, now: float) -> list:
     @functools.cache
-    def succeeded(name: str) -> list:
-        return dagster_runs(api, PAGE, statuses=["SUCCESS"], pipelineName=name)[0]
+    def cached(query: str, variables: str) -> dict:
+        return graphql(api, query, **json.loads(variables))
 
-    @functools.cache
-    def failed_since(name: str, start: float) -> list:
-        return dagster_runs(api, math.inf, statuses=["FAILURE"], pipelineName=name, createdAfter=start)[0]
+    def ask(query: str, **variables) -> dict:
+        # The assets of one run share most of their requests.
+        return cached(query, json.dumps(variables))
 
-    def last_success(job: tuple) -> float:
-        events = graphql(api, DAGSTER_ASSET, asset={"path": job[1]}, limit=MAX_IN_A_ROW)["assetOrError"]
-        runs = [event["runOrError"] for kind in events.values() for event in kind]
-        # A run can succeed without an event, if it finds nothing to write.
-        runs += [run for run in succeeded(job[0]) if job in dagster_jobs(run)]
-        return max((run["creationTime"] for run in runs if run.get("status") == "SUCCESS"), default=0)
+    def newest_runs(wanted: int, pages: int, keep, **conditions) -> list:
+        found, cursor = [], None
+        for _ in range(pages):
+            page = ask(DAGSTER_RUNS, filter=conditions, cursor=cursor, limit=PAGE)["runsOrError"]["results"]
+            found += filter(keep, page)
+            if len(page) < PAGE or len(found) >= wanted:
+                break
+            cursor = page[-1]["id"]
+        return found
 
-    def count(due: list):
-        successes = {job: last_success(job) for job in due if job[1]}
-        for job in due:
-            if job in successes:
-                runs = failed_since(job[0], min(successes.values()))
-                yield sum(run["creationTime"] > successes[job] and job in dagster_jobs(run) for run in runs)
-            else:
-                runs, _ = dagster_runs(api, MAX_IN_A_ROW, statuses=["SUCCESS", "FAILURE"], pipelineName=job[0])
-                yield sum(itertools.takewhile(bool, (run["status"] == "FAILURE" for run in runs if job in dagster_jobs(run))))
+    def own_runs(job: DagsterJob, status: str, since: float, wanted: int, pages: int) -> list:
+        tags = job.partition and [{"key": "dagster/partition", "value": job.partition}]
+        return newest_runs(wanted, pages, lambda run: run["creationTime"] > since and job in dagster_jobs(run),
+                           statuses=[status], pipelineName=job.name, tags=tags, createdAfter=since)
 
-    failed, is_truncated = dagster_runs(api, PAGE, statuses=["FAILURE"], updatedAfter=now - FAILURE_SECONDS)
-    counts = count_failures_in_a_row([(job, run["id"]) for run in failed for job in dagster_jobs(run)], is_truncated, now, count)
-    return [("asset", "/".join(asset)[:200], failures) if asset else ("job", name, failures) for (name, asset), failures in counts.items()]
+    def wrote_its_selection(run_id: str) -> bool:
+        """A run materializes every asset that it selected before a check fails."""
+        run = ask(DAGSTER_WRITTEN, run=run_id)["runOrError"]
+        written = [event["assetKey"] for event in run["assetMaterializations"]]
+        return run["assetSelection"] is not None and all(asset in written for asset in run["assetSelection"])
+
+    def last_write(job: DagsterJob) -> float:
+        asset = ask(DAGSTER_ASSET, asset={"path": job.asset}, partitions=job.partition and [job.partition], limit=MAX_IN_A_ROW)["assetOrError"]
+        for run in (event["runOrError"] for event in asset.get("assetMaterializations", [])):
+            if run.get("status") == "SUCCESS" or (run.get("status") == "FAILURE" and not wrote_its_selection(run["id"])):
+                return run["creationTime"]
+        return 0
+
+    def last_success(job: DagsterJob, since: float) -> float:
+        # A run can succeed without writing its asset, so the newest runs are read for an asset too.
+        succeeded = own_runs(job, "SUCCESS", since, 1, 1 if job.asset else MAX_PAGES)
+        return max(since, last_write(job) if job.asset else 0, *(run["creationTime"] for run in succeeded))
+
+    def count(job: DagsterJob, state: JobState) -> int:
+        if not state.has_unread_failure:
+            return 0 if last_success(job, state.newest_failed_run) > state.newest_failed_run else state.failures
+        success = last_success(job, 0)
+        return 0 if success >= state.newest_failed_run else len(own_runs(job, "FAILURE", success, MAX_IN_A_ROW, MAX_PAGES))
+
+    def labels(job: DagsterJob) -> dict:
+        named = {"job": job.name, "asset": "/".join(job.asset or []), "partition": job.partition}
+        return {label: value[:200] for label, value in named.items() if value}
+
+    failed = newest_runs(PAGE, MAX_PAGES, dagster_jobs, statuses=["FAILURE"], updatedAfter=now - FAILURE_SECONDS)
+    counts = count_failures_in_a_row([(job, run["creationTime"]) for run in failed for job in dagster_jobs(run)], len(failed) >= PAGE, now, count)
+    return [(labels(job), failures) for job, failures in counts.items()]
 
 
 def dagster(api: str, since: float, now: float) -> list:

@@ -231,21 +231,27 @@ class Dagster(PollTest):
                 "creationTime": number,
                 "jobName": self.shared_job or job,
                 "status": "FAILURE" if has_failed else "SUCCESS",
-                "assetSelection": [{"path": [job]}, {"path": [f"once-{number}"]}][: 1 + (number == 4)],
+                "assetSelection": [{"path": [job]}, {"path": ["healthy"]}] if self.shared_job else None,
+                "assetCheckSelection": None,
+                "assetMaterializations": [{"assetKey": {"path": ["healthy" if has_failed else job]}}],
                 "tags": backfill if job == "experiment" else [],
             }
             for number, job, has_failed in RUNS
         ]
+        if number := body["variables"].get("run"):
+            return {"data": {"runOrError": next(run for run in runs if run["id"] == number)}}
         if asset := body["variables"].get("asset"):
-            events = [{"runOrError": run} for run in runs if asset in run["assetSelection"]]
-            return {"data": {"assetOrError": {"assetMaterializations": events, "assetObservations": []}}}
+            events = [
+                {"runOrError": run} for run in runs if {"assetKey": asset} in run["assetMaterializations"]
+            ]
+            return {"data": {"assetOrError": {"assetMaterializations": events}}}
         if asked := body["variables"].get("filter"):
             page = [
                 run
                 for run in runs
                 if run["status"] in asked["statuses"] and asked.get("pipelineName") in (None, run["jobName"])
             ]
-            if body["variables"]["cursor"] is None:
+            if body["variables"]["cursor"] is None and asked["statuses"] == ["FAILURE"]:
                 page = [runs[0] | {"tags": backfill}] * PAGE
             return {"data": {"runsOrError": {"results": page}}}
         pools = [{"concurrencyKey": "größe 1", "limit": 3, "activeSlotCount": 2, "pendingStepCount": 5}]
@@ -281,7 +287,7 @@ class Dagster(PollTest):
     def test_counts_the_failures_of_each_asset_without_its_backfills(self) -> None:
         self.shared_job = "__ASSET_JOB"
         self.poll(times=2)
-        self.assertEqual(self.values("dagster.failures_in_a_row", 20), {"": 0, "broken": 2, "once-4": 1})
+        self.assertEqual(self.values("dagster.failures_in_a_row", 20), {"": 0, "broken": 2})
 
     def test_dagster_plus_gets_its_token_header_and_the_relay_does_not(self) -> None:
         self.poll(ENGINE_TOKEN="for-dagster", QUORATE_TOKEN="for-quorate")

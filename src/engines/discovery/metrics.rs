@@ -29,8 +29,9 @@ pub struct MetricsPoller {
     delivered: BTreeMap<String, UnixMillis>,
     /// The same for the newest poll, until it is delivered.
     polled: BTreeMap<String, UnixMillis>,
-    prefect_deployments: FailingJobs<String>,
-    dagster_jobs: FailingJobs<DagsterJob>,
+    prefect_deployments: FailingJobs<String, String>,
+    /// Dagster's runs are identified by their creation time.
+    dagster_jobs: FailingJobs<DagsterJob, f64>,
 }
 
 impl MetricsPoller {

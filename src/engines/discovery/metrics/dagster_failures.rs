@@ -1,45 +1,49 @@
-//! Counts the failed runs of each Dagster job since its last success.
+//! Counts the failed runs of each Dagster job and asset since its last success.
 //!
-//! Runs that materialize assets without a named job all belong to one job, and include any set of assets. So each of their assets
-//! has its own count: the failed runs that included it, since a run that included it succeeded.
+//! A run that selects assets counts for each of them, and any other run counts for its job. A run of a partition also counts for
+//! that partition, so that the other partitions cannot hide it. Runs are ordered by their creation.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 use super::{
     MetricsPoller, RUNS_PER_PAGE,
     dagster::seconds,
-    failing_jobs::{FAILURE_AGE, MAX_IN_A_ROW},
+    failing_jobs::{FAILURE_AGE, JobState, MAX_IN_A_ROW},
 };
-use crate::discovery::{EngineClient, ListError, deserialize_field};
+use crate::discovery::{EngineClient, ListError, deserialize_field, deserialize_list};
 use quorate_types::UnixMillis;
 
 const RUNS_QUERY: &str = "query ($filter: RunsFilter!, $cursor: String, $limit: Int!) {
-  runsOrError(filter: $filter, cursor: $cursor, limit: $limit) {
-    ... on Runs { results { id jobName status creationTime assetSelection { path } tags { key value } } }
-  }
+  runsOrError(filter: $filter, cursor: $cursor, limit: $limit) { ... on Runs { results {
+    id jobName creationTime assetSelection { path } assetCheckSelection { assetKey { path } } tags { key value }
+  } } }
 }";
-const ASSET_QUERY: &str = "query ($asset: AssetKeyInput!, $limit: Int!) {
+const ASSET_QUERY: &str = "query ($asset: AssetKeyInput!, $partitions: [String!], $limit: Int!) {
   assetOrError(assetKey: $asset) { ... on Asset {
-    assetMaterializations(limit: $limit) { runOrError { ... on Run { status creationTime } } }
-    assetObservations(limit: $limit) { runOrError { ... on Run { status creationTime } } }
+    assetMaterializations(partitions: $partitions, limit: $limit) { runOrError { ... on Run { id status creationTime } } }
   } }
 }";
-const ASSET_JOB_PREFIX: &str = "__ASSET_JOB";
+const WRITTEN_QUERY: &str = "query ($run: ID!) {
+  runOrError(runId: $run) { ... on Run { assetSelection { path } assetMaterializations { assetKey { path } } } }
+}";
+const PARTITION_TAG: &str = "dagster/partition";
 const MAX_LABEL_CHARS: usize = 200;
-/// The pages in which one request looks for runs that count.
+/// The pages in which one search looks for runs.
 const MAX_RUN_PAGES: usize = 10;
 
-/// A job, or one asset of the job that has no name.
+/// Something that has its own count.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct DagsterJob {
-    name: String,
-    asset: Option<AssetKey>,
+    subject: Subject,
+    partition: Option<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-struct AssetKey {
-    path: Vec<String>,
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Subject {
+    Job(String),
+    Asset(Vec<String>),
 }
 
 #[derive(Deserialize)]
@@ -47,10 +51,21 @@ struct AssetKey {
 struct Run {
     id: String,
     job_name: String,
-    status: String,
     creation_time: f64,
     asset_selection: Option<Vec<AssetKey>>,
-    tags: Vec<Tag>,
+    asset_check_selection: Option<Vec<AssetCheck>>,
+    tags: Option<Vec<Tag>>,
+}
+
+#[derive(Deserialize)]
+struct AssetKey {
+    path: Vec<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct AssetCheck {
+    asset_key: AssetKey,
 }
 
 #[derive(Deserialize)]
@@ -60,116 +75,170 @@ struct Tag {
 }
 
 impl Run {
-    /// Returns false for a part of a backfill, and for an attempt that Dagster retries.
-    fn counts(&self) -> bool {
-        !self.tags.iter().any(|Tag { key, value }| {
-            key == "dagster/backfill" || (key == "dagster/will_retry" && value == "true")
-        })
+    fn tag(&self, key: &str) -> Option<&str> {
+        self.tags.iter().flatten().find(|tag| tag.key == key).map(|tag| tag.value.as_str())
     }
 
-    /// Returns the assets that have their own counts.
-    fn assets(&self) -> &[AssetKey] {
-        self.asset_selection
-            .as_deref()
-            .filter(|_| self.job_name.starts_with(ASSET_JOB_PREFIX))
-            .unwrap_or_default()
-    }
-
+    /// Returns what the run counts for. That is nothing if it is part of a backfill, or if Dagster retries it.
     fn jobs(&self) -> Vec<DagsterJob> {
-        let job = |asset| DagsterJob { name: self.job_name.clone(), asset };
-        match self.assets() {
-            [] => vec![job(None)],
-            assets => assets.iter().cloned().map(Some).map(job).collect(),
+        if self.tag("dagster/backfill").is_some() || self.tag("dagster/will_retry") == Some("true") {
+            return Vec::new();
         }
+        let asset = |key: &AssetKey| Subject::Asset(key.path.clone());
+        let mut subjects = Vec::from_iter(self.asset_selection.iter().flatten().map(asset));
+        if subjects.is_empty() {
+            subjects.extend(self.asset_check_selection.iter().flatten().map(|check| asset(&check.asset_key)));
+        }
+        if subjects.is_empty() {
+            subjects.push(Subject::Job(self.job_name.clone()));
+        }
+        let mut jobs = Vec::new();
+        for subject in subjects {
+            let partition = self.tag(PARTITION_TAG).map(|name| Some(name.to_owned()));
+            jobs.extend(partition.map(|partition| DagsterJob { subject: subject.clone(), partition }));
+            jobs.push(DagsterJob { subject, partition: None });
+        }
+        jobs
     }
 }
 
 impl DagsterJob {
     fn labels(&self) -> Value {
-        let Some(asset) = &self.asset else { return json!({ "job": self.name }) };
-        json!({ "asset": String::from_iter(asset.path.join("/").chars().take(MAX_LABEL_CHARS)) })
+        let shorten = |text: &str| String::from_iter(text.chars().take(MAX_LABEL_CHARS));
+        let mut labels = match &self.subject {
+            Subject::Job(name) => json!({ "job": name }),
+            Subject::Asset(path) => json!({ "asset": shorten(&path.join("/")) }),
+        };
+        if let Some(partition) = &self.partition {
+            labels["partition"] = json!(shorten(partition));
+        }
+        labels
+    }
+
+    /// Returns a filter for the runs that may be its own.
+    fn filter(&self, status: &str, created_after: f64) -> Value {
+        let name = if let Subject::Job(name) = &self.subject { Some(name) } else { None };
+        let tags = self.partition.as_ref().map(|name| json!([{ "key": PARTITION_TAG, "value": name }]));
+        json!({ "statuses": [status], "pipelineName": name, "tags": tags, "createdAfter": created_after })
     }
 }
 
 impl MetricsPoller {
-    /// Returns the labels and the count of each failing job, highest first.
+    /// Returns the labels and the count of everything that is failing, highest first.
     pub(super) async fn dagster_failures(
         &mut self,
         api: &EngineClient,
         now: UnixMillis,
     ) -> Result<Vec<(Value, u64)>, ListError> {
+        let mut history = History { api, responses: BTreeMap::new() };
         let recent = json!({ "statuses": ["FAILURE"], "updatedAfter": seconds(now.minus(FAILURE_AGE)) });
-        let (failed, is_truncated) = newest_runs(api, &recent, RUNS_PER_PAGE).await?;
-        let failed = failed.iter().flat_map(|run| run.jobs().into_iter().map(|job| (job, run.id.clone())));
-        let mut due = self.dagster_jobs.due(failed.collect(), is_truncated, now);
-        due.sort();
-        for jobs in due.chunk_by(|one, other| one.name == other.name && one.asset.is_some()) {
-            for (job, failures) in jobs.iter().zip(count_failures(api, jobs).await?) {
-                self.dagster_jobs.record(job, failures, now);
-            }
+        let failed =
+            history.newest_runs(&recent, RUNS_PER_PAGE, MAX_RUN_PAGES, |run| !run.jobs().is_empty()).await?;
+        let is_truncated = failed.len() >= RUNS_PER_PAGE;
+        let failed = failed.iter().flat_map(|run| run.jobs().into_iter().map(|job| (job, run.creation_time)));
+        for (job, state) in self.dagster_jobs.due(failed.collect(), is_truncated, now) {
+            self.dagster_jobs.record(&job, history.count_failures(&job, &state).await?, now);
         }
         Ok(self.dagster_jobs.counts().into_iter().map(|(job, count)| (job.labels(), count)).collect())
     }
 }
 
-/// Counts the failures of one named job, or of several assets of one job.
-async fn count_failures(api: &EngineClient, jobs: &[DagsterJob]) -> Result<Vec<usize>, ListError> {
-    let name = &jobs[0].name;
-    let assets = Vec::from_iter(jobs.iter().filter_map(|job| job.asset.as_ref()));
-    if assets.is_empty() {
-        let filter = json!({ "statuses": ["SUCCESS", "FAILURE"], "pipelineName": name });
-        let (ended, _) = newest_runs(api, &filter, MAX_IN_A_ROW).await?;
-        let own = ended.iter().filter(|run| run.assets().is_empty());
-        return Ok(vec![own.take_while(|run| run.status == "FAILURE").count()]);
-    }
-    let filter = json!({ "statuses": ["SUCCESS"], "pipelineName": name });
-    let (succeeded, _) = newest_runs(api, &filter, RUNS_PER_PAGE).await?;
-    let mut successes = Vec::new();
-    for asset in &assets {
-        // A run can succeed without an event, if it finds nothing to write.
-        let listed = succeeded.iter().find(|run| run.assets().contains(asset));
-        let listed = listed.map_or(0.0, |run| run.creation_time);
-        successes.push(listed.max(newest_successful_event(api, asset).await?));
-    }
-    let oldest = successes.iter().copied().reduce(f64::min);
-    let filter = json!({ "statuses": ["FAILURE"], "pipelineName": name, "createdAfter": oldest });
-    let (failed, _) = newest_runs(api, &filter, usize::MAX).await?;
-    let count = |(asset, success): (&AssetKey, f64)| {
-        failed.iter().filter(|run| run.creation_time > success && run.assets().contains(asset)).count()
-    };
-    Ok(assets.into_iter().zip(successes).map(count).collect())
+/// Dagster's runs, as one poll sees them. The assets of one run share most of their requests.
+struct History<'a> {
+    api: &'a EngineClient,
+    responses: BTreeMap<String, Value>,
 }
 
-/// Returns the creation time of the newest successful run, of any job, that wrote or observed an asset, or else zero.
-async fn newest_successful_event(api: &EngineClient, asset: &AssetKey) -> Result<f64, ListError> {
-    let variables = json!({ "asset": { "path": asset.path }, "limit": MAX_IN_A_ROW });
-    let answer = api.call("", Some(json!({ "query": ASSET_QUERY, "variables": variables }))).await?;
-    let events = |kind: &str| answer["data"]["assetOrError"][kind].as_array().into_iter().flatten();
-    let runs =
-        events("assetMaterializations").chain(events("assetObservations")).map(|event| &event["runOrError"]);
-    let times = runs.filter(|run| run["status"] == "SUCCESS").filter_map(|run| run["creationTime"].as_f64());
-    Ok(times.fold(0.0, f64::max))
-}
-
-/// Returns at least `wanted` runs that count, if it finds that many, and whether there may be older ones.
-async fn newest_runs(
-    api: &EngineClient,
-    filter: &Value,
-    wanted: usize,
-) -> Result<(Vec<Run>, bool), ListError> {
-    let mut found = Vec::new();
-    let mut cursor = None;
-    for _ in 0..MAX_RUN_PAGES {
-        let variables = json!({ "filter": filter, "cursor": cursor, "limit": RUNS_PER_PAGE });
-        let answer = api.call("", Some(json!({ "query": RUNS_QUERY, "variables": variables }))).await?;
-        let page: Vec<Run> = deserialize_field(&answer, "/data/runsOrError/results")?;
-        cursor = page.get(RUNS_PER_PAGE - 1).map(|last| last.id.clone());
-        found.extend(page.into_iter().filter(Run::counts));
-        if cursor.is_none() || found.len() >= wanted {
-            break;
+impl History<'_> {
+    async fn count_failures(&mut self, job: &DagsterJob, state: &JobState<f64>) -> Result<usize, ListError> {
+        if !state.has_unread_failure {
+            let has_recovered =
+                self.last_success(job, state.newest_failed_run).await? > state.newest_failed_run;
+            return Ok(if has_recovered { 0 } else { state.failures });
         }
+        let success = self.last_success(job, 0.0).await?;
+        if success >= state.newest_failed_run {
+            return Ok(0);
+        }
+        let is_own = |run: &Run| run.creation_time > success && run.jobs().contains(job);
+        Ok(self
+            .newest_runs(&job.filter("FAILURE", success), MAX_IN_A_ROW, MAX_RUN_PAGES, is_own)
+            .await?
+            .len())
     }
-    Ok((found, cursor.is_some()))
+
+    /// Returns the creation time of the last run that was a success for `job`, or `since` if it finds no later one.
+    async fn last_success(&mut self, job: &DagsterJob, since: f64) -> Result<f64, ListError> {
+        // A run can succeed without writing its asset, so the newest runs are read for an asset too.
+        let (written, pages) = match &job.subject {
+            Subject::Job(_) => (since, MAX_RUN_PAGES),
+            Subject::Asset(path) => (self.last_write(path, job.partition.as_deref()).await?.max(since), 1),
+        };
+        let succeeded =
+            self.newest_runs(&job.filter("SUCCESS", since), 1, pages, |run| run.jobs().contains(job)).await?;
+        Ok(succeeded.first().map_or(written, |run| run.creation_time.max(written)))
+    }
+
+    /// Returns the creation time of the last run that materialized an asset, and then succeeded or failed for another asset.
+    async fn last_write(&mut self, path: &[String], partition: Option<&str>) -> Result<f64, ListError> {
+        let partitions = partition.map(|name| [name]);
+        let variables = json!({ "asset": { "path": path }, "partitions": partitions, "limit": MAX_IN_A_ROW });
+        let events =
+            self.query(ASSET_QUERY, variables).await?["assetOrError"]["assetMaterializations"].clone();
+        for run in events.as_array().into_iter().flatten().map(|event| &event["runOrError"]) {
+            if run["status"] == "SUCCESS"
+                || (run["status"] == "FAILURE" && !self.wrote_its_selection(&run["id"]).await?)
+            {
+                return deserialize_field(run, "/creationTime");
+            }
+        }
+        Ok(0.0)
+    }
+
+    /// Returns whether a run has materialized every asset that it selected, as it does before a check fails.
+    async fn wrote_its_selection(&mut self, run: &Value) -> Result<bool, ListError> {
+        let run = &self.query(WRITTEN_QUERY, json!({ "run": run })).await?["runOrError"];
+        let written = Vec::from_iter(
+            run["assetMaterializations"].as_array().into_iter().flatten().map(|event| &event["assetKey"]),
+        );
+        Ok(run["assetSelection"]
+            .as_array()
+            .is_some_and(|selected| selected.iter().all(|asset| written.contains(&asset))))
+    }
+
+    /// Returns the newest runs that `keep` accepts. It reads up to `pages` pages, until it has `wanted` runs.
+    async fn newest_runs(
+        &mut self,
+        filter: &Value,
+        wanted: usize,
+        pages: usize,
+        keep: impl Fn(&Run) -> bool,
+    ) -> Result<Vec<Run>, ListError> {
+        let mut found = Vec::new();
+        let mut cursor = None;
+        for _ in 0..pages {
+            let variables = json!({ "filter": filter, "cursor": cursor, "limit": RUNS_PER_PAGE });
+            let page: Vec<Run> =
+                deserialize_list(self.query(RUNS_QUERY, variables).await?, "/runsOrError/results")?;
+            cursor = page.get(RUNS_PER_PAGE - 1).map(|last| last.id.clone());
+            found.extend(page.into_iter().filter(&keep));
+            if cursor.is_none() || found.len() >= wanted {
+                break;
+            }
+        }
+        Ok(found)
+    }
+
+    async fn query(&mut self, query: &str, variables: Value) -> Result<&Value, ListError> {
+        // Each query has its own variable names.
+        let key = variables.to_string();
+        if !self.responses.contains_key(&key) {
+            let mut response =
+                self.api.call("", Some(json!({ "query": query, "variables": variables }))).await?;
+            self.responses.insert(key.clone(), response.get_mut("data").map(Value::take).unwrap_or_default());
+        }
+        Ok(&self.responses[&key])
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Remembers which jobs have failed lately, and decides whose runs a poll reads.
 //!
-//! Invariant: a poll reads the runs of a bounded number of jobs, and every failing job gets its turn.
+//! Invariant: a poll reads the runs of a bounded number of jobs, and the jobs that fail take turns.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -11,35 +11,35 @@ pub(super) const FAILURE_AGE: Millis = Millis::from_secs(26 * 3_600);
 pub(super) const MAX_IN_A_ROW: usize = 10;
 const JOBS_PER_POLL: usize = 20;
 
+/// `Run` identifies a failed run.
 #[derive(Debug)]
-pub(super) struct FailingJobs<Job> {
-    jobs: BTreeMap<Job, JobState>,
+pub(super) struct FailingJobs<Job, Run> {
+    jobs: BTreeMap<Job, JobState<Run>>,
 }
 
-#[derive(Debug, Default)]
-struct JobState {
-    newest_failed_run: String,
+#[derive(Clone, Debug)]
+pub(super) struct JobState<Run> {
+    pub(super) newest_failed_run: Run,
+    pub(super) has_unread_failure: bool,
+    pub(super) failures: usize,
     noticed_at: UnixMillis,
-    has_unread_failure: bool,
     read_at: UnixMillis,
-    failures: u64,
 }
 
-impl<Job: Clone + Ord> FailingJobs<Job> {
+impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
     pub(super) const fn new() -> Self {
         Self { jobs: BTreeMap::new() }
     }
 
     /// Returns the jobs whose runs must be read now.
     ///
-    /// `failed` has the job and the ID of each run that failed within [`FAILURE_AGE`], newest first. `is_truncated` says that it
-    /// lacks older ones.
+    /// `failed` has each run that failed within [`FAILURE_AGE`], newest first. `is_truncated` says that it lacks older ones.
     pub(super) fn due(
         &mut self,
-        failed: Vec<(Job, String)>,
+        failed: Vec<(Job, Run)>,
         is_truncated: bool,
         now: UnixMillis,
-    ) -> Vec<Job> {
+    ) -> Vec<(Job, JobState<Run>)> {
         let mut newest = BTreeMap::new();
         for (job, run) in failed {
             newest.entry(job).or_insert(run);
@@ -48,17 +48,26 @@ impl<Job: Clone + Ord> FailingJobs<Job> {
             newest.contains_key(job) || (is_truncated && state.noticed_at.plus(FAILURE_AGE) > now)
         });
         for (job, run) in newest {
-            let state = self.jobs.entry(job).or_default();
-            if state.newest_failed_run != run {
-                *state =
-                    JobState { newest_failed_run: run, noticed_at: now, has_unread_failure: true, ..*state };
+            let known = self.jobs.get(&job);
+            if known.is_none_or(|state| state.newest_failed_run != run) {
+                let (failures, read_at) =
+                    known.map(|state| (state.failures, state.read_at)).unwrap_or_default();
+                let state = JobState {
+                    newest_failed_run: run,
+                    has_unread_failure: true,
+                    failures,
+                    noticed_at: now,
+                    read_at,
+                };
+                self.jobs.insert(job, state);
             }
         }
         let mut due = Vec::from_iter(
             self.jobs.iter().filter(|(_, state)| state.has_unread_failure || state.failures > 0),
         );
-        due.sort_by_key(|(_, state)| state.read_at);
-        due.into_iter().take(JOBS_PER_POLL).map(|(job, _)| job.clone()).collect()
+        // A job that has failed again is the closest to a page.
+        due.sort_by_key(|(_, state)| (!state.has_unread_failure || state.failures == 0, state.read_at));
+        due.into_iter().take(JOBS_PER_POLL).map(|(job, state)| (job.clone(), state.clone())).collect()
     }
 
     /// Records the number of a job's failed runs since its last success.
@@ -66,13 +75,13 @@ impl<Job: Clone + Ord> FailingJobs<Job> {
         if let Some(state) = self.jobs.get_mut(job) {
             state.has_unread_failure = false;
             state.read_at = now;
-            state.failures = failures.min(MAX_IN_A_ROW) as u64;
+            state.failures = failures.min(MAX_IN_A_ROW);
         }
     }
 
     /// Returns the jobs that are failing, those with the most failures first.
     pub(super) fn counts(&self) -> Vec<(&Job, u64)> {
-        let counts = self.jobs.iter().map(|(job, state)| (job, state.failures));
+        let counts = self.jobs.iter().map(|(job, state)| (job, state.failures as u64));
         let mut counts = Vec::from_iter(counts.filter(|(_, failures)| *failures > 0));
         counts.sort_by_key(|(_, failures)| Reverse(*failures));
         counts
@@ -87,36 +96,43 @@ mod tests {
         UnixMillis::ZERO.plus(Millis::from_secs(seconds))
     }
 
-    #[test]
-    fn a_recovered_job_is_read_again_only_after_a_new_failure() {
-        let mut jobs = FailingJobs::new();
-        let failure = |run: &str| vec![("job", run.to_owned())];
-        assert_eq!(jobs.due(failure("1"), false, at(10)), ["job"]);
-        jobs.record(&"job", 0, at(10));
-        assert!(jobs.due(failure("1"), false, at(20)).is_empty());
-        assert_eq!(jobs.due(failure("2"), false, at(30)), ["job"]);
+    fn due(
+        jobs: &mut FailingJobs<u32, u64>,
+        failed: impl IntoIterator<Item = (u32, u64)>,
+        seconds: u64,
+    ) -> Vec<u32> {
+        jobs.due(Vec::from_iter(failed), true, at(seconds)).into_iter().map(|(job, _)| job).collect()
     }
 
     #[test]
-    fn a_broken_job_is_found_among_many_that_fail_at_every_poll() {
+    fn a_recovered_job_is_read_again_only_after_a_new_failure() {
+        let mut jobs = FailingJobs::new();
+        assert_eq!(due(&mut jobs, [(7, 1)], 10), [7]);
+        jobs.record(&7, 0, at(10));
+        assert!(due(&mut jobs, [(7, 1)], 20).is_empty());
+        assert_eq!(due(&mut jobs, [(7, 2)], 30), [7]);
+    }
+
+    #[test]
+    fn every_job_gets_its_turn_and_one_that_fails_again_is_first() {
         let mut jobs = FailingJobs::new();
         for poll in 1..=5 {
-            let failed = Vec::from_iter((0..100).map(|job| (job, poll.to_string())));
-            for job in jobs.due(failed, false, at(poll)) {
-                jobs.record(&job, if job == 99 { 7 } else { 1 }, at(poll));
+            for job in due(&mut jobs, (0..100).map(|job| (job, 1)), poll) {
+                jobs.record(&job, if job == 99 { 4 } else { 1 }, at(poll));
             }
         }
-        assert_eq!(jobs.counts()[0], (&99, 7));
+        assert_eq!(jobs.counts()[0], (&99, 4));
+        assert_eq!(due(&mut jobs, (99..1_000).map(|job| (job, 2)), 6)[0], 99);
     }
 
     #[test]
     fn newer_failures_of_other_jobs_do_not_end_a_count() {
         let mut jobs = FailingJobs::new();
-        jobs.due(vec![("daily", "1".to_owned())], false, at(10));
-        jobs.record(&"daily", 5, at(10));
-        assert_eq!(jobs.due(Vec::new(), true, at(20)), ["daily"]);
-        assert_eq!(jobs.counts(), [(&"daily", 5)]);
-        jobs.due(Vec::new(), true, at(10).plus(FAILURE_AGE));
+        due(&mut jobs, [(7, 1)], 10);
+        jobs.record(&7, 5, at(10));
+        assert_eq!(due(&mut jobs, [], 20), [7]);
+        assert_eq!(jobs.counts(), [(&7, 5)]);
+        due(&mut jobs, [], 10 + 26 * 3_600);
         assert!(jobs.counts().is_empty());
     }
 }

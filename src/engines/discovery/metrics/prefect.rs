@@ -65,7 +65,7 @@ impl MetricsPoller {
         let is_truncated = failed.len() >= RUNS_PER_PAGE;
         let ids = |run| Ok((deserialize_field(run, "/deployment_id")?, deserialize_field(run, "/id")?));
         let failed = failed.iter().map(ids).collect::<Result<_, ListError>>()?;
-        for deployment in self.prefect_deployments.due(failed, is_truncated, now) {
+        for (deployment, _) in self.prefect_deployments.due(failed, is_truncated, now) {
             let ended = json!({
                 "state": { "type": { "any_": ["COMPLETED", FAILED[0], FAILED[1]] } },
                 "deployment_id": { "any_": [deployment] },

@@ -9,9 +9,15 @@ use quorate_runtime::http::client::HttpClient;
 
 const UNNAMED: &str = "__ASSET_JOB";
 
+/// Returns a run of these assets. It materializes them all, except those whose names start with `!`.
 fn run(job: &str, assets: &[&str], status: &str) -> Value {
-    let selection = Vec::from_iter(assets.iter().map(|asset| json!({ "path": [asset] })));
-    json!({ "jobName": job, "status": status, "assetSelection": selection, "tags": [] })
+    let key = |asset: &&str| json!({ "path": [asset.trim_start_matches('!')] });
+    let selection = Some(Vec::from_iter(assets.iter().map(key))).filter(|keys| !keys.is_empty());
+    let written =
+        assets.iter().filter(|asset| !asset.starts_with('!')).map(|asset| json!({ "assetKey": key(asset) }));
+    json!({
+        "jobName": job, "status": status, "assetSelection": selection, "assetMaterializations": Vec::from_iter(written), "tags": [],
+    })
 }
 
 fn tagged(mut run: Value, key: &str, value: &str) -> Value {
@@ -19,22 +25,27 @@ fn tagged(mut run: Value, key: &str, value: &str) -> Value {
     run
 }
 
-/// Answers both queries. Every run materializes its assets, even if it then fails, except the asset `optional`.
 fn respond(runs: &[Value], variables: &Value) -> Value {
+    if let Some(run) = runs.iter().find(|run| run["id"] == variables["run"]) {
+        return json!({ "runOrError": run });
+    }
     let limit = serde_json::from_value(variables["limit"].clone()).expect("there is a limit");
-    let contains = |list: &Value, item| list.as_array().expect("it is a list").contains(item);
-    let (asset, filter) = (&variables["asset"], &variables["filter"]);
+    let contains = |list: &Value, item: &Value| list.as_array().expect("it is a list").contains(item);
+    let allows = |wanted: &Value, found: &Value| wanted.is_null() || wanted == found;
+    let filter = &variables["filter"];
     if filter.is_null() {
-        let own = runs
-            .iter()
-            .filter(|run| contains(&run["assetSelection"], asset) && asset["path"][0] != "optional");
+        let own = runs.iter().filter(|run| {
+            contains(&run["assetMaterializations"], &json!({ "assetKey": variables["asset"] }))
+                && allows(&variables["partitions"][0], &run["tags"][0]["value"])
+        });
         let events = Vec::from_iter(own.take(limit).map(|run| json!({ "runOrError": run })));
-        return json!({ "assetOrError": { "assetMaterializations": events, "assetObservations": [] } });
+        return json!({ "assetOrError": { "assetMaterializations": events } });
     }
     let start = runs.iter().position(|run| run["id"] == variables["cursor"]).map_or(0, |index| index + 1);
     let matching = runs[start..].iter().filter(|run| {
         contains(&filter["statuses"], &run["status"])
-            && (filter["pipelineName"].is_null() || filter["pipelineName"] == run["jobName"])
+            && allows(&filter["pipelineName"], &run["jobName"])
+            && allows(&filter["tags"], &run["tags"])
             && run["creationTime"].as_f64() > filter["createdAfter"].as_f64()
     });
     json!({ "runsOrError": { "results": Vec::from_iter(matching.take(limit)) } })
@@ -42,6 +53,10 @@ fn respond(runs: &[Value], variables: &Value) -> Value {
 
 /// Returns the counts for these runs, which are in the order of their creation.
 async fn counts(history: &[Vec<Value>]) -> Value {
+    poll(&mut MetricsPoller::new(UnixMillis::ZERO), history).await
+}
+
+async fn poll(poller: &mut MetricsPoller, history: &[Vec<Value>]) -> Value {
     let mut runs = history.concat();
     for (number, run) in (1..).zip(&mut runs) {
         run["id"] = json!(format!("run-{number}"));
@@ -55,41 +70,67 @@ async fn counts(history: &[Vec<Value>]) -> Value {
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     tokio::spawn(axum::serve(listener, router).into_future());
     let api = EngineClient::new(EngineKind::Dagster, HttpClient::new(), &url);
-    let now = UnixMillis::ZERO;
-    json!(MetricsPoller::new(now).dagster_failures(&api, now).await.expect("the server answers"))
+    json!(poller.dagster_failures(&api, UnixMillis::ZERO).await.expect("the server answers"))
 }
 
 #[tokio::test]
 async fn a_rare_asset_is_counted_in_varying_sets_among_many_other_runs() {
     let others = vec![run(UNNAMED, &["hourly"], "SUCCESS"); 450];
-    let day =
-        |companion, status| [vec![run(UNNAMED, &["daily", companion], status)], others.clone()].concat();
+    let day = |assets: &[&str], status| [vec![run(UNNAMED, assets, status)], others.clone()].concat();
     let history = [
-        day("hourly", "FAILURE"),
-        day("hourly", "SUCCESS"),
-        day("hourly", "FAILURE"),
-        day("weekly", "FAILURE"),
+        day(&["!daily"], "FAILURE"),
+        day(&["daily"], "SUCCESS"),
+        day(&["!daily", "!hourly"], "FAILURE"),
+        day(&["!daily", "weekly"], "FAILURE"),
     ];
-    assert_eq!(counts(&history).await, json!([[{ "asset": "daily" }, 2], [{ "asset": "weekly" }, 1]]));
+    assert_eq!(counts(&history).await, json!([[{ "asset": "daily" }, 2]]));
 }
 
 #[tokio::test]
-async fn an_asset_recovers_in_any_successful_run() {
-    let failures = vec![run(UNNAMED, &["broken", "fixed", "optional"], "FAILURE"); 12];
-    let successes = vec![run("named", &["fixed"], "SUCCESS"), run(UNNAMED, &["optional"], "SUCCESS")];
-    assert_eq!(counts(&[failures, successes]).await, json!([[{ "asset": "broken" }, 10]]));
+async fn only_the_assets_that_a_run_did_not_write_are_failing_until_any_run_of_them_succeeds() {
+    let mut poller = MetricsPoller::new(UnixMillis::ZERO);
+    let failures = vec![run(UNNAMED, &["healthy", "!broken", "!optional"], "FAILURE"); 12];
+    let failing = json!([[{ "asset": "broken" }, 10], [{ "asset": "optional" }, 10]]);
+    for _ in 0..2 {
+        assert_eq!(poll(&mut poller, std::slice::from_ref(&failures)).await, failing);
+    }
+    let successes = vec![run("named", &["broken"], "SUCCESS"), run(UNNAMED, &["!optional"], "SUCCESS")];
+    assert_eq!(poll(&mut poller, &[failures, successes]).await, json!([]));
+}
+
+#[tokio::test]
+async fn a_failing_check_counts_for_its_asset() {
+    let mut only_check = run(UNNAMED, &[], "FAILURE");
+    only_check["assetCheckSelection"] = json!([{ "assetKey": { "path": ["orders"] } }]);
+    let history = [vec![run(UNNAMED, &["orders"], "FAILURE"); 2], vec![only_check]];
+    assert_eq!(counts(&history).await, json!([[{ "asset": "orders" }, 3]]));
+}
+
+#[tokio::test]
+async fn the_success_of_a_part_hides_no_job_and_no_partition() {
+    let of_region =
+        |assets, status, region| tagged(run(UNNAMED, assets, status), "dagster/partition", region);
+    let day = [
+        vec![run("named", &[], "FAILURE"), of_region(&["!sales"], "FAILURE", "eu")],
+        vec![run("named", &["part"], "SUCCESS"); 150],
+        vec![of_region(&["sales"], "SUCCESS", "us")],
+    ];
+    let history =
+        [vec![run("named", &[], "FAILURE"), run("named", &[], "SUCCESS")], day.concat(), day.concat()];
+    assert_eq!(
+        counts(&history).await,
+        json!([[{ "job": "named" }, 2], [{ "asset": "sales", "partition": "eu" }, 2]])
+    );
 }
 
 #[tokio::test]
 async fn backfills_and_retried_attempts_do_not_count() {
-    let failure = run("orders", &["orders"], "FAILURE");
+    let failure = run("orders", &[], "FAILURE");
     let history = [
         vec![failure.clone(), run("orders", &[], "SUCCESS"), failure.clone()],
         vec![tagged(failure.clone(), "dagster/will_retry", "true"); 3],
         vec![tagged(failure.clone(), "dagster/will_retry", "false")],
         vec![tagged(failure, "dagster/backfill", "abc"); 250],
-        vec![run(UNNAMED, &["orders"], "FAILURE"), run(UNNAMED, &[], "FAILURE")],
     ];
-    let expected = json!([[{ "job": "orders" }, 2], [{ "job": UNNAMED }, 1], [{ "asset": "orders" }, 1]]);
-    assert_eq!(counts(&history).await, expected);
+    assert_eq!(counts(&history).await, json!([[{ "job": "orders" }, 2]]));
 }
