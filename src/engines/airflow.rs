@@ -7,13 +7,19 @@ use std::time::Duration;
 
 use axum::{
     body::Bytes,
-    http::{HeaderValue, Method, StatusCode, header},
+    http::{HeaderMap, HeaderValue, Method, StatusCode, header},
 };
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::{
+    Deserialize,
+    de::{DeserializeOwned, IgnoredAny},
+};
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};
 
-use crate::{ActuatorError, Secret, SecretSource, http::bearer_headers, refusal_error, response_excerpt};
+use crate::{
+    ActuatorError, Secret, SecretSource, http::bearer_headers, redacted_excerpt, refusal_error,
+    response_excerpt,
+};
 use quorate_runtime::http::client::{HttpClient, HttpResponse, ResponseLimits};
 
 /// The maximum response size. A task instance or DAG takes about 1.5 KB in a list, plus descriptions and
@@ -137,10 +143,39 @@ impl AirflowApi {
             }
         };
         let address = format!("{}{path}", self.url);
-        self.client
-            .send(method, &address, headers, body, self.bounds)
-            .await
-            .map_err(|source| ActuatorError::NoAnswer { doing: doing.to_owned(), source })
+        let answer = self.client.send(method, &address, headers.clone(), body, self.bounds).await;
+        let answer = answer.map_err(|source| ActuatorError::NoAnswer { doing: doing.to_owned(), source })?;
+        match check_version(&self.client, &self.url, headers, &answer, self.bounds).await {
+            Ok(()) => Ok(answer),
+            Err(old) => Err(ActuatorError::WrongAnswer { doing: doing.to_owned(), problem: old.to_string() }),
+        }
+    }
+}
+
+/// The error for a server that has only the API of Airflow 2.
+#[derive(Debug, thiserror::Error)]
+#[error("the server is Airflow {0}, but quorate needs Airflow 3")]
+pub struct OldAirflow(String);
+
+/// Asks for the server's version if `answer` is a refusal that is not in JSON, as Airflow 2 gives for a route of Airflow 3.
+pub(crate) async fn check_version(
+    client: &HttpClient,
+    url: &str,
+    headers: HeaderMap,
+    answer: &HttpResponse,
+    limits: ResponseLimits,
+) -> Result<(), OldAirflow> {
+    let is_unknown_route = matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED);
+    if !is_unknown_route || serde_json::from_slice::<IgnoredAny>(&answer.body).is_ok() {
+        return Ok(());
+    }
+    let response =
+        client.send(Method::GET, &format!("{url}/api/v1/version"), headers, Bytes::new(), limits).await;
+    let body: Value =
+        response.ok().and_then(|response| serde_json::from_slice(&response.body).ok()).unwrap_or_default();
+    match body["version"].as_str().filter(|version| version.starts_with("2.")) {
+        Some(version) => Err(OldAirflow(redacted_excerpt(version.to_owned(), []))),
+        None => Ok(()),
     }
 }
 
@@ -163,4 +198,32 @@ fn parse_response<T: DeserializeOwned>(
         let problem = format!("the response is not in the format of Airflow 3 ({error}): {excerpt}");
         ActuatorError::WrongAnswer { doing: doing.to_owned(), problem }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::{Json, Router, response::Html, routing::get};
+
+    use super::*;
+    use crate::discovery::{EngineClient, EngineKind};
+
+    #[tokio::test]
+    async fn airflow_2_is_named_instead_of_the_login() {
+        let router = Router::new()
+            .route("/api/v1/version", get(Json(json!({ "version": "2.11.0", "git_version": "" }))))
+            .fallback((StatusCode::NOT_FOUND, Html("<title>Airflow 404</title>")));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+        let url = format!("http://{}", listener.local_addr().expect("it is bound"));
+        tokio::spawn(axum::serve(listener, router).into_future());
+        let expected = "the server is Airflow 2.11.0, but quorate needs Airflow 3";
+
+        let mut discovery = EngineClient::new(EngineKind::Airflow, HttpClient::new(), &url);
+        let login = discovery.log_in(Some("admin"), Secret::from_network("secret".to_owned())).await;
+        assert_eq!(login.expect_err("it has no such route").to_string(), expected);
+
+        let token = AirflowLogin::Token(SecretSource::Environment("PATH".to_owned()));
+        let api = AirflowApi::new(HttpClient::new(), url, token, Duration::from_secs(60));
+        let read = api.call::<Value>("list pools", Method::GET, POOL_LIST, None).await;
+        assert!(read.is_err_and(|error| error.to_string().ends_with(expected)));
+    }
 }

@@ -23,7 +23,7 @@ use std::{collections::BTreeMap, time::Duration};
 use self::kubernetes::KubernetesSearch;
 use crate::{
     Secret,
-    airflow::{DAG_LIST, POOL_LIST, page_path},
+    airflow::{DAG_LIST, OldAirflow, POOL_LIST, check_version, page_path},
     http::message_excerpt,
     kubernetes::{KubeconfigError, KubernetesApi},
     sensitive_header,
@@ -102,6 +102,8 @@ pub enum ListError {
     Credential(#[from] InvalidHeaderValue),
     #[error("{address} returned {status}: {excerpt}")]
     Refused { address: String, status: StatusCode, excerpt: String },
+    #[error(transparent)]
+    OldAirflow(#[from] OldAirflow),
     #[error("the namespace {0:?} does not exist")]
     UnknownNamespace(String),
     #[error("the engine's list of resources changed while it was read; run the command again")]
@@ -295,6 +297,9 @@ impl EngineClient {
             body.map_or((Method::GET, String::new()), |body| (Method::POST, body.to_string()));
         let answer =
             self.client.send(method, &address, self.headers.clone(), body.into(), REQUEST_LIMITS).await?;
+        if self.engine == EngineKind::Airflow {
+            check_version(&self.client, &self.url, self.headers.clone(), &answer, REQUEST_LIMITS).await?;
+        }
         match serde_json::from_slice::<Value>(&answer.body) {
             // GraphQL can return status 200 with errors and partial data.
             Ok(value) if answer.status.is_success() && value["errors"][0].is_null() => Ok(value),

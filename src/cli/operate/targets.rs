@@ -193,7 +193,9 @@ fn listing_failure(error: ListError, access: &EngineConnectionArgs) -> Failure {
             .with_hint("check the name; to remove the targets of a deleted namespace, omit --namespace");
     }
     let is_untrusted = matches!(error, ListError::Http(HttpError::Untrusted { .. }));
-    if matches!(error, ListError::Kubeconfig(_)) || (is_untrusted && access.engine_ca.is_some()) {
+    if matches!(error, ListError::Kubeconfig(_) | ListError::OldAirflow(_))
+        || (is_untrusted && access.engine_ca.is_some())
+    {
         return Failure::operation_error(error);
     }
     let hint = if is_untrusted {
