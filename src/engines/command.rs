@@ -14,30 +14,36 @@ use crate::ActuatorError;
 /// The maximum number of bytes kept from standard error for the error message.
 const MAX_STDERR_BYTES: u64 = 4 * 1024;
 
-/// Runs a command, which is called `name` in errors, and returns the first `max_output` bytes of its output.
+/// Runs a command, which is called `name` in errors, and returns its output. That may have up to `max_output` bytes, or is
+/// discarded if there is no such limit.
 pub async fn run_command(
     mut command: Command,
     name: &str,
     input: &[u8],
     timeout: Duration,
-    max_output: u64,
+    max_output: Option<u64>,
 ) -> Result<Vec<u8>, ActuatorError> {
+    let keep = max_output.map_or(0, |most| most + 1);
     let failed = |source| ActuatorError::Command { command: name.to_owned(), source };
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.process_group(0).kill_on_drop(true).spawn().map_err(failed)?;
     let group = child.id();
-    let Ok(ended) = tokio::time::timeout(timeout, write_input_and_wait(&mut child, input, max_output)).await
-    else {
+    let Ok(ended) = tokio::time::timeout(timeout, write_input_and_wait(&mut child, input, keep)).await else {
         kill_process_group(group);
         child.wait().await.map_err(failed)?;
         return Err(ActuatorError::Timeout { command: name.to_owned(), seconds: timeout.as_secs() });
     };
     let (status, output, complaint) = ended.map_err(failed)?;
-    if status.success() {
-        Ok(output)
-    } else {
+    if !status.success() {
         let complaint = String::from_utf8_lossy(&complaint).trim().to_owned();
-        Err(ActuatorError::Failed { command: name.to_owned(), status, complaint })
+        return Err(ActuatorError::Failed { command: name.to_owned(), status, complaint });
+    }
+    match max_output.filter(|most| output.len() as u64 > *most) {
+        None => Ok(output),
+        Some(most) => Err(ActuatorError::WrongAnswer {
+            doing: format!("use the output of {name}"),
+            problem: format!("it printed more than {most} bytes; print anything else to standard error"),
+        }),
     }
 }
 

@@ -242,7 +242,7 @@ impl ExecPlugin {
         command
             .args(&self.arguments)
             .envs(self.environment.iter().map(|(name, value)| (name, value.expose())));
-        let output = run_command(command, &name, b"", PLUGIN_TIMEOUT, MAX_PLUGIN_OUTPUT_BYTES).await;
+        let output = run_command(command, &name, b"", PLUGIN_TIMEOUT, Some(MAX_PLUGIN_OUTPUT_BYTES)).await;
         let output = serde_json::from_slice::<Output>(&output.map_err(KubeconfigError::from_cause)?);
         match output {
             Ok(Output { status }) if status.token.is_some() || status.client_key_data.is_some() => Ok(status),

@@ -21,7 +21,7 @@ use quorate_engines::run_command;
 use quorate_execute::agent::{ApplyGoal, PlanAttempt};
 use quorate_types::from_strict_json;
 
-/// The maximum number of bytes kept from standard output. A state is about 30 bytes, and the rest allows for
+/// The limit for the output of `read`. A state is about 30 bytes, and the rest allows for
 /// whitespace.
 const MAX_STDOUT_BYTES: u64 = 4 * 1024;
 
@@ -41,16 +41,21 @@ impl ExecActuator {
         Self { program, arguments, timeout }
     }
 
-    async fn run(&self, verb: &'static str, input: &[u8]) -> Result<Vec<u8>, ActuatorError> {
+    async fn run(
+        &self,
+        verb: &'static str,
+        input: &[u8],
+        max_output: Option<u64>,
+    ) -> Result<Vec<u8>, ActuatorError> {
         let mut command = Command::new(&self.program);
         command.args(&self.arguments).arg(verb);
-        run_command(command, &format!("{} {verb}", self.program), input, self.timeout, MAX_STDOUT_BYTES).await
+        run_command(command, &format!("{} {verb}", self.program), input, self.timeout, max_output).await
     }
 }
 
 impl Actuator for ExecActuator {
     async fn read(&self, _: &Plan) -> Result<DesiredState, ActuatorError> {
-        let output = self.run("read", b"").await?;
+        let output = self.run("read", b"", Some(MAX_STDOUT_BYTES)).await?;
         from_strict_json(&output).map_err(|error| ActuatorError::NoState {
             command: format!("{} read", self.program),
             error: error.to_string(),
@@ -62,7 +67,7 @@ impl Actuator for ExecActuator {
             ApplyGoal::Desired => "apply",
             ApplyGoal::Rollback | ApplyGoal::Revert => "rollback",
         };
-        self.run(verb, plan.envelope().unverified_body()).await.map(drop)
+        self.run(verb, plan.envelope().unverified_body(), None).await.map(drop)
     }
 }
 

@@ -9,8 +9,8 @@ use std::{
 
 use quorate_types::Signature;
 
-/// The amount of output that is read. A signature has at most 128 characters.
-const MAX_OUTPUT_BYTES: u64 = 4_096;
+/// The limit for the output. A signature has at most 128 characters.
+const MAX_OUTPUT_BYTES: usize = 4_096;
 
 /// Runs `command` with `sh -c` in `directory`. It has no timeout, because it may wait for a login.
 pub(super) fn sign(command: &str, directory: Option<&Path>, message: &[u8]) -> Result<Signature, String> {
@@ -28,9 +28,15 @@ pub(super) fn sign(command: &str, directory: Option<&Path>, message: &[u8]) -> R
     let read = std::thread::scope(|scope| {
         // A command that exits early closes the pipe, and its exit status is the more useful error.
         scope.spawn(move || drop(input.write_all(message)));
-        printed.take(MAX_OUTPUT_BYTES).read_to_end(&mut output)
+        printed.take(MAX_OUTPUT_BYTES as u64 + 1).read_to_end(&mut output)
     });
     let status = child.wait().and_then(|status| read.map(|_| status)).map_err(failed)?;
+    // The closed pipe may have ended the command, so its exit status would mislead.
+    if output.len() > MAX_OUTPUT_BYTES {
+        return Err(format!(
+            "the signer's command printed more than {MAX_OUTPUT_BYTES} bytes; it must print only the signature, and anything else to standard error"
+        ));
+    }
     if !status.success() {
         return Err(format!("the signer's command failed with {status}"));
     }
@@ -47,4 +53,15 @@ fn decode_signature(output: &[u8]) -> Option<Signature> {
         base16ct::mixed::decode_vec(&text).ok().or_else(|| STANDARD.decode(&text).ok())?.try_into().ok()
     };
     output.try_into().ok().or_else(decode).map(Signature::from_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn oversized_output_is_named() {
+        for command in ["yes", "head -c 5000 /dev/zero"] {
+            let refused = super::sign(command, None, b"message").expect_err(command);
+            assert!(refused.contains("printed more than 4096 bytes"), "{refused}");
+        }
+    }
 }
