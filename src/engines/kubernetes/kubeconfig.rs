@@ -13,7 +13,7 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::Secret;
 use quorate_runtime::{causes::error_chain, secret_file::open_secret, text_file};
@@ -22,7 +22,7 @@ use quorate_runtime::{causes::error_chain, secret_file::open_secret, text_file};
 const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 /// The keys of a cluster or user that are not supported, each with what to do instead.
-const UNSUPPORTED_KEYS: [(&str, &str); 7] = [
+const UNSUPPORTED_KEYS: [(&str, &str); 10] = [
     ("insecure-skip-tls-verify", "set certificate-authority instead"),
     ("tls-server-name", "use a name from the server's certificate in `server`"),
     ("proxy-url", "set HTTPS_PROXY instead"),
@@ -30,6 +30,25 @@ const UNSUPPORTED_KEYS: [(&str, &str); 7] = [
     ("username", "use a token, a client certificate or an exec plugin instead"),
     ("as", "use that user's own credentials instead"),
     ("as-groups", "use that user's own credentials instead"),
+    ("as-uid", "use that user's own credentials instead"),
+    ("as-user-extra", "use that user's own credentials instead"),
+    ("password", "use a token, a client certificate or an exec plugin instead"),
+];
+
+/// The keys of a cluster or user that are read, or that affect neither the identity nor the connection's security.
+const SUPPORTED_KEYS: [&str; 12] = [
+    "server",
+    "certificate-authority",
+    "certificate-authority-data",
+    "disable-compression",
+    "extensions",
+    "client-certificate",
+    "client-certificate-data",
+    "client-key",
+    "client-key-data",
+    "token",
+    "tokenFile",
+    "exec",
 ];
 
 /// A problem with a kubeconfig, or with the credentials that it names. It holds text instead of its cause,
@@ -148,7 +167,7 @@ impl ClusterAccess {
             for (file, config) in files {
                 for entry in list(config).iter().flatten() {
                     if entry["name"] == name {
-                        return Entry { file, settings: &entry[kind] }.check_support();
+                        return Ok(Entry { file, settings: &entry[kind] });
                     }
                     known.extend(entry["name"].as_str());
                 }
@@ -166,6 +185,8 @@ impl ClusterAccess {
             Some(name) => find("user", |config| &config.users, name)?,
             None => Entry { file: context.file, settings: &Value::Null },
         };
+        cluster.check_support("cluster")?;
+        user.check_support("user")?;
         if user.text("token").or(user.text("client-key-data")).is_some() {
             check_private(user.file)?;
         }
@@ -194,12 +215,46 @@ fn check_private_file(path: &Path) -> Result<(), KubeconfigError> {
 }
 
 fn parse_file(path: &Path, text: &str) -> Result<Kubeconfig, KubeconfigError> {
-    let parsed = yaml_serde::from_str::<Option<Kubeconfig>>(text).map_err(|error| {
-        let line = error.location().map_or(1, |location| location.line());
-        let place = format!("{}:{line}", path.display());
+    let invalid = |place: &dyn Display| {
         KubeconfigError::in_file(place, "not a valid kubeconfig; check it with `kubectl config view`")
-    })?;
-    Ok(parsed.unwrap_or_default())
+    };
+    let mut config = Value::Null;
+    for document in yaml_serde::Deserializer::from_str(text) {
+        let document = Value::deserialize(document).map_err(|error| {
+            invalid(&format!("{}:{}", path.display(), error.location().map_or(1, |location| location.line())))
+        })?;
+        if config.is_null() {
+            config = document;
+        } else if !document.is_null() {
+            return Err(KubeconfigError::in_file(
+                path.display(),
+                "a kubeconfig has only one YAML document; list several files in KUBECONFIG",
+            ));
+        }
+    }
+    apply_merges(&mut config);
+    Option::deserialize(config).map(Option::unwrap_or_default).map_err(|_| invalid(&path.display()))
+}
+
+/// Replaces YAML's merge keys (`<<`), innermost first. A mapping's own keys win, and then those of the first merged one.
+fn apply_merges(value: &mut Value) {
+    if let Value::Array(items) = value {
+        items.iter_mut().for_each(apply_merges);
+    } else if let Value::Object(own) = value {
+        own.values_mut().for_each(apply_merges);
+        let sources = match own.remove("<<") {
+            Some(Value::Array(sources)) => sources,
+            source => Vec::from_iter(source),
+        };
+        for source in sources {
+            // What is not a mapping stays, and is refused as an unknown key.
+            let entries =
+                source.as_object().cloned().unwrap_or_else(|| Map::from_iter([("<<".to_owned(), source)]));
+            for (key, merged) in entries {
+                own.entry(key).or_insert(merged);
+            }
+        }
+    }
 }
 
 impl<'a> Entry<'a> {
@@ -219,12 +274,22 @@ impl<'a> Entry<'a> {
         self.text(key).map(|path| self.resolve(path))
     }
 
-    fn check_support(self) -> Result<Self, KubeconfigError> {
-        let unset = [Value::Null, json!(false), json!(""), json!([])];
-        match UNSUPPORTED_KEYS.iter().find(|(key, _)| !unset.contains(&self.settings[key])) {
-            Some((key, remedy)) => Err(self.error(&format!("`{key}` is not supported; {remedy}"))),
-            None => Ok(self),
+    fn check_support(&self, kind: &str) -> Result<(), KubeconfigError> {
+        let unset = [Value::Null, json!(false), json!(""), json!([]), json!({})];
+        for (key, value) in self.settings.as_object().into_iter().flatten() {
+            let problem = match UNSUPPORTED_KEYS.iter().find(|(unsupported, _)| unsupported == key) {
+                Some(_) if unset.contains(value) => continue,
+                Some((_, remedy)) => format!("`{key}` is not supported; {remedy}"),
+                None if SUPPORTED_KEYS.contains(&key.as_str()) => continue,
+                // If a space is missing after a colon, the key includes its secret value.
+                None if value.is_null() => {
+                    format!("the {kind} has an unknown key without a value; put a space after each colon")
+                }
+                None => format!("the {kind} has the unknown key {key:?}; correct or remove it"),
+            };
+            return Err(self.error(&problem));
         }
+        Ok(())
     }
 
     /// Returns the PEM text in `KEY-data`, or else the file in `KEY`.

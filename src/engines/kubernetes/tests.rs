@@ -115,6 +115,10 @@ fn a_kubeconfig_that_cannot_be_followed_exactly_is_refused_without_showing_secre
         (&json!({"server": "http://10.0.0.1"}), json!({"token": "sesame"}), "http://10.0.0.1"),
         (&json!({}), json!({}), "has no `server`"),
         (&secure, json!({"as": "admin"}), "`as` is not supported"),
+        (&secure, json!({"as-uid": "1"}), "`as-uid` is not supported"),
+        (&secure, json!({"Token": "sesame"}), "the user has the unknown key \"Token\""),
+        (&secure, json!({"token:sesame": null}), "put a space after each colon"),
+        (&json!({"server": "https://a", "<<": "base"}), json!({}), "the cluster has the unknown key"),
         (&secure, json!({"client-key-data": "sesame!"}), "is not PEM text"),
         (&secure, json!({"client-key-data": key("local.key")}), "needs both"),
         (&secure, certificate(key("elsewhere.key")), "does not belong"),
@@ -150,4 +154,40 @@ fn the_first_kubeconfig_that_defines_a_name_is_used() {
         ClusterAccess::from_files(&paths, Some("other"))
             .is_err_and(|error| error.to_string().contains("no context \"other\""))
     );
+}
+
+#[test]
+fn merge_keys_are_followed_and_an_empty_document_is_ignored() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let token = |user: &str, end: &str| {
+        let text = format!(
+            "current-context: x\ncontexts: [{{name: x, context: {{cluster: c, user: u}}}}]\nclusters: [{{name: c, cluster: {{server: s}}}}]\n\
+             users:\n- {{name: a, user: &plain {{token: first}}}}\n- {{name: b, user: &limited {{as: read-only, unknown: 1}}}}\n\
+             - {{name: u, user: {user}}}\n{end}"
+        );
+        let path = directory.path().join("kubeconfig");
+        replace_private_file(&path, text.as_bytes()).expect("the directory is writable");
+        let access = ClusterAccess::from_files(&[path], None).map_err(|error| error.to_string())?;
+        Ok::<_, String>(
+            access.token.expect("there is one").read_secret().expect("it is inline").expose().to_owned(),
+        )
+    };
+    assert_eq!(token("{<<: *plain}", "---\n").as_deref(), Ok("first"));
+    assert_eq!(token("{<<: *plain, token: own}", "--- # end\n").as_deref(), Ok("own"));
+    assert_eq!(token("{<<: [{<<: *plain}, {token: second}]}", "").as_deref(), Ok("first"));
+    for user in ["{<<: *limited, token: admin}", "{<<: [{<<: *plain}, {<<: *limited}]}"] {
+        assert!(token(user, "").is_err_and(|error| error.contains("`as` is not supported")), "{user}");
+    }
+    assert!(token("*plain", "---\nusers: []\n").is_err_and(|error| error.contains("only one YAML document")));
+}
+
+#[tokio::test]
+async fn oversized_output_of_an_exec_plugin_is_named() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let exec = json!({"apiVersion": "v", "command": "head", "args": ["-c", "200000", "/dev/zero"]});
+    let settings =
+        write_kubeconfig(directory.path(), &json!({"server": "https://a"}), &json!({ "exec": exec }));
+    let api = KubernetesApi::open(&settings).expect("the kubeconfig is valid");
+    let error = api.credentials().await.expect_err("the output is too long").to_string();
+    assert!(error.contains("printed more than 131072 bytes"), "{error}");
 }
