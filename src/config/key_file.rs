@@ -18,6 +18,9 @@ use quorate_runtime::{
 };
 use quorate_types::{Digest, KeyError, PublicKey, SecretKey};
 
+/// The size limit of a public key file, which allows for long comments.
+const MAX_PUBLIC_FILE_BYTES: u64 = 65_536;
+
 /// The reason why a key file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileError {
@@ -75,11 +78,14 @@ pub fn read_secret_key(path: &Path) -> Result<SecretKey, KeyFileError> {
 /// # Errors
 /// Returns [`KeyFileError`] if the file is missing or malformed, or the key is not an acceptable public key.
 pub fn read_public_key(path: &Path) -> Result<PublicKey, KeyFileError> {
-    // The limit allows for a long comment after an OpenSSH key.
-    let text = File::open(path).and_then(|file| text_file::read_from(file.take(4_096)));
+    let text = File::open(path).and_then(|file| text_file::read_from(file.take(MAX_PUBLIC_FILE_BYTES + 1)));
     let text = text.map_err(|source| KeyFileError::Io { path: path.to_owned(), source })?;
+    if path.metadata().is_ok_and(|file| file.len() > MAX_PUBLIC_FILE_BYTES) {
+        let why = format!("a public key file has at most {MAX_PUBLIC_FILE_BYTES} bytes");
+        return Err(KeyFileError::Unsupported { path: path.to_owned(), why });
+    }
     let raw = parse_raw_public_key(&text).map_err(|why| {
-        if text.trim().contains([' ', '-']) {
+        if text.trim().contains([' ', '-', '\n']) {
             KeyFileError::Unsupported { path: path.to_owned(), why }
         } else {
             KeyFileError::Malformed(path.to_owned())
@@ -107,10 +113,22 @@ pub fn parse_public_key(text: &str) -> Result<PublicKey, String> {
 }
 
 /// Parses the 32 bytes of an Ed25519 public key: from hexadecimal, an OpenSSH line, base64 as Vault prints it,
-/// or a SubjectPublicKeyInfo in base64 or PEM as cloud services do.
+/// or a SubjectPublicKeyInfo in base64 or PEM as cloud services do. Lines that start with `#` are comments.
 pub fn parse_raw_public_key(text: &str) -> Result<Digest, String> {
+    // OpenSSH's export format has its own frame, and a header with the comment.
+    let is_comment = |line: &str| ["#", "---- ", "Comment:"].iter().any(|start| line.starts_with(start));
+    let lines =
+        Vec::from_iter(text.lines().map(str::trim).filter(|line| !line.is_empty() && !is_comment(line)));
+    let keys = |line: &&str| line.matches(" AAAA").count().max(parse_one_key(&[line]).is_ok().into());
+    match lines.iter().map(keys).sum() {
+        0..=1 => parse_one_key(&lines),
+        count => Err(format!("expected one public key, but found {count}; keep only the one that you mean")),
+    }
+}
+
+fn parse_one_key(lines: &[&str]) -> Result<Digest, String> {
     const SPKI_PREFIX: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
-    let mut words = text.split_whitespace();
+    let mut words = lines.iter().flat_map(|line| line.split_whitespace());
     let kind = words.next().unwrap_or_default();
     let encoded = match kind {
         SSH_ED25519 => words.next().unwrap_or_default().to_owned(),
@@ -119,7 +137,7 @@ pub fn parse_raw_public_key(text: &str) -> Result<Digest, String> {
                 "only {SSH_ED25519} keys are supported, not {kind}; create one with `ssh-keygen -t ed25519`"
             ));
         }
-        _ => text.lines().map(str::trim).filter(|line| !line.ends_with(" PUBLIC KEY-----")).collect(),
+        _ => lines.iter().copied().filter(|line| !line.ends_with(" PUBLIC KEY-----")).collect(),
     };
     let decoded = STANDARD.decode(&encoded).unwrap_or_default();
     let is_whole = |key: &&[u8; 32]| {
@@ -162,7 +180,10 @@ fn create_key_file(path: &Path, readers: ReadPermission, line: Digest) -> Result
 
 #[cfg(test)]
 mod tests {
-    use super::{KeyFileError, read_secret_key, write_secret_key};
+    use super::{
+        Digest, KeyFileError, STANDARD, read_public_key, read_secret_key, ssh_blob, write_secret_key,
+    };
+    use base64::Engine as _;
     use quorate_runtime::secret_file::SecretFileError;
     use quorate_types::SecretKey;
     use std::{fs, os::unix::fs::PermissionsExt as _};
@@ -175,6 +196,36 @@ mod tests {
         write_secret_key(&path, &key).expect("the directory is writable");
         assert_eq!(read_secret_key(&path).expect("it was written").public(), key.public());
         assert!(matches!(write_secret_key(&path, &key), Err(KeyFileError::Io { .. })));
+    }
+
+    #[test]
+    fn a_public_key_file_may_have_comments_but_only_one_key() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let read = |text: String| {
+            let path = directory.path().join("key.pub");
+            fs::write(&path, text).expect("the directory is writable");
+            read_public_key(&path).map_err(|error| error.to_string())
+        };
+        let key = SecretKey::from_seed(&[7; 32]).public();
+        let blob = STANDARD.encode(ssh_blob(&key.to_bytes()));
+        let forms = [
+            Digest::from_bytes(key.to_bytes()).to_string(),
+            format!("ssh-ed25519 {blob} the team's laptop"),
+            format!(
+                "---- BEGIN SSH2 PUBLIC KEY ----\nComment: \"laptop\"\n{blob}\n---- END SSH2 PUBLIC KEY ----"
+            ),
+        ];
+        for form in &forms {
+            assert_eq!(read(format!("# Replaces ssh-ed25519 {blob}\r\n\r\n{form}\r\n")), Ok(key), "{form}");
+            for second in forms.iter().chain([&"ssh-rsa AAAAB3".to_owned()]) {
+                let refused = read(format!("{form}\n#{}\n{second}\n", "-".repeat(5_000))).expect_err(second);
+                assert!(refused.contains("but found 2"), "{refused}");
+            }
+        }
+        assert!(read(forms[1].repeat(2)).is_err_and(|refused| refused.contains("but found 2")));
+        assert!(
+            read(forms[0].clone() + &"\n".repeat(70_000)).is_err_and(|refused| refused.contains("at most"))
+        );
     }
 
     #[test]
