@@ -40,6 +40,9 @@ use quorate_types::{Millis, PublicKey, SecretKey, ShortName, TargetId};
 /// The maximum length of a metric name. It equals OpenTelemetry's limit for instrument names.
 const MAX_METRIC_NAME_BYTES: usize = 255;
 
+/// The maximum number of targets in a file. It is five times the number that `for_each` can cover.
+const MAX_FILE_TARGETS: usize = 5 * quorate_documents::genesis::MAX_INSTANCES;
+
 /// A validated policy file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PolicyFile {
@@ -106,6 +109,13 @@ impl PolicyFile {
             let most = quorate_documents::genesis::MAX_POLICIES;
             let message = format!(
                 "the file has {count} policies, but at most {most} are allowed; use `for_each` to apply one policy to many targets"
+            );
+            return Err(ConfigError::for_whole_file(file, message));
+        }
+        let count: usize = parsed.target.iter().map(|table| table.get_ref().target_count()).sum();
+        if count > MAX_FILE_TARGETS {
+            let message = format!(
+                "the file has {count} targets, but at most {MAX_FILE_TARGETS} are allowed; divide them among several clusters"
             );
             return Err(ConfigError::for_whole_file(file, message));
         }
@@ -177,7 +187,8 @@ impl PolicyFile {
             .flat_map(|action| action.witnesses.clone());
         let needs_no_action =
             BTreeSet::from_iter(witnesses.chain(self.outline.governance.pages.iter().cloned()));
-        self.outline.declarations().filter_map(move |(policy, indices)| match &policy.action {
+        let cron_jobs = Vec::from_iter(declared.iter().filter_map(advice::cron_job_note));
+        let notes = self.outline.declarations().filter_map(move |(policy, indices)| match &policy.action {
             None if matches!(policy.condition, Condition::Conservation { .. }) => None,
             None if needs_no_action.contains(&policy.name) => None,
             Some(_) if matches!(policy.condition, Condition::Brake { .. }) => None,
@@ -189,7 +200,8 @@ impl PolicyFile {
                     policy.name
                 )),
             },
-        })
+        });
+        notes.chain(cron_jobs)
     }
 
     /// Returns a warning for each policy that works against another one or against the setting `ha_labels`, for each

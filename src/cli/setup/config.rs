@@ -97,8 +97,8 @@ pub(crate) async fn check(
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let file = policy.file.clone();
-    let is_policy =
-        !AgentFile::is_config_file(&file) && matches!(check_file(&file), Ok(ValidatedFile::Policy(_)));
+    let is_policy = !AgentFile::is_config_file(&file)
+        && matches!(check_file(&file).map_err(Failure::config_error)?, ValidatedFile::Policy(_));
     let has_warnings =
         if is_policy { series::run(policy, output).await? } else { check_offline(&file, output)? };
     exit_code(&file, has_warnings && strict)

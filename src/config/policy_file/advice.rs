@@ -142,6 +142,22 @@ fn unbounded_change_note(policy: &Policy, action: &PolicyAction, genesis: &Genes
          limit it to 10%", policy.name))
 }
 
+/// Warns about a policy that pauses or resumes a CronJob, as far as the target's name shows that it is one.
+pub(super) fn cron_job_note(policy: &Policy) -> Option<String> {
+    let action = policy.action.as_ref()?;
+    let each = policy.for_each.as_ref().filter(|_| policy.acts_on_each_target());
+    let target = each.map_or(action.target.as_str(), |each| each.target.as_str());
+    let is_switch =
+        matches!(action.change, ActionKind::Pause | ActionKind::Resume | ActionKind::ResumeManualPause);
+    (is_switch && target.split('/').any(|part| matches!(part, "cronjob" | "cronjobs"))).then(|| {
+        format!(
+            "policy {} can suspend or resume a CronJob; when it is resumed, Kubernetes starts its last missed run at once, \
+             unless that is older than its `startingDeadlineSeconds`",
+            policy.name
+        )
+    })
+}
+
 fn never_acts_note(name: &str, action: &PolicyAction) -> Option<String> {
     let (mode, up, down) = (action.controls.mode, action.controls.up.way, action.controls.down.way);
     let is_paused = match (action.change, up, down) {

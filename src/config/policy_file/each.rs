@@ -109,6 +109,10 @@ impl RowEntry<'_> {
 }
 
 impl TargetTableText {
+    pub(super) fn target_count(&self) -> usize {
+        self.each.as_ref().map_or(1, |rows| rows.get_ref().len())
+    }
+
     /// Returns the label names that appear in braces in the table's `id`.
     fn placeholders(&self) -> impl Iterator<Item = &str> {
         self.id.get_ref().split('{').skip(1).filter_map(|part| Some(part.split_once('}')?.0))

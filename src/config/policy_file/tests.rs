@@ -585,6 +585,33 @@ fn a_policy_that_cannot_act_gets_an_advisory_note() {
 }
 
 #[test]
+fn a_policy_that_suspends_a_cron_job_is_told_about_the_missed_run() {
+    for (kind, target, notes) in [
+        ("cronjob", "[policy.then]\ntarget = 'kubernetes/cronjob/a/b'", 1),
+        ("cronjob", "for_each = { target = 'kubernetes/cronjob/*' }\n[policy.then]", 1),
+        ("cronworkflow", "for_each = { target = 'kubernetes/cronworkflow/*' }\n[policy.then]", 0),
+    ] {
+        let text = format!(
+            "[[target]]\nid = 'kubernetes/{kind}/a/b'\nswitch = {{ initially = 'running' }}\ncooldown = '5m'\nplans_per_hour = 2\n\
+             [[policy]]\nname = 'busy'\nseries = {{ source = 'a', name = 'b' }}\nstatistic = 'last'\nwhen = {{ above = 2, until = 1 }}\n\
+             {target}\npause = true\nrisk = 'low'\n"
+        );
+        let found = PolicyFile::parse("good.toml", &text).expect(target).advisory_notes();
+        assert_eq!(found.iter().filter(|note| note.contains("last missed run")).count(), notes, "{found:?}");
+    }
+}
+
+#[test]
+fn too_many_targets_are_refused_before_they_are_checked() {
+    let rows = "{},".repeat(100_001);
+    let text = format!(
+        "[[target]]\nid = 'a'\nswitch = {{ initially = 'running' }}\ncooldown = '5m'\nplans_per_hour = 2\neach = [{rows}]"
+    );
+    let refused = PolicyFile::parse("large.toml", &text).expect_err("there are too many").to_string();
+    assert!(refused.contains("has 100001 targets, but at most 100000"), "{refused}");
+}
+
+#[test]
 fn invalid_action_settings_are_rejected_with_their_line_number() {
     let then = "then = { target = \"pool\", add_slots = 3, cooldown = \"5m\", risk = \"low\"";
     let switch = "then = { target = \"switch\", pause = true, cooldown = \"5m\", risk = \"low\"";
