@@ -623,6 +623,11 @@ fn a_token_is_printed_once_and_stored_only_as_a_hash() {
         assert_eq!(mode & 0o777, 0o600, "{file}");
     }
     assert!(!fs::read_to_string(&tokens).expect("it is there").contains(secret));
+    let written = fs::read(&out).expect("it was written");
+    assert!(
+        written.len() == 51 && written.iter().all(u8::is_ascii_graphic),
+        "a header can carry the file's bytes"
+    );
     let (code, list, _) = run_quorate(&["token", "list", "--tokens", &tokens]);
     assert_eq!(code, Some(0));
     assert!(

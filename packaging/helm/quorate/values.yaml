@@ -52,6 +52,15 @@ replica:
   extraArgs: []
   # A Secret with more files, mounted at /etc/quorate/extra.
   extraSecret: ""
+  # Environment variables of quorate's container, as in a pod's spec: {name: HTTPS_PROXY, value: ...} or `valueFrom`.
+  extraEnv: []
+  # Sidecars, such as a database proxy. Under the `restricted` level, each needs its own securityContext.
+  extraContainers: []
+  # More volumes of the pod, and their mounts in quorate's container, such as a directory that it shares with a sidecar.
+  extraVolumes: []
+  extraVolumeMounts: []
+  # For example, the cloud identity that a sidecar uses.
+  serviceAccountAnnotations: {}
   podAnnotations: {}
   podLabels: {}
   nodeSelector: {}
@@ -70,6 +79,11 @@ relay:
     limits: {memory: 512Mi}
   extraArgs: []
   extraSecret: ""
+  extraEnv: []
+  extraContainers: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  serviceAccountAnnotations: {}
   podAnnotations: {}
   podLabels: {}
   nodeSelector: {}
@@ -101,6 +115,11 @@ agent:
   extraArgs: []
   # A Secret with the engines' passwords and tokens, mounted at /etc/quorate/extra.
   extraSecret: ""
+  extraEnv: []
+  extraContainers: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  serviceAccountAnnotations: {}
   podAnnotations: {}
   podLabels: {}
   nodeSelector: {}
@@ -111,7 +130,7 @@ agent:
 # The next two need the Prometheus Operator. Set `labels` to what your Prometheus selects.
 serviceMonitor:
   enabled: false
-  # A Secret with prometheus.token, a token with the scope `read`.
+  # A Secret with prometheus.token, a token with the scope `read`. It must not end in a newline.
   tokenSecret: quorate-prometheus
   interval: 30s
   labels: {}

@@ -143,7 +143,8 @@ fn write_token_to_new_file<'a>(path: &'a PathBuf, token: &Token) -> Result<&'a P
     };
     let mut options = std::fs::OpenOptions::new();
     let mut file = options.write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
-    writeln!(file, "{}", token.reveal()).and_then(|()| file.sync_all()).map_err(failed)?;
+    // The Prometheus Operator and KEDA would send a final newline as part of the token.
+    write!(file, "{}", token.reveal()).and_then(|()| file.sync_all()).map_err(failed)?;
     Ok(path)
 }
 

@@ -96,6 +96,9 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            {{- with $own.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           ports:
             {{- range $port, $number := .ports }}
             - {name: {{ $port }}, containerPort: {{ $number }}}
@@ -135,7 +138,16 @@ spec:
             {{- range $directory, $_ := $secrets }}
             - {name: {{ $directory }}, mountPath: /etc/quorate/{{ $directory }}, readOnly: true}
             {{- end }}
+            {{- with $own.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+        {{- with $own.extraContainers }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       volumes:
+        {{- with $own.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
         - name: cluster
           configMap: {name: {{ quote $all.cluster.configMap }}}
         {{- if .config }}
@@ -170,5 +182,9 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   {{- include "quorate.metadata" . | nindent 2 }}
+  {{- with $own.serviceAccountAnnotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
 automountServiceAccountToken: false
 {{- end }}
