@@ -11,6 +11,7 @@ mod aliases;
 pub mod bootstrap;
 mod check;
 pub mod coverage;
+mod database_url;
 pub mod draft;
 mod example;
 pub mod key_file;
@@ -27,6 +28,7 @@ mod values;
 mod webhook;
 
 pub use check::{ValidatedFile, check_file};
+pub use database_url::DatabaseUrl;
 pub use example::{POLICY_EXAMPLE, REPLICA_EXAMPLE};
 pub use on_call::OnCallSettings;
 pub use policy_diff::{DifferenceKind, PolicyDiff, PolicyDiffEntry};
@@ -36,6 +38,6 @@ pub use policy_file::{
     PolicyFile, warnings_under_rules,
 };
 pub use policy_text::{attribute_text, policy_text};
-pub use replica::{DatabaseUrl, ReplicaConfig, ReplicaFlags};
+pub use replica::{ReplicaConfig, ReplicaFlags};
 pub use scale::{ReplaySpeed, SpeedError, scale_genesis};
 pub use webhook::WebhookUrl;

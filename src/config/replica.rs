@@ -8,14 +8,13 @@
 
 use serde::Deserialize;
 use std::{
-    fmt,
     net::SocketAddr,
     num::{NonZeroU32, NonZeroU64},
     path::{Path, PathBuf},
 };
 use toml::Spanned;
 
-use crate::OnCallSettings;
+use crate::{DatabaseUrl, OnCallSettings};
 use quorate_api::listener::{ListenerConfig, ListenerFlags};
 use quorate_runtime::{
     config_file::{ConfigError, ConfigText},
@@ -69,31 +68,6 @@ pub struct ReplicaConfig {
     pub log: LogFormat,
     /// The chat webhook that is notified of plans, if any.
     pub webhook: Option<crate::WebhookUrl>,
-}
-
-/// A database URL. It may contain a password, so its `Debug` output is redacted.
-#[derive(Clone, PartialEq, Eq)]
-pub struct DatabaseUrl(String);
-
-impl DatabaseUrl {
-    /// Returns the URL, including any password.
-    #[must_use]
-    pub fn reveal(&self) -> &str {
-        &self.0
-    }
-}
-
-#[cfg(test)]
-impl From<&str> for DatabaseUrl {
-    fn from(url: &str) -> Self {
-        Self(url.to_owned())
-    }
-}
-
-impl fmt::Debug for DatabaseUrl {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("DatabaseUrl(..)")
-    }
 }
 
 /// The flags of `quorate run`, each with its environment variable.
@@ -263,7 +237,11 @@ impl ReplicaConfig {
             ("api_listen", self.api_listen != other.api_listen),
             ("tls", self.entrance.tls != other.entrance.tls),
             ("tokens", self.entrance.tokens != other.entrance.tokens),
-            ("database_url", self.database != other.database),
+            (
+                "database_url",
+                self.database.as_ref().map(DatabaseUrl::setting)
+                    != other.database.as_ref().map(DatabaseUrl::setting),
+            ),
             ("database_keep_days", self.database_keep_days != other.database_keep_days),
             ("database_max_gb", self.database_max_gb != other.database_max_gb),
             ("database_lag_max_blocks", self.database_lag_max_blocks != other.database_lag_max_blocks),
@@ -318,7 +296,7 @@ impl ReplicaConfig {
             }
             from_flags => from_flags,
         };
-        let database = read_database(url, database_url_file.as_deref())?;
+        let database = DatabaseUrl::read(url, database_url_file.as_deref())?;
         Ok(Self {
             data_dir: path(flags.data_dir, file.data_dir, "data_dir")?,
             key_file: path(flags.key_file, file.key_file, "key_file")?,
@@ -425,25 +403,6 @@ fn check_peers(peers: &[String]) -> Result<(), String> {
         Err("peers is empty: list one address for each replica in the root".to_owned())
     } else {
         Ok(())
-    }
-}
-
-fn read_database(url: Option<String>, file: Option<&Path>) -> Result<Option<DatabaseUrl>, ConfigError> {
-    let url = match (url, file) {
-        (None, None) => return Ok(None),
-        (Some(url), _) => url,
-        (None, Some(path)) => {
-            let name = path.display().to_string();
-            let text = quorate_runtime::text_file::read(path)
-                .map_err(|error| ConfigError::for_whole_file(&name, format!("cannot be read: {error}")))?;
-            text.trim().to_owned()
-        }
-    };
-    if url.starts_with("postgres://") || url.starts_with("postgresql://") {
-        Ok(Some(DatabaseUrl(url)))
-    } else {
-        // The URL may contain a password, so the error does not include it.
-        Err(ConfigError::for_whole_file("database_url", "must start with postgres:// or postgresql://"))
     }
 }
 

@@ -6,7 +6,7 @@
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Row as _, postgres::PgConnectOptions};
 use std::{fmt, str::FromStr, time::Duration};
 
-use quorate_store::connect_options;
+use quorate_store::DatabaseAddress;
 use quorate_types::{Digest, ReplicaIndex};
 
 /// The placeholder in a URL template that is replaced by a replica's name (r0, r1, ...).
@@ -138,20 +138,20 @@ pub enum DevDatabaseError {
 #[derive(Debug)]
 pub(crate) struct ReplicaDatabase {
     replica: ReplicaIndex,
-    options: PgConnectOptions,
+    address: DatabaseAddress,
 }
 
 impl ReplicaDatabase {
     pub(crate) fn from_url(index: u16, url: &str) -> Result<Self, DevDatabaseError> {
         let replica = ReplicaIndex::new(index);
-        let options = connect_options(url).map_err(|_| DevDatabaseError::Url { replica })?;
-        Ok(Self { replica, options })
+        let address = DatabaseAddress::parse(url).map_err(|_| DevDatabaseError::Url { replica })?;
+        Ok(Self { replica, address })
     }
 
     /// Creates the database if it is missing, and checks that only this replica of `cluster` uses it. If
     /// `cluster` is `None`, the database must be unused.
     pub(crate) async fn ensure_usable(&self, cluster: Option<Digest>) -> Result<(), DevDatabaseError> {
-        let mut connection = match connect(&self.options).await {
+        let mut connection = match connect(&self.address).await {
             Ok(connection) => connection,
             Err(error) if is_missing_database_error(&error) => self.create().await?,
             Err(error) => return Err(self.connect_error(&error)),
@@ -185,8 +185,9 @@ impl ReplicaDatabase {
             name: self.name().to_owned(),
             why: error_message(&error),
         };
-        let mut connection =
-            connect(&self.options.clone().database(MAINTENANCE_DATABASE)).await.map_err(not_created)?;
+        let mut maintenance = self.address.clone();
+        maintenance.options = maintenance.options.database(MAINTENANCE_DATABASE);
+        let mut connection = connect(&maintenance).await.map_err(not_created)?;
         let name = self.name().replace('"', "\"\"");
         let statement =
             AssertSqlSafe(format!("CREATE DATABASE \"{name}\" TEMPLATE template0 ENCODING 'UTF8'"));
@@ -194,7 +195,7 @@ impl ReplicaDatabase {
         // The server detects a closed socket, so a failed close is harmless.
         let _ = connection.close().await;
         created.map_err(not_created)?;
-        connect(&self.options).await.map_err(|error| self.connect_error(&error))
+        connect(&self.address).await.map_err(|error| self.connect_error(&error))
     }
 
     fn connect_error(&self, error: &sqlx::Error) -> DevDatabaseError {
@@ -207,11 +208,11 @@ impl ReplicaDatabase {
     }
 
     fn name(&self) -> &str {
-        self.options.get_database().unwrap_or_default()
+        self.address.options.get_database().unwrap_or_default()
     }
 
     fn redacted_url(&self) -> String {
-        let options = &self.options;
+        let options = &self.address.options;
         let host = match options.get_socket() {
             Some(socket) => socket.display().to_string(),
             None => options.get_host().to_owned(),
@@ -220,9 +221,8 @@ impl ReplicaDatabase {
     }
 }
 
-async fn connect(options: &PgConnectOptions) -> Result<PgConnection, sqlx::Error> {
-    let connecting = PgConnection::connect_with(options);
-    match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
+async fn connect(address: &DatabaseAddress) -> Result<PgConnection, sqlx::Error> {
+    match tokio::time::timeout(CONNECT_TIMEOUT, address.connect()).await {
         Ok(connected) => connected,
         Err(_) => Err(sqlx::Error::Io(std::io::ErrorKind::TimedOut.into())),
     }

@@ -21,7 +21,7 @@ pub use epochs::{
     history::EpochHistory,
     leaving::hand_over,
     membership::{Membership, Participation, PendingMember},
-    preflight::preflight,
+    preflight::{database_warnings, preflight},
 };
 pub use error::ReplicaError;
 pub use observability::event::{ReplicaEvent, finding_details, format_observation};

@@ -3,7 +3,6 @@
 //! Invariant: no password appears on a command line, where other users could read it.
 
 use percent_encoding::percent_decode_str;
-use sqlx::{Connection as _, PgConnection};
 use std::{fs::File, path::Path, process::Stdio};
 use tokio::process::Command;
 use url::Url;
@@ -14,6 +13,7 @@ use crate::{
     error::at,
 };
 use quorate_dev::postgres::{PrivatePostgres, program_path};
+use quorate_store::DatabaseAddress;
 
 const DATABASE_NAME: &str = "quorate";
 
@@ -26,9 +26,7 @@ pub(crate) async fn start_private(directory: &TeamDirectory) -> Result<(PrivateP
 }
 
 pub(crate) async fn require_unused(url: &str) -> Result<(), TeamError> {
-    let mut connection =
-        PgConnection::connect_with(&quorate_store::connect_options(url).map_err(TeamError::DatabaseUrl)?)
-            .await?;
+    let mut connection = DatabaseAddress::parse(url).map_err(TeamError::DatabaseUrl)?.connect().await?;
     let query = sqlx::query_scalar("SELECT to_regclass('replica_meta') IS NOT NULL");
     if query.fetch_one(&mut connection).await? { Err(TeamError::DatabaseInUse) } else { Ok(()) }
 }

@@ -6,6 +6,8 @@ mod documents;
 mod expiry;
 mod pooler;
 mod reader;
+mod roles;
+mod tls;
 mod upkeep;
 
 use std::{collections::BTreeMap, num::NonZeroU32, sync::Arc, time::Duration};

@@ -26,7 +26,7 @@ use quorate_cycle::{Cycle, CycleConfig, CycleOutput as Step, WithheldEndorsement
 use quorate_disk::{SALT_BYTES, Salt};
 use quorate_knowledge::log::change::FoldChange;
 use quorate_replica::Membership;
-use quorate_runtime::lifecycle::EXIT_WITH_PARENT_ENV;
+use quorate_runtime::{durable::replace_private_file, lifecycle::EXIT_WITH_PARENT_ENV};
 use serde_json::Value;
 
 /// The index of the replica whose database fails.
@@ -368,6 +368,45 @@ fn a_restored_or_empty_database_is_refilled_once_and_old_partitions_are_dropped_
     assert_eq!(cluster.status(REPLICA_UNDER_TEST).expect("the process is running").store.sweeps_failed, 0);
     drop(engine);
     assert_database_matches_journal(&mut cluster, &database, "r3");
+}
+
+#[test]
+fn a_replica_reads_its_url_file_again_and_exits_if_another_process_takes_its_database() {
+    let mut cluster =
+        DevTestCluster::start(&ClusterOptions { speed: Some(CLOCK_SPEEDUP), ..ClusterOptions::default() });
+    let database = TestPostgresServer::start(temp_directory());
+    let url = database.create_database("r3");
+    let file = cluster.directory().join("database.url");
+    let write = |user| {
+        replace_private_file(&file, format!("{url}&user={user}").as_bytes()).expect("the directory is ours");
+    };
+    database.execute("r3", "CREATE ROLE first LOGIN SUPERUSER; CREATE ROLE second LOGIN SUPERUSER");
+    write("first");
+    cluster.kill(&[REPLICA_UNDER_TEST]);
+    let mut command = quorate_command();
+    command
+        .args(["run", "--config"])
+        .arg(cluster.replica_file(REPLICA_UNDER_TEST))
+        .arg("--database-url-file")
+        .arg(&file);
+    cluster.replace_replica(REPLICA_UNDER_TEST, command);
+    wait_for_status(&cluster, "the first login", |status| status.store.state.as_str() == "storing");
+
+    let end_sessions =
+        |user| format!("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{user}'");
+    database.execute("r3", "ALTER ROLE first NOLOGIN");
+    database.execute("r3", &end_sessions("first"));
+    wait_for_store_failure(&cluster, "refused");
+    write("second");
+    wait_until_caught_up(&cluster);
+
+    database.execute("r3", "ALTER ROLE second NOLOGIN");
+    database.execute("r3", &end_sessions("second"));
+    let lock = "SET application_name = 'quorate r3 (process 1, run 0)'; SELECT pg_advisory_lock(x'0071756f72617465'::bigint)";
+    let other_process = database.start_session("r3", lock);
+    database.execute("r3", "ALTER ROLE second LOGIN");
+    assert_eq!(cluster.wait_for_replacement_exit(REPLICA_UNDER_TEST).code(), Some(4));
+    database.unlock(other_process);
 }
 
 #[test]

@@ -165,6 +165,7 @@ fn replica_warnings(path: &Path) -> Vec<String> {
         Err(error) => return vec![refused(&error)],
     };
     let mut warnings = config.warnings();
+    warnings.extend(quorate_replica::database_warnings(&config));
     if addresses_conflict(config.listen, config.http) {
         let port = config.http.port();
         warnings.push(format!(

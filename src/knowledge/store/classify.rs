@@ -6,6 +6,9 @@ pub(crate) fn classify(error: &sqlx::Error) -> StoreFailureKind {
     if let Some(refusal) = error.as_database_error() {
         return classify_code(&refusal.code().unwrap_or_default());
     }
+    if matches!(error, sqlx::Error::Configuration(_)) {
+        return StoreFailureKind::Refused;
+    }
     if is_connection_failure(error) { StoreFailureKind::Unreachable } else { StoreFailureKind::Faulty }
 }
 

@@ -5,13 +5,13 @@
 //! checks is not modified.
 
 use sqlx::{
-    AssertSqlSafe, ConnectOptions as _, Connection as _, PgConnection, Row as _,
+    AssertSqlSafe, Connection as _, PgConnection, Row as _,
     migrate::{MigrateError, Migrator},
-    postgres::PgConnectOptions,
 };
-use std::{env, sync::LazyLock, time::Duration};
+use std::{sync::LazyLock, time::Duration};
 
 use crate::{
+    address::DatabaseAddress,
     applied_height::{AppliedHeight, LogGap, read_applied_height, read_newest_gap},
     budget::StorageBudget,
     error::{ConnectError, StatementError, StoreReadError},
@@ -47,44 +47,23 @@ const SERVER_VERSION_MIN: i32 = 140_000;
 /// off because statements touch few rows regardless of the planner's estimate, and compiling them used a
 /// sixth of a busy machine's CPU time. The settings are SQL statements because poolers reject them as
 /// connection parameters.
-pub(crate) const SESSION_SETTINGS: &str = "SET timezone = 'UTC';
+const SESSION_SETTINGS: &str = "SET timezone = 'UTC';
     SET lock_timeout = '5s';
     SET statement_timeout = '10s';
-    SET idle_in_transaction_session_timeout = '60s';
+    SET idle_in_transaction_session_timeout = '30s';
     SET tcp_keepalives_idle = 15;
     SET tcp_keepalives_interval = 5;
     SET tcp_keepalives_count = 3;
     SET jit = off";
 
+/// Makes the server end a session that has been silent for 30 s. Keepalives reach only a connection pooler, which keeps the
+/// session of a lost machine, and its lock, for hours.
+pub(crate) const EXPIRE_WHEN_IDLE: &str = "SET idle_session_timeout = '30s'";
+
 /// The timeout for opening a second database connection, which is used to detect a connection pooler in
 /// transaction mode. If it expires, the pooler has no capacity for another session and is assumed to be in
 /// session mode.
 const POOLER_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The supported URL parameters. Unknown ones are rejected, because sqlx would log them with their values,
-/// which could leak a mistyped `password` parameter.
-const SUPPORTED_URL_PARAMETERS: [&str; 10] =
-    ["host", "hostaddr", "port", "dbname", "user", "password", "sslmode", "sslrootcert", "sslcert", "sslkey"];
-
-/// The libpq parameters that hosting providers add to their URLs. They are accepted but ignored, because this
-/// program sets its own application name, timeouts and keepalives.
-const IGNORED_LIBPQ_PARAMETERS: [&str; 15] = [
-    "application_name",
-    "channel_binding",
-    "client_encoding",
-    "connect_timeout",
-    "fallback_application_name",
-    "gssencmode",
-    "keepalives",
-    "keepalives_count",
-    "keepalives_idle",
-    "keepalives_interval",
-    "sslcompression",
-    "sslsni",
-    "ssl_min_protocol_version",
-    "target_session_attrs",
-    "tcp_user_timeout",
-];
 
 /// The ID of the advisory lock that the database's writer holds. It is "quorate" in ASCII.
 const WRITER_LOCK_ID: i64 = 0x0071_756f_7261_7465;
@@ -156,7 +135,7 @@ impl StoreWriter {
         window: Millis,
         process: &str,
     ) -> Result<Self, ConnectError> {
-        Self::connect_to(url, identity, window, process, ExpectedContents::Anything).await
+        Self::connect_to(url, identity, window, process, ExpectedContents::Anything, &[]).await
     }
 
     /// Connects like [`Self::connect`], but requires that the database already has its tables.
@@ -170,7 +149,19 @@ impl StoreWriter {
         window: Millis,
         process: &str,
     ) -> Result<Self, ConnectError> {
-        Self::connect_to(url, identity, window, process, ExpectedContents::Tables).await
+        Self::connect_to(url, identity, window, process, ExpectedContents::Tables, &[]).await
+    }
+
+    /// Connects like [`Self::connect`], but the server ends the session, and releases its lock, once it has been unused for
+    /// 30 s. The caller must [ping](Self::ping) more often.
+    pub async fn connect_expiring(
+        url: &str,
+        identity: StoreIdentity,
+        window: Millis,
+        process: &str,
+        found: ExpectedContents,
+    ) -> Result<Self, ConnectError> {
+        Self::connect_to(url, identity, window, process, found, &[EXPIRE_WHEN_IDLE]).await
     }
 
     async fn connect_to(
@@ -179,19 +170,15 @@ impl StoreWriter {
         window: Millis,
         process: &str,
         found: ExpectedContents,
+        more_settings: &[&'static str],
     ) -> Result<Self, ConnectError> {
-        let options = connect_options(url)?.application_name(process);
+        let address = DatabaseAddress::parse(url)?.named(process);
         let connection = with_timeout(CONNECT_TIMEOUT, async {
-            options.connect().await.map_err(ConnectError::from_connect_error)
+            address.connect().await.map_err(ConnectError::from_connect_error)
         });
         let mut connection = connection.await?;
-        with_timeout(CONNECTION_CHECK_TIMEOUT, refuse_transaction_pooler(&mut connection, &options)).await?;
-        let settled = async {
-            sqlx::raw_sql(SESSION_SETTINGS)
-                .execute(&mut connection)
-                .await
-                .map_err(ConnectError::from_connect_error)
-        };
+        with_timeout(CONNECTION_CHECK_TIMEOUT, refuse_transaction_pooler(&mut connection, &address)).await?;
+        let settled = configure_session(&mut connection, more_settings);
         with_timeout(CONNECTION_CHECK_TIMEOUT, settled).await?;
         let pending =
             with_timeout(CONNECTION_CHECK_TIMEOUT, check_database_and_lock(&mut connection, identity, found))
@@ -269,47 +256,21 @@ impl StoreWriter {
     }
 }
 
+pub(crate) async fn configure_session(
+    connection: &mut PgConnection,
+    more_settings: &[&'static str],
+) -> Result<(), ConnectError> {
+    for &settings in [SESSION_SETTINGS].iter().chain(more_settings) {
+        sqlx::raw_sql(settings).execute(&mut *connection).await.map_err(ConnectError::from_connect_error)?;
+    }
+    Ok(())
+}
+
 async fn with_timeout<T>(
     limit: Duration,
     work: impl Future<Output = Result<T, ConnectError>>,
 ) -> Result<T, ConnectError> {
     tokio::time::timeout(limit, work).await.unwrap_or(Err(ConnectError::TimedOut(limit)))
-}
-
-/// Parses a database URL in the same way as libpq.
-///
-/// # Errors
-/// Returns [`ConnectError::Url`] if the URL is malformed, or [`ConnectError::UrlParameter`] if it has an
-/// unknown parameter.
-pub fn connect_options(url: &str) -> Result<PgConnectOptions, ConnectError> {
-    parse_url(url, system_user())
-}
-
-/// Returns the user name that libpq uses if the URL has none. sqlx would use `anonymous`.
-fn system_user() -> Option<String> {
-    ["PGUSER", "USER", "LOGNAME"].into_iter().find_map(|name| env::var(name).ok())
-}
-
-fn parse_url(url: &str, nobody_named: Option<String>) -> Result<PgConnectOptions, ConnectError> {
-    let (address, parameters) = url.split_once('?').unwrap_or((url, ""));
-    let mut used = Vec::new();
-    for pair in parameters.split('&').filter(|pair| !pair.is_empty()) {
-        let name = pair.split('=').next().unwrap_or_default();
-        if SUPPORTED_URL_PARAMETERS.contains(&name) {
-            used.push(pair);
-        } else if !IGNORED_LIBPQ_PARAMETERS.contains(&name) {
-            return Err(ConnectError::UrlParameter(&SUPPORTED_URL_PARAMETERS));
-        }
-    }
-    let options: PgConnectOptions =
-        format!("{address}?{}", used.join("&")).parse().map_err(ConnectError::Url)?;
-    let names_user = address.contains('@') || used.iter().any(|pair| pair.starts_with("user="));
-    let options = match nobody_named.filter(|_| !names_user) {
-        Some(user) => options.username(&user),
-        None => options,
-    };
-    // Poolers reject this parameter too. Postgres 12 and later output floats exactly without it.
-    Ok(options.extra_float_digits(None))
 }
 
 /// Rejects a connection pooler in transaction mode. The writer lock belongs to one backend process, so with
@@ -319,11 +280,11 @@ fn parse_url(url: &str, nobody_named: Option<String>) -> Result<PgConnectOptions
 /// one is idle.
 async fn refuse_transaction_pooler(
     connection: &mut PgConnection,
-    options: &PgConnectOptions,
+    address: &DatabaseAddress,
 ) -> Result<(), ConnectError> {
     let ours = backend_pid(connection).await.map_err(ConnectError::from_connect_error)?;
     let second = async {
-        let mut second = options.connect().await.ok()?;
+        let mut second = address.connect().await.ok()?;
         sqlx::raw_sql("BEGIN").execute(&mut second).await.ok()?;
         let theirs = backend_pid(&mut second).await.ok()?;
         Some((second, theirs))
@@ -371,7 +332,7 @@ async fn check_database_and_lock(
 
 /// What a database is required to contain when connecting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ExpectedContents {
+pub enum ExpectedContents {
     /// The database may be new and empty.
     Anything,
     /// The database was in use a moment ago, so its tables must exist.
@@ -568,21 +529,5 @@ async fn register_database_owner(
         None => Err(check_owner(connection, identity).await.err().unwrap_or_else(|| ConnectError::InUse {
             holder: "another process that connected at the same time".to_owned(),
         })),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::parse_url;
-
-    #[test]
-    fn a_url_without_a_user_defaults_to_the_system_user() {
-        let user = |url| {
-            let options = parse_url(url, Some("quorate".to_owned())).expect("it is a URL");
-            options.get_username().to_owned()
-        };
-        assert_eq!(user("postgres:///history?host=/run/postgresql"), "quorate");
-        assert_eq!(user("postgres:///history?host=/run/postgresql&user=ana"), "ana");
-        assert_eq!(user("postgres://bea:secret@db/history"), "bea");
     }
 }

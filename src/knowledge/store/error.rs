@@ -93,7 +93,7 @@ pub enum ConnectError {
     /// Another process holds the database's writer lock.
     #[error(
         "the database is in use by {holder}; stop that process, or give this replica a separate \
-         database"
+         database; if that process's machine is lost, try again in 30 s"
     )]
     InUse {
         /// A description of the process that holds the lock, as far as the server reports it.

@@ -13,6 +13,7 @@
 //! Text from telemetry or from an agent can never prevent a block from being stored. Human-readable columns
 //! hold it with U+0000 replaced, and another column holds the exact bytes.
 
+mod address;
 mod aliases;
 mod applied_height;
 mod apply;
@@ -27,13 +28,15 @@ mod packed_windows;
 mod reader;
 mod recent_documents;
 mod retention;
+mod tls;
 mod values;
 mod windows;
 
+pub use address::{DatabaseAddress, connect_options};
 pub use applied_height::{AppliedHeight, LogGap};
 pub use apply::{AppliedBlock, ApplyOutcome, BlockHeader};
 pub use budget::StorageBudget;
-pub use connect::{StoreIdentity, StoreWriter, connect_options};
+pub use connect::{ExpectedContents, StoreIdentity, StoreWriter};
 pub use error::{ApplyError, ConnectError, CorruptRow, RecordHeadError, StatementError, StoreReadError};
 pub use gaps::StoreCheckpoint;
 pub use reader::{ArchiveReader, AuditDocuments, RecordedPeriods};

@@ -5,7 +5,7 @@
 
 mod queries;
 
-use sqlx::{ConnectOptions as _, PgConnection};
+use sqlx::PgConnection;
 use std::{fmt, ops::Range, time::Duration};
 use tokio::{
     sync::Mutex,
@@ -15,7 +15,8 @@ use tokio::{
 use self::queries::ArchiveQuery;
 pub use self::queries::AuditDocuments;
 use crate::{
-    connect::{SESSION_SETTINGS, connect_options},
+    address::DatabaseAddress,
+    connect::{EXPIRE_WHEN_IDLE, configure_session},
     error::ConnectError,
 };
 use quorate_explain::{Explanation, HistoryEntry, HistoryFilter};
@@ -31,7 +32,7 @@ const BACKOFF_AFTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A read-only client of a replica's database. It connects on first use.
 pub struct ArchiveReader {
-    url: String,
+    url: Box<dyn Fn() -> String + Send + Sync>,
     session: Mutex<ReaderSession>,
 }
 
@@ -55,9 +56,10 @@ struct ReaderSession {
 }
 
 impl ArchiveReader {
+    /// `url` is called for each connection.
     #[must_use]
-    pub fn new(url: &str) -> Self {
-        Self { url: url.to_owned(), session: Mutex::default() }
+    pub fn new(url: impl Fn() -> String + Send + Sync + 'static) -> Self {
+        Self { url: Box::new(url), session: Mutex::default() }
     }
 
     /// Reads up to `limit` plan envelopes of a target, going back in time from sequence number `before`. The
@@ -181,12 +183,9 @@ impl ArchiveReader {
         {
             return Ok((connection, rows));
         }
-        let options = connect_options(&self.url)?.application_name("quorate archive reader");
-        let mut connection = options.connect().await.map_err(ConnectError::from_connect_error)?;
-        sqlx::raw_sql(SESSION_SETTINGS)
-            .execute(&mut connection)
-            .await
-            .map_err(ConnectError::from_connect_error)?;
+        let address = DatabaseAddress::parse(&(self.url)())?.named("quorate archive reader");
+        let mut connection = address.connect().await.map_err(ConnectError::from_connect_error)?;
+        configure_session(&mut connection, &[EXPIRE_WHEN_IDLE]).await?;
         let rows = query.fetch(&mut connection).await?;
         Ok((connection, rows))
     }

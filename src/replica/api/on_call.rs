@@ -51,7 +51,8 @@ impl OnCallSources {
         config: &ReplicaConfig,
     ) -> (Self, mpsc::Receiver<Question>) {
         let (questions, receiver) = mpsc::channel(QUESTION_QUEUE_CAPACITY);
-        let archive = config.database.as_ref().map(|url| Arc::new(ArchiveReader::new(url.reveal())));
+        let archive =
+            config.database.clone().map(|url| Arc::new(ArchiveReader::new(move || url.reveal_current())));
         (
             Self {
                 questions,

@@ -2,6 +2,7 @@
 
 use crate::{Participation, ReplicaError, StoreStartError, epochs::first_start};
 use quorate_config::ReplicaConfig;
+use quorate_store::DatabaseAddress;
 
 /// Returns the errors that startup would report for the root, genesis, key, database URL or a missing
 /// journal.
@@ -15,6 +16,13 @@ pub fn preflight(config: &ReplicaConfig) -> Vec<ReplicaError> {
         }
         Participation::Member(_) | Participation::Appointed(_) => Ok(()),
     });
-    let url = config.database.as_ref().and_then(|url| quorate_store::connect_options(url.reveal()).err());
+    let url = config.database.as_ref().and_then(|url| DatabaseAddress::parse(url.reveal()).err());
     files.err().into_iter().chain(url.map(|error| ReplicaError::Store(StoreStartError::Url(error)))).collect()
+}
+
+/// Returns a warning for each setting of the database that cannot be honoured.
+#[must_use]
+pub fn database_warnings(config: &ReplicaConfig) -> Vec<String> {
+    let address = config.database.as_ref().and_then(|url| DatabaseAddress::parse(url.reveal()).ok());
+    address.map(|address| address.warnings).unwrap_or_default()
 }

@@ -275,8 +275,8 @@ impl ReplicaTasks {
             config,
         );
         router = router.layer(Extension(on_call));
-        if let Some(url) = &config.database {
-            router = router.layer(Extension(Arc::new(ArchiveReader::new(url.reveal()))));
+        if let Some(url) = config.database.clone() {
+            router = router.layer(Extension(Arc::new(ArchiveReader::new(move || url.reveal_current()))));
         }
 
         let surroundings = ControlContext {

@@ -3,15 +3,17 @@
 //! A database that is only unreachable does not prevent startup, because votes are recorded in the journal.
 //! Invariant: the replica never signs with a journal that the database proves to be stale.
 
-use std::{num::NonZeroU32, path::PathBuf, time::Duration};
+use std::{num::NonZeroU32, path::PathBuf, sync::LazyLock, time::Duration};
 
 use quorate_config::DatabaseUrl;
 use quorate_consensus::Slot;
 use quorate_cycle::JournalPosition;
 use quorate_knowledge::StoreFailureKind;
-use quorate_runtime::clock::Stopwatch;
-use quorate_store::{ConnectError, StoreIdentity, StoreWriter};
+use quorate_runtime::clock::{Stopwatch, wall_clock};
+use quorate_store::{ConnectError, DatabaseAddress, ExpectedContents, StoreIdentity, StoreWriter};
 use quorate_types::{Height, Millis, View};
+
+const LOG_TARGET: &str = "quorate::replica::storing::startup";
 
 /// The total time that startup waits for the database. If the database hangs or a schema migration takes
 /// longer, the store task connects later.
@@ -23,6 +25,10 @@ const DATABASE_LOCK_TIMEOUT: Millis = Millis::from_secs(10);
 
 /// The interval between connection attempts while another process holds the database.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Names this process to any other that tries to use the database. In containers, all have the same ID.
+static PROCESS: LazyLock<String> =
+    LazyLock::new(|| format!("(process {}, run {:x})", std::process::id(), wall_clock().as_millis()));
 
 #[derive(Clone, Debug)]
 pub(crate) struct StoreConfig {
@@ -69,18 +75,10 @@ pub enum StoreStartError {
 }
 
 impl StoreConfig {
-    pub(super) async fn connect(&self) -> Result<StoreWriter, ConnectError> {
-        StoreWriter::connect(self.url.reveal(), self.identity, self.window, &self.process_name()).await
-    }
-
-    /// Connects to the database that this process used before.
-    pub(super) async fn reconnect(&self) -> Result<StoreWriter, ConnectError> {
-        StoreWriter::reconnect(self.url.reveal(), self.identity, self.window, &self.process_name()).await
-    }
-
-    /// Returns the name of this process, which is shown to any other process that tries to use the database.
-    fn process_name(&self) -> String {
-        format!("quorate {} (process {})", self.identity.replica, std::process::id())
+    pub(super) async fn connect(&self, found: ExpectedContents) -> Result<StoreWriter, ConnectError> {
+        let url = self.url.reveal_current();
+        let name = format!("quorate {} {}", self.identity.replica, *PROCESS);
+        StoreWriter::connect_expiring(&url, self.identity, self.window, &name, found).await
     }
 
     /// Checks that the journal is not older than the position that the database has recorded for this
@@ -108,23 +106,28 @@ impl StoreConfig {
     }
 }
 
+/// Returns whether the database's lock is held by another process of this replica, and not by a broken connection of this one.
+pub(super) fn is_taken_over(error: &ConnectError) -> bool {
+    matches!(error, ConnectError::InUse { holder } if holder.starts_with("quorate ") && !holder.contains(&*PROCESS))
+}
+
 /// Makes the first connection, before anything is signed. Returns `None` if the database is temporarily
 /// unavailable.
 ///
 /// # Errors
 /// Returns [`StoreStartError`] if retrying would not help.
 pub(crate) async fn connect_at_startup(config: &StoreConfig) -> Result<Option<StoreWriter>, StoreStartError> {
+    for warning in DatabaseAddress::parse(config.url.reveal()).map_err(StoreStartError::Url)?.warnings {
+        tracing::warn!(target: LOG_TARGET, "{warning}");
+    }
     tokio::time::timeout(STARTUP_CONNECT_TIMEOUT, connect_unless_refused(config)).await.unwrap_or(Ok(None))
 }
 
 async fn connect_unless_refused(config: &StoreConfig) -> Result<Option<StoreWriter>, StoreStartError> {
     let watch = Stopwatch::start();
     loop {
-        let error = match config.connect().await {
+        let error = match config.connect(ExpectedContents::Anything).await {
             Ok(writer) => return config.check_journal(&writer).map(|()| Some(writer)),
-            Err(error @ (ConnectError::Url(_) | ConnectError::UrlParameter(_))) => {
-                return Err(StoreStartError::Url(error));
-            }
             Err(error) => error,
         };
         match error.failure_kind() {

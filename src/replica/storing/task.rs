@@ -15,7 +15,7 @@ use super::{
     progress::StoreProgress,
     queue::{BlockQueueSender, PendingBlock},
     source::{BlockSource, NextBatch, PreviousEpoch},
-    startup::{StoreConfig, StoreStartError},
+    startup::{StoreConfig, StoreStartError, is_taken_over},
 };
 use quorate_api::status::StoreState;
 use quorate_consensus_io::task::{ConsensusRequest, ConsensusStatus};
@@ -29,7 +29,8 @@ use quorate_runtime::{
     dependencies::{InFlightAttempt, SharedCircuitBreaker},
 };
 use quorate_store::{
-    ApplyError, ConnectError, LogGap, StorageBudget, StoreCheckpoint, StoreWriter, SweepOutcome,
+    ApplyError, ConnectError, ExpectedContents, LogGap, StorageBudget, StoreCheckpoint, StoreWriter,
+    SweepOutcome,
 };
 use quorate_types::{Height, Millis, UnixMillis, View};
 
@@ -51,7 +52,7 @@ const RECONNECT_BACKOFF: CircuitBreakerLimits = CircuitBreakerLimits {
 /// backup into it.
 const RESTORE_GRACE_PERIOD: Millis = Millis::from_secs(30);
 
-/// The interval between pings on an idle connection.
+/// The interval between pings on an idle connection. The server ends a session that is silent for 30 s.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The interval between runs that drop expired daily tables, in agreed time.
@@ -178,7 +179,11 @@ impl StoreTask {
                 (Err(failure), _) => Err(failure),
                 (Ok(()), Some(writer)) => Ok(writer),
                 (Ok(()), None) => tokio::select! {
-                    connected = self.connect() => connected.map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error)),
+                    connected = self.connect() => match connected {
+                        // This process has held the lock, so the other has replaced it, and must be the only one to vote.
+                        Err(error) if self.is_checked && is_taken_over(&error) => return Err(StoreStartError::Refused(error)),
+                        connected => connected.map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error)),
+                    },
                     () = wait_for_stop(&mut stop) => return Ok(()),
                 },
             };
@@ -210,9 +215,9 @@ impl StoreTask {
 
     async fn connect(&mut self) -> Result<StoreWriter, ConnectError> {
         if !self.has_stored || self.emptied.is_some_and(|since| since.elapsed() >= RESTORE_GRACE_PERIOD) {
-            return self.config.connect().await;
+            return self.config.connect(ExpectedContents::Anything).await;
         }
-        let connected = self.config.reconnect().await;
+        let connected = self.config.connect(ExpectedContents::Tables).await;
         self.emptied = match &connected {
             Err(ConnectError::Emptied) => Some(self.emptied.unwrap_or_else(Stopwatch::start)),
             Ok(_) | Err(_) => None,

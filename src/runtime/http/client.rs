@@ -8,7 +8,7 @@
 mod identity;
 mod proxy;
 mod settings;
-mod trust;
+pub mod trust;
 
 use std::{
     net::IpAddr,

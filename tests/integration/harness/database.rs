@@ -179,10 +179,15 @@ impl TestPostgresServer {
 
     /// Locks a table exclusively until the returned connection is closed.
     pub(crate) fn lock(&self, name: &str, table: &str) -> PgConnection {
-        let statement = AssertSqlSafe(format!("BEGIN; LOCK TABLE {table} IN ACCESS EXCLUSIVE MODE"));
+        self.start_session(name, &format!("BEGIN; LOCK TABLE {table} IN ACCESS EXCLUSIVE MODE"))
+    }
+
+    /// Executes SQL statements, and leaves their session open.
+    pub(crate) fn start_session(&self, name: &str, statements: &str) -> PgConnection {
+        let statement = AssertSqlSafe(statements.to_owned());
         self.runtime.block_on(async {
             let mut connection = PgConnection::connect(&self.url(name)).await.expect("the server answers");
-            sqlx::raw_sql(statement).execute(&mut connection).await.expect("the table is free soon");
+            sqlx::raw_sql(statement).execute(&mut connection).await.expect("the lock is free soon");
             connection
         })
     }

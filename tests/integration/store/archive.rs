@@ -40,7 +40,8 @@ async fn serve(in_memory: &[Certified<Plan>], database: &str) -> ReplicaClient {
     let mut feed = Feed::new(fixtures::verified_root(), in_memory.first().map(|_| target()));
     in_memory.iter().for_each(|plan| assert!(feed.log_plan(plan.clone())));
     let (api, _) = api_with_feed(tokio::sync::watch::channel(Arc::new(feed)).1);
-    let routes = router(api).layer(Extension(Arc::new(ArchiveReader::new(database))));
+    let url = database.to_owned();
+    let routes = router(api).layer(Extension(Arc::new(ArchiveReader::new(move || url.clone()))));
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     tokio::spawn(axum::serve(listener, routes).into_future());

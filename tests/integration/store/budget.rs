@@ -139,8 +139,9 @@ async fn readings_follow_their_policy_when_its_position_changes() {
                 .await
                 .expect("the block has the next height");
         }
-        let (reader, period) =
-            (quorate_store::ArchiveReader::new(&url), MIDNIGHT..MIDNIGHT.plus(WINDOW.times(9)));
+        let archive = url.clone();
+        let reader = quorate_store::ArchiveReader::new(move || archive.clone());
+        let period = MIDNIGHT..MIDNIGHT.plus(WINDOW.times(9));
         let page = reader.fetch_readings("moves", period, WINDOW).await.expect("the server answers");
         let page: quorate_api::charts::ReadingsPage = serde_json::from_slice(&page).expect("it is a page");
         let points = Vec::from_iter(page.points.iter().map(|it| (it.median, it.high)));

@@ -13,12 +13,13 @@ use std::{
 use super::*;
 use crate::harness::cluster::free_ports;
 use quorate_runtime::causes::error_chain;
+use quorate_store::ExpectedContents;
 use tempfile::TempDir;
 
 /// A PgBouncer process that is killed on drop.
-struct Pooler {
+pub(super) struct Pooler {
     process: Child,
-    port: u16,
+    pub(super) port: u16,
     _directory: TempDir,
 }
 
@@ -32,7 +33,7 @@ impl Drop for Pooler {
 
 impl Pooler {
     /// Starts PgBouncer with these settings in front of the server at `url`.
-    async fn start(url: &str, settings: &str) -> Self {
+    pub(super) async fn start(url: &str, settings: &str) -> Self {
         let host = url.split("host=").nth(1).and_then(|rest| rest.split('&').next()).expect("it has a host");
         let socket = host.replace("%2F", "/").replace("%2D", "-").replace("%2E", ".");
         let owner = fs::metadata(&socket).expect("the server has a socket");
@@ -127,4 +128,34 @@ async fn a_refused_connection_is_attributed_to_the_pooler() {
         "{reported}"
     );
     drop(writer);
+}
+
+#[tokio::test]
+async fn a_silent_session_behind_a_pooler_loses_the_lock_and_a_live_one_keeps_it() {
+    let (lost, live) = (fresh_database().await, fresh_database().await);
+    let pooler = Pooler::start(&lost, "pool_mode = session").await;
+    let connect = async |url: &str| {
+        StoreWriter::connect_expiring(
+            &pooler.url(url),
+            identity(),
+            WINDOW,
+            "quorate r1",
+            ExpectedContents::Anything,
+        )
+        .await
+    };
+    let mut pinging = connect(&live).await.expect("the database is free");
+    // To the pooler, a connection that stays open is the same as that of a lost machine.
+    let _silent = connect(&lost).await.expect("the database is free");
+    let takeover = async {
+        while let Err(refused) = connect(&lost).await {
+            assert_eq!(refused.failure_kind(), StoreFailureKind::InUse);
+            pinging.ping().await.expect("the session is in use");
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(300), takeover)
+        .await
+        .expect("the server ends the silent session");
+    assert!(matches!(connect(&live).await, Err(ConnectError::InUse { .. })));
 }

@@ -19,7 +19,7 @@ use rustls::{
 use super::settings::ClientSettingsError;
 
 #[derive(Clone, Debug)]
-pub(super) struct TrustStore {
+pub struct TrustStore {
     authorities: RootCertStore,
     /// The certificates from the user's file. A server may present one of them as its own.
     listed: Vec<CertificateDer<'static>>,
@@ -43,7 +43,7 @@ impl TrustStore {
     }
 
     /// Loads the certificates in PEM text. The error is the parser's message, or `None` if there are none.
-    pub(super) fn from_pem(pem: &[u8]) -> Result<Self, Option<String>> {
+    pub fn from_pem(pem: &[u8]) -> Result<Self, Option<String>> {
         let mut store = Self::empty();
         for certificate in CertificateDer::pem_slice_iter(pem) {
             let certificate = certificate.map_err(|error| error.to_string())?;
@@ -54,28 +54,55 @@ impl TrustStore {
     }
 
     /// Loads the system's CA certificates. If there are none, no server is trusted.
-    pub(super) fn from_system() -> Self {
+    #[must_use]
+    pub fn from_system() -> Self {
         let mut store = Self::empty();
         store.authorities.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         store
     }
 
-    /// Builds a client configuration for TLS 1.3 or 1.2.
     pub(super) fn into_client_config(self, identity: Option<Arc<CertifiedKey>>) -> ClientConfig {
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .expect("the provider has suites for both versions")
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(self));
-        match identity {
-            Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
-            None => builder.with_no_client_auth(),
+        client_config(Arc::new(self), identity)
+    }
+
+    /// Checks that a certificate is valid now, and is trusted or has a trusted issuer. It does not check the name.
+    pub fn verify_issuer(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        match verify_server_cert_signed_by_trust_anchor(
+            &ParsedCertificate::try_from(end_entity)?,
+            &self.authorities,
+            intermediates,
+            now,
+            self.algorithms.all,
+        ) {
+            Err(error) if is_marked_as_ca(&error) && self.listed.iter().any(|it| it == end_entity) => Ok(()),
+            verified => verified,
         }
     }
 }
 
+/// Builds a client configuration for TLS 1.3 or 1.2.
+pub fn client_config(
+    verifier: Arc<dyn ServerCertVerifier>,
+    identity: Option<Arc<CertifiedKey>>,
+) -> ClientConfig {
+    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("the provider has suites for both versions")
+        .dangerous()
+        .with_custom_certificate_verifier(verifier);
+    match identity {
+        Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
+        None => builder.with_no_client_auth(),
+    }
+}
+
 /// Parses a client certificate and its key from PEM text. Errors do not quote the text.
-pub(super) fn parse_client_certificate(certificate: &str, key: &str) -> Result<Arc<CertifiedKey>, String> {
+pub fn parse_client_certificate(certificate: &str, key: &str) -> Result<Arc<CertifiedKey>, String> {
     let chain = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect::<Result<Vec<_>, _>>();
     let chain =
         chain.ok().filter(|chain| !chain.is_empty()).ok_or("the client certificate is not in PEM form")?;
@@ -107,18 +134,9 @@ impl ServerCertVerifier for TrustStore {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let certificate = ParsedCertificate::try_from(end_entity)?;
-        match verify_server_cert_signed_by_trust_anchor(
-            &certificate,
-            &self.authorities,
-            intermediates,
-            now,
-            self.algorithms.all,
-        ) {
-            Err(error) if is_marked_as_ca(&error) && self.listed.iter().any(|it| it == end_entity) => {}
-            verified => verified?,
-        }
-        verify_server_name(&certificate, name).map(|()| ServerCertVerified::assertion())
+        self.verify_issuer(end_entity, intermediates, now)?;
+        verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)
+            .map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -146,7 +164,8 @@ impl ServerCertVerifier for TrustStore {
 
 /// Returns the cause of a TLS error, and its remedy.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other errors have no specific remedy")]
-pub(super) fn explain(error: &Error) -> String {
+#[must_use]
+pub fn explain(error: &Error) -> String {
     use CertificateError::{
         BadSignature, Expired, ExpiredContext, NotValidForName, NotValidForNameContext, NotValidYet,
         NotValidYetContext, UnknownIssuer,

@@ -1,0 +1,278 @@
+//! Parses a database URL as libpq does, and opens connections to it.
+//!
+//! Invariant: a setting is honoured, refused, or named in a warning. No message quotes the URL, which may contain a password.
+
+use percent_encoding::percent_decode_str;
+use sqlx::{
+    ConnectOptions as _, PgConnection,
+    postgres::{PgConnectOptions, PgSslMode},
+};
+use std::{collections::BTreeMap, env, path::Path};
+
+use crate::{
+    error::ConnectError,
+    tls::{self, Authorities, TlsSettings},
+};
+
+/// The parameters that sqlx reads. Unknown ones are rejected, because sqlx would log them with their values,
+/// which could leak a mistyped `password` parameter.
+const SUPPORTED_PARAMETERS: [&str; 10] =
+    ["host", "hostaddr", "port", "dbname", "user", "password", "sslmode", "sslrootcert", "sslcert", "sslkey"];
+
+/// The other libpq parameters that hosting providers add to their URLs, each with the values that hold anyway.
+const OTHER_PARAMETERS: [(&str, &[&str]); 15] = [
+    ("application_name", &[]),
+    ("channel_binding", &["disable", "prefer"]),
+    ("client_encoding", &["UTF8", "utf8"]),
+    ("connect_timeout", &[]),
+    ("fallback_application_name", &[]),
+    ("gssencmode", &["disable", "prefer"]),
+    ("keepalives", &[]),
+    ("keepalives_count", &[]),
+    ("keepalives_idle", &[]),
+    ("keepalives_interval", &[]),
+    ("sslcompression", &["0"]),
+    ("sslsni", &["0", "1"]),
+    ("ssl_min_protocol_version", &["TLSv1", "TLSv1.1", "TLSv1.2", "TLSv1.3"]),
+    ("target_session_attrs", &["any", "read-write", "primary"]),
+    ("tcp_user_timeout", &[]),
+];
+
+/// The environment variables that libpq reads if the URL lacks a parameter, except those that only sqlx needs.
+const VARIABLES: [(&str, &str); 8] = [
+    ("sslmode", "PGSSLMODE"),
+    ("sslrootcert", "PGSSLROOTCERT"),
+    ("sslcert", "PGSSLCERT"),
+    ("sslkey", "PGSSLKEY"),
+    ("sslsni", "PGSSLSNI"),
+    ("ssl_min_protocol_version", "PGSSLMINPROTOCOLVERSION"),
+    ("channel_binding", "PGCHANNELBINDING"),
+    ("gssencmode", "PGGSSENCMODE"),
+];
+
+/// The files in `~/.postgresql` that libpq uses by default, if they exist.
+const DEFAULT_FILES: [(&str, &str); 3] =
+    [("sslrootcert", "root.crt"), ("sslcert", "postgresql.crt"), ("sslkey", "postgresql.key")];
+
+type Parameters = BTreeMap<String, String>;
+
+/// A database, and the way to connect to it.
+#[derive(Clone)]
+pub struct DatabaseAddress {
+    pub options: PgConnectOptions,
+    /// The settings that cannot be honoured.
+    pub warnings: Vec<String>,
+    tls: TlsSettings,
+}
+
+/// Parses a database URL into options for sqlx, whose own TLS client trusts other servers than libpq does.
+///
+/// # Errors
+/// Returns [`ConnectError::Url`] if the URL is malformed, or [`ConnectError::UrlParameter`] if it has an
+/// unknown parameter.
+pub fn connect_options(url: &str) -> Result<PgConnectOptions, ConnectError> {
+    Ok(DatabaseAddress::parse(url)?.options)
+}
+
+impl DatabaseAddress {
+    /// Fails like [`connect_options`].
+    pub fn parse(url: &str) -> Result<Self, ConnectError> {
+        Self::parse_in(url, |name| env::var(name).ok())
+    }
+
+    fn parse_in(url: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Self, ConnectError> {
+        let (address, query) = url.split_once('?').unwrap_or((url, ""));
+        let mut parameters = Parameters::new();
+        let mut for_sqlx = Vec::new();
+        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            if SUPPORTED_PARAMETERS.contains(&name) {
+                for_sqlx.push(pair);
+            } else if !OTHER_PARAMETERS.iter().any(|(other, _)| *other == name) {
+                return Err(ConnectError::UrlParameter(&SUPPORTED_PARAMETERS));
+            }
+            parameters.insert(name.to_owned(), percent_decode_str(value).decode_utf8_lossy().into_owned());
+        }
+        add_defaults(&mut parameters, &variable);
+        let parse =
+            |pairs: &[&str]| format!("{address}?{}", pairs.join("&")).parse().map_err(ConnectError::Url);
+        let mut options: PgConnectOptions = parse(&for_sqlx)?;
+        // With `hostaddr`, the host only names the server's certificate.
+        for_sqlx.retain(|pair| !pair.starts_with("hostaddr="));
+        let named = parse(&for_sqlx)?;
+        let server_name =
+            if named.get_host().starts_with('/') { &options } else { &named }.get_host().to_owned();
+        // Without a user, libpq takes the system's. sqlx may find none.
+        let user = ["PGUSER", "USER", "LOGNAME"].into_iter().find_map(variable);
+        if let Some(user) = user.filter(|_| !address.contains('@') && !parameters.contains_key("user")) {
+            options = options.username(&user);
+        }
+        let mut warnings = unhonoured_settings(&parameters);
+        let tls = tls_settings(options.get_ssl_mode(), server_name, &parameters, &mut warnings);
+        // Poolers reject this parameter. Postgres 12 and later output floats exactly without it.
+        Ok(Self { options: options.extra_float_digits(None), warnings, tls })
+    }
+
+    pub(crate) fn named(self, application_name: &str) -> Self {
+        Self { options: self.options.application_name(application_name), ..self }
+    }
+
+    /// Opens a connection. Settings that the server does not meet are a [`sqlx::Error::Configuration`].
+    pub async fn connect(&self) -> Result<PgConnection, sqlx::Error> {
+        Box::pin(self.negotiate()).await
+    }
+
+    async fn negotiate(&self) -> Result<PgConnection, sqlx::Error> {
+        let plain = self.options.clone().ssl_mode(PgSslMode::Disable);
+        if plain.get_socket().is_some() || plain.get_host().starts_with('/') {
+            return plain.connect().await;
+        }
+        let encrypted = || tls::connect(&plain, &self.tls);
+        match self.tls.mode {
+            PgSslMode::Disable if self.tls.needs_channel_binding => Err(sqlx::Error::Configuration(
+                "channel_binding=require needs TLS; remove sslmode=disable".into(),
+            )),
+            PgSslMode::Disable => plain.connect().await,
+            PgSslMode::Allow => match plain.connect().await {
+                Err(first) if may_depend_on_tls(&first) => encrypted().await.ok().flatten().ok_or(first),
+                connected => connected,
+            },
+            PgSslMode::Prefer => match encrypted().await {
+                Ok(Some(connection)) => Ok(connection),
+                Ok(None) => plain.connect().await,
+                Err(first) if may_depend_on_tls(&first) => plain.connect().await.map_err(|_| first),
+                Err(first) => Err(first),
+            },
+            PgSslMode::Require | PgSslMode::VerifyCa | PgSslMode::VerifyFull => {
+                let problem = "the URL requires TLS, but the server does not offer it; set `ssl = on` there";
+                encrypted().await?.ok_or_else(|| sqlx::Error::Configuration(problem.into()))
+            }
+        }
+    }
+}
+
+/// Returns whether a server may accept the other kind of connection: TLS failed, or a rule of Postgres (28000) or of a pooler
+/// (08P01) refused this one.
+fn may_depend_on_tls(error: &sqlx::Error) -> bool {
+    let code = error.as_database_error().and_then(sqlx::error::DatabaseError::code);
+    matches!(error, sqlx::Error::Configuration(_)) || matches!(code.as_deref(), Some("28000" | "08P01"))
+}
+
+fn add_defaults(parameters: &mut Parameters, variable: impl Fn(&str) -> Option<String>) {
+    for (name, key) in VARIABLES {
+        if let Some(value) = variable(key) {
+            parameters.entry(name.to_owned()).or_insert(value);
+        }
+    }
+    parameters.retain(|_, value| !value.is_empty());
+    for (name, file) in DEFAULT_FILES {
+        let path = variable("HOME").map(|home| format!("{home}/.postgresql/{file}"));
+        if let Some(path) = path.filter(|path| Path::new(path).exists()) {
+            parameters.entry(name.to_owned()).or_insert(path);
+        }
+    }
+}
+
+fn unhonoured_settings(parameters: &Parameters) -> Vec<String> {
+    let unhonoured = OTHER_PARAMETERS.iter().filter(|(name, holding)| {
+        parameters.get(*name).is_some_and(|value| !holding.contains(&value.as_str()))
+    });
+    let warning = |name| match name {
+        "channel_binding" => "the database setting channel_binding is not supported, and only forces TLS; \
+                              set sslmode=verify-full to authenticate the server"
+            .to_owned(),
+        _ => format!("the database setting {name} is not supported, and is ignored"),
+    };
+    unhonoured.map(|(name, _)| warning(*name)).collect()
+}
+
+fn tls_settings(
+    mut mode: PgSslMode,
+    server_name: String,
+    parameters: &Parameters,
+    warnings: &mut Vec<String>,
+) -> TlsSettings {
+    let value = |name: &str| parameters.get(name).map(String::as_str);
+    let needs_channel_binding = value("channel_binding") == Some("require");
+    if needs_channel_binding && matches!(mode, PgSslMode::Allow | PgSslMode::Prefer) {
+        mode = PgSslMode::Require;
+    }
+    let mut warn = |problem: &str| warnings.push(format!("the database setting {problem}"));
+    let authorities = match (mode, value("sslrootcert")) {
+        (PgSslMode::Disable, _) | (PgSslMode::Allow | PgSslMode::Prefer | PgSslMode::Require, None) => None,
+        (_, Some("system")) | (PgSslMode::VerifyFull, None) => Some(Authorities::System),
+        (PgSslMode::VerifyCa, None) => {
+            warn(
+                "sslmode=verify-ca has no sslrootcert, so it uses the system's CAs and also checks the server's name",
+            );
+            Some(Authorities::System)
+        }
+        (PgSslMode::Allow | PgSslMode::Prefer, Some(_)) => {
+            warn("sslrootcert is ignored, because sslmode does not require TLS; set sslmode=verify-full");
+            None
+        }
+        (PgSslMode::Require, Some(file)) if tls::is_missing(file) => {
+            warn("sslrootcert names no file, so the server's certificate is not checked");
+            None
+        }
+        (_, Some(file)) => Some(Authorities::File(file.to_owned())),
+    };
+    // Anyone can get a certificate for some name from a public CA.
+    if matches!(authorities, Some(Authorities::System)) {
+        mode = PgSslMode::VerifyFull;
+    }
+    TlsSettings {
+        mode,
+        server_name,
+        authorities,
+        certificate: value("sslcert").map(str::to_owned),
+        key: value("sslkey").map(str::to_owned),
+        needs_channel_binding,
+        needs_version_1_3: value("ssl_min_protocol_version") == Some("TLSv1.3"),
+        sends_server_name: value("sslsni") != Some("0"),
+    }
+}
+
+/// Omits the password.
+impl std::fmt::Debug for DatabaseAddress {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("DatabaseAddress").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::DatabaseAddress;
+
+    fn parse(url: &str, variables: &[(&str, &str)]) -> DatabaseAddress {
+        let variable = |name: &str| Some(variables.iter().find(|(key, _)| *key == name)?.1.to_owned());
+        DatabaseAddress::parse_in(url, variable).expect("it is a URL")
+    }
+
+    #[test]
+    fn a_url_without_a_user_defaults_to_the_system_user() {
+        let user = |url| parse(url, &[("USER", "quorate")]).options.get_username().to_owned();
+        assert_eq!(user("postgres:///history?host=/run/postgresql"), "quorate");
+        assert_eq!(user("postgres:///history?host=/run/postgresql&user=ana"), "ana");
+        assert_eq!(user("postgres://bea:secret@db/history"), "bea");
+    }
+
+    #[test]
+    fn a_setting_that_cannot_be_honoured_is_named_in_a_warning() {
+        for (query, named) in [
+            ("sslmode=require&channel_binding=require", "channel_binding"),
+            ("gssencmode=require", "gssencmode"),
+            ("connect_timeout=60", "connect_timeout"),
+            ("sslmode=prefer&sslrootcert=ca.crt", "sslrootcert"),
+            ("sslmode=require&sslrootcert=/no/such/file", "sslrootcert"),
+            ("sslmode=verify-ca", "verify-ca"),
+        ] {
+            let warnings = parse(&format!("postgres://db/history?{query}"), &[]).warnings;
+            assert!(matches!(&warnings[..], [warning] if warning.contains(named)), "{query}: {warnings:?}");
+        }
+        let honoured =
+            "postgres://db/history?sslmode=verify-full&channel_binding=prefer&gssencmode=disable&sslsni=0";
+        assert_eq!(parse(honoured, &[]).warnings, [""; 0]);
+        assert_eq!(parse("postgres://db/history", &[("PGCHANNELBINDING", "require")]).warnings.len(), 1);
+    }
+}

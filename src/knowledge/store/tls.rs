@@ -1,0 +1,181 @@
+//! Encrypts a connection to Postgres, and checks the server's certificate as libpq does.
+//!
+//! The TLS client of sqlx always trusts the system's CAs, refuses self-signed servers, and accepts no other verifier. So this module
+//! makes the TLS connection, and sqlx reaches it through a Unix socket. Invariant: only this process can use that socket.
+
+mod verifier;
+
+use rustls::{ClientConfig, ProtocolVersion, pki_types::ServerName};
+use sqlx::{
+    ConnectOptions as _, PgConnection,
+    postgres::{PgConnectOptions, PgSslMode},
+};
+use std::{env, fs, io, path::Path, process, sync::Arc, time::Duration};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _, copy, split},
+    net::{TcpStream, UnixListener, UnixStream},
+    time::timeout,
+};
+use tokio_rustls::{TlsConnector, client::TlsStream};
+
+use quorate_runtime::http::client::trust::{TrustStore, client_config, explain, parse_client_certificate};
+use verifier::Verifier;
+
+/// The message `SSLRequest` of the Postgres protocol: its length, and its code.
+const TLS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
+/// Ends the forwarding if sqlx never connects, because its caller has given up.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(30);
+const PEM_START: &str = "-----BEGIN";
+
+/// The settings of a connection. Files are read for each connection, so they can be rotated.
+#[derive(Clone)]
+pub(crate) struct TlsSettings {
+    pub(crate) mode: PgSslMode,
+    pub(crate) server_name: String,
+    /// `None` if the server's certificate is not checked.
+    pub(crate) authorities: Option<Authorities>,
+    pub(crate) certificate: Option<String>,
+    pub(crate) key: Option<String>,
+    pub(crate) needs_channel_binding: bool,
+    pub(crate) needs_version_1_3: bool,
+    pub(crate) sends_server_name: bool,
+}
+
+#[derive(Clone)]
+pub(crate) enum Authorities {
+    System,
+    File(String),
+}
+
+/// Connects with TLS, or returns `None` if the server does not offer it. `plain` must not ask for TLS itself.
+pub(crate) async fn connect(
+    plain: &PgConnectOptions,
+    settings: &TlsSettings,
+) -> Result<Option<PgConnection>, sqlx::Error> {
+    let mut socket = TcpStream::connect((without_brackets(plain.get_host()), plain.get_port())).await?;
+    socket.set_nodelay(true)?;
+    socket.write_all(&TLS_REQUEST).await?;
+    match socket.read_u8().await? {
+        b'S' => {}
+        b'N' => return Ok(None),
+        _ => {
+            return Err(sqlx::Error::Protocol(
+                "the server is not Postgres, or cannot start a session".to_owned(),
+            ));
+        }
+    }
+    let name = ServerName::try_from(without_brackets(&settings.server_name).to_owned())
+        .map_err(sqlx::Error::config)?;
+    let config = settings.client_config().map_err(refusal)?;
+    let stream = TlsConnector::from(Arc::new(config)).connect(name, socket).await.map_err(explain_failure)?;
+    if settings.needs_version_1_3 && stream.get_ref().1.protocol_version() != Some(ProtocolVersion::TLSv1_3) {
+        return Err(refusal(
+            "the server does not offer TLS 1.3, which ssl_min_protocol_version requires".to_owned(),
+        ));
+    }
+    connect_through(stream, plain.clone()).await.map(Some)
+}
+
+pub(crate) fn is_missing(file: &str) -> bool {
+    !file.trim_start().starts_with(PEM_START) && Path::new(file).try_exists().is_ok_and(|exists| !exists)
+}
+
+impl TlsSettings {
+    fn client_config(&self) -> Result<ClientConfig, String> {
+        let trusted = match &self.authorities {
+            None => None,
+            Some(Authorities::System) => Some(TrustStore::from_system()),
+            Some(Authorities::File(file)) => {
+                let store = TrustStore::from_pem(read_pem("sslrootcert", file)?.as_bytes());
+                Some(store.map_err(|_| "sslrootcert must contain valid certificates in PEM form")?)
+            }
+        };
+        let identity = match (&self.certificate, &self.key) {
+            (Some(certificate), Some(key)) => {
+                Some(parse_client_certificate(&read_pem("sslcert", certificate)?, &read_pem("sslkey", key)?)?)
+            }
+            (Some(_), None) => return Err("sslcert needs sslkey".to_owned()),
+            (None, _) => None,
+        };
+        let verifier = Verifier { trusted, checks_name: matches!(self.mode, PgSslMode::VerifyFull) };
+        let mut config = client_config(Arc::new(verifier), identity);
+        config.enable_sni = self.sends_server_name;
+        Ok(config)
+    }
+}
+
+/// Reads a file. As in sqlx, a setting may also be the text itself.
+fn read_pem(setting: &str, file: &str) -> Result<String, String> {
+    if file.trim_start().starts_with(PEM_START) {
+        return Ok(file.to_owned());
+    }
+    let bytes = fs::read(file).map_err(|error| format!("cannot read {setting} {file}: {error}"))?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn without_brackets(host: &str) -> &str {
+    host.trim_matches(['[', ']'])
+}
+
+fn refusal(problem: String) -> sqlx::Error {
+    sqlx::Error::Configuration(problem.into())
+}
+
+fn explain_failure(error: io::Error) -> sqlx::Error {
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(cause @ rustls::Error::InvalidCertificate(_)) => {
+            refusal(format!("the server fails the check of sslmode and sslrootcert: {}", explain(cause)))
+        }
+        Some(cause) => {
+            refusal(format!("TLS failed: {cause}; check sslcert, sslkey and the server's TLS settings"))
+        }
+        None => sqlx::Error::Io(error),
+    }
+}
+
+async fn connect_through(
+    server: TlsStream<TcpStream>,
+    plain: PgConnectOptions,
+) -> Result<PgConnection, sqlx::Error> {
+    let random = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
+    // An abstract socket, which only Linux has, needs no writable directory.
+    let parent = if cfg!(target_os = "linux") { "\0".into() } else { env::temp_dir() };
+    let directory = parent.join(format!("quorate-{random:x}"));
+    if cfg!(not(target_os = "linux")) {
+        fs::create_dir(&directory)?;
+    }
+    let listener = UnixListener::bind(directory.join(format!(".s.PGSQL.{}", plain.get_port())))?;
+    let forwarding = tokio::spawn(forward(listener, server));
+    let connected = plain.socket(&directory).connect().await;
+    if cfg!(not(target_os = "linux")) {
+        fs::remove_dir_all(&directory)?;
+    }
+    // Under TLS 1.3, a server refuses a client certificate only after the handshake.
+    if matches!(connected, Err(sqlx::Error::Io(_)))
+        && let Ok(Err(cause)) = forwarding.await
+    {
+        return Err(explain_failure(cause));
+    }
+    connected
+}
+
+/// Forwards one connection until either side closes it.
+async fn forward(listener: UnixListener, server: TlsStream<TcpStream>) -> io::Result<()> {
+    let mut client = timeout(ACCEPT_TIMEOUT, accept_own_process(listener)).await??;
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_server, mut to_server) = split(server);
+    tokio::select! {
+        biased;
+        copied = copy(&mut from_server, &mut to_client) => copied.map(drop),
+        copied = copy(&mut from_client, &mut to_server) => copied.map(drop),
+    }
+}
+
+async fn accept_own_process(listener: UnixListener) -> io::Result<UnixStream> {
+    loop {
+        let (client, _) = listener.accept().await?;
+        if client.peer_cred()?.pid().map(i32::cast_unsigned) == Some(process::id()) {
+            return Ok(client);
+        }
+    }
+}

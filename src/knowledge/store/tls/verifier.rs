@@ -1,0 +1,98 @@
+//! Checks as much of a Postgres server's certificate as `sslmode` asks for.
+
+use rustls::{
+    DigitallySignedStruct, Error, SignatureScheme,
+    client::{
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        verify_server_name,
+    },
+    crypto::ring,
+    pki_types::{CertificateDer, ServerName, UnixTime},
+    server::ParsedCertificate,
+};
+use webpki::EndEntityCert;
+
+use quorate_runtime::http::client::trust::TrustStore;
+
+/// The DER encoding of the object identifier of a common name, 2.5.4.3.
+const COMMON_NAME: [u8; 5] = [6, 3, 0x55, 4, 3];
+
+#[derive(Debug)]
+pub(super) struct Verifier {
+    /// `None` accepts any certificate, also one of version 1. The handshake's signature then proves nothing, and is not checked.
+    pub(super) trusted: Option<TrustStore>,
+    pub(super) checks_name: bool,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if let Some(trusted) = &self.trusted {
+            trusted.verify_issuer(end_entity, intermediates, now)?;
+        }
+        if self.checks_name && !has_only_common_name(end_entity, &name.to_str()) {
+            verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)?;
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let Some(trusted) = &self.trusted else { return Ok(HandshakeSignatureValid::assertion()) };
+        trusted.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let Some(trusted) = &self.trusted else { return Ok(HandshakeSignatureValid::assertion()) };
+        trusted.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        ring::default_provider().signature_verification_algorithms.supported_schemes()
+    }
+}
+
+/// Returns whether a certificate has no DNS name, and `host` as its common name. The manual of Postgres creates such certificates.
+fn has_only_common_name(certificate: &CertificateDer<'_>, host: &str) -> bool {
+    EndEntityCert::try_from(certificate).is_ok_and(|certificate| {
+        certificate.valid_dns_names().next().is_none()
+            && common_name(certificate.subject())
+                .is_some_and(|name| name.eq_ignore_ascii_case(host.as_bytes()))
+    })
+}
+
+fn common_name(mut subject: &[u8]) -> Option<&[u8]> {
+    loop {
+        let (set, rest) = split_der_value(subject)?;
+        let (attribute, _) = split_der_value(set)?;
+        if let Some(value) = attribute.strip_prefix(&COMMON_NAME) {
+            return Some(split_der_value(value)?.0);
+        }
+        subject = rest;
+    }
+}
+
+/// Returns the contents of the first value, if it has fewer than 256 bytes, and the bytes after it.
+fn split_der_value(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    match bytes {
+        [_, length @ ..=0x7f, rest @ ..] | [_, 0x81, length, rest @ ..] => {
+            rest.split_at_checked(usize::from(*length))
+        }
+        _ => None,
+    }
+}
