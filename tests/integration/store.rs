@@ -28,7 +28,9 @@ use quorate_documents::{
 use quorate_knowledge::{
     StoreFailureKind,
     log::{
-        change::{AdviceOutcome, FoldChange, MergedWindow, PlanEffect, PolicyChange, ReceiptOrder},
+        change::{
+            AdviceOutcome, FoldChange, MergedWindow, PlanEffect, PolicyChange, ReceiptOrder, TargetUpdate,
+        },
         refusal::{OperatorRefusal, PlanRefusal, ReceiptRefusal, ReportRefusal},
     },
     operator_request::{
@@ -42,8 +44,8 @@ use quorate_store::{
     RecordHeadError, StoreCheckpoint, StoreIdentity, StoreWriter,
 };
 use quorate_types::{
-    CycleNumber, Digest, Epoch, Height, Millis, Quantity, ReplicaIndex, SecretKey, SourceId, UnixMillis,
-    View, WindowIndex,
+    CycleNumber, Digest, Epoch, Height, Millis, Quantity, ReplicaIndex, SecretKey, SourceId, TargetId,
+    UnixMillis, View, WindowIndex,
 };
 use reader::{StoredFinding, StoredWindow, TableReader, expected_stored_values};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
@@ -772,4 +774,16 @@ async fn the_error_names_a_corrupt_row() {
         .expect("the timestamp is valid");
     let refused = connect_writer(&url, identity()).await.expect_err("agreed time is after 1970").to_string();
     assert_eq!(refused, "table applied_height, row singleton, column agreed_time: the value is negative");
+}
+
+#[tokio::test]
+async fn the_first_observed_state_of_a_target_is_there_for_dashboards() {
+    let (mut writer, _, url) = fresh_store().await;
+    let fact = Box::new(TargetUpdate::Observed(DesiredState::Slots { slots: 7 }));
+    let change = FoldChange::Target { target: TargetId::new("pool").expect("the name is valid"), fact };
+    writer.apply(&block(1, vec![change]), SIGNED_VIEW).await.expect("the block has the next height");
+    assert_eq!(
+        rows_of(&url, "(SELECT target, state_after ->> 'slots' FROM target_states)").await,
+        ["(pool,7)"]
+    );
 }

@@ -288,7 +288,9 @@ async fn insert_changes(
             FoldChange::Conduct(fact) => decisions::insert_conduct_event(connection, position, fact).await?,
             FoldChange::EpochEnded(next) => decisions::insert_epoch(connection, position, next).await?,
             FoldChange::RootRefused(why) => refusals.push_root(position, why),
-            FoldChange::Target { .. } => {}
+            FoldChange::Target { target, fact } => {
+                decisions::insert_observed_state(connection, position, target, fact).await?;
+            }
             FoldChange::Malformed => refusals.push_malformed(position),
         }
     }

@@ -23,7 +23,7 @@ use quorate_knowledge::{
     conduct::ConductFact,
     evidence::VerifiedEvidence,
     log::{
-        change::{AdviceOutcome, PlanEffect, PolicyChange, ReceiptOrder},
+        change::{AdviceOutcome, PlanEffect, PolicyChange, ReceiptOrder, TargetUpdate},
         refusal::{
             EvidenceRefusal, OperatorRefusal, PlanRefusal, ReceiptRefusal, ReportRefusal, RootRefusal,
         },
@@ -431,6 +431,28 @@ pub(crate) async fn insert_shadow_plan_outcome(
     .execute(connection)
     .await
     .map_err(StatementError::error_mapper_for_table("advice"))?;
+    Ok(())
+}
+
+/// Stores a state that an agent observed, and that neither a receipt nor a manual change records.
+pub(crate) async fn insert_observed_state(
+    connection: &mut PgConnection,
+    position: ChangePosition,
+    target: &TargetId,
+    update: &TargetUpdate,
+) -> Result<(), StatementError> {
+    let TargetUpdate::Observed(state) = update else { return Ok(()) };
+    sqlx::query!(
+        "INSERT INTO observed_states VALUES ($1, from_unix_ms($2), $3, $4, $5::text::json)",
+        target.as_str(),
+        to_timestamp_ms(position.agreed_time),
+        position.height,
+        position.ordinal,
+        state_json(state),
+    )
+    .execute(connection)
+    .await
+    .map_err(StatementError::error_mapper_for_table("observed_states"))?;
     Ok(())
 }
 

@@ -142,7 +142,7 @@ async fn insert_values(
     });
     let mut values: Vec<_> = values.collect();
     if may_pack && values.len() > MAX_UNPACKED_VALUES {
-        // Keep one value of each statistic as a plain row, because dashboards list the statistics from
+        // Keep one value of each statistic as a plain row, because released dashboards list the statistics from
         // `window_values`.
         let mut listed = BTreeSet::new();
         let others = values.extract_if(.., |(_, statistic, _)| !listed.insert(*statistic)).collect();
