@@ -62,6 +62,10 @@ impl Actuator for AnyActuator {
         if let Self::Kubernetes(object) = self { object.check_permission(probe).await } else { Ok(()) }
     }
 
+    async fn has_delivered(&self) -> Result<bool, ActuatorError> {
+        if let Self::Keda(keda) = self { keda.has_delivered().await } else { Ok(true) }
+    }
+
     fn is_atomic(&self) -> bool {
         matches!(self, Self::Kubernetes(_) | Self::Keda(_))
     }

@@ -2,13 +2,12 @@
 //! serves it to KEDA's `metrics-api` scaler.
 //!
 //! Invariant: the served value comes from a certified document. Without one, the route returns an error and
-//! never a number, because KEDA would act on it. A new size is stored only when KEDA asks for it, so a receipt
-//! never confirms a size that KEDA has not fetched.
+//! never a number, because KEDA would act on it. A receipt confirms a new size only once KEDA has fetched it.
 
 use std::{
-    collections::BTreeMap,
+    fs,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -20,7 +19,6 @@ use axum::{
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::{sync::oneshot, time::timeout};
 
 use super::{Actuator, ActuatorError, ListedTargetState, describe_target_kind};
 use crate::{
@@ -36,18 +34,8 @@ use quorate_execute::agent::{ApplyGoal, PlanAttempt};
 use quorate_runtime::{causes::error_chain, clock::wall_clock};
 use quorate_types::{CycleNumber, Digest, Millis, TargetId};
 
-/// How long a change waits for KEDA, which by default asks every 30 s. One request may be lost.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(65);
-
-/// Holds back a response to KEDA until it is dropped.
-type HeldResponse = oneshot::Sender<()>;
-type WaitingChanges = BTreeMap<PathBuf, oneshot::Sender<HeldResponse>>;
-
-/// Returns the changes that wait for KEDA, by their targets' files. Actuators and routes share only a directory.
-fn waiting_changes() -> MutexGuard<'static, WaitingChanges> {
-    static WAITING: Mutex<WaitingChanges> = Mutex::new(BTreeMap::new());
-    WAITING.lock().unwrap_or_else(PoisonError::into_inner)
-}
+/// After this time without a request, a new size is reported as a problem. By default, KEDA asks every 30 s.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// An actuator whose target is the size that the agent offers to KEDA.
 #[derive(Clone, Debug)]
@@ -88,6 +76,29 @@ impl KedaActuator {
             problem: format!("{problem}; the file must contain the workload's number of replicas"),
         })
     }
+}
+
+/// Returns the file that holds a new size until KEDA has fetched it.
+fn unfetched_file(file: &Path) -> PathBuf {
+    file.with_extension("keda-unfetched")
+}
+
+/// Returns how long ago the served size was stored, unless KEDA has fetched it.
+fn unfetched_for(file: &Path) -> Result<Option<Duration>, StateFileError> {
+    let unfetched: Option<u32> = read_json(&unfetched_file(file))?;
+    let age = || fs::metadata(file).ok()?.modified().ok()?.elapsed().ok();
+    Ok((unfetched.is_some() && unfetched == read_json(file)?).then(|| age().unwrap_or_default()))
+}
+
+/// Reads the size for a response to KEDA.
+fn fetch(file: &Path) -> Result<Option<u32>, StateFileError> {
+    let size = read_json(file)?;
+    let unfetched = unfetched_file(file);
+    if read_json(&unfetched).is_ok_and(|unfetched| unfetched == size) {
+        // If this fails, the change is reported as not fetched. KEDA still needs the size.
+        drop(fs::remove_file(unfetched));
+    }
+    Ok(size)
 }
 
 fn pool_size(plan: &Plan, state: DesiredState) -> Result<u32, ActuatorError> {
@@ -133,17 +144,21 @@ impl Actuator for KedaActuator {
 
     async fn set(&self, plan: &Certified<Plan>, aim: ApplyGoal, _: PlanAttempt) -> Result<(), ActuatorError> {
         let size = pool_size(plan.document(), aim.target_state_for(plan.document()))?;
-        let (change, request) = oneshot::channel();
-        waiting_changes().insert(self.file.clone(), change);
-        let Ok(Ok(_response)) = timeout(FETCH_TIMEOUT, request).await else {
-            let problem = format!(
-                "KEDA has not asked for it within {} s; check the ScaledObject's events, and that KEDA has the token and trusts \
-                 the agent's certificate (docs/kubernetes.md)",
-                FETCH_TIMEOUT.as_secs()
-            );
-            return Err(ActuatorError::WrongAnswer { doing: format!("give KEDA the size {size}"), problem });
-        };
+        self.access_file(move |file| write_json(&unfetched_file(file), &size)).await?;
         self.store(size).await
+    }
+
+    async fn has_delivered(&self) -> Result<bool, ActuatorError> {
+        match self.access_file(unfetched_for).await? {
+            None => Ok(true),
+            Some(age) if age < FETCH_TIMEOUT => Ok(false),
+            Some(_) => Err(ActuatorError::WrongAnswer {
+                doing: "confirm the new size".to_owned(),
+                problem: "KEDA has not fetched it; check the ScaledObject's events, and that KEDA has the token and trusts the \
+                          agent's certificate (docs/kubernetes.md)"
+                    .to_owned(),
+            }),
+        }
     }
 }
 
@@ -157,15 +172,7 @@ async fn serve_size(
     Query(query): Query<SizeQuery>,
 ) -> (StatusCode, Json<Value>) {
     let target = query.target;
-    let actuator = KedaActuator::new(&state_dir, &target, true);
-    let change = waiting_changes().remove(&actuator.file);
-    if let Some(change) = change {
-        let (held, released) = oneshot::channel();
-        // A change that has stopped waiting releases the response at once.
-        drop(change.send(held));
-        drop(released.await);
-    }
-    match actuator.load().await {
+    match KedaActuator::new(&state_dir, &target, true).access_file(fetch).await {
         Ok(Some(size)) => (StatusCode::OK, Json(json!({ "target": target, "value": size }))),
         Ok(None) => {
             let error = format!(
@@ -188,8 +195,8 @@ mod tests {
     };
     use quorate_documents::fixtures::{certified_plan, plan, target};
 
-    #[tokio::test(start_paused = true)]
-    async fn only_a_certified_size_is_served_and_only_a_fetched_one_is_stored() {
+    #[tokio::test]
+    async fn only_a_certified_size_is_served_and_it_survives_a_restart() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let restarted = |is_read_only| KedaActuator::new(directory.path(), &target(), is_read_only);
         let served = async || {
@@ -211,16 +218,11 @@ mod tests {
         assert_eq!(served().await, (404, None));
         restarted(false).read(&probe).await.expect("it is a pool");
         assert_eq!(served().await, (200, Some(3)));
-        let certified = certified_plan(&plan());
-        let unfetched = restarted(false).set(&certified, ApplyGoal::Desired, PlanAttempt::FIRST).await;
-        assert!(unfetched.is_err_and(|error| error.to_string().contains("KEDA has not asked for it")));
-        assert_eq!(served().await, (200, Some(3)));
         for (goal, size) in [(ApplyGoal::Desired, 6), (ApplyGoal::Rollback, 3)] {
-            let actuator = restarted(false);
-            let (set, fetched) =
-                tokio::join!(biased; actuator.set(&certified, goal, PlanAttempt::FIRST), served());
-            set.expect("KEDA has asked");
-            assert_eq!(fetched, (200, Some(size)));
+            restarted(false)
+                .set(&certified_plan(&plan()), goal, PlanAttempt::FIRST)
+                .await
+                .expect("it is writable");
             assert_eq!(
                 restarted(false).read(&plan()).await.expect("it is a pool"),
                 goal.target_state_for(&plan())

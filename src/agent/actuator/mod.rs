@@ -72,6 +72,12 @@ pub trait Actuator: Send + Sync {
         aim: ApplyGoal,
         attempt: PlanAttempt,
     ) -> impl Future<Output = Result<(), ActuatorError>> + Send;
+
+    /// Returns whether the last change has reached an engine that fetches its state from the agent. The target is not
+    /// read back until then. An error says that the change is overdue.
+    fn has_delivered(&self) -> impl Future<Output = Result<bool, ActuatorError>> + Send {
+        async { Ok(true) }
+    }
 }
 
 /// A target's state, taken from a list of all targets.

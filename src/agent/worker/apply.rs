@@ -106,8 +106,13 @@ impl<A: Actuator> TargetWorker<A> {
         let Some(mark) = self.state.plan() else { return Ok(()) };
         let PlanProgress::Applying { before, aim } = mark.progress else { return Ok(()) };
         let plan = mark.plan.clone();
-        let Some(after) = self.read_target_state(&plan, Priority::Normal).await? else { return Ok(()) };
         let seq = plan.document().seq;
+        match self.actuator.has_delivered().await {
+            Ok(true) => {}
+            Ok(false) => return Ok(()),
+            Err(error) => return self.handle_read_error(seq, &error).await,
+        }
+        let Some(after) = self.read_target_state(&plan, Priority::Normal).await? else { return Ok(()) };
         self.emit(AgentEvent::ReadBack { seq, state: after }).await?;
         match (ReadBackResult::classify(before, aim.target_state_for(plan.document()), after), aim) {
             (ReadBackResult::Reached, ApplyGoal::Desired) => {

@@ -86,7 +86,7 @@ impl AgentSandbox {
         site
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
 
@@ -111,6 +111,26 @@ impl AgentSandbox {
 
     /// Starts an agent with the given name. Each name has a separate state directory.
     pub(crate) fn start_agent(&self, name: &str, replicas: &[String]) -> ExecAgentProcess {
+        let directory = self.directory.path().display().to_string();
+        let exec = [
+            "--actuator",
+            "exec",
+            "--command",
+            "/bin/sh",
+            "--command-arg",
+            "actuator.sh",
+            "--command-arg",
+            &directory,
+        ];
+        self.start_with_actuator(name, replicas, &exec)
+    }
+
+    pub(crate) fn start_with_actuator(
+        &self,
+        name: &str,
+        replicas: &[String],
+        flags: &[&str],
+    ) -> ExecAgentProcess {
         let log = |kind: &str| {
             let path = self.path(&format!("{name}.{kind}"));
             File::options().create(true).append(true).open(path).expect("the directory is writable")
@@ -122,8 +142,7 @@ impl AgentSandbox {
         for replica in replicas {
             command.args(["--replica", replica]);
         }
-        command.args(["--actuator", "exec", "--command", "/bin/sh", "--command-arg", "actuator.sh"]);
-        command.arg("--command-arg").arg(self.directory.path());
+        command.args(flags);
         command.env(EXIT_WITH_PARENT_ENV, "1").stdin(Stdio::piped()).stdout(log("jsonl")).stderr(log("log"));
         ExecAgentProcess { child: command.spawn().expect("the binary starts"), name: name.to_owned() }
     }
