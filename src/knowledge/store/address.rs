@@ -39,7 +39,7 @@ const OTHER_PARAMETERS: [(&str, &[&str]); 15] = [
 ];
 
 /// The environment variables that libpq reads if the URL lacks a parameter, except those that only sqlx needs.
-const VARIABLES: [(&str, &str); 8] = [
+const VARIABLES: [(&str, &str); 11] = [
     ("sslmode", "PGSSLMODE"),
     ("sslrootcert", "PGSSLROOTCERT"),
     ("sslcert", "PGSSLCERT"),
@@ -48,11 +48,18 @@ const VARIABLES: [(&str, &str); 8] = [
     ("ssl_min_protocol_version", "PGSSLMINPROTOCOLVERSION"),
     ("channel_binding", "PGCHANNELBINDING"),
     ("gssencmode", "PGGSSENCMODE"),
+    ("sslcrl", "PGSSLCRL"),
+    ("sslcrldir", "PGSSLCRLDIR"),
+    ("require_auth", "PGREQUIREAUTH"),
 ];
 
 /// The files in `~/.postgresql` that libpq uses by default, if they exist.
-const DEFAULT_FILES: [(&str, &str); 3] =
-    [("sslrootcert", "root.crt"), ("sslcert", "postgresql.crt"), ("sslkey", "postgresql.key")];
+const DEFAULT_FILES: [(&str, &str); 4] = [
+    ("sslrootcert", "root.crt"),
+    ("sslcrl", "root.crl"),
+    ("sslcert", "postgresql.crt"),
+    ("sslkey", "postgresql.key"),
+];
 
 type Parameters = BTreeMap<String, String>;
 
@@ -151,11 +158,11 @@ impl DatabaseAddress {
     }
 }
 
-/// Returns whether a server may accept the other kind of connection: TLS failed, or a rule of Postgres (28000) or of a pooler
-/// (08P01) refused this one.
+/// Returns whether a rule of Postgres (28000) or of a pooler (08P01) refused a connection, and may accept the other kind. A failure of
+/// TLS itself is no reason to connect without it.
 fn may_depend_on_tls(error: &sqlx::Error) -> bool {
     let code = error.as_database_error().and_then(sqlx::error::DatabaseError::code);
-    matches!(error, sqlx::Error::Configuration(_)) || matches!(code.as_deref(), Some("28000" | "08P01"))
+    matches!(code.as_deref(), Some("28000" | "08P01"))
 }
 
 fn add_defaults(parameters: &mut Parameters, variable: impl Fn(&str) -> Option<String>) {
@@ -174,8 +181,9 @@ fn add_defaults(parameters: &mut Parameters, variable: impl Fn(&str) -> Option<S
 }
 
 fn unhonoured_settings(parameters: &Parameters) -> Vec<String> {
-    let unhonoured = OTHER_PARAMETERS.iter().filter(|(name, holding)| {
-        parameters.get(*name).is_some_and(|value| !holding.contains(&value.as_str()))
+    let unhonoured = parameters.iter().filter(|(name, value)| {
+        let holds = |(other, values): &(&str, &[&str])| other == name && values.contains(&value.as_str());
+        !SUPPORTED_PARAMETERS.contains(&name.as_str()) && !OTHER_PARAMETERS.iter().any(holds)
     });
     let warning = |name| match name {
         "channel_binding" => "the database setting channel_binding is not supported, and only forces TLS; \
@@ -183,7 +191,7 @@ fn unhonoured_settings(parameters: &Parameters) -> Vec<String> {
             .to_owned(),
         _ => format!("the database setting {name} is not supported, and is ignored"),
     };
-    unhonoured.map(|(name, _)| warning(*name)).collect()
+    unhonoured.map(|(name, _)| warning(name.as_str())).collect()
 }
 
 fn tls_settings(
@@ -198,6 +206,15 @@ fn tls_settings(
         mode = PgSslMode::Require;
     }
     let mut warn = |problem: &str| warnings.push(format!("the database setting {problem}"));
+    // sqlx refuses an invalid mode in the URL, but ignores one in the environment.
+    if value("sslmode").is_some_and(|name| name.parse::<PgSslMode>().is_err()) {
+        warn("sslmode is invalid in PGSSLMODE, so it is verify-full");
+        mode = PgSslMode::VerifyFull;
+    }
+    let certificate = value("sslcert").filter(|file| !tls::is_missing(file));
+    if certificate != value("sslcert") {
+        warn("sslcert names no file, so no client certificate is sent");
+    }
     let authorities = match (mode, value("sslrootcert")) {
         (PgSslMode::Disable, _) | (PgSslMode::Allow | PgSslMode::Prefer | PgSslMode::Require, None) => None,
         (_, Some("system")) | (PgSslMode::VerifyFull, None) => Some(Authorities::System),
@@ -225,7 +242,7 @@ fn tls_settings(
         mode,
         server_name,
         authorities,
-        certificate: value("sslcert").map(str::to_owned),
+        certificate: certificate.map(str::to_owned),
         key: value("sslkey").map(str::to_owned),
         needs_channel_binding,
         needs_version_1_3: value("ssl_min_protocol_version") == Some("TLSv1.3"),
@@ -266,6 +283,7 @@ mod tests {
             ("sslmode=prefer&sslrootcert=ca.crt", "sslrootcert"),
             ("sslmode=require&sslrootcert=/no/such/file", "sslrootcert"),
             ("sslmode=verify-ca", "verify-ca"),
+            ("sslcert=/no/such/file", "sslcert"),
         ] {
             let warnings = parse(&format!("postgres://db/history?{query}"), &[]).warnings;
             assert!(matches!(&warnings[..], [warning] if warning.contains(named)), "{query}: {warnings:?}");
@@ -273,6 +291,10 @@ mod tests {
         let honoured =
             "postgres://db/history?sslmode=verify-full&channel_binding=prefer&gssencmode=disable&sslsni=0";
         assert_eq!(parse(honoured, &[]).warnings, [""; 0]);
-        assert_eq!(parse("postgres://db/history", &[("PGCHANNELBINDING", "require")]).warnings.len(), 1);
+        for variable in
+            [("PGCHANNELBINDING", "require"), ("PGSSLCRL", "root.crl"), ("PGSSLMODE", "verify_full")]
+        {
+            assert_eq!(parse("postgres://db/history", &[variable]).warnings.len(), 1, "{variable:?}");
+        }
     }
 }

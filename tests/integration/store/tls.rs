@@ -15,22 +15,26 @@ const CERTIFICATES: &str = "
         $new -x509 -subj /CN=localhost -addext subjectAltName=DNS:$name -addext basicConstraints=CA:false \
             -CA ca.crt -CAkey ca.key -keyout $name.key -out $name.crt
     done
+    for name in IP:10.9.9.9 DNS:elsewhere; do
+        $new -x509 -subj /CN=127.0.0.1 -addext subjectAltName=$name -keyout ${name%:*}.key -out ${name%:*}.crt
+    done
     $new -new -subj /CN=localhost -keyout plain.key | openssl x509 -req -CA ca.crt -CAkey ca.key -out plain.crt
     install -m 600 localhost.key client.key
     install -m 600 other.key stranger.key
-    chmod a+r ca.key self.key localhost.key elsewhere.key plain.key
+    chmod a+r ca.key self.key localhost.key elsewhere.key plain.key IP.key DNS.key
     chmod a+rx .";
 
 /// The server's certificate, its `client_tls_sslmode`, and for each URL's parameters a part of the refusal, if there is one.
 type Server = (&'static str, &'static str, &'static [(&'static str, Option<&'static str>)]);
 
-const SERVERS: [Server; 6] = [
+const SERVERS: [Server; 8] = [
     (
         "localhost",
         "require",
         &[
             ("", None),
             ("sslmode=allow", None),
+            ("sslcert=DIR/missing.crt&sslkey=DIR/missing.key", None),
             ("sslmode=require", None),
             ("sslmode=verify-full&sslrootcert=DIR/ca.crt&ssl_min_protocol_version=TLSv1.3", None),
             ("sslmode=verify-full&sslrootcert=DIR/ca.crt&hostaddr=127.0.0.1", None),
@@ -57,6 +61,12 @@ const SERVERS: [Server; 6] = [
             ("sslmode=verify-full&sslrootcert=DIR/other.crt", Some("self-signed")),
         ],
     ),
+    (
+        "IP",
+        "require",
+        &[("sslmode=verify-full&sslrootcert=DIR/IP.crt&host=127.0.0.1", Some("not valid for name"))],
+    ),
+    ("DNS", "require", &[("sslmode=verify-full&sslrootcert=DIR/DNS.crt&host=127.0.0.1", None)]),
     ("plain", "require", &[("", None), ("sslmode=require", None)]),
     (
         "localhost",

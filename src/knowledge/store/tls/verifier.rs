@@ -1,7 +1,7 @@
 //! Checks as much of a Postgres server's certificate as `sslmode` asks for.
 
 use rustls::{
-    DigitallySignedStruct, Error, SignatureScheme,
+    CertificateError, DigitallySignedStruct, Error, SignatureScheme,
     client::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_name,
@@ -36,8 +36,12 @@ impl ServerCertVerifier for Verifier {
         if let Some(trusted) = &self.trusted {
             trusted.verify_issuer(end_entity, intermediates, now)?;
         }
-        if self.checks_name && !has_only_common_name(end_entity, &name.to_str()) {
-            verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)?;
+        if self.checks_name {
+            match verify_server_name(&ParsedCertificate::try_from(end_entity)?, name) {
+                Err(error)
+                    if lacks_names_like(name, &error) && has_common_name(end_entity, &name.to_str()) => {}
+                verified => verified?,
+            }
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -67,12 +71,19 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// Returns whether a certificate has no DNS name, and `host` as its common name. The manual of Postgres creates such certificates.
-fn has_only_common_name(certificate: &CertificateDer<'_>, host: &str) -> bool {
+/// Returns whether a certificate was refused that has no alternative name of the host's kind. libpq then reads its common name, which
+/// is all that the certificates in the manual of Postgres have.
+fn lacks_names_like(host: &ServerName<'_>, error: &Error) -> bool {
+    let Error::InvalidCertificate(CertificateError::NotValidForNameContext { presented, .. }) = error else {
+        return false;
+    };
+    let kind = if matches!(host, ServerName::IpAddress(_)) { "IpAddress(" } else { "DnsName(" };
+    !presented.iter().any(|name| name.starts_with(kind))
+}
+
+fn has_common_name(certificate: &CertificateDer<'_>, host: &str) -> bool {
     EndEntityCert::try_from(certificate).is_ok_and(|certificate| {
-        certificate.valid_dns_names().next().is_none()
-            && common_name(certificate.subject())
-                .is_some_and(|name| name.eq_ignore_ascii_case(host.as_bytes()))
+        common_name(certificate.subject()).is_some_and(|name| name.eq_ignore_ascii_case(host.as_bytes()))
     })
 }
 
