@@ -108,7 +108,7 @@ impl StoreConfig {
 
 /// Returns whether the database's lock is held by another process of this replica, and not by a broken connection of this one.
 pub(super) fn is_taken_over(error: &ConnectError) -> bool {
-    matches!(error, ConnectError::InUse { holder } if holder.starts_with("quorate ") && !holder.contains(&*PROCESS))
+    matches!(error, ConnectError::InUse { holder } if holder.contains("(process ") && !holder.contains(&*PROCESS))
 }
 
 /// Makes the first connection, before anything is signed. Returns `None` if the database is temporarily

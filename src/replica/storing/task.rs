@@ -4,10 +4,10 @@
 //! database state. This module does not fold blocks. Invariant: the next block to store is the one above the
 //! height that Postgres reports.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, watch},
-    time::sleep,
+    time::{sleep, timeout},
 };
 
 use super::{
@@ -270,7 +270,7 @@ impl StoreTask {
             while let Ok(head) = self.heads.try_recv() {
                 self.store_head(writer, &head).await?;
             }
-            let blocks = match self.source.next(writer.applied_height().height).await? {
+            let blocks = match self.next_batch(writer).await? {
                 NextBatch::Blocks(blocks) => blocks,
                 NextBatch::Missing(base) => {
                     self.skip_to_checkpoint(writer, &base).await?;
@@ -302,6 +302,20 @@ impl StoreTask {
             }
         }
         Ok(())
+    }
+
+    /// Keeps the session, and so the lock, while a long replay of the journal finds the next blocks.
+    async fn next_batch(&mut self, writer: &mut StoreWriter) -> Result<NextBatch, DisconnectReason> {
+        let mut next = pin!(self.source.next(writer.applied_height().height));
+        loop {
+            if let Ok(batch) = timeout(PING_INTERVAL, &mut next).await {
+                return Ok(batch?);
+            }
+            writer
+                .ping()
+                .await
+                .map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error))?;
+        }
     }
 
     /// Skips ahead to a checkpoint. Earlier blocks that the journal no longer holds stay missing, and a row
