@@ -177,7 +177,7 @@ async fn a_call_needs_a_token_with_the_ingest_scope() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let bearer = |name, scope| {
         let token = std::fs::read_to_string(crate::http::create_token_file(directory.path(), name, &[scope]));
-        format!("Bearer {}", token.expect("it was written").trim())
+        format!("Bearer {}", token.expect("it was written"))
     };
     let rows = [
         ("Bearer guess".to_owned(), "16"),
