@@ -78,6 +78,8 @@ def pages(url: str):
 @dataclasses.dataclass
 class JobState:
     newest_failed_run: object = None
+    # Runs overlap, so a new failure need not be that of the newest run.
+    failed_runs: int = 0
     noticed_at: float = 0
     has_unread_failure: bool = False
     read_at: float = 0
@@ -91,16 +93,18 @@ def count_failures_in_a_row(failed: list, is_truncated: bool, now: float, count)
     `count(job, state)` returns a job's failures since its last success.
     """
     newest = dict(reversed(failed))
+    totals = collections.Counter(job for job, _ in failed)
     for job, state in list(FAILED_JOBS.items()):
         if job not in newest and not (is_truncated and state.noticed_at + FAILURE_SECONDS > now):
             del FAILED_JOBS[job]
     for job, run in newest.items():
         state = FAILED_JOBS.setdefault(job, JobState())
-        if state.newest_failed_run != run:
-            state.newest_failed_run, state.noticed_at, state.has_unread_failure = run, now, True
+        if (state.newest_failed_run, state.failed_runs) != (run, totals[job]):
+            state.newest_failed_run, state.failed_runs = run, totals[job]
+            state.noticed_at, state.has_unread_failure = now, True
     due = [(job, state) for job, state in FAILED_JOBS.items() if state.has_unread_failure or state.failures]
-    # A job that has failed again is the closest to a page.
-    due.sort(key=lambda item: (not (item[1].has_unread_failure and item[1].failures), item[1].read_at))
+    # Of the jobs that have failed again, those closest to a page are first.
+    due.sort(key=lambda item: (-item[1].failures if item[1].has_unread_failure else 0, item[1].read_at))
     for job, state in due[:MAX_FAILING_JOBS]:
         state.failures = min(count(job, state), MAX_IN_A_ROW)
         state.has_unread_failure, state.read_at = False, now
@@ -198,22 +202,22 @@ query ($since: Float!, $now: Float!) {
 DAGSTER_RUNS = """
 query ($filter: RunsFilter!, $cursor: String, $limit: Int!) {
   runsOrError(filter: $filter, cursor: $cursor, limit: $limit) { ... on Runs { results {
-    id jobName creationTime assetSelection { path } assetCheckSelection { assetKey { path } } tags { key value }
+    id jobName creationTime solidSelection assetSelection { path } assetCheckSelection { assetKey { path } } tags { key value }
   } } }
 }
 """
 DAGSTER_ASSET = """
 query ($asset: AssetKeyInput!, $partitions: [String!], $limit: Int!) {
   assetOrError(assetKey: $asset) { ... on Asset {
-    assetMaterializations(partitions: $partitions, limit: $limit) { runOrError { ... on Run { id status creationTime } } }
+    assetMaterializations(partitions: $partitions, limit: $limit) { partition runOrError { ... on Run { id status creationTime } } }
   } }
 }
 """
 DAGSTER_WRITTEN = """
 query ($run: ID!) { runOrError(runId: $run) { ... on Run { assetSelection { path } assetMaterializations { assetKey { path } } } } }
 """
-# Something that has its own count: a job or an asset, or one partition of either.
-DagsterJob = collections.namedtuple("DagsterJob", ["name", "asset", "partition"])
+# Something that has its own count: a job or some of its ops, an asset, an asset's separate checks, or one partition of any of them.
+DagsterJob = collections.namedtuple("DagsterJob", ["name", "ops", "asset", "checks", "partition"], defaults=[None] * 5)
 
 
 def graphql(api: str, query: str, **variables) -> dict:
@@ -223,14 +227,36 @@ def graphql(api: str, query: str, **variables) -> dict:
     return answer["data"]
 
 
+def dagster_tags(run: dict) -> dict:
+    return {tag["key"]: tag["value"] for tag in run["tags"]}
+
+
+def dagster_subjects(run: dict) -> list:
+    assets = [DagsterJob(asset=tuple(asset["path"])) for asset in run["assetSelection"] or []]
+    checks = [DagsterJob(checks=tuple(check["assetKey"]["path"])) for check in run["assetCheckSelection"] or []]
+    return assets or checks or [DagsterJob(run["jobName"], tuple(run["solidSelection"] or []))]
+
+
 def dagster_jobs(run: dict) -> list:
-    """Returns what a run counts for. That is nothing if it is part of a backfill, or if Dagster retries it."""
-    tags = {tag["key"]: tag["value"] for tag in run["tags"]}
+    """Returns what a run's failure counts for. That is nothing if it is part of a backfill, or if Dagster retries it."""
+    tags = dagster_tags(run)
     if "dagster/backfill" in tags or tags.get("dagster/will_retry") == "true":
         return []
-    assets = run["assetSelection"] or [check["assetKey"] for check in run["assetCheckSelection"] or []]
-    subjects = [(None, tuple(asset["path"])) for asset in assets] or [(run["jobName"], None)]
-    return [DagsterJob(*subject, partition) for subject in subjects for partition in {None, tags.get("dagster/partition")}]
+    return [subject._replace(partition=partition) for subject in dagster_subjects(run) for partition in {None, tags.get("dagster/partition")}]
+
+
+def dagster_resets(run: dict, job: DagsterJob) -> bool:
+    """Returns whether a run's success ends the failures of `job`. A backfill repairs only its partition."""
+    tags, subjects = dagster_tags(run), dagster_subjects(run)
+    if not job.checks:
+        includes_it = subjects == [DagsterJob(job.name, ())]
+    elif run["assetCheckSelection"] is None:
+        # Without a selection of checks, a run has all checks of its assets.
+        includes_it = DagsterJob(asset=job.checks) in subjects
+    else:
+        includes_it = any(tuple(check["assetKey"]["path"]) == job.checks for check in run["assetCheckSelection"])
+    is_in_scope = tags.get("dagster/partition") == job.partition if job.partition else "dagster/backfill" not in tags
+    return is_in_scope and (includes_it or job._replace(partition=None) in subjects)
 
 
 def dagster_failures(api: str, now: float) -> list:
@@ -254,8 +280,11 @@ def dagster_failures(api: str, now: float) -> list:
 
     def own_runs(job: DagsterJob, status: str, since: float, wanted: int, pages: int) -> list:
         tags = job.partition and [{"key": "dagster/partition", "value": job.partition}]
-        return newest_runs(wanted, pages, lambda run: run["creationTime"] > since and job in dagster_jobs(run),
-                           statuses=[status], pipelineName=job.name, tags=tags, createdAfter=since)
+
+        def is_own(run: dict) -> bool:
+            return run["creationTime"] > since and (dagster_resets(run, job) if status == "SUCCESS" else job in dagster_jobs(run))
+
+        return newest_runs(wanted, pages, is_own, statuses=[status], pipelineName=job.name, tags=tags, createdAfter=since)
 
     def wrote_its_selection(run_id: str) -> bool:
         """A run materializes every asset that it selected before a check fails."""
@@ -263,9 +292,14 @@ def dagster_failures(api: str, now: float) -> list:
         written = [event["assetKey"] for event in run["assetMaterializations"]]
         return run["assetSelection"] is not None and all(asset in written for asset in run["assetSelection"])
 
+    def materializations(path: tuple, partition) -> list:
+        asset = ask(DAGSTER_ASSET, asset={"path": path}, partitions=partition and [partition], limit=MAX_IN_A_ROW)["assetOrError"]
+        return asset.get("assetMaterializations", [])
+
     def last_write(job: DagsterJob) -> float:
-        asset = ask(DAGSTER_ASSET, asset={"path": job.asset}, partitions=job.partition and [job.partition], limit=MAX_IN_A_ROW)["assetOrError"]
-        for run in (event["runOrError"] for event in asset.get("assetMaterializations", [])):
+        # A run of a partition can include an asset that has none.
+        events = materializations(job.asset, job.partition) or [event for event in materializations(job.asset, None) if not event["partition"]]
+        for run in (event["runOrError"] for event in events):
             if run.get("status") == "SUCCESS" or (run.get("status") == "FAILURE" and not wrote_its_selection(run["id"])):
                 return run["creationTime"]
         return 0
@@ -282,7 +316,7 @@ def dagster_failures(api: str, now: float) -> list:
         return 0 if success >= state.newest_failed_run else len(own_runs(job, "FAILURE", success, MAX_IN_A_ROW, MAX_PAGES))
 
     def labels(job: DagsterJob) -> dict:
-        named = {"job": job.name, "asset": "/".join(job.asset or []), "partition": job.partition}
+        named = {"job": job.name, "asset": "/".join(job.asset or job.checks or []), "partition": job.partition}
         return {label: value[:200] for label, value in named.items() if value}
 
     failed = newest_runs(PAGE, MAX_PAGES, dagster_jobs, statuses=["FAILURE"], updatedAfter=now - FAILURE_SECONDS)

@@ -233,6 +233,7 @@ class Dagster(PollTest):
                 "status": "FAILURE" if has_failed else "SUCCESS",
                 "assetSelection": [{"path": [job]}, {"path": ["healthy"]}] if self.shared_job else None,
                 "assetCheckSelection": None,
+                "solidSelection": None,
                 "assetMaterializations": [{"assetKey": {"path": ["healthy" if has_failed else job]}}],
                 "tags": backfill if job == "experiment" else [],
             }

@@ -1,9 +1,7 @@
 //! Counts the failed runs of each Dagster job and asset since its last success.
-//!
-//! A run that selects assets counts for each of them, and any other run counts for its job. A run of a partition also counts for
-//! that partition, so that the other partitions cannot hide it. Runs are ordered by their creation.
 
-use serde::Deserialize;
+mod run;
+
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -14,114 +12,24 @@ use super::{
 };
 use crate::discovery::{EngineClient, ListError, deserialize_field, deserialize_list};
 use quorate_types::UnixMillis;
+pub(super) use run::DagsterJob;
+use run::{Run, Subject};
 
 const RUNS_QUERY: &str = "query ($filter: RunsFilter!, $cursor: String, $limit: Int!) {
   runsOrError(filter: $filter, cursor: $cursor, limit: $limit) { ... on Runs { results {
-    id jobName creationTime assetSelection { path } assetCheckSelection { assetKey { path } } tags { key value }
+    id jobName creationTime solidSelection assetSelection { path } assetCheckSelection { assetKey { path } } tags { key value }
   } } }
 }";
 const ASSET_QUERY: &str = "query ($asset: AssetKeyInput!, $partitions: [String!], $limit: Int!) {
   assetOrError(assetKey: $asset) { ... on Asset {
-    assetMaterializations(partitions: $partitions, limit: $limit) { runOrError { ... on Run { id status creationTime } } }
+    assetMaterializations(partitions: $partitions, limit: $limit) { partition runOrError { ... on Run { id status creationTime } } }
   } }
 }";
 const WRITTEN_QUERY: &str = "query ($run: ID!) {
   runOrError(runId: $run) { ... on Run { assetSelection { path } assetMaterializations { assetKey { path } } } }
 }";
-const PARTITION_TAG: &str = "dagster/partition";
-const MAX_LABEL_CHARS: usize = 200;
 /// The pages in which one search looks for runs.
 const MAX_RUN_PAGES: usize = 10;
-
-/// Something that has its own count.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct DagsterJob {
-    subject: Subject,
-    partition: Option<String>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Subject {
-    Job(String),
-    Asset(Vec<String>),
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Run {
-    id: String,
-    job_name: String,
-    creation_time: f64,
-    asset_selection: Option<Vec<AssetKey>>,
-    asset_check_selection: Option<Vec<AssetCheck>>,
-    tags: Option<Vec<Tag>>,
-}
-
-#[derive(Deserialize)]
-struct AssetKey {
-    path: Vec<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct AssetCheck {
-    asset_key: AssetKey,
-}
-
-#[derive(Deserialize)]
-struct Tag {
-    key: String,
-    value: String,
-}
-
-impl Run {
-    fn tag(&self, key: &str) -> Option<&str> {
-        self.tags.iter().flatten().find(|tag| tag.key == key).map(|tag| tag.value.as_str())
-    }
-
-    /// Returns what the run counts for. That is nothing if it is part of a backfill, or if Dagster retries it.
-    fn jobs(&self) -> Vec<DagsterJob> {
-        if self.tag("dagster/backfill").is_some() || self.tag("dagster/will_retry") == Some("true") {
-            return Vec::new();
-        }
-        let asset = |key: &AssetKey| Subject::Asset(key.path.clone());
-        let mut subjects = Vec::from_iter(self.asset_selection.iter().flatten().map(asset));
-        if subjects.is_empty() {
-            subjects.extend(self.asset_check_selection.iter().flatten().map(|check| asset(&check.asset_key)));
-        }
-        if subjects.is_empty() {
-            subjects.push(Subject::Job(self.job_name.clone()));
-        }
-        let mut jobs = Vec::new();
-        for subject in subjects {
-            let partition = self.tag(PARTITION_TAG).map(|name| Some(name.to_owned()));
-            jobs.extend(partition.map(|partition| DagsterJob { subject: subject.clone(), partition }));
-            jobs.push(DagsterJob { subject, partition: None });
-        }
-        jobs
-    }
-}
-
-impl DagsterJob {
-    fn labels(&self) -> Value {
-        let shorten = |text: &str| String::from_iter(text.chars().take(MAX_LABEL_CHARS));
-        let mut labels = match &self.subject {
-            Subject::Job(name) => json!({ "job": name }),
-            Subject::Asset(path) => json!({ "asset": shorten(&path.join("/")) }),
-        };
-        if let Some(partition) = &self.partition {
-            labels["partition"] = json!(shorten(partition));
-        }
-        labels
-    }
-
-    /// Returns a filter for the runs that may be its own.
-    fn filter(&self, status: &str, created_after: f64) -> Value {
-        let name = if let Subject::Job(name) = &self.subject { Some(name) } else { None };
-        let tags = self.partition.as_ref().map(|name| json!([{ "key": PARTITION_TAG, "value": name }]));
-        json!({ "statuses": [status], "pipelineName": name, "tags": tags, "createdAfter": created_after })
-    }
-}
 
 impl MetricsPoller {
     /// Returns the labels and the count of everything that is failing, highest first.
@@ -171,21 +79,23 @@ impl History<'_> {
     async fn last_success(&mut self, job: &DagsterJob, since: f64) -> Result<f64, ListError> {
         // A run can succeed without writing its asset, so the newest runs are read for an asset too.
         let (written, pages) = match &job.subject {
-            Subject::Job(_) => (since, MAX_RUN_PAGES),
+            Subject::Job { .. } | Subject::Checks(_) => (since, MAX_RUN_PAGES),
             Subject::Asset(path) => (self.last_write(path, job.partition.as_deref()).await?.max(since), 1),
         };
         let succeeded =
-            self.newest_runs(&job.filter("SUCCESS", since), 1, pages, |run| run.jobs().contains(job)).await?;
+            self.newest_runs(&job.filter("SUCCESS", since), 1, pages, |run| run.resets(job)).await?;
         Ok(succeeded.first().map_or(written, |run| run.creation_time.max(written)))
     }
 
     /// Returns the creation time of the last run that materialized an asset, and then succeeded or failed for another asset.
     async fn last_write(&mut self, path: &[String], partition: Option<&str>) -> Result<f64, ListError> {
-        let partitions = partition.map(|name| [name]);
-        let variables = json!({ "asset": { "path": path }, "partitions": partitions, "limit": MAX_IN_A_ROW });
-        let events =
-            self.query(ASSET_QUERY, variables).await?["assetOrError"]["assetMaterializations"].clone();
-        for run in events.as_array().into_iter().flatten().map(|event| &event["runOrError"]) {
+        let mut events = self.materializations(path, partition).await?;
+        if events.is_empty() && partition.is_some() {
+            // A run of a partition can include an asset that has none.
+            events = self.materializations(path, None).await?;
+            events.retain(|event| event["partition"].is_null());
+        }
+        for run in events.iter().map(|event| &event["runOrError"]) {
             if run["status"] == "SUCCESS"
                 || (run["status"] == "FAILURE" && !self.wrote_its_selection(&run["id"]).await?)
             {
@@ -193,6 +103,17 @@ impl History<'_> {
             }
         }
         Ok(0.0)
+    }
+
+    async fn materializations(
+        &mut self,
+        path: &[String],
+        partition: Option<&str>,
+    ) -> Result<Vec<Value>, ListError> {
+        let partitions = partition.map(|name| [name]);
+        let variables = json!({ "asset": { "path": path }, "partitions": partitions, "limit": MAX_IN_A_ROW });
+        let asset = &self.query(ASSET_QUERY, variables).await?["assetOrError"];
+        Ok(asset["assetMaterializations"].as_array().cloned().unwrap_or_default())
     }
 
     /// Returns whether a run has materialized every asset that it selected, as it does before a check fails.

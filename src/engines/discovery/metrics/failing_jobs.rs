@@ -22,6 +22,8 @@ pub(super) struct JobState<Run> {
     pub(super) newest_failed_run: Run,
     pub(super) has_unread_failure: bool,
     pub(super) failures: usize,
+    /// Runs overlap, so a new failure need not be that of the newest run.
+    failed_runs: usize,
     noticed_at: UnixMillis,
     read_at: UnixMillis,
 }
@@ -42,20 +44,21 @@ impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
     ) -> Vec<(Job, JobState<Run>)> {
         let mut newest = BTreeMap::new();
         for (job, run) in failed {
-            newest.entry(job).or_insert(run);
+            newest.entry(job).or_insert((run, 0)).1 += 1;
         }
         self.jobs.retain(|job, state| {
             newest.contains_key(job) || (is_truncated && state.noticed_at.plus(FAILURE_AGE) > now)
         });
-        for (job, run) in newest {
+        for (job, (run, failed_runs)) in newest {
             let known = self.jobs.get(&job);
-            if known.is_none_or(|state| state.newest_failed_run != run) {
+            if known.is_none_or(|state| state.newest_failed_run != run || state.failed_runs != failed_runs) {
                 let (failures, read_at) =
                     known.map(|state| (state.failures, state.read_at)).unwrap_or_default();
                 let state = JobState {
                     newest_failed_run: run,
                     has_unread_failure: true,
                     failures,
+                    failed_runs,
                     noticed_at: now,
                     read_at,
                 };
@@ -65,8 +68,10 @@ impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
         let mut due = Vec::from_iter(
             self.jobs.iter().filter(|(_, state)| state.has_unread_failure || state.failures > 0),
         );
-        // A job that has failed again is the closest to a page.
-        due.sort_by_key(|(_, state)| (!state.has_unread_failure || state.failures == 0, state.read_at));
+        // Of the jobs that have failed again, those closest to a page are first.
+        due.sort_by_key(|(_, state)| {
+            (Reverse(if state.has_unread_failure { state.failures } else { 0 }), state.read_at)
+        });
         due.into_iter().take(JOBS_PER_POLL).map(|(job, state)| (job.clone(), state.clone())).collect()
     }
 
@@ -111,6 +116,8 @@ mod tests {
         jobs.record(&7, 0, at(10));
         assert!(due(&mut jobs, [(7, 1)], 20).is_empty());
         assert_eq!(due(&mut jobs, [(7, 2)], 30), [7]);
+        jobs.record(&7, 0, at(30));
+        assert_eq!(due(&mut jobs, [(7, 2), (7, 0)], 40), [7], "an older run has failed later");
     }
 
     #[test]
@@ -122,7 +129,7 @@ mod tests {
             }
         }
         assert_eq!(jobs.counts()[0], (&99, 4));
-        assert_eq!(due(&mut jobs, (99..1_000).map(|job| (job, 2)), 6)[0], 99);
+        assert_eq!(due(&mut jobs, (0..1_000).map(|job| (job, 2)), 6)[0], 99);
     }
 
     #[test]

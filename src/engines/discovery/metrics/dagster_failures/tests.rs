@@ -21,7 +21,7 @@ fn run(job: &str, assets: &[&str], status: &str) -> Value {
 }
 
 fn tagged(mut run: Value, key: &str, value: &str) -> Value {
-    run["tags"] = json!([{ "key": key, "value": value }]);
+    run["tags"].as_array_mut().expect("it is a list").push(json!({ "key": key, "value": value }));
     run
 }
 
@@ -34,18 +34,22 @@ fn respond(runs: &[Value], variables: &Value) -> Value {
     let allows = |wanted: &Value, found: &Value| wanted.is_null() || wanted == found;
     let filter = &variables["filter"];
     if filter.is_null() {
+        let is_partitioned = variables["asset"]["path"][0] != "unpartitioned";
+        let partition = |run: &Value| json!(run["tags"][0]["value"].as_str().filter(|_| is_partitioned));
         let own = runs.iter().filter(|run| {
             contains(&run["assetMaterializations"], &json!({ "assetKey": variables["asset"] }))
-                && allows(&variables["partitions"][0], &run["tags"][0]["value"])
+                && allows(&variables["partitions"][0], &partition(run))
         });
-        let events = Vec::from_iter(own.take(limit).map(|run| json!({ "runOrError": run })));
+        let events = Vec::from_iter(
+            own.take(limit).map(|run| json!({ "partition": partition(run), "runOrError": run })),
+        );
         return json!({ "assetOrError": { "assetMaterializations": events } });
     }
     let start = runs.iter().position(|run| run["id"] == variables["cursor"]).map_or(0, |index| index + 1);
     let matching = runs[start..].iter().filter(|run| {
         contains(&filter["statuses"], &run["status"])
             && allows(&filter["pipelineName"], &run["jobName"])
-            && allows(&filter["tags"], &run["tags"])
+            && allows(&filter["tags"][0], &run["tags"][0])
             && run["creationTime"].as_f64() > filter["createdAfter"].as_f64()
     });
     json!({ "runsOrError": { "results": Vec::from_iter(matching.take(limit)) } })
@@ -99,11 +103,42 @@ async fn only_the_assets_that_a_run_did_not_write_are_failing_until_any_run_of_t
 }
 
 #[tokio::test]
-async fn a_failing_check_counts_for_its_asset() {
-    let mut only_check = run(UNNAMED, &[], "FAILURE");
-    only_check["assetCheckSelection"] = json!([{ "assetKey": { "path": ["orders"] } }]);
-    let history = [vec![run(UNNAMED, &["orders"], "FAILURE"); 2], vec![only_check]];
-    assert_eq!(counts(&history).await, json!([[{ "asset": "orders" }, 3]]));
+async fn an_asset_and_its_separate_checks_do_not_hide_each_other() {
+    let with_checks = |assets, checks: Value, status| {
+        let mut run = run(UNNAMED, assets, status);
+        run["assetCheckSelection"] = checks;
+        vec![run]
+    };
+    let check = |status| with_checks(&[], json!([{ "assetKey": { "path": ["orders"] } }]), status);
+    let failing = json!([[{ "asset": "orders" }, 2]]);
+    assert_eq!(counts(&[vec![run(UNNAMED, &["orders"], "FAILURE"); 2], check("SUCCESS")]).await, failing);
+    let history = |checks| [check("FAILURE"), check("FAILURE"), with_checks(&["orders"], checks, "SUCCESS")];
+    assert_eq!(counts(&history(json!([]))).await, failing);
+    assert_eq!(counts(&history(Value::Null)).await, json!([]));
+}
+
+#[tokio::test]
+async fn only_the_whole_job_or_the_same_ops_end_a_count() {
+    let of_op = |op, status| {
+        let mut run = run("named", &[], status);
+        run["solidSelection"] = json!([op]);
+        run
+    };
+    let history = vec![run("named", &[], "FAILURE"), of_op("good", "FAILURE"), of_op("good", "SUCCESS")];
+    assert_eq!(counts(&[history]).await, json!([[{ "job": "named" }, 1]]));
+    assert_eq!(counts(&[vec![of_op("bad", "FAILURE"), run("named", &[], "SUCCESS")]]).await, json!([]));
+}
+
+#[tokio::test]
+async fn a_backfill_repairs_its_partition_and_an_asset_without_partitions_is_not_blamed() {
+    let of_day = |job, assets, status| tagged(run(job, assets, status), "dagster/partition", "monday");
+    let history = vec![
+        of_day("named", &[], "FAILURE"),
+        tagged(of_day("named", &[], "SUCCESS"), "dagster/backfill", "abc"),
+        of_day(UNNAMED, &["unpartitioned", "!sales"], "FAILURE"),
+        of_day(UNNAMED, &["sales"], "SUCCESS"),
+    ];
+    assert_eq!(counts(&[history]).await, json!([[{ "job": "named" }, 1]]));
 }
 
 #[tokio::test]

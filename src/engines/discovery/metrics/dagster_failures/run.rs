@@ -1,0 +1,141 @@
+//! Decides what a Dagster run counts for.
+//!
+//! A run that selects assets, or only checks, counts for each of them, and any other run counts for its job. A run of a partition also
+//! counts for that partition. Invariant: the success of one part never resets the count of another.
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+const PARTITION_TAG: &str = "dagster/partition";
+const MAX_LABEL_CHARS: usize = 200;
+
+/// Something that has its own count.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct DagsterJob {
+    pub(super) subject: Subject,
+    pub(super) partition: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Subject {
+    /// `ops` is empty for the whole job.
+    Job {
+        name: String,
+        ops: Vec<String>,
+    },
+    Asset(Vec<String>),
+    /// The checks of an asset, when they run without it.
+    Checks(Vec<String>),
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Run {
+    pub(super) id: String,
+    job_name: String,
+    pub(super) creation_time: f64,
+    solid_selection: Option<Vec<String>>,
+    asset_selection: Option<Vec<AssetKey>>,
+    asset_check_selection: Option<Vec<AssetCheck>>,
+    tags: Option<Vec<Tag>>,
+}
+
+#[derive(Deserialize)]
+struct AssetKey {
+    path: Vec<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct AssetCheck {
+    asset_key: AssetKey,
+}
+
+#[derive(Deserialize)]
+struct Tag {
+    key: String,
+    value: String,
+}
+
+impl Run {
+    fn tag(&self, key: &str) -> Option<&str> {
+        self.tags.iter().flatten().find(|tag| tag.key == key).map(|tag| tag.value.as_str())
+    }
+
+    fn is_backfill(&self) -> bool {
+        self.tag("dagster/backfill").is_some()
+    }
+
+    fn checked_assets(&self) -> impl Iterator<Item = &Vec<String>> {
+        self.asset_check_selection.iter().flatten().map(|check| &check.asset_key.path)
+    }
+
+    fn subjects(&self) -> Vec<Subject> {
+        let assets = self.asset_selection.iter().flatten();
+        let mut subjects = Vec::from_iter(assets.map(|asset| Subject::Asset(asset.path.clone())));
+        if subjects.is_empty() {
+            subjects.extend(self.checked_assets().cloned().map(Subject::Checks));
+        }
+        if subjects.is_empty() {
+            subjects.push(Subject::Job {
+                name: self.job_name.clone(),
+                ops: self.solid_selection.clone().unwrap_or_default(),
+            });
+        }
+        subjects
+    }
+
+    /// Returns whether the run's success ends the failures of `job`. A backfill repairs only its partition.
+    pub(super) fn resets(&self, job: &DagsterJob) -> bool {
+        let subjects = self.subjects();
+        let includes_it = match &job.subject {
+            Subject::Job { name, .. } => subjects == [Subject::Job { name: name.clone(), ops: Vec::new() }],
+            // Without a selection of checks, a run has all checks of its assets.
+            Subject::Checks(path) if self.asset_check_selection.is_none() => {
+                subjects.contains(&Subject::Asset(path.clone()))
+            }
+            Subject::Checks(path) => self.checked_assets().any(|checked| checked == path),
+            Subject::Asset(_) => false,
+        };
+        let is_in_scope = job
+            .partition
+            .as_deref()
+            .map_or(!self.is_backfill(), |name| self.tag(PARTITION_TAG) == Some(name));
+        is_in_scope && (includes_it || subjects.contains(&job.subject))
+    }
+
+    /// Returns what the run's failure counts for. That is nothing if it is part of a backfill, or if Dagster retries it.
+    pub(super) fn jobs(&self) -> Vec<DagsterJob> {
+        if self.is_backfill() || self.tag("dagster/will_retry") == Some("true") {
+            return Vec::new();
+        }
+        let mut jobs = Vec::new();
+        for subject in self.subjects() {
+            let partition = self.tag(PARTITION_TAG).map(|name| Some(name.to_owned()));
+            jobs.extend(partition.map(|partition| DagsterJob { subject: subject.clone(), partition }));
+            jobs.push(DagsterJob { subject, partition: None });
+        }
+        jobs
+    }
+}
+
+impl DagsterJob {
+    pub(super) fn labels(&self) -> Value {
+        let shorten = |text: &str| String::from_iter(text.chars().take(MAX_LABEL_CHARS));
+        let mut labels = match &self.subject {
+            Subject::Job { name, .. } => json!({ "job": name }),
+            Subject::Asset(path) | Subject::Checks(path) => json!({ "asset": shorten(&path.join("/")) }),
+        };
+        if let Some(partition) = &self.partition {
+            labels["partition"] = json!(shorten(partition));
+        }
+        labels
+    }
+
+    /// Returns a filter for the runs that may be its own.
+    pub(super) fn filter(&self, status: &str, created_after: f64) -> Value {
+        let name = if let Subject::Job { name, .. } = &self.subject { Some(name) } else { None };
+        let tags = self.partition.as_ref().map(|name| json!([{ "key": PARTITION_TAG, "value": name }]));
+        json!({ "statuses": [status], "pipelineName": name, "tags": tags, "createdAfter": created_after })
+    }
+}
