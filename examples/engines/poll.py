@@ -202,7 +202,7 @@ query ($since: Float!, $now: Float!) {
 DAGSTER_RUNS = """
 query ($filter: RunsFilter!, $cursor: String, $limit: Int!) {
   runsOrError(filter: $filter, cursor: $cursor, limit: $limit) { ... on Runs { results {
-    id jobName creationTime solidSelection assetSelection { path } assetCheckSelection { assetKey { path } } tags { key value }
+    id jobName creationTime solidSelection assetSelection { path } assetCheckSelection { name assetKey { path } } tags { key value }
   } } }
 }
 """
@@ -216,8 +216,8 @@ query ($asset: AssetKeyInput!, $partitions: [String!], $limit: Int!) {
 DAGSTER_WRITTEN = """
 query ($run: ID!) { runOrError(runId: $run) { ... on Run { assetSelection { path } assetMaterializations { assetKey { path } } } } }
 """
-# Something that has its own count: a job or some of its ops, an asset, an asset's separate checks, or one partition of any of them.
-DagsterJob = collections.namedtuple("DagsterJob", ["name", "ops", "asset", "checks", "partition"], defaults=[None] * 5)
+# Something that has its own count: a job or some of its ops, an asset, a check that runs without its asset, or one partition of any of them.
+DagsterJob = collections.namedtuple("DagsterJob", ["name", "ops", "asset", "check", "partition"], defaults=[None] * 5)
 
 
 def graphql(api: str, query: str, **variables) -> dict:
@@ -231,10 +231,13 @@ def dagster_tags(run: dict) -> dict:
     return {tag["key"]: tag["value"] for tag in run["tags"]}
 
 
+def dagster_checks(run: dict) -> list:
+    return [DagsterJob(check=(tuple(check["assetKey"]["path"]), check["name"])) for check in run["assetCheckSelection"] or []]
+
+
 def dagster_subjects(run: dict) -> list:
     assets = [DagsterJob(asset=tuple(asset["path"])) for asset in run["assetSelection"] or []]
-    checks = [DagsterJob(checks=tuple(check["assetKey"]["path"])) for check in run["assetCheckSelection"] or []]
-    return assets or checks or [DagsterJob(run["jobName"], tuple(run["solidSelection"] or []))]
+    return assets or dagster_checks(run) or [DagsterJob(run["jobName"], tuple(run["solidSelection"] or []))]
 
 
 def dagster_jobs(run: dict) -> list:
@@ -248,13 +251,13 @@ def dagster_jobs(run: dict) -> list:
 def dagster_resets(run: dict, job: DagsterJob) -> bool:
     """Returns whether a run's success ends the failures of `job`. A backfill repairs only its partition."""
     tags, subjects = dagster_tags(run), dagster_subjects(run)
-    if not job.checks:
+    if not job.check:
         includes_it = subjects == [DagsterJob(job.name, ())]
     elif run["assetCheckSelection"] is None:
         # Without a selection of checks, a run has all checks of its assets.
-        includes_it = DagsterJob(asset=job.checks) in subjects
+        includes_it = DagsterJob(asset=job.check[0]) in subjects
     else:
-        includes_it = any(tuple(check["assetKey"]["path"]) == job.checks for check in run["assetCheckSelection"])
+        includes_it = DagsterJob(check=job.check) in dagster_checks(run)
     is_in_scope = tags.get("dagster/partition") == job.partition if job.partition else "dagster/backfill" not in tags
     return is_in_scope and (includes_it or job._replace(partition=None) in subjects)
 
@@ -316,7 +319,7 @@ def dagster_failures(api: str, now: float) -> list:
         return 0 if success >= state.newest_failed_run else len(own_runs(job, "FAILURE", success, MAX_IN_A_ROW, MAX_PAGES))
 
     def labels(job: DagsterJob) -> dict:
-        named = {"job": job.name, "asset": "/".join(job.asset or job.checks or []), "partition": job.partition}
+        named = {"job": job.name, "asset": "/".join(job.check[0] if job.check else job.asset or []), "partition": job.partition}
         return {label: value[:200] for label, value in named.items() if value}
 
     failed = newest_runs(PAGE, MAX_PAGES, dagster_jobs, statuses=["FAILURE"], updatedAfter=now - FAILURE_SECONDS)

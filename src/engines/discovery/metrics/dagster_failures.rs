@@ -17,7 +17,7 @@ use run::{Run, Subject};
 
 const RUNS_QUERY: &str = "query ($filter: RunsFilter!, $cursor: String, $limit: Int!) {
   runsOrError(filter: $filter, cursor: $cursor, limit: $limit) { ... on Runs { results {
-    id jobName creationTime solidSelection assetSelection { path } assetCheckSelection { assetKey { path } } tags { key value }
+    id jobName creationTime solidSelection assetSelection { path } assetCheckSelection { name assetKey { path } } tags { key value }
   } } }
 }";
 const ASSET_QUERY: &str = "query ($asset: AssetKeyInput!, $partitions: [String!], $limit: Int!) {
@@ -79,7 +79,7 @@ impl History<'_> {
     async fn last_success(&mut self, job: &DagsterJob, since: f64) -> Result<f64, ListError> {
         // A run can succeed without writing its asset, so the newest runs are read for an asset too.
         let (written, pages) = match &job.subject {
-            Subject::Job { .. } | Subject::Checks(_) => (since, MAX_RUN_PAGES),
+            Subject::Job { .. } | Subject::Check { .. } => (since, MAX_RUN_PAGES),
             Subject::Asset(path) => (self.last_write(path, job.partition.as_deref()).await?.max(since), 1),
         };
         let succeeded =

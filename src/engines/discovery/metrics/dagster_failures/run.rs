@@ -1,7 +1,7 @@
 //! Decides what a Dagster run counts for.
 //!
 //! A run that selects assets, or only checks, counts for each of them, and any other run counts for its job. A run of a partition also
-//! counts for that partition. Invariant: the success of one part never resets the count of another.
+//! counts for that partition. Invariant: a run resets only the counts of what it selected.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -24,8 +24,11 @@ pub(super) enum Subject {
         ops: Vec<String>,
     },
     Asset(Vec<String>),
-    /// The checks of an asset, when they run without it.
-    Checks(Vec<String>),
+    /// A check, when it runs without its asset.
+    Check {
+        path: Vec<String>,
+        name: String,
+    },
 }
 
 #[derive(Deserialize)]
@@ -48,6 +51,7 @@ struct AssetKey {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct AssetCheck {
+    name: String,
     asset_key: AssetKey,
 }
 
@@ -66,15 +70,16 @@ impl Run {
         self.tag("dagster/backfill").is_some()
     }
 
-    fn checked_assets(&self) -> impl Iterator<Item = &Vec<String>> {
-        self.asset_check_selection.iter().flatten().map(|check| &check.asset_key.path)
+    fn checks(&self) -> impl Iterator<Item = Subject> {
+        let checks = self.asset_check_selection.iter().flatten();
+        checks.map(|check| Subject::Check { path: check.asset_key.path.clone(), name: check.name.clone() })
     }
 
     fn subjects(&self) -> Vec<Subject> {
         let assets = self.asset_selection.iter().flatten();
         let mut subjects = Vec::from_iter(assets.map(|asset| Subject::Asset(asset.path.clone())));
         if subjects.is_empty() {
-            subjects.extend(self.checked_assets().cloned().map(Subject::Checks));
+            subjects.extend(self.checks());
         }
         if subjects.is_empty() {
             subjects.push(Subject::Job {
@@ -91,10 +96,10 @@ impl Run {
         let includes_it = match &job.subject {
             Subject::Job { name, .. } => subjects == [Subject::Job { name: name.clone(), ops: Vec::new() }],
             // Without a selection of checks, a run has all checks of its assets.
-            Subject::Checks(path) if self.asset_check_selection.is_none() => {
+            Subject::Check { path, .. } if self.asset_check_selection.is_none() => {
                 subjects.contains(&Subject::Asset(path.clone()))
             }
-            Subject::Checks(path) => self.checked_assets().any(|checked| checked == path),
+            Subject::Check { .. } => self.checks().any(|check| check == job.subject),
             Subject::Asset(_) => false,
         };
         let is_in_scope = job
@@ -124,7 +129,9 @@ impl DagsterJob {
         let shorten = |text: &str| String::from_iter(text.chars().take(MAX_LABEL_CHARS));
         let mut labels = match &self.subject {
             Subject::Job { name, .. } => json!({ "job": name }),
-            Subject::Asset(path) | Subject::Checks(path) => json!({ "asset": shorten(&path.join("/")) }),
+            Subject::Asset(path) | Subject::Check { path, .. } => {
+                json!({ "asset": shorten(&path.join("/")) })
+            }
         };
         if let Some(partition) = &self.partition {
             labels["partition"] = json!(shorten(partition));

@@ -109,9 +109,13 @@ async fn an_asset_and_its_separate_checks_do_not_hide_each_other() {
         run["assetCheckSelection"] = checks;
         vec![run]
     };
-    let check = |status| with_checks(&[], json!([{ "assetKey": { "path": ["orders"] } }]), status);
+    let named = |name, status| {
+        with_checks(&[], json!([{ "name": name, "assetKey": { "path": ["orders"] } }]), status)
+    };
+    let check = |status| named("unique", status);
     let failing = json!([[{ "asset": "orders" }, 2]]);
     assert_eq!(counts(&[vec![run(UNNAMED, &["orders"], "FAILURE"); 2], check("SUCCESS")]).await, failing);
+    assert_eq!(counts(&[check("FAILURE"), check("FAILURE"), named("fresh", "SUCCESS")]).await, failing);
     let history = |checks| [check("FAILURE"), check("FAILURE"), with_checks(&["orders"], checks, "SUCCESS")];
     assert_eq!(counts(&history(json!([]))).await, failing);
     assert_eq!(counts(&history(Value::Null)).await, json!([]));
