@@ -4,6 +4,7 @@
 
 mod kubeconfig;
 mod resource;
+mod yaml;
 
 pub use kubeconfig::{KubeconfigError, check_kubeconfig};
 pub use resource::{Control, KubernetesResource, ResourceNameError};

@@ -13,8 +13,9 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
+use super::yaml::YamlNode;
 use crate::Secret;
 use quorate_runtime::{causes::error_chain, secret_file::open_secret, text_file};
 
@@ -220,7 +221,7 @@ fn parse_file(path: &Path, text: &str) -> Result<Kubeconfig, KubeconfigError> {
     };
     let mut config = Value::Null;
     for document in yaml_serde::Deserializer::from_str(text) {
-        let document = Value::deserialize(document).map_err(|error| {
+        let document = YamlNode::deserialize(document).map(YamlNode::into_merged).map_err(|error| {
             invalid(&format!("{}:{}", path.display(), error.location().map_or(1, |location| location.line())))
         })?;
         if config.is_null() {
@@ -232,29 +233,7 @@ fn parse_file(path: &Path, text: &str) -> Result<Kubeconfig, KubeconfigError> {
             ));
         }
     }
-    apply_merges(&mut config);
     Option::deserialize(config).map(Option::unwrap_or_default).map_err(|_| invalid(&path.display()))
-}
-
-/// Replaces YAML's merge keys (`<<`), innermost first. A mapping's own keys win, and then those of the first merged one.
-fn apply_merges(value: &mut Value) {
-    if let Value::Array(items) = value {
-        items.iter_mut().for_each(apply_merges);
-    } else if let Value::Object(own) = value {
-        own.values_mut().for_each(apply_merges);
-        let sources = match own.remove("<<") {
-            Some(Value::Array(sources)) => sources,
-            source => Vec::from_iter(source),
-        };
-        for source in sources {
-            // What is not a mapping stays, and is refused as an unknown key.
-            let entries =
-                source.as_object().cloned().unwrap_or_else(|| Map::from_iter([("<<".to_owned(), source)]));
-            for (key, merged) in entries {
-                own.entry(key).or_insert(merged);
-            }
-        }
-    }
 }
 
 impl<'a> Entry<'a> {

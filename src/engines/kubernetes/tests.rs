@@ -175,7 +175,13 @@ fn merge_keys_are_followed_and_an_empty_document_is_ignored() {
     assert_eq!(token("{<<: *plain}", "---\n").as_deref(), Ok("first"));
     assert_eq!(token("{<<: *plain, token: own}", "--- # end\n").as_deref(), Ok("own"));
     assert_eq!(token("{<<: [{<<: *plain}, {token: second}]}", "").as_deref(), Ok("first"));
-    for user in ["{<<: *limited, token: admin}", "{<<: [{<<: *plain}, {<<: *limited}]}"] {
+    assert_eq!(token("{token: own, <<: *plain}", "").as_deref(), Ok("first"));
+    for user in [
+        "{<<: *limited, token: admin}",
+        "{<<: [{<<: *plain}, {<<: *limited}]}",
+        "{<<: *limited, <<: *plain}",
+        "{as: '', <<: *limited}",
+    ] {
         assert!(token(user, "").is_err_and(|error| error.contains("`as` is not supported")), "{user}");
     }
     assert!(token("*plain", "---\nusers: []\n").is_err_and(|error| error.contains("only one YAML document")));
