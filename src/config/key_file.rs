@@ -115,15 +115,18 @@ pub fn parse_public_key(text: &str) -> Result<PublicKey, String> {
 /// Parses the 32 bytes of an Ed25519 public key: from hexadecimal, an OpenSSH line, base64 as Vault prints it,
 /// or a SubjectPublicKeyInfo in base64 or PEM as cloud services do. Lines that start with `#` are comments.
 pub fn parse_raw_public_key(text: &str) -> Result<Digest, String> {
-    // OpenSSH's export format has its own frame, and a header with the comment.
-    let is_comment = |line: &str| ["#", "---- ", "Comment:"].iter().any(|start| line.starts_with(start));
-    let lines =
-        Vec::from_iter(text.lines().map(str::trim).filter(|line| !line.is_empty() && !is_comment(line)));
+    let lines = Vec::from_iter(lines_without_comments(text));
     let keys = |line: &&str| line.matches(" AAAA").count().max(parse_one_key(&[line]).is_ok().into());
     match lines.iter().map(keys).sum() {
         0..=1 => parse_one_key(&lines),
         count => Err(format!("expected one public key, but found {count}; keep only the one that you mean")),
     }
+}
+
+pub(crate) fn lines_without_comments(text: &str) -> impl Iterator<Item = &str> {
+    // OpenSSH's export format has its own frame, and a header with the comment.
+    let is_comment = |line: &str| ["#", "---- ", "Comment:"].iter().any(|start| line.starts_with(start));
+    text.lines().map(str::trim).filter(move |line| !line.is_empty() && !is_comment(line))
 }
 
 fn parse_one_key(lines: &[&str]) -> Result<Digest, String> {
@@ -217,6 +220,8 @@ mod tests {
         ];
         for form in &forms {
             assert_eq!(read(format!("# Replaces ssh-ed25519 {blob}\r\n\r\n{form}\r\n")), Ok(key), "{form}");
+            let signer = crate::signer::Signer::open(&directory.path().join("key.pub"));
+            assert_eq!(signer.is_ok(), form.contains("AAAAC3"), "ssh-agent signs for {form}");
             for second in forms.iter().chain([&"ssh-rsa AAAAB3".to_owned()]) {
                 let refused = read(format!("{form}\n#{}\n{second}\n", "-".repeat(5_000))).expect_err(second);
                 assert!(refused.contains("but found 2"), "{refused}");

@@ -15,7 +15,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::key_file::{KeyFileError, parse_public_key, read_public_key, read_secret_key};
+use crate::key_file::{
+    KeyFileError, lines_without_comments, parse_public_key, read_public_key, read_secret_key,
+};
 use quorate_runtime::{config_file::ConfigText, text_file};
 use quorate_types::{PublicKey, SecretKey, Signature};
 
@@ -76,14 +78,15 @@ impl Signer {
         let metadata = fs::metadata(file).ok().filter(fs::Metadata::is_file);
         let read = |_| text_file::read_from(File::open(file).ok()?.take(MAX_FILE_BYTES)).ok();
         let text = metadata.as_ref().and_then(read).unwrap_or_default();
+        let first_line = lines_without_comments(&text).next().unwrap_or_default();
         let (public, method) = if text.contains("PRIVATE KEY-----") {
             return Err(failed(
                 "this is a private key in PEM form; add it with `ssh-add`, and name its .pub file instead"
                     .to_owned(),
             ));
-        } else if ["ssh-", "sk-", "ecdsa-"].iter().any(|kind| text.trim_start().starts_with(kind)) {
+        } else if ["ssh-", "sk-", "ecdsa-", "AAAA"].iter().any(|kind| first_line.starts_with(kind)) {
             (read_public_key(file)?, Method::SshAgent)
-        } else if text.contains('=') {
+        } else if first_line.contains('=') || first_line.starts_with('[') {
             if metadata.is_some_and(|it| it.mode() & 0o002 != 0) {
                 return Err(failed(
                     "any user can change this signer's command; run `chmod o-w` on the file".to_owned(),
