@@ -22,6 +22,9 @@ pub fn check_file(path: &Path) -> Result<ValidatedFile, ConfigError> {
 }
 
 fn check_text(file: &str, text: &str) -> Result<ValidatedFile, ConfigError> {
+    if PolicyFile::count_target_tables(text) > 0 {
+        return PolicyFile::parse(file, text).map(ValidatedFile::Policy);
+    }
     // If the text is not valid TOML, the parser that is called below reports the error.
     let table: toml::Table = toml::from_str(text).unwrap_or_default();
     let is_policy =

@@ -102,6 +102,7 @@ impl PolicyFile {
     /// Parses and validates the text of a policy file. `file` is the name to show in errors.
     pub fn parse(file: &str, text: &str) -> Result<Self, ConfigError> {
         let source = ConfigText { file, text };
+        check_target_count(file, Self::count_target_tables(text))?;
         let parsed = source.parse::<PolicyFileText>()?;
         // Check the count first, because some checks compare every policy with every other.
         let count = parsed.policy.len() + parsed.conservation.len();
@@ -112,14 +113,15 @@ impl PolicyFile {
             );
             return Err(ConfigError::for_whole_file(file, message));
         }
-        let count: usize = parsed.target.iter().map(|table| table.get_ref().target_count()).sum();
-        if count > MAX_FILE_TARGETS {
-            let message = format!(
-                "the file has {count} targets, but at most {MAX_FILE_TARGETS} are allowed; divide them among several clusters"
-            );
-            return Err(ConfigError::for_whole_file(file, message));
-        }
+        check_target_count(file, parsed.target.iter().map(|table| table.get_ref().target_count()).sum())?;
         parsed.into_policy_file(source)
+    }
+
+    /// Counts the `[[target]]` tables without parsing the text, which takes seconds for a huge file.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn count_target_tables(text: &str) -> usize {
+        text.lines().filter(|line| line.trim_start().starts_with("[[target]]")).count()
     }
 
     /// Returns the timing parameters and limits of the control cycle.
@@ -721,6 +723,17 @@ mod pattern;
 mod proposal;
 mod scaling;
 mod target;
+
+fn check_target_count(file: &str, count: usize) -> Result<(), ConfigError> {
+    if count <= MAX_FILE_TARGETS {
+        return Ok(());
+    }
+    let message = format!(
+        "the file has {count} targets, but at most {MAX_FILE_TARGETS} are allowed; divide them among several clusters"
+    );
+    Err(ConfigError::for_whole_file(file, message))
+}
+
 #[cfg(test)]
 mod tests;
 mod text;

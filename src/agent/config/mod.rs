@@ -130,8 +130,11 @@ struct ExecCommandConfig {
 impl AgentFile {
     #[must_use]
     pub fn is_config_file(path: &Path) -> bool {
+        /// A few `[[target]]` tables may be mistakes for `[[engine.target]]`. A file with more is not worth parsing.
+        const MOST_STRAY_TARGETS: usize = 1_000;
         let table = quorate_runtime::text_file::read(path)
             .ok()
+            .filter(|text| quorate_config::PolicyFile::count_target_tables(text) <= MOST_STRAY_TARGETS)
             .and_then(|text| toml::from_str::<toml::Table>(&text).ok());
         table.is_some_and(|table| table.contains_key("engine") || table.contains_key("state_dir"))
     }

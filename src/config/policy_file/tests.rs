@@ -607,8 +607,10 @@ fn too_many_targets_are_refused_before_they_are_checked() {
     let text = format!(
         "[[target]]\nid = 'a'\nswitch = {{ initially = 'running' }}\ncooldown = '5m'\nplans_per_hour = 2\neach = [{rows}]"
     );
-    let refused = PolicyFile::parse("large.toml", &text).expect_err("there are too many").to_string();
-    assert!(refused.contains("has 100001 targets, but at most 100000"), "{refused}");
+    for text in [text, "[[target]]\nnot TOML\n".repeat(100_001)] {
+        let refused = PolicyFile::parse("large.toml", &text).expect_err("there are too many").to_string();
+        assert!(refused.contains("has 100001 targets, but at most 100000"), "{refused}");
+    }
 }
 
 #[test]
