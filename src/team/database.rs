@@ -2,8 +2,8 @@
 //!
 //! Invariant: no password appears on a command line, where other users could read it.
 
-use percent_encoding::percent_decode_str;
-use std::{fs::File, path::Path, process::Stdio};
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use std::{env, fs::File, path::Path, process::Stdio};
 use tokio::process::Command;
 use url::Url;
 
@@ -16,6 +16,9 @@ use quorate_dev::postgres::{PrivatePostgres, program_path};
 use quorate_store::DatabaseAddress;
 
 const DATABASE_NAME: &str = "quorate";
+/// Where Debian, Red Hat, and Alpine or macOS keep the system's CAs.
+const SYSTEM_AUTHORITIES: [&str; 3] =
+    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 /// Returns the server, and the URL of the replica's database.
 pub(crate) async fn start_private(directory: &TeamDirectory) -> Result<(PrivatePostgres, String), TeamError> {
@@ -51,7 +54,7 @@ async fn run(
     output: Stdio,
 ) -> Result<(), TeamError> {
     let program = program_path(name);
-    let (url, password) = split_password(url);
+    let (url, password) = split_password(&with_system_authorities(url));
     let mut command = Command::new(&program);
     command
         .args(flags)
@@ -65,6 +68,21 @@ async fn run(
         .await
         .map_err(at(&program))?;
     if status.success() { Ok(()) } else { Err(TeamError::Exited { name, status }) }
+}
+
+/// Names the system's CAs where the replica trusts them, because libpq before version 16 needs their file.
+fn with_system_authorities(url: &str) -> String {
+    let known = SYSTEM_AUTHORITIES.into_iter().find(|file| Path::new(file).exists());
+    match env::var("SSL_CERT_FILE").ok().as_deref().or(known) {
+        Some(file) if DatabaseAddress::parse(url).is_ok_and(|address| address.trusts_the_system()) => {
+            let separator = if url.contains('?') { '&' } else { '?' };
+            format!(
+                "{url}{separator}sslmode=verify-full&sslrootcert={}",
+                utf8_percent_encode(file, NON_ALPHANUMERIC)
+            )
+        }
+        Some(_) | None => url.to_owned(),
+    }
 }
 
 /// Returns a URL without its password, and that password.
@@ -82,7 +100,15 @@ fn split_password(text: &str) -> (String, Option<String>) {
 
 #[cfg(test)]
 mod tests {
-    use super::split_password;
+    use super::{split_password, with_system_authorities};
+
+    #[test]
+    fn libpq_gets_the_systems_authorities_only_where_the_replica_uses_them() {
+        let system = with_system_authorities("postgres://host/db?sslrootcert=system");
+        assert!(system.contains("system&sslmode=verify-full&sslrootcert=%2F"), "{system}");
+        let own = "postgres://host/db?sslmode=verify-ca&sslrootcert=ca.crt";
+        assert_eq!(with_system_authorities(own), own);
+    }
 
     #[test]
     fn a_password_is_removed_from_either_part_of_a_url() {
