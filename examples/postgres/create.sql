@@ -1,7 +1,7 @@
 -- Creates a replica's database, the role that owns it, and a role with which Grafana can only read it.
 -- Run it with psql as an administrator. It can also be run again, and on a database that a replica already uses.
 --
---     psql --file create.sql --set database=quorate --set replica=quorate --set reader=grafana
+--     psql postgres --file create.sql --set database=quorate --set replica=quorate --set reader=grafana
 
 \set ON_ERROR_STOP on
 
@@ -28,3 +28,8 @@ GRANT USAGE ON SCHEMA public TO :"reader";
 GRANT SELECT ON ALL TABLES IN SCHEMA public TO :"reader";
 -- This covers the tables and views that the replica creates later: each day, and after an upgrade.
 ALTER DEFAULT PRIVILEGES FOR ROLE :"replica" IN SCHEMA public GRANT SELECT ON TABLES TO :"reader";
+
+SELECT has_schema_privilege(:'reader', 'public', 'CREATE') AS may_create \gset
+\if :may_create
+\warn 'The reader can still create tables. Ask a superuser to run this in the database: REVOKE CREATE ON SCHEMA public FROM PUBLIC'
+\endif

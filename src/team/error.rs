@@ -11,7 +11,7 @@ use quorate_client::ClientError;
 use quorate_config::{draft::DraftError, key_file::KeyFileError, signer::SignerError};
 use quorate_dev::postgres::{EnsureDatabaseError, PostgresError};
 use quorate_documents::root::RootError;
-use quorate_engines::SecretError;
+use quorate_engines::{SecretError, discovery::ListError};
 use quorate_replica::ReplicaError;
 use quorate_runtime::config_file::ConfigError;
 use quorate_types::Epoch;
@@ -60,7 +60,7 @@ pub enum TeamError {
     Exited { name: &'static str, status: ExitStatus },
     #[error("cannot access {path}")]
     Io { path: PathBuf, source: io::Error },
-    #[error("cannot read from the engine; check its URL and the login")]
+    #[error("cannot read from the engine{}", login_advice(.0))]
     Engine(#[from] ListingError),
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -87,4 +87,12 @@ pub enum TeamError {
 pub(crate) fn at(path: &Path) -> impl FnOnce(io::Error) -> TeamError + use<> {
     let path = path.to_owned();
     move |source| TeamError::Io { path, source }
+}
+
+const fn login_advice(error: &ListingError) -> &'static str {
+    if matches!(error, ListingError::Engine(ListError::OldAirflow(_))) {
+        ""
+    } else {
+        "; check its URL and the login"
+    }
 }

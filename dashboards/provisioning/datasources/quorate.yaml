@@ -15,6 +15,8 @@ datasources:
     jsonData:
       database: $QUORATE_POSTGRES_DATABASE
       sslmode: $QUORATE_POSTGRES_SSLMODE
+      tlsConfigurationMethod: file-path
+      sslRootCertFile: $QUORATE_POSTGRES_CA_FILE
       postgresVersion: 1400
     secureJsonData:
       password: $QUORATE_POSTGRES_PASSWORD

@@ -39,7 +39,7 @@ const OTHER_PARAMETERS: [(&str, &[&str]); 15] = [
 ];
 
 /// The environment variables that libpq reads if the URL lacks a parameter, except those that only sqlx needs.
-const VARIABLES: [(&str, &str); 11] = [
+const VARIABLES: [(&str, &str); 13] = [
     ("sslmode", "PGSSLMODE"),
     ("sslrootcert", "PGSSLROOTCERT"),
     ("sslcert", "PGSSLCERT"),
@@ -51,6 +51,8 @@ const VARIABLES: [(&str, &str); 11] = [
     ("sslcrl", "PGSSLCRL"),
     ("sslcrldir", "PGSSLCRLDIR"),
     ("require_auth", "PGREQUIREAUTH"),
+    ("requiressl", "PGREQUIRESSL"),
+    ("service", "PGSERVICE"),
 ];
 
 /// The files in `~/.postgresql` that libpq uses by default, if they exist.
@@ -118,6 +120,12 @@ impl DatabaseAddress {
         let tls = tls_settings(options.get_ssl_mode(), server_name, &parameters, &mut warnings);
         // Poolers reject this parameter. Postgres 12 and later output floats exactly without it.
         Ok(Self { options: options.extra_float_digits(None), warnings, tls })
+    }
+
+    /// Returns whether the server's certificate and name are checked against the system's CAs.
+    #[must_use]
+    pub const fn trusts_the_system(&self) -> bool {
+        matches!(self.tls.authorities, Some(Authorities::System))
     }
 
     pub(crate) fn named(self, application_name: &str) -> Self {

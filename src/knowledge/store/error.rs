@@ -92,8 +92,8 @@ pub enum ConnectError {
     WrongReplica { cluster: Digest, epoch: Epoch, replica: ReplicaIndex },
     /// Another process holds the database's writer lock.
     #[error(
-        "the database is in use by {holder}; stop that process, or give this replica a separate \
-         database; if that process's machine is lost, try again in 30 s"
+        "the database is in use by {holder}; unless it has replaced this one, stop that process, or give this \
+         replica a separate database; if its machine is lost, try again in 30 s"
     )]
     InUse {
         /// A description of the process that holds the lock, as far as the server reports it.

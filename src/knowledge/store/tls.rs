@@ -126,9 +126,9 @@ fn explain_failure(error: io::Error) -> sqlx::Error {
         Some(cause @ rustls::Error::InvalidCertificate(_)) => {
             refusal(format!("the server fails the check of sslmode and sslrootcert: {}", explain(cause)))
         }
-        Some(cause) => {
-            refusal(format!("TLS failed: {cause}; check sslcert, sslkey and the server's TLS settings"))
-        }
+        Some(cause) => refusal(format!(
+            "TLS failed: {cause}; check sslcert and sslkey, and that the server has TLS 1.2 or later with an RSA, P-256 or P-384 key"
+        )),
         None => sqlx::Error::Io(error),
     }
 }
