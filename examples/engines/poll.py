@@ -217,7 +217,7 @@ DAGSTER_WRITTEN = """
 query ($run: ID!) { runOrError(runId: $run) { ... on Run { assetSelection { path } assetMaterializations { assetKey { path } } } } }
 """
 # Something that has its own count: a job or some of its ops, an asset, a check that runs without its asset, or one partition of any of them.
-DagsterJob = collections.namedtuple("DagsterJob", ["name", "ops", "asset", "check", "partition"], defaults=[None] * 5)
+DagsterJob = collections.namedtuple("DagsterJob", ["name", "ops", "location", "asset", "check", "partition"], defaults=[None] * 6)
 
 
 def graphql(api: str, query: str, **variables) -> dict:
@@ -231,19 +231,28 @@ def dagster_tags(run: dict) -> dict:
     return {tag["key"]: tag["value"] for tag in run["tags"]}
 
 
+def is_dagster_backfill(tags: dict) -> bool:
+    """Declarative automation starts its regular runs as a backfill too, whenever several partitions are due."""
+    return "dagster/backfill" in tags and tags.get("dagster/auto_materialize") != "true"
+
+
+def dagster_job(run: dict, ops: tuple) -> DagsterJob:
+    return DagsterJob(run["jobName"], ops, dagster_tags(run).get("dagster/code_location"))
+
+
 def dagster_checks(run: dict) -> list:
     return [DagsterJob(check=(tuple(check["assetKey"]["path"]), check["name"])) for check in run["assetCheckSelection"] or []]
 
 
 def dagster_subjects(run: dict) -> list:
     assets = [DagsterJob(asset=tuple(asset["path"])) for asset in run["assetSelection"] or []]
-    return assets or dagster_checks(run) or [DagsterJob(run["jobName"], tuple(run["solidSelection"] or []))]
+    return assets or dagster_checks(run) or [dagster_job(run, tuple(run["solidSelection"] or []))]
 
 
 def dagster_jobs(run: dict) -> list:
     """Returns what a run's failure counts for. That is nothing if it is part of a backfill, or if Dagster retries it."""
     tags = dagster_tags(run)
-    if "dagster/backfill" in tags or tags.get("dagster/will_retry") == "true":
+    if is_dagster_backfill(tags) or tags.get("dagster/will_retry") == "true":
         return []
     return [subject._replace(partition=partition) for subject in dagster_subjects(run) for partition in {None, tags.get("dagster/partition")}]
 
@@ -252,13 +261,14 @@ def dagster_resets(run: dict, job: DagsterJob) -> bool:
     """Returns whether a run's success ends the failures of `job`. A backfill repairs only its partition."""
     tags, subjects = dagster_tags(run), dagster_subjects(run)
     if not job.check:
-        includes_it = subjects == [DagsterJob(job.name, ())]
+        completes_its_job = subjects == [dagster_job(run, ())] or tags.get("dagster/is_asset_resume_retry") == "true"
+        includes_it = completes_its_job and dagster_job(run, job.ops) == job._replace(partition=None)
     elif run["assetCheckSelection"] is None:
         # Without a selection of checks, a run has all checks of its assets.
         includes_it = DagsterJob(asset=job.check[0]) in subjects
     else:
         includes_it = DagsterJob(check=job.check) in dagster_checks(run)
-    is_in_scope = tags.get("dagster/partition") == job.partition if job.partition else "dagster/backfill" not in tags
+    is_in_scope = tags.get("dagster/partition") == job.partition if job.partition else not is_dagster_backfill(tags)
     return is_in_scope and (includes_it or job._replace(partition=None) in subjects)
 
 
@@ -307,15 +317,17 @@ def dagster_failures(api: str, now: float) -> list:
                 return run["creationTime"]
         return 0
 
-    def last_success(job: DagsterJob, since: float) -> float:
-        # A run can succeed without writing its asset, so the newest runs are read for an asset too.
-        succeeded = own_runs(job, "SUCCESS", since, 1, 1 if job.asset else MAX_PAGES)
-        return max(since, last_write(job) if job.asset else 0, *(run["creationTime"] for run in succeeded))
+    def last_success(job: DagsterJob, since: float, pages: int) -> float:
+        written = max(since, last_write(job) if job.asset else 0)
+        # A run can succeed without writing its asset, so the runs are read for an asset too.
+        return max((run["creationTime"] for run in own_runs(job, "SUCCESS", written, 1, pages)), default=written)
 
     def count(job: DagsterJob, state: JobState) -> int:
         if not state.has_unread_failure:
-            return 0 if last_success(job, state.newest_failed_run) > state.newest_failed_run else state.failures
-        success = last_success(job, 0)
+            # This runs at every poll, and Dagster cannot filter runs by asset.
+            pages = 1 if job.asset else MAX_PAGES
+            return 0 if last_success(job, state.newest_failed_run, pages) > state.newest_failed_run else state.failures
+        success = last_success(job, 0, MAX_PAGES)
         return 0 if success >= state.newest_failed_run else len(own_runs(job, "FAILURE", success, MAX_IN_A_ROW, MAX_PAGES))
 
     def labels(job: DagsterJob) -> dict:

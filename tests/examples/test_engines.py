@@ -223,6 +223,20 @@ class Dagster(PollTest):
 
     shared_job = ""
 
+    def setUp(self) -> None:
+        super().setUp()
+        # The fields that differ from the usual, by the ID of the run.
+        self.fields: dict[int, Json] = {}
+
+    def tag(self, number: int, **tags: str) -> None:
+        pairs = [{"key": f"dagster/{key}", "value": value} for key, value in tags.items()]
+        self.fields.setdefault(number, {})["tags"] = pairs
+
+    def failing(self) -> dict[str, int]:
+        self.now = 0
+        self.poll()
+        return {name: count for name, count in self.values("dagster.failures_in_a_row").items() if name}
+
     def respond_as_engine(self, path: str, body: Json) -> Any:
         backfill = [{"key": "dagster/backfill", "value": "abc"}]
         runs = [
@@ -237,6 +251,7 @@ class Dagster(PollTest):
                 "assetMaterializations": [{"assetKey": {"path": ["healthy" if has_failed else job]}}],
                 "tags": backfill if job == "experiment" else [],
             }
+            | self.fields.get(number, {})
             for number, job, has_failed in RUNS
         ]
         if number := body["variables"].get("run"):
@@ -289,6 +304,31 @@ class Dagster(PollTest):
         self.shared_job = "__ASSET_JOB"
         self.poll(times=2)
         self.assertEqual(self.values("dagster.failures_in_a_row", 20), {"": 0, "broken": 2})
+
+    def test_automatic_backfills_count_and_retried_attempts_do_not(self) -> None:
+        self.tag(5, backfill="abc", auto_materialize="true")
+        self.tag(7, will_retry="true")
+        self.assertEqual(self.failing(), {"broken": 1, "experiment": 1})
+
+    def test_a_success_of_something_else_hides_no_failure(self) -> None:
+        for fields in (
+            {"tags": [{"key": "dagster/code_location", "value": "other"}]},
+            {"solidSelection": ["one_op"]},
+            {"assetSelection": [{"path": ["one_asset"]}]},
+            {"assetCheckSelection": [{"name": "unique", "assetKey": {"path": ["one_asset"]}}]},
+        ):
+            self.fields[6] = fields
+            self.assertEqual(self.failing(), {"broken": 2, "fixed": 1}, fields)
+
+    def test_a_partition_has_its_own_count(self) -> None:
+        self.tag(3, partition="eu")
+        self.tag(6, partition="us")
+        self.assertEqual(self.failing(), {"broken": 2, "fixed/eu": 1})
+
+    def test_repeating_the_failed_assets_of_a_job_ends_its_count(self) -> None:
+        self.fields[6] = {"assetSelection": [{"path": ["one_asset"]}]}
+        self.tag(6, is_asset_resume_retry="true")
+        self.assertEqual(self.failing(), {"broken": 2})
 
     def test_dagster_plus_gets_its_token_header_and_the_relay_does_not(self) -> None:
         self.poll(ENGINE_TOKEN="for-dagster", QUORATE_TOKEN="for-quorate")

@@ -60,11 +60,13 @@ struct History<'a> {
 impl History<'_> {
     async fn count_failures(&mut self, job: &DagsterJob, state: &JobState<f64>) -> Result<usize, ListError> {
         if !state.has_unread_failure {
+            // This runs at every poll, and Dagster cannot filter runs by asset.
+            let pages = if matches!(job.subject, Subject::Asset(_)) { 1 } else { MAX_RUN_PAGES };
             let has_recovered =
-                self.last_success(job, state.newest_failed_run).await? > state.newest_failed_run;
+                self.last_success(job, state.newest_failed_run, pages).await? > state.newest_failed_run;
             return Ok(if has_recovered { 0 } else { state.failures });
         }
-        let success = self.last_success(job, 0.0).await?;
+        let success = self.last_success(job, 0.0, MAX_RUN_PAGES).await?;
         if success >= state.newest_failed_run {
             return Ok(0);
         }
@@ -76,14 +78,14 @@ impl History<'_> {
     }
 
     /// Returns the creation time of the last run that was a success for `job`, or `since` if it finds no later one.
-    async fn last_success(&mut self, job: &DagsterJob, since: f64) -> Result<f64, ListError> {
-        // A run can succeed without writing its asset, so the newest runs are read for an asset too.
-        let (written, pages) = match &job.subject {
-            Subject::Job { .. } | Subject::Check { .. } => (since, MAX_RUN_PAGES),
-            Subject::Asset(path) => (self.last_write(path, job.partition.as_deref()).await?.max(since), 1),
+    async fn last_success(&mut self, job: &DagsterJob, since: f64, pages: usize) -> Result<f64, ListError> {
+        let written = match &job.subject {
+            Subject::Job { .. } | Subject::Check { .. } => since,
+            Subject::Asset(path) => self.last_write(path, job.partition.as_deref()).await?.max(since),
         };
+        // A run can succeed without writing its asset, so the runs are read for an asset too.
         let succeeded =
-            self.newest_runs(&job.filter("SUCCESS", since), 1, pages, |run| run.resets(job)).await?;
+            self.newest_runs(&job.filter("SUCCESS", written), 1, pages, |run| run.resets(job)).await?;
         Ok(succeeded.first().map_or(written, |run| run.creation_time.max(written)))
     }
 

@@ -18,8 +18,9 @@ pub(crate) struct DagsterJob {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Subject {
-    /// `ops` is empty for the whole job.
+    /// `name` is unique only within its code location. `ops` is empty for the whole job.
     Job {
+        location: Option<String>,
         name: String,
         ops: Vec<String>,
     },
@@ -66,8 +67,21 @@ impl Run {
         self.tags.iter().flatten().find(|tag| tag.key == key).map(|tag| tag.value.as_str())
     }
 
+    /// Returns whether the run is part of a person's backfill. Declarative automation starts its regular runs as a
+    /// backfill too, whenever several partitions are due.
     fn is_backfill(&self) -> bool {
-        self.tag("dagster/backfill").is_some()
+        self.tag("dagster/backfill").is_some() && self.tag("dagster/auto_materialize") != Some("true")
+    }
+
+    fn job_with_ops(&self, ops: Vec<String>) -> Subject {
+        let location = self.tag("dagster/code_location").map(str::to_owned);
+        Subject::Job { location, name: self.job_name.clone(), ops }
+    }
+
+    /// Returns whether the run has its whole job, or repeats the assets that an earlier run did not write.
+    fn completes_its_job(&self) -> bool {
+        self.subjects() == [self.job_with_ops(Vec::new())]
+            || self.tag("dagster/is_asset_resume_retry") == Some("true")
     }
 
     fn checks(&self) -> impl Iterator<Item = Subject> {
@@ -82,10 +96,7 @@ impl Run {
             subjects.extend(self.checks());
         }
         if subjects.is_empty() {
-            subjects.push(Subject::Job {
-                name: self.job_name.clone(),
-                ops: self.solid_selection.clone().unwrap_or_default(),
-            });
+            subjects.push(self.job_with_ops(self.solid_selection.clone().unwrap_or_default()));
         }
         subjects
     }
@@ -94,7 +105,9 @@ impl Run {
     pub(super) fn resets(&self, job: &DagsterJob) -> bool {
         let subjects = self.subjects();
         let includes_it = match &job.subject {
-            Subject::Job { name, .. } => subjects == [Subject::Job { name: name.clone(), ops: Vec::new() }],
+            Subject::Job { ops, .. } => {
+                self.completes_its_job() && self.job_with_ops(ops.clone()) == job.subject
+            }
             // Without a selection of checks, a run has all checks of its assets.
             Subject::Check { path, .. } if self.asset_check_selection.is_none() => {
                 subjects.contains(&Subject::Asset(path.clone()))

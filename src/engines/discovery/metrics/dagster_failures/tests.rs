@@ -173,3 +173,35 @@ async fn backfills_and_retried_attempts_do_not_count() {
     ];
     assert_eq!(counts(&history).await, json!([[{ "job": "orders" }, 2]]));
 }
+
+#[tokio::test]
+async fn the_backfills_of_declarative_automation_count() {
+    let backfill = tagged(run(UNNAMED, &["!sales"], "FAILURE"), "dagster/backfill", "abc");
+    let history = vec![tagged(backfill, "dagster/auto_materialize", "true"); 3];
+    assert_eq!(counts(&[history]).await, json!([[{ "asset": "sales" }, 3]]));
+}
+
+#[tokio::test]
+async fn a_job_of_the_same_name_in_another_code_location_hides_nothing() {
+    let located = |location, status| tagged(run("daily", &[], status), "dagster/code_location", location);
+    let day = vec![located("finance", "FAILURE"), located("sales", "SUCCESS")];
+    assert_eq!(counts(&[day.clone(), day]).await, json!([[{ "job": "daily" }, 2]]));
+}
+
+#[tokio::test]
+async fn a_success_that_wrote_nothing_is_found_among_many_other_runs() {
+    let failure = run(UNNAMED, &["!optional"], "FAILURE");
+    let history = [
+        vec![failure.clone(), run(UNNAMED, &["!optional"], "SUCCESS")],
+        vec![run("frequent", &[], "SUCCESS"); 450],
+        vec![failure],
+    ];
+    assert_eq!(counts(&history).await, json!([[{ "asset": "optional" }, 1]]));
+}
+
+#[tokio::test]
+async fn repeating_the_failed_assets_of_a_job_ends_its_count() {
+    let repair = tagged(run("named", &["part"], "SUCCESS"), "dagster/is_asset_resume_retry", "true");
+    let history = vec![run("named", &[], "FAILURE"), run("other", &[], "FAILURE"), repair];
+    assert_eq!(counts(&[history]).await, json!([[{ "job": "other" }, 1]]));
+}
