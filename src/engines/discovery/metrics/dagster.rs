@@ -35,8 +35,9 @@ impl MetricsPoller {
             samples.push(increase("dagster.runs_failed", failed, &json!({})));
             self.polled.insert(String::new(), now);
         }
+        let queued = deserialize_list::<Value>(data, "/queued/results").ok();
         for pool in deserialize_list::<Value>(data, "/instance/concurrencyLimits")? {
-            samples.extend(pool_samples(&pool, data["queued"]["results"].as_array())?);
+            samples.extend(pool_samples(&pool, queued.as_ref())?);
         }
         for daemon in deserialize_list::<Value>(data, "/instance/daemonHealth/allDaemonStatuses")? {
             if let Some(heartbeat) =
