@@ -321,6 +321,10 @@ fn config_check_warns_and_strict_makes_warnings_errors() {
         let strict = run(&["config", "check", "--strict", &path(name)]).0;
         assert_eq!(strict, Some(if warnings.contains(&0) { 0 } else { 78 }), "{name}");
     }
+    std::fs::write(path("hosted.toml"), replica.replace("colour=red", "keepalives=1"))
+        .expect("the directory is writable");
+    let out = run(&["config", "check", &path("hosted.toml")]).1;
+    assert!(out.contains("note: the database setting keepalives"), "{out}");
     for (http, conflicts) in [("127.0.0.1:7100", true), ("127.0.0.1:7101", false)] {
         let others =
             replica.lines().filter(|line| !line.starts_with("listen ") && !line.starts_with("http "));

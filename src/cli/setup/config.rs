@@ -123,9 +123,7 @@ fn exit_code(file: &Path, fails_strictly: bool) -> Result<ExitCode, Failure> {
 fn check_config_file(path: &Path) -> Result<ConfigCheckReport, Failure> {
     let policy = match check_file(path).map_err(Failure::config_error)? {
         ValidatedFile::Policy(policy) => policy,
-        ValidatedFile::Replica => {
-            return Ok(ConfigCheckReport::new(path, "replica", Vec::new(), replica_warnings(path)));
-        }
+        ValidatedFile::Replica => return Ok(check_replica_config(path)),
     };
     let targets = policy.targets().count();
     let policies = policy.placeholder_genesis().declarations().count();
@@ -155,17 +153,16 @@ fn check_agent_config(path: &Path) -> Result<ConfigCheckReport, Failure> {
 
 /// Returns the problems that a valid replica file has on this machine. It opens neither the journal nor a
 /// connection.
-fn replica_warnings(path: &Path) -> Vec<String> {
+fn check_replica_config(path: &Path) -> ConfigCheckReport {
     let flags = ReplicaFlags { config: Some(path.to_owned()), ..ReplicaFlags::default() };
     let refused = |error: &(dyn std::error::Error + 'static)| {
         format!("`quorate run` would refuse this file on this machine: {}", error_chain(error))
     };
     let config = match ReplicaConfig::resolve(flags) {
         Ok(config) => config,
-        Err(error) => return vec![refused(&error)],
+        Err(error) => return ConfigCheckReport::new(path, "replica", Vec::new(), vec![refused(&error)]),
     };
     let mut warnings = config.warnings();
-    warnings.extend(quorate_replica::database_warnings(&config));
     if addresses_conflict(config.listen, config.http) {
         let port = config.http.port();
         warnings.push(format!(
@@ -184,7 +181,8 @@ fn replica_warnings(path: &Path) -> Vec<String> {
     if let Err(Failure::Told { error, .. }) = opened {
         warnings.push(refused(error.as_ref()));
     }
-    warnings
+    // Hosting providers put these settings in their URLs, and the replica starts with them, so `--strict` accepts them.
+    ConfigCheckReport::new(path, "replica", quorate_replica::database_warnings(&config), warnings)
 }
 
 /// Returns whether two listeners would compete for the same port. Port 0 selects any free port.
