@@ -20,7 +20,7 @@ const SUPPORTED_PARAMETERS: [&str; 10] =
     ["host", "hostaddr", "port", "dbname", "user", "password", "sslmode", "sslrootcert", "sslcert", "sslkey"];
 
 /// The other libpq parameters that hosting providers add to their URLs, each with the values that hold anyway.
-const OTHER_PARAMETERS: [(&str, &[&str]); 15] = [
+const OTHER_PARAMETERS: [(&str, &[&str]); 16] = [
     ("application_name", &[]),
     ("channel_binding", &["disable", "prefer"]),
     ("client_encoding", &["UTF8", "utf8"]),
@@ -31,6 +31,7 @@ const OTHER_PARAMETERS: [(&str, &[&str]); 15] = [
     ("keepalives_count", &[]),
     ("keepalives_idle", &[]),
     ("keepalives_interval", &[]),
+    ("requiressl", &["0", "1"]),
     ("sslcompression", &["0"]),
     ("sslsni", &["0", "1"]),
     ("ssl_min_protocol_version", &["TLSv1", "TLSv1.1", "TLSv1.2", "TLSv1.3"]),
@@ -149,7 +150,7 @@ impl DatabaseAddress {
             )),
             PgSslMode::Disable => plain.connect().await,
             PgSslMode::Allow => match plain.connect().await {
-                Err(first) if may_depend_on_tls(&first) => encrypted().await.ok().flatten().ok_or(first),
+                Err(first) if may_depend_on_tls(&first) => encrypted().await?.ok_or(first),
                 connected => connected,
             },
             PgSslMode::Prefer => match encrypted().await {
@@ -210,7 +211,9 @@ fn tls_settings(
 ) -> TlsSettings {
     let value = |name: &str| parameters.get(name).map(String::as_str);
     let needs_channel_binding = value("channel_binding") == Some("require");
-    if needs_channel_binding && matches!(mode, PgSslMode::Allow | PgSslMode::Prefer) {
+    let requires_tls =
+        needs_channel_binding || (value("sslmode").is_none() && value("requiressl") == Some("1"));
+    if requires_tls && matches!(mode, PgSslMode::Allow | PgSslMode::Prefer) {
         mode = PgSslMode::Require;
     }
     let mut warn = |problem: &str| warnings.push(format!("the database setting {problem}"));
@@ -232,11 +235,12 @@ fn tls_settings(
             );
             Some(Authorities::System)
         }
-        (PgSslMode::Allow | PgSslMode::Prefer, Some(_)) => {
-            warn("sslrootcert is ignored, because sslmode does not require TLS; set sslmode=verify-full");
+        // The default file may be meant for another server, and libpq would then continue without TLS.
+        (PgSslMode::Allow | PgSslMode::Prefer, Some(file)) if file.ends_with("/.postgresql/root.crt") => {
+            warn("sslrootcert is the default file, which is ignored unless sslmode requires TLS");
             None
         }
-        (PgSslMode::Require, Some(file)) if tls::is_missing(file) => {
+        (PgSslMode::Allow | PgSslMode::Prefer | PgSslMode::Require, Some(file)) if tls::is_missing(file) => {
             warn("sslrootcert names no file, so the server's certificate is not checked");
             None
         }
@@ -288,7 +292,7 @@ mod tests {
             ("sslmode=require&channel_binding=require", "channel_binding"),
             ("gssencmode=require", "gssencmode"),
             ("connect_timeout=60", "connect_timeout"),
-            ("sslmode=prefer&sslrootcert=ca.crt", "sslrootcert"),
+            ("sslmode=prefer&sslrootcert=/home/ana/.postgresql/root.crt", "sslrootcert"),
             ("sslmode=require&sslrootcert=/no/such/file", "sslrootcert"),
             ("sslmode=verify-ca", "verify-ca"),
             ("sslcert=/no/such/file", "sslcert"),

@@ -1,12 +1,13 @@
 //! Gives the same URLs to psql and to the store, against PgBouncer with the certificates that people create with OpenSSL.
 
-use std::{path::Path, process::Command};
+use std::{env, process::Command};
 
 use super::{pooler::Pooler, *};
 use quorate_dev::postgres::program_path;
 use quorate_runtime::causes::error_chain;
 use quorate_store::DatabaseAddress;
 
+const CERTIFICATES_VARIABLE: &str = "QUORATE_TEST_CERTIFICATES";
 const CERTIFICATES: &str = "
     new='openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
     for name in ca other; do $new -x509 -subj /CN=$name -keyout $name.key -out $name.crt; done
@@ -38,6 +39,9 @@ const SERVERS: [Server; 8] = [
             ("sslmode=require", None),
             ("sslmode=verify-full&sslrootcert=DIR/ca.crt&ssl_min_protocol_version=TLSv1.3", None),
             ("sslmode=verify-full&sslrootcert=DIR/ca.crt&hostaddr=127.0.0.1", None),
+            ("sslrootcert=DIR/ca.crt", None),
+            ("sslrootcert=DIR/other.crt", Some("UnknownIssuer")),
+            ("sslmode=allow&sslrootcert=DIR/other.crt", Some("UnknownIssuer")),
             ("sslmode=require&sslrootcert=DIR/other.crt", Some("UnknownIssuer")),
             ("sslmode=verify-ca&sslrootcert=DIR/other.crt", Some("UnknownIssuer")),
             ("sslmode=verify-full&sslrootcert=DIR/missing.crt", Some("cannot read sslrootcert")),
@@ -82,13 +86,13 @@ const SERVERS: [Server; 8] = [
         &[
             ("", None),
             ("sslmode=require", Some("does not offer it")),
+            ("requiressl=1", Some("does not offer it")),
             ("channel_binding=require", Some("does not offer it")),
         ],
     ),
 ];
 
-async fn start_server(database: &str, directory: &Path, certificate: &str, mode: &str) -> Pooler {
-    let directory = directory.display();
+async fn start_server(database: &str, directory: &str, certificate: &str, mode: &str) -> Pooler {
     let settings = format!(
         "client_tls_sslmode = {mode}\nclient_tls_ca_file = {directory}/ca.crt\n\
          client_tls_cert_file = {directory}/{certificate}.crt\nclient_tls_key_file = {directory}/{certificate}.key"
@@ -96,17 +100,29 @@ async fn start_server(database: &str, directory: &Path, certificate: &str, mode:
     Pooler::start(database, &settings).await
 }
 
-#[tokio::test]
-async fn the_store_connects_where_psql_does_and_names_the_cause_where_it_does_not() {
+/// Runs the test in a process whose system trusts `ca.crt`, to show that `sslrootcert` replaces the system's CAs.
+fn run_with_system_ca() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let created =
         Command::new("sh").args(["-ec", CERTIFICATES]).current_dir(&directory).output().expect("sh starts");
     assert!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
+    let test = Command::new(env::current_exe().expect("the test has a path"))
+        .arg("the_store_connects_where_psql_does")
+        .env(CERTIFICATES_VARIABLE, directory.path())
+        .env("SSL_CERT_FILE", directory.path().join("ca.crt"))
+        .output();
+    let output = String::from_utf8(test.expect("the test starts").stdout).expect("it prints text");
+    assert!(output.contains("ok. 1 passed"), "{output}");
+}
+
+#[tokio::test]
+async fn the_store_connects_where_psql_does_and_names_the_cause_where_it_does_not() {
+    let Ok(directory) = env::var(CERTIFICATES_VARIABLE) else { return run_with_system_ca() };
     let database = fresh_database().await;
     for (certificate, mode, cases) in SERVERS {
-        let server = start_server(&database, directory.path(), certificate, mode).await;
+        let server = start_server(&database, &directory, certificate, mode).await;
         for (parameters, refusal) in cases {
-            let parameters = parameters.replace("DIR", &directory.path().display().to_string());
+            let parameters = parameters.replace("DIR", &directory);
             let url = format!("postgres://quorate@localhost:{}/postgres?{parameters}", server.port);
             let psql =
                 Command::new(program_path("psql")).args([&url, "--no-psqlrc", "-c", "SELECT"]).output();
