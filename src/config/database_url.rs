@@ -32,7 +32,15 @@ impl DatabaseUrl {
     /// Returns the URL that its file contains now. If the file cannot be read, returns the URL that it had at first.
     #[must_use]
     pub fn reveal_current(&self) -> String {
-        self.file.as_deref().and_then(|file| read_file(file).ok()).unwrap_or_else(|| self.first_read.clone())
+        self.read_again().unwrap_or_else(|_| self.first_read.clone())
+    }
+
+    /// Returns the URL that its file contains now, including any password.
+    ///
+    /// # Errors
+    /// Returns [`ConfigError`] if the file cannot be read, or contains no URL.
+    pub fn read_again(&self) -> Result<String, ConfigError> {
+        self.file.as_deref().map_or_else(|| Ok(self.first_read.clone()), read_file)
     }
 
     /// Returns the setting, which stays the same when its file is rewritten.

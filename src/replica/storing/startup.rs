@@ -76,7 +76,12 @@ pub enum StoreStartError {
 
 impl StoreConfig {
     pub(super) async fn connect(&self, found: ExpectedContents) -> Result<StoreWriter, ConnectError> {
-        let url = self.url.reveal_current();
+        let url = self.url.read_again().unwrap_or_else(|error| {
+            tracing::warn!(
+                target: LOG_TARGET, %error, "cannot use database_url_file; connecting with the URL that it had at startup"
+            );
+            self.url.reveal().to_owned()
+        });
         let name = format!("quorate {} {}", self.identity.replica, *PROCESS);
         StoreWriter::connect_expiring(&url, self.identity, self.window, &name, found).await
     }
