@@ -337,7 +337,7 @@ impl fmt::Display for IdleReason {
                 "stopped: the quorum signed two conflicting documents, so this agent no longer applies \
                  plans"
             }
-            Self::Unsettled => "the result of the last change is unknown: the target cannot be read",
+            Self::Unsettled => "the last change is not confirmed yet",
             Self::NoHead => "no head yet",
             Self::Stale => "heads are stale: applying nothing new",
             Self::StaleOnHold => {
