@@ -16,7 +16,7 @@ use quorate_documents::{
     plan::{DesiredState, Plan},
     state_report::{StateReport, TargetObservation, TargetReadResult},
 };
-use quorate_explain::problems::{Problem, ProblemKey, Severity};
+use quorate_explain::problems::{Problem, ProblemKey, ProblemKind, Severity};
 use quorate_ingest::{form::IngestProtocol, recording};
 use quorate_knowledge::log::{change::FoldChange, command::ControlCommand};
 use quorate_types::{Millis, TargetId, UnixMillis, WindowIndex};
@@ -51,7 +51,7 @@ struct Reaction {
     kind: &'static str,
     /// A target, or a policy that has none.
     subject: String,
-    /// The declared name of the policy that pages.
+    /// The declared name of the policy whose symptom or cap pages.
     policy: Option<String>,
     size: Option<u32>,
 }
@@ -71,7 +71,9 @@ impl Reaction {
     fn of_page(problem: &ProblemKey, time: UnixMillis) -> Self {
         let name = problem.subject.name();
         let (policy, subject) = name.split_once('@').unwrap_or((name, name));
-        Self { time, kind: "page", subject: subject.to_owned(), policy: Some(policy.to_owned()), size: None }
+        let policy =
+            matches!(problem.kind, ProblemKind::Symptom | ProblemKind::PauseCap).then(|| policy.to_owned());
+        Self { time, kind: "page", subject: subject.to_owned(), policy, size: None }
     }
 }
 
