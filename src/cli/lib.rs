@@ -155,7 +155,7 @@ fn dispatch(command: CliCommand, output: CliOutput) -> Result<ExitCode, Failure>
         CliCommand::Up(arguments) => run_async(team::up::run(arguments, output)),
         CliCommand::Backup(arguments) => run_async(team::backup::run_backup(arguments, output)),
         CliCommand::Restore(arguments) => run_async(team::backup::run_restore(arguments, output)),
-        CliCommand::Check(arguments) => run_async(config::check(*arguments, output)),
+        CliCommand::Check(arguments) => config::check(*arguments, output),
         CliCommand::Key(arguments) => key::run(&arguments, output),
         CliCommand::Cluster(arguments) => cluster::run(arguments, output),
         CliCommand::Root(arguments) => root::run(arguments, output),

@@ -323,8 +323,14 @@ fn config_check_warns_and_strict_makes_warnings_errors() {
     }
     std::fs::write(path("hosted.toml"), replica.replace("colour=red", "keepalives=1"))
         .expect("the directory is writable");
-    let out = run(&["config", "check", &path("hosted.toml")]).1;
-    assert!(out.contains("note: the database setting keepalives"), "{out}");
+    std::fs::write(path("agent.toml"), run(&["config", "example", "--agent"]).1)
+        .expect("the directory is writable");
+    for (name, expected) in
+        [("hosted.toml", "note: the database setting keepalives"), ("agent.toml", "agent")]
+    {
+        let (code, out, error) = run(&["check", &path(name)]);
+        assert!(code == Some(0) && out.contains(expected), "{out}{error}");
+    }
     for (http, conflicts) in [("127.0.0.1:7100", true), ("127.0.0.1:7101", false)] {
         let others =
             replica.lines().filter(|line| !line.starts_with("listen ") && !line.starts_with("http "));

@@ -92,15 +92,15 @@ pub(crate) struct CheckArgs {
     strict: bool,
 }
 
-pub(crate) async fn check(
-    CheckArgs { policy, strict }: CheckArgs,
-    output: CliOutput,
-) -> Result<ExitCode, Failure> {
+pub(crate) fn check(CheckArgs { policy, strict }: CheckArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let file = policy.file.clone();
     let is_policy = !AgentFile::is_config_file(&file)
         && matches!(check_file(&file).map_err(Failure::config_error)?, ValidatedFile::Policy(_));
-    let has_warnings =
-        if is_policy { series::run(policy, output).await? } else { check_offline(&file, output)? };
+    let has_warnings = if is_policy {
+        runtime::run_async(series::run(policy, output))?
+    } else {
+        check_offline(&file, output)?
+    };
     exit_code(&file, has_warnings && strict)
 }
 
