@@ -168,6 +168,11 @@ impl ClusterAccess {
             for (file, config) in files {
                 for entry in list(config).iter().flatten() {
                     if entry["name"] == name {
+                        if let Some(key) = known_keys().find(|key| entry.get(key).is_some()) {
+                            let problem =
+                                format!("`{key}` is outside the {kind} {name:?}; indent it under `{kind}:`");
+                            return Err(KubeconfigError::in_file(file.display(), problem));
+                        }
                         return Ok(Entry { file, settings: &entry[kind] });
                     }
                     known.extend(entry["name"].as_str());
@@ -194,13 +199,17 @@ impl ClusterAccess {
         let server = cluster.text("server").ok_or_else(|| cluster.error("the cluster has no `server`"))?;
         let inline_token =
             user.text("token").map(|token| Credential::Inline(Secret::from_network(token.to_owned())));
+        let token = user.path("tokenFile").map(Credential::File).or(inline_token);
+        let certificate = user.pem("client-certificate")?;
+        // kubectl runs no plugin for a user who has other credentials.
+        let plugin = if token.is_some() || certificate.is_some() { None } else { user.plugin(&cluster)? };
         Ok(Self {
             server: server.trim_end_matches('/').to_owned(),
             authority: cluster.pem("certificate-authority")?,
-            certificate: user.pem("client-certificate")?,
+            certificate,
             key: user.pem("client-key")?,
-            token: user.path("tokenFile").map(Credential::File).or(inline_token),
-            plugin: user.plugin(&cluster)?,
+            token,
+            plugin,
         })
     }
 }
@@ -209,6 +218,10 @@ impl ClusterAccess {
 #[doc(hidden)]
 pub fn check_kubeconfig(path: &Path, text: &str) -> Result<(), KubeconfigError> {
     ClusterAccess::from_parsed(&[(path, parse_file(path, text)?)], None, |_| Ok(())).map(drop)
+}
+
+fn known_keys() -> impl Iterator<Item = &'static str> {
+    UNSUPPORTED_KEYS.iter().map(|(key, _)| *key).chain(SUPPORTED_KEYS)
 }
 
 fn check_private_file(path: &Path) -> Result<(), KubeconfigError> {
@@ -259,6 +272,9 @@ impl<'a> Entry<'a> {
             let problem = match UNSUPPORTED_KEYS.iter().find(|(unsupported, _)| unsupported == key) {
                 Some(_) if unset.contains(value) => continue,
                 Some((_, remedy)) => format!("`{key}` is not supported; {remedy}"),
+                None if SUPPORTED_KEYS.contains(&key.as_str()) && value.is_number() => {
+                    format!("`{key}` must be text; put it in quotes")
+                }
                 None if SUPPORTED_KEYS.contains(&key.as_str()) => continue,
                 // If a space is missing after a colon, the key includes its secret value.
                 None if value.is_null() => {

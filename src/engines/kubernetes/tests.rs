@@ -115,6 +115,7 @@ fn a_kubeconfig_that_cannot_be_followed_exactly_is_refused_without_showing_secre
         (&json!({"server": "http://10.0.0.1"}), json!({"token": "sesame"}), "http://10.0.0.1"),
         (&json!({}), json!({}), "has no `server`"),
         (&secure, json!({"as": "admin"}), "`as` is not supported"),
+        (&secure, json!({"token": 123}), "put it in quotes"),
         (&secure, json!({"as-uid": "1"}), "`as-uid` is not supported"),
         (&secure, json!({"Token": "sesame"}), "the user has the unknown key \"Token\""),
         (&secure, json!({"token:sesame": null}), "put a space after each colon"),
@@ -185,6 +186,16 @@ fn merge_keys_are_followed_and_an_empty_document_is_ignored() {
         assert!(token(user, "").is_err_and(|error| error.contains("`as` is not supported")), "{user}");
     }
     assert!(token("*plain", "---\nusers: []\n").is_err_and(|error| error.contains("only one YAML document")));
+    assert!(token("*plain, as: read-only", "").is_err_and(|error| error.contains("indent it under `user:`")));
+}
+
+#[tokio::test]
+async fn a_user_with_a_token_runs_no_plugin() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let user = json!({"token": "sesame", "exec": {"apiVersion": "v", "command": "false"}});
+    let settings = write_kubeconfig(directory.path(), &json!({"server": "https://a"}), &user);
+    let api = KubernetesApi::open(&settings).expect("the kubeconfig is valid");
+    api.credentials().await.expect("the failing plugin does not run");
 }
 
 #[tokio::test]
