@@ -476,7 +476,8 @@ async fn migrate(connection: &mut PgConnection) -> Result<(), ConnectError> {
     for migrations in [&MIGRATIONS, &*ADDITIVE_MIGRATIONS] {
         migrations.run_direct(None, &mut *connection, false).await.map_err(ConnectError::Migrate)?;
     }
-    sqlx::raw_sql("RESET statement_timeout").execute(connection).await.map_err(setting)?;
+    // `RESET` would restore the server's timeout, and not this session's.
+    sqlx::raw_sql(SESSION_SETTINGS).execute(connection).await.map_err(setting)?;
     Ok(())
 }
 
