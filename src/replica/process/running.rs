@@ -37,7 +37,7 @@ use crate::{
     status::external::ExternalState,
     storing::{PreviousEpoch, StoreChannels, StoreConfig, StoreTask, StoreTaskInputs, connect_at_startup},
 };
-use quorate_api::status::StatusSnapshot;
+use quorate_api::status::{StatusSnapshot, StoreState};
 use quorate_config::{OnCallSettings, ReplicaConfig};
 use quorate_consensus::{QuorumCertificate, Slot, journal::JournalError, limits::MIN_CHECKPOINT_INTERVAL};
 use quorate_consensus_io::{
@@ -164,7 +164,12 @@ const fn monitor_parameters(genesis: &Genesis) -> MonitorParameters {
 
 pub(crate) fn initial_status(config: &ReplicaConfig, member: &Membership) -> StatusSnapshot {
     let Membership { root, genesis, me, .. } = member;
-    StatusSnapshot::new_at_startup(root.committee(), *me, genesis, config.database_lag_max_blocks.get())
+    let mut status =
+        StatusSnapshot::new_at_startup(root.committee(), *me, genesis, config.database_lag_max_blocks.get());
+    if config.database.is_some() {
+        status.store.state = StoreState::Connecting;
+    }
+    status
 }
 
 #[derive(Debug)]
