@@ -195,7 +195,7 @@ pub(crate) fn replica_failure(error: ReplicaError) -> Failure {
              sign again and has to be replaced (docs/recovery.md)",
         ),
         ReplicaError::Store(StoreStartError::Url(_)) => Failure::config_error(error)
-            .with_hint("correct database_url, or the file that database_url_file names"),
+            .with_hint("correct database_url, or the file that database_url_file names; in a password, write #, / and ? as %23, %2F and %3F"),
         ReplicaError::Store(StoreStartError::Refused(_)) => Failure::refusal_error(error),
         ReplicaError::Store(StoreStartError::JournalLost { .. }) => Failure::refusal_error(error).with_hint(
             "restore the newest journal directory if you have it; otherwise this key must not sign \

@@ -211,8 +211,7 @@ fn tls_settings(
 ) -> TlsSettings {
     let value = |name: &str| parameters.get(name).map(String::as_str);
     let needs_channel_binding = value("channel_binding") == Some("require");
-    let requires_tls =
-        needs_channel_binding || (value("sslmode").is_none() && value("requiressl") == Some("1"));
+    let requires_tls = needs_channel_binding || value("requiressl") == Some("1");
     if requires_tls && matches!(mode, PgSslMode::Allow | PgSslMode::Prefer) {
         mode = PgSslMode::Require;
     }
@@ -244,7 +243,12 @@ fn tls_settings(
             warn("sslrootcert names no file, so the server's certificate is not checked");
             None
         }
-        (_, Some(file)) => Some(Authorities::File(file.to_owned())),
+        (_, Some(file)) => {
+            if tls::is_missing(file) {
+                warn("sslrootcert names no file, so every connection fails");
+            }
+            Some(Authorities::File(file.to_owned()))
+        }
     };
     // Anyone can get a certificate for some name from a public CA.
     if matches!(authorities, Some(Authorities::System)) {
@@ -294,6 +298,7 @@ mod tests {
             ("connect_timeout=60", "connect_timeout"),
             ("sslmode=prefer&sslrootcert=/home/ana/.postgresql/root.crt", "sslrootcert"),
             ("sslmode=require&sslrootcert=/no/such/file", "sslrootcert"),
+            ("sslmode=verify-full&sslrootcert=/no/such/file", "every connection fails"),
             ("sslmode=verify-ca", "verify-ca"),
             ("sslcert=/no/such/file", "sslcert"),
         ] {

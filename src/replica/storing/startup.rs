@@ -3,7 +3,12 @@
 //! A database that is only unreachable does not prevent startup, because votes are recorded in the journal.
 //! Invariant: the replica never signs with a journal that the database proves to be stale.
 
-use std::{num::NonZeroU32, path::PathBuf, sync::LazyLock, time::Duration};
+use std::{
+    num::NonZeroU32,
+    path::PathBuf,
+    sync::{LazyLock, Mutex, PoisonError},
+    time::Duration,
+};
 
 use quorate_config::DatabaseUrl;
 use quorate_consensus::Slot;
@@ -83,7 +88,10 @@ impl StoreConfig {
             self.url.reveal().to_owned()
         });
         let name = format!("quorate {} {}", self.identity.replica, *PROCESS);
-        StoreWriter::connect_expiring(&url, self.identity, self.window, &name, found).await
+        let writer = StoreWriter::connect_expiring(&url, self.identity, self.window, &name, found).await?;
+        // The URL and its files may have changed since the start.
+        log_new_warnings(DatabaseAddress::parse(&url)?);
+        Ok(writer)
     }
 
     /// Checks that the journal is not older than the position that the database has recorded for this
@@ -111,6 +119,16 @@ impl StoreConfig {
     }
 }
 
+/// Logs the warnings that the previous connection did not have.
+fn log_new_warnings(address: DatabaseAddress) {
+    static LOGGED: Mutex<Vec<String>> = Mutex::new(Vec::new());
+    let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+    for warning in address.warnings.iter().filter(|warning| !logged.contains(warning)) {
+        tracing::warn!(target: LOG_TARGET, "{warning}");
+    }
+    *logged = address.warnings;
+}
+
 /// Returns whether the database's lock is held by another process of this replica, and not by a broken connection of this one.
 pub(super) fn is_taken_over(error: &ConnectError) -> bool {
     matches!(error, ConnectError::InUse { holder } if holder.contains("(process ") && !holder.contains(&*PROCESS))
@@ -122,9 +140,7 @@ pub(super) fn is_taken_over(error: &ConnectError) -> bool {
 /// # Errors
 /// Returns [`StoreStartError`] if retrying would not help.
 pub(crate) async fn connect_at_startup(config: &StoreConfig) -> Result<Option<StoreWriter>, StoreStartError> {
-    for warning in DatabaseAddress::parse(config.url.reveal()).map_err(StoreStartError::Url)?.warnings {
-        tracing::warn!(target: LOG_TARGET, "{warning}");
-    }
+    log_new_warnings(DatabaseAddress::parse(config.url.reveal()).map_err(StoreStartError::Url)?);
     tokio::time::timeout(STARTUP_CONNECT_TIMEOUT, connect_unless_refused(config)).await.unwrap_or(Ok(None))
 }
 
