@@ -18,7 +18,7 @@ use std::{
 use crate::key_file::{
     KeyFileError, lines_without_comments, parse_public_key, read_public_key, read_secret_key,
 };
-use quorate_runtime::{config_file::ConfigText, text_file};
+use quorate_runtime::{config_file::ConfigText, secret_file::SecretFileError, text_file};
 use quorate_types::{PublicKey, SecretKey, Signature};
 
 /// The size of the longest message that every known signer accepts. It is the limit of AWS KMS.
@@ -84,6 +84,11 @@ impl Signer {
                 "this is a private key in PEM form; add it with `ssh-add`, and name its .pub file instead"
                     .to_owned(),
             ));
+        } else if first_line.ends_with(" PUBLIC KEY-----") {
+            return Err(failed(
+                "this is a public key, which cannot sign; where one is enough, end its name in .pub"
+                    .to_owned(),
+            ));
         } else if ["ssh-", "sk-", "ecdsa-", "AAAA"].iter().any(|kind| first_line.starts_with(kind)) {
             (read_public_key(file)?, Method::SshAgent)
         } else if first_line.contains('=') || first_line.starts_with('[') {
@@ -101,7 +106,13 @@ impl Signer {
                 "this is a public key, which cannot sign; name the file without .pub".to_owned(),
             ));
         } else {
-            return Ok(read_secret_key(file)?.into());
+            return match read_secret_key(file) {
+                // Both kinds of key look alike, and after `chmod` a public one would be used as a secret.
+                Err(error @ KeyFileError::Secret(SecretFileError::Exposed(_))) => {
+                    Err(failed(format!("if this is a public key, end its name in .pub; otherwise {error}")))
+                }
+                key => Ok(key?.into()),
+            };
         };
         Ok(Self { file: file.to_owned(), public, method })
     }

@@ -255,6 +255,8 @@ fn errors_name_the_file_that_has_the_wrong_permissions() {
     }
     set_mode(&key, 0o644);
     assert_errors(directory.path(), &[(&run, 78, &["replica.key", "chmod 600", "defaultMode"])]);
+    let show = format!("key show {}", key.display());
+    assert_errors(directory.path(), &[(&show, 1, &["if this is a public key", "chmod 600"])]);
     set_mode(&key, 0o600);
     if let Some((code, message)) = run_unprivileged(directory.path(), &run) {
         assert_eq!(code, Some(78), "{message}");
