@@ -84,8 +84,8 @@ impl<A: Actuator> TargetRead<A> {
             }
             other => other,
         };
-        match read {
-            Ok(()) => passed(&format!("readable through {}", engine.name())),
+        match read.and(actuator.has_delivered().await) {
+            Ok(_) => passed(&format!("readable through {}", engine.name())),
             Err(error) => {
                 let text = error_chain(&error);
                 // These errors end with the actuator's own advice, which for a server error is only to wait.

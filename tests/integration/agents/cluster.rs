@@ -123,6 +123,12 @@ fn a_size_that_keda_has_not_fetched_gets_no_receipt_and_becomes_a_problem() {
         problem()?.filter(|problem| problem.details.concat().contains("KEDA has not fetched"))
     });
     assert_eq!(site.newest_receipt(&agent), None);
+    let mut check = site.agent_command();
+    check.args(["check", "--root=root.json", "--key=agent.key", "--state-dir=keda.state", "--actuator=keda"]);
+    check.args(["--target", EXAMPLE_TARGET_ID, "--http", &address.to_string(), "--clock-tolerance=300"]);
+    let checked =
+        check.args(replicas.iter().flat_map(|url| ["--replica", url])).output().expect("the binary starts");
+    assert!(String::from_utf8_lossy(&checked.stdout).contains("KEDA has not fetched"), "{checked:?}");
 
     http::get(address, &format!("/v1/keda?target={target}")).expect("the agent serves the size");
     let receipt = site.poll_until("a receipt", || site.newest_receipt(&agent));

@@ -103,7 +103,7 @@ impl AgentSandbox {
         self.read("changes").lines().map(str::to_owned).collect()
     }
 
-    fn agent_command(&self) -> Command {
+    pub(crate) fn agent_command(&self) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
         command.args(["-o", "jsonl", "agent"]).current_dir(self.directory.path());
         command
