@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
+from urllib.error import URLError
 
 from airflow_engine import Airflow
 from pool_situations import limited_elsewhere, lock_situation, outage, pool_situations
@@ -34,7 +35,15 @@ class Situations:
 
     def switch(self, dags: Sequence[str], is_paused: bool) -> None:
         for dag, target in zip(dags, targets(*dags), strict=True):
+            poll(partial(self.try_switch, dag, target, is_paused), "Airflow's API server")
+
+    def try_switch(self, dag: str, target: str, is_paused: bool) -> bool:
+        """Returns false while another situation restarts the API server."""
+        try:
             self.run.by_hand(target, is_paused, partial(self.airflow.set_paused, dag, is_paused))
+        except (URLError, ConnectionError):
+            return False
+        return True
 
     def begin(self, dag: str, outcomes: str, run_type: str = "scheduled") -> None:
         self.airflow.prescribe(dag, outcomes, run_type)
