@@ -32,7 +32,7 @@ impl Digest {
     /// Computes the SHA-256 digest of `bytes`.
     #[must_use]
     pub fn of(bytes: &[u8]) -> Self {
-        Self(sha2::Sha256::digest(bytes).into())
+        Self(sha256(bytes))
     }
 
     /// Computes the SHA-256 digest of the value's canonical (Borsh) encoding.
@@ -61,6 +61,16 @@ impl Digest {
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
     }
+}
+
+#[cfg(feature = "ring")]
+fn sha256(bytes: &[u8]) -> [u8; 32] {
+    ring::digest::digest(&ring::digest::SHA256, bytes).as_ref().try_into().expect("SHA-256 has 32 bytes")
+}
+
+#[cfg(not(feature = "ring"))]
+fn sha256(bytes: &[u8]) -> [u8; 32] {
+    sha2::Sha256::digest(bytes).into()
 }
 
 impl fmt::Display for Digest {
@@ -132,5 +142,20 @@ impl borsh::io::Write for Hasher {
 
     fn flush(&mut self) -> borsh::io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Digest, Hasher};
+
+    #[test]
+    fn hashing_at_once_and_in_parts_agree_around_every_block_boundary() {
+        let bytes = Vec::from_iter(0..=u8::MAX);
+        let mut hasher = Hasher::default();
+        for (length, byte) in bytes.iter().enumerate() {
+            assert_eq!(Digest::of(&bytes[..length]), hasher.clone().finish(), "{length} bytes");
+            hasher.update(&[*byte]);
+        }
     }
 }
