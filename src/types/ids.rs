@@ -3,7 +3,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 macro_rules! counter {
     ($(#[$doc:meta])* $name:ident) => {
@@ -216,13 +216,14 @@ fn validate_name(what: &'static str, name: String) -> Result<String, InvalidName
     }
 }
 
+// Each cycle copies the name of every target and of every series' source, so the copies share their text.
 macro_rules! name {
     ($(#[$doc:meta])* $name:ident, $what:literal) => {
         $(#[$doc])*
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, Serialize, Deserialize)]
         #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(extend("pattern" = NAME_PATTERN)))]
         #[serde(try_from = "String", into = "String")]
-        pub struct $name(String);
+        pub struct $name(Arc<str>);
 
         impl $name {
             /// Validates a name. It must have 1 to 128 characters from `a-z A-Z 0-9 . _ - / :`.
@@ -230,7 +231,7 @@ macro_rules! name {
             /// # Errors
             /// Returns [`InvalidName`] if the name is empty, too long, or contains any other character.
             pub fn new(name: impl Into<String>) -> Result<Self, InvalidName> {
-                validate_name($what, name.into()).map(Self)
+                validate_name($what, name.into()).map(|name| Self(name.into()))
             }
 
             /// Returns the name as a string slice.
@@ -255,7 +256,7 @@ macro_rules! name {
 
         impl From<$name> for String {
             fn from(name: $name) -> Self {
-                name.0
+                name.as_str().to_owned()
             }
         }
 
