@@ -114,7 +114,11 @@ impl Deref for Attributes {
 
 impl Attributes {
     fn from_map(map: BTreeMap<String, AttributeValue>) -> Self {
-        Self(Arc::new(SortedAttributes { list: map.into_iter().collect(), map: OnceLock::new() }))
+        Self::from_sorted(map.into_iter().collect())
+    }
+
+    fn from_sorted(list: Vec<AttributeEntry>) -> Self {
+        Self(Arc::new(SortedAttributes { list: list.into(), map: OnceLock::new() }))
     }
 
     /// Creates an empty set of attributes.
@@ -180,10 +184,17 @@ impl Index<&str> for Attributes {
     }
 }
 
-/// Decodes the attributes as a map, which rejects unsorted names.
+/// Accepts the same bytes as a map, so the names must be sorted and unique.
 impl BorshDeserialize for Attributes {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
-        BTreeMap::deserialize_reader(reader).map(Self::from_map)
+        let list = Vec::<AttributeEntry>::deserialize_reader(reader)?;
+        if !list.is_sorted_by(|(name, _), (next, _)| name < next) {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "attribute names must be sorted and unique",
+            ));
+        }
+        Ok(Self::from_sorted(list))
     }
 }
 
@@ -627,5 +638,19 @@ impl ClockReading {
     pub fn sign(self, domain: &Domain, key: &SecretKey) -> SignedClockReading {
         let signature = key.sign(&self.signing_bytes(domain));
         SignedClockReading { tick: self, signature }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{AttributeValue, Attributes};
+
+    #[test]
+    fn attributes_with_unsorted_or_repeated_names_are_refused() {
+        for (names, is_valid) in [(["a", "b"], true), (["b", "a"], false), (["a", "a"], false)] {
+            let list = Vec::from_iter(names.into_iter().zip((0..).map(AttributeValue::Integer)));
+            let bytes = borsh::to_vec(&list).expect("writing to memory does not fail");
+            assert_eq!(borsh::from_slice::<Attributes>(&bytes).is_ok(), is_valid, "{names:?}");
+        }
     }
 }
