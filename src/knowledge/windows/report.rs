@@ -101,6 +101,8 @@ impl<'a> AwaitedSeries<'a> {
 pub(super) struct IndexedReport<'a> {
     rules: Rules,
     series: SeriesLookup<'a, SeriesSummary>,
+    /// Those of `series` whose value is only a bound.
+    partial: SeriesLookup<'a, SeriesSummary>,
     awaited: AwaitedSeries<'a>,
     unheard: UnconfirmedSources,
     cache: RefCell<BTreeMap<(Indicator, IncreaseMode), Option<Interval>>>,
@@ -109,11 +111,11 @@ pub(super) struct IndexedReport<'a> {
 
 impl<'a> IndexedReport<'a> {
     pub(super) fn new(rules: Rules, summary: &'a WindowSummary, unheard: UnconfirmedSources) -> Self {
-        let series =
-            SeriesLookup::new(rules, summary.series.iter().filter(|(_, it)| !it.is_awaiting_sample()));
+        let sampled = || summary.series.iter().filter(|(_, series)| !series.is_awaiting_sample());
         Self {
             rules,
-            series,
+            series: SeriesLookup::new(rules, sampled()),
+            partial: SeriesLookup::new(rules, sampled().filter(|(_, series)| series.is_partial())),
             awaited: AwaitedSeries::new(rules, summary),
             unheard,
             cache: RefCell::default(),
@@ -151,8 +153,7 @@ impl<'a> IndexedReport<'a> {
     }
 
     fn has_partial_series(&self, selector: &Selector) -> bool {
-        self.rules.partial_values_are_bounds()
-            && self.series.matching_values(selector).any(SeriesSummary::is_partial)
+        self.rules.partial_values_are_bounds() && self.partial.matching_values(selector).next().is_some()
     }
 
     /// Reads an indicator under rules 4.

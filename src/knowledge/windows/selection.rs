@@ -63,10 +63,7 @@ impl<'a, V> SeriesLookup<'a, V> {
         &self,
         selector: &Selector,
     ) -> impl Iterator<Item = (&'a SeriesKey, &'a V)> + Clone {
-        let fewest = selector_index_terms(selector)
-            .map(|term| self.index.lookup(term))
-            .min_by_key(|filed| filed.len());
-        let candidates = fewest.unwrap_or_default().iter().map(|(_, index)| self.series[*index]);
+        let candidates = self.index.candidates(selector).iter().map(|(_, index)| self.series[*index]);
         candidates.filter(move |(key, _)| selector_matches(self.rules, selector, key))
     }
 }
@@ -203,8 +200,25 @@ impl TermIndex {
         Self(filed)
     }
 
+    /// Returns the entries of the selector's rarest term, or of the first one that has at most one entry.
+    fn candidates(&self, selector: &Selector) -> &[(u64, usize)] {
+        if self.0.is_empty() {
+            return &[];
+        }
+        let mut fewest = None;
+        for filed in selector_index_terms(selector).map(|term| self.lookup(term)) {
+            if filed.len() <= 1 {
+                return filed;
+            }
+            fewest = fewest.into_iter().chain([filed]).min_by_key(|entries: &&[_]| entries.len());
+        }
+        fewest.unwrap_or_default()
+    }
+
     fn lookup(&self, term: u64) -> &[(u64, usize)] {
         let from = &self.0[self.0.partition_point(|(other, _)| *other < term)..];
+        // Most terms of a fleet have one entry, which needs no second search.
+        let from = if from.get(1).is_some_and(|(other, _)| *other != term) { &from[..1] } else { from };
         &from[..from.partition_point(|(other, _)| *other == term)]
     }
 }
@@ -230,7 +244,7 @@ fn hash_index_terms<'a>(
         AttributeValue::Text(text) | AttributeValue::Other(text) => hash((metric, name, text)),
         AttributeValue::Bool(_) | AttributeValue::Integer(_) => hash((metric, name, value.to_string())),
     });
-    attributes.chain(source.map(|source| hash((metric, source)))).chain([metric])
+    attributes.chain(source.into_iter().map(move |source| hash((metric, source)))).chain([metric])
 }
 
 fn hash(value: impl Hash) -> u64 {
