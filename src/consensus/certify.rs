@@ -109,9 +109,19 @@ impl Endorsement {
         document_type: &str,
         body: &[u8],
         committee: &Committee,
+        signer: (ReplicaIndex, &SecretKey),
+    ) -> Self {
+        Self::sign_with_digest(subject, document_type, body, Digest::of(body), committee, signer)
+    }
+
+    fn sign_with_digest(
+        subject: EndorsementSubject,
+        document_type: &str,
+        body: &[u8],
+        digest: Digest,
+        committee: &Committee,
         (signer, key): (ReplicaIndex, &SecretKey),
     ) -> Self {
-        let digest = Digest::of(body);
         let signature = key.sign(&encode_pae(document_type, body));
         let pledge = key.sign(&endorsement_signing_bytes(committee, &subject, digest));
         Self { subject, digest, signer, signature, pledge }
@@ -271,9 +281,15 @@ impl EndorsementCollector {
             return None;
         }
         let me = self.me;
-        let endorsement =
-            Endorsement::sign(subject.clone(), document_type, &body, &self.committee, (me, key));
-        self.open_subject(subject, document_type, body).endorse(endorsement.clone());
+        let endorsement = Endorsement::sign_with_digest(
+            subject.clone(),
+            document_type,
+            &body,
+            digest,
+            &self.committee,
+            (me, key),
+        );
+        self.open_subject(subject, document_type, body, digest).endorse(endorsement.clone());
         Some((endorsement, self.count_early_endorsements(subject)))
     }
 
@@ -284,7 +300,8 @@ impl EndorsementCollector {
         document_type: &str,
         body: Vec<u8>,
     ) -> Vec<CertificationEvent> {
-        self.open_subject(subject, document_type, body);
+        let digest = Digest::of(&body);
+        self.open_subject(subject, document_type, body, digest);
         self.count_early_endorsements(subject)
     }
 
@@ -293,6 +310,7 @@ impl EndorsementCollector {
         subject: &EndorsementSubject,
         document_type: &str,
         body: Vec<u8>,
+        digest: Digest,
     ) -> &mut PendingDocument {
         if !self.open.contains_key(subject) {
             self.evict_if_full(subject);
@@ -301,7 +319,7 @@ impl EndorsementCollector {
         }
         self.open.entry(subject.clone()).or_insert_with(|| PendingDocument {
             document_type: document_type.to_owned(),
-            digest: Digest::of(&body),
+            digest,
             body,
             signatures: BTreeMap::new(),
             contradicted_by: BTreeMap::new(),
