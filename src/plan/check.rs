@@ -90,7 +90,7 @@
 mod proposals;
 
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::OnceLock};
 
 use quorate_documents::{
     finding::{Finding, Symptom},
@@ -241,7 +241,10 @@ pub fn check(plan: &Plan, snapshot: &Snapshot<'_>, findings: &[Finding]) -> Resu
 #[derive(Debug)]
 pub struct CheckContext<'a> {
     snapshot: &'a Snapshot<'a>,
-    by_digest: BTreeMap<Digest, &'a Policy>,
+    /// The policies that have findings, by digest. Most plans name one of them, and hashing a whole fleet's is slow.
+    with_findings: BTreeMap<Digest, &'a Policy>,
+    /// The index of each policy in the genesis.
+    by_digest: OnceLock<BTreeMap<Digest, usize>>,
     by_name: BTreeMap<&'a str, &'a Policy>,
     findings: BTreeMap<&'a str, Vec<&'a Finding>>,
     /// The numbers of changing targets and of all targets, by pattern. Listed targets are counted under `None`.
@@ -274,12 +277,22 @@ impl<'a> CheckContext<'a> {
         Self {
             snapshot,
             limiting,
-            by_digest: policies().map(|policy| (Digest::of_value(policy), policy)).collect(),
+            with_findings: policies()
+                .filter(|policy| findings.contains_key(policy.name.as_str()))
+                .map(|policy| (Digest::of_value(policy), policy))
+                .collect(),
+            by_digest: OnceLock::new(),
             by_name: policies().map(|policy| (policy.name.as_str(), policy)).collect(),
             findings,
             template_counts: count_changing_targets_per_template(snapshot),
             group_counts: count_changing_targets(snapshot, snapshot.targets.keys()),
         }
+    }
+
+    fn policy_with_digest(&self, digest: Digest) -> Option<&'a Policy> {
+        let policies = &self.snapshot.genesis.policies;
+        let all = || self.by_digest.get_or_init(|| policies.iter().map(Digest::of_value).zip(0..).collect());
+        self.with_findings.get(&digest).copied().or_else(|| policies.get(*all().get(&digest)?))
     }
 
     fn findings_for_policy(&self, policy: &str) -> impl Iterator<Item = &Finding> {
@@ -300,7 +313,7 @@ pub fn check_with_context(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), V
     let (Some(target), Some(state)) = (target, state) else {
         return Err(vec![PlanViolation::UnknownTarget]);
     };
-    let named = facts.by_digest.get(&plan.policy).copied();
+    let named = facts.policy_with_digest(plan.policy);
     // An unknown policy violates I15, and the other checks that depend on the policy are skipped.
     let controls = named.and_then(|policy| policy.action.as_ref()).map(|action| &action.controls);
     let takes_back = plan.reason == PlanReason::Rollback;

@@ -118,6 +118,8 @@ struct CyclePlanner<'a> {
     facts: OnceCell<CheckContext<'a>>,
     /// The targets that have a change in progress, including those with a plan in this cycle (PLAN-22).
     changing: ChangingTargets,
+    /// The few targets on which a plan has made things worse. Every policy looks for its own in every cycle.
+    with_failures: BTreeMap<&'a TargetId, &'a TargetState>,
     /// The targets that have a plan in this cycle, each with the policy that made it.
     claimed_targets: BTreeMap<TargetId, &'a Policy>,
     /// The targets that have a proposal's plan in this cycle.
@@ -142,8 +144,12 @@ impl<'a> CyclePlanner<'a> {
             by_policy.entry(policy).or_default().push(finding);
         }
         let changing = snapshot.targets.iter().filter(|(_, state)| state.changing_until.is_some());
+        let with_failures = snapshot.targets.iter().filter(|(_, state)| {
+            state.failed.is_some() || state.records.values().any(|record| record.failures_in_a_row > 0)
+        });
         Self {
             snapshot,
+            with_failures: with_failures.collect(),
             findings,
             by_policy,
             evidence: OnceCell::new(),
@@ -205,7 +211,7 @@ impl<'a> CyclePlanner<'a> {
     /// Returns the key that orders policies for planning, lowest first. Policies with a plan to roll back
     /// come first. Ties go to the policy with fewer consecutive plans that made things worse.
     fn priority_key(&self, policy: &Policy) -> (bool, u32) {
-        let state = policy.action.as_ref().and_then(|action| self.snapshot.targets.get(&action.target));
+        let state = policy.action.as_ref().and_then(|action| self.with_failures.get(&action.target));
         let record = state.and_then(|state| state.records.get(&policy.name));
         (self.failed_plan(policy).is_none(), record.map_or(0, |record| record.failures_in_a_row))
     }
@@ -238,7 +244,7 @@ impl<'a> CyclePlanner<'a> {
             IfWorse::Rollback | IfWorse::Resume => {}
             IfWorse::Keep => return None,
         }
-        let state = self.snapshot.targets.get(&action.target)?;
+        let state = *self.with_failures.get(&action.target)?;
         let failed = state.failed.as_ref().filter(|failed| failed.policy == Digest::of_value(policy))?;
         (failed.back.is_persistent() && state.state == failed.made && failed.back != failed.made)
             .then_some(failed)
