@@ -94,6 +94,11 @@ impl SelectionTracker {
         selection
     }
 
+    /// Returns whether a stored series may be missing from an open window's selection.
+    pub(crate) const fn has_leftovers(&self) -> bool {
+        self.has_leftovers
+    }
+
     /// Returns whether the caller must now drop series that are no longer selected. Later calls keep
     /// returning `true` while an open window still uses an older selection.
     pub(crate) fn take_cleanup_flag(&mut self) -> bool {

@@ -29,7 +29,9 @@ impl Monitor {
         if let Some(selection) = &selection {
             // A series that only another window selects has incomplete samples here, and they differ between
             // replicas.
-            kinds.retain(|((key, _), _)| selection.includes_series(key));
+            if self.selecting.has_leftovers() {
+                kinds.retain(|((key, _), _)| selection.includes_series(key));
+            }
             let is_unread = |key: &SeriesKey| is_heartbeat(key) && !selection.is_read_by_selector(key);
             let unread = kinds.extract_if(.., |((key, _), _)| is_unread(key));
             heartbeats.extend(unread.filter(|(_, summary)| !summary.is_awaiting_sample()));
