@@ -56,6 +56,13 @@ pub(crate) enum CommitteeNotification {
     Changed(Box<FoldChange>),
 }
 
+/// Whether the committee certifies heads. They list every target, and only agents that poll need them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Heads {
+    Certified,
+    Skipped,
+}
+
 #[derive(Debug)]
 struct BacktestReplica {
     driver: CycleDriver,
@@ -88,11 +95,12 @@ impl BacktestCommittee {
         keys: &BacktestKeys,
         root: &VerifiedRoot,
         begin: UnixMillis,
+        heads: Heads,
     ) -> Result<Self, GenesisError> {
         let committee = Arc::new(root.committee().clone());
         let parameters = &genesis.parameters;
         let replicas = committee.replicas().zip(&keys.replicas).map(|(me, key)| {
-            let cycle = Cycle::new(CycleConfig {
+            let mut cycle = Cycle::new(CycleConfig {
                 former: Vec::new(),
                 genesis: genesis.clone(),
                 committee: Arc::clone(&committee),
@@ -100,6 +108,9 @@ impl BacktestCommittee {
                 me,
                 key: key.clone(),
             })?;
+            if heads == Heads::Skipped {
+                cycle.skip_heads();
+            }
             let mut monitor =
                 Monitor::new(MonitorParameters::from_cluster_parameters(genesis.rules, parameters), begin);
             monitor.set_lookback(parameters.longest_hold);

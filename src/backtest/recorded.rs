@@ -21,7 +21,7 @@ pub use self::{
 use crate::{
     SettingsError,
     agent::BacktestAgent,
-    committee::{BacktestCommittee, CommitteeNotification},
+    committee::{BacktestCommittee, CommitteeNotification, Heads},
     keys::BacktestKeys,
     run::with_backtest_keys,
 };
@@ -122,7 +122,7 @@ impl Replay {
         let genesis = without_operators_or_feedback(genesis)?;
         let keys = BacktestKeys::new(1)?;
         let root = keys.build_root(&genesis)?;
-        let mut committee = BacktestCommittee::new(&genesis, &keys, &root, start)?;
+        let mut committee = BacktestCommittee::new(&genesis, &keys, &root, start, Heads::Skipped)?;
         committee.stored = is_stored.then(BTreeMap::new);
         let totals = genesis.declarations().map(|(policy, _)| (policy.name.clone(), PolicyTotals::default()));
         let outcome = ReplayOutcome { totals: totals.collect(), ..ReplayOutcome::default() };

@@ -284,7 +284,8 @@ fn plans_and_state_are_the_same_under_every_consensus_protocol() {
     let root = keys.build_root(&genesis()).expect("the root is valid");
     let begin = UnixMillis::new(1_800_000_000_000);
     let mut committee =
-        BacktestCommittee::new(&genesis(), &keys, &root, begin).expect("the genesis is valid");
+        BacktestCommittee::new(&genesis(), &keys, &root, begin, crate::committee::Heads::Certified)
+            .expect("the genesis is valid");
     let depth = PlantSample {
         source: SourceId::new("queue").expect("a valid name"),
         name: "queue.depth".to_owned(),

@@ -233,6 +233,7 @@ pub struct Cycle {
     last_confirmation: (u64, UnixMillis),
     /// The kinds of document that this replica computes but currently does not sign.
     withheld: WithheldEndorsements,
+    certifies_heads: bool,
     outputs: VecDeque<CycleOutput>,
 }
 
@@ -262,11 +263,18 @@ impl Cycle {
             last_signed_time: UnixMillis::ZERO,
             last_confirmation: (0, UnixMillis::ZERO),
             withheld: WithheldEndorsements::Nothing,
+            certifies_heads: true,
             outputs: VecDeque::new(),
             committee,
             me,
             key,
         })
+    }
+
+    /// Stops certifying heads, for a replay in which no agent reads them. No decision depends on their certificates.
+    #[doc(hidden)]
+    pub const fn skip_heads(&mut self) {
+        self.certifies_heads = false;
     }
 
     /// Restores a signing record from the journal after a restart. Restore all records before committing the
@@ -353,7 +361,8 @@ impl Cycle {
         if self.signing_records.newest_reported_window().is_some_and(|newest| window <= newest) {
             return;
         }
-        let body = Digest::of_value(&summary);
+        let body = borsh::to_vec(&summary).expect("writing to memory does not fail");
+        drop(summary);
         let missed = encode_missed_samples(unseen, self.state.genesis());
         let header = ReportHeader {
             replica: self.me,
@@ -361,9 +370,9 @@ impl Cycle {
             selection: unseen.selection,
             missed,
             signed_at: now,
-            body,
+            body: Digest::of(&body),
         };
-        self.submit_report(header, summary.into());
+        self.submit_report(header, body);
     }
 
     /// Signs this replica's last report from the previous epoch again for this epoch, and submits it (rule
@@ -375,17 +384,20 @@ impl Cycle {
         {
             return;
         }
-        if let Ok(ControlCommand::Report { report, summary }) =
+        if let Ok(ControlCommand::Report { report, .. }) =
             ControlCommand::decode(head, &SharedBody::new(body))
         {
-            self.submit_report(ReportHeader { replica: self.me, signed_at: now, ..report.header }, summary);
+            self.submit_report(
+                ReportHeader { replica: self.me, signed_at: now, ..report.header },
+                body.clone(),
+            );
         }
     }
 
-    fn submit_report(&mut self, header: ReportHeader, summary: Arc<WindowSummary>) {
+    fn submit_report(&mut self, header: ReportHeader, body: Vec<u8>) {
         let ReportHeader { window, signed_at, .. } = header;
         let report = header.sign(&self.committee.domain(0), &self.key);
-        let command = ControlCommand::Report { report, summary }.encode();
+        let command = EncodedCommand::from_report(report, body);
         self.record_signature(SigningRecord::Report {
             window,
             head: command.head.clone(),
@@ -553,7 +565,7 @@ impl Cycle {
                 changes.push(FoldChange::Found { cycle: *cycle, finding });
                 findings
             }
-            FoldChange::HeadDerived(head) => {
+            FoldChange::HeadDerived(head) if self.certifies_heads => {
                 let subject = EndorsementSubject {
                     number: head.number.number(),
                     kind: SubjectKind::Head,
@@ -587,6 +599,7 @@ impl Cycle {
                 findings
             }
             FoldChange::TimeMoved(_)
+            | FoldChange::HeadDerived(_)
             | FoldChange::PlanLogged(_)
             | FoldChange::PlanRefused { .. }
             | FoldChange::ReceiptLogged { .. }

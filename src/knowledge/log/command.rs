@@ -78,6 +78,18 @@ pub struct EncodedCommand {
     pub body: Vec<u8>,
 }
 
+impl EncodedCommand {
+    /// Encodes a report whose summary is already encoded as `body`.
+    #[must_use]
+    pub fn from_report(report: SignedReport, body: Vec<u8>) -> Self {
+        Self::from_parts(&CommandHead::Report(report), body)
+    }
+
+    fn from_parts(head: &CommandHead, body: Vec<u8>) -> Self {
+        Self { head: borsh::to_vec(head).expect("writing to memory does not fail"), body }
+    }
+}
+
 /// A command body shared within one block. It is decoded at most once, because a leader could reference a
 /// body of several megabytes from thousands of commands.
 #[derive(Clone, Debug)]
@@ -167,7 +179,7 @@ impl ControlCommand {
             Self::Confirmation(signed) => (CommandHead::Confirmation(signed), Vec::new()),
             Self::Conduct(statement) => (CommandHead::Conduct(statement), Vec::new()),
         };
-        EncodedCommand { head: borsh::to_vec(&head).expect("writing to memory does not fail"), body }
+        EncodedCommand::from_parts(&head, body)
     }
 
     /// Returns the signed report in a command's head, or `None` if the command is not a report. It does not
