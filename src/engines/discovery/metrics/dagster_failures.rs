@@ -3,7 +3,7 @@
 mod run;
 
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     MetricsPoller, RUNS_PER_PAGE,
@@ -71,8 +71,10 @@ impl History<'_> {
             return Ok(0);
         }
         let is_own = |run: &Run| run.creation_time > success && run.jobs().contains(job);
+        let mut launches = BTreeSet::new();
+        let is_new = |run: &Run| is_own(run) && launches.insert(run.launch_id().to_owned());
         Ok(self
-            .newest_runs(&job.filter("FAILURE", success), MAX_IN_A_ROW, MAX_RUN_PAGES, is_own)
+            .newest_runs(&job.filter("FAILURE", success), MAX_IN_A_ROW, MAX_RUN_PAGES, is_new)
             .await?
             .len())
     }
@@ -135,7 +137,7 @@ impl History<'_> {
         filter: &Value,
         wanted: usize,
         pages: usize,
-        keep: impl Fn(&Run) -> bool,
+        mut keep: impl FnMut(&Run) -> bool,
     ) -> Result<Vec<Run>, ListError> {
         let mut found = Vec::new();
         let mut cursor = None;
@@ -144,7 +146,7 @@ impl History<'_> {
             let page: Vec<Run> =
                 deserialize_list(self.query(RUNS_QUERY, variables).await?, "/runsOrError/results")?;
             cursor = page.get(RUNS_PER_PAGE - 1).map(|last| last.id.clone());
-            found.extend(page.into_iter().filter(&keep));
+            found.extend(page.into_iter().filter(&mut keep));
             if cursor.is_none() || found.len() >= wanted {
                 break;
             }

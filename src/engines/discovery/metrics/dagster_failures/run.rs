@@ -80,8 +80,16 @@ impl Run {
 
     /// Returns whether the run has its whole job, or repeats the assets that an earlier run did not write.
     fn completes_its_job(&self) -> bool {
-        self.subjects() == [self.job_with_ops(Vec::new())]
-            || self.tag("dagster/is_asset_resume_retry") == Some("true")
+        self.subjects() == [self.job_with_ops(Vec::new())] || self.is_asset_retry()
+    }
+
+    fn is_asset_retry(&self) -> bool {
+        self.tag("dagster/is_asset_resume_retry") == Some("true")
+    }
+
+    /// Returns an ID that is shared by the partitions that automation starts together. One outage fails them all.
+    pub(super) fn launch_id(&self) -> &str {
+        self.tag("dagster/backfill").unwrap_or(&self.id)
     }
 
     fn checks(&self) -> impl Iterator<Item = Subject> {
@@ -113,7 +121,11 @@ impl Run {
                 subjects.contains(&Subject::Asset(path.clone()))
             }
             Subject::Check { .. } => self.checks().any(|check| check == job.subject),
-            Subject::Asset(_) => false,
+            // The retry of an asset whose check has failed selects only that check.
+            Subject::Asset(path) => {
+                self.is_asset_retry()
+                    && self.asset_check_selection.iter().flatten().any(|check| check.asset_key.path == *path)
+            }
         };
         let is_in_scope = job
             .partition

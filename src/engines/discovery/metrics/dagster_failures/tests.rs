@@ -119,6 +119,8 @@ async fn an_asset_and_its_separate_checks_do_not_hide_each_other() {
     let history = |checks| [check("FAILURE"), check("FAILURE"), with_checks(&["orders"], checks, "SUCCESS")];
     assert_eq!(counts(&history(json!([]))).await, failing);
     assert_eq!(counts(&history(Value::Null)).await, json!([]));
+    let retry = tagged(check("SUCCESS").remove(0), "dagster/is_asset_resume_retry", "true");
+    assert_eq!(counts(&[vec![run(UNNAMED, &["orders"], "FAILURE"), retry]]).await, json!([]));
 }
 
 #[tokio::test]
@@ -175,10 +177,10 @@ async fn backfills_and_retried_attempts_do_not_count() {
 }
 
 #[tokio::test]
-async fn the_backfills_of_declarative_automation_count() {
-    let backfill = tagged(run(UNNAMED, &["!sales"], "FAILURE"), "dagster/backfill", "abc");
-    let history = vec![tagged(backfill, "dagster/auto_materialize", "true"); 3];
-    assert_eq!(counts(&[history]).await, json!([[{ "asset": "sales" }, 3]]));
+async fn each_backfill_of_declarative_automation_counts_once() {
+    let failure = tagged(run(UNNAMED, &["!sales"], "FAILURE"), "dagster/auto_materialize", "true");
+    let history = ["a", "b", "c"].map(|id| vec![tagged(failure.clone(), "dagster/backfill", id); 5]);
+    assert_eq!(counts(&history).await, json!([[{ "asset": "sales" }, 3]]));
 }
 
 #[tokio::test]
