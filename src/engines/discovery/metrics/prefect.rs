@@ -1,6 +1,8 @@
 //! Reads the runs and the workers of each Prefect work pool, and the failures of each deployment.
 
+use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 use super::{
     LOG_TARGET, MetricsPoller, RUNS_PER_PAGE,
@@ -15,6 +17,9 @@ use quorate_types::UnixMillis;
 
 /// After this many pools in a row without a response, the server counts as down.
 const MAX_UNANSWERED: u32 = 3;
+/// A pool takes up to seven requests. One pool at a time, a poll of a busy server takes longer than a minute, and that
+/// gap restarts the policies' periods. By default, the server has 15 database connections.
+const CONCURRENT_POOLS: usize = 8;
 const FAILED: [&str; 2] = ["FAILED", "CRASHED"];
 
 impl MetricsPoller {
@@ -23,15 +28,18 @@ impl MetricsPoller {
         api: &EngineClient,
         now: UnixMillis,
     ) -> Result<Vec<Value>, ListError> {
-        let mut samples = Vec::new();
-        let mut unanswered = 0;
+        // A list that changes while it is read can repeat a pool.
+        let mut reads = BTreeMap::new();
         for pool in api.list_prefect_items("/work_pools/filter").await? {
             let name: String = deserialize_field(&pool, "/name")?;
-            // A list that changes while it is read can repeat a pool.
-            if self.polled.contains_key(&name) {
-                continue;
-            }
-            match read_pool(api, &name, &pool, (self.counted_until(&name), now)).await {
+            let period = (self.counted_until(&name), now);
+            reads.insert(name.clone(), async move { (read_pool(api, &name, &pool, period).await, name) });
+        }
+        let mut reads = stream::iter(reads.into_values()).buffered(CONCURRENT_POOLS);
+        let mut samples = Vec::new();
+        let mut unanswered = 0;
+        while let Some((read, name)) = reads.next().await {
+            match read {
                 Ok(read) => {
                     samples.extend(read);
                     unanswered = 0;
