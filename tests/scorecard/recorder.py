@@ -19,6 +19,11 @@ class Recorder(http.server.ThreadingHTTPServer):
         self.requests: list[tuple[dict[str, Any], bytes]] = []
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
+    def __exit__(self, *_: object) -> None:
+        # While the thread polls the socket, closing it does not free the port for the next engine.
+        self.shutdown()
+        self.server_close()
+
     def save(self, path: Path, metrics: Collection[str], kept_millis: int) -> int:
         """Writes the requests with one of these metrics that arrived in the first `kept_millis` of a window.
 

@@ -112,7 +112,10 @@ def play(name: str, arguments: argparse.Namespace) -> tuple[str, bool]:
         run,
         REPOSITORY / "tests/data/scorecard" if arguments.save and is_clean and name != FURTHER else directory,
     )
-    return table_row(name, trials, marks), is_clean
+    row = table_row(name, trials, marks)
+    # A failure of a later engine must not lose this result.
+    print(row, flush=True)
+    return row, is_clean
 
 
 def main() -> None:
