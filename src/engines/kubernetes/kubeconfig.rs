@@ -220,6 +220,10 @@ pub fn check_kubeconfig(path: &Path, text: &str) -> Result<(), KubeconfigError> 
     ClusterAccess::from_parsed(&[(path, parse_file(path, text)?)], None, |_| Ok(())).map(drop)
 }
 
+fn is_text_key(key: &str) -> bool {
+    SUPPORTED_KEYS.contains(&key) && !["disable-compression", "extensions", "exec"].contains(&key)
+}
+
 fn known_keys() -> impl Iterator<Item = &'static str> {
     UNSUPPORTED_KEYS.iter().map(|(key, _)| *key).chain(SUPPORTED_KEYS)
 }
@@ -267,12 +271,15 @@ impl<'a> Entry<'a> {
     }
 
     fn check_support(&self, kind: &str) -> Result<(), KubeconfigError> {
+        if !self.settings.is_object() && !self.settings.is_null() {
+            return Err(self.error(&format!("`{kind}:` must be followed by keys and their values")));
+        }
         let unset = [Value::Null, json!(false), json!(""), json!([]), json!({})];
         for (key, value) in self.settings.as_object().into_iter().flatten() {
             let problem = match UNSUPPORTED_KEYS.iter().find(|(unsupported, _)| unsupported == key) {
                 Some(_) if unset.contains(value) => continue,
                 Some((_, remedy)) => format!("`{key}` is not supported; {remedy}"),
-                None if SUPPORTED_KEYS.contains(&key.as_str()) && value.is_number() => {
+                None if is_text_key(key) && !value.is_string() && !value.is_null() => {
                     format!("`{key}` must be text; put it in quotes")
                 }
                 None if SUPPORTED_KEYS.contains(&key.as_str()) => continue,

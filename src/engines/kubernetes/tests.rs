@@ -116,6 +116,8 @@ fn a_kubeconfig_that_cannot_be_followed_exactly_is_refused_without_showing_secre
         (&json!({}), json!({}), "has no `server`"),
         (&secure, json!({"as": "admin"}), "`as` is not supported"),
         (&secure, json!({"token": 123}), "put it in quotes"),
+        (&secure, json!({"token": ["sesame"]}), "must be text"),
+        (&secure, json!([{"token": "sesame"}]), "keys and their values"),
         (&secure, json!({"as-uid": "1"}), "`as-uid` is not supported"),
         (&secure, json!({"Token": "sesame"}), "the user has the unknown key \"Token\""),
         (&secure, json!({"token:sesame": null}), "put a space after each colon"),
