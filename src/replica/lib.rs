@@ -21,7 +21,7 @@ pub use epochs::{
     history::EpochHistory,
     leaving::hand_over,
     membership::{Membership, Participation, PendingMember},
-    preflight::{database_warnings, preflight},
+    preflight::{database_address, preflight},
 };
 pub use error::ReplicaError;
 pub use observability::event::{ReplicaEvent, finding_details, format_observation};

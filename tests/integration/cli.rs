@@ -323,11 +323,15 @@ fn config_check_warns_and_strict_makes_warnings_errors() {
     }
     std::fs::write(path("hosted.toml"), replica.replace("colour=red", "keepalives=1"))
         .expect("the directory is writable");
+    std::fs::write(path("typo.toml"), replica.replace("colour=red", "sslrootcert=/no/such/file"))
+        .expect("the directory is writable");
     std::fs::write(path("agent.toml"), run(&["config", "example", "--agent"]).1)
         .expect("the directory is writable");
-    for (name, expected) in
-        [("hosted.toml", "note: the database setting keepalives"), ("agent.toml", "agent")]
-    {
+    for (name, expected) in [
+        ("hosted.toml", "note: the database setting keepalives"),
+        ("typo.toml", "warning: the database setting sslrootcert"),
+        ("agent.toml", "agent"),
+    ] {
         let (code, out, error) = run(&["check", &path(name)]);
         assert!(code == Some(0) && out.contains(expected), "{out}{error}");
     }

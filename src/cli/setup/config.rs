@@ -181,8 +181,14 @@ fn check_replica_config(path: &Path) -> ConfigCheckReport {
     if let Err(Failure::Told { error, .. }) = opened {
         warnings.push(refused(error.as_ref()));
     }
-    // Hosting providers put these settings in their URLs, and the replica starts with them, so `--strict` accepts them.
-    ConfigCheckReport::new(path, "replica", quorate_replica::database_warnings(&config), warnings)
+    let mut notes = Vec::new();
+    match quorate_replica::database_address(&config) {
+        Some(address) if address.lacks_ca_file => warnings.extend(address.warnings),
+        // Hosting providers put these settings in their URLs, and the replica starts with them, so `--strict` accepts them.
+        Some(address) => notes = address.warnings,
+        None => {}
+    }
+    ConfigCheckReport::new(path, "replica", notes, warnings)
 }
 
 /// Returns whether two listeners would compete for the same port. Port 0 selects any free port.

@@ -20,7 +20,7 @@ const SUPPORTED_PARAMETERS: [&str; 10] =
     ["host", "hostaddr", "port", "dbname", "user", "password", "sslmode", "sslrootcert", "sslcert", "sslkey"];
 
 /// The other libpq parameters that hosting providers add to their URLs, each with the values that hold anyway.
-const OTHER_PARAMETERS: [(&str, &[&str]); 16] = [
+const OTHER_PARAMETERS: [(&str, &[&str]); 15] = [
     ("application_name", &[]),
     ("channel_binding", &["disable", "prefer"]),
     ("client_encoding", &["UTF8", "utf8"]),
@@ -31,7 +31,6 @@ const OTHER_PARAMETERS: [(&str, &[&str]); 16] = [
     ("keepalives_count", &[]),
     ("keepalives_idle", &[]),
     ("keepalives_interval", &[]),
-    ("requiressl", &["0", "1"]),
     ("sslcompression", &["0"]),
     ("sslsni", &["0", "1"]),
     ("ssl_min_protocol_version", &["TLSv1", "TLSv1.1", "TLSv1.2", "TLSv1.3"]),
@@ -40,7 +39,7 @@ const OTHER_PARAMETERS: [(&str, &[&str]); 16] = [
 ];
 
 /// The environment variables that libpq reads if the URL lacks a parameter, except those that only sqlx needs.
-const VARIABLES: [(&str, &str); 13] = [
+const VARIABLES: [(&str, &str); 12] = [
     ("sslmode", "PGSSLMODE"),
     ("sslrootcert", "PGSSLROOTCERT"),
     ("sslcert", "PGSSLCERT"),
@@ -52,7 +51,6 @@ const VARIABLES: [(&str, &str); 13] = [
     ("sslcrl", "PGSSLCRL"),
     ("sslcrldir", "PGSSLCRLDIR"),
     ("require_auth", "PGREQUIREAUTH"),
-    ("requiressl", "PGREQUIRESSL"),
     ("service", "PGSERVICE"),
 ];
 
@@ -72,6 +70,8 @@ pub struct DatabaseAddress {
     pub options: PgConnectOptions,
     /// The settings that cannot be honoured.
     pub warnings: Vec<String>,
+    /// Whether `sslrootcert` names a file that does not exist.
+    pub lacks_ca_file: bool,
     tls: TlsSettings,
 }
 
@@ -112,6 +112,9 @@ impl DatabaseAddress {
         let named = parse(&for_sqlx)?;
         let server_name =
             if named.get_host().starts_with('/') { &options } else { &named }.get_host().to_owned();
+        if !parameters.contains_key("sslmode") && variable("PGREQUIRESSL").as_deref() == Some("1") {
+            options = options.ssl_mode(PgSslMode::Require);
+        }
         // Without a user, libpq takes the system's. sqlx may find none.
         let user = ["PGUSER", "USER", "LOGNAME"].into_iter().find_map(variable);
         if let Some(user) = user.filter(|_| !address.contains('@') && !parameters.contains_key("user")) {
@@ -119,8 +122,10 @@ impl DatabaseAddress {
         }
         let mut warnings = unhonoured_settings(&parameters);
         let tls = tls_settings(options.get_ssl_mode(), server_name, &parameters, &mut warnings);
+        let lacks_ca_file = !matches!(tls.mode, PgSslMode::Disable)
+            && parameters.get("sslrootcert").is_some_and(|file| file != "system" && tls::is_missing(file));
         // Poolers reject this parameter. Postgres 12 and later output floats exactly without it.
-        Ok(Self { options: options.extra_float_digits(None), warnings, tls })
+        Ok(Self { options: options.extra_float_digits(None), warnings, lacks_ca_file, tls })
     }
 
     /// Returns whether the server's certificate and name are checked against the system's CAs.
@@ -211,8 +216,7 @@ fn tls_settings(
 ) -> TlsSettings {
     let value = |name: &str| parameters.get(name).map(String::as_str);
     let needs_channel_binding = value("channel_binding") == Some("require");
-    let requires_tls = needs_channel_binding || value("requiressl") == Some("1");
-    if requires_tls && matches!(mode, PgSslMode::Allow | PgSslMode::Prefer) {
+    if needs_channel_binding && matches!(mode, PgSslMode::Allow | PgSslMode::Prefer) {
         mode = PgSslMode::Require;
     }
     let mut warn = |problem: &str| warnings.push(format!("the database setting {problem}"));
@@ -275,7 +279,7 @@ impl std::fmt::Debug for DatabaseAddress {
 
 #[cfg(test)]
 mod tests {
-    use super::DatabaseAddress;
+    use super::{DatabaseAddress, PgSslMode};
 
     fn parse(url: &str, variables: &[(&str, &str)]) -> DatabaseAddress {
         let variable = |name: &str| Some(variables.iter().find(|(key, _)| *key == name)?.1.to_owned());
@@ -288,6 +292,13 @@ mod tests {
         assert_eq!(user("postgres:///history?host=/run/postgresql"), "quorate");
         assert_eq!(user("postgres:///history?host=/run/postgresql&user=ana"), "ana");
         assert_eq!(user("postgres://bea:secret@db/history"), "bea");
+    }
+
+    #[test]
+    fn the_old_variable_requires_tls_unless_a_mode_is_set() {
+        let mode = |url| parse(url, &[("PGREQUIRESSL", "1")]).tls.mode;
+        assert!(matches!(mode("postgres://db/history"), PgSslMode::Require));
+        assert!(matches!(mode("postgres://db/history?sslmode=prefer"), PgSslMode::Prefer));
     }
 
     #[test]

@@ -20,9 +20,8 @@ pub fn preflight(config: &ReplicaConfig) -> Vec<ReplicaError> {
     files.err().into_iter().chain(url.map(|error| ReplicaError::Store(StoreStartError::Url(error)))).collect()
 }
 
-/// Returns a warning for each setting of the database that cannot be honoured.
+/// Returns the database's address with its warnings, unless there is no valid URL.
 #[must_use]
-pub fn database_warnings(config: &ReplicaConfig) -> Vec<String> {
-    let address = config.database.as_ref().and_then(|url| DatabaseAddress::parse(url.reveal()).ok());
-    address.map(|address| address.warnings).unwrap_or_default()
+pub fn database_address(config: &ReplicaConfig) -> Option<DatabaseAddress> {
+    DatabaseAddress::parse(config.database.as_ref()?.reveal()).ok()
 }

@@ -86,7 +86,6 @@ const SERVERS: [Server; 8] = [
         &[
             ("", None),
             ("sslmode=require", Some("does not offer it")),
-            ("requiressl=1", Some("does not offer it")),
             ("channel_binding=require", Some("does not offer it")),
         ],
     ),
