@@ -109,7 +109,7 @@ impl Signer {
             return match read_secret_key(file) {
                 // Both kinds of key look alike, and after `chmod` a public one would be used as a secret.
                 Err(error @ KeyFileError::Secret(SecretFileError::Exposed(_))) => {
-                    Err(failed(format!("if this is a public key, end its name in .pub; otherwise {error}")))
+                    Err(failed(format!("{error}; but if this is a public key, end its name in .pub instead")))
                 }
                 key => Ok(key?.into()),
             };
