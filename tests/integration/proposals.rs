@@ -42,7 +42,7 @@ fn an_approved_hold_survives_a_restart_and_is_restored() {
     await_allowed(&cluster, "operators/operator-0.key");
     let refused = record(&run(&cluster, Some(0), "propose POOL --slots 20 --reason x", 4), "proposal_check");
     assert_eq!(refused["refusal"]["nearest"]["slots"], 6, "{refused}");
-    let waiting = run(&cluster, Some(0), "propose POOL --slots 6 --for 20h --reason backfill", 3);
+    let waiting = run(&cluster, Some(0), "proposal new POOL --slots 6 --for 20h --reason backfill", 3);
     let id = record(&waiting, "proposal")["id"].as_str().expect("a digest").to_owned();
     run(&cluster, Some(0), &format!("proposal approve {id}"), 4);
     run(&cluster, Some(1), &format!("proposal approve {id}"), 0);
