@@ -42,7 +42,7 @@ FAILED_JOBS = {}
 ERRORS = (OSError, http.client.HTTPException, ValueError, KeyError, TypeError, AttributeError)
 
 
-def post(url: str, body) -> dict:
+def post(url: str, body, timeout: float = SECONDS) -> dict:
     headers = {"Content-Type": "application/json"}
     if token := os.environ.get("ENGINE_TOKEN"):
         headers["Authorization"] = f"Bearer {token}"
@@ -50,12 +50,12 @@ def post(url: str, body) -> dict:
             headers["Dagster-Cloud-Api-Token"] = token
     elif login := os.environ.get("ENGINE_LOGIN"):
         headers["Authorization"] = f"Basic {base64.b64encode(login.encode()).decode()}"
-    return call(url, body, headers)
+    return call(url, body, headers, timeout)
 
 
-def call(url: str, body, headers: dict) -> dict:
+def call(url: str, body, headers: dict, timeout: float = SECONDS) -> dict:
     request = urllib.request.Request(url, json.dumps(body).encode(), headers)
-    with urllib.request.urlopen(request, timeout=SECONDS) as answer:
+    with urllib.request.urlopen(request, timeout=timeout) as answer:
         return json.load(answer)
 
 
@@ -216,12 +216,33 @@ query ($asset: AssetKeyInput!, $partitions: [String!], $limit: Int!) {
 DAGSTER_WRITTEN = """
 query ($run: ID!) { runOrError(runId: $run) { ... on Run { assetSelection { path } assetMaterializations { assetKey { path } } } } }
 """
+# Without `dayRange`, Dagster sorts all ticks ever stored, and finds none after a code location has moved.
+DAGSTER_TICKS = """
+query ($ticks: Int!) {
+  repositoriesOrError { ... on RepositoryConnection { nodes {
+    schedules { state: scheduleState { status ticks(limit: $ticks, dayRange: 22) { status } } }
+    sensors { state: sensorState { status ticks(limit: $ticks, dayRange: 22) { status } } }
+  } } }
+}
+"""
+# A slot is assigned before it is claimed, also to a step whose run was killed while it waited.
+DAGSTER_STALLS = """
+{
+  workspaceOrError { ... on Workspace { locationEntries { locationOrLoadError { __typename } } } }
+  instance { concurrencyLimits { limit assignedStepCount assignedStepRunIds } }
+}
+"""
+DAGSTER_ENDED = """
+query ($runs: [String]) { runsOrError(filter: {runIds: $runs, statuses: [SUCCESS, FAILURE, CANCELED]}) { ... on Runs { results { id } } } }
+"""
+# The number of failed ticks in a row from which a schedule or a sensor is failing.
+FAILED_TICKS = 3
 # Something that has its own count: a job or some of its ops, an asset, a check that runs without its asset, or one partition of any of them.
 DagsterJob = collections.namedtuple("DagsterJob", ["name", "ops", "location", "asset", "check", "partition"], defaults=[None] * 6)
 
 
-def graphql(api: str, query: str, **variables) -> dict:
-    answer = post(api, {"query": query, "variables": variables})
+def graphql(api: str, query: str, timeout: float = SECONDS, **variables) -> dict:
+    answer = post(api, {"query": query, "variables": variables}, timeout)
     if errors := answer.get("errors"):
         raise ValueError(errors[0]["message"])
     return answer["data"]
@@ -260,8 +281,12 @@ def dagster_jobs(run: dict) -> list:
 def dagster_resets(run: dict, job: DagsterJob) -> bool:
     """Returns whether a run's success ends the failures of `job`. A backfill repairs only its partition."""
     tags, subjects = dagster_tags(run), dagster_subjects(run)
-    if not job.check:
-        completes_its_job = subjects == [dagster_job(run, ())] or tags.get("dagster/is_asset_resume_retry") == "true"
+    is_asset_retry = tags.get("dagster/is_asset_resume_retry") == "true"
+    if job.asset:
+        # The retry of an asset whose check has failed selects only that check.
+        includes_it = is_asset_retry and any(subject.check[0] == job.asset for subject in dagster_checks(run))
+    elif not job.check:
+        completes_its_job = subjects == [dagster_job(run, ())] or is_asset_retry
         includes_it = completes_its_job and dagster_job(run, job.ops) == job._replace(partition=None)
     elif run["assetCheckSelection"] is None:
         # Without a selection of checks, a run has all checks of its assets.
@@ -297,7 +322,13 @@ def dagster_failures(api: str, now: float) -> list:
         def is_own(run: dict) -> bool:
             return run["creationTime"] > since and (dagster_resets(run, job) if status == "SUCCESS" else job in dagster_jobs(run))
 
-        return newest_runs(wanted, pages, is_own, statuses=[status], pipelineName=job.name, tags=tags, createdAfter=since)
+        # One outage fails all the partitions that automation starts together, so they count once.
+        launches = {}
+
+        def is_new(run: dict) -> bool:
+            return is_own(run) and launches.setdefault(dagster_tags(run).get("dagster/backfill", run["id"]), run) is run
+
+        return newest_runs(wanted, pages, is_new, statuses=[status], pipelineName=job.name, tags=tags, createdAfter=since)
 
     def wrote_its_selection(run_id: str) -> bool:
         """A run materializes every asset that it selected before a check fails."""
@@ -339,6 +370,42 @@ def dagster_failures(api: str, now: float) -> list:
     return [(labels(job), failures) for job, failures in counts.items()]
 
 
+def is_failing_trigger(state: dict) -> bool:
+    ended = [tick["status"] for tick in state["ticks"] if tick["status"] != "STARTED"]
+    return state["status"] == "RUNNING" and ended[:FAILED_TICKS] == ["FAILURE"] * FAILED_TICKS
+
+
+@functools.lru_cache(maxsize=1)
+def dagster_triggers(api: str, minute: float) -> list:
+    """Returns the series of failing schedules and sensors. Reading hundreds takes seconds, so it is done once for each `minute`."""
+    try:
+        # The newest tick may still be running.
+        repositories = graphql(api, DAGSTER_TICKS, timeout=30, ticks=FAILED_TICKS + 1)["repositoriesOrError"]["nodes"]
+        triggers = [trigger for repository in repositories for trigger in repository["schedules"] + repository["sensors"]]
+        return [level("dagster.failing_triggers", sum(is_failing_trigger(trigger["state"]) for trigger in triggers))]
+    except ERRORS as error:
+        print(f"poll: dagster.failing_triggers: {error}", file=sys.stderr, flush=True)
+        return []
+
+
+def dagster_stalls(api: str) -> list:
+    """Returns the series for faults that stop work without failing run after run. An error affects only these series."""
+    try:
+        data = graphql(api, DAGSTER_STALLS)
+        locations = [entry["locationOrLoadError"] or {} for entry in data["workspaceOrError"]["locationEntries"]]
+        full = [pool for pool in data["instance"]["concurrencyLimits"] if pool["assignedStepCount"] >= (pool["limit"] or 0)]
+        runs = [run for pool in full for run in pool["assignedStepRunIds"]]
+        # An empty filter would match every run.
+        ended = graphql(api, DAGSTER_ENDED, runs=runs)["runsOrError"]["results"] if runs else []
+        return [
+            level("dagster.broken_code_locations", sum(location.get("__typename") == "PythonError" for location in locations)),
+            level("dagster.ended_runs_with_slots", len(ended)),
+        ]
+    except ERRORS as error:
+        print(f"poll: Dagster's workspace: {error}", file=sys.stderr, flush=True)
+        return []
+
+
 def dagster(api: str, since: float, now: float) -> list:
     """Runs that wait, that run, that failed; the steps, backlog and free slots of each pool; and how old each daemon's last sign of life is."""
     data = graphql(api, DAGSTER, since=UNREAD_SINCE.setdefault(None, since), now=now)
@@ -348,11 +415,13 @@ def dagster(api: str, since: float, now: float) -> list:
     if missing := [runs for runs in ("queued", "started", "failed") if "count" not in data[runs]]:
         print(f"poll: Dagster returned no count of {' or '.join(missing)} runs", file=sys.stderr, flush=True)
     # A run stays in the queue while a pool of its first steps is full, so it is part of that pool's backlog.
-    queued = collections.Counter(key for run in data["queued"].get("results", []) for key in run["rootConcurrencyKeys"] or [])
+    queued = collections.Counter(key for run in data["queued"].get("results", []) for key in set(run["rootConcurrencyKeys"] or []))
     return [
         *(level("dagster.runs", data[status]["count"], status=status) for status in ("queued", "started") if status not in missing),
         *([] if "failed" in missing else [rise("dagster.runs_failed", data["failed"]["count"])]),
         *failure_levels("dagster", lambda: dagster_failures(api, now)),
+        *dagster_stalls(api),
+        *dagster_triggers(api, now // 60),
         *(level("dagster.pool_backlog", pool["pendingStepCount"] + queued[pool["concurrencyKey"]], pool=pool["concurrencyKey"])
           for pool in pools if "queued" not in missing),
         *(level("dagster.open_slots", max(0, pool["limit"] - pool["activeSlotCount"]), pool=pool["concurrencyKey"])

@@ -121,7 +121,7 @@ impl ListError {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct EngineClient {
     engine: EngineKind,
     client: HttpClient,

@@ -216,6 +216,26 @@ class Prefect(PollTest):
         self.assertNotIn("Authorization", self.headers["relay"])
 
 
+def dagster_workspace() -> Json:
+    def trigger(status: str, newest: str) -> Json:
+        return {"state": {"status": status, "ticks": [{"status": newest}] + [{"status": "FAILURE"}] * 3}}
+
+    repository = {
+        "schedules": [trigger("RUNNING", "STARTED"), trigger("STOPPED", "FAILURE")],
+        "sensors": [trigger("RUNNING", "FAILURE"), trigger("RUNNING", "SKIPPED")],
+    }
+    locations = [None, {"__typename": "PythonError"}, {"__typename": "RepositoryLocation"}]
+    pools = [
+        {"limit": size, "assignedStepCount": 2, "assignedStepRunIds": ["killed", "running"]}
+        for size in (2, 3)
+    ]
+    return {
+        "repositoriesOrError": {"nodes": [repository]},
+        "workspaceOrError": {"locationEntries": [{"locationOrLoadError": each} for each in locations]},
+        "instance": {"concurrencyLimits": pools},
+    }
+
+
 class Dagster(PollTest):
     """One run fails per second."""
 
@@ -254,6 +274,10 @@ class Dagster(PollTest):
             | self.fields.get(number, {})
             for number, job, has_failed in RUNS
         ]
+        if held := body["variables"].get("runs"):
+            return {"data": {"runsOrError": {"results": [{"id": run} for run in held if run != "running"]}}}
+        if body["variables"].keys() <= {"ticks"}:
+            return {"data": dagster_workspace()}
         if number := body["variables"].get("run"):
             return {"data": {"runOrError": next(run for run in runs if run["id"] == number)}}
         if asset := body["variables"].get("asset"):
@@ -279,7 +303,7 @@ class Dagster(PollTest):
         data = {
             "queued": {
                 "count": 7,
-                "results": [{"rootConcurrencyKeys": keys} for keys in (["größe 1"], None)],
+                "results": [{"rootConcurrencyKeys": keys} for keys in (["größe 1"] * 2, None)],
             },
             "started": {"count": 3},
             "failed": {"count": body["variables"]["now"] - body["variables"]["since"]},
@@ -295,6 +319,9 @@ class Dagster(PollTest):
         self.assertEqual(self.values("dagster.open_slots"), {"größe 1": 1})
         self.assertEqual(self.values("dagster.steps"), {"größe 1/pending": 5, "größe 1/active": 2})
         self.assertEqual(self.values("dagster.daemon_silent_seconds"), {"SCHEDULER": 6})
+        self.assertEqual(self.values("dagster.broken_code_locations"), {"": 1})
+        self.assertEqual(self.values("dagster.failing_triggers"), {"": 2})
+        self.assertEqual(self.values("dagster.ended_runs_with_slots"), {"": 1})
 
     def test_counts_the_failures_of_each_job_without_its_backfills(self) -> None:
         self.poll(times=2)
@@ -319,6 +346,11 @@ class Dagster(PollTest):
         ):
             self.fields[6] = fields
             self.assertEqual(self.failing(), {"broken": 2, "fixed": 1}, fields)
+
+    def test_the_runs_of_one_automatic_backfill_count_once(self) -> None:
+        for number in 4, 7:
+            self.tag(number, backfill="abc", auto_materialize="true")
+        self.assertEqual(self.failing(), {"broken": 1})
 
     def test_a_partition_has_its_own_count(self) -> None:
         self.tag(3, partition="eu")

@@ -32,6 +32,10 @@ concurrency:
     tag_concurrency_limits: [{key: pool, value: roomy, limit: 1}]
 """
 ASSET_JOB = "__ASSET_JOB"
+EMPTY_LOCATION = "import dagster\ndefinitions = dagster.Definitions()\n"
+BROKEN_LOCATION = "import a_module_that_is_missing\n"
+REPOSITORY = {"repositoryLocationName": "dagster_jobs.py", "repositoryName": "__repository__"}
+START_SENSOR = "mutation ($sensor: SensorSelector!) { startSensor(sensorSelector: $sensor) { __typename } }"
 LAUNCH = """
 mutation ($run: ExecutionParams!) { launchRun(executionParams: $run) { __typename } }
 """
@@ -53,7 +57,9 @@ class Dagster(PolledEngine):
         self.storage.mkdir()
         (self.storage / "dagster.yaml").write_text(SETTINGS)
         self.cluster.environment["DAGSTER_HOME"] = str(self.storage)
-        code = ["--python-file", str(WORKLOADS / "dagster_jobs.py")]
+        self.deployed = self.storage / "deployed.py"
+        self.deployed.write_text(EMPTY_LOCATION)
+        code = [f"--python-file={file}" for file in (WORKLOADS / "dagster_jobs.py", self.deployed)]
         self.spawn("server", programs / "dagster-webserver", "--host=127.0.0.1", f"--port={self.port}", *code)
         poll(lambda: fetch(f"http://127.0.0.1:{self.port}/server_info"), "Dagster to start")
         self.spawn("daemon", programs / "dagster-daemon", "run", *code)
@@ -83,8 +89,7 @@ class Dagster(PolledEngine):
 
     def launch(self, job: str, assets: Sequence[str] = (), **parameters: object) -> None:
         selector = {
-            "repositoryLocationName": "dagster_jobs.py",
-            "repositoryName": "__repository__",
+            **REPOSITORY,
             "jobName": job,
             "assetSelection": [{"path": [asset]} for asset in assets] or None,
         }
@@ -104,12 +109,49 @@ class Dagster(PolledEngine):
         self.launch(ASSET_JOB, assets, executionMetadata={"tags": [{"key": "broken", "value": broken}]})
         poll(lambda: self.count(ASSET_JOB, status) > before, f"a run of {assets} to end")
 
+    def deploy(self, code: str) -> None:
+        self.deployed.write_text(code)
+        reload = f'reloadRepositoryLocation(repositoryLocationName: "{self.deployed.name}")'
+        self.call(f"mutation {{ {reload} {{ __typename }} }}")
+
     def count(self, job: str, status: str) -> int:
         statement = "SELECT count(*) FROM runs WHERE pipeline_name = ? AND status = ?"
         return int(query(self.storage / "history/runs.db", statement, job, status)[0][0])
 
     def waiting(self, name: str) -> int:
         return self.count(f"in_{name}", "QUEUED")
+
+
+def stall_situations(dagster: Dagster) -> list[Situation]:
+    """Returns the faults that stop work without failing run after run."""
+
+    def bad_deploys(trial: Trial) -> None:
+        for code in BROKEN_LOCATION, EMPTY_LOCATION:
+            dagster.deploy(code)
+            time.sleep(60)
+        dagster.deploy(BROKEN_LOCATION)
+        trial.allow("page")
+        trial.wait_for("page")
+
+    def failing_sensor(trial: Trial) -> None:
+        dagster.call(START_SENSOR, sensor=REPOSITORY | {"sensorName": "broken_sensor"})
+        trial.allow("page")
+        trial.wait_for("page")
+
+    def killed_run(trial: Trial) -> None:
+        dagster.create_pool("killed", 1)
+        dagster.submit("killed", 2, 0)
+        poll(lambda: dagster.count("in_killed", "FAILURE"), "the killed run to fail")
+        trial.allow("page")
+        trial.wait_for("page")
+
+    return [
+        Situation("only the first bad deploy is fixed", bad_deploys, {"page": 420}, ["code-location-broken"]),
+        Situation("a sensor fails", failing_sensor, {"page": 540}, ["schedule-or-sensor-keeps-failing"]),
+        Situation(
+            "a killed run keeps its slot", killed_run, {"page": 600}, ["killed-run-blocks-a-pool"], True
+        ),
+    ]
 
 
 def dagster_situations(run: Run, dagster: Dagster) -> list[Situation]:
@@ -153,6 +195,7 @@ def dagster_situations(run: Run, dagster: Dagster) -> list[Situation]:
 
     return [
         *pool_situations(run),
+        *stall_situations(dagster),
         lock_situation(run),
         limited_elsewhere(run, "a limit on a tag causes a backlog"),
         Situation("every other run fails", alternating, is_look_alike=True),

@@ -5,6 +5,8 @@
 
 mod dagster;
 mod dagster_failures;
+mod dagster_stalls;
+mod dagster_triggers;
 mod failing_jobs;
 mod prefect;
 
@@ -13,6 +15,7 @@ use std::collections::BTreeMap;
 
 use super::{EngineClient, EngineKind, ListError};
 use dagster_failures::DagsterJob;
+use dagster_triggers::FailingTriggers;
 use failing_jobs::FailingJobs;
 use quorate_types::UnixMillis;
 
@@ -32,6 +35,7 @@ pub struct MetricsPoller {
     prefect_deployments: FailingJobs<String, String>,
     /// Dagster's runs are identified by their creation time.
     dagster_jobs: FailingJobs<DagsterJob, f64>,
+    dagster_triggers: FailingTriggers,
 }
 
 impl MetricsPoller {
@@ -43,6 +47,7 @@ impl MetricsPoller {
             polled: BTreeMap::new(),
             prefect_deployments: FailingJobs::new(),
             dagster_jobs: FailingJobs::new(),
+            dagster_triggers: FailingTriggers::new(),
         }
     }
 
@@ -84,6 +89,10 @@ impl MetricsPoller {
     fn counted_until(&self, key: &str) -> UnixMillis {
         self.delivered.get(key).copied().unwrap_or(self.started_at)
     }
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
 }
 
 fn gauge(name: &str, value: u64, attributes: &Value) -> Value {

@@ -1,6 +1,8 @@
 """The scorecard's jobs: one for each pool, and two without a pool. Its assets have no named job."""
 
 # mypy: disable-error-code="import-not-found,untyped-decorator"
+import os
+import signal
 import time
 from typing import Any
 
@@ -13,6 +15,8 @@ def build(name: str) -> Any:
     @dagster.op(name=f"work_{name}", pool=pool, config_schema={"seconds": int, "fails": bool})
     def work(context: dagster.OpExecutionContext) -> None:
         time.sleep(context.op_config["seconds"])
+        if name == "killed":
+            os.kill(os.getpid(), signal.SIGKILL)
         if context.op_config["fails"]:
             raise RuntimeError("the run fails as prescribed")
 
@@ -32,9 +36,15 @@ def build_asset(name: str) -> Any:
     return asset
 
 
-NAMES = ("surge", "new", "frozen", "held", "lowered", "roomy", "lock", "unpooled", "broken")
+@dagster.sensor(job_name="in_unpooled")
+def broken_sensor() -> None:
+    raise RuntimeError("the tick fails as prescribed")
+
+
+NAMES = ("surge", "new", "frozen", "held", "lowered", "roomy", "lock", "killed", "unpooled", "broken")
 definitions = dagster.Definitions(
     jobs=[build(name) for name in NAMES],
     assets=[build_asset(name) for name in ("orders", "users", "prices")],
+    sensors=[broken_sensor],
     executor=dagster.in_process_executor,
 )

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use std::time::Duration;
 
-use super::{MetricsPoller, gauge, increase};
+use super::{LOG_TARGET, MetricsPoller, dagster_stalls::read_stalls, gauge, increase};
 use crate::discovery::{EngineClient, ListError, deserialize_field, deserialize_list};
 use quorate_types::UnixMillis;
 
@@ -47,6 +47,11 @@ impl MetricsPoller {
                 let labels = json!({ "daemon": daemon["daemonType"] });
                 samples.push(gauge("dagster.daemon_silent_seconds", silence.as_secs(), &labels));
             }
+        }
+        samples.extend(self.dagster_triggers.sample(api, now).await);
+        match read_stalls(api).await {
+            Ok(stalls) => samples.extend(stalls),
+            Err(error) => tracing::warn!(target: LOG_TARGET, "cannot read Dagster's workspace: {error}"),
         }
         Ok(samples)
     }
