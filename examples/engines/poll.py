@@ -11,6 +11,7 @@ with `absent` finds. docs/engines.md tells what the series mean.
 import argparse
 import base64
 import collections
+import concurrent.futures
 import dataclasses
 import functools
 import http.client
@@ -26,6 +27,8 @@ import urllib.request
 SECONDS = 10
 # After this many pools in a row without a response, the engine counts as down.
 MAX_TIMEOUTS = 3
+# One pool at a time, a poll of a busy Prefect server takes longer than a minute.
+POOL_READERS = concurrent.futures.ThreadPoolExecutor(8)
 # For each Prefect pool that a poll skipped, the time from which its failed runs are not yet reported. Dagster's key is None.
 UNREAD_SINCE = {}
 # A job's failures in a row are counted if one of them is at most this old, and only up to `MAX_IN_A_ROW`.
@@ -149,15 +152,20 @@ def prefect_failures(api: str, now: float) -> list:
 def prefect(api: str, since: float, now: float) -> list:
     """For each work pool: runs by state, free slots, runs that failed, and workers that are there."""
     samples, timeouts = [], 0
-    for name, pool in {pool.get("name"): pool for pool in pages(f"{api}/work_pools/filter")}.items():
+    pools = {pool.get("name"): pool for pool in pages(f"{api}/work_pools/filter")}
+    reads = {name: POOL_READERS.submit(prefect_pool, api, pool, min(since, UNREAD_SINCE.get(name, since)), now) for name, pool in pools.items()}
+    for name, read in reads.items():
         try:
-            samples += prefect_pool(api, pool, min(since, UNREAD_SINCE.get(name, since)), now)
+            samples += read.result()
             timeouts = 0
         except ERRORS as error:
             # Only this pool's series are missing. Its failed runs are counted by a later poll.
             UNREAD_SINCE.setdefault(name, since)
             timeouts = timeouts + 1 if isinstance(error, OSError) and not isinstance(error, urllib.error.HTTPError) else 0
             if timeouts == MAX_TIMEOUTS:
+                for waiting in reads.values():
+                    waiting.cancel()
+                concurrent.futures.wait(reads.values())
                 raise
             print(f"poll: work pool {name!r}: {error}", file=sys.stderr, flush=True)
     return samples + failure_levels("prefect", lambda: prefect_failures(api, now))

@@ -54,6 +54,8 @@ class PollTest(unittest.TestCase):
 
     def setUp(self) -> None:
         server = self.enterContext(http.server.HTTPServer(("127.0.0.1", 0), Handler))
+        # The default backlog of 5 is too short for the pools that are read at once.
+        server.socket.listen(32)
         server.respond = self.respond
         threading.Thread(target=server.serve_forever, args=[0.01]).start()
         self.addCleanup(server.shutdown)
