@@ -1,5 +1,8 @@
 //! SHA-256 digests and an incremental hasher.
 
+#[cfg(all(feature = "fast-sha256", target_arch = "x86_64"))]
+mod lanes;
+
 use base16ct::HexDisplay;
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
@@ -32,15 +35,39 @@ impl Digest {
     /// Computes the SHA-256 digest of `bytes`.
     #[must_use]
     pub fn of(bytes: &[u8]) -> Self {
-        Self(sha256(bytes))
+        Self(sha256(&[bytes]))
+    }
+
+    /// Computes the SHA-256 digest of the concatenated parts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_parts(parts: &[&[u8]]) -> Self {
+        Self(sha256(parts))
+    }
+
+    /// Computes the SHA-256 digest of each message. On some CPUs, that is faster than calling [`Self::of`] for each.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_each(messages: &[&[u8]]) -> Vec<Self> {
+        let mut digests = Vec::with_capacity(messages.len());
+        #[cfg(all(feature = "fast-sha256", target_arch = "x86_64"))]
+        for group in messages.chunks(lanes::LANES) {
+            if lanes::is_faster(group) {
+                digests.extend(lanes::sha256(group).into_iter().take(group.len()).map(Self));
+            } else {
+                digests.extend(group.iter().copied().map(Self::of));
+            }
+        }
+        #[cfg(not(all(feature = "fast-sha256", target_arch = "x86_64")))]
+        digests.extend(messages.iter().copied().map(Self::of));
+        digests
     }
 
     /// Computes the SHA-256 digest of the value's canonical (Borsh) encoding.
     #[must_use]
     pub fn of_value<T: BorshSerialize + ?Sized>(value: &T) -> Self {
-        let mut hasher = Hasher::default();
-        value.serialize(&mut hasher).expect("hashing a value in memory does not fail");
-        hasher.finish()
+        // One call of the hash function is much faster than one for each field.
+        Self::of(&borsh::to_vec(value).expect("hashing a value in memory does not fail"))
     }
 
     /// Wraps bytes that are already a digest.
@@ -51,6 +78,7 @@ impl Digest {
 
     /// Returns the first 16 bytes as two integers, for use in hash tables.
     #[doc(hidden)]
+    #[inline]
     pub fn first_two_u64s(&self) -> [u64; 2] {
         let (words, _) = self.0.as_chunks();
         [u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1])]
@@ -63,14 +91,16 @@ impl Digest {
     }
 }
 
-#[cfg(feature = "ring")]
-fn sha256(bytes: &[u8]) -> [u8; 32] {
-    ring::digest::digest(&ring::digest::SHA256, bytes).as_ref().try_into().expect("SHA-256 has 32 bytes")
+#[cfg(feature = "fast-sha256")]
+fn sha256(parts: &[&[u8]]) -> [u8; 32] {
+    let mut context = ring::digest::Context::new(&ring::digest::SHA256);
+    parts.iter().for_each(|part| context.update(part));
+    context.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-#[cfg(not(feature = "ring"))]
-fn sha256(bytes: &[u8]) -> [u8; 32] {
-    sha2::Sha256::digest(bytes).into()
+#[cfg(not(feature = "fast-sha256"))]
+fn sha256(parts: &[&[u8]]) -> [u8; 32] {
+    parts.iter().fold(sha2::Sha256::new(), sha2::Sha256::chain_update).finalize().into()
 }
 
 impl fmt::Display for Digest {
@@ -150,11 +180,24 @@ mod tests {
     use super::{Digest, Hasher};
 
     #[test]
+    fn hashing_many_messages_equals_hashing_each() {
+        let bytes = Vec::from_iter((0..=250).cycle().take(9_000));
+        let all = Vec::from_iter(
+            (0..50).map(|index| &bytes[index..][..if index == 20 { 8_000 } else { 500 + index }]),
+        );
+        for count in 0..=all.len() {
+            let expected = Vec::from_iter(all[..count].iter().copied().map(Digest::of));
+            assert_eq!(Digest::of_each(&all[..count]), expected, "{count} messages");
+        }
+    }
+
+    #[test]
     fn hashing_at_once_and_in_parts_agree_around_every_block_boundary() {
         let bytes = Vec::from_iter(0..=u8::MAX);
         let mut hasher = Hasher::default();
         for (length, byte) in bytes.iter().enumerate() {
             assert_eq!(Digest::of(&bytes[..length]), hasher.clone().finish(), "{length} bytes");
+            assert_eq!(Digest::of_parts(&[&bytes[..length], &bytes[length..]]), Digest::of(&bytes));
             hasher.update(&[*byte]);
         }
     }

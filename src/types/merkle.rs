@@ -6,7 +6,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 
-use crate::digest::{Digest, Hasher};
+use crate::digest::Digest;
 
 /// The hash prefix of a leaf. Inner nodes use a different prefix, so that one cannot be mistaken for the
 /// other.
@@ -168,12 +168,7 @@ fn node_hash(left: &Digest, right: &Digest) -> Digest {
 }
 
 fn hash(prefix: &[u8], parts: &[&[u8]]) -> Digest {
-    let mut hasher = Hasher::default();
-    hasher.update(prefix);
-    for part in parts {
-        hasher.update(part);
-    }
-    hasher.finish()
+    Digest::of_parts(&[&[prefix], parts].concat())
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use std::{collections::BTreeSet, fmt, ops::Range, sync::Arc};
 
 use crate::limits::{MAX_COMMAND_BYTES, MAX_GOSSIP_COMMANDS};
-use quorate_types::{Digest, Hasher};
+use quorate_types::Digest;
 
 /// The size of a borsh length prefix.
 const LENGTH_BYTES: usize = 4;
@@ -54,10 +54,12 @@ impl CommandPage {
         ranges: Vec<(Range<usize>, Range<usize>)>,
     ) -> Result<Vec<Command>, CommandError> {
         ranges.iter().try_for_each(|(head, body)| check_size(head.len() + body.len()))?;
-        let rows = ranges.into_iter().map(|(head, body)| CommandPageEntry {
-            digests: CommandDigests::new(&bytes[head.clone()], Digest::of(&bytes[body.clone()])),
+        let bodies = Digest::of_each(&Vec::from_iter(ranges.iter().map(|(_, body)| &bytes[body.clone()])));
+        let digests = CommandDigests::for_each(ranges.iter().map(|(head, _)| &bytes[head.clone()]), bodies);
+        let rows = ranges.into_iter().zip(digests).map(|((head, body), digests)| CommandPageEntry {
             head,
             body,
+            digests,
         });
         let page = Arc::new(Self { rows: rows.collect(), bytes });
         Ok((0..page.rows.len()).map(|row| Command(CommandStorage::InPage(Arc::clone(&page), row))).collect())
@@ -66,10 +68,20 @@ impl CommandPage {
 
 impl CommandDigests {
     fn new(head: &[u8], body: Digest) -> Self {
-        let mut hasher = Hasher::default();
-        hasher.update(body.as_bytes());
-        hasher.update(head);
-        Self { body, command: hasher.finish() }
+        Self { body, command: Digest::of_parts(&[body.as_bytes(), head]) }
+    }
+
+    /// Like [`Self::new`], for many commands at once.
+    fn for_each<'a>(heads: impl Iterator<Item = &'a [u8]>, bodies: Vec<Digest>) -> Vec<Self> {
+        let mut joined = Vec::new();
+        let ranges = Vec::from_iter(bodies.iter().zip(heads).map(|(body, head)| {
+            let start = joined.len();
+            joined.extend_from_slice(body.as_bytes());
+            joined.extend_from_slice(head);
+            start..joined.len()
+        }));
+        let commands = Digest::of_each(&Vec::from_iter(ranges.into_iter().map(|range| &joined[range])));
+        bodies.into_iter().zip(commands).map(|(body, command)| Self { body, command }).collect()
     }
 }
 
@@ -155,7 +167,10 @@ impl Command {
     /// Returns the combined size of the head and body.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
-        self.head().len() + self.body().len()
+        match &self.0 {
+            CommandStorage::Alone(parts) => parts.head.len() + parts.body.len(),
+            CommandStorage::InPage(page, row) => page.rows[*row].head.len() + page.rows[*row].body.len(),
+        }
     }
 }
 
