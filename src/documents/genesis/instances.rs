@@ -22,6 +22,27 @@ pub struct TemplateInstanceIndex {
     templates: Vec<Template>,
     /// The target indices, sorted by target name. If it is empty, lookups use a slower search.
     by_name: Vec<usize>,
+    /// The likely index of a target, by the hash of its name. It spares most lookups the binary search.
+    hints: Vec<u32>,
+}
+
+impl TemplateInstanceIndex {
+    fn for_targets(targets: &[Target]) -> Self {
+        let mut by_name: Vec<usize> = (0..targets.len()).collect();
+        by_name.sort_by_key(|index| &targets[*index].id);
+        let mut this = Self { templates: Vec::new(), by_name, hints: vec![0; 8 * targets.len()] };
+        for (index, target) in (0..).zip(targets) {
+            let slot = this.hint_slot(&target.id);
+            this.hints[slot] = index;
+        }
+        this
+    }
+
+    /// Hashes a name with FNV-1a. A collision costs only a binary search.
+    fn hint_slot(&self, id: &TargetId) -> usize {
+        let mix = |hash: u32, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+        id.as_str().bytes().fold(0x811c_9dc5, mix) as usize % self.hints.len().max(1)
+    }
 }
 
 impl PartialEq for TemplateInstanceIndex {
@@ -72,13 +93,7 @@ impl Genesis {
     /// Returns this genesis with all policies removed.
     #[must_use]
     pub fn without_policies(self) -> Self {
-        let mut by_name: Vec<usize> = (0..self.targets.len()).collect();
-        by_name.sort_by_key(|index| &self.targets[*index].id);
-        Self {
-            policies: Vec::new(),
-            instances: TemplateInstanceIndex { templates: Vec::new(), by_name },
-            ..self
-        }
+        Self { policies: Vec::new(), instances: TemplateInstanceIndex::for_targets(&self.targets), ..self }
     }
 
     /// Replaces the policies with `declared` and expands each policy with `for_each` into one instance per
@@ -195,7 +210,12 @@ impl Genesis {
     #[must_use]
     pub fn target_index(&self, id: &TargetId) -> Option<usize> {
         let by_name = &self.instances.by_name;
-        let index = if by_name.len() == self.targets.len() {
+        let hint = self.instances.hints.get(self.instances.hint_slot(id)).map(|hint| *hint as usize);
+        let index = if let Some(hint) = hint
+            && self.targets.get(hint).is_some_and(|target| target.id == *id)
+        {
+            hint
+        } else if by_name.len() == self.targets.len() {
             by_name[by_name.binary_search_by_key(&id, |index| &self.targets[*index].id).ok()?]
         } else {
             let sorted = self.targets.binary_search_by_key(&id, |target| &target.id).ok();
