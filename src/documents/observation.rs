@@ -3,6 +3,7 @@
 //! Summaries contain only fixed-point values and sorted collections. Two replicas that received the same
 //! samples therefore produce the same bytes, in whatever order the samples arrived.
 
+mod attributes;
 pub mod buckets;
 #[doc(hidden)]
 pub mod combined;
@@ -11,16 +12,9 @@ mod ranges;
 pub mod time_unit;
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
-use std::{
-    borrow::Borrow,
-    cmp::Ordering,
-    collections::{BTreeMap, BTreeSet},
-    fmt, iter,
-    ops::{Deref, Index},
-    slice,
-    sync::{Arc, OnceLock},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
+pub use self::attributes::{AttributeValue, Attributes};
 use crate::{
     observation::{
         buckets::Buckets,
@@ -32,193 +26,6 @@ use quorate_types::{
     Digest, Domain, Quantity, ReplicaIndex, SecretKey, Signature, SourceId, StatementKind, UnixMillis,
     WindowIndex, statement_bytes,
 };
-
-/// An attribute's value. Numbers with a fraction, lists and maps are kept as their compact JSON text.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub enum AttributeValue {
-    /// A string.
-    Text(String),
-    /// A boolean.
-    Bool(bool),
-    /// An integer.
-    Integer(i64),
-    /// Any other value, as compact JSON.
-    Other(String),
-}
-
-impl AttributeValue {
-    /// Returns whether both values are equal or have the same text, such as the number 429 and the string
-    /// "429".
-    #[must_use]
-    pub fn has_same_text(&self, other: &Self) -> bool {
-        self == other
-            || (std::mem::discriminant(self) != std::mem::discriminant(other)
-                && self.to_string() == other.to_string())
-    }
-}
-
-impl fmt::Display for AttributeValue {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Text(text) | Self::Other(text) => f.write_str(text),
-            Self::Bool(truth) => write!(f, "{truth}"),
-            Self::Integer(number) => write!(f, "{number}"),
-        }
-    }
-}
-
-/// A series' attributes, sorted by their unique names.
-///
-/// A replica holds several copies of each of some 10,000 series keys, so clones share the data. They are
-/// stored as a list, which takes a fifth of the memory of a map and has the same encoding and order.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize)]
-pub struct Attributes(Arc<SortedAttributes>);
-
-type AttributeEntry = (String, AttributeValue);
-
-#[derive(Debug, Default, BorshSerialize)]
-struct SortedAttributes {
-    list: Box<[AttributeEntry]>,
-    /// A map of the attributes, built lazily for callers that dereference them as a map.
-    #[borsh(skip)]
-    map: OnceLock<BTreeMap<String, AttributeValue>>,
-}
-
-impl PartialEq for SortedAttributes {
-    fn eq(&self, other: &Self) -> bool {
-        self.list == other.list
-    }
-}
-
-impl Eq for SortedAttributes {}
-
-impl PartialOrd for SortedAttributes {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for SortedAttributes {
-    fn cmp(&self, other: &Self) -> Ordering {
-        if std::ptr::eq(self, other) { Ordering::Equal } else { self.list.cmp(&other.list) }
-    }
-}
-
-impl Deref for Attributes {
-    type Target = BTreeMap<String, AttributeValue>;
-
-    fn deref(&self) -> &Self::Target {
-        self.0.map.get_or_init(|| self.0.list.iter().cloned().collect())
-    }
-}
-
-impl Attributes {
-    fn from_map(map: BTreeMap<String, AttributeValue>) -> Self {
-        Self::from_sorted(map.into_iter().collect())
-    }
-
-    fn from_sorted(list: Vec<AttributeEntry>) -> Self {
-        Self(Arc::new(SortedAttributes { list: list.into(), map: OnceLock::new() }))
-    }
-
-    /// Creates an empty set of attributes.
-    #[must_use]
-    pub fn new() -> Self {
-        Self::default()
-    }
-
-    /// Inserts or replaces an attribute, and returns its previous value.
-    pub fn insert(&mut self, name: String, value: AttributeValue) -> Option<AttributeValue> {
-        let before = self.get(&name).cloned();
-        *self = self.0.list.iter().cloned().chain([(name, value)]).collect();
-        before
-    }
-
-    /// Returns the value of the attribute with this name.
-    #[must_use]
-    pub fn get<Name: Borrow<str> + ?Sized>(&self, name: &Name) -> Option<&AttributeValue> {
-        let index = self.0.list.binary_search_by(|(other, _)| other.as_str().cmp(name.borrow())).ok()?;
-        Some(&self.0.list[index].1)
-    }
-
-    /// Returns whether an attribute with this name exists.
-    #[must_use]
-    pub fn contains_key(&self, name: &str) -> bool {
-        self.get(name).is_some()
-    }
-
-    /// Iterates over the names and values, sorted by name.
-    pub fn iter(&self) -> <&Self as IntoIterator>::IntoIter {
-        self.into_iter()
-    }
-
-    /// Iterates over the attribute names, in sorted order.
-    pub fn keys(&self) -> impl Iterator<Item = &String> + Clone {
-        self.0.list.iter().map(|(name, _)| name)
-    }
-
-    /// Iterates over the attribute values, sorted by name.
-    pub fn values(&self) -> impl Iterator<Item = &AttributeValue> + Clone {
-        self.0.list.iter().map(|(_, value)| value)
-    }
-
-    /// Returns the number of attributes.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.0.list.len()
-    }
-
-    /// Returns whether there are no attributes.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.0.list.is_empty()
-    }
-}
-
-/// Panics if the attribute does not exist, like indexing a map.
-impl Index<&str> for Attributes {
-    type Output = AttributeValue;
-
-    fn index(&self, name: &str) -> &AttributeValue {
-        self.get(name).expect("no attribute with this name")
-    }
-}
-
-/// Accepts the same bytes as a map, so the names must be sorted and unique.
-impl BorshDeserialize for Attributes {
-    fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
-        let list = Vec::<AttributeEntry>::deserialize_reader(reader)?;
-        if !list.is_sorted_by(|(name, _), (next, _)| name < next) {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "attribute names must be sorted and unique",
-            ));
-        }
-        Ok(Self::from_sorted(list))
-    }
-}
-
-impl FromIterator<(String, AttributeValue)> for Attributes {
-    fn from_iter<I: IntoIterator<Item = (String, AttributeValue)>>(attributes: I) -> Self {
-        Self::from_map(BTreeMap::from_iter(attributes))
-    }
-}
-
-impl<const COUNT: usize> From<[(String, AttributeValue); COUNT]> for Attributes {
-    fn from(attributes: [(String, AttributeValue); COUNT]) -> Self {
-        attributes.into_iter().collect()
-    }
-}
-
-impl<'a> IntoIterator for &'a Attributes {
-    type Item = (&'a String, &'a AttributeValue);
-    type IntoIter =
-        iter::Map<slice::Iter<'a, AttributeEntry>, fn(&AttributeEntry) -> (&String, &AttributeValue)>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        self.0.list.iter().map(|(name, value)| (name, value))
-    }
-}
 
 /// The identity of a series: its source, metric and attributes, excluding attributes that differ between
 /// processes.

@@ -40,6 +40,9 @@ impl ActiveSources {
     ) {
         let sources = self.0.remove(&window).unwrap_or_default();
         self.0.retain(|open, _| *open > window);
+        if sources.is_empty() || summary.series.len() >= capacity.series {
+            return;
+        }
         let (one, mut bytes) = (Quantity::ONE, borsh::object_length(summary).unwrap_or(capacity.bytes));
         for source in sources {
             let key = SeriesKey {

@@ -123,6 +123,7 @@ struct SharedAttributes(BTreeMap<Attributes, usize>);
 impl SharedAttributes {
     /// Replaces `attributes` with the shared copy, and counts one more use.
     fn share(&mut self, attributes: &mut Attributes) {
+        attributes.cache_encoding();
         let entry = self.0.entry(attributes.clone());
         *attributes = entry.key().clone();
         *entry.or_default() += 1;
@@ -141,6 +142,8 @@ impl SharedAttributes {
 #[derive(Clone, Debug)]
 pub(crate) struct SeriesIndex {
     by_fingerprint: BTreeSet<(u64, SeriesId)>,
+    /// The likely series of the next point. Senders mostly export their series in the same order every time.
+    expected: SeriesId,
     /// The series in report order. Comparing keys is slow, so a series is sorted once, not in every window.
     by_key: BTreeSet<(Arc<SeriesKey>, MetricKind, SeriesId)>,
     entries: Vec<Option<SeriesEntry>>,
@@ -160,6 +163,7 @@ impl SeriesIndex {
     pub(crate) const fn new() -> Self {
         Self {
             by_fingerprint: BTreeSet::new(),
+            expected: SeriesId(0),
             attributes: SharedAttributes(BTreeMap::new()),
             by_key: BTreeSet::new(),
             entries: Vec::new(),
@@ -193,18 +197,24 @@ impl SeriesIndex {
 
     /// Returns the ID of the point's series if it is in the index, and updates its last sample time.
     pub(crate) fn find(&mut self, point: &BatchPoint<'_>) -> Option<SeriesId> {
-        let time = point.sample.time.to_millis();
-        let candidates = self.by_fingerprint.range((point.fingerprint, SeriesId(0))..);
-        for (_, id) in candidates.take_while(|(fingerprint, _)| *fingerprint == point.fingerprint) {
-            if let Some(entry) = self.entries.get_mut(id.0 as usize).and_then(Option::as_mut)
-                && *entry.identity == *point.identity
-                && entry.kind == point.sample.kind
-            {
-                entry.last_sample = entry.last_sample.max(time);
-                return Some(*id);
-            }
-        }
-        None
+        let is_match = |id: &SeriesId| {
+            self.entry(*id).is_some_and(|entry| {
+                entry.fingerprint == point.fingerprint
+                    && *entry.identity == *point.identity
+                    && entry.kind == point.sample.kind
+            })
+        };
+        let id = Some(self.expected).filter(is_match).or_else(|| {
+            let candidates = self.by_fingerprint.range((point.fingerprint, SeriesId(0))..);
+            candidates
+                .take_while(|(fingerprint, _)| *fingerprint == point.fingerprint)
+                .map(|(_, id)| *id)
+                .find(is_match)
+        })?;
+        self.expected = SeriesId(id.0 + 1);
+        let entry = self.entries.get_mut(id.0 as usize)?.as_mut()?;
+        entry.last_sample = entry.last_sample.max(point.sample.time.to_millis());
+        Some(id)
     }
 
     pub(crate) fn add(&mut self, point: &BatchPoint<'_>, key: SeriesKey) -> Result<SeriesId, RefusalReason> {

@@ -4,7 +4,11 @@
 //!
 //! Invariant: `held` is the memory used by the samples of all open windows, in units of 64 bytes.
 
-use std::{collections::BTreeMap, ops::RangeInclusive};
+use std::{
+    collections::{BTreeMap, btree_map},
+    iter::Peekable,
+    ops::RangeInclusive,
+};
 
 use crate::{
     classic::HistogramScrape,
@@ -102,6 +106,21 @@ pub(crate) struct WindowSamples {
     /// The memory that each source uses in this window. It is tracked only in the partition that several
     /// sources share.
     by_source: BTreeMap<SourceId, WindowUsage>,
+}
+
+/// Reads a window's samples without searching. The caller must visit every stream that has any, in order.
+pub(crate) struct SampleCursor<'a> {
+    pub(crate) levels: Remaining<'a, SampleSet<Quantity>>,
+    pub(crate) cumulative: Remaining<'a, CumulativeSamples>,
+    pub(crate) deltas: Remaining<'a, SampleSet<(UnixNanos, Amount)>>,
+    pub(crate) ended: &'a BTreeMap<StreamKey, UnixNanos>,
+}
+
+type Remaining<'a, V> = Peekable<btree_map::Iter<'a, StreamKey, V>>;
+
+pub(crate) fn take_if_next<'a, V>(remaining: &mut Remaining<'a, V>, key: &StreamKey) -> Option<&'a V> {
+    debug_assert!(remaining.peek().is_none_or(|(next, _)| *next >= key), "no stream is skipped");
+    remaining.next_if(|(next, _)| *next == key).map(|(_, samples)| samples)
 }
 
 /// The number of streams and the sample memory that one source uses in a window.
@@ -226,6 +245,15 @@ impl PartitionWindows {
 }
 
 impl WindowSamples {
+    pub(crate) fn cursor(&self) -> SampleCursor<'_> {
+        SampleCursor {
+            levels: self.levels.iter().peekable(),
+            cumulative: self.cumulative.iter().peekable(),
+            deltas: self.deltas.iter().peekable(),
+            ended: &self.ended,
+        }
+    }
+
     /// Adds a sample, and returns the change in the window's memory use.
     fn add(
         &mut self,

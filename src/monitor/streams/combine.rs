@@ -8,7 +8,11 @@ use super::{
     stream::{Stream, StreamValue, StreamWindow, is_overdue},
 };
 use crate::{
-    point::MetricKind, samples::SampleSet, senders::SenderId, series::SeriesEntry, windows::WindowSamples,
+    point::MetricKind,
+    samples::SampleSet,
+    senders::SenderId,
+    series::SeriesEntry,
+    windows::{SampleCursor, take_if_next},
 };
 use quorate_documents::observation::combined::{
     CombinedGrowth, CombinedLevel, CombinedSeries, CombinedValue, Freshness, Totals, longest_export_interval,
@@ -48,11 +52,11 @@ impl<'a> SeriesCombiner<'a> {
     pub(super) fn add(
         &mut self,
         stream: &'a mut Stream,
-        samples: &mut WindowSamples,
+        samples: &mut SampleCursor<'_>,
         window: &StreamWindow<'_>,
     ) {
-        let sampled =
-            samples.levels.remove(window.key).and_then(|levels| apply_levels(stream, &levels, window));
+        let sampled = take_if_next(&mut samples.levels, window.key)
+            .and_then(|levels| apply_levels(stream, levels, window));
         let is_counted = self.apply_counts(stream, samples, window);
         let ended = samples.ended.get(&window.key.without_start());
         stream.has_ended |= ended.is_some_and(|ended| ended.to_millis() >= stream.newest);
@@ -90,12 +94,12 @@ impl<'a> SeriesCombiner<'a> {
     fn apply_counts(
         &mut self,
         stream: &mut Stream,
-        samples: &mut WindowSamples,
+        samples: &mut SampleCursor<'_>,
         window: &StreamWindow<'_>,
     ) -> bool {
+        let totals = take_if_next(&mut samples.cumulative, window.key);
+        let deltas = take_if_next(&mut samples.deltas, window.key);
         let StreamValue::Counter(counter) = &stream.value else { return false };
-        let totals = samples.cumulative.remove(window.key);
-        let deltas = samples.deltas.remove(window.key);
         let is_left_out = totals.is_none() && deltas.is_none();
         let export = counter.export_without_it(stream.newest, stream.gaps, window);
         let export = export.filter(|_| is_left_out && !stream.has_ended);
@@ -105,16 +109,16 @@ impl<'a> SeriesCombiner<'a> {
         let previous = (stream.first > UnixMillis::ZERO).then_some(stream.newest);
         let of_totals = totals.iter().flat_map(|totals| totals.samples.times());
         let gap = stream.advance(
-            of_totals.chain(deltas.iter().flat_map(SampleSet::times)).chain(export),
+            of_totals.chain(deltas.into_iter().flat_map(SampleSet::times)).chain(export),
             window.closing.lookback,
         );
         let StreamValue::Counter(counter) = &mut stream.value else { return false };
         counter.begin_window(previous.map_or(Millis::ZERO, |previous| stream.newest.since(previous)));
         if let Some(totals) = totals {
-            counter.add_totals(&totals, stream.gaps, window, &mut self.increases);
+            counter.add_totals(totals, stream.gaps, window, &mut self.increases);
             stream.gaps.push(gap);
         } else if let Some(deltas) = deltas {
-            counter.add_deltas(&deltas, window.closing, &mut self.increases);
+            counter.add_deltas(deltas, window.closing, &mut self.increases);
             // Processes that share an identity fill each other's gaps, but each delta states its own period.
             let own = Some(counter.period)
                 .filter(|period| gap > Millis::ZERO && *period <= window.closing.lookback);

@@ -103,6 +103,7 @@ impl SenderStreams {
         self.add_new_streams(closing, samples, &exports, index);
         let mut summaries = SeriesTable::for_index(index);
         let mut streams = self.streams.iter_mut().peekable();
+        let mut cursor = samples.cursor();
         let mut combiner = SeriesCombiner::default();
         let mut overdue = BTreeSet::new();
         while let Some(series) = streams.peek().map(|(key, _)| key.series) {
@@ -119,7 +120,7 @@ impl SenderStreams {
                         .earlier(key.sender)
                         .is_some_and(|earlier| earlier.paired_at > closing.oldest_live()),
                 };
-                combiner.add(stream, samples, &window);
+                combiner.add(stream, &mut cursor, &window);
             }
             let combined = entry.and_then(|entry| combiner.finish(closing, entry, lost_until));
             *summaries.slot(series) = combined.map(SeriesSummary::Combined);
@@ -202,7 +203,7 @@ impl SenderStreams {
             return Some(key.start.to_millis()).max(absent_at);
         }
         // Prometheus sends a metric's type later than its samples, so a counter may have arrived as a gauge.
-        let may_be_old = entry.forgotten > UnixNanos::ZERO || index.has_kind(entry, MetricKind::Gauge);
+        let may_be_old = || entry.forgotten > UnixNanos::ZERO || index.has_kind(entry, MetricKind::Gauge);
         // A name with a colon is that of a recording rule, which can start to copy an old total at any time.
         let is_same_target = |earlier: Export| {
             earlier.labels == Some(SenderId::UNKNOWN)
@@ -210,7 +211,7 @@ impl SenderStreams {
                     && export.is_some_and(|export| export.labels == earlier.labels)
                     && !entry.key.name.contains(':')
         };
-        own.filter(|own| !own.has_evicted_counter && !may_be_old && is_same_target(own.export))
+        own.filter(|own| !own.has_evicted_counter && !may_be_old() && is_same_target(own.export))
             .map(|own| own.export.at)
     }
 
