@@ -89,7 +89,8 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Builds one series. The first four labels make it unique, and the rest are typical of a Kubernetes scrape.
+/// Builds one series. No two have the same labels, even without their names. The labels after the fourth are typical
+/// of a Kubernetes scrape.
 fn series(number: usize, labels: usize) -> Series {
     let (target, metric) = (number / SERIES_PER_TARGET, number % SERIES_PER_TARGET / SERIES_PER_METRIC);
     let unit = if metric.is_multiple_of(2) { "seconds_total" } else { "ratio" };
@@ -97,7 +98,7 @@ fn series(number: usize, labels: usize) -> Series {
         ("__name__", format!("airflow_task_metric_{metric}_{unit}")),
         ("job", "airflow".to_owned()),
         ("instance", format!("worker-{target}:9102")),
-        ("task_id", format!("extract_{}", number % SERIES_PER_METRIC)),
+        ("task_id", format!("extract_{}", number % SERIES_PER_TARGET)),
         ("dag_id", format!("nightly_{}", number % 4)),
         ("namespace", "data-platform".to_owned()),
         ("pod", format!("airflow-worker-7d9f8b6c54-x2k4{target}")),
