@@ -75,7 +75,8 @@ pub(crate) struct SigningRecords {
 /// The digests signed for one target, shard or policy, by the document's sequence number.
 #[derive(Debug, Default)]
 struct EndorsementHistory {
-    endorsed: BTreeMap<u64, Digest>,
+    /// Sorted by number. A map would take three times the memory.
+    endorsed: Vec<(u64, Digest)>,
     /// The highest sequence number whose signing record was discarded. Any number up to this one may have
     /// been signed.
     forgotten: Option<u64>,
@@ -83,21 +84,24 @@ struct EndorsementHistory {
 
 impl EndorsementHistory {
     fn insert(&mut self, number: u64, digest: Digest) {
-        self.endorsed.insert(number, digest);
-        if self.endorsed.len() > MAX_SUBJECTS_PER_NAME
-            && let Some((oldest, _)) = self.endorsed.pop_first()
-        {
+        self.endorsed.reserve_exact(1);
+        match self.endorsed.binary_search_by_key(&number, |(known, _)| *known) {
+            Ok(index) => self.endorsed[index] = (number, digest),
+            Err(index) => self.endorsed.insert(index, (number, digest)),
+        }
+        if self.endorsed.len() > MAX_SUBJECTS_PER_NAME {
+            let (oldest, _) = self.endorsed.remove(0);
             self.forgotten = self.forgotten.max(Some(oldest));
         }
     }
 
     fn newest_number(&self) -> Option<u64> {
-        self.endorsed.last_key_value().map(|(number, _)| *number).max(self.forgotten)
+        self.endorsed.last().map(|(number, _)| *number).max(self.forgotten)
     }
 
     fn status(&self, number: u64) -> SigningStatus {
-        match self.endorsed.get(&number) {
-            Some(digest) => SigningStatus::Endorsed(*digest),
+        match self.endorsed.iter().find(|(known, _)| *known == number) {
+            Some((_, digest)) => SigningStatus::Endorsed(*digest),
             None if self.forgotten.is_some_and(|forgotten| number <= forgotten) => SigningStatus::Forgotten,
             None => SigningStatus::New,
         }

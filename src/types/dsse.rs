@@ -8,6 +8,7 @@
 
 use base64::Engine as _;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 use crate::{
     keys::{KeyId, PublicKey, Signature},
@@ -42,7 +43,8 @@ pub fn encode_pae(document_type: &str, body: &[u8]) -> Vec<u8> {
 #[serde(try_from = "WireEnvelope", into = "WireEnvelope")]
 pub struct Envelope {
     document_type: String,
-    body: Vec<u8>,
+    /// Shared, because the state, the feed and the queue for Postgres each hold a plan.
+    body: Arc<[u8]>,
     signatures: Vec<(KeyId, Signature)>,
 }
 
@@ -128,7 +130,7 @@ impl Envelope {
     pub fn new(document_type: &str, body: Vec<u8>, mut signatures: Vec<(KeyId, Signature)>) -> Self {
         signatures.sort_unstable();
         signatures.dedup_by_key(|(key, _)| *key);
-        Self { document_type: document_type.to_owned(), body, signatures }
+        Self { document_type: document_type.to_owned(), body: body.into(), signatures }
     }
 
     /// Decodes an envelope strictly.
@@ -203,7 +205,7 @@ impl Envelope {
         if signers.len() < needed {
             return Err(EnvelopeError::TooFewSignatures { got: signers.len(), needed });
         }
-        Ok(VerifiedPayload { body: self.body.clone(), signers: signers.into_iter().collect() })
+        Ok(VerifiedPayload { body: self.body.to_vec(), signers: signers.into_iter().collect() })
     }
 }
 
@@ -225,7 +227,7 @@ impl WireEnvelope {
                 "the signatures must be sorted by key ID, without duplicates".to_owned(),
             ));
         }
-        Ok(Envelope { document_type: self.payload_type, body, signatures })
+        Ok(Envelope { document_type: self.payload_type, body: body.into(), signatures })
     }
 }
 

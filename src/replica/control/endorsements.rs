@@ -53,9 +53,10 @@ impl ConsensusRequestSender {
     /// what this replica has signed, which must survive a restart.
     pub(super) async fn submit_checkpoint(&self, checkpoint: DueCheckpoint, cycle: &Cycle) {
         let DueCheckpoint { height, installed, ends } = checkpoint;
+        // The records come first, so that their unencoded copy is freed before the snapshot is taken.
+        let notes = cycle.signing_records().iter().map(encode_signing_record).collect();
         match cycle.snapshot_in_chunks() {
             Ok(snapshot) => {
-                let notes = cycle.signing_records().iter().map(encode_signing_record).collect();
                 self.request(ConsensusRequest::Checkpoint { height, snapshot, notes, installed, ends }).await;
             }
             Err(error) => {
