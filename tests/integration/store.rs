@@ -4,6 +4,7 @@ mod archive;
 mod budget;
 mod documents;
 mod expiry;
+mod large_blocks;
 mod pooler;
 mod reader;
 mod roles;

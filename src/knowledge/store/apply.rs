@@ -13,6 +13,7 @@ use crate::{
     decisions::{self, RefusalRows},
     error::{ApplyError, StatementError},
     history,
+    plans::{EffectRow, PlanRows, ReceiptRow},
     values::{ChangePosition, RowDecoder, to_bigint_checked},
     windows::{self, FindingRows},
 };
@@ -147,6 +148,8 @@ impl StoreWriter {
         update_applied_height(&mut transaction, &applied).await?;
         transaction.commit().await.map_err(StatementError::error_mapper_for_table("applied_height"))?;
         self.applied = applied;
+        // An evidence bundle leaves a buffer of several megabytes.
+        self.connection.shrink_buffers();
         Ok(ApplyOutcome::Applied)
     }
 }
@@ -230,6 +233,7 @@ async fn insert_changes(
 ) -> Result<UnixMillis, ApplyError> {
     let height = to_bigint_checked("block_headers", "height", block.header.height.number())?;
     let mut findings = FindingRows::default();
+    let mut rows = PlanRows::default();
     let mut refusals = RefusalRows::default();
     let mut position = ChangePosition { height, ordinal: 0, agreed_time, window };
     for (change, ordinal) in block.changes.iter().zip(0..) {
@@ -243,15 +247,13 @@ async fn insert_changes(
                 windows::insert_gap(connection, position, *first, *last, *cycle).await?;
             }
             FoldChange::Found { cycle, finding } => findings.push(position, *cycle, finding)?,
-            FoldChange::PlanLogged(certified) => {
-                decisions::insert_plan(connection, position, certified).await?;
-            }
+            FoldChange::PlanLogged(certified) => rows.plans.push((position, certified)),
             FoldChange::HeadDerived(head) => decisions::insert_head(connection, position, head).await?,
             FoldChange::ReceiptLogged { receipt, envelope, turn } => {
-                decisions::insert_receipt(connection, position, receipt, envelope, *turn).await?;
+                rows.receipts.push(ReceiptRow { position, receipt, envelope, order: *turn });
             }
             FoldChange::EffectSettled { target: _, seq: _, plan, effect } => {
-                decisions::update_plan_effect(connection, position, *plan, *effect).await?;
+                rows.effects.push(EffectRow { plan: *plan, effect: *effect, at: position.agreed_time });
             }
             FoldChange::AdviceScored { policy, target, advice, regret } => {
                 decisions::insert_shadow_plan_outcome(
@@ -294,6 +296,7 @@ async fn insert_changes(
             FoldChange::Malformed => refusals.push_malformed(position),
         }
     }
+    rows.insert(connection, height).await?;
     findings.insert(connection, height).await?;
     refusals.insert(connection, height).await?;
     Ok(position.agreed_time)

@@ -1,4 +1,4 @@
-//! Stores decisions: logged plans with their certificates, heads, receipts and refused commands.
+//! Stores decisions: evidence bundles, heads, requests and refused commands.
 
 use sqlx::PgConnection;
 use std::collections::BTreeMap;
@@ -12,18 +12,12 @@ use crate::{
         to_timestamp_ms,
     },
 };
-use quorate_documents::{
-    certified::Certified,
-    head::Head,
-    plan::Plan,
-    receipt::{Receipt, ReceiptOutcome},
-    root::VerifiedRoot,
-};
+use quorate_documents::{certified::Certified, head::Head, root::VerifiedRoot};
 use quorate_knowledge::{
     conduct::ConductFact,
     evidence::VerifiedEvidence,
     log::{
-        change::{AdviceOutcome, PlanEffect, PolicyChange, ReceiptOrder, TargetUpdate},
+        change::{AdviceOutcome, PolicyChange, TargetUpdate},
         refusal::{
             EvidenceRefusal, OperatorRefusal, PlanRefusal, ReceiptRefusal, ReportRefusal, RootRefusal,
         },
@@ -36,62 +30,6 @@ use quorate_types::{Digest, Height, ReplicaIndex, TargetId};
 /// The maximum length of a refusal's detail text, in characters. The text may quote untrusted input, and this
 /// is enough to identify it.
 const DETAIL_CHARACTERS_MAX: usize = 500;
-
-/// Stores a logged plan, its envelope and each signature.
-pub(crate) async fn insert_plan(
-    connection: &mut PgConnection,
-    position: ChangePosition,
-    certified: &Certified<Plan>,
-) -> Result<(), ApplyError> {
-    let (plan, envelope) = (certified.document(), certified.envelope());
-    let digest = certified.digest();
-    let digest = digest.as_bytes().as_slice();
-    sqlx::query!(
-        "INSERT INTO plans (digest, target, seq, epoch, prev, policy, evidence, desired, rollback,
-                            issued_at, not_before, expires_at, body, logged_at, height, ordinal)
-         VALUES ($1, $2, $3, $4, $5, $6, $7, ($8::text)::jsonb, ($9::text)::jsonb, from_unix_ms($10),
-                 from_unix_ms($11), from_unix_ms($12), $13, from_unix_ms($14), $15, $16)",
-        digest,
-        plan.target.as_str(),
-        to_bigint_checked("plans", "seq", plan.seq.number())?,
-        to_bigint_checked("plans", "epoch", plan.epoch.number())?,
-        plan.prev.as_bytes().as_slice(),
-        plan.policy.as_bytes().as_slice(),
-        plan.evidence.as_bytes().as_slice(),
-        state_json(&plan.desired),
-        state_json(&plan.rollback),
-        to_timestamp_ms(plan.issued_at),
-        to_timestamp_ms(plan.not_before),
-        to_timestamp_ms(plan.expires_at),
-        envelope.unverified_body(),
-        to_timestamp_ms(position.agreed_time),
-        position.height,
-        position.ordinal,
-    )
-    .execute(&mut *connection)
-    .await
-    .map_err(StatementError::error_mapper_for_table("plans"))?;
-    sqlx::query!("INSERT INTO certificates (plan, envelope) VALUES ($1, $2)", digest, envelope.to_json())
-        .execute(&mut *connection)
-        .await
-        .map_err(StatementError::error_mapper_for_table("certificates"))?;
-    let (keys, signatures): (Vec<_>, Vec<_>) = envelope
-        .signatures()
-        .iter()
-        .map(|(key, signature)| (key.as_bytes().to_vec(), signature.as_bytes().to_vec()))
-        .unzip();
-    sqlx::query!(
-        "INSERT INTO certificate_signatures (plan, keyid, signature)
-         SELECT $1, keyid, signature FROM UNNEST($2::bytea[], $3::bytea[]) AS s (keyid, signature)",
-        digest,
-        &keys,
-        &signatures,
-    )
-    .execute(connection)
-    .await
-    .map_err(StatementError::error_mapper_for_table("certificate_signatures"))?;
-    Ok(())
-}
 
 /// Stores an evidence bundle. Bundles are keyed by their digest, so each is stored once.
 pub(crate) async fn insert_bundle(
@@ -110,15 +48,6 @@ pub(crate) async fn insert_bundle(
     .await
     .map_err(StatementError::error_mapper_for_table("evidence_bundles"))?;
     Ok(())
-}
-
-/// Returns whether the plan is stored.
-pub(crate) async fn has_plan(connection: &mut PgConnection, plan: Digest) -> Result<bool, ApplyError> {
-    let stored = sqlx::query_scalar!(
-        r#"SELECT EXISTS (SELECT FROM plans WHERE digest = $1) AS "stored!""#,
-        plan.as_bytes().as_slice()
-    );
-    Ok(stored.fetch_one(connection).await.map_err(StatementError::error_mapper_for_table("plans"))?)
 }
 
 /// Stores a head that this replica derived from the log. If the head's certificate was stored first, the
@@ -201,66 +130,6 @@ impl StoreWriter {
         .map_err(StatementError::error_mapper_for_table("heads"))?;
         if same { Ok(()) } else { Err(RecordHeadError::Diverged { certified: digest }) }
     }
-}
-
-/// Stores a receipt and updates the state of its plan. As in the replicated state, a receipt that refuses the
-/// plan does not change a plan that is already marked as applied or rolled back, because such a receipt comes
-/// from another agent or a later attempt.
-pub(crate) async fn insert_receipt(
-    connection: &mut PgConnection,
-    position: ChangePosition,
-    receipt: &Receipt,
-    envelope: &[u8],
-    turn: ReceiptOrder,
-) -> Result<(), ApplyError> {
-    let outcome = receipt.outcome.as_str();
-    let refusal = match &receipt.outcome {
-        ReceiptOutcome::Refused { why } => Some(why.as_str()),
-        ReceiptOutcome::Applied {}
-        | ReceiptOutcome::Noop {}
-        | ReceiptOutcome::Reverted {}
-        | ReceiptOutcome::Partial {} => None,
-    };
-    sqlx::query!(
-        "INSERT INTO receipts (height, ordinal, target, seq, plan, outcome, refusal, state_before, state_after,
-                               agent_time, counter, refused_documents, envelope)
-         VALUES ($1, $2, $3, $4, $5, $6, $7, ($8::text)::jsonb, ($9::text)::jsonb, from_unix_ms($10),
-                 $11, $12, $13)",
-        position.height,
-        position.ordinal,
-        receipt.target.as_str(),
-        to_bigint_saturating(receipt.seq.number()),
-        receipt.plan.as_bytes().as_slice(),
-        outcome,
-        refusal,
-        state_json(&receipt.before),
-        state_json(&receipt.after),
-        to_timestamp_ms(receipt.at),
-        to_bigint_saturating(receipt.counter),
-        to_bigint_saturating(receipt.refused_documents),
-        envelope,
-    )
-    .execute(&mut *connection)
-    .await
-    .map_err(StatementError::error_mapper_for_table("receipts"))?;
-    match turn {
-        ReceiptOrder::Newest => {}
-        // A newer receipt from this agent has already set the plan's state.
-        ReceiptOrder::Late => return Ok(()),
-    }
-    // Once a plan is applied, a refused or partial result from another agent or a later attempt does not
-    // change its state.
-    sqlx::query!(
-        "UPDATE plans SET state = $2 WHERE digest = $1
-             AND ($2 <> 'refused' OR state IN ('logged', 'refused'))
-             AND ($2 <> 'partial' OR state IN ('logged', 'refused', 'partial'))",
-        receipt.plan.as_bytes().as_slice(),
-        outcome,
-    )
-    .execute(connection)
-    .await
-    .map_err(StatementError::error_mapper_for_table("plans"))?;
-    Ok(())
 }
 
 /// Stores an operator's request that took effect.
@@ -385,24 +254,6 @@ pub(crate) async fn insert_epoch(
     .execute(connection)
     .await
     .map_err(StatementError::error_mapper_for_table("epochs"))?;
-    Ok(())
-}
-
-pub(crate) async fn update_plan_effect(
-    connection: &mut PgConnection,
-    position: ChangePosition,
-    plan: Digest,
-    effect: PlanEffect,
-) -> Result<(), ApplyError> {
-    sqlx::query!(
-        "UPDATE plans SET effect = $2, settled_at = from_unix_ms($3) WHERE digest = $1",
-        plan.as_bytes().as_slice(),
-        effect.as_str(),
-        to_timestamp_ms(position.agreed_time),
-    )
-    .execute(connection)
-    .await
-    .map_err(StatementError::error_mapper_for_table("plans"))?;
     Ok(())
 }
 

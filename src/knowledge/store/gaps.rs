@@ -10,8 +10,8 @@ use crate::{
     applied_height::{APPLY_TIMEOUT, LogGap, NewestStoredBlock, lock_applied_height, update_applied_height},
     apply::ApplyOutcome,
     connect::StoreWriter,
-    decisions,
     error::{ApplyError, StatementError},
+    plans::{PlanRows, has_plan},
     values::{ChangePosition, to_bigint_checked, to_timestamp_ms},
 };
 use quorate_documents::{certified::Certified, plan::Plan};
@@ -68,11 +68,13 @@ impl StoreWriter {
         let height = to_bigint_checked("log_gaps", "last_height", base.height.number())?;
         let position =
             ChangePosition { height, ordinal: 0, agreed_time: base.agreed_time, window: self.window };
+        let mut rows = PlanRows::default();
         for plan in &base.plans {
-            if !decisions::has_plan(&mut transaction, plan.digest()).await? {
-                decisions::insert_plan(&mut transaction, position, plan).await?;
+            if !has_plan(&mut transaction, plan.digest()).await? {
+                rows.plans.push((position, plan));
             }
         }
+        rows.insert(&mut transaction, height).await?;
         let newest =
             NewestStoredBlock { height: base.height, digest: base.block, agreed_time: base.agreed_time };
         let applied = applied.with_newest_block(newest);

@@ -7,7 +7,7 @@ use sqlx::PgConnection;
 
 use crate::{
     error::StatementError,
-    values::{to_bigint_saturating, to_timestamp_ms},
+    values::{ROWS_PER_STATEMENT, to_bigint_saturating, to_timestamp_ms},
 };
 use quorate_explain::{BlockRecord, Explanation, HistoryEntry, PolicyThresholds};
 use quorate_types::{Height, UnixMillis};
@@ -49,8 +49,8 @@ pub(crate) async fn insert_record(
     record: &BlockRecord,
     now: UnixMillis,
 ) -> Result<(), StatementError> {
-    if !record.entries.is_empty() {
-        insert_entries(connection, &record.entries).await?;
+    for (entries, first) in record.entries.chunks(ROWS_PER_STATEMENT).zip((0..).step_by(ROWS_PER_STATEMENT)) {
+        insert_entries(connection, entries, first).await?;
     }
     if let Some((since, thresholds)) = &record.thresholds {
         replace_thresholds(connection, *since, thresholds).await?;
@@ -75,14 +75,27 @@ pub(crate) async fn insert_record(
     .execute(&mut *connection)
     .await
     .map_err(StatementError::error_mapper_for_table("policy_reasons"))?;
+    for (reasons, keys) in record.reasons.chunks(ROWS_PER_STATEMENT).zip(keys.chunks(ROWS_PER_STATEMENT)) {
+        insert_reasons(connection, reasons, keys, now).await?;
+    }
+    Ok(())
+}
+
+async fn insert_reasons(
+    connection: &mut PgConnection,
+    reasons: &[Explanation],
+    keys: &[String],
+    now: UnixMillis,
+) -> Result<(), StatementError> {
+    let reasons = || reasons.iter();
     sqlx::query!(
         "INSERT INTO policy_reasons (policy, target, since, key, explanation)
          SELECT policy, target, from_unix_ms($1), key, explanation::json
          FROM UNNEST($2::text[], $3::text[], $4::text[], $5::text[]) AS r (policy, key, target, explanation)
          ON CONFLICT (policy) WHERE until IS NULL DO NOTHING",
         to_timestamp_ms(now),
-        &policies,
-        &keys,
+        &reasons().map(|reason| reason.policy.clone()).collect::<Vec<_>>(),
+        keys,
         &reasons().map(|it| it.target.as_ref().map(ToString::to_string)).collect::<Vec<_>>()
             as &[Option<String>],
         &reasons()
@@ -137,12 +150,13 @@ async fn replace_thresholds(
 async fn insert_entries(
     connection: &mut PgConnection,
     entries: &[HistoryEntry],
+    first_ordinal: i64,
 ) -> Result<(), StatementError> {
     let column = |of: fn(&HistoryEntry) -> String| entries.iter().map(of).collect::<Vec<_>>();
     // Names contain no line feeds, so those can separate the elements of a nested array.
     sqlx::query!(
         "INSERT INTO history
-         SELECT $1, n - 1, from_unix_ms($2), kind, plan, string_to_array(targets, E'\\n'),
+         SELECT $1, $8 + n - 1, from_unix_ms($2), kind, plan, string_to_array(targets, E'\\n'),
                 string_to_array(policies, E'\\n'), entry::json
          FROM UNNEST($3::text[], $4::bigint[], $5::text[], $6::text[], $7::text[]) WITH ORDINALITY
              AS e (kind, plan, targets, policies, entry, n)",
@@ -154,6 +168,7 @@ async fn insert_entries(
         &column(|it| it.targets.join("\n")),
         &column(|it| Vec::from_iter(it.policy_names()).join("\n")),
         &column(|it| serde_json::to_string(it).expect("integers and strings are valid JSON")),
+        first_ordinal,
     )
     .execute(connection)
     .await

@@ -25,6 +25,7 @@ mod error;
 mod gaps;
 mod history;
 mod packed_windows;
+mod plans;
 mod reader;
 mod recent_documents;
 mod retention;

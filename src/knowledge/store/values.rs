@@ -12,6 +12,10 @@ use quorate_documents::{
 };
 use quorate_types::{Digest, Millis, ReplicaIndex, UnixMillis};
 
+/// The number of plans, receipts or explanations in one statement. More would save little time, and a statement is in
+/// memory three times while it is sent.
+pub(crate) const ROWS_PER_STATEMENT: usize = 256;
+
 /// The last millisecond of the year 9999. Later times come only from a broken or malicious clock, and are
 /// clamped to this value so that the block can still be stored.
 const MAX_TIMESTAMP_MS: u64 = 253_402_300_799_999;
