@@ -57,8 +57,11 @@ impl FindingBudgets {
 
     /// Returns the hourly finding budget that applies to the policy with this index.
     pub(crate) fn policy_budget_mut(&mut self, policy: usize) -> &mut FindingBudget {
-        let payer = self.keys.get(policy).cloned().flatten();
-        self.spent.entry(payer).or_default()
+        let payer = self.keys.get(policy).unwrap_or(&None);
+        if !self.spent.contains_key(payer) {
+            self.spent.insert(payer.clone(), FindingBudget::default());
+        }
+        self.spent.get_mut(payer).expect("the budget was just added")
     }
 
     /// Switches to a new list of policies. Budgets that are still in use keep their counts.

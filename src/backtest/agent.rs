@@ -23,7 +23,7 @@ use quorate_execute::{
     feed::Feed,
 };
 use quorate_knowledge::log::command::{ControlCommand, EncodedCommand};
-use quorate_types::{CycleNumber, Millis, SecretKey, Shard, TargetId, UnixMillis};
+use quorate_types::{CycleNumber, Millis, Shard, TargetId, UnixMillis};
 
 /// The clock skew that the agent tolerates, the same as in `quorate agent run`.
 const CLOCK_TOLERANCE: Millis = Millis::from_secs(30);
@@ -35,7 +35,6 @@ const MAX_STEPS_PER_POLL: usize = 6;
 #[derive(Debug)]
 pub(crate) struct BacktestAgent {
     trust: TrustConfig,
-    key: SecretKey,
     memory: AgentState,
     freshness: HeadFreshnessTracker,
     head: Option<Certified<Head>>,
@@ -55,7 +54,6 @@ impl BacktestAgent {
                     stale_after: genesis.parameters.stale_after,
                     clock_tolerance: CLOCK_TOLERANCE,
                 },
-                key: agent_key(&target.id),
                 memory: AgentState::new(root.committee().cluster(), target.id.clone()),
                 freshness: HeadFreshnessTracker::start(None, Millis::ZERO),
                 head: None,
@@ -165,7 +163,12 @@ impl BacktestAgent {
     fn finish_rollback(&mut self, plan: Certified<Plan>, before: DesiredState, now: UnixMillis) {
         let account =
             ReceiptDetails { outcome: ReceiptOutcome::Reverted {}, before, after: self.state, at: now };
-        self.memory.record_outcome(plan, PlanProgress::RolledBack {}, account, &self.key);
+        self.memory.record_outcome(
+            plan,
+            PlanProgress::RolledBack {},
+            account,
+            &agent_key(&self.trust.target),
+        );
     }
 
     fn finish_plan(
@@ -176,7 +179,12 @@ impl BacktestAgent {
         now: UnixMillis,
     ) {
         let account = ReceiptDetails { outcome: outcome.clone(), before, after: self.state, at: now };
-        self.memory.record_outcome(plan, PlanProgress::Done { outcome }, account, &self.key);
+        self.memory.record_outcome(
+            plan,
+            PlanProgress::Done { outcome },
+            account,
+            &agent_key(&self.trust.target),
+        );
     }
 
     /// Removes the unsent receipts and returns them as commands for the log (BACKTEST-L6). The replicas are

@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use crate::{keys::BacktestKeys, recorded::stored::StoredSummary};
+use crate::keys::BacktestKeys;
 use quorate_consensus::{Block, Command, CommittedBlock, Payload, QuorumCertificate, certify::Endorsement};
 use quorate_cycle::{
     Cycle, CycleConfig, CycleDriver, CycleResult, DriverOutput, DriverStart, OutgoingBatch, ReportSchedule,
@@ -20,8 +20,11 @@ use quorate_documents::{
     root::VerifiedRoot,
 };
 use quorate_execute::feed::Feed;
-use quorate_knowledge::log::{change::FoldChange, command::EncodedCommand};
-use quorate_monitor::{Batch, IngestOutcome, Monitor, MonitorParameters};
+use quorate_knowledge::{
+    log::{change::FoldChange, command::EncodedCommand},
+    windows::selection::SeriesSelection,
+};
+use quorate_monitor::{Batch, IngestOutcome, Monitor, MonitorParameters, WindowResult};
 use quorate_types::{Digest, HeadNumber, Millis, ReplicaIndex, Shard, UnixMillis, View, WindowIndex};
 
 /// The time that one replica's signature on a plan or head takes to reach another replica, typical for a link
@@ -56,17 +59,19 @@ pub(crate) enum CommitteeNotification {
     Changed(Box<FoldChange>),
 }
 
-/// Whether the committee certifies heads. They list every target, and only agents that poll need them.
+/// What the committee must produce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Heads {
-    Certified,
-    Skipped,
+pub(crate) enum CommitteeOutput {
+    Everything,
+    /// Only findings and plans. It requires a committee of one, whose windows are provided.
+    Decisions,
 }
 
 #[derive(Debug)]
 struct BacktestReplica {
     driver: CycleDriver,
-    monitor: Monitor,
+    /// `None` if the windows are provided.
+    monitor: Option<Monitor>,
     feed: Feed,
 }
 
@@ -82,8 +87,8 @@ pub(crate) struct BacktestCommittee {
     tick_interval: Millis,
     notifications: Vec<CommitteeNotification>,
     head_certifiers: BTreeMap<(HeadNumber, Shard), BTreeSet<ReplicaIndex>>,
-    /// The stored statistics of the open windows, if a cluster's history is replayed.
-    pub(crate) stored: Option<BTreeMap<WindowIndex, StoredSummary>>,
+    /// The windows that were closed elsewhere, and are not reported yet.
+    provided: BTreeMap<WindowIndex, WindowResult>,
     #[cfg(test)]
     pub(crate) ordered: Vec<Command>,
 }
@@ -95,7 +100,7 @@ impl BacktestCommittee {
         keys: &BacktestKeys,
         root: &VerifiedRoot,
         begin: UnixMillis,
-        heads: Heads,
+        output: CommitteeOutput,
     ) -> Result<Self, GenesisError> {
         let committee = Arc::new(root.committee().clone());
         let parameters = &genesis.parameters;
@@ -108,13 +113,11 @@ impl BacktestCommittee {
                 me,
                 key: key.clone(),
             })?;
-            if heads == Heads::Skipped {
-                cycle.skip_heads();
+            if output == CommitteeOutput::Decisions {
+                cycle.use_for_backtest();
             }
-            let mut monitor =
-                Monitor::new(MonitorParameters::from_cluster_parameters(genesis.rules, parameters), begin);
-            monitor.set_lookback(parameters.longest_hold);
-            monitor.set_selection(Arc::clone(cycle.state().selection()));
+            let monitor = (output == CommitteeOutput::Everything)
+                .then(|| new_monitor(genesis, Arc::clone(cycle.state().selection()), begin));
             let mut driver = CycleDriver::new(cycle, DriverStart::default(), begin);
             driver.finish_replay(begin);
             Ok(BacktestReplica {
@@ -133,7 +136,7 @@ impl BacktestCommittee {
             tick_interval: ReportSchedule::check_interval(parameters),
             notifications: Vec::new(),
             head_certifiers: BTreeMap::new(),
-            stored: None,
+            provided: BTreeMap::new(),
             #[cfg(test)]
             ordered: Vec::new(),
         };
@@ -144,10 +147,15 @@ impl BacktestCommittee {
     /// Ingests the batch at every replica (BACKTEST-L1).
     pub(crate) fn ingest(&mut self, batch: &Batch, now: UnixMillis) -> IngestOutcome {
         let mut outcome = IngestOutcome::default();
-        for replica in &mut self.replicas {
-            outcome = replica.monitor.ingest(batch, now);
+        for monitor in self.replicas.iter_mut().flat_map(|replica| &mut replica.monitor) {
+            outcome = monitor.ingest(batch, now);
         }
         outcome
+    }
+
+    /// Provides a window for the only replica to report, before it is due.
+    pub(crate) fn provide_window(&mut self, closed: WindowResult) {
+        self.provided.insert(closed.window, closed);
     }
 
     pub(crate) fn policies_with_symptom(&self) -> impl Iterator<Item = &str> {
@@ -209,14 +217,10 @@ impl BacktestCommittee {
     /// Closes a window that is due at one replica, and reports it at once (BACKTEST-L2).
     fn report_window(&mut self, me: ReplicaIndex, window: WindowIndex, now: UnixMillis) {
         let replica = &mut self.replicas[me.as_usize()];
-        let mut closed = replica.monitor.close(window).expect("windows are closed once, in order");
-        match self.stored.as_mut().map(|stored| stored.remove(&window)) {
-            Some(Some(stored)) => {
-                stored.apply(replica.monitor.rules(), &mut closed.summary, &mut closed.unseen);
-            }
-            Some(None) => closed.unseen.anything = true, // BACKTEST-R3
-            None => {}
-        }
+        let closed = match &mut replica.monitor {
+            Some(monitor) => monitor.close(window).expect("windows are closed once, in order"),
+            None => self.provided.remove(&window).expect("a window is provided before it is due"),
+        };
         // No consensus protocol runs, so there is no conduct to report.
         replica.driver.report_window(closed, None, now);
     }
@@ -302,4 +306,12 @@ impl BacktestCommittee {
             | DriverOutput::Decided(_) => {}
         }
     }
+}
+
+pub(crate) fn new_monitor(genesis: &Genesis, selection: Arc<SeriesSelection>, begin: UnixMillis) -> Monitor {
+    let mut monitor =
+        Monitor::new(MonitorParameters::from_cluster_parameters(genesis.rules, &genesis.parameters), begin);
+    monitor.set_lookback(genesis.parameters.longest_hold);
+    monitor.set_selection(selection);
+    monitor
 }

@@ -8,6 +8,7 @@
 
 mod compare;
 mod coverage;
+mod input;
 pub mod prometheus;
 pub mod stored;
 
@@ -17,11 +18,12 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use self::{
     compare::{Side, compare},
     coverage::{Coverage, SelectorCoverage},
+    input::{ReplayInput, ReplayMonitor},
 };
 use crate::{
     SettingsError,
     agent::BacktestAgent,
-    committee::{BacktestCommittee, CommitteeNotification, Heads},
+    committee::{BacktestCommittee, CommitteeNotification, CommitteeOutput},
     keys::BacktestKeys,
     run::with_backtest_keys,
 };
@@ -103,6 +105,13 @@ pub struct ReplayOutcome {
 /// One replica's control loop, fed with recorded metrics.
 #[derive(Debug)]
 pub struct Replay {
+    pub monitor: ReplayMonitor,
+    pub control: ReplayLoop,
+}
+
+/// The half of a replay that turns closed windows into findings and plans.
+#[derive(Debug)]
+pub struct ReplayLoop {
     genesis: Genesis,
     committee: BacktestCommittee,
     agents: Vec<BacktestAgent>,
@@ -122,12 +131,12 @@ impl Replay {
         let genesis = without_operators_or_feedback(genesis)?;
         let keys = BacktestKeys::new(1)?;
         let root = keys.build_root(&genesis)?;
-        let mut committee = BacktestCommittee::new(&genesis, &keys, &root, start, Heads::Skipped)?;
-        committee.stored = is_stored.then(BTreeMap::new);
+        let committee = BacktestCommittee::new(&genesis, &keys, &root, start, CommitteeOutput::Decisions)?;
+        let monitor = ReplayMonitor::new(&genesis, start, is_stored);
         let totals = genesis.declarations().map(|(policy, _)| (policy.name.clone(), PolicyTotals::default()));
         let outcome = ReplayOutcome { totals: totals.collect(), ..ReplayOutcome::default() };
         let agents = BacktestAgent::create_agents(&genesis, &root);
-        Ok(Self {
+        let control = ReplayLoop {
             genesis,
             committee,
             agents,
@@ -135,39 +144,41 @@ impl Replay {
             fed: BTreeSet::new(),
             firing: BTreeSet::new(),
             outcome,
-        })
+        };
+        Ok(Self { monitor, control })
     }
 
     /// Runs the loop to the end of `step`. Steps must be passed in order.
     pub fn feed(&mut self, step: &RecordedStep) {
-        self.feed_with_changes(step, &mut |_| {});
-    }
-
-    /// Like [`Self::feed`], and also passes every change of the replicated state to `on_change`.
-    pub fn feed_with_changes(&mut self, step: &RecordedStep, on_change: &mut dyn FnMut(&FoldChange)) {
-        self.end = step.end;
-        self.fed.insert(step.end);
-        let now = step.end.minus(Millis::new(1));
-        self.run_until(now, on_change);
-        let ingested = self.committee.ingest(&step.batch, now);
-        if self.outcome.refused.is_none() {
-            self.outcome.refused = ingested.describe_refused_points();
-        }
-        if let (Some(windows), Some(stored)) = (&mut self.committee.stored, &step.stored) {
-            windows.insert(stored.window, stored.clone());
-        }
+        self.monitor.feed(step, &mut |input| self.control.handle(input, &mut |_| {}));
     }
 
     /// Evaluates the last windows and returns the result.
     #[must_use]
-    pub fn finish(self) -> ReplayOutcome {
-        self.finish_with_changes(&mut |_| {})
+    pub fn finish(mut self) -> ReplayOutcome {
+        self.monitor.finish(&mut |input| self.control.handle(input, &mut |_| {}));
+        self.control.outcome
+    }
+}
+
+impl ReplayLoop {
+    /// Handles the next input, and passes the changes of the replicated state to `on_change`.
+    pub fn handle(&mut self, input: ReplayInput, on_change: &mut dyn FnMut(&FoldChange)) {
+        match input {
+            ReplayInput::Step(end) => {
+                self.end = end;
+                self.fed.insert(end);
+            }
+            ReplayInput::Window(closed) => self.committee.provide_window(*closed),
+            ReplayInput::RunUntil(time) => self.run_until(time, on_change),
+            ReplayInput::Refused(text) => {
+                self.outcome.refused.get_or_insert(text);
+            }
+        }
     }
 
-    /// Like [`Self::finish`], and also passes every change of the replicated state to `on_change`.
     #[must_use]
-    pub fn finish_with_changes(mut self, on_change: &mut dyn FnMut(&FoldChange)) -> ReplayOutcome {
-        self.run_until(self.end.plus(self.genesis.parameters.deadline), on_change);
+    pub fn into_outcome(self) -> ReplayOutcome {
         self.outcome
     }
 

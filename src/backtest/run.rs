@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     agent::BacktestAgent,
-    committee::{BacktestCommittee, CommitteeNotification, Heads},
+    committee::{BacktestCommittee, CommitteeNotification, CommitteeOutput},
     counter_starts::CounterStarts,
     keys::{BacktestKeys, OWNER_NAME, agent_key},
     protocol::{CostAndViolations, OrderedTargetState, PlantAnswer, PlantOrder, StepRange, VERSION},
@@ -225,7 +225,13 @@ impl BacktestCluster {
         let started_at = WindowIndex::from_time(start, window).start(window);
         Ok(Self {
             started_at,
-            committee: BacktestCommittee::new(genesis, &keys, &root, started_at, Heads::Certified)?,
+            committee: BacktestCommittee::new(
+                genesis,
+                &keys,
+                &root,
+                started_at,
+                CommitteeOutput::Everything,
+            )?,
             agents: BacktestAgent::create_agents(genesis, &root),
             pulls: BTreeMap::new(),
             plans: 0,

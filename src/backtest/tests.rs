@@ -8,10 +8,11 @@ use super::{
     SettingsError, agent_key,
     arrivals::WorkloadJob,
     baseline::{BaselineScenario, TargetTrackingAutoscaler},
-    committee::BacktestCommittee,
+    committee::{BacktestCommittee, CommitteeNotification, CommitteeOutput},
     keys::BacktestKeys,
     protocol::{PlantAnswer, PlantOrder, PlantSample, PlantSampleKind, StepRange},
     queue::{QueuePlant, QueueSettings},
+    recorded::{RecordedStep, ReplayInput, ReplayMonitor},
     run,
 };
 use quorate_consensus::{
@@ -283,9 +284,8 @@ fn plans_and_state_are_the_same_under_every_consensus_protocol() {
     let keys = BacktestKeys::new(1).expect("one replica is a valid committee");
     let root = keys.build_root(&genesis()).expect("the root is valid");
     let begin = UnixMillis::new(1_800_000_000_000);
-    let mut committee =
-        BacktestCommittee::new(&genesis(), &keys, &root, begin, crate::committee::Heads::Certified)
-            .expect("the genesis is valid");
+    let mut committee = BacktestCommittee::new(&genesis(), &keys, &root, begin, CommitteeOutput::Everything)
+        .expect("the genesis is valid");
     let depth = PlantSample {
         source: SourceId::new("queue").expect("a valid name"),
         name: "queue.depth".to_owned(),
@@ -307,4 +307,78 @@ fn plans_and_state_are_the_same_under_every_consensus_protocol() {
     assert_eq!(one.0, committee.ordered.iter().map(Command::digest).collect::<Vec<_>>());
     assert!(!one.1.is_empty(), "a queue of fifty needs a plan");
     others.iter().for_each(|other| assert_eq!(*other, one));
+}
+
+/// Returns each cycle's findings, plans and reasons, for a queue whose depth grows without any arrivals.
+fn decisions(genesis: &Genesis, output: CommitteeOutput) -> Vec<String> {
+    let keys = BacktestKeys::new(1).expect("one replica is a valid committee");
+    let root = keys.build_root(genesis).expect("the root is valid");
+    let begin = UnixMillis::new(1_800_000_000_000);
+    let mut committee =
+        BacktestCommittee::new(genesis, &keys, &root, begin, output).expect("the genesis is valid");
+    let sample = |name: &str, kind, value| PlantSample {
+        source: SourceId::new("queue").expect("a valid name"),
+        name: name.to_owned(),
+        kind,
+        value,
+        attributes: BTreeMap::new(),
+        at_ms: None,
+    };
+    let mut monitor = ReplayMonitor::new(genesis, begin, false);
+    let mut decisions = Vec::new();
+    for second in 1..=240_u32 {
+        let now = begin.plus(Millis::from_secs(second.into()));
+        let samples = vec![
+            sample("queue.depth", PlantSampleKind::Gauge, second.into()),
+            sample("queue.in", PlantSampleKind::Counter, 0.0),
+            sample("queue.out", PlantSampleKind::Counter, 0.0),
+        ];
+        let batch = PlantAnswer { now_ms: now, samples, ..PlantAnswer::default() }.to_batch(begin);
+        committee.ingest(&batch, now);
+        monitor.feed(&RecordedStep { end: now.plus(Millis::new(1)), batch, stored: None }, &mut |input| {
+            if let ReplayInput::Window(closed) = input {
+                committee.provide_window(*closed);
+            }
+        });
+        while committee.next_event_at() <= now {
+            for notification in committee.advance() {
+                if let CommitteeNotification::Decided(result) = notification {
+                    decisions.push(format!("{:?}", (result.findings, result.plans, result.report)));
+                }
+            }
+        }
+    }
+    decisions
+}
+
+#[test]
+fn skipping_heads_and_encoded_reports_changes_no_decision() {
+    let threshold = genesis().policies.remove(0);
+    let selector = |name: &str| Selector { name: name.to_owned(), ..threshold.indicator.selector.clone() };
+    let balance = Policy {
+        indicator: Indicator {
+            selector: selector("queue.in"),
+            statistic: Statistic::Increase,
+            ..threshold.indicator
+        },
+        condition: Condition::Conservation {
+            outflow: selector("queue.out"),
+            stock: selector("queue.depth"),
+            tolerance: Quantity::ONE,
+            over: Millis::from_secs(30),
+        },
+        action: None,
+        ..threshold.clone()
+    };
+    for rules in (1..).map_while(Rules::from_number) {
+        for policy in [&threshold, &balance] {
+            let genesis = Genesis { rules, policies: vec![policy.clone()], ..genesis() };
+            let expected = decisions(&genesis, CommitteeOutput::Everything);
+            assert!(
+                expected.iter().any(|cycle| cycle.contains("symptom: Threshold")),
+                "{rules}: {expected:?}"
+            );
+            assert_eq!(decisions(&genesis, CommitteeOutput::Decisions), expected, "{rules}");
+        }
+    }
 }

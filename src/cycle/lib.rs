@@ -20,6 +20,7 @@ mod ending;
 mod epoch_chain;
 pub mod health;
 mod journal_mark;
+mod planning;
 mod reporting;
 mod reports;
 mod scaling;
@@ -44,7 +45,7 @@ use quorate_consensus::{
     },
 };
 use quorate_documents::{
-    advice::{ADVICE_TYPE, Advice},
+    advice::Advice,
     certified::{Certified, assume_verified},
     finding::Finding,
     genesis::{Genesis, GenesisError},
@@ -52,7 +53,7 @@ use quorate_documents::{
     observation::{
         ClockReading, MissedSamples, MissedSources, ReportHeader, UnconfirmedSources, WindowSummary,
     },
-    plan::{PLAN_TYPE, Plan},
+    plan::Plan,
     root::{Operators, VerifiedRoot},
 };
 use quorate_knowledge::{
@@ -65,7 +66,7 @@ use quorate_knowledge::{
     operator_request::OperatorAction,
 };
 use quorate_monitor::UnseenSources;
-use quorate_plan::{PlanningReport, plan};
+use quorate_plan::PlanningReport;
 use quorate_types::{
     Committee, ConductCounter, CycleNumber, Digest, Evidence, ReplicaIndex, SecretKey, SourceId, UnixMillis,
     WindowIndex,
@@ -233,8 +234,19 @@ pub struct Cycle {
     last_confirmation: (u64, UnixMillis),
     /// The kinds of document that this replica computes but currently does not sign.
     withheld: WithheldEndorsements,
-    certifies_heads: bool,
+    purpose: Purpose,
     outputs: VecDeque<CycleOutput>,
+}
+
+/// What a cycle's outputs are used for. No decision depends on it.
+#[derive(Debug)]
+enum Purpose {
+    Replica,
+    /// Filling a database, which needs no certificates.
+    Storing,
+    /// A backtest by a committee of one. It holds the summaries of its uncommitted reports, by the digests of the
+    /// bodies that stand for them.
+    Backtest(BTreeMap<Digest, Arc<WindowSummary>>),
 }
 
 impl Cycle {
@@ -263,7 +275,7 @@ impl Cycle {
             last_signed_time: UnixMillis::ZERO,
             last_confirmation: (0, UnixMillis::ZERO),
             withheld: WithheldEndorsements::Nothing,
-            certifies_heads: true,
+            purpose: Purpose::Replica,
             outputs: VecDeque::new(),
             committee,
             me,
@@ -271,10 +283,18 @@ impl Cycle {
         })
     }
 
-    /// Stops certifying heads, for a replay in which no agent reads them. No decision depends on their certificates.
+    /// Skips the work that only peers, agents and Postgres need: heads, and the encoding of reports. The cycle must be
+    /// the only member of its committee, and its snapshots cannot be restored.
     #[doc(hidden)]
-    pub const fn skip_heads(&mut self) {
-        self.certifies_heads = false;
+    pub fn use_for_backtest(&mut self) {
+        self.purpose = Purpose::Backtest(BTreeMap::new());
+        self.state.fold_for_decisions_only();
+    }
+
+    /// Stops signing documents and collecting signatures for them.
+    #[doc(hidden)]
+    pub fn use_for_storing(&mut self) {
+        self.purpose = Purpose::Storing;
     }
 
     /// Restores a signing record from the journal after a restart. Restore all records before committing the
@@ -303,6 +323,11 @@ impl Cycle {
             let body = bodies
                 .entry(command.body_digest())
                 .or_insert_with(|| SharedBody::with_digest(command.body(), command.body_digest()));
+            if let Purpose::Backtest(summaries) = &mut self.purpose
+                && let Some(summary) = summaries.remove(&body.digest())
+            {
+                body.cache_summary(&summary);
+            }
             self.apply_command(command.head(), body, &mut folded);
         }
         for head in self.state.end_block() {
@@ -361,8 +386,7 @@ impl Cycle {
         if self.signing_records.newest_reported_window().is_some_and(|newest| window <= newest) {
             return;
         }
-        let body = borsh::to_vec(&summary).expect("writing to memory does not fail");
-        drop(summary);
+        let body = self.encode_summary(window, summary);
         let missed = encode_missed_samples(unseen, self.state.genesis());
         let header = ReportHeader {
             replica: self.me,
@@ -373,6 +397,15 @@ impl Cycle {
             body: Digest::of(&body),
         };
         self.submit_report(header, body);
+    }
+
+    fn encode_summary(&mut self, window: WindowIndex, summary: WindowSummary) -> Vec<u8> {
+        let Purpose::Backtest(summaries) = &mut self.purpose else {
+            return borsh::to_vec(&summary).expect("writing to memory does not fail");
+        };
+        let body = window.index().to_le_bytes().to_vec();
+        summaries.insert(Digest::of(&body), Arc::new(summary));
+        body
     }
 
     /// Signs this replica's last report from the previous epoch again for this epoch, and submits it (rule
@@ -565,7 +598,7 @@ impl Cycle {
                 changes.push(FoldChange::Found { cycle: *cycle, finding });
                 findings
             }
-            FoldChange::HeadDerived(head) if self.certifies_heads => {
+            FoldChange::HeadDerived(head) => {
                 let subject = EndorsementSubject {
                     number: head.number.number(),
                     kind: SubjectKind::Head,
@@ -599,7 +632,6 @@ impl Cycle {
                 findings
             }
             FoldChange::TimeMoved(_)
-            | FoldChange::HeadDerived(_)
             | FoldChange::PlanLogged(_)
             | FoldChange::PlanRefused { .. }
             | FoldChange::ReceiptLogged { .. }
@@ -617,55 +649,10 @@ impl Cycle {
         }
     }
 
-    /// Derives the plans, including shadow-mode plans, for the newest closed window, and endorses them.
-    fn derive_and_endorse_plans(
-        &mut self,
-        closed: &MergedWindow,
-        findings: Vec<Finding>,
-        folded: &mut FoldedBlock,
-    ) {
-        self.state.record_findings(&findings);
-        let earlier = self.analyzer.remembered_findings().filter(|finding| finding.window != closed.window);
-        let known: Vec<Finding> = findings.iter().chain(earlier).cloned().collect();
-        let mut snapshot = self.state.snapshot(closed);
-        snapshot.restraints.floors = self.capacity_floors(snapshot.now);
-        let planned = plan(&snapshot, &known);
-        self.planned_count = planned.plans.len();
-        let mut plans = Vec::with_capacity(planned.plans.len());
-        for plan in planned.plans {
-            let mut body = plan.to_bytes();
-            body.shrink_to_fit();
-            let subject = EndorsementSubject {
-                number: plan.seq.number(),
-                kind: SubjectKind::Plan,
-                of: plan.target.as_str().to_owned(),
-            };
-            plans.push((Digest::of(&body), plan, subject, body));
-        }
-        let bundle = planned.bundle.map(Arc::from);
-        folded.bundles.extend(bundle.clone());
-        self.outputs.push_back(CycleOutput::Decided(CycleResult {
-            cycle: closed.cycle,
-            window: closed.window,
-            findings,
-            report: planned.report,
-            plans: plans.iter().map(|(digest, plan, ..)| (*digest, plan.clone())).collect(),
-            bundle,
-        }));
-        for (_, _, subject, body) in plans {
-            self.endorse(&subject, PLAN_TYPE, body);
-        }
-        for (policy, advice) in planned.advice {
-            folded.changes.extend(self.state.record_advice(&policy, &advice));
-            let subject =
-                EndorsementSubject { number: closed.cycle.number(), kind: SubjectKind::Advice, of: policy };
-            self.endorse(&subject, ADVICE_TYPE, advice.to_bytes());
-        }
-        let unfounded = self.collector.mark_plans_derived_through(closed.cycle.number());
-        self.handle_certifications(unfounded);
-    }
-
     fn endorse(&mut self, subject: &EndorsementSubject, document_type: &str, body: Vec<u8>) {
+        if matches!(self.purpose, Purpose::Storing) {
+            return;
+        }
         let is_withheld = match self.withheld {
             WithheldEndorsements::Nothing => false,
             WithheldEndorsements::Plans => subject.kind != SubjectKind::Head,

@@ -62,6 +62,18 @@ pub struct PlanningResult {
 /// a retry (PLAN-10).
 #[must_use]
 pub fn plan(snapshot: &Snapshot<'_>, findings: &[Finding]) -> PlanningResult {
+    plan_from_partial_snapshot(snapshot, &|| snapshot, findings)
+}
+
+/// Like [`plan`], but `snapshot` may lack the targets that have no finding, proposal, failure or change in progress.
+/// Only the checker and the evidence need all of them, so `complete` is called only if a plan is built.
+#[doc(hidden)]
+#[must_use]
+pub fn plan_from_partial_snapshot<'a>(
+    snapshot: &Snapshot<'_>,
+    complete: &dyn Fn() -> &'a Snapshot<'a>,
+    findings: &[Finding],
+) -> PlanningResult {
     let policies: LazyCell<BTreeMap<&str, &Policy>, _> = LazyCell::new(|| {
         snapshot.genesis.policies.iter().map(|policy| (policy.name.as_str(), policy)).collect()
     });
@@ -71,7 +83,9 @@ pub fn plan(snapshot: &Snapshot<'_>, findings: &[Finding]) -> PlanningResult {
             || policy().is_some_and(|policy| needs_retry(finding, policy, snapshot))
     };
     let findings: Vec<Finding> = findings.iter().filter(counts).cloned().collect();
-    let mut cycle = CyclePlanner::new(snapshot, &findings);
+    // The closure shortens the lifetime to that of the findings.
+    let complete = || -> &Snapshot<'_> { complete() };
+    let mut cycle = CyclePlanner::new(snapshot, &complete, &findings);
     let mut planned = PlanningResult { plans: cycle.plan_proposals(), ..PlanningResult::default() };
     let mut decisions = vec![None; snapshot.genesis.policies.len()];
     for (index, policy) in cycle.policies_by_priority() {
@@ -108,6 +122,7 @@ enum PolicyOutput {
 
 struct CyclePlanner<'a> {
     snapshot: &'a Snapshot<'a>,
+    complete: &'a dyn Fn() -> &'a Snapshot<'a>,
     /// The findings from this window, and earlier findings that still need a retry.
     findings: &'a [Finding],
     /// The findings, grouped by policy name.
@@ -136,7 +151,11 @@ impl From<HoldReason> for Box<PolicyDecision> {
 }
 
 impl<'a> CyclePlanner<'a> {
-    fn new(snapshot: &'a Snapshot<'a>, findings: &'a [Finding]) -> Self {
+    fn new(
+        snapshot: &'a Snapshot<'a>,
+        complete: &'a dyn Fn() -> &'a Snapshot<'a>,
+        findings: &'a [Finding],
+    ) -> Self {
         let mut by_policy: BTreeMap<&str, Vec<&Finding>> = BTreeMap::new();
         for (policy, finding) in
             findings.iter().filter_map(|finding| Some((finding.policy.as_ref()?, finding)))
@@ -144,11 +163,10 @@ impl<'a> CyclePlanner<'a> {
             by_policy.entry(policy).or_default().push(finding);
         }
         let changing = snapshot.targets.iter().filter(|(_, state)| state.changing_until.is_some());
-        let with_failures = snapshot.targets.iter().filter(|(_, state)| {
-            state.failed.is_some() || state.records.values().any(|record| record.failures_in_a_row > 0)
-        });
+        let with_failures = snapshot.targets.iter().filter(|(_, state)| state.has_failures());
         Self {
             snapshot,
+            complete,
             with_failures: with_failures.collect(),
             findings,
             by_policy,
@@ -171,7 +189,7 @@ impl<'a> CyclePlanner<'a> {
 
     fn evidence_digest(&self) -> Digest {
         let encode = || {
-            let bundle = EvidenceBundle::encode(self.snapshot, self.findings);
+            let bundle = EvidenceBundle::encode((self.complete)(), self.findings);
             (Digest::of(&bundle), bundle)
         };
         self.evidence.get_or_init(encode).0
@@ -180,7 +198,7 @@ impl<'a> CyclePlanner<'a> {
     fn check(&self, plan: &Plan) -> Result<(), Vec<PlanViolation>> {
         check_with_context(
             plan,
-            self.facts.get_or_init(|| CheckContext::from_snapshot(self.snapshot, self.findings)),
+            self.facts.get_or_init(|| CheckContext::from_snapshot((self.complete)(), self.findings)),
         )
     }
 

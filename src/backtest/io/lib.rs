@@ -14,3 +14,4 @@ pub mod scoring;
 pub mod series_chart;
 pub mod series_table;
 pub mod table_file;
+mod worker;

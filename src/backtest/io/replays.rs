@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fmt, ops::Range, time::Duration};
 use tokio::time::Instant;
 
-use crate::charts::BacktestCharts;
+use crate::{charts::BacktestCharts, worker::ReplayWorker};
 use quorate_backtest::{
     SettingsError,
     recorded::{Coverage, RecordedStep, Replay, ReplayOutcome, declared_name},
@@ -36,7 +36,7 @@ pub struct Replays {
     pub(crate) requested: Range<UnixMillis>,
     pub(crate) replayed: Option<Range<UnixMillis>>,
     pub(crate) on_progress: fn(fmt::Arguments<'_>),
-    running: Vec<Replay>,
+    running: Vec<ReplayWorker>,
     last_progress: Instant,
 }
 
@@ -71,14 +71,10 @@ impl Replays {
     /// Ends the replays. Returns the outcomes of the policy file and of the baseline, which is empty if there is none.
     pub fn finish(&mut self) -> [ReplayOutcome; 2] {
         self.warn_about_witnesses();
-        let mut charts = self.charts.as_mut();
-        let mut outcomes = self.running.drain(..).map(|replay| {
-            let mut charts = charts.take();
-            replay
-                .finish_with_changes(&mut |change| charts.iter_mut().for_each(|charts| charts.record(change)))
-        });
-        let file = outcomes.next().unwrap_or_default();
-        let mut baseline = outcomes.next().unwrap_or_default();
+        let mut results = self.running.drain(..).map(ReplayWorker::finish);
+        let (file, charts) = results.next().unwrap_or_else(|| (ReplayOutcome::default(), self.charts.take()));
+        let (mut baseline, _) = results.next().unwrap_or_default();
+        self.charts = charts;
         baseline.totals.retain(|name, _| !self.not_compared.contains(name));
         baseline.events.retain(|event| !self.not_compared.contains(declared_name(&event.policy)));
         [file, baseline]
@@ -136,16 +132,12 @@ impl Replays {
         let start = self.replayed.as_ref().map_or(step.end.minus(length), |replayed| replayed.start);
         if self.running.is_empty() {
             let create = |genesis| Replay::new(genesis, start, step.stored.is_some());
-            self.running = self.geneses().into_iter().map(create).collect::<Result<_, _>>()?;
+            let replays: Vec<_> = self.geneses().into_iter().map(create).collect::<Result<_, _>>()?;
+            // The first replay, that of the policy file, gets the charts.
+            self.running =
+                replays.into_iter().map(|replay| ReplayWorker::start(replay, self.charts.take())).collect();
         }
-        // The first replay is that of the policy file.
-        let mut charts = self.charts.as_mut();
-        for replay in &mut self.running {
-            let mut charts = charts.take();
-            replay.feed_with_changes(step, &mut |change| {
-                charts.iter_mut().for_each(|charts| charts.record(change));
-            });
-        }
+        self.running.iter_mut().for_each(|worker| worker.feed(step));
         self.replayed = Some(start..step.end);
         self.show_progress(step.end);
         Ok(())

@@ -67,7 +67,7 @@ use quorate_documents::{
     genesis::{Genesis, GenesisError},
     head::SHARD_TARGETS,
     plan::Plan,
-    policy::{Policy, TargetKind},
+    policy::Policy,
     root::{Operators, VerifiedRoot},
 };
 use quorate_types::{Committee, CycleNumber, Digest, ReplicaIndex, Shard, TargetId, UnixMillis, WindowIndex};
@@ -112,6 +112,8 @@ pub struct ReplicatedState {
     conduct: ConductState,
     /// The shards that need a new head at the end of the current block.
     pending_heads: BTreeSet<usize>,
+    /// Whether the changes omit what only agents and Postgres read. It is not part of the replicated state.
+    is_for_decisions_only: bool,
 }
 
 /// The changes that one command made to the replicated state.
@@ -188,12 +190,19 @@ impl ReplicatedState {
             evidence: EvidenceLog::default(),
             conduct: ConductState::new(committee.size()),
             pending_heads: BTreeSet::new(),
+            is_for_decisions_only: false,
             genesis,
             former_committees: Vec::new(),
             committee,
             operators,
             next_root: None,
         })
+    }
+
+    /// Omits heads from the changes, and also the values of single series unless a policy or target needs them.
+    #[doc(hidden)]
+    pub const fn fold_for_decisions_only(&mut self) {
+        self.is_for_decisions_only = true;
     }
 
     /// Applies a block that contains a single command. `head` and `body` are the two parts of the encoded
@@ -315,9 +324,19 @@ impl ReplicatedState {
     /// several windows, detectors get a snapshot for each, but only the newest is used for planning.
     #[must_use]
     pub fn snapshot(&self, closed: &MergedWindow) -> Snapshot<'_> {
-        let states = self.targets.target_states(closed.closed_at, &self.genesis, &self.operations);
-        let targets = self.genesis.targets.iter().zip(states);
-        let targets = targets.filter(|(target, _)| target.kind != TargetKind::Removed); // FOLD-F7
+        self.partial_snapshot(closed, &|_| true)
+    }
+
+    /// Like [`Self::snapshot`], but `targets` has only those at the wanted indexes, and those that are changing or have
+    /// failures. It has all of them while a proposal is due.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn partial_snapshot(&self, closed: &MergedWindow, is_wanted: &dyn Fn(usize) -> bool) -> Snapshot<'_> {
+        let restraints = self.planning_blockers(closed.closed_at);
+        let has_proposals = !restraints.proposals.due.is_empty();
+        let is_wanted = |index| has_proposals || is_wanted(index);
+        let targets =
+            self.targets.target_states(closed.closed_at, &self.genesis, &self.operations, is_wanted);
         Snapshot {
             cluster: self.committee.cluster(),
             epoch: self.committee.epoch(),
@@ -327,11 +346,11 @@ impl ReplicatedState {
             finality: closed.finality,
             reporters: closed.reporters.clone(),
             readings: closed.readings.clone(),
-            targets: targets.map(|(target, state)| (target.id.clone(), state)).collect(),
+            targets: targets.collect(),
             stopped: self.stopped_targets(),
             awaiting: self.targets_awaiting_approval(closed.closed_at),
             genesis: &self.genesis,
-            restraints: self.planning_blockers(closed.closed_at),
+            restraints,
         }
     }
 

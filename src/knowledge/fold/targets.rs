@@ -217,8 +217,14 @@ impl TargetTable {
         now: UnixMillis,
         genesis: &Genesis,
         operations: &OperatorState,
-    ) -> impl Iterator<Item = TargetState> {
-        self.records.iter().zip(&genesis.targets).enumerate().map(move |(index, (record, target))| {
+        is_wanted: impl Fn(usize) -> bool,
+    ) -> impl Iterator<Item = (TargetId, TargetState)> {
+        self.records.iter().zip(&genesis.targets).enumerate().filter_map(move |(index, (record, target))| {
+            let changing_until = record.change_in_progress_until(target, operations.target(index), now);
+            let is_needed = is_wanted(index) || changing_until.is_some() || record.state.has_failures();
+            if !is_needed || target.kind == TargetKind::Removed {
+                return None; // FOLD-F7
+            }
             let mut state = record.state.clone();
             drop_old_plans(&mut state.recent_plans, now);
             // PLAN-42: a plan can stay valid for more than an hour.
@@ -229,8 +235,8 @@ impl TargetTable {
                 state.recent_plans.extend(record.state.recent_plans.last().cloned());
             }
             state.judging = record.pending_evaluation(genesis);
-            state.changing_until = record.change_in_progress_until(target, operations.target(index), now);
-            state
+            state.changing_until = changing_until;
+            Some((target.id.clone(), state))
         })
     }
 

@@ -164,6 +164,13 @@ pub struct TargetState {
 }
 
 impl TargetState {
+    /// Returns whether a plan has made things worse, and still affects planning.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_failures(&self) -> bool {
+        self.failed.is_some() || self.records.values().any(|record| record.failures_in_a_row > 0)
+    }
+
     /// Returns a cooldown extended by jitter, in whole windows, derived from the target's newest plan (PLAN-25).
     #[must_use]
     pub fn cooldown_with_jitter(&self, cooldown: Millis, window: Millis, target: &TargetId) -> Millis {

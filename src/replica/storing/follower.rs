@@ -13,7 +13,7 @@ use super::queue::{BlockSequence, PendingBlock};
 use crate::observability::recent_history::new_recorder;
 use quorate_consensus::{ArchiveError, Block, CheckpointRecord};
 use quorate_consensus_io::task::ConsensusRequest;
-use quorate_cycle::{Cycle, CycleConfig, CycleOutput, WithheldEndorsements};
+use quorate_cycle::{Cycle, CycleConfig, CycleOutput};
 use quorate_explain::DecisionRecorder;
 use quorate_knowledge::fold::RestoreError;
 use quorate_store::StoreCheckpoint;
@@ -97,7 +97,7 @@ impl JournalReplayer {
         stored: Height,
     ) -> Result<(Self, Option<StoreCheckpoint>), FollowError> {
         let mut cycle = Cycle::new(config.clone()).expect("the control loop started with the same genesis");
-        cycle.set_withheld_endorsements(WithheldEndorsements::Everything);
+        cycle.use_for_storing();
         let base = journal
             .send_request(|answer| ConsensusRequest::ReadBase { for_height: stored, answer })
             .await??;
@@ -105,7 +105,9 @@ impl JournalReplayer {
         let mut missing = None;
         if let Some(CheckpointRecord { checkpoint, snapshot }) = base {
             height = checkpoint.height();
-            cycle.install(&snapshot.to_bytes()).map_err(|error| FollowError::State(height, error))?;
+            let bytes = snapshot.to_bytes();
+            drop(snapshot);
+            cycle.install(&bytes).map_err(|error| FollowError::State(height, error))?;
             let state = cycle.state();
             missing = (height > stored).then(|| StoreCheckpoint {
                 height,

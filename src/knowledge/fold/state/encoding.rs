@@ -167,6 +167,7 @@ impl ReplicatedState {
             inventory,
             conduct,
             pending_heads: BTreeSet::new(),
+            is_for_decisions_only: self.is_for_decisions_only,
         };
         let read_bytes = &written[..written.len() - bytes.len()];
         encodes_to(&state, read_bytes).then_some(state).ok_or(RestoreError::Unsound(NON_CANONICAL_MESSAGE))

@@ -34,6 +34,9 @@ impl ReplicatedState {
     }
 
     fn derive_head(&self, shard: usize) -> Option<FoldChange> {
+        if self.is_for_decisions_only {
+            return None;
+        }
         let head = self.targets.build_head(
             shard,
             &self.genesis,

@@ -158,7 +158,8 @@ impl ReplicatedState {
         };
         let uneven = uneven_telemetry::compare(&summaries, is_read, size);
         let counted = CountedReports::new(self.genesis.rules, size, reports, named);
-        let series = counted.merge_all_series();
+        let needs_series = !self.is_for_decisions_only || reads_single_series(&self.genesis);
+        let series = if needs_series { counted.merge_all_series() } else { BTreeMap::new() };
         let is_sending = &|source: &_| has_source(&series, source);
         let pauses = &self.pause_quotas();
         let input = StreakInput { window: closing.window, finality, reports: &counted, is_sending, pauses };
@@ -215,6 +216,13 @@ impl ReplicatedState {
         });
         compared.collect()
     }
+}
+
+/// Returns whether a decision can depend on [`MergedWindow::series`].
+fn reads_single_series(genesis: &Genesis) -> bool {
+    let mut conditions = genesis.declarations().map(|(policy, _)| &policy.condition);
+    conditions.any(|condition| matches!(condition, Condition::Conservation { .. } | Condition::Failing(_)))
+        || genesis.targets.iter().any(|target| !target.seen.is_empty())
 }
 
 /// Returns the reading of each indicator in a closed window, and updates what the fold remembers about them.

@@ -1,0 +1,84 @@
+//! Runs the planner on a closed window, and endorses its plans.
+//!
+//! Invariant: the plans equal those that the planner derives from the complete snapshot.
+
+use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
+
+use crate::{Cycle, CycleOutput, CycleResult, FoldedBlock};
+use quorate_consensus::certify::{EndorsementSubject, SubjectKind};
+use quorate_documents::{advice::ADVICE_TYPE, finding::Finding, plan::PLAN_TYPE};
+use quorate_knowledge::log::change::MergedWindow;
+use quorate_plan::{PlanningResult, plan, plan_from_partial_snapshot};
+use quorate_types::Digest;
+
+impl Cycle {
+    /// Derives the plans, including shadow-mode plans, for the newest closed window, and endorses them.
+    pub(crate) fn derive_and_endorse_plans(
+        &mut self,
+        closed: &MergedWindow,
+        findings: Vec<Finding>,
+        folded: &mut FoldedBlock,
+    ) {
+        self.state.record_findings(&findings);
+        let planned = self.run_planner(closed, &findings);
+        self.planned_count = planned.plans.len();
+        let mut plans = Vec::with_capacity(planned.plans.len());
+        let mut documents = Vec::with_capacity(planned.plans.len());
+        for plan in planned.plans {
+            let mut body = plan.to_bytes();
+            body.shrink_to_fit();
+            let subject = EndorsementSubject {
+                number: plan.seq.number(),
+                kind: SubjectKind::Plan,
+                of: plan.target.as_str().to_owned(),
+            };
+            plans.push((Digest::of(&body), plan));
+            documents.push((subject, body));
+        }
+        let bundle = planned.bundle.map(Arc::from);
+        folded.bundles.extend(bundle.clone());
+        self.outputs.push_back(CycleOutput::Decided(CycleResult {
+            cycle: closed.cycle,
+            window: closed.window,
+            findings,
+            report: planned.report,
+            plans,
+            bundle,
+        }));
+        for (subject, body) in documents {
+            self.endorse(&subject, PLAN_TYPE, body);
+        }
+        for (policy, advice) in planned.advice {
+            folded.changes.extend(self.state.record_advice(&policy, &advice));
+            let subject =
+                EndorsementSubject { number: closed.cycle.number(), kind: SubjectKind::Advice, of: policy };
+            self.endorse(&subject, ADVICE_TYPE, advice.to_bytes());
+        }
+        let unfounded = self.collector.mark_plans_derived_through(closed.cycle.number());
+        self.handle_certifications(unfounded);
+    }
+
+    /// Copies the state of all targets only if the cycle needs it, which most cycles of a large fleet do not.
+    fn run_planner(&self, closed: &MergedWindow, findings: &[Finding]) -> PlanningResult {
+        let earlier = self.analyzer.remembered_findings().filter(|finding| finding.window != closed.window);
+        let known: Vec<Finding> = findings.iter().chain(earlier).cloned().collect();
+        let genesis = self.state.genesis();
+        let policies = known.iter().filter_map(|finding| genesis.policy(finding.policy.as_deref()?));
+        let affected: BTreeSet<usize> =
+            policies.filter_map(|policy| genesis.target_index(&policy.action.as_ref()?.target)).collect();
+        let snapshot = |is_wanted: &dyn Fn(usize) -> bool| {
+            let mut snapshot = self.state.partial_snapshot(closed, is_wanted);
+            snapshot.restraints.floors = self.capacity_floors(snapshot.now);
+            snapshot
+        };
+        let complete = LazyCell::new(|| snapshot(&|_| true));
+        // A second snapshot of most targets would cost more than it saves.
+        if 2 * affected.len() > genesis.targets.len() {
+            return plan(&complete, &known);
+        }
+        let partial = snapshot(&|index| affected.contains(&index));
+        let planned = plan_from_partial_snapshot(&partial, &|| &complete, &known);
+        debug_assert_eq!(planned, plan(&complete, &known));
+        planned
+    }
+}
