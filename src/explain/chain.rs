@@ -12,6 +12,7 @@ mod verdict;
 use self::{losses::Loss, verdict::Demand};
 pub(crate) use self::{
     losses::repeated_gaps,
+    plan::plan_awaiting_agent,
     verdict::{Judgement, Verdict},
 };
 use crate::{
@@ -102,6 +103,7 @@ pub(crate) fn explain(
     for step in &mut steps {
         step.detail = escape_line(&step.detail).into_owned();
     }
+    steps.shrink_to_fit();
     Explanation {
         policy: policy.name.clone(),
         policy_digest: quorate_types::Digest::of_value(policy),

@@ -27,7 +27,7 @@ use quorate_knowledge::{
     windows::snapshot::Finality,
 };
 use quorate_plan::PolicyDecision;
-use quorate_types::{Quantity, TargetId, UnixMillis};
+use quorate_types::{CycleNumber, Quantity, TargetId, UnixMillis};
 
 /// The number of cycles after which all reasons are recorded again, about an hour. It fills a database that
 /// missed the first complete record. The store skips reasons that it already has.
@@ -49,8 +49,12 @@ pub struct BlockRecord {
     pub thresholds: Option<(UnixMillis, Vec<PolicyThresholds>)>,
 }
 
-/// The kind of a policy's reading, whether its series never had a value, and whether its target is stopped.
-type IdleInputs = (Discriminant<IndicatorReading>, bool, bool);
+/// All that determines the reason of a policy that has nothing to decide.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum IdleInputs {
+    Quiet { reading: Discriminant<IndicatorReading>, never_seen: bool, is_stopped: bool },
+    AwaitsAgent { plan: CycleNumber, is_stopped: bool },
+}
 
 #[derive(Clone, Debug, Default)]
 struct RecordedReason {
@@ -244,7 +248,7 @@ impl DecisionRecorder {
             record.is_complete = self.recorded.len() != count;
             self.recorded.resize(count, RecordedReason::default());
             if record.is_complete || has_cycle || has_request {
-                touched.extend(0..count);
+                touched = (0..count).collect();
             }
             record.reasons =
                 touched.into_iter().filter_map(|index| self.reason_if_changed(cycle, index)).collect();
@@ -382,6 +386,12 @@ impl DecisionRecorder {
     fn reason_if_changed(&mut self, cycle: &Cycle, index: usize) -> Option<Explanation> {
         let idle_inputs = self.idle_inputs(cycle, index);
         if idle_inputs.is_some() && self.recorded[index].idle_inputs == idle_inputs {
+            if matches!(idle_inputs, Some(IdleInputs::AwaitsAgent { .. })) {
+                debug_assert_eq!(
+                    self.explain(cycle, index, LocalFacts::default()).key(),
+                    self.recorded[index].key
+                );
+            }
             return None;
         }
         let explanation = self.explain(cycle, index, LocalFacts::default());
@@ -390,10 +400,14 @@ impl DecisionRecorder {
         (before.key != self.recorded[index].key).then_some(explanation)
     }
 
-    /// Returns the kind of a policy's reading, if nothing else determines its reason. That holds for most
+    /// Returns the inputs of a policy's reason, if it has nothing to decide. That holds for most
     /// policies of a large fleet, and spares building their explanations in every cycle.
     fn idle_inputs(&self, cycle: &Cycle, index: usize) -> Option<IdleInputs> {
         let (evaluation, state) = (self.evaluation.as_ref()?, cycle.state());
+        let is_stopped = chain::is_target_stopped(cycle, &self.genesis.policies[index]);
+        if let Some(plan) = chain::plan_awaiting_agent(cycle, &self.genesis.policies[index]) {
+            return Some(IdleInputs::AwaitsAgent { plan, is_stopped });
+        }
         let mut readings = evaluation.readings(index);
         let reading = readings.next()?;
         let target =
@@ -410,11 +424,7 @@ impl DecisionRecorder {
             && cycle.pending_symptom(index).is_none()
             && target.is_none_or(|target| state.plan_without_receipt(target).is_none());
         let never_seen = matches!(reading, IndicatorReading::NoSamples { since: None, .. });
-        is_idle.then_some((
-            discriminant(&reading),
-            never_seen,
-            chain::is_target_stopped(cycle, &self.genesis.policies[index]),
-        ))
+        is_idle.then_some(IdleInputs::Quiet { reading: discriminant(&reading), never_seen, is_stopped })
     }
 }
 

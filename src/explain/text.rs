@@ -31,7 +31,7 @@ fn escape_except<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
         (it.is_control() || matches!(it, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'))
             && !kept.contains(&it)
     };
-    if !text.contains(is_unsafe) {
+    if text.bytes().all(|byte| matches!(byte, b' '..=b'~')) || !text.contains(is_unsafe) {
         return text.into();
     }
     let mut escaped = String::with_capacity(text.len() + 8);

@@ -5,10 +5,11 @@ use crate::{
     explanation::{Link, Obstacle, StepState},
     text::{describe_change, format_count, format_time},
 };
+use quorate_cycle::Cycle;
 use quorate_documents::{
     head::Mode,
     plan::{DesiredState, OnStale, Plan},
-    policy::{IfWorse, OwnersApproval},
+    policy::{IfWorse, OwnersApproval, Policy},
 };
 use quorate_knowledge::{
     fold::{ApplyObstacle, PlanApprovals, Withdrawal},
@@ -135,10 +136,10 @@ impl<'a> ChainWalk<'a> {
         let Some(plan) = self.newest_plan().filter(|plan| plan.record.policy == self.policy.name) else {
             return Ok(());
         };
-        let (seq, now) = (plan.document.seq, self.cycle.state().now().unwrap_or_default());
+        let seq = plan.document.seq;
         let obstacle = if let Some(approval) = plan.approval_obstacle() {
             self.missing_agent().unwrap_or(approval)
-        } else if plan.mode == Mode::Act && !plan.has_receipt && now < plan.document.expires_at {
+        } else if plan_awaiting_agent(self.cycle, self.policy).is_some() {
             let (state, detail) = match self.missing_agent() {
                 Some(missing) => (StepState::Blocked, missing.step.detail),
                 None => (
@@ -209,6 +210,20 @@ impl<'a> ChainWalk<'a> {
         }
         .about(seq))
     }
+}
+
+/// Returns the number of the policy's plan, if it is its target's newest and only an agent has yet to act on it.
+pub(crate) fn plan_awaiting_agent(cycle: &Cycle, policy: &Policy) -> Option<CycleNumber> {
+    let state = cycle.state();
+    let index = state.genesis().target_index(&policy.action.as_ref()?.target)?;
+    let plan = state.plan_without_receipt(index)?.document();
+    let controls = state.operator_state().target(index)?;
+    let now = state.now()?;
+    let awaits_agent = controls.mode() == Mode::Act
+        && now < plan.expires_at
+        && controls.plan_approvals().and_then(|approvals| approvals.pending_deadline(now)).is_none()
+        && state.target(index)?.recent_plans.last()?.policy == policy.name;
+    awaits_agent.then_some(plan.seq)
 }
 
 /// The cycle number is left out: a plan that is not certified is derived again in every cycle.

@@ -52,7 +52,7 @@ pub struct ProblemWatch {
     inputs: InputActivity,
     /// The sources that the policies named at their last review.
     named_sources: Vec<SourceId>,
-    policies: BTreeMap<String, PolicyState>,
+    policies: BTreeMap<String, Box<PolicyState>>,
     missing_targets: MissingTargets,
     policy_pages: PolicyPages,
 }
@@ -139,7 +139,7 @@ impl ProblemWatch {
             let known = before.remove(&policy.name);
             let clear = || {
                 known
-                    .as_ref()
+                    .as_deref()
                     .is_some_and(PolicyState::has_incident)
                     .then(|| Judgement::new(Verdict::Clear, None))
             };
