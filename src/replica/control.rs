@@ -25,6 +25,7 @@ mod on_call;
 mod oversight;
 pub(crate) mod problems;
 pub(crate) mod publisher;
+mod reviews;
 mod steady_sources;
 mod store;
 #[cfg(test)]

@@ -19,6 +19,7 @@ use quorate_api::{
 };
 use quorate_cycle::{Cycle, CycleResult, FoldedBlock};
 use quorate_explain::{BlockRecord, DecisionRecorder, LocalFacts};
+use quorate_knowledge::log::change::FoldChange;
 use quorate_monitor::UnselectedSeries;
 use quorate_runtime::clock::steady_clock;
 use quorate_types::TargetId;
@@ -63,7 +64,12 @@ impl OnCallRecorder {
         let mut problems = self.problems.lock();
         let now = problems.now();
         for change in &folded.changes {
-            problems.needs_review |= problems.watch.record_change(change, now);
+            let needs_review = problems.watch.record_change(change, now);
+            if let FoldChange::WindowClosed(closed) = change {
+                problems.reviews.request_for_window(closed.window, &state.genesis().parameters, now.wall);
+            } else if needs_review {
+                problems.reviews.request();
+            }
         }
         if !is_replaying {
             if let Some(webhook) = &self.webhook {
@@ -105,7 +111,8 @@ impl OnCallRecorder {
         let accepted =
             status.snapshot().sources.iter().filter_map(|row| Some((row.source.as_ref()?, row.accepted)));
         problems.watch.record_sources(accepted, status.catalog(), &state.genesis().parameters, now);
-        if std::mem::take(&mut problems.needs_review) {
+        if problems.reviews.is_due(now.elapsed) {
+            problems.reviews.record_review(state.genesis().policies.len(), now.elapsed);
             let losses = with_local_facts(&self.agents, status, |local| {
                 problems.watch.review_policies(&self.recorder, cycle, local, now);
                 self.recorder

@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use super::steady_sources::SteadySourcesFile;
+use super::{reviews::ReviewSchedule, steady_sources::SteadySourcesFile};
 use crate::{observability::webhook::WebhookQueue, status::problems::SharedProblems};
 use quorate_api::status::{NotReadyReason, ServiceLevel, StatusSnapshot};
 use quorate_explain::{
@@ -34,8 +34,7 @@ pub(super) struct ProblemState {
     sources_file: SteadySourcesFile,
     stopwatch: Stopwatch,
     shared: SharedProblems,
-    /// Whether a cycle or a request may have changed the verdicts on policies.
-    pub(super) needs_review: bool,
+    pub(super) reviews: ReviewSchedule,
     /// When the list was last renewed, and the urgent facts at that time.
     renewed: Option<(Millis, UrgentFacts)>,
     paging: BTreeMap<ProblemKey, Problem>,
@@ -58,7 +57,7 @@ impl ProblemHandle {
             sources_file,
             stopwatch: Stopwatch::start(),
             shared,
-            needs_review: false,
+            reviews: ReviewSchedule::default(),
             renewed: None,
             paging: BTreeMap::new(),
             entries: Vec::new(),
@@ -85,7 +84,7 @@ impl ProblemState {
         let now = self.stopwatch.elapsed();
         let is_current =
             |(at, facts): &(Millis, UrgentFacts)| now < at.plus(RENEWAL_INTERVAL) && *facts == urgent;
-        let is_due = self.needs_review || !self.renewed.as_ref().is_some_and(is_current);
+        let is_due = self.reviews.is_due(now) || !self.renewed.as_ref().is_some_and(is_current);
         if is_due {
             self.renewed = Some((now, urgent));
         }
