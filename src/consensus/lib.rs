@@ -216,11 +216,12 @@ pub use pbft::{
 };
 pub use storage::{
     archive::ArchiveError,
+    batches::OutlineReader,
     checkpoint_record::{CheckpointRecord, HotStuffSafety, ProtocolSafetyState, SavedConsensusState},
     history::{ConsensusHistory, HistoryOpenError, HistoryStats, PeerAnswer, RecoveredHistory},
     record::{
-        APPLICATION_ENTRY_KIND, CHECKPOINT_ENTRY_KIND, CONSENSUS_ENTRY_KIND, ConsensusRecord, StoredProposal,
-        VoteEntry,
+        APPLICATION_ENTRY_KIND, BATCH_ENTRY_KIND, CHECKPOINT_ENTRY_KIND, CONSENSUS_ENTRY_KIND,
+        ConsensusRecord, OUTLINE_ENTRY_KIND, StoredProposal, VoteEntry,
     },
 };
 pub use sync::transfer::TransferProgress;

@@ -122,6 +122,7 @@ fn assert_no_equivocation(cluster: &mut DevTestCluster, wire: &Path) -> (Stateme
     (statements, stored)
 }
 
+#[expect(clippy::print_stdout, reason = "the test prints measurements")]
 fn collect_statements(cluster: &DevTestCluster, wire: &Path, committee: Committee) -> Statements {
     let mut statements = Statements::new(committee);
     statements.check_recording(wire);
@@ -129,6 +130,7 @@ fn collect_statements(cluster: &DevTestCluster, wire: &Path, committee: Committe
         let signed = journal::audit_journal(&cluster.replica_file(index));
         let replica = ReplicaIndex::new(u16::try_from(index).expect("the value is within the limit"));
         statements.check_journal(replica, &signed);
+        println!("{} blocks in the journal of {replica} refer to batches", signed.outlines);
     }
     statements
 }

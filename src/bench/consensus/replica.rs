@@ -116,7 +116,8 @@ fn start<E>(
     let committee = committee.with_protocol(seat.protocol);
     let (me, secret) = (ReplicaIndex::new(seat.place), replica_secret_key(seat.place));
     let config = Config::new(committee.clone(), me, secret.clone());
-    let (opened, _) = task::open(config, &seat.journal, Salt::new([0; SALT_BYTES]))?;
+    let (mut opened, _) = task::open(config, &seat.journal, Salt::new([0; SALT_BYTES]))?;
+    opened.write_batches_on_arrival();
     let (links, inbox) = PeerLinks::start(LinksConfig {
         past: PastEpochs::default(),
         committee,

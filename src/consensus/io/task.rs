@@ -275,6 +275,7 @@ impl<D: Disk> ConsensusTask<D> {
         while let Some(output) = self.batches.poll_output() {
             match output {
                 BatchOutput::Deliver(from, message) => {
+                    self.history.queue_batch(&message);
                     self.pass_input_to_core(Some(from), Input::Message { from, message });
                 }
                 BatchOutput::Ask(to, missing) => {
@@ -458,7 +459,10 @@ impl<D: Disk> ConsensusTask<D> {
                 }
                 Output::Append(record) => self.append(&record)?,
                 Output::Send { to, message } => self.send(Some(to), message),
-                Output::Broadcast(message) => self.send(None, message),
+                Output::Broadcast(message) => {
+                    self.history.queue_batch(&message);
+                    self.send(None, message);
+                }
                 Output::Commit(committed) => {
                     self.batches.record_commit(self.now(), &committed.block);
                     self.pending_outputs.push(PendingOutput::Event(ConsensusEvent::Committed(committed)));
@@ -631,7 +635,7 @@ impl<D: Disk> ConsensusTask<D> {
             (self.status.signed, self.status.signed_height) = (signed.view, signed.height);
         }
         self.release_pending_outputs();
-        Ok(())
+        self.history.write_queued_batches()
     }
 
     /// Releases all pending outputs in order: frames to the links, responses and events to the application.

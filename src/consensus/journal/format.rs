@@ -45,6 +45,16 @@ impl EntryLocation {
     pub const fn segment(&self) -> u64 {
         self.segment
     }
+
+    /// Returns the entry's offset and the size of its payload.
+    pub(crate) const fn within_segment(self) -> (u64, u32) {
+        (self.offset, self.payload_bytes)
+    }
+
+    /// Returns the location of another entry, given the result of its [`Self::within_segment`].
+    pub(crate) const fn in_same_segment(self, (offset, payload_bytes): (u64, u32)) -> Self {
+        Self { segment: self.segment, offset, payload_bytes }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 //! The caller decides when to sync and what an entry means. Invariant: after the first failed write, nothing
 //! more is written and every later operation fails.
 
+use borsh::BorshSerialize;
 use std::collections::BTreeMap;
 
 use super::{
@@ -159,9 +160,31 @@ impl<D: Disk> Journal<D> {
         self.append_with(kind, |bytes| bytes.extend_from_slice(payload))
     }
 
-    /// Appends an entry like [`Self::append`], but lets `write` serialize the payload into the record buffer,
-    /// so that a block is copied only once.
-    pub(crate) fn append_with(
+    /// Appends an entry like [`Self::append`], but serializes the payload into the record buffer, so that a block is
+    /// copied only once.
+    pub(crate) fn append_value(
+        &mut self,
+        kind: u8,
+        value: &impl BorshSerialize,
+    ) -> Result<EntryLocation, JournalError> {
+        self.append_with(kind, |bytes| value.serialize(bytes).expect("writing to memory does not fail"))
+    }
+
+    pub(crate) const fn current_segment(&self) -> u64 {
+        self.segment
+    }
+
+    pub(crate) fn segment_bytes(&self) -> u64 {
+        self.config.segment_bytes.min(SEGMENT_BYTES)
+    }
+
+    /// Returns whether the current segment has room for an entry with a payload of this size.
+    pub(crate) fn fits_in_segment(&self, payload_bytes: usize) -> bool {
+        self.offset + (RECORD_HEAD_BYTES + payload_bytes + RECORD_CHECKSUM_BYTES) as u64
+            <= self.segment_bytes()
+    }
+
+    fn append_with(
         &mut self,
         kind: u8,
         write: impl FnOnce(&mut Vec<u8>),
@@ -181,8 +204,7 @@ impl<D: Disk> Journal<D> {
             Ok(_) | Err(_) => return Err(too_large),
         };
         let record_bytes = (RECORD_HEAD_BYTES + payload.len() + RECORD_CHECKSUM_BYTES) as u64;
-        let full = self.offset + record_bytes > self.config.segment_bytes.min(SEGMENT_BYTES);
-        if full && self.offset > SEGMENT_HEADER_BYTES as u64 {
+        if !self.fits_in_segment(payload.len()) && self.offset > SEGMENT_HEADER_BYTES as u64 {
             self.sync()?;
             self.create_segment().map_err(|error| self.mark_failed(error))?;
         }
@@ -271,7 +293,7 @@ impl<D: Disk> Journal<D> {
     /// Returns an upper bound on the total size of `segment` and all later segments.
     #[must_use]
     pub fn max_bytes_from_segment(&self, segment: u64) -> u64 {
-        self.salts.range(segment..).count() as u64 * self.config.segment_bytes.min(SEGMENT_BYTES)
+        self.salts.range(segment..).count() as u64 * self.segment_bytes()
     }
 
     #[must_use]

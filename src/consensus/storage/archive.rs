@@ -10,8 +10,9 @@ use std::{
 };
 
 use super::{
+    batches::read_outline_at,
     checkpoint_record::CheckpointRecordPart,
-    record::{CHECKPOINT_ENTRY_KIND, ConsensusRecord},
+    record::{CHECKPOINT_ENTRY_KIND, ConsensusRecord, OUTLINE_ENTRY_KIND},
 };
 use crate::{
     chain::{block::Block, tree::CommittedBlock},
@@ -222,6 +223,7 @@ impl Archive {
                     Ok(CheckpointRecordPart::Block { block, .. }) => Some(block),
                     Ok(_) | Err(_) => None,
                 },
+                (OUTLINE_ENTRY_KIND, outline) => read_outline_at(journal, block, &outline)?,
                 (_, record) => match borsh::from_slice(&record) {
                     Ok(ConsensusRecord::Block(block)) => Some(block),
                     Ok(_) | Err(_) => None,

@@ -11,6 +11,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use super::{
     archive::{Archive, ArchiveError},
+    batches::BatchWriter,
     checkpoint_record::{CheckpointRecord, CheckpointRecordPart, ProtocolSafetyState, SavedConsensusState},
     record::{APPLICATION_ENTRY_KIND, CHECKPOINT_ENTRY_KIND, CONSENSUS_ENTRY_KIND, ConsensusRecord},
 };
@@ -97,6 +98,7 @@ pub struct ConsensusHistory<D> {
     protocol: Protocol,
     journal: Journal<D>,
     archive: Archive,
+    batches: BatchWriter,
     /// The checkpoint records in the journal, oldest first.
     checkpoint_records: VecDeque<StoredCheckpointRecord>,
     /// Whether the journal still starts at the first block.
@@ -152,13 +154,14 @@ impl<D: Disk> ConsensusHistory<D> {
         if reading.needs_checkpoint {
             return Err(reading.skipped_for.map_or(HistoryOpenError::NoBeginning, HistoryOpenError::Records));
         }
-        let HistoryReplay { recovery, archive, checkpoint_records, notes, .. } = reading;
+        let HistoryReplay { recovery, archive, checkpoint_records, notes, outlines, .. } = reading;
         let core = recovery.finish();
         let (is_complete, torn) = (read.first_segment == 1, read.torn);
         let history = Self {
             protocol,
             journal,
             archive,
+            batches: outlines.into_writer(),
             checkpoint_records,
             is_complete,
             notes,
@@ -179,11 +182,37 @@ impl<D: Disk> ConsensusHistory<D> {
 
     /// Appends a record. It is durable after the next [`sync`](Self::sync).
     pub fn append(&mut self, record: &ConsensusRecord) -> Result<(), JournalError> {
-        let write =
-            |bytes: &mut Vec<u8>| borsh::to_writer(bytes, record).expect("writing to memory does not fail");
-        let location = self.journal.append_with(CONSENSUS_ENTRY_KIND, write)?;
+        let outline = if let ConsensusRecord::Block(block) = record {
+            self.batches.append_outline(&mut self.journal, block)?
+        } else {
+            None
+        };
+        let location = outline.map_or_else(|| self.journal.append_value(CONSENSUS_ENTRY_KIND, record), Ok)?;
         self.archive.index_record(record, location);
         Ok(())
+    }
+
+    /// Starts writing batches of at least `min_bytes` on arrival. Releases without rules 4 cannot read such a journal.
+    pub const fn write_batches_on_arrival(&mut self, min_bytes: usize) {
+        self.batches.min_bytes = Some(min_bytes);
+    }
+
+    /// Queues the batch in a message that this replica receives or broadcasts, if it has one (rule EARLY-1).
+    pub fn queue_batch(&mut self, message: &Message) {
+        if let Message::Commands(commands) = message {
+            self.batches.queue(commands);
+        }
+    }
+
+    /// Returns whether [`Self::write_queued_batches`] has work to do.
+    #[must_use]
+    pub fn has_queued_batches(&self) -> bool {
+        self.batches.has_queued()
+    }
+
+    /// Appends the queued batches, which need no sync. Call it whenever all outputs have been released.
+    pub fn write_queued_batches(&mut self) -> Result<(), JournalError> {
+        self.batches.write_queued(&mut self.journal)
     }
 
     /// Enables the fast hash (XXH3) in the checksums of large entries. See [`Journal::use_checksums`].
@@ -365,8 +394,7 @@ impl<D: Disk> ConsensusHistory<D> {
         &mut self,
         piece: &CheckpointRecordPart,
     ) -> Result<EntryLocation, JournalError> {
-        let payload = borsh::to_vec(piece).expect("writing to memory does not fail");
-        self.journal.append(CHECKPOINT_ENTRY_KIND, &payload)
+        self.journal.append_value(CHECKPOINT_ENTRY_KIND, piece)
     }
 
     /// Removes old journal segments, keeping the two newest points from which a replica can restart

@@ -24,6 +24,12 @@ pub const APPLICATION_ENTRY_KIND: u8 = 2;
 /// The journal entry kind for a part of a checkpoint record.
 pub const CHECKPOINT_ENTRY_KIND: u8 = 3;
 
+/// The journal entry kind for a batch of commands that was written on arrival.
+pub const BATCH_ENTRY_KIND: u8 = 4;
+
+/// The journal entry kind for a block that refers to such batches.
+pub const OUTLINE_ENTRY_KIND: u8 = 5;
+
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum ConsensusRecord {
     /// A block that this replica proposed, voted for, or fetched as part of a certified chain.

@@ -148,6 +148,9 @@ impl EpochHistory {
                 if cycle_config.genesis.rules.suspects_before_view_changes() {
                     opened.enable_suspicions();
                 }
+                if cycle_config.genesis.rules.writes_batches_on_arrival() {
+                    opened.write_batches_on_arrival();
+                }
                 // Under rules version 1, a peer may run a release that only supports version 1 formats, and
                 // this replica may be downgraded to one.
                 let opened = if cycle_config.genesis.rules.allows_outlines_and_checksums() {

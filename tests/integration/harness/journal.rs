@@ -11,8 +11,8 @@ use std::{
 
 use quorate_config::{ReplicaConfig, ReplicaFlags};
 use quorate_consensus::{
-    APPLICATION_ENTRY_KIND, Block, BlockId, CHECKPOINT_ENTRY_KIND, CONSENSUS_ENTRY_KIND, ConsensusRecord,
-    PbftRecord, Proposal,
+    APPLICATION_ENTRY_KIND, BATCH_ENTRY_KIND, Block, BlockId, CHECKPOINT_ENTRY_KIND, CONSENSUS_ENTRY_KIND,
+    ConsensusRecord, OUTLINE_ENTRY_KIND, OutlineReader, PbftRecord, Proposal,
     certify::EndorsementSubject,
     journal::{Journal, JournalConfig, JournalIdentity, SEGMENT_BYTES},
 };
@@ -48,6 +48,8 @@ pub(crate) struct JournalAudit {
     pub(crate) committed: BTreeMap<Height, BlockId>,
     /// The digest of each signed PBFT message, by kind, view and height.
     pub(crate) pbft: BTreeMap<(&'static str, View, Height), Digest>,
+    /// The number of blocks that refer to batches written on arrival.
+    pub(crate) outlines: usize,
     last_timeout: Option<View>,
     last_checkpoint: Option<Height>,
     /// The view and height of the latest signed PBFT message of each kind.
@@ -95,12 +97,21 @@ pub(crate) fn audit_journal(replica_file: &Path) -> JournalAudit {
     let journal_config = JournalConfig { identity, salt, segment_bytes: SEGMENT_BYTES };
     let disk = FileDisk::open(&journal_directory(replica_file)).expect("the replica has exited");
     let mut rules = JournalAudit::default();
+    let has_rules_4 = member.root.root().rules.unwrap_or(member.genesis.rules.number()) >= 4;
+    let mut outlines = OutlineReader::default();
     let opened = Journal::open(disk, journal_config, |entry| match entry.kind {
         CONSENSUS_ENTRY_KIND => {
             rules.audit_record(borsh::from_slice(entry.payload).expect("a record decodes"));
         }
         APPLICATION_ENTRY_KIND => {
             rules.add_signing_record(borsh::from_slice(entry.payload).expect("a note decodes"));
+        }
+        BATCH_ENTRY_KIND if has_rules_4 => outlines.add_batch(&entry).expect("a batch decodes"),
+        OUTLINE_ENTRY_KIND if has_rules_4 => {
+            rules.outlines += 1;
+            rules.audit_record(ConsensusRecord::Block(
+                outlines.read_outline(&entry).expect("an outline yields its block"),
+            ));
         }
         // A checkpoint record only repeats the content of other entries.
         CHECKPOINT_ENTRY_KIND => {}

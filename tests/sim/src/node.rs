@@ -147,6 +147,8 @@ pub struct SimNode {
     /// Whether PBFT sends suspicions (non-binding requests for a later view), as it does under rules
     /// version 3.
     pub(crate) uses_suspicions: bool,
+    /// Whether batches are written on arrival, as they are under rules 4.
+    pub(crate) writes_batches: bool,
     plant: Option<InjectedBug>,
     telemetry: Option<Arc<SimulatedTelemetry>>,
     running: Option<RunningNode>,
@@ -191,6 +193,7 @@ impl SimNode {
         let incarnation = 0;
         Self {
             uses_suspicions: true,
+            writes_batches: false,
             config,
             clock,
             disk,
@@ -267,7 +270,10 @@ impl SimNode {
             segment_bytes: self.segment_bytes,
         };
         let opened = ConsensusHistory::open(self.disk.clone(), config, self.config.clone());
-        let (history, mut core, recovered) = opened.map_err(|error| error.to_string())?;
+        let (mut history, mut core, recovered) = opened.map_err(|error| error.to_string())?;
+        if self.writes_batches {
+            history.write_batches_on_arrival(0);
+        }
         if self.uses_suspicions {
             core.enable_suspicions();
         }
@@ -277,7 +283,11 @@ impl SimNode {
     /// Passes an input to the core. Does nothing while the replica is down.
     pub fn handle(&mut self, now_ms: u64, input: Input) -> Result<(), InputRejection> {
         let now = self.clock.reading_at(now_ms);
-        self.running.as_mut().map_or(Ok(()), |running| running.core.handle(now, input))
+        let Some(running) = &mut self.running else { return Ok(()) };
+        if let Input::Message { message, .. } = &input {
+            running.history.queue_batch(message);
+        }
+        running.core.handle(now, input)
     }
 
     /// Passes a peer's endorsement to the control cycle, and returns whether it was accepted. The cycle
@@ -493,6 +503,8 @@ enum NextNodeOutput {
     Send(ReplicaIndex, WirePayload),
     Core(Output),
     Control(ControlStep),
+    /// Writing the queued batches is a step of its own, so a crash can come before or after it.
+    WriteBatches,
 }
 
 impl RunningNode {
@@ -504,7 +516,13 @@ impl RunningNode {
             return Some(NextNodeOutput::Core(Output::Commit(committed)));
         }
         if let Some(output) = self.core.poll_output() {
+            if let Output::Broadcast(message) = &output {
+                self.history.queue_batch(message);
+            }
             return Some(NextNodeOutput::Core(output));
+        }
+        if self.history.has_queued_batches() {
+            return Some(NextNodeOutput::WriteBatches);
         }
         self.control.as_mut()?.next_step(self.core.conduct_counts()).map(NextNodeOutput::Control)
     }
@@ -622,6 +640,10 @@ impl RunningNode {
             NextNodeOutput::Send(to, words) => {
                 self.sync(plant)?;
                 Ok(NodeEffect::Sent { to, words })
+            }
+            NextNodeOutput::WriteBatches => {
+                self.history.write_queued_batches().map_err(|error| error.to_string())?;
+                Ok(NodeEffect::Inside)
             }
             NextNodeOutput::Core(output) => self.execute_core_output(output, now, config, plant),
             NextNodeOutput::Control(step) => self.execute_control_step(step, now, config, plant),

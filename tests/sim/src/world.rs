@@ -650,5 +650,7 @@ fn new_participant(scenario: &Scenario, config: Config) -> Participant {
     let telemetry = scenario.telemetry.clone();
     let mut node = SimNode::new(config, clock, disk, salts, scenario.segment_bytes, plant, telemetry);
     node.uses_suspicions = scenario.uses_suspicions();
+    // Scenarios without suspicions stand for earlier rules.
+    node.writes_batches = scenario.uses_suspicions();
     Participant::Honest(Box::new(node))
 }

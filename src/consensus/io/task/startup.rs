@@ -10,6 +10,7 @@ use super::interface::ConsensusRequest;
 use quorate_consensus::{
     CLOSED_EPOCH_VIEW, ClosingStatement, Config, ConsensusHistory, Core, HistoryOpenError, Input, Output,
     RecoveredHistory, Slot, SnapshotId, StateSnapshot,
+    batches::MIN_REFERENCED_BATCH_BYTES,
     journal::{JournalConfig, JournalError, JournalIdentity, SEGMENT_BYTES},
 };
 use quorate_disk::{FileDisk, FileDiskError, Salt};
@@ -145,6 +146,12 @@ impl OpenedConsensus {
     #[must_use]
     pub fn restrict_to_format_1(self) -> Self {
         Self { keeps_formats_1: true, ..self }
+    }
+
+    /// Writes batches of commands to the journal when they arrive, which shortens the write before a vote. Releases
+    /// without rules 4 cannot read such a journal.
+    pub const fn write_batches_on_arrival(&mut self) {
+        self.history.write_batches_on_arrival(MIN_REFERENCED_BATCH_BYTES);
     }
 
     /// Enables suspicions (non-binding requests for a PBFT view change). See [`Core::enable_suspicions`].

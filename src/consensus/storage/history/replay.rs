@@ -12,8 +12,12 @@ use crate::{
     journal::{EntryLocation, JournalEntry, JournalOpenError},
     storage::{
         archive::{Archive, ArchiveError},
+        batches::OutlineReader,
         checkpoint_record::{CheckpointRecordPart, ProtocolSafetyState, RecoveredCheckpointRecord},
-        record::{APPLICATION_ENTRY_KIND, CHECKPOINT_ENTRY_KIND, CONSENSUS_ENTRY_KIND},
+        record::{
+            APPLICATION_ENTRY_KIND, BATCH_ENTRY_KIND, CHECKPOINT_ENTRY_KIND, CONSENSUS_ENTRY_KIND,
+            ConsensusRecord, OUTLINE_ENTRY_KIND,
+        },
     },
     voting::certificate::QuorumCertificate,
 };
@@ -53,6 +57,7 @@ pub(super) struct StoredCheckpointRecord {
 pub(super) struct HistoryReplay {
     pub(super) recovery: CoreRecovery,
     pub(super) archive: Archive,
+    pub(super) outlines: OutlineReader,
     pub(super) checkpoint_records: VecDeque<StoredCheckpointRecord>,
     pub(super) notes: Vec<EntryLocation>,
     /// Whether the journal's oldest segment files are missing and no complete checkpoint record has been read
@@ -85,6 +90,7 @@ impl HistoryReplay {
         Self {
             recovery: CoreRecovery::new(config.clone()),
             archive,
+            outlines: OutlineReader::default(),
             checkpoint_records: VecDeque::new(),
             notes: Vec::new(),
             needs_checkpoint: false,
@@ -106,8 +112,16 @@ impl HistoryReplay {
                 return self.replay_checkpoint_part(piece, entry.location);
             }
             APPLICATION_ENTRY_KIND if !self.needs_checkpoint => self.notes.push(entry.location),
-            CONSENSUS_ENTRY_KIND if !self.needs_checkpoint => {
-                let record = borsh::from_slice(entry.payload).map_err(|_| HistoryOpenError::UnknownEntry)?;
+            BATCH_ENTRY_KIND if !self.needs_checkpoint => {
+                self.outlines.add_batch(entry).ok_or(HistoryOpenError::UnknownEntry)?;
+            }
+            CONSENSUS_ENTRY_KIND | OUTLINE_ENTRY_KIND if !self.needs_checkpoint => {
+                let record = if entry.kind == OUTLINE_ENTRY_KIND {
+                    self.outlines.read_outline(entry).map(ConsensusRecord::Block)
+                } else {
+                    borsh::from_slice(entry.payload).ok()
+                };
+                let record = record.ok_or(HistoryOpenError::UnknownEntry)?;
                 self.archive.index_record(&record, entry.location);
                 match self.recovery.replay_record(record) {
                     // Earlier releases could refer to a block that only existed in a removed segment. A later
@@ -124,7 +138,7 @@ impl HistoryReplay {
                     result => drop(result?),
                 }
             }
-            APPLICATION_ENTRY_KIND | CONSENSUS_ENTRY_KIND => {}
+            APPLICATION_ENTRY_KIND | CONSENSUS_ENTRY_KIND | BATCH_ENTRY_KIND | OUTLINE_ENTRY_KIND => {}
             _ => return Err(HistoryOpenError::UnknownEntry),
         }
         // A checkpoint record's entries are consecutive, so one that was interrupted will never be completed.

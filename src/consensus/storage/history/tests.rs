@@ -61,8 +61,9 @@ struct SimulatedDiskFailure;
 
 impl SoloReplica {
     fn open(disk: &MemoryDisk, seen: &mut ObservedHistory) -> Result<Self, HistoryOpenError> {
-        let (history, core, recovered) =
+        let (mut history, core, recovered) =
             ConsensusHistory::open(disk.clone(), journal(SEGMENT_BYTES), config())?;
+        history.write_batches_on_arrival(0);
         let RecoveredHistory { notes, base, blocks, torn: _ } = recovered;
         let mut replica = Self {
             disk: disk.clone(),
@@ -109,6 +110,10 @@ impl SoloReplica {
 
     fn submit(&mut self, number: u64, seen: &mut ObservedHistory) -> Result<(), SimulatedDiskFailure> {
         let command = Command::new(number.to_le_bytes().to_vec(), Vec::new()).expect("small");
+        if number.is_multiple_of(2) {
+            self.history.queue_batch(&Message::Commands(vec![command.clone()]));
+            self.history.write_queued_batches().map_err(|_| SimulatedDiskFailure)?;
+        }
         self.core.handle(Millis::ZERO, Input::Submit(command)).expect("the mempool has capacity");
         self.process_outputs(seen)
     }

@@ -1,0 +1,275 @@
+//! Writes batches of commands to the journal when they arrive, so that a vote waits only for a short record.
+//!
+//! - **EARLY-1** A batch is written after the replica has sent what was waiting. It promises nothing, and recovery does not
+//!   return its commands to the mempool. Small batches are skipped, as are those with large bodies, which a block
+//!   stores only once.
+//! - **EARLY-2** A block with commands from written batches is stored as an *outline*, which refers to them. The batches
+//!   come first in the journal, so the sync that makes the outline durable covers them too.
+//! - **EARLY-3** An outline refers only to batches in its own segment, so removing a segment breaks no outline. It refers
+//!   to each written command at most once. Checkpoint records store whole blocks.
+//! - **EARLY-4** An outline holds its block's ID, and is rejected if the reassembled block has another.
+//! - **EARLY-5** Commands that no outline refers to take at most a quarter of a segment, even across restarts. Further
+//!   batches are not written, so a submitter whose batches are never proposed only takes this speed-up away.
+//! - **EARLY-6** A block that is much smaller than its batches together is stored whole. Reading an outline reads those
+//!   batches, and a peer's requests are limited only by the size of the blocks.
+//!
+//! Invariant: reading the journal yields the same blocks as if each had been stored whole.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::{
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    sync::Arc,
+};
+
+use super::record::{BATCH_ENTRY_KIND, OUTLINE_ENTRY_KIND};
+use crate::{
+    chain::{
+        block::{Block, Payload},
+        command::{Command, page_memory_bytes, read_batch},
+    },
+    journal::{EntryLocation, Journal, JournalEntry, JournalError},
+    limits::{MAX_BLOCK_COMMANDS, MAX_GOSSIP_COMMANDS},
+    voting::certificate::BlockId,
+};
+use quorate_disk::Disk;
+use quorate_types::Digest;
+
+/// Larger bodies are those of reports, which all replicas submit alike (EARLY-1).
+const MAX_BODY_BYTES: usize = 1024;
+
+/// How many times larger than a block its batches may be (EARLY-6). A block of one batch's size can span two.
+const MAX_READ_FACTOR: usize = 4;
+
+#[derive(BorshSerialize, BorshDeserialize)]
+struct BlockOutline {
+    id: BlockId,
+    /// The block with only the commands that are in none of `runs`.
+    rest: Block,
+    runs: Vec<StoredRun>,
+}
+
+/// Commands that are consecutive both in a written batch and in a block.
+#[derive(BorshSerialize, BorshDeserialize)]
+struct StoredRun {
+    /// The index of the first command in the block.
+    at: usize,
+    /// The offset and size of the batch's entry in the outline's segment.
+    batch: (u64, u32),
+    /// The index of the first command in the batch.
+    first: usize,
+    count: usize,
+}
+
+impl BlockOutline {
+    /// Returns `None` unless the result is the block that was stored (EARLY-4).
+    fn reassemble(&self, batches: &BTreeMap<(u64, u32), Vec<Command>>) -> Option<Arc<Block>> {
+        let mut rest = self.rest.payload().commands();
+        let mut commands = Vec::new();
+        for run in &self.runs {
+            commands.extend_from_slice(rest.split_off(..run.at.checked_sub(commands.len())?)?);
+            commands.extend_from_slice(batches.get(&run.batch)?.get(run.first..)?.get(..run.count)?);
+            if commands.len() > MAX_BLOCK_COMMANDS {
+                return None;
+            }
+        }
+        commands.extend_from_slice(rest);
+        let block = with_commands(&self.rest, commands);
+        (block.id() == self.id).then(|| Arc::new(block))
+    }
+}
+
+fn with_commands(block: &Block, commands: Vec<Command>) -> Block {
+    Block::new(block.view(), block.proposer(), block.justify().clone(), Payload::new(commands))
+}
+
+/// Returns the memory that commands use, which exceeds their size in the journal.
+fn weight(commands: &[Command]) -> usize {
+    page_memory_bytes(commands.iter().map(Command::size_bytes).sum(), commands.len())
+}
+
+/// The batches whose commands are not all in a stored block yet.
+#[derive(Debug)]
+pub(super) struct BatchWriter {
+    /// The size from which a batch is written, or `None` if none is.
+    pub(super) min_bytes: Option<usize>,
+    /// Both maps are keyed by the digest of a batch's first unused command, because blocks take commands in order.
+    queued: BTreeMap<Digest, Vec<Command>>,
+    written: BTreeMap<Digest, WrittenBatch>,
+    /// The segment that holds the written batches.
+    segment: u64,
+    /// The weight of the commands in that segment that no outline refers to.
+    unused: usize,
+}
+
+#[derive(Debug)]
+struct WrittenBatch {
+    location: EntryLocation,
+    commands: Vec<Command>,
+    used: usize,
+}
+
+impl BatchWriter {
+    pub(super) fn queue(&mut self, commands: &[Command]) {
+        let is_suitable = |least| {
+            commands.len() <= MAX_GOSSIP_COMMANDS
+                && commands.iter().all(|command| command.body().len() <= MAX_BODY_BYTES)
+                && commands.iter().map(Command::size_bytes).sum::<usize>() >= least
+        };
+        if let Some(first) = commands.first().filter(|_| self.min_bytes.is_some_and(is_suitable)) {
+            self.queued.insert(first.digest(), commands.to_vec());
+        }
+    }
+
+    pub(super) fn has_queued(&self) -> bool {
+        !self.queued.is_empty()
+    }
+
+    pub(super) fn write_queued<D: Disk>(&mut self, journal: &mut Journal<D>) -> Result<(), JournalError> {
+        self.follow_segment(journal);
+        for (first, commands) in std::mem::take(&mut self.queued) {
+            let weight = weight(&commands);
+            let is_allowed = (self.unused + weight) as u64 <= journal.segment_bytes() / 4; // EARLY-5
+            if is_allowed && journal.fits_in_segment(weight) && !self.written.contains_key(&first) {
+                let location = journal.append_value(BATCH_ENTRY_KIND, &commands)?;
+                self.unused += weight;
+                self.written.insert(first, WrittenBatch { location, commands, used: 0 });
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends the block as an outline (EARLY-2). Returns `None` if the caller must store it whole.
+    pub(super) fn append_outline<D: Disk>(
+        &mut self,
+        journal: &mut Journal<D>,
+        block: &Block,
+    ) -> Result<Option<EntryLocation>, JournalError> {
+        self.follow_segment(journal);
+        let commands = block.payload().commands();
+        self.unqueue(commands);
+        let (runs, rest) = self.take_runs(commands);
+        let batches = BTreeSet::from_iter(runs.iter().map(|run| run.batch));
+        let batch_bytes: usize = batches.iter().map(|(_, bytes)| *bytes as usize).sum();
+        if runs.is_empty() || batch_bytes > MAX_READ_FACTOR * block.size_bytes() {
+            return Ok(None);
+        }
+        let used = weight(commands) - weight(&rest);
+        let outline = BlockOutline { id: block.id(), rest: with_commands(block, rest), runs };
+        if !journal.fits_in_segment(borsh::object_length(&outline).expect("counting bytes does not fail")) {
+            return Ok(None); // EARLY-3
+        }
+        self.unused -= used;
+        journal.append_value(OUTLINE_ENTRY_KIND, &outline).map(Some)
+    }
+
+    /// Forgets the batches of earlier segments (EARLY-3).
+    fn follow_segment<D: Disk>(&mut self, journal: &Journal<D>) {
+        if self.segment != journal.current_segment() {
+            self.segment = journal.current_segment();
+            self.written.clear();
+            self.unused = 0;
+        }
+    }
+
+    /// Removes a block's commands from the batches that are not written yet. The block itself stores them.
+    fn unqueue(&mut self, commands: &[Command]) {
+        for (at, command) in commands.iter().enumerate() {
+            if let Some(mut batch) = self.queued.remove(&command.digest()) {
+                batch.drain(..common_prefix(&batch, &commands[at..]));
+                self.queued.extend(batch.first().map(Command::digest).map(|first| (first, batch)));
+            }
+        }
+    }
+
+    /// Splits a block's commands into runs of written ones, and the rest.
+    fn take_runs(&mut self, commands: &[Command]) -> (Vec<StoredRun>, Vec<Command>) {
+        let mut runs = Vec::new();
+        let mut rest = Vec::new();
+        let mut at = 0;
+        while let Some(command) = commands.get(at) {
+            let Some(mut batch) = self.written.remove(&command.digest()) else {
+                rest.push(command.clone());
+                at += 1;
+                continue;
+            };
+            let count = common_prefix(&batch.commands[batch.used..], &commands[at..]);
+            runs.push(StoredRun { at, batch: batch.location.within_segment(), first: batch.used, count });
+            at += count;
+            batch.used += count;
+            if let Some(next) = batch.commands.get(batch.used) {
+                self.written.insert(next.digest(), batch);
+            }
+        }
+        (runs, rest)
+    }
+}
+
+fn common_prefix(one: &[Command], other: &[Command]) -> usize {
+    one.iter().zip(other).take_while(|(one, other)| one == other).count()
+}
+
+/// Reassembles outlines while a journal is read in order.
+#[derive(Debug, Default)]
+pub struct OutlineReader {
+    segment: u64,
+    batches: BTreeMap<(u64, u32), Vec<Command>>,
+    unused: usize,
+}
+
+impl OutlineReader {
+    /// Reads a batch's entry. Returns `None` if it is malformed.
+    pub fn add_batch(&mut self, entry: &JournalEntry<'_>) -> Option<()> {
+        self.follow_segment(entry);
+        let commands = read_batch(entry.payload.to_vec().into())?;
+        self.unused += weight(&commands);
+        self.batches.insert(entry.location.within_segment(), commands);
+        Some(())
+    }
+
+    /// Reads an outline's entry. Returns `None` if it does not yield its block.
+    pub fn read_outline(&mut self, entry: &JournalEntry<'_>) -> Option<Arc<Block>> {
+        self.follow_segment(entry);
+        let outline: BlockOutline = borsh::from_slice(entry.payload).ok()?;
+        let block = outline.reassemble(&self.batches)?;
+        let used = weight(block.payload().commands()) - weight(outline.rest.payload().commands());
+        self.unused = self.unused.checked_sub(used)?;
+        for run in outline.runs {
+            if self.batches.get(&run.batch).is_some_and(|batch| batch.len() == run.first + run.count) {
+                self.batches.remove(&run.batch); // EARLY-3
+            }
+        }
+        Some(block)
+    }
+
+    fn follow_segment(&mut self, entry: &JournalEntry<'_>) {
+        if self.segment != entry.location.segment() {
+            *self = Self { segment: entry.location.segment(), ..Self::default() };
+        }
+    }
+
+    /// Returns a writer that continues the journal. It refers to no earlier batch, but counts them (EARLY-5).
+    pub(super) fn into_writer(self) -> BatchWriter {
+        let Self { segment, unused, .. } = self;
+        BatchWriter { min_bytes: None, queued: BTreeMap::new(), written: BTreeMap::new(), segment, unused }
+    }
+}
+
+/// Reassembles the outline that was read at `location`. Returns `None` if it does not yield its block.
+pub(super) fn read_outline_at<D: Disk>(
+    journal: &Journal<D>,
+    location: EntryLocation,
+    payload: &[u8],
+) -> Result<Option<Arc<Block>>, JournalError> {
+    let Ok(outline) = borsh::from_slice::<BlockOutline>(payload) else { return Ok(None) };
+    let mut batches = BTreeMap::new();
+    for run in &outline.runs {
+        if let Entry::Vacant(vacant) = batches.entry(run.batch) {
+            let (_, bytes) = journal.read(location.in_same_segment(run.batch))?;
+            vacant.insert(read_batch(bytes.into()).unwrap_or_default());
+        }
+    }
+    Ok(outline.reassemble(&batches))
+}
+
+#[cfg(test)]
+mod tests;
