@@ -9,10 +9,14 @@ use std::{
     process::Command,
 };
 
-/// Builds the `quorate-byzantine` binary and returns its path.
+/// Builds the `quorate-byzantine` binary, unless `QUORATE_ADVERSARY_IS_BUILT` is set, and returns its path.
 pub(crate) fn build_byzantine_binary() -> PathBuf {
     let replica = Path::new(env!("CARGO_BIN_EXE_quorate"));
     let profile = replica.parent().expect("the binary has a parent directory");
+    let program = profile.join("quorate-byzantine");
+    if env::var_os("QUORATE_ADVERSARY_IS_BUILT").is_some() {
+        return program;
+    }
     let target = profile.parent().expect("the profile directory is inside the target directory");
     let mut cargo = Command::new(env!("CARGO"));
     cargo
@@ -32,5 +36,5 @@ pub(crate) fn build_byzantine_binary() -> PathBuf {
     }
     let built = cargo.output().expect("cargo starts");
     assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
-    profile.join("quorate-byzantine")
+    program
 }
