@@ -1,7 +1,7 @@
 //! SHA-256 digests and an incremental hasher.
 
 #[cfg(all(feature = "fast-sha256", target_arch = "x86_64"))]
-mod lanes;
+mod vectorized;
 
 use base16ct::HexDisplay;
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -51,9 +51,9 @@ impl Digest {
     pub fn of_each(messages: &[&[u8]]) -> Vec<Self> {
         let mut digests = Vec::with_capacity(messages.len());
         #[cfg(all(feature = "fast-sha256", target_arch = "x86_64"))]
-        for group in messages.chunks(lanes::LANES) {
-            if lanes::is_faster(group) {
-                digests.extend(lanes::sha256(group).into_iter().take(group.len()).map(Self));
+        for group in messages.chunks(vectorized::WIDTH) {
+            if vectorized::is_faster(group) {
+                digests.extend(vectorized::sha256(group).into_iter().take(group.len()).map(Self));
             } else {
                 digests.extend(group.iter().copied().map(Self::of));
             }

@@ -1,16 +1,16 @@
-//! SHA-256 (FIPS 180-4) of sixteen messages at once, one in each lane of the CPU's vector registers.
+//! SHA-256 (FIPS 180-4) of sixteen messages at once, one in each element of the CPU's vector registers.
 //!
 //! A batch has hundreds of short commands, and without SHA instructions their digests take half of a replica's CPU time.
-//! The code is safe and the same for every CPU: the compiler turns the loops over lanes into vector instructions.
+//! The code is safe and the same for every CPU: the compiler turns the loops over elements into vector instructions.
 //! Invariant: no branch or index depends on a message's content.
 
 use std::array::from_fn;
 
-pub(super) const LANES: usize = 16;
+pub(super) const WIDTH: usize = 16;
 const BLOCK_BYTES: usize = 64;
 
 /// One word of each message.
-type Words = [u32; LANES];
+type Words = [u32; WIDTH];
 
 const INITIAL_STATE: [u32; 8] =
     [0x6a09_e667, 0xbb67_ae85, 0x3c6e_f372, 0xa54f_f53a, 0x510e_527f, 0x9b05_688c, 0x1f83_d9ab, 0x5be0_cd19];
@@ -27,27 +27,27 @@ const ROUND_CONSTANTS: [u32; 64] = [
     0x748f_82ee, 0x78a5_636f, 0x84c8_7814, 0x8cc7_0208, 0x90be_fffa, 0xa450_6ceb, 0xbef9_a3f7, 0xc671_78f2,
 ];
 
-/// Returns whether lanes beat hashing one message after another. Every lane runs as long as the longest message needs.
+/// Returns whether this beats hashing one message after another. Every element runs as long as the longest message needs.
 pub(super) fn is_faster(messages: &[&[u8]]) -> bool {
     let blocks = || messages.iter().map(|message| block_count(message));
     is_x86_feature_detected!("avx2")
         && !is_x86_feature_detected!("sha")
-        && 3 * blocks().sum::<usize>() >= 2 * LANES * blocks().max().unwrap_or(1)
+        && 3 * blocks().sum::<usize>() >= 2 * WIDTH * blocks().max().unwrap_or(1)
 }
 
-/// Hashes up to [`LANES`] messages. The digests of the unused lanes are meaningless.
-pub(super) fn sha256(messages: &[&[u8]]) -> [[u8; 32]; LANES] {
-    let mut state = INITIAL_STATE.map(|word| [word; LANES]);
-    let mut digests = [[0; 32]; LANES];
-    let mut blocks = [[0; BLOCK_BYTES]; LANES];
+/// Hashes up to [`WIDTH`] messages. The digests of the unused elements are meaningless.
+pub(super) fn sha256(messages: &[&[u8]]) -> [[u8; 32]; WIDTH] {
+    let mut state = INITIAL_STATE.map(|word| [word; WIDTH]);
+    let mut digests = [[0; 32]; WIDTH];
+    let mut blocks = [[0; BLOCK_BYTES]; WIDTH];
     for index in 0..messages.iter().map(|message| block_count(message)).max().unwrap_or(0) {
         for (block, message) in blocks.iter_mut().zip(messages) {
             *block = padded_block(message, index);
         }
         compress(&mut state, &blocks);
-        for lane in (0..messages.len()).filter(|lane| block_count(messages[*lane]) == index + 1) {
-            let words: [[u8; 4]; 8] = from_fn(|word| state[word][lane].to_be_bytes());
-            digests[lane].copy_from_slice(words.as_flattened());
+        for element in (0..messages.len()).filter(|element| block_count(messages[*element]) == index + 1) {
+            let words: [[u8; 4]; 8] = from_fn(|word| state[word][element].to_be_bytes());
+            digests[element].copy_from_slice(words.as_flattened());
         }
     }
     digests
@@ -75,55 +75,59 @@ fn padded_block(message: &[u8], index: usize) -> [u8; BLOCK_BYTES] {
 
 /// The compression function of section 6.2.2, with the standard's names.
 #[multiversion::multiversion(targets("x86_64+avx2"))]
-fn compress(state: &mut [Words; 8], blocks: &[[u8; BLOCK_BYTES]; LANES]) {
-    let mut schedule = [[0; LANES]; 64];
-    for (lane, block) in blocks.iter().enumerate() {
+fn compress(state: &mut [Words; 8], blocks: &[[u8; BLOCK_BYTES]; WIDTH]) {
+    let mut schedule = [[0; WIDTH]; 64];
+    for (element, block) in blocks.iter().enumerate() {
         for (words, bytes) in schedule.iter_mut().zip(block.as_chunks().0) {
-            words[lane] = u32::from_be_bytes(*bytes);
+            words[element] = u32::from_be_bytes(*bytes);
         }
     }
     for t in 16..64 {
-        schedule[t] = each_lane(|lane| {
-            let w = |back: usize| schedule[t - back][lane];
+        schedule[t] = each_element(|element| {
+            let w = |back: usize| schedule[t - back][element];
             let s0 = w(15).rotate_right(7) ^ w(15).rotate_right(18) ^ (w(15) >> 3);
             let s1 = w(2).rotate_right(17) ^ w(2).rotate_right(19) ^ (w(2) >> 10);
             w(16).wrapping_add(s0).wrapping_add(w(7)).wrapping_add(s1)
         });
     }
     // A round computes a new `a` and a new `e`. The other six variables are their three previous values.
-    let mut a = [[0; LANES]; 68];
-    let mut e = [[0; LANES]; 68];
+    let mut a = [[0; WIDTH]; 68];
+    let mut e = [[0; WIDTH]; 68];
     for back in 0..4 {
         a[3 - back] = state[back];
         e[3 - back] = state[4 + back];
     }
     for (t, constant) in ROUND_CONSTANTS.into_iter().enumerate() {
-        let t1 = each_lane(|lane| {
-            let e = |back: usize| e[t + 3 - back][lane];
+        let t1 = each_element(|element| {
+            let e = |back: usize| e[t + 3 - back][element];
             let sum = e(0).rotate_right(6) ^ e(0).rotate_right(11) ^ e(0).rotate_right(25);
             let choice = (e(0) & e(1)) ^ (!e(0) & e(2));
-            e(3).wrapping_add(sum).wrapping_add(choice).wrapping_add(constant).wrapping_add(schedule[t][lane])
+            e(3).wrapping_add(sum)
+                .wrapping_add(choice)
+                .wrapping_add(constant)
+                .wrapping_add(schedule[t][element])
         });
-        e[t + 4] = each_lane(|lane| a[t][lane].wrapping_add(t1[lane]));
-        a[t + 4] = each_lane(|lane| {
-            let a = |back: usize| a[t + 3 - back][lane];
+        e[t + 4] = each_element(|element| a[t][element].wrapping_add(t1[element]));
+        a[t + 4] = each_element(|element| {
+            let a = |back: usize| a[t + 3 - back][element];
             let sum = a(0).rotate_right(2) ^ a(0).rotate_right(13) ^ a(0).rotate_right(22);
             let majority = (a(0) & a(1)) ^ (a(0) & a(2)) ^ (a(1) & a(2));
-            t1[lane].wrapping_add(sum).wrapping_add(majority)
+            t1[element].wrapping_add(sum).wrapping_add(majority)
         });
     }
     for back in 0..4 {
-        state[back] = each_lane(|lane| state[back][lane].wrapping_add(a[67 - back][lane]));
-        state[4 + back] = each_lane(|lane| state[4 + back][lane].wrapping_add(e[67 - back][lane]));
+        state[back] = each_element(|element| state[back][element].wrapping_add(a[67 - back][element]));
+        state[4 + back] =
+            each_element(|element| state[4 + back][element].wrapping_add(e[67 - back][element]));
     }
 }
 
 /// Like `from_fn`, but always inlined, so that it is compiled for the caller's CPU features.
 #[inline(always)]
-fn each_lane(word: impl Fn(usize) -> u32) -> Words {
-    let mut words = [0; LANES];
-    for (lane, slot) in words.iter_mut().enumerate() {
-        *slot = word(lane);
+fn each_element(word: impl Fn(usize) -> u32) -> Words {
+    let mut words = [0; WIDTH];
+    for (element, slot) in words.iter_mut().enumerate() {
+        *slot = word(element);
     }
     words
 }
@@ -132,14 +136,15 @@ fn each_lane(word: impl Fn(usize) -> u32) -> Words {
 mod tests {
     use sha2::{Digest as _, Sha256};
 
-    use super::{LANES, sha256};
+    use super::{WIDTH, sha256};
 
     #[test]
-    fn every_lane_agrees_with_sha2_for_every_length_beside_shorter_and_longer_messages() {
+    fn every_element_agrees_with_sha2_for_every_length_beside_shorter_and_longer_messages() {
         let bytes = Vec::from_iter((0..=250).cycle().step_by(7).take(400));
         for length in 0..300 {
-            let all = Vec::from_iter((0..LANES).map(|lane| &bytes[lane..][..(length + 37 * lane) % 300]));
-            for messages in [&all[..], &all[..length % LANES]] {
+            let all =
+                Vec::from_iter((0..WIDTH).map(|element| &bytes[element..][..(length + 37 * element) % 300]));
+            for messages in [&all[..], &all[..length % WIDTH]] {
                 for (message, digest) in messages.iter().zip(sha256(messages)) {
                     assert_eq!(digest[..], Sha256::digest(message)[..], "{} bytes", message.len());
                 }
