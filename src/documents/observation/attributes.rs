@@ -60,7 +60,7 @@ const LENGTH_BYTES: usize = 4;
 /// The first byte of an encoded [`AttributeValue::Text`].
 const TEXT_TAG: u8 = 0;
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct SortedAttributes {
     list: Box<[AttributeEntry]>,
     /// A map of the attributes, built lazily for callers that dereference them as a map.
@@ -93,6 +93,14 @@ fn compare_encoded(one: &[u8], other: &[u8]) -> Option<Ordering> {
 fn text_at(bytes: &[u8], at: usize) -> Option<&[u8]> {
     let (length, rest) = bytes.get(at..)?.split_first_chunk()?;
     rest.get(..u32::from_le_bytes(*length) as usize)
+}
+
+/// Leaves out `encoded`, which only repeats the list.
+impl fmt::Debug for SortedAttributes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { list, map, encoded: _ } = self;
+        f.debug_struct("SortedAttributes").field("list", list).field("map", map).finish()
+    }
 }
 
 impl BorshSerialize for SortedAttributes {
