@@ -354,7 +354,11 @@ fn decisions(genesis: &Genesis, output: CommitteeOutput) -> Vec<String> {
 #[test]
 fn skipping_heads_and_encoded_reports_changes_no_decision() {
     let threshold = genesis().policies.remove(0);
-    let selector = |name: &str| Selector { name: name.to_owned(), ..threshold.indicator.selector.clone() };
+    let selector = |name: &str| Selector {
+        name: name.to_owned(),
+        source: SourceId::new("queue").ok(),
+        ..threshold.indicator.selector.clone()
+    };
     let balance = Policy {
         indicator: Indicator {
             selector: selector("queue.in"),
