@@ -157,9 +157,17 @@ impl SimDisk {
     /// new data is.
     #[must_use]
     pub fn contains_synced_bytes(&self, bytes: &[u8]) -> bool {
+        self.has_synced_file_with(&[bytes])
+    }
+
+    /// Returns whether one file holds all of these byte strings durably.
+    #[must_use]
+    pub fn has_synced_file_with(&self, parts: &[&[u8]]) -> bool {
         let state = self.0.borrow();
         let durable = state.files.iter().rev().filter(|(name, _)| state.durable_names.contains(*name));
-        durable.map(|(_, file)| &file.bytes[..file.synced]).any(|synced| contains_bytes(synced, bytes))
+        durable
+            .map(|(_, file)| &file.bytes[..file.synced])
+            .any(|synced| parts.iter().all(|part| contains_bytes(synced, part)))
     }
 
     fn with_state<T>(

@@ -332,4 +332,15 @@ impl Invariants {
 pub(super) fn is_payload_durable(disk: &SimDisk, block: &Block) -> bool {
     block.payload().is_empty()
         || borsh::to_vec(block.payload()).is_ok_and(|payload| disk.contains_synced_bytes(&payload))
+        || is_outline_durable(disk, block)
+}
+
+/// Returns whether one segment durably holds the block's outline and each of its commands (EARLY-2, EARLY-3).
+fn is_outline_durable(disk: &SimDisk, block: &Block) -> bool {
+    let parent = block.justify();
+    let start = (block.id(), block.view(), block.proposer(), parent.view, parent.height, parent.block);
+    let start = borsh::to_vec(&start).expect("writing to memory does not fail");
+    let commands = block.payload().commands().iter().flat_map(|command| [command.head(), command.body()]);
+    let parts = [start.as_slice()].into_iter().chain(commands.filter(|part| !part.is_empty()));
+    disk.has_synced_file_with(&Vec::from_iter(parts))
 }
