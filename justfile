@@ -137,6 +137,10 @@ queries:
 test:
     tests/checks/suites
 
+# Run the integration tests that `test` leaves out because they take longest
+slow-tests:
+    xargs cargo test --locked --test integration -- --exact <tests/checks/slow.txt
+
 # A test that fails only here depends on machine load, which is a bug.
 # Run all tests repeatedly while every CPU is busy (takes over an hour; not in CI)
 sturdy runs="3":
@@ -168,7 +172,7 @@ sturdy runs="3":
 fuzz seconds="60" *targets:
     tests/fuzz/fuzz run {{seconds}} {{targets}}
 
-# CI uses 20 kills per protocol and 3 epoch changes.
+# CI uses 20 kills under the default protocol, and 3 epoch changes.
 # Kill replicas of a real cluster `kills` times under load, then during 100 epoch changes
 kill-loop kills="1000":
     QUORATE_KILLS={{kills}} cargo test --locked --test integration -- --nocapture kill_loop::replicas_killed_at_any_moment
@@ -236,7 +240,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs demo sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life patterns pattern-churn scorecard recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
+    for step in docs demo slow-tests sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life patterns pattern-churn scorecard recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")
@@ -254,7 +258,13 @@ bench-fleet *flags:
 
 # Measure a replica's memory after 100 plans for each of 5,000 targets (method: docs/scale.md)
 bench-history *flags:
-    cargo run --locked --release -- bench history {{flags}}
+    cargo build --locked --release
+    MALLOC_ARENA_MAX=1 MALLOC_MMAP_THRESHOLD_=131072 target/release/quorate bench history {{flags}}
+
+# Time a backtest of 5,000 targets, in turn with any other binaries (method: docs/backtest.md)
+bench-fleet-backtest *binaries:
+    cargo build --locked --release
+    tests/measure/bench-fleet-backtest target/release/quorate {{binaries}}
 
 # Time the decisions dashboard's queries on a week of 1,000 targets (method: docs/operations.md)
 bench-dashboards:
