@@ -341,6 +341,8 @@ fn is_outline_durable(disk: &SimDisk, block: &Block) -> bool {
     let start = (block.id(), block.view(), block.proposer(), parent.view, parent.height, parent.block);
     let start = borsh::to_vec(&start).expect("writing to memory does not fail");
     let commands = block.payload().commands().iter().flat_map(|command| [command.head(), command.body()]);
-    let parts = [start.as_slice()].into_iter().chain(commands.filter(|part| !part.is_empty()));
-    disk.has_synced_file_with(&Vec::from_iter(parts))
+    // With its length, a part cannot match the start of a longer one.
+    let encoded = commands.map(|part| borsh::to_vec(part).expect("writing to memory does not fail"));
+    let parts = Vec::from_iter([start].into_iter().chain(encoded));
+    disk.has_synced_file_with(&Vec::from_iter(parts.iter().map(Vec::as_slice)))
 }
