@@ -1,6 +1,7 @@
 //! Decides when the policies are reviewed for problems, which visits every policy.
 //!
-//! Invariant: a replica that keeps up reviews them after every window and every operator's request.
+//! Invariant: a replica that keeps up reviews them after every operator's request, and after every window that a
+//! quorum reports on time.
 
 use quorate_documents::genesis::Parameters;
 use quorate_types::{Millis, UnixMillis, WindowIndex};

@@ -112,6 +112,7 @@ impl HistoryReplay {
                 return self.replay_checkpoint_part(piece, entry.location);
             }
             APPLICATION_ENTRY_KIND if !self.needs_checkpoint => self.notes.push(entry.location),
+            // A checkpoint record starts a segment, so no later outline refers to a skipped batch (EARLY-3).
             BATCH_ENTRY_KIND if !self.needs_checkpoint => {
                 self.outlines.add_batch(entry).ok_or(HistoryOpenError::UnknownEntry)?;
             }
