@@ -22,6 +22,10 @@ use quorate_types::Height;
 /// windows of 10,000 series.
 pub(super) const MAX_QUEUE_BYTES: usize = 64 * 1024 * 1024;
 
+/// The queue's capacity after it has overflowed, until the store has caught up (STORE-8). The queue then only has to
+/// hold the blocks that arrive during the last transaction from the journal.
+pub(super) const CATCH_UP_QUEUE_BYTES: usize = MAX_TRANSACTION_BYTES;
+
 /// The maximum number of rows in one database transaction, except that a transaction always stores at least
 /// one block. A row needs up to three SQL statements, so a database with a few milliseconds of latency
 /// finishes well before the transaction times out.
@@ -110,11 +114,12 @@ pub(super) struct BlockSequence {
     blocks: VecDeque<Arc<PendingBlock>>,
     rows: usize,
     bytes: usize,
+    has_overflowed: bool,
 }
 
 impl BlockSequence {
     pub(super) const fn with_base_height(height: Height) -> Self {
-        Self { below: height, blocks: VecDeque::new(), rows: 0, bytes: 0 }
+        Self { below: height, blocks: VecDeque::new(), rows: 0, bytes: 0, has_overflowed: false }
     }
 
     pub(super) fn push(&mut self, block: PendingBlock) {
@@ -127,15 +132,17 @@ impl BlockSequence {
         self.blocks.is_empty()
     }
 
-    /// Drops the oldest blocks until the rest fit in `bytes` or only the newest remains.
-    fn shrink_to(&mut self, bytes: usize) {
-        while self.bytes > bytes && self.blocks.len() > 1 {
+    /// Drops the oldest blocks until the rest fit in the queue's capacity or only the newest remains.
+    fn enforce_capacity(&mut self) {
+        self.has_overflowed |= self.bytes > MAX_QUEUE_BYTES;
+        while self.has_overflowed && self.bytes > CATCH_UP_QUEUE_BYTES && self.blocks.len() > 1 {
             self.pop();
         }
     }
 
     /// Drops the blocks up to and including `height`.
     pub(super) fn drop_through(&mut self, height: Height) {
+        self.has_overflowed &= height < self.below;
         while self.blocks.front().is_some_and(|block| block.height() <= height) {
             self.pop();
         }
@@ -190,7 +197,7 @@ impl BlockQueueSender {
         let block = PendingBlock::new(folded, record);
         self.0.send_modify(|run| {
             run.push(block);
-            run.shrink_to(MAX_QUEUE_BYTES);
+            run.enforce_capacity();
         });
     }
 

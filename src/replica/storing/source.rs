@@ -108,6 +108,8 @@ impl BlockSource {
                 Err(error) => return Err(error),
             }
         }
+        // Free the old replay's state before building another.
+        self.follower = None;
         tracing::info!(target: LOG_TARGET, %stored, "the database is behind; storing the missing blocks from the journal");
         let (follower, missing) = JournalReplayer::start(config, &journal, stored).await?;
         let follower = self.follower.insert(follower);

@@ -5,7 +5,7 @@ use tokio::sync::mpsc;
 
 use super::{
     follower::FollowError,
-    queue::{BlockQueueSender, BlockSequence, MAX_QUEUE_BYTES, MAX_TRANSACTION_BYTES},
+    queue::{BlockQueueSender, BlockSequence, CATCH_UP_QUEUE_BYTES, MAX_QUEUE_BYTES, MAX_TRANSACTION_BYTES},
     source::{BlockSource, NextBatch, PreviousEpoch},
 };
 use quorate_consensus::{
@@ -275,7 +275,7 @@ fn a_transaction_holds_one_block_of_any_size_or_as_many_as_fit() {
 #[test]
 fn a_full_queue_drops_its_oldest_blocks_but_always_keeps_the_newest() {
     let chain = build_chain(4);
-    for (bytes, kept) in [(1, 4), (MAX_QUEUE_BYTES / 3, 2), (MAX_QUEUE_BYTES, 1)] {
+    for (bytes, kept) in [(1, 4), (MAX_QUEUE_BYTES / 5, 4), (MAX_QUEUE_BYTES / 3, 1), (MAX_QUEUE_BYTES, 1)] {
         let (queue, mut queued) = BlockQueueSender::new();
         fold_with_padding(&chain, bytes).for_each(|folded| queue.push(folded, Default::default()));
         let below = Height::new(4 - kept);
@@ -283,4 +283,22 @@ fn a_full_queue_drops_its_oldest_blocks_but_always_keeps_the_newest() {
         assert!(queued.batch_after(below, 1).is_some());
         assert_eq!(below > Height::ZERO, queued.batch_after(Height::ZERO, 1).is_none());
     }
+}
+
+#[test]
+fn an_overflowed_queue_stays_small_until_the_store_has_reached_it() {
+    // Three of these blocks fit in the small queue, and 31 in the full one.
+    let chain = build_chain(44);
+    let mut blocks = fold_with_padding(&chain, CATCH_UP_QUEUE_BYTES / 4);
+    let (queue, queued) = BlockQueueSender::new();
+    let mut push = |count| {
+        blocks.by_ref().take(count).for_each(|folded| queue.push(folded, Default::default()));
+        queued.base_height().number()
+    };
+    assert_eq!(push(31), 0);
+    assert_eq!(push(1), 29);
+    queued.drop_through(Height::new(28));
+    assert_eq!(push(2), 31, "the store is still behind");
+    queued.drop_through(Height::new(31));
+    assert_eq!(push(10), 31, "the store has caught up");
 }
