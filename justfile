@@ -240,7 +240,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs demo slow-tests sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life patterns pattern-churn scorecard recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
+    for step in docs demo manual slow-tests sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life patterns pattern-churn scorecard recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")
@@ -366,6 +366,14 @@ senders minutes="20" *flags:
         opentelemetry-exporter-otlp-proto-grpc==1.46.2 prometheus-client==0.27.0
     QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" PYTHONPATH="{{rig_path}}" \
         exec target/senders/bin/python -B tests/senders/senders.py --minutes {{minutes}} {{flags}}
+
+# The pages use the default ports, so stop any local cluster first. Requires the programs that `scripts/setup test`
+# installs. Set QUORATE_PROGRAM to test an existing binary.
+# Run the commands and configuration blocks of the manual's pages (default: all)
+manual pages="*":
+    [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --release --bin quorate
+    QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/release/quorate}" PYTHONPATH="{{rig_path}}" \
+        python3 -B -m unittest discover --verbose --start-directory tests/manual --pattern 'test_{{pages}}.py'
 
 # Regenerate the screenshots of the console in docs/images
 screenshots: (_console-python "debug" "tests/console/screenshots.py" "docs/images")
