@@ -54,13 +54,15 @@ pub enum Area {
 /// When a fault starts to page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Paging {
+    /// At once.
     AtOnce,
     /// After a minute, or after `page_after` if that is shorter.
     Settled,
     /// After `page_after`.
     Lasting,
+    /// Never.
     Never,
-    /// It never pages, and is only a note.
+    /// Never, and it is only a note.
     Deliberate,
 }
 
