@@ -301,11 +301,20 @@ scaling-on-traces directory:
     done
     cargo test --locked --test integration -- --ignored on_real_traces
 
-# Regenerate docs/openapi.json, docs/metrics.md, the table in docs/conduct.md and the list of all messages
-references:
+# Regenerate docs/reference, docs/openapi.json, docs/metrics.md, the table in docs/conduct.md and the list of all messages
+references: _reference-pages
     QUORATE_WRITE_REFERENCES=1 cargo test --locked --lib -- the_committed_document_matches the_page_lists_every_metric
     QUORATE_WRITE_REFERENCES=1 cargo test --locked --test tidy -- the_message_list
     QUORATE_WRITE_REFERENCES=1 cargo test --locked --profile sim -p quorate-sim --test conduct
+
+# Requires Postgres, which `scripts/setup test` installs. Set QUORATE_PROGRAM to read the help of an existing binary.
+# Check that docs/reference is complete and up to date
+reference: (_reference-pages "--check")
+
+_reference-pages *flags:
+    [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --bin quorate
+    QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" PYTHONPATH="{{rig_path}}" \
+        python3 -B tests/reference/generate.py {{flags}}
 
 # A test whose digest changed keeps failing until you pin the new digest in its source.
 # Regenerate tests/transcripts
