@@ -14,7 +14,15 @@ use quorate_sim::{
 use quorate_types::{Protocol, ReplicaIndex};
 use std::{env, fs};
 
-const DOC_PAGE_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/conduct.md");
+const DOC_PAGE_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../src/consensus/conduct/results.md");
+const PAGE_HEADER: &str = "\
+<!-- `just references` writes this page. -->
+
+# Results for each adversary
+
+This simulation runs HotStuff-2 with a fault in r1. [Conduct](README.md#the-simulation) gives its conditions.
+
+";
 const GENERATED_MARKER: &str = "<!-- written by `just references` -->\n";
 
 #[test]
@@ -49,9 +57,8 @@ fn the_docs_list_the_verdict_for_each_adversary() {
     ] {
         assert!(seen(name).iter().any(|seen| seen == what), "{name}: {:?}", seen(name));
     }
-    let page = fs::read_to_string(DOC_PAGE_PATH).expect("docs/conduct.md is readable");
-    let (before, _) = page.split_once(GENERATED_MARKER).expect("the page has the marker before its table");
-    let written = format!("{before}{GENERATED_MARKER}{}", render_table(&rows));
+    let page = fs::read_to_string(DOC_PAGE_PATH).expect("the page of results is readable");
+    let written = format!("{PAGE_HEADER}{GENERATED_MARKER}{}", render_table(&rows));
     if env::var_os("QUORATE_WRITE_REFERENCES").is_some() {
         fs::write(DOC_PAGE_PATH, &written).expect("the tree is writable");
     } else {
