@@ -13,6 +13,8 @@ WIDTH = 100
 # A flag or a positional argument. Its description follows with a deeper indent.
 ARGUMENT = re.compile(r"(?:  -\w, --|      --|  [<\[])\S.*")
 DESCRIPTION_INDENT = " " * 10
+# A profile makes some flags optional, so the program must find none, not even in this machine's deployment.
+ENVIRONMENT = {"QUORATE_DIR": "/nonexistent"}
 
 
 @dataclass(frozen=True)
@@ -46,10 +48,9 @@ class Command:
 
 def read_command(program: Path, words: tuple[str, ...] = ()) -> Command:
     name = " ".join(["quorate", *words])
-    # The help shows the values of environment variables, and of the profile that they lead to.
     arguments = [*words, "--help"] if words else ["help", "--all"]
-    text = subprocess.run([program, *arguments], env={}, capture_output=True, check=True).stdout.decode()
-    parts = re.fullmatch(r"(.+?)\n\nUsage: (.+?)\n\n(.+)", text, re.DOTALL)
+    result = subprocess.run([program, *arguments], env=ENVIRONMENT, capture_output=True, check=True)
+    parts = re.fullmatch(r"(.+?)\n\nUsage: (.+?)\n\n(.+)", result.stdout.decode(), re.DOTALL)
     if not parts:
         raise SourceError(f"the help of `{name}` has no description or no usage")
     command = Command(name, " ".join(parts[1].split()), [line.strip() for line in parts[2].splitlines()])
@@ -84,13 +85,13 @@ def parse_arguments(command: str, body: str) -> list[Argument]:
 def parse_argument(command: str, usage: str, text: str) -> Argument:
     text = re.sub(r"^- ([\w-]+)(?:: +(.*(?:\n .*)*))?$", describe_value, text, flags=re.MULTILINE)
     paragraphs = [" ".join(paragraph.split()) for paragraph in text.split("\n\n")]
-    note = re.compile(r" ?\[(default|env): ([^\]]*?)=?\]")
+    note = re.compile(r" ?\[(default|env): ([^\]]*)\]")
     notes = dict(note.findall(" ".join(paragraphs)))
     sentences = [kept.rstrip(".,") + "." for it in paragraphs if (kept := note.sub("", it).strip())]
     if not sentences or sentences[0].startswith(("[", "Possible values:")):
         raise SourceError(f"`{command} {usage}` has no description")
     description = re.sub(r"\[possible values: ([^\]]*)\]", r"Possible values: \1", " ".join(sentences))
-    return Argument(usage, description, notes.get("default", ""), notes.get("env", ""))
+    return Argument(usage, description, notes.get("default", ""), notes.get("env", "").partition("=")[0])
 
 
 def describe_value(value: re.Match[str]) -> str:
