@@ -1,0 +1,33 @@
+"""Moves a cluster from rules 3 to rules 4 by docs/upgrade.md. `just upgrade` covers mixed versions."""
+
+import time
+
+import rig
+from incident import POLICIES, REPLICA_URLS
+from page import PageTest
+
+
+class UpgradeTest(PageTest):
+    page = "upgrade.md"
+
+    def test_page(self):
+        (self.directory / "policy.toml").write_text("[cycle]\nrules = 3\n" + POLICIES)
+        self.start(
+            "exec quorate dev --data-dir cluster --policy policy.toml --speed 5 --ready-file ready", "dev.log"
+        )
+        rig.wait_until((self.directory / "ready").exists, "`quorate dev` to start", 300)
+        ready_at = time.monotonic()
+        replicas = " ".join(f"--replica {url}" for url in REPLICA_URLS)
+        self.shell(f"cp cluster/root.json . && quorate profile new --root root.json {replicas}")
+
+        self.run_block("--wait-ready")
+        self.run_block("--history")
+        self.assertIn("rules = 4", (self.directory / "next-policy.toml").read_text())
+        fingerprint = self.run_block("cluster propose").rpartition("fingerprint: ")[2].strip()
+        for key in sorted((self.directory / "cluster/owners").glob("*.key"))[:3]:
+            self.run_block("root sign", {"owner.key": str(key), "FINGERPRINT": fingerprint})
+        # The replicas refuse new rules during their first minute.
+        time.sleep(max(0, ready_at + 65 - time.monotonic()))
+        self.run_block("cluster submit")
+        self.assertIn("rules = 4", self.shell("quorate policy show"))
+        self.finish()
