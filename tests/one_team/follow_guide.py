@@ -30,7 +30,10 @@ class Team:
         guide = (REPOSITORY / "docs/one-team.md").read_text()
         guide = guide.replace("https://airflow.example", f"{self.airflow.url} --base-port {BASE_PORT}")
         guide = guide.replace("prometheus:9090", f"127.0.0.1:{BASE_PORT + 4}").replace("/mnt/", "")
-        self.steps = [shlex.split(block)[1:] for block in re.findall(r"```sh\n(.*?)```", guide, re.DOTALL)]
+        # The block for systemd starts with `sudo`, and is left out.
+        self.steps = [
+            shlex.split(block) for block in re.findall(r"```sh\nquorate (.*?)```", guide, re.DOTALL)
+        ]
 
     def step(self, command: str) -> list[str]:
         """Returns the guide's next command."""
