@@ -252,35 +252,35 @@ nightly:
 fuzz-seeds:
     cargo run --locked --quiet -p quorate-fuzz -- tests/fuzz/corpus
 
-# Measure the capacity of one committee, for the table in docs/scale.md
+# Measure the capacity of one committee, for the table in benches/README.md
 bench-fleet *flags:
     cargo run --locked --release -- bench fleet {{flags}}
 
-# Measure a replica's memory after 100 plans for each of 5,000 targets (method: docs/scale.md)
+# Measure a replica's memory after 100 plans for each of 5,000 targets (method: benches/README.md)
 bench-history *flags:
     cargo build --locked --release
     MALLOC_ARENA_MAX=1 MALLOC_MMAP_THRESHOLD_=131072 target/release/quorate bench history {{flags}}
 
-# Time a backtest of 5,000 targets, in turn with any other binaries (method: docs/backtest.md)
+# Time a backtest of 5,000 targets, in turn with any other binaries (method: benches/README.md)
 bench-fleet-backtest *binaries:
     cargo build --locked --release
     tests/measure/bench-fleet-backtest target/release/quorate {{binaries}}
 
-# Time the decisions dashboard's queries on a week of 1,000 targets (method: docs/operations.md)
+# Time the decisions dashboard's queries on a week of 1,000 targets (method: benches/README.md)
 bench-dashboards:
     PYTHONPATH="{{rig_path}}" python3 -B tests/measure/dashboards.py
 
-# Score the detectors on a directory of labelled series (to get them, see docs/detectors.md)
+# Score the detectors on a directory of labelled series (to get them, see benches/decisions.md)
 detectors-on-services directory:
     cargo build --locked --release
     tests/measure/score_labelled.py target/release/quorate {{quote(join(invocation_directory(), directory))}}
 
-# Score the detectors on the Numenta Anomaly Benchmark (to get it, see docs/detectors.md)
+# Score the detectors on the Numenta Anomaly Benchmark (to get it, see benches/decisions.md)
 detectors-on-nab directory scorer *flags:
     cargo build --locked --release
     tests/measure/nab {{quote(join(invocation_directory(), directory))}} {{quote(join(invocation_directory(), scorer))}} {{flags}}
 
-# Print the tables in docs/scaling.md that use generated loads (about 10 minutes)
+# Print the tables in benches/decisions.md that use generated loads (about 10 minutes)
 bench-scaling seed="4":
     cargo build --locked --release
     tests/measure/bench_scaling.py target/release/quorate days {{seed}}
@@ -288,7 +288,7 @@ bench-scaling seed="4":
     tests/measure/bench_scaling.py target/release/quorate service
     tests/measure/bench_scaling.py target/release/quorate database
 
-# To get the traces, see docs/scaling.md.
+# To get the traces, see benches/decisions.md.
 # Compare the shipped scaling policy with other scaling rules on the Azure LLM inference traces
 scaling-on-traces directory:
     #!/usr/bin/env bash
@@ -301,7 +301,7 @@ scaling-on-traces directory:
     done
     cargo test --locked --test integration -- --ignored on_real_traces
 
-# Regenerate docs/reference, docs/openapi.json, docs/metrics.md, the table in docs/conduct.md and the list of all messages
+# Regenerate docs/reference, docs/openapi.json, docs/metrics.md, the table in src/consensus/conduct/results.md and the list of all messages
 references: _reference-pages
     QUORATE_WRITE_REFERENCES=1 cargo test --locked --lib -- the_committed_document_matches the_page_lists_every_metric
     QUORATE_WRITE_REFERENCES=1 cargo test --locked --test tidy -- the_message_list

@@ -1,4 +1,4 @@
-"""Verifies a plan offline, as docs/formats.md says: python3 verify.py ROOT PLAN [HEAD] [--next-root ROOT]... [--proposal FILE [--proposer-key HEX]...]
+"""Verifies a plan offline, as spec/documents.md says: python3 verify.py ROOT PLAN [HEAD] [--next-root ROOT]... [--proposal FILE [--proposer-key HEX]...]
 --proposal also checks that the plan applies or undoes a signed proposal. FILE is its envelope, or the requests.jsonl of `quorate audit export`.
 The signer must be an operator of the root, or have a given proposer public key. Approvals and a proposer's grant are not checked.
 Exit code 0 verified, 4 refused, 2 usage."""

@@ -3,7 +3,7 @@
     ENGINE_LOGIN=USER:PASSWORD python3 examples/engines/airflow_pools.py http://127.0.0.1:8080 --to http://127.0.0.1:4318
 
 It needs nothing but Python, and a login that may read pools, tasks and task instances; ENGINE_TOKEN takes a token instead. Without
---to it prints the events, for `quorate hazards`. docs/hazards.md has their form.
+--to it prints the events, for `quorate hazards`. spec/lineage.md has their form.
 """
 
 import argparse

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """A plant for `quorate backtest`: a tank that fills, and pumps that drain it.
 
-It speaks the protocol of docs/backtest.md: one JSON object a line, an order in, an answer out. Water flows in at a
+It speaks the protocol of spec/plant.md: one JSON object a line, an order in, an answer out. Water flows in at a
 rate that rises and falls; each slot of the target `pumps` is one pump. Too much water in the tank is a violation. It
 reads no clock: time is what the orders say.
 

@@ -251,7 +251,7 @@ impl Binding<'_> {
                         CheckKind::Engine,
                         name,
                         error_chain(&error),
-                        "see docs/patterns.md",
+                        "see docs/fleets.md",
                     ),
                 });
             } else if listers.iter().any(|lister| lister.serves(&pattern))

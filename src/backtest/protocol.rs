@@ -1,7 +1,7 @@
 //! The protocol between quorate and a plant (the simulated system in a backtest). They take turns sending one
 //! JSON object per line.
 //!
-//! This module does no I/O and keeps no state. `docs/backtest.md` describes the protocol for plant authors.
+//! This module does no I/O and keeps no state. `spec/plant.md` describes the protocol for plant authors.
 //! Invariant: in a parsed [`PlantAnswer`], every sample lies between the previous order and the current one
 //! and has a valid series name.
 

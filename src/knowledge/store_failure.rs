@@ -1,4 +1,4 @@
-//! The kinds of database failure that status, health and metrics show. `docs/operations.md` has the remedy
+//! The kinds of database failure that status, health and metrics show. `docs/runbooks.md` has the remedy
 //! for each.
 //!
 //! They are defined outside the store so that API clients can name them without a Postgres driver.

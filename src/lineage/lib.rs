@@ -1,6 +1,6 @@
 //! Detects races and deadlocks between workflows from OpenLineage events.
 //!
-//! This crate reads no clock and no file, and does not depend on reports or policies. `docs/hazards.md`
+//! This crate reads no clock and no file, and does not depend on reports or policies. `spec/lineage.md`
 //! describes the detection rules. Invariants: the findings depend on the set of events, not on their order,
 //! and no SQL text is retained after decoding.
 //!

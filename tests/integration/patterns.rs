@@ -1,5 +1,5 @@
-//! Tests patterns and agent keys with real processes (docs/patterns.md). The engine is a mock, and members do not
-//! retire, which takes five minutes. `just patterns` covers both.
+//! Tests patterns and agent keys with real processes (docs/fleets.md). The engine is a mock, and members do
+//! not retire, which takes five minutes. `just patterns` covers both.
 
 use std::{
     collections::BTreeSet,

@@ -51,11 +51,7 @@ impl TutorialShell {
             .args(["-ec", &script])
             .current_dir(&self.directory)
             .env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default()))
-            // The first block runs before the cluster exists, and `policy check` would warn about that.
-            .envs(
-                (!block.contains("policy check"))
-                    .then(|| ("QUORATE_REPLICAS", Vec::from_iter(replicas).join(","))),
-            )
+            .env("QUORATE_REPLICAS", Vec::from_iter(replicas).join(","))
             .process_group(0)
             .stdin(Stdio::null())
             .stderr(log.try_clone().expect("the file can be shared"))

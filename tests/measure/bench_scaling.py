@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Prints the tables in docs/scaling.md that use generated loads.
+"""Prints the tables in benches/decisions.md that use generated loads.
 
 usage: tests/measure/bench_scaling.py QUORATE days SEED | series SEED | service | database
 """

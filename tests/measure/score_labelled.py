@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Scores quorate's detectors and two simple rules on labelled series, as in docs/detectors.md.
+"""Scores quorate's detectors and two simple rules on labelled series, as in benches/decisions.md.
 
 usage: tests/measure/score_labelled.py QUORATE DIRECTORY
 

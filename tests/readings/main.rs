@@ -1,5 +1,5 @@
 //! Checks the readings of rules 4 against oracles that share no code with them: a real Prometheus server for gauges
-//! and histograms, and the generator's own events for counters. `docs/readings.md` is the contract.
+//! and histograms, and the generator's own events for counters. `spec/readings.md` is the contract.
 //!
 //! `QUORATE_SEEDS=100..200` runs other seeds than the first few.
 

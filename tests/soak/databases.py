@@ -42,7 +42,7 @@ SIZES = """
 SELECT coalesce(pg_partition_root(oid), oid)::regclass AS name, sum(pg_total_relation_size(oid)) AS bytes
 FROM pg_class WHERE relkind = 'r' AND relnamespace = current_schema()::regnamespace GROUP BY 1
 """
-# The tables that expire after `database_keep_days` (docs/knowledge.md).
+# The tables that expire after `database_keep_days` (docs/reference/tables.md).
 EXPIRING_TABLES = {
     *("merged_windows", "window_values", "readings", "packed_values", "packed_readings", "findings"),
     *("refusals", "conduct_facts", "advice", "window_gaps", "block_headers", "series"),

@@ -19,7 +19,7 @@ STEADY_PROCESSES = (STEADY_REPLICA, "relay", "agent")
 MAX_REPLICA_BYTES = 250 * MB
 # The replicated state holds the plans of the last real hour, so memory and journals may grow for that long.
 MIN_SECONDS_FOR_STATE_TREND = FULL_RUN_SECONDS
-# After that, each target's bounded history still fills slowly (docs/scale.md).
+# After that, each target's bounded history still fills slowly (benches/README.md).
 ALLOWED_GROWTH, MIN_ALLOWED_BYTES = 0.05, 2 * MB
 # In a shorter run, the relay or the agent may start in every round of the first quarter.
 MIN_SECONDS_FOR_DESCRIPTOR_TREND = FULL_RUN_SECONDS
@@ -27,7 +27,8 @@ MIN_SECONDS_FOR_DESCRIPTOR_TREND = FULL_RUN_SECONDS
 ALLOWED_DESCRIPTORS = 4
 # The agent's pools hold about 65 connections, and their lowest count varies by about 9 between quarters.
 ALLOWED_DESCRIPTOR_SHARE = 0.15
-# A journal normally holds two checkpoints, and only the previous epoch's journal is kept (docs/journal.md).
+# A journal normally holds two checkpoints, and only the previous epoch's journal is kept
+# (src/consensus/JOURNAL.md).
 KEPT_CHECKPOINTS, KEPT_JOURNALS = 2, 2
 # The relay deletes a file of 16 MiB once every replica has received it, so it needs at most two.
 MAX_QUEUE_BYTES = 2 * 16 * 1024 * 1024

@@ -9,7 +9,7 @@ from record import Journal, Sample, Usage
 from rig import REPLICAS
 
 # Where a journal segment stores the kind of its first record, and the kind of a checkpoint record
-# (docs/journal.md). Each checkpoint record starts a segment.
+# (src/consensus/JOURNAL.md). Each checkpoint record starts a segment.
 FIRST_KIND_OFFSET, CHECKPOINT_KIND = 156, b"\x03"
 # The state of an established connection in /proc/net/tcp.
 TCP_ESTABLISHED = "01"

@@ -1,6 +1,6 @@
 """Runs a real cluster at ten times normal speed under faults, and checks for leaks and losses.
 
-QUORATE_PROGRAM is the path of the binary. docs/soak.md describes the method.
+QUORATE_PROGRAM is the path of the binary. tests/soak/README.md describes the method.
 """
 
 import argparse

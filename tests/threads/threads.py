@@ -1,4 +1,4 @@
-"""Stress-tests the threaded parts of QUORATE_PROGRAM at several thread counts. See docs/threads.md."""
+"""Stress-tests the threaded parts of QUORATE_PROGRAM at several thread counts. See README.md."""
 
 import argparse
 import contextlib

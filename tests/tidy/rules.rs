@@ -267,7 +267,7 @@ fn missing_module_docs_a_long_main_and_unfinished_work_are_rejected() {
     assert_eq!(violated_rules("src/main.rs", &"\n".repeat(60)).len(), 1);
     assert_eq!(violated_rules("src/main.rs", &"\n".repeat(59)).len(), 0);
     assert_eq!(violated_rules("src/plan/policy.rs", concat!("fn f() { to", "do!() }")).len(), 1);
-    assert_eq!(find_violations("docs/operations.md", concat!("This is enough for", " now.")).len(), 1);
+    assert_eq!(find_violations("docs/on-call.md", concat!("This is enough for", " now.")).len(), 1);
     assert_eq!(find_violations("scripts/demo", concat!("# XX", "X: ports")).len(), 1);
     assert_eq!(find_violations("scripts/demo", "mktemp -d demo.XXXXXX").len(), 0);
 }

@@ -1,4 +1,4 @@
-# docs/helm.md shows how to create the ConfigMap and the Secrets that these values name.
+# docs/kubernetes.md shows how to create the ConfigMap and the Secrets that these values name.
 # Values never contain a secret.
 
 image:

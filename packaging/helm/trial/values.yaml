@@ -1,4 +1,4 @@
-# The trial cluster of docs/helm.md: four replicas, a relay and an agent in one namespace.
+# The trial cluster of docs/kubernetes.md: four replicas, a relay and an agent in one namespace.
 replica:
   count: 4
   # The trial's windows last 2 s.

@@ -1,6 +1,7 @@
 //! Predicts when jobs will start, and derives the sizes at which they start in time (rules ANA-G3 and ANA-G4).
 //!
-//! The constants were chosen on the loads that docs/scaling.md names. Measure any change with `just bench-scaling`.
+//! The constants were chosen on the loads that benches/decisions.md names. Measure any change with `just
+//! bench-scaling`.
 
 use super::{
     demand::Demand,

@@ -20,7 +20,7 @@ Examples:
       without a key, the console is read-only; this needs a root without API addresses, or a token
 
 Open the printed address in a browser on this machine. It contains a secret that lasts until the console exits. Anyone on \
-this machine who has the address can sign with your key, so do not share it. docs/console.md describes the pages.
+this machine who has the address can sign with your key, so do not share it. docs/on-call.md describes the pages.
 
 Exit codes: 0 shut down on request, 1 the port is in use, 2 no root is pinned or too few replicas are listed, 4 the key \
 cannot be used or the replicas refuse it.";

@@ -39,7 +39,7 @@ Examples:
   quorate proposal proposer list
   quorate proposal proposer disable on-call-agent --operator-key operator.key
 
-Proposers are defined in the policy file: see docs/proposals.md.
+Proposers are defined in the policy file: see docs/policies.md.
 
 Exit codes: 0 done, 1 the replicas do not respond or do not agree, 4 refused.";
 

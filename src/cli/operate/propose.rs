@@ -31,7 +31,7 @@ Examples:
   quorate propose airflow/dag/billing --pause --reason \"bad input\" --dry-run
 
 The target's limits, cooldown, budget, stops and freezes apply, as they do to policies. By default, an operator of \
-another owner must approve. A script or an AI agent passes its proposer key as --operator-key. See docs/proposals.md.
+another owner must approve. A script or an AI agent passes its proposer key as --operator-key. See docs/policies.md.
 
 Exit codes: 0 applied (with --dry-run: allowed), 1 the outcome is not known yet, 2 usage error, 3 waiting for \
 approval or recorded in shadow mode, 4 refused.";

@@ -27,7 +27,7 @@ The command first shows the active stops, as confirmed by f+1 replicas. The sign
 lift a stop that is issued later. An operator can lift their own stops, and an operator of the target's owner can \
 lift all stops. The plan that was newest at the time of the stop stays on hold; the next plan is applied.
 
-Under rules version 3, an operator of the target's owner can also resume a target that is not stopped. This clears \
+From rules 3 on, an operator of the target's owner can also resume a target that is not stopped. This clears \
 its backoff, its conflict with another controller, or the halt of a template that covers it.
 
 Exit codes: 0 committed (prints each target's mode from the certified head), 1 no replica accepted the request or \

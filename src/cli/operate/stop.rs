@@ -28,9 +28,9 @@ The request is sent to every replica, with retries, until f+1 replicas report it
 a quorum shows the stop. With --root, the head is verified against that file. Otherwise the command uses the root \
 that a majority of the given replicas serve. A minority can neither fake nor prevent a stop, so list all replicas.
 
-Any operator may stop any target. Its agents then apply no new plans, and earlier changes stay in place. No plans \
-are made for the target until the operator who stopped it, or an operator of its owner, runs `quorate resume`, or until \
---for has passed. Stopping a target again never shortens your earlier stop.
+Any operator whose scope includes the target may stop it. Its agents then apply no new plans, and earlier changes \
+stay in place. No plans are made for the target until the operator who stopped it, or an operator of its owner, \
+runs `quorate resume`, or until --for has passed. Stopping a target again never shortens your earlier stop.
 
 Exit codes: 0 a certified head shows the stop, 1 no replica accepted the request or the head did not arrive in time, \
 3 the target was resumed in the meantime, 4 the key or the request was refused.";

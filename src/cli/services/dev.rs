@@ -87,7 +87,7 @@ pub struct DevArgs {
     #[arg(long, value_name = "FILE")]
     policy: Option<PathBuf>,
     /// Speed of the telemetry relative to real time, 1 to 1000; windows and policy durations are divided by
-    /// this factor [default: 1]
+    /// this factor, except for `plans_per_hour`, `tasks.within` and the time for approvals [default: 1]
     #[arg(long, value_name = "FACTOR")]
     speed: Option<ReplaySpeed>,
     /// URL template for databases on your own Postgres server; {replica} becomes r0, r1 and so on. Missing

@@ -50,7 +50,7 @@ A recording is a CSV file, optionally gzipped, as exported by spreadsheets and d
 `timestamp` and `value`, and one sample per row, oldest first. A timestamp is a date such as 2026-12-01 14:30:00 (UTC \
 unless it has an offset), or seconds or milliseconds since 1970. The result has the header \
 `timestamp,anomaly_score,finding` and one row per input row, with a score from 0 to 1. At 0.5 and above, the finding \
-gives the observation, its baseline and its start time. `-` means standard input or output. docs/detectors.md \
+gives the observation, its baseline and its start time. `-` means standard input or output. docs/scaling.md \
 describes the detectors.
 Exit codes: 0 success, with or without findings; 1 the recording is invalid or a file cannot be read or written; \
 2 usage error.";

@@ -59,7 +59,7 @@ Examples:
   quorate backtest --policy POLICY.toml --history --since '2d ago'
       replay the cluster's stored windows, and compare with the policies in force
   quorate backtest --policy POLICY.toml --plant 'python3 examples/plants/drain.py'
-      run against your own simulated system, or plant (docs/backtest.md describes the protocol)
+      run against your own simulated system, or plant (spec/plant.md describes the protocol)
   quorate backtest --policy examples/policies/scaling.toml --plant queue \\
       --arrivals examples/traces/bursts.csv \\
       --job-time ContextTokens=0.5 --job-time GeneratedTokens=30 --compare

@@ -24,7 +24,7 @@ Examples:
 
 `increase` is the growth of a sum, or the number of values added to a histogram. `sum_increase` is the sum of those \
 values, and `p99` is their 99th percentile. `last` is the newest value of a gauge or a non-monotonic sum. Rejected \
-points and requests are reported on standard error with the reason. docs/telemetry.md explains the aggregation.";
+points and requests are reported on standard error with the reason. spec/readings.md explains the aggregation.";
 
 /// Show the series that a replica would ingest from an OTLP recording
 #[derive(Debug, clap::Args)]

@@ -364,4 +364,4 @@ pub(crate) fn repeated_gaps() -> Box<Obstacle> {
 }
 
 const CHECK_POLICY: &str =
-    "`quorate policy check FILE --replica URL` compares the policy with the series that arrive";
+    "`quorate check FILE --replica URL` compares the policy with the series that arrive";

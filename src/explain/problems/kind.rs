@@ -164,7 +164,7 @@ kinds! {
     /// The replica's database fails, or is far behind.
     DatabaseFailing(Degraded, Never, Database)
         "the database of NAME has been failing" / "replicas have a failing database", lacks "its database",
-        next "check Postgres and `database_url_file` there (docs/knowledge.md)";
+        next "check Postgres and `database_url_file` there (docs/scale.md)";
     /// No window has had any series for longer than `longest_hold`.
     NoTelemetry(Blind, Never, Telemetry)
         "no telemetry has arrived" / "", lacks "series",
@@ -247,7 +247,7 @@ kinds! {
     /// The root, a certificate, a token or a time zone table expires within 21 days. It pages for the last 3 days.
     Expiring(Full, AtOnce, Expiry)
         "NAME has needed a renewal" / "replicas need a renewal",
-        lacks "a renewal", next "renew it; see docs/operations.md";
+        lacks "a renewal", next "renew it; see docs/runbooks.md";
     /// The committee has responded to a replica's conduct, for example with a quarantine.
     Conduct(Full, Never, Replicas)
         "the conduct of NAME has been in question" / "replicas show faulty conduct", lacks "trust in NAME",
@@ -290,7 +290,7 @@ kinds! {
     /// Some objects cannot join their pattern, or a template would read series for which there is no target.
     Unprotected(Full, Never, Policies)
         "some of NAME have been unprotected" / "groups of objects are unprotected", lacks "targets for some of NAME",
-        next "remove the cause, or list them in `except` (docs/patterns.md)";
+        next "remove the cause, or list them in `except` (docs/fleets.md)";
     /// A kind that a later release has added.
     #[serde(other)]
     Other(Full, Never, Replicas)

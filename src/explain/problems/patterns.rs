@@ -65,7 +65,7 @@ pub(super) fn missing_target_faults(missing: &MissingTargets) -> impl Iterator<I
     missing.iter().map(|(glob, targets)| {
         let cause = format!("a policy would read their series, but there is no target {}", format_truncated_names(targets));
         Fault::new(ProblemKind::Unprotected, Subject::Target(glob.clone()), cause)
-            .next("add targets or a [[pattern]] for them, or list them in the policy's `except` (docs/patterns.md)")
+            .next("add targets or a [[pattern]] for them, or list them in the policy's `except` (docs/fleets.md)")
             .shown_after(LIST_DELAY)
     })
 }

@@ -1,4 +1,4 @@
-//! The threat level, and the protocol and timeout that each level recommends. `docs/protocols.md` has the
+//! The threat level, and the protocol and timeout that each level recommends. `benches/README.md` has the
 //! measurements behind these choices.
 //!
 //! Invariant: the threat level never changes the quorum size.

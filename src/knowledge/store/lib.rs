@@ -1,7 +1,7 @@
 //! Writes the changes of the replicated state to Postgres, for dashboards and ad hoc queries.
 //!
-//! Safety depends on the journal, not on this database, and the fold never reads it. `docs/knowledge.md`
-//! lists the tables.
+//! Safety depends on the journal, not on this database, and the fold never reads it.
+//! `docs/reference/tables.md` lists the tables.
 //!
 //! Invariants:
 //!

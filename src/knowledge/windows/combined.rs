@@ -1,4 +1,4 @@
-//! Computes an indicator from the series of one report, under rules 4. `docs/readings.md` is the contract.
+//! Computes an indicator from the series of one report, under rules 4. `spec/readings.md` is the contract.
 //!
 //! - **READ-1** An overdue series may or may not still exist. The value is a range that covers both cases. If all
 //!   series are overdue, at least one is assumed to exist.

@@ -1,7 +1,7 @@
 //! Tracks the stream of each sender of a series, and combines the streams in every window (rules 4).
 //!
-//! `docs/readings.md` is the contract. `stream` has the timing of one stream, `counter` computes its increases, and
-//! `combine` turns the streams of a series into its entry in a report.
+//! `spec/readings.md` is the contract. `stream` has the timing of one stream, `counter` computes its
+//! increases, and `combine` turns the streams of a series into its entry in a report.
 //!
 //! Invariant: the result depends only on the set of each window's samples, and an evicted counter is never counted from
 //! zero again.

@@ -32,7 +32,7 @@ use quorate_types::{Committee, Digest, Height, Protocol, ReplicaIndex, Signature
 /// The quorum size: more than two thirds of the replicas.
 const QUORUM: usize = REPLICAS - (REPLICAS - 1) / 3;
 
-/// The numeric codes of the statement kinds, as defined in docs/statements.md.
+/// The numeric codes of the statement kinds, as defined in spec/statements.md.
 mod kind {
     pub(super) const PROPOSAL_KIND: u8 = 1;
     pub(super) const VOTE_KIND: u8 = 2;
@@ -132,7 +132,7 @@ impl Statements {
         self.committed.len()
     }
 
-    /// Returns the protocol's numeric code, as defined in docs/statements.md.
+    /// Returns the protocol's numeric code, as defined in spec/statements.md.
     const fn protocol(&self) -> u8 {
         match self.committee.protocol() {
             Protocol::HotStuff2 => 1,

@@ -1,5 +1,5 @@
-//! Generates the table in `docs/conduct.md`, which shows how the committee responds to each adversary and to
-//! honest replicas with faults.
+//! Generates the table in `src/consensus/conduct/results.md`, which shows how the committee responds to each
+//! adversary and to honest replicas with faults.
 //!
 //! Each row is one run of four replicas with no other faults, 10 s windows and conduct responses (penalties
 //! for misbehaviour) enabled. Invariant: the faulty or Byzantine replica is r1.
@@ -38,7 +38,7 @@ pub fn fault_free_scenario(replicas: usize, protocol: Protocol) -> Scenario {
 }
 
 /// The result of one simulation run with a faulty or Byzantine replica. It becomes one row of the table in
-/// `docs/conduct.md`.
+/// `src/consensus/conduct/results.md`.
 #[derive(Debug)]
 pub struct ConductRow {
     /// The fault that replica r1 has in this run, or the kind of adversary that it is.
@@ -48,7 +48,8 @@ pub struct ConductRow {
     is_honest: bool,
 }
 
-/// Runs one simulation for each row of the table in `docs/conduct.md`, with the given protocol.
+/// Runs one simulation for each row of the table in `src/consensus/conduct/results.md`, with the given
+/// protocol.
 pub fn run_all_rows(protocol: Protocol) -> impl Iterator<Item = ConductRow> {
     let (other, for_ms) = (ReplicaIndex::new(2), FAULT_DURATION_MS);
     let crash = |away_ms| {
@@ -178,8 +179,8 @@ impl fmt::Display for ConductRow {
     }
 }
 
-/// Renders the table for `docs/conduct.md`, which shows the response to each fault and adversary, followed by
-/// a summary of detection latencies.
+/// Renders the table for `src/consensus/conduct/results.md`, which shows the response to each fault and
+/// adversary, followed by a summary of detection latencies.
 #[must_use]
 pub fn render_table(rows: &[ConductRow]) -> String {
     let lines: Vec<String> = rows.iter().map(ConductRow::to_string).collect();

@@ -154,8 +154,8 @@ fn run_liveness_cases() -> io::Result<bool> {
     Ok(all)
 }
 
-/// Simulates each fault and adversary, and prints the table of the cluster's responses for `docs/conduct.md`.
-/// Returns whether no run violated an invariant.
+/// Simulates each fault and adversary, and prints the table of the cluster's responses for
+/// `src/consensus/conduct/results.md`. Returns whether no run violated an invariant.
 fn run_conduct_table() -> io::Result<bool> {
     let mut all = true;
     for protocol in Protocol::ALL {

@@ -1,4 +1,4 @@
-//! The byte strings that consensus signs, reimplemented from `docs/statements.md` and the rules. Adversaries
+//! The byte strings that consensus signs, reimplemented from `spec/statements.md` and the rules. Adversaries
 //! use them to sign, and the invariant checks use them to verify.
 //!
 //! This module shares no code with the replica's signing. Invariant: the bytes equal those that honest

@@ -1,4 +1,4 @@
-//! Compares the production code with the reference model of docs/authority.md, over the first sequences.
+//! Compares the production code with the reference model of spec/agents.md, over the first sequences.
 //! `just authority` runs 100,000, in which every ordered pair of operations must occur.
 
 use quorate_sim::authority::run;

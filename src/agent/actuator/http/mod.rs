@@ -1,4 +1,4 @@
-//! The actuator that controls an engine with HTTP requests defined in a file. docs/actuators.md describes the
+//! The actuator that controls an engine with HTTP requests defined in a file. spec/agents.md describes the
 //! file format.
 //!
 //! It has no engine-specific logic. It inspects only a response's status and the one value that the file's

@@ -1,5 +1,5 @@
 //! Measures detector accuracy on labelled series from generated services. These are figures in
-//! docs/detectors.md.
+//! benches/decisions.md.
 //!
 //! An event is a run of labelled samples with gaps of at most three samples. An alarm is the first finding in
 //! a run of consecutive findings. An alarm belongs to an event if it is inside the event or within three

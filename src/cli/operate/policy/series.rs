@@ -1,4 +1,4 @@
-//! `quorate policy check`: validates a policy file, and checks that the cluster has the series that it refers
+//! `quorate check`: validates a policy file, and checks that the cluster has the series that it refers
 //! to.
 //!
 //! The command contacts a replica only if `--replica` or `QUORATE_REPLICAS` names one. Invariant: an unknown

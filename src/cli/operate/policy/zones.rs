@@ -50,7 +50,7 @@ pub(super) fn run(
         output.human_line(format_args!("{file} has no calendar outside UTC, so it needs no offsets"))?;
     } else {
         output.human_line(format_args!(
-            "wrote the offsets of {} until {until} to {file}; next: `quorate policy check {file}`",
+            "wrote the offsets of {} until {until} to {file}; next: `quorate check {file}`",
             zones.join(", ")
         ))?;
     }

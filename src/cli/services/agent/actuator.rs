@@ -87,7 +87,7 @@ struct EngineArguments {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "With --actuator http")]
 struct HttpArguments {
-    /// File that defines the requests to read and set the target; see docs/actuators.md for the format
+    /// File that defines the requests to read and set the target; see spec/agents.md for the format
     #[arg(long, value_name = "FILE", required_if_eq("kind", "http"))]
     http_file: Option<PathBuf>,
 }

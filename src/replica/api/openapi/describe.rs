@@ -75,7 +75,7 @@ impl OpenApiBuilder {
             "info": {
                 "title": "quorate",
                 "version": "1",
-                "description": "The HTTP API of a replica. Envelopes contain signed documents (docs/formats.md); all \
+                "description": "The HTTP API of a replica. Envelopes contain signed documents (spec/documents.md); all \
                  other data is unsigned and reflects only this replica's view. Responses may gain new \
                  fields, so ignore unknown ones. Any path can return 408, 413, 414 or 503 if requests \
                  are too large, too slow or too frequent.",

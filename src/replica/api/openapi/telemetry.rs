@@ -1,4 +1,4 @@
-//! OpenAPI descriptions of the telemetry ingest endpoints. docs/telemetry.md explains how points are counted.
+//! OpenAPI descriptions of the telemetry ingest endpoints. spec/readings.md explains how points are counted.
 
 use serde_json::{Value, json};
 

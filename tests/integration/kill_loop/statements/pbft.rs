@@ -1,4 +1,4 @@
-//! Checks the statements that replicas sign in PBFT. The formats are reimplemented from docs/statements.md.
+//! Checks the statements that replicas sign in PBFT. The formats are reimplemented from spec/statements.md.
 
 use std::collections::BTreeSet;
 

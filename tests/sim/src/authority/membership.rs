@@ -1,5 +1,5 @@
-//! The part of the reference model that says when a DAG joins its pattern and when it is retired (docs/patterns.md). It
-//! uses no production code or type.
+//! The part of the reference model that says when a DAG joins its pattern and when it is retired
+//! (spec/policies.md). It uses no production code or type.
 
 /// All of these are in seconds.
 pub(super) const LIST_INTERVAL: u64 = 30;

@@ -1,7 +1,7 @@
 //! Checks who may change a target, over seeded sequences of everything that people can do.
 //!
-//! A reference model states the promises of docs/authority.md. Each sequence runs on the production fold, planner and
-//! agent rules, and after every step both must agree on what each agent may apply and undo.
+//! A reference model states the promises of spec/agents.md. Each sequence runs on the production fold,
+//! planner and agent rules, and after every step both must agree on what each agent may apply and undo.
 
 mod agent;
 mod membership;

@@ -1,5 +1,5 @@
-//! The reference model: what docs/authority.md, docs/proposals.md and docs/fleets.md promise. It uses no production
-//! code or type.
+//! The reference model: what spec/agents.md, spec/policies.md and docs/fleets.md promise. It uses no
+//! production code or type.
 //!
 //! The model does not plan. It is told what was requested, logged and applied, and states what must be allowed or
 //! refused. Where the docs leave an answer open, it returns `None`.

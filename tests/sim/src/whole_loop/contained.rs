@@ -1,7 +1,7 @@
 //! The invariants **Contained** and **Entitled**: every change that the agent makes to a target is within its
 //! limits and authorized.
 //!
-//! They are checked against the ground truth when a plan is applied. `docs/simulator.md` lists the
+//! They are checked against the ground truth when a plan is applied. `tests/sim/README.md` lists the
 //! exceptions.
 
 use super::{

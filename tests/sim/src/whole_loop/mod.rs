@@ -2,7 +2,7 @@
 //! truth.
 //!
 //! It runs the production monitor, control cycle, relay confirmation and agent rules. Consensus is replaced
-//! by an ideal log, because the rest of this crate tests it. `docs/simulator.md` describes the invariants.
+//! by an ideal log, because the rest of this crate tests it. `tests/sim/README.md` describes the invariants.
 //! Invariant: equal seeds have equal traces.
 
 mod agent;

@@ -1,5 +1,5 @@
-//! Computes the true value of a metric from what each process measured, as `docs/readings.md` defines it. It reads only
-//! the ledger and uses no production code.
+//! Computes the true value of a metric from what each process measured, as `spec/readings.md` defines it. It
+//! reads only the ledger and uses no production code.
 //!
 //! A value is a range only where no replica can know more. For example, a process that has ended looks alive until its
 //! next export is overdue.

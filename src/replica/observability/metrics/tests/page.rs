@@ -22,7 +22,7 @@ const PAGE_INTRODUCTION: &str = "\
 <!-- `just references` writes this page. -->
 # Metrics
 
-`/metrics` serves these metrics in the OpenMetrics text format. See [Operations](operations.md#health-and-alerts) for what to alert on. Counters
+`/metrics` serves these metrics in the OpenMetrics text format. See [On call](on-call.md#set-up-alerts) for what to alert on. Counters
 start at zero in each process. A replica's counters include the blocks that it replays from its journal.
 ";
 
