@@ -1,5 +1,5 @@
-//! Checks links between Markdown pages: each must point to an existing file and, if it has an anchor, to a
-//! heading in that file.
+//! Checks links between Markdown pages, and the pages that messages, comments and alerts name. Each must
+//! point to an existing file and, if it has an anchor, to a heading in that file.
 //!
 //! External links are not followed. Invariant: heading anchors are computed as on GitHub.
 
@@ -9,12 +9,29 @@ use super::rules::TidyViolation;
 
 /// Returns a violation for each broken link in `files`, whose paths are relative to `root`.
 pub(crate) fn check_links(root: &Path, files: &[(String, String)]) -> Vec<TidyViolation> {
-    let pages = files.iter().filter(|(path, _)| path.ends_with(".md"));
-    let broken = |(page, text): &(String, String)| -> Vec<TidyViolation> {
-        let broken = find_links(text).filter(|(_, link)| is_broken_link(root, files, page, link));
-        broken.map(|(line, link)| TidyViolation::new(page, line, format!("broken link: {link}"))).collect()
-    };
-    pages.flat_map(broken).collect()
+    let mut violations = Vec::new();
+    // The tests of these checks name pages that do not exist.
+    for (path, text) in files.iter().filter(|(path, _)| !path.starts_with("tests/tidy/")) {
+        let links = find_links(text).filter(|_| path.ends_with(".md"));
+        let links = links.filter(|(_, link)| is_broken_link(root, files, path, link));
+        let names = find_page_names(text).filter(|(_, name)| is_broken_link(root, files, "README.md", name));
+        let violation = |(line, link)| TidyViolation::new(path, line, format!("broken link: {link}"));
+        violations.extend(links.chain(names).map(violation));
+    }
+    violations
+}
+
+/// Finds the paths of pages that start at the repository root or at its installed copy.
+fn find_page_names(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    const PAGE_DIRECTORIES: &[&str] = &["docs/", "spec/", "benches/", "src/", "tests/"];
+    (1..).zip(text.lines()).filter(|(_, text)| text.contains(".md")).flat_map(|(line, text)| {
+        let words = text.split(|letter: char| !letter.is_alphanumeric() && !"./#_-".contains(letter));
+        let paths =
+            words.map(|word| word.rsplit("/doc/quorate/").next().unwrap_or(word).trim_end_matches('.'));
+        let pages = paths.filter(|path| path.contains(".md"));
+        let pages = pages.filter(|path| PAGE_DIRECTORIES.iter().any(|directory| path.starts_with(directory)));
+        pages.map(move |page| (line, page))
+    })
 }
 
 fn find_links(text: &str) -> impl Iterator<Item = (usize, &str)> {
@@ -72,5 +89,20 @@ fn links_must_point_to_an_existing_page_and_heading() {
     }
     for link in ["other.md", "../other.md#no-heading", "../other.md#2-the-end", "#two"] {
         assert!(broken(link), "{link}");
+    }
+}
+
+#[test]
+fn a_page_that_a_message_or_an_alert_names_must_exist() {
+    let broken = |text: &str| {
+        let files = [("src/a.rs", text), ("docs/one.md", "# One\n")];
+        let files = files.map(|(path, text)| (path.to_owned(), text.to_owned()));
+        !check_links(Path::new("/nowhere"), &files).is_empty()
+    };
+    for text in ["see docs/one.md.", "file:///usr/share/doc/quorate/docs/one.md#one", "notes.md", "a[0](b)"] {
+        assert!(!broken(text), "{text}");
+    }
+    for text in ["(docs/two.md)", "`spec/one.md`", "file:///usr/share/doc/quorate/docs/one.md#two"] {
+        assert!(broken(text), "{text}");
     }
 }

@@ -135,8 +135,18 @@ fn every_mutation_testing_patch_still_applies() {
 
 /// Returns the path, relative to the repository root, and the content of every text file in the project.
 fn project_files() -> Vec<(String, String)> {
-    const SCANNED_DIRECTORIES: &[&str] =
-        &["src", "tests", "benches", "examples", "scripts", "docs", "migrations", "dashboards"];
+    const SCANNED_DIRECTORIES: &[&str] = &[
+        "src",
+        "tests",
+        "benches",
+        "examples",
+        "scripts",
+        "docs",
+        "spec",
+        "migrations",
+        "dashboards",
+        "packaging",
+    ];
     const SCANNED_FILES: &[&str] =
         &["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "justfile", "Cargo.toml"];
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -154,7 +164,7 @@ fn project_files() -> Vec<(String, String)> {
 }
 
 fn collect_files(root: &Path, directory: &Path, found: &mut Vec<(String, String)>) {
-    const SCANNED_EXTENSIONS: &[&str] = &["rs", "md", "toml", "sh", "py", "sql", ""];
+    const SCANNED_EXTENSIONS: &[&str] = &["rs", "md", "toml", "sh", "py", "sql", "yaml", "service", ""];
     let Ok(entries) = fs::read_dir(directory) else { return };
     for entry in entries {
         let path = entry.expect("the directory is readable").path();
