@@ -16,8 +16,8 @@
 //!   block that cannot be stored does not hold back earlier blocks, and a slow server gets smaller batches.
 //! - **STORE-7** Missing blocks of the previous epoch are read from that epoch's journal, which is kept until
 //!   the next epoch ends.
-//! - **STORE-8** Catching up needs memory for a second replicated state. A queue that has overflowed frees
-//!   most of its own memory for that state, and stays small until the store has reached it.
+//! - **STORE-8** Catching up needs memory for a second replicated state. The queue frees most of its own
+//!   memory for that state, and stays small until the store has reached it.
 //!
 //! Invariants: blocks are stored in height order, each once. Memory use is bounded, however far the store
 //! lags.

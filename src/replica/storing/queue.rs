@@ -22,8 +22,8 @@ use quorate_types::Height;
 /// windows of 10,000 series.
 pub(super) const MAX_QUEUE_BYTES: usize = 64 * 1024 * 1024;
 
-/// The queue's capacity after it has overflowed, until the store has caught up (STORE-8). The queue then only has to
-/// hold the blocks that arrive during the last transaction from the journal.
+/// The queue's capacity while the store catches up (STORE-8). It only has to hold the blocks that arrive
+/// during the last transaction from the journal.
 pub(super) const CATCH_UP_QUEUE_BYTES: usize = MAX_TRANSACTION_BYTES;
 
 /// The maximum number of rows in one database transaction, except that a transaction always stores at least
@@ -114,12 +114,12 @@ pub(super) struct BlockSequence {
     blocks: VecDeque<Arc<PendingBlock>>,
     rows: usize,
     bytes: usize,
-    has_overflowed: bool,
+    capacity_bytes: usize,
 }
 
 impl BlockSequence {
     pub(super) const fn with_base_height(height: Height) -> Self {
-        Self { below: height, blocks: VecDeque::new(), rows: 0, bytes: 0, has_overflowed: false }
+        Self { below: height, blocks: VecDeque::new(), rows: 0, bytes: 0, capacity_bytes: MAX_QUEUE_BYTES }
     }
 
     pub(super) fn push(&mut self, block: PendingBlock) {
@@ -132,17 +132,15 @@ impl BlockSequence {
         self.blocks.is_empty()
     }
 
-    /// Drops the oldest blocks until the rest fit in the queue's capacity or only the newest remains.
+    /// Drops the oldest blocks until the rest fit in the capacity or only the newest remains.
     fn enforce_capacity(&mut self) {
-        self.has_overflowed |= self.bytes > MAX_QUEUE_BYTES;
-        while self.has_overflowed && self.bytes > CATCH_UP_QUEUE_BYTES && self.blocks.len() > 1 {
+        while self.bytes > self.capacity_bytes && self.blocks.len() > 1 {
             self.pop();
         }
     }
 
     /// Drops the blocks up to and including `height`.
     pub(super) fn drop_through(&mut self, height: Height) {
-        self.has_overflowed &= height < self.below;
         while self.blocks.front().is_some_and(|block| block.height() <= height) {
             self.pop();
         }
@@ -230,6 +228,15 @@ impl BlockQueueReceiver {
         self.queue.send_if_modified(|run| {
             run.drop_through(stored);
             // Do not wake the receiver: no block was added.
+            false
+        });
+    }
+
+    /// Changes the capacity, and drops the oldest blocks that exceed it.
+    pub(super) fn set_capacity(&self, bytes: usize) {
+        self.queue.send_if_modified(|run| {
+            run.capacity_bytes = bytes;
+            run.enforce_capacity();
             false
         });
     }

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 use super::{
     follower::{FollowError, JournalHandle, JournalReplayer},
-    queue::{BlockQueueReceiver, PendingBlock},
+    queue::{BlockQueueReceiver, CATCH_UP_QUEUE_BYTES, MAX_QUEUE_BYTES, PendingBlock},
 };
 use quorate_consensus_io::task::ConsensusRequest;
 use quorate_cycle::CycleConfig;
@@ -86,8 +86,10 @@ impl BlockSource {
             if self.follower.take().is_some() {
                 tracing::info!(target: LOG_TARGET, %stored, "the database has caught up with the committed blocks");
             }
+            self.queue.set_capacity(MAX_QUEUE_BYTES);
             return Ok(NextBatch::Blocks(blocks));
         }
+        self.queue.set_capacity(CATCH_UP_QUEUE_BYTES); // STORE-8
         self.catch_up(stored).await
     }
 

@@ -275,7 +275,7 @@ fn a_transaction_holds_one_block_of_any_size_or_as_many_as_fit() {
 #[test]
 fn a_full_queue_drops_its_oldest_blocks_but_always_keeps_the_newest() {
     let chain = build_chain(4);
-    for (bytes, kept) in [(1, 4), (MAX_QUEUE_BYTES / 5, 4), (MAX_QUEUE_BYTES / 3, 1), (MAX_QUEUE_BYTES, 1)] {
+    for (bytes, kept) in [(1, 4), (MAX_QUEUE_BYTES / 3, 2), (MAX_QUEUE_BYTES, 1)] {
         let (queue, mut queued) = BlockQueueSender::new();
         fold_with_padding(&chain, bytes).for_each(|folded| queue.push(folded, Default::default()));
         let below = Height::new(4 - kept);
@@ -285,20 +285,26 @@ fn a_full_queue_drops_its_oldest_blocks_but_always_keeps_the_newest() {
     }
 }
 
-#[test]
-fn an_overflowed_queue_stays_small_until_the_store_has_reached_it() {
-    // Three of these blocks fit in the small queue, and 31 in the full one.
+#[tokio::test]
+async fn the_queue_is_small_only_while_the_store_catches_up() {
     let chain = build_chain(44);
-    let mut blocks = fold_with_padding(&chain, CATCH_UP_QUEUE_BYTES / 4);
+    let (requests, _reported) = spawn_mock_journal(chain.clone(), None);
     let (queue, queued) = BlockQueueSender::new();
-    let mut push = |count| {
-        blocks.by_ref().take(count).for_each(|folded| queue.push(folded, Default::default()));
-        queued.base_height().number()
+    let mut source = BlockSource::new(queued, requests.downgrade(), config(), None);
+    // The full queue holds 31 of these blocks, and the small one three. Blocks from the journal have no padding.
+    let mut blocks = fold_with_padding(&chain, CATCH_UP_QUEUE_BYTES / 4);
+    let mut push =
+        |count| blocks.by_ref().take(count).for_each(|folded| queue.push(folded, Default::default()));
+    let from_queue = |mut stored: Vec<AppliedBlock>| {
+        stored.retain(|block| !block.bundles.is_empty());
+        heights(&stored)
     };
-    assert_eq!(push(31), 0);
-    assert_eq!(push(1), 29);
-    queued.drop_through(Height::new(28));
-    assert_eq!(push(2), 31, "the store is still behind");
-    queued.drop_through(Height::new(31));
-    assert_eq!(push(10), 31, "the store has caught up");
+
+    push(34);
+    let stored = store_all_blocks(&mut source, Height::ZERO).await;
+    assert_eq!(heights(&stored), Vec::from_iter(1..=34));
+    assert_eq!(from_queue(stored), [32, 33, 34]);
+
+    push(10);
+    assert_eq!(from_queue(store_all_blocks(&mut source, Height::new(34)).await), Vec::from_iter(35..=44));
 }
