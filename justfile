@@ -380,9 +380,10 @@ senders minutes="20" *flags:
 # installs. Set QUORATE_PROGRAM to test an existing binary.
 # Run the commands and configuration blocks of the manual's pages (default: all)
 manual pages="*":
+    ls tests/manual/test_{{replace(pages, "-", "_")}}.py >/dev/null
     [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --release --bin quorate
     QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/release/quorate}" PYTHONPATH="{{rig_path}}" \
-        python3 -B -m unittest discover --verbose --start-directory tests/manual --pattern 'test_{{pages}}.py'
+        python3 -B -m unittest discover --verbose --start-directory tests/manual --pattern 'test_{{replace(pages, "-", "_")}}.py'
 
 # Regenerate the screenshots of the console in docs/images
 screenshots: (_console-python "debug" "tests/console/screenshots.py" "docs/images")

@@ -49,8 +49,15 @@ def find_blocks(markdown: str) -> list[Block]:
 
 
 def mask_variable_words(line: str) -> str:
-    """Masks the words that differ between runs, such as times and digests."""
-    return " ".join("#" if re.search(r"\d|\.\.", word) else word for word in line.split())
+    """Masks the words that differ between runs, such as times and digests, but not changes of state."""
+    words = line.split()
+
+    def mask(index: int, word: str) -> str:
+        is_state = "->" in words[max(index - 1, 0) : index + 2] and word.isdigit()
+        is_json = word.startswith("{")
+        return word if is_state or is_json or not re.search(r"\d|\.\.", word) else "#"
+
+    return " ".join(mask(index, word) for index, word in enumerate(words))
 
 
 def missing_lines(shown: str, output: str) -> list[str]:

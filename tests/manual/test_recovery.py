@@ -27,6 +27,8 @@ class Recovery(PageTest):
         airflow = ENGINE["Airflow"](8080, "http://127.0.0.1:7102", ["broken", "daily"])
         self.addCleanup(airflow.server_close)
         self.addCleanup(airflow.shutdown)
+        # Its exporter never stops, so it must not reach the cluster of the next test.
+        self.addCleanup(setattr, airflow, "metrics_url", airflow.url)
         self.shell(f"""
             mkdir backups
             (umask 077 && echo {ENGINE["PASSWORD"]} >password)
