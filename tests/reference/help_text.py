@@ -49,7 +49,10 @@ class Command:
 def read_command(program: Path, words: tuple[str, ...] = ()) -> Command:
     name = " ".join(["quorate", *words])
     arguments = [*words, "--help"] if words else ["help", "--all"]
-    result = subprocess.run([program, *arguments], env=ENVIRONMENT, capture_output=True, check=True)
+    # The help is wrapped to the width of any terminal that it finds.
+    result = subprocess.run(
+        [program, *arguments], env=ENVIRONMENT, stdin=subprocess.DEVNULL, capture_output=True, check=True
+    )
     parts = re.fullmatch(r"(.+?)\n\nUsage: (.+?)\n\n(.+)", result.stdout.decode(), re.DOTALL)
     if not parts:
         raise SourceError(f"the help of `{name}` has no description or no usage")

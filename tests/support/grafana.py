@@ -27,7 +27,10 @@ Json = dict[str, Any]
 
 
 def postgres_program(name: str) -> str:
-    return shutil.which(name) or str(max(Path("/usr/lib/postgresql").glob(f"*/bin/{name}")))
+    path = os.environ["PATH"] + os.pathsep + subprocess.getoutput("pg_config --bindir 2>/dev/null")
+    return shutil.which(name, path=path.rstrip(os.pathsep)) or str(
+        max(Path("/usr/lib/postgresql").glob(f"*/bin/{name}"))
+    )
 
 
 def psql(url: str, *arguments: str) -> str:
