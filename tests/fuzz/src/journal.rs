@@ -12,10 +12,11 @@ use std::{
 
 use crate::{
     script::FuzzScript,
+    seeds::length_prefixed,
     world::{CLUSTER, replica_index},
 };
 use quorate_consensus::{
-    Config, ConsensusHistory, ConsensusRecord, Core, CoreRecovery, HistoryOpenError, ViewTimeouts,
+    Config, ConsensusHistory, ConsensusRecord, Core, CoreRecovery, HistoryOpenError, Message, ViewTimeouts,
     journal::{Journal, JournalConfig, JournalIdentity},
 };
 use quorate_cycle::SigningRecord;
@@ -68,6 +69,33 @@ fn open_history(bytes: &[u8]) -> Result<Core, HistoryOpenError> {
     let (_, mut core, _) = ConsensusHistory::open(files, journal_config(), core_config())?;
     while core.poll_output().is_some() {}
     Ok(core)
+}
+
+/// Returns the input for [`open_history`] that holds a batch, and an outline that refers to it. The outline stands
+/// for the first block in `records` that has commands.
+pub(crate) fn batch_and_outline(records: &[ConsensusRecord]) -> Vec<u8> {
+    let with_commands = records.iter().find_map(|record| {
+        let ConsensusRecord::Block(block) = record else { return None };
+        let commands = block.payload().commands();
+        (!commands.is_empty()).then(|| (record, commands.to_vec()))
+    });
+    let (record, commands) = with_commands.expect("a command was proposed");
+    let files = InMemoryFiles::default();
+    // Batches may fill only a quarter of a segment.
+    let config = JournalConfig { segment_bytes: 16 * SEGMENT_BYTES, ..journal_config() };
+    let (mut history, ..) =
+        ConsensusHistory::open(files.clone(), config, core_config()).expect("the directory is empty");
+    history.write_batches_on_arrival(0);
+    history.queue_batch(&Message::Commands(commands));
+    history.write_queued_batches().expect("writing to memory does not fail");
+    history.append(record).expect("writing to memory does not fail");
+    history.sync().expect("syncing an in-memory file does not fail");
+    let mut input = Vec::new();
+    let reopened = Journal::open(files, config, |entry| {
+        input.extend(length_prefixed(&[&[entry.kind], entry.payload].concat()));
+    });
+    reopened.expect("the journal was just written");
+    input
 }
 
 fn core_config() -> Config {
@@ -242,8 +270,21 @@ impl Disk for InMemoryFiles {
 #[cfg(test)]
 mod tests {
     use super::open_history;
-    use crate::seeds::{all_seeds, find_seed};
+    use crate::{
+        script::FuzzScript,
+        seeds::{all_seeds, find_seed},
+    };
+    use quorate_consensus::{BATCH_ENTRY_KIND, OUTLINE_ENTRY_KIND};
     use quorate_types::Height;
+
+    #[test]
+    fn the_outline_seed_holds_a_batch_and_an_outline_and_opens() {
+        let seeds = all_seeds();
+        let seed = find_seed(&seeds, "records", "outline");
+        let mut script = FuzzScript::new(seed);
+        assert_eq!([script.read_bytes()[0], script.read_bytes()[0]], [BATCH_ENTRY_KIND, OUTLINE_ENTRY_KIND]);
+        open_history(seed).unwrap();
+    }
 
     #[test]
     fn the_checkpoint_seed_opens_at_its_checkpoint() {

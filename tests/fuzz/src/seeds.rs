@@ -14,6 +14,7 @@ use crate::{
         signed_report, signed_request, signed_stop_request, state_report,
     },
     evidence::{double_vote, invalid_certificate},
+    journal::batch_and_outline,
     messages::{endorsement, proposal_outline},
     script::FuzzScript,
     telemetry::NOW,
@@ -151,8 +152,10 @@ fn journal_seeds() -> Vec<Seed> {
     let notes: Vec<u8> = seals.iter().flat_map(|seal| length_prefixed(&encode_borsh(seal))).collect();
     let history: Vec<u8> =
         run.records.iter().take(40).flat_map(|record| length_prefixed(&encode_borsh(record))).collect();
+    let outline = batch_and_outline(&run.records);
     vec![
         seed("records", "notes", notes),
+        seed("records", "outline", outline),
         seed("records", "history", history),
         seed("records", "checkpoint", run.checkpoint_record),
         seed(
