@@ -14,14 +14,14 @@ HEADER = """
 window = "2s"
 
 [[target]]
-id = "airflow/load_pool"
+id = "airflow/pool/load"
 pool = { initial = 3, min = 2, max = 12, max_step = 3 }
 cooldown = "2m"
 plans_per_hour = 6
 
 """
 SAMPLES = [
-    ("airflow", "airflow.pool.scheduled_slots", "gauge", {"pool_name": "extract_pool"}),
+    ("airflow", "airflow.pool.scheduled_slots", "gauge", {"pool_name": "extract"}),
     ("airflow", "airflow.ti.finish", "increase", {"dag_id": "ingest", "state": "failed"}),
     ("gateway", "ingest.requests.failed", "increase", {}),
 ]
@@ -71,10 +71,10 @@ class Policies(page.PageTest):
         self.poll_block("quorate why")
         self.run_block("policy enable")
         self.cosign()
-        plan = self.wait_for("quorate history", r"plan (\d+) for airflow/extract_pool")
+        plan = self.wait_for("quorate history", r"plan (\d+) for airflow/pool/extract")
         self.poll_block("plan explain", {"17": plan[1]})
-        waiting = self.wait_for("quorate history", r"plan (\d+) for airflow/ingest")
-        self.assertIn("airflow/ingest", self.shell("quorate review --list"))
+        waiting = self.wait_for("quorate history", r"plan (\d+) for airflow/dag/ingest")
+        self.assertIn("airflow/dag/ingest", self.shell("quorate review --list"))
         self.run_block("plan approve", {"1": waiting[1]})
 
         self.shell("sed -i 's/above = 20/above = 30/' policy.toml")

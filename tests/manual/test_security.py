@@ -1,9 +1,9 @@
-"""Follows docs/security.md on a cluster of one replica, whose operator key is in ssh-agent."""
+"""Follows docs/security.md on one replica whose operator key is in ssh-agent, and then as one team."""
 
 import re
 
 import rig
-from page import PageTest
+from page import PageTest, interrupt
 
 POLICY = re.search(r"```toml\n(.*?)```", (rig.REPOSITORY / "README.md").read_text(), re.DOTALL)[1]
 LOOPBACK = {"10.0.0.1": "127.0.0.1"}
@@ -35,6 +35,19 @@ class Security(PageTest):
             quorate profile new --root root.json --operator-key operator.key
         """)
 
+    def replace_only_operator(self):
+        self.environment["QUORATE_DIR"] = str(self.directory / "team")
+        self.shell("quorate init --engine argo")
+        self.start("quorate up", "up.log")
+        rig.wait_until((self.directory / "team/console.url").exists, "the team to start")
+        self.exports += "cd team\n"
+        self.shell("quorate operator suspend operator --owner-key owner.key")
+        self.assertIn("suspended", self.shell("quorate status", (4,)))
+        fingerprint = re.findall(r"fingerprint: (.*)", self.run_block("key new new.key"))[-1]
+        self.run_block("cluster submit", {"FINGERPRINT": fingerprint})
+        self.assertNotIn("SUSPENDED", self.shell("quorate operator list"))
+        self.shell("quorate stop --all")
+
     def test_page(self):
         self.create()
         self.run_block("openssl req", LOOPBACK)
@@ -42,7 +55,7 @@ class Security(PageTest):
         config = self.directory / "replica.toml"
         others = re.sub(r"(?m)^http = .*", "", config.read_text())
         config.write_text(self.substitute(self.block("tls = "), LOOPBACK) + others)
-        self.start("quorate run --config replica.toml", "replica.log")
+        replica = self.start("quorate run --config replica.toml", "replica.log")
         self.poll_block("profile new staging")
         self.poll_block("--token-file", LOOPBACK)
         self.run_block("token revoke")
@@ -53,4 +66,6 @@ class Security(PageTest):
         self.run_block("operator suspend")
         self.assertIn("suspended", self.shell("quorate stop --all --operator-key pager.key", range(1, 5)))
         self.run_by("tests/external/vault", "vault write")
+        interrupt(replica)
+        self.replace_only_operator()
         self.finish()
