@@ -18,7 +18,10 @@ use crate::{
     },
     output::{CliOutput, Printed},
 };
-use quorate_client::policy_change::{PolicyChange, PolicyProgress};
+use quorate_client::{
+    OperatorSession,
+    policy_change::{PolicyChange, PolicyProgress},
+};
 use quorate_config::{
     PolicyFile, enable_policy, time_zones::time_zone_warnings, warnings_under_rules, without_defaults,
 };
@@ -63,7 +66,7 @@ enum PolicyCommand {
         #[command(flatten)]
         replicas: ReplicaQueryArgs,
     },
-    /// Set a policy's mode to "act" in a policy file, and apply that file
+    /// Set a policy's mode to "act" in a policy file that matches the active policies, and apply that file
     Enable {
         /// The policy's name
         name: String,
@@ -129,7 +132,8 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
             Ok(ExitCode::Done)
         }
         PolicyCommand::Apply(arguments) => {
-            apply(PolicyFile::read(&arguments.file).map_err(Failure::config_error)?, &arguments, output).await
+            let file = PolicyFile::read(&arguments.file).map_err(Failure::config_error)?;
+            apply(file, &arguments, &arguments.operator.open_session(output).await?, output).await
         }
         PolicyCommand::Withdraw(operator) => {
             let session = operator.open_session(output).await?;
@@ -141,9 +145,20 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
 async fn enable(name: &str, arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode, Failure> {
     let file = arguments.file.display().to_string();
     let text = text_file::read(&arguments.file).context(file.clone()).map_err(Failure::config_error)?;
+    let unedited = PolicyFile::parse(&file, &text).map_err(Failure::config_error)?;
     let text = enable_policy(ConfigText { file: &file, text: &text }, name).map_err(Failure::config_error)?;
-    let code =
-        apply(PolicyFile::parse(&file, &text).map_err(Failure::config_error)?, &arguments, output).await?;
+    let edited = PolicyFile::parse(&file, &text).map_err(Failure::config_error)?;
+    let session = arguments.operator.open_session(output).await?;
+    // An outdated file would undo every change that was made from another copy, such as a freeze.
+    let other_changes = PolicyChange::from_file(unedited, &session.replicas).await?.diff;
+    if !other_changes.is_empty() {
+        output.human_line(&other_changes)?;
+        let error = anyhow::anyhow!("nothing was signed, because {file} differs from the active policies");
+        return Err(Failure::refusal_error(error).with_hint(
+            "sign those changes first with `quorate policy apply`, or update the file from `quorate policy show`",
+        ));
+    }
+    let code = apply(edited, &arguments, &session, output).await?;
     // After a failure, the edit would take effect with the next unrelated change.
     rewrite_file(&arguments.file, &text).map_err(|failure| {
         failure
@@ -156,9 +171,13 @@ async fn enable(name: &str, arguments: ApplyArguments, output: CliOutput) -> Res
     Ok(code)
 }
 
-async fn apply(file: PolicyFile, arguments: &ApplyArguments, output: CliOutput) -> Result<ExitCode, Failure> {
+async fn apply(
+    file: PolicyFile,
+    arguments: &ApplyArguments,
+    session: &OperatorSession,
+    output: CliOutput,
+) -> Result<ExitCode, Failure> {
     file.conflict_warnings().iter().try_for_each(|warning| output.warn(warning))?;
-    let session = arguments.operator.open_session(output).await?;
     let wanted = PolicyChange::from_file(file, &session.replicas).await?;
     wanted.note_on_kept_relays().map_or(Ok(()), |note| output.human_line(note))?;
     if wanted.diff.is_empty() {
@@ -177,7 +196,7 @@ async fn apply(file: PolicyFile, arguments: &ApplyArguments, output: CliOutput) 
         return Err(Failure::refusal_error(anyhow::anyhow!("nothing was signed, because {warning}"))
             .with_hint("keep the [[relay]], or add --force if the telemetry arrives in another way"));
     }
-    output.event(&Printed(&wanted.sign(&session).await?))?;
+    output.event(&Printed(&wanted.sign(session).await?))?;
     Ok(ExitCode::Done)
 }
 
