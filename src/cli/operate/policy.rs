@@ -145,17 +145,18 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
 async fn enable(name: &str, arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode, Failure> {
     let file = arguments.file.display().to_string();
     let text = text_file::read(&arguments.file).context(file.clone()).map_err(Failure::config_error)?;
-    let unedited = PolicyFile::parse(&file, &text).map_err(Failure::config_error)?;
     let text = enable_policy(ConfigText { file: &file, text: &text }, name).map_err(Failure::config_error)?;
     let edited = PolicyFile::parse(&file, &text).map_err(Failure::config_error)?;
     let session = arguments.operator.open_session(output).await?;
     // An outdated file would undo every change that was made from another copy, such as a freeze.
-    let other_changes = PolicyChange::from_file(unedited, &session.replicas).await?.diff;
+    let mut other_changes = PolicyChange::from_file(edited.clone(), &session.replicas).await?.diff;
+    other_changes.policies.retain(|entry| entry.name != name || entry.keys.keys().ne(["then.mode"]));
     if !other_changes.is_empty() {
         output.human_line(&other_changes)?;
         let error = anyhow::anyhow!("nothing was signed, because {file} differs from the active policies");
         return Err(Failure::refusal_error(error).with_hint(
-            "sign those changes first with `quorate policy apply`, or update the file from `quorate policy show`",
+            "if the file is outdated, update it from `quorate policy show`; \
+             to make the changes above, run `quorate policy apply`",
         ));
     }
     let code = apply(edited, &arguments, &session, output).await?;
