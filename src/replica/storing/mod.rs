@@ -17,7 +17,8 @@
 //! - **STORE-7** Missing blocks of the previous epoch are read from that epoch's journal, which is kept until
 //!   the next epoch ends.
 //! - **STORE-8** Catching up needs memory for a second replicated state. The queue frees most of its own
-//!   memory for that state, and stays small until the store has reached it.
+//!   memory for that state, and stays small until the store has reached it. A replay under STORE-7 does not
+//!   shrink it.
 //!
 //! Invariants: blocks are stored in height order, each once. Memory use is bounded, however far the store
 //! lags.
