@@ -328,7 +328,9 @@ impl EpochSimulation {
         let disk = SimDisk::new(Stream::new(self.seed, Cause::Disk, stream));
         let salts = Stream::new(self.seed, Cause::Disk, stream + 1000);
         let clock = SimClock { offset_ms: 0, rate_per_mille: 1000, skew_ms: 0 };
-        member.node = Some(SimNode::new(config, clock, disk, salts, 1 << 16, None, None));
+        let node = member.node.insert(SimNode::new(config, clock, disk, salts, 1 << 16, None, None));
+        // Odd seeds stand for earlier rules.
+        node.writes_batches = self.seed.is_multiple_of(2);
         self.start(who)?;
         if let (Some(state), Some(node)) = (state, self.node(who)) {
             node.provide_initial_state(now_ms, state).map_err(|error| error.to_string())?;

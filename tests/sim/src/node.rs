@@ -193,7 +193,7 @@ impl SimNode {
         let incarnation = 0;
         Self {
             uses_suspicions: true,
-            writes_batches: true,
+            writes_batches: false,
             config,
             clock,
             disk,
