@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import select
 import signal
 import threading
 import time
@@ -58,8 +59,11 @@ class IncidentTest(PageTest):
 
     def stop_replica(self, name: str) -> None:
         process = json.loads((self.directory / "ready.json").read_text())["processes"][name]
+        # `quorate dev` may not reap the process, so its ID can outlive it.
+        handle = os.pidfd_open(process)
+        self.addCleanup(os.close, handle)
         os.kill(process, signal.SIGTERM)
-        rig.wait_until(lambda: not os.path.exists(f"/proc/{process}"), f"{name} to exit")
+        rig.wait_until(lambda: select.select([handle], [], [], 0)[0], f"{name} to exit")
 
     def send_samples(self, ended: threading.Event) -> None:
         while not ended.wait(0.5):
