@@ -133,7 +133,8 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
         }
         PolicyCommand::Apply(arguments) => {
             let file = PolicyFile::read(&arguments.file).map_err(Failure::config_error)?;
-            apply(file, &arguments, &arguments.operator.open_session(output).await?, output).await
+            let (session, wanted) = prepare_change(file, &arguments, output).await?;
+            apply(wanted, &arguments, &session, output).await
         }
         PolicyCommand::Withdraw(operator) => {
             let session = operator.open_session(output).await?;
@@ -147,9 +148,9 @@ async fn enable(name: &str, arguments: ApplyArguments, output: CliOutput) -> Res
     let text = text_file::read(&arguments.file).context(file.clone()).map_err(Failure::config_error)?;
     let text = enable_policy(ConfigText { file: &file, text: &text }, name).map_err(Failure::config_error)?;
     let edited = PolicyFile::parse(&file, &text).map_err(Failure::config_error)?;
-    let session = arguments.operator.open_session(output).await?;
+    let (session, wanted) = prepare_change(edited, &arguments, output).await?;
     // An outdated file would undo every change that was made from another copy, such as a freeze.
-    let mut other_changes = PolicyChange::from_file(edited.clone(), &session.replicas).await?.diff;
+    let mut other_changes = wanted.diff.clone();
     other_changes.policies.retain(|entry| entry.name != name || entry.keys.keys().ne(["then.mode"]));
     if !other_changes.is_empty() {
         output.human_line(&other_changes)?;
@@ -159,7 +160,7 @@ async fn enable(name: &str, arguments: ApplyArguments, output: CliOutput) -> Res
              to make the changes above, run `quorate policy apply`",
         ));
     }
-    let code = apply(edited, &arguments, &session, output).await?;
+    let code = apply(wanted, &arguments, &session, output).await?;
     // After a failure, the edit would take effect with the next unrelated change.
     rewrite_file(&arguments.file, &text).map_err(|failure| {
         failure
@@ -172,14 +173,23 @@ async fn enable(name: &str, arguments: ApplyArguments, output: CliOutput) -> Res
     Ok(code)
 }
 
-async fn apply(
+async fn prepare_change(
     file: PolicyFile,
+    arguments: &ApplyArguments,
+    output: CliOutput,
+) -> Result<(OperatorSession, PolicyChange), Failure> {
+    file.conflict_warnings().iter().try_for_each(|warning| output.warn(warning))?;
+    let session = arguments.operator.open_session(output).await?;
+    let wanted = PolicyChange::from_file(file, &session.replicas).await?;
+    Ok((session, wanted))
+}
+
+async fn apply(
+    wanted: PolicyChange,
     arguments: &ApplyArguments,
     session: &OperatorSession,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    file.conflict_warnings().iter().try_for_each(|warning| output.warn(warning))?;
-    let wanted = PolicyChange::from_file(file, &session.replicas).await?;
     wanted.note_on_kept_relays().map_or(Ok(()), |note| output.human_line(note))?;
     if wanted.diff.is_empty() {
         output.event(&Printed(&wanted.progress(&session.replicas.root)))?;
