@@ -99,7 +99,7 @@ pub enum AgentEvent {
         seq: CycleNumber,
         error: String,
     },
-    /// Enough replicas have accepted a receipt.
+    /// Enough replicas have committed a receipt.
     ReceiptSent {
         /// The number of replicas that accepted the receipt.
         replicas: usize,

@@ -8,6 +8,7 @@
 //! of them is honest. A replica that lies, stalls or is down has no other effect.
 
 mod background;
+mod receipts;
 
 pub(crate) use background::FetchedRoster;
 
@@ -558,35 +559,6 @@ impl AgentReplicaClient {
                     let why = format_args!("the replica sent other plans instead of plan {seq}");
                     round.faults.push((address, ResponseFault::new(ResponseFaultKind::Foreign, why)));
                 }
-            }
-        }
-        self.finish_round(asked);
-        round
-    }
-
-    /// Sends a receipt to all replicas, and returns once enough have accepted it.
-    pub(crate) async fn send_receipt(&self, receipt: &Envelope) -> RequestRoundResult<()> {
-        let _turn = self.receipt_permits.acquire().await;
-        let peers = &self.endpoints().receipts;
-        let limits = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_RECEIPT_RESPONSE_BYTES };
-        let mut asked = self.ask(peers, "/v1/receipts", Some(&receipt.to_json().into()), limits);
-        let mut round = RequestRoundResult::default();
-        while round.answered < self.required_responses()
-            && let Some((index, answer)) = asked.next().await
-        {
-            let address = Arc::clone(&peers[index].address);
-            match answer {
-                // A conflict is final too: the receipt is already logged, or can no longer count.
-                Ok(answer)
-                    if matches!(
-                        answer.status,
-                        StatusCode::OK | StatusCode::ACCEPTED | StatusCode::CONFLICT
-                    ) =>
-                {
-                    round.answered += 1;
-                }
-                Ok(answer) => round.faults.push((address, fault_from_http_status(answer))),
-                Err(fault) => round.faults.push((address, fault.clone())),
             }
         }
         self.finish_round(asked);

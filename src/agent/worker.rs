@@ -435,9 +435,13 @@ impl<A: Actuator> TargetWorker<A> {
             self.receipt_backoff = Backoff::default();
             self.send_receipts().await?;
             if self.state.outbox().is_empty() || self.context.halt.borrow().is_shutting_down {
-                break;
+                return Ok(());
             }
             tokio::time::sleep(MIN_POLL_INTERVAL).await;
+        }
+        // The report of the conflict must not wait for the commit of older receipts.
+        if let [_, .., newest] = self.state.outbox() {
+            self.context.replicas.send_receipt(newest).await;
         }
         Ok(())
     }

@@ -748,3 +748,17 @@ async fn a_partitioned_agent_never_undoes_another_agents_later_change() {
     assert_eq!((receipt.after, target.state()), (slots_state(9), slots_state(9)));
     agent.stop().await;
 }
+
+#[tokio::test]
+async fn a_receipt_that_the_replicas_queue_and_then_lose_is_sent_until_it_is_committed() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let mut cluster = MockReplicaCluster::start_losing_commands(4).await;
+    let target = ScriptedTarget::accepting_all_changes(slots_state(3));
+    let plan = just_issued_plan();
+    cluster.publish(&plan, &just_issued_head(8, Mode::Act, &plan));
+    let mut agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
+    agent.wait_for(|event| matches!(event, AgentEvent::ReceiptSent { .. }).then_some(())).await;
+    assert!(!cluster.receipts.is_empty(), "the agent dropped a receipt that was not committed");
+    assert_eq!(cluster.next_receipt().await.outcome, ReceiptOutcome::Applied {});
+    agent.stop().await;
+}

@@ -1,5 +1,5 @@
 //! Sends the receipts in the outbox. Invariant: a receipt leaves the outbox only after f + 1 replicas have
-//! accepted it.
+//! committed it, because a replica loses its queued commands when it restarts or changes epoch.
 
 use std::time::Duration;
 
@@ -11,6 +11,9 @@ use crate::{actuator::Actuator, context::MIN_POLL_INTERVAL, error::AgentError, e
 /// The maximum backoff between attempts to send a receipt. It limits the retry load: an agent with 1,000
 /// targets whose receipts are all rejected sends each replica 100 requests per second.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
+
+/// The backoff from which a queued receipt is reported as delayed. The earlier attempts cover a change of leader.
+const COMMIT_PATIENCE: Duration = Duration::from_secs(4);
 
 /// An exponential backoff that doubles with each failure.
 #[derive(Debug, Default)]
@@ -28,7 +31,7 @@ impl Backoff {
 }
 
 impl<A: Actuator> TargetWorker<A> {
-    /// Sends the receipts in the outbox, oldest first, until it is empty or too few replicas accept one.
+    /// Sends the receipts in the outbox, oldest first, until it is empty or one is not committed yet.
     pub(super) async fn send_receipts(&mut self) -> Result<(), AgentError> {
         if let Some(until) = self.receipt_backoff.until.filter(|until| *until > Instant::now()) {
             self.schedule_retry(until);
@@ -39,18 +42,25 @@ impl<A: Actuator> TargetWorker<A> {
                 () = self.context.wait_for_halt(|halt| halt.is_shutting_down) => return Ok(()),
                 round = self.context.replicas.send_receipt(receipt) => round,
             };
-            let (replicas, needed) = (round.answered, self.context.replicas.required_responses());
+            let replicas = round.settled;
+            let needed = self.context.replicas.required_responses();
             if replicas < needed {
                 // If every replica's circuit breaker was open, nothing was sent. The breakers already limit
                 // the rate, so do not increase the backoff.
-                let was_sent = replicas > 0 || !round.faults.is_empty();
+                let was_sent = replicas + round.queued > 0 || round.fault.is_some();
                 let at = if was_sent {
                     self.receipt_backoff.record_failure()
                 } else {
                     Instant::now() + MIN_POLL_INTERVAL
                 };
                 self.schedule_retry(at);
-                let error = round.faults.into_iter().next().map_or_else(String::new, |(_, fault)| fault.why);
+                let error = if replicas + round.queued < needed {
+                    round.fault.map_or_else(String::new, |fault| fault.why)
+                } else if self.receipt_backoff.delay >= COMMIT_PATIENCE {
+                    "it is queued, but the replicas have not committed it".to_owned()
+                } else {
+                    return Ok(());
+                };
                 if !std::mem::replace(&mut self.last_emitted.receipt_delayed, true) {
                     self.emit(AgentEvent::ReceiptDelayed { replicas, needed, error }).await?;
                 }

@@ -83,6 +83,10 @@ impl PendingDocuments {
         PendingAdmission::Entered
     }
 
+    pub(super) fn is_ordered(&self, digest: &Digest) -> bool {
+        self.lock_table().ordered.contains(digest)
+    }
+
     /// Releases this command's quota slot, if it holds one.
     pub(super) fn release(&self, digest: &Digest) {
         self.lock_table().release(digest);

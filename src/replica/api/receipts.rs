@@ -1,8 +1,8 @@
 //! `POST /v1/receipts`: submits an agent's receipt for ordering.
 //!
-//! Status 202 means that the receipt is queued on this replica, not that it is committed, so agents send it
-//! to f + 1 replicas. 409 means that the receipt can no longer have any effect. 429 means that its key is at
-//! its quota until some of its receipts are ordered.
+//! Status 202 means that the receipt is queued in this replica's memory, so agents send it again until it is
+//! committed. 409 means that the receipt is logged, or can no longer have any effect. 429 means that its key is
+//! at its quota until some of its receipts are ordered.
 //!
 //! Invariant: one signed receipt maps to one command, regardless of how its envelope's JSON is formatted.
 
@@ -35,8 +35,8 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         .json_request_body::<quorate_types::Envelope>("The signed receipt")
         .json_response::<QueuedReceiptResponse>(
             202,
-            "The receipt is queued for consensus on this replica. Send it to f+1 replicas, so that at \
-                 least one honest replica has it",
+            "The receipt is queued for consensus on this replica. Send it again until f+1 replicas \
+                 return 409 or set `committed`, because a restart empties the queue",
         )
         .error_responses(&[
             (400, "The receipt is malformed"),
@@ -57,6 +57,8 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "QueuedReceipt"))]
 struct QueuedReceiptResponse {
     status: &'static str,
+    /// Whether a committed block has the receipt. That is final, even if the receipt was refused there.
+    committed: bool,
 }
 
 #[tracing::instrument(target = LOG_TARGET, name = "receipt", skip_all)]
@@ -65,20 +67,32 @@ async fn post_receipt(
     body: Result<Bytes, BytesRejection>,
 ) -> Result<(StatusCode, Json<QueuedReceiptResponse>), ApiError> {
     let envelope = body?;
-    let receipt = check_receipt(&api, &envelope).map_err(|(reason, error)| {
-        api.refused.increment(SubmissionKind::Receipt, RejectionStage::Api, reason);
+    let count_refusal = |reason| api.refused.increment(SubmissionKind::Receipt, RejectionStage::Api, reason);
+    let (receipt, conflict) = check_receipt(&api, &envelope).map_err(|(reason, error)| {
+        count_refusal(reason);
         error
     })?;
-    let (signer, envelope) = (receipt.signer(), receipt.envelope().to_json());
+    let command = ControlCommand::Receipt { envelope: receipt.envelope().to_json() };
+    if let Some(conflict) = conflict {
+        // An agent repeats every receipt to learn of its commit, which is no replay.
+        if !api.submitter.was_recently_committed(&command) {
+            count_refusal("replayed");
+        }
+        return Err(conflict);
+    }
     let target = Some(receipt.receipt().target.clone());
     api.submitter
-        .submit_for_target(target, SubmissionKind::Receipt, signer, ControlCommand::Receipt { envelope })
+        .submit_for_target(target, SubmissionKind::Receipt, receipt.signer(), command.clone())
         .await?;
-    Ok((StatusCode::ACCEPTED, Json(QueuedReceiptResponse { status: "queued" })))
+    let committed = api.submitter.was_recently_committed(&command);
+    Ok((StatusCode::ACCEPTED, Json(QueuedReceiptResponse { status: "queued", committed })))
 }
 
-/// Verifies a receipt against the keys bound to its target, and checks its counter for replays.
-fn check_receipt(api: &AgentApi, envelope: &[u8]) -> Result<VerifiedReceipt, (&'static str, ApiError)> {
+/// Verifies a receipt against the keys bound to its target. Also returns a conflict if its counter is used or too old.
+fn check_receipt(
+    api: &AgentApi,
+    envelope: &[u8],
+) -> Result<(VerifiedReceipt, Option<ApiError>), (&'static str, ApiError)> {
     let target =
         claimed_target(envelope).map_err(|error| (rejection_label(&error), rejection_error(&error, None)))?;
     let unknown =
@@ -100,9 +114,9 @@ fn check_receipt(api: &AgentApi, envelope: &[u8]) -> Result<VerifiedReceipt, (&'
             "a receipt with this key and counter {got} was already logged, or the counter is too far \
              below the newest logged counter, {last}"
         );
-        return Err(("replayed", ApiError::Conflict(why)));
+        return Ok((receipt, Some(ApiError::Conflict(why))));
     }
-    Ok(receipt)
+    Ok((receipt, None))
 }
 
 pub(super) const fn rejection_label(error: &ReceiptError) -> &'static str {
@@ -175,7 +189,11 @@ mod tests {
         ];
         for spelling in &spellings {
             let (status, body) = replica.post("/v1/receipts", spelling.clone().into_bytes()).await;
-            assert_eq!((status, body), (StatusCode::ACCEPTED, json!({"status": "queued"})), "{spelling}");
+            assert_eq!(
+                (status, body),
+                (StatusCode::ACCEPTED, json!({"status": "queued", "committed": false})),
+                "{spelling}"
+            );
         }
         assert_eq!(replica.taken, vec![ControlCommand::Receipt { envelope }; spellings.len()]);
     }

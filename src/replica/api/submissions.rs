@@ -128,6 +128,12 @@ impl Submitter {
         &self.waiting
     }
 
+    pub(super) fn was_recently_committed(&self, command: &ControlCommand) -> bool {
+        let encoded = command.clone().encode();
+        quorate_consensus::Command::new(encoded.head, encoded.body)
+            .is_ok_and(|command| self.waiting.is_ordered(&command.digest()))
+    }
+
     /// Submits the command and waits until consensus has accepted it.
     ///
     /// # Errors

@@ -86,11 +86,19 @@ pub(super) async fn serve(routes: Router) -> (String, JoinHandle<()>) {
 
 impl MockReplicaCluster {
     pub(super) async fn start() -> Self {
+        Self::start_losing_commands(0).await
+    }
+
+    /// Starts replicas that accept their first `lost` submissions but never commit them, as before a crash.
+    pub(super) async fn start_losing_commands(lost: usize) -> Self {
         let (feed, seen) = watch::channel(Arc::new(Feed::new(verified_root(), [target()])));
         let (commands, receipts) = mpsc::channel(100);
         let (api, mut submissions) = api_with_feed(seen);
         let waiting = api.submitter.pending_documents().clone();
         tokio::spawn(async move {
+            for _ in 0..lost {
+                let _ = submissions.next().await.expect("the servers run").answer.send(Ok(()));
+            }
             while let Some(CommandSubmission { command, answer, .. }) = submissions.next().await {
                 let (digest, encoded) = (command.digest(), command);
                 let command = ControlCommand::decode(encoded.head(), &SharedBody::new(encoded.body()))
