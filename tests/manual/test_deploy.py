@@ -82,6 +82,7 @@ class Deploy(PageTest):
         self.go_to(0)
 
     def grow(self):
+        self.shell("quorate stop --all --reason migration")
         self.run_block("cluster propose next.toml\n")
         self.run_block("--protocol pbft")
         self.go_to(4)
@@ -91,8 +92,6 @@ class Deploy(PageTest):
         self.assertIn("5 replicas run pbft", self.shell("quorate cluster show"))
 
     def lose_quorum(self):
-        # An epoch cannot be recovered before it has committed a block.
-        self.shell("quorate stop --all --reason migration")
         interrupt(self.replicas[3])
         interrupt(self.replicas[4])
         (self.directory / "next.toml").unlink()

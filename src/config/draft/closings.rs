@@ -13,7 +13,7 @@ use serde::Deserialize;
 use super::{DraftError, text::quote};
 use quorate_consensus::{Checkpoint, ClosingStatement};
 use quorate_documents::root::{RecoveryPoint, RootReplica, VerifiedRoot};
-use quorate_types::{Epoch, Height, PublicKey, ReplicaIndex};
+use quorate_types::{Epoch, Height, PublicKey, ReplicaIndex, View};
 
 /// One replica's signed statement that it has closed the epoch. The replica name and the height are included
 /// for human readers.
@@ -46,9 +46,22 @@ impl ClosingEntry {
         let refused = || DraftError::NotClosed { replica: replica.clone(), epoch };
         let bytes = BASE64_STANDARD.decode(proof).map_err(|_| refused())?;
         let closing: ClosingStatement = borsh::from_slice(&bytes).map_err(|_| refused())?;
-        let closing = closing.verify(before.committee()).map_err(|_| refused())?.into_inner();
-        if *self == Self::from_statement(&closing) { Ok(closing) } else { Err(refused()) }
+        let committee = before.committee();
+        // Only replicas can compute the first block of an epoch that started through consensus.
+        let is_unprovable =
+            !has_block(&closing.vote.checkpoint) && committee.origin().is_none() && epoch > Epoch::new(1);
+        let is_valid = if is_unprovable {
+            closing.vote.clone().verify(committee).is_ok()
+        } else {
+            closing.clone().verify(committee).is_ok()
+        };
+        if is_valid && *self == Self::from_statement(&closing) { Ok(closing) } else { Err(refused()) }
     }
+}
+
+/// Returns whether the replica had committed a block in the epoch. Otherwise, no quorum has signed for its height.
+fn has_block(checkpoint: &Checkpoint) -> bool {
+    checkpoint.view != View::ZERO
 }
 
 impl fmt::Display for ClosingEntry {
@@ -112,14 +125,17 @@ pub(super) fn find_recovery_point(
     for (index, one) in closings.iter().enumerate() {
         let contradicts = |other: &&ClosingStatement| {
             let (one, other) = (one.vote.checkpoint, other.vote.checkpoint);
-            one.height == other.height && one != other
+            one != other && (one.height == other.height || !has_block(&one) && !has_block(&other))
         };
         if let Some(other) = closings[..index].iter().find(contradicts) {
             let (one, other, height) = (other.vote.voter, one.vote.voter, one.vote.checkpoint.height);
             return Err(DraftRecoveryError::Contradiction { one, other, height }.into());
         }
     }
-    let Some(newest) = closings.iter().map(|closing| closing.vote.checkpoint).max() else { return Ok(None) };
+    let checkpoints = closings.iter().map(|closing| closing.vote.checkpoint);
+    let Some(newest) = checkpoints.max_by_key(|checkpoint| (has_block(checkpoint), checkpoint.height)) else {
+        return Ok(None);
+    };
     let committee = before.committee();
     let stays = |key: &PublicKey| next.iter().any(|replica| replica.keyid == key.id());
     let open = replicas_still_open(closed, before, next);
@@ -147,8 +163,8 @@ mod tests {
     use super::{BASE64_STANDARD, Checkpoint, ClosingEntry, ClosingStatement, find_recovery_point};
     use quorate_consensus::{CheckpointVote, StableCheckpoint, StateSnapshot};
     use quorate_documents::{
-        fixtures::{replica_keys, verified_root},
-        root::RootReplica,
+        fixtures::{next_root, owner_keys, replica_keys, signed_envelope, verified_root},
+        root::{ROOT_TYPE, RootReplica, VerifiedRoot},
     };
     use quorate_types::{Digest, Height, ReplicaIndex, View};
 
@@ -159,8 +175,11 @@ mod tests {
             block: Digest::of(b"block"),
             state: StateSnapshot::from_bytes(state).expect("it is small").id(),
         };
-        let signed =
-            StableCheckpoint::sign_with_keys(verified_root().committee(), checkpoint, &replica_keys());
+        sign_closing(&verified_root(), index, checkpoint)
+    }
+
+    fn sign_closing(root: &VerifiedRoot, index: u16, checkpoint: Checkpoint) -> ClosingStatement {
+        let signed = StableCheckpoint::sign_with_keys(root.committee(), checkpoint, &replica_keys());
         let (voter, signature) = signed.certificate.signatures[usize::from(index)];
         ClosingStatement { vote: CheckpointVote { checkpoint, voter, signature }, qc: signed.qc }
     }
@@ -202,6 +221,29 @@ mod tests {
         ] {
             let reported = recovery_height(&closed, kept);
             assert!(reported.as_ref().is_err_and(|reported| reported.contains(why)), "{why}: {reported:?}");
+        }
+    }
+
+    #[test]
+    fn an_epoch_without_a_block_is_recovered_but_its_unproven_height_outranks_nothing() {
+        let second = signed_envelope(ROOT_TYPE, next_root().to_bytes(), &owner_keys());
+        let second = VerifiedRoot::verify_successor(verified_root().as_predecessor(), &second)
+            .expect("its owners have signed");
+        let entry = |index, (view, height)| {
+            let checkpoint = closing_statement(index, height, b"state").vote.checkpoint;
+            let checkpoint = Checkpoint { view: View::new(view), ..checkpoint };
+            ClosingEntry::from_statement(&sign_closing(&second, index, checkpoint))
+        };
+        for (one, other, expected) in
+            [((0, 7), (0, 7), Some(7)), ((0, 99), (1, 8), Some(8)), ((0, 7), (0, 99), None)]
+        {
+            let found =
+                find_recovery_point(&[entry(0, one), entry(1, other)], &second, &second.root().replicas);
+            assert_eq!(
+                found.ok().flatten().map(|point| point.height.number()),
+                expected,
+                "{one:?} {other:?}"
+            );
         }
     }
 
