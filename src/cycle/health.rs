@@ -2,17 +2,18 @@
 
 use quorate_documents::{genesis::Parameters, policy::PolicyMode};
 use quorate_knowledge::{fold::ReplicatedState, log::change::MergedWindow};
-use quorate_types::{Millis, UnixMillis, WindowIndex};
+use quorate_types::{KeyId, Millis, UnixMillis, WindowIndex};
 
 /// The number of windows after startup during which missing telemetry is not reported as a health problem.
 /// Until then, the replica may not have seen all sources that its relays forward.
 const WARM_UP_WINDOWS: u64 = 4;
 
 /// Returns whether the target at `index` should have an agent, so that the lack of one is a health problem. A
-/// target that is stopped or in shadow mode needs no agent.
+/// target in shadow mode needs no agent, nor does one that an operator has stopped. The stop of a recovery is no
+/// operator's, and the target must be read before it is resumed.
 #[must_use]
 pub fn needs_agent(state: &ReplicatedState, index: usize) -> bool {
-    state.operator_state().target(index).is_some_and(|permit| !permit.is_stopped())
+    state.operator_state().target(index).is_some_and(|permit| permit.stops().all(|(by, _)| by == KeyId::ZERO))
         && state.genesis().targets.get(index).is_some_and(|target| target.mode == PolicyMode::Act)
 }
 
