@@ -3,6 +3,7 @@
 Only addresses and paths are replaced. Usage: `just one-team`.
 """
 
+import json
 import re
 import shlex
 import shutil
@@ -70,6 +71,16 @@ class Team:
         shutil.rmtree("survivor", ignore_errors=True)
         shutil.move(self.home / "agent", "survivor")
         shutil.rmtree(self.home)
+
+    def check_lost_pause_pages(self) -> None:
+        def paging_dags() -> set[str]:
+            lines = self.cluster.attempt("status", "-o", "jsonl").stdout.splitlines()
+            problems = [problem for line in lines for problem in json.loads(line).get("cluster_problems", [])]
+            found = [problem for problem in problems if "lost plan" in str(problem)]
+            return set(re.findall(r"airflow/dag/(\w+)", str(found)))
+
+        paused = {dag for dag in SPARE_DAGS if self.airflow.is_paused(dag)}
+        self.cluster.wait_until(lambda: paging_dags() == paused, f"pages for the lost pauses {paused}")
 
     def check_stopped(self) -> None:
         for change in ("airflow/dag/spare_4 --pause", "airflow/pool/extract --slots=5"):
@@ -158,6 +169,9 @@ def recover(team: Team) -> None:
         team.up()
         team.check_history()
         team.check_stopped()
+        # A surviving agent drops the targets whose plans are older than the newly pinned root.
+        if not has_survived:
+            team.check_lost_pause_pages()
         cluster.run(*resume)
         require("kept by a restore" in cluster.attempt("status").stdout, "an operator's stop remains")
         require("nothing to resume" in cluster.run(*resume), "a second resume changes nothing")

@@ -203,11 +203,16 @@ impl ChainWalk<'_> {
         let target =
             self.policy.action.as_ref().and_then(|action| state.genesis().target_index(&action.target));
         let has_paused = target.and_then(|index| state.paused_by(index)) == Some(&self.policy.name);
-        if since.is_none() && !has_paused || !self.would_page() {
+        let pauses = self.policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause);
+        let may_have_paused = pauses && target.is_some_and(|index| state.has_pause_of_unknown_origin(index));
+        if since.is_none() && !has_paused && !may_have_paused || !self.would_page() {
             return None;
         }
         let symptom = self.symptom().map(|finding| describe_symptom(self.policy, finding));
         let cause = match (has_paused, symptom) {
+            _ if may_have_paused => {
+                "found paused after a recovery, perhaps by a lost plan; resume it in the engine".to_owned()
+            }
             (true, Some(symptom)) => format!("paused until you resume it in the engine; {symptom}"),
             (true, None) => "paused until you resume it in the engine".to_owned(),
             (false, symptom) => symptom.unwrap_or_else(|| describe_condition(self.policy)),

@@ -496,6 +496,8 @@
 //!   name, because it may have been edited. If the newest plan is not applied, the recent ones from the last applied
 //!   one on are assumed to roll back when stale. If that one is no longer known, then until the next receipt a plan that may
 //!   not be applied puts the target on hold.
+//! - **FOLD-N12** Under rules 4, a recovery makes the state of each running switch unknown. If it is next observed as
+//!   paused, a lost plan may have paused it. That pause counts as manual, but pages like a policy's until it ends.
 //!
 //! # Approvals
 //!

@@ -54,6 +54,16 @@ impl TargetRecord {
         restraints
     }
 
+    /// Makes the state of a running switch unknown, so that its next observation is committed (FOLD-N12).
+    pub(in crate::fold) fn doubt_running_state(&mut self) {
+        if let Some(provenance) =
+            self.provenance.as_mut().filter(|_| self.state.state == DesiredState::Running {})
+        {
+            provenance.may_have_unreported_pause = true;
+            self.tracking.is_observed = false;
+        }
+    }
+
     fn newest_plan_requests(&self, state: DesiredState) -> bool {
         self.newest.as_ref().is_some_and(|plan| plan.document().desired == state)
     }
@@ -161,6 +171,9 @@ impl TargetRecord {
 
     fn set_state(&mut self, state: DesiredState, when: ObservationTime) {
         self.tracking.is_observed = true;
+        if let Some(provenance) = &mut self.provenance {
+            provenance.may_have_unreported_pause &= state == DesiredState::Paused {};
+        }
         if std::mem::replace(&mut self.state.state, state) == state {
             return;
         }

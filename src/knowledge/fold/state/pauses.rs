@@ -25,6 +25,15 @@ impl ReplicatedState {
         quotas.collect()
     }
 
+    /// Returns whether the target at this index was found paused after a recovery (FOLD-N12).
+    #[must_use]
+    pub fn has_pause_of_unknown_origin(&self, index: usize) -> bool {
+        self.targets
+            .provenance(index)
+            .is_some_and(|known| known.may_have_unreported_pause && known.paused_by.is_none())
+            && self.target(index).is_some_and(|target| target.state == DesiredState::Paused {})
+    }
+
     /// Returns whether a new plan of `policy` for the target at this index would exceed its template's cap.
     pub(super) fn exceeds_pause_cap(&self, plan: &Plan, policy: &Policy, index: usize) -> bool {
         let is_pause = plan.desired == DesiredState::Paused {} && plan.reason != PlanReason::Fallback;

@@ -167,6 +167,7 @@ impl ReplicatedState {
         if leap > 0 {
             self.cycle = CycleNumber::new(self.cycle.number().saturating_add(leap)); // FOLD-N8
             self.operations.hold_after_quorum_loss(&self.genesis, self.agreed.now()); // FOLD-N8
+            self.targets.doubt_running_states(); // FOLD-N12
         }
         self.update_authority_for_new_epoch();
         self

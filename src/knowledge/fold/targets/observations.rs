@@ -78,6 +78,10 @@ impl TargetTable {
         self.records.get_mut(index)?.provenance.as_mut()
     }
 
+    pub(in crate::fold) fn doubt_running_states(&mut self) {
+        self.records.iter_mut().for_each(super::TargetRecord::doubt_running_state);
+    }
+
     pub(in crate::fold) fn belief(&self, index: usize) -> Option<TargetView> {
         self.records.get(index).map(super::TargetRecord::belief)
     }
