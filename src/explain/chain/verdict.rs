@@ -211,7 +211,7 @@ impl ChainWalk<'_> {
         let symptom = self.symptom().map(|finding| describe_symptom(self.policy, finding));
         let cause = match (has_paused, symptom) {
             _ if may_have_paused => {
-                "found paused after a recovery, perhaps by a lost plan; resume it in the engine".to_owned()
+                "found paused, perhaps by a failed or lost plan; resume it in the engine".to_owned()
             }
             (true, Some(symptom)) => format!("paused until you resume it in the engine; {symptom}"),
             (true, None) => "paused until you resume it in the engine".to_owned(),

@@ -347,7 +347,8 @@
 //! - **FOLD-U4** These answers are derived again after every command that can change them. A changed mode starts a
 //!   head. A withdrawal lasts until the next plan.
 //! - **FOLD-U5** A pause belongs to the author of a plan whose receipt shows that the agent paused the target. Every
-//!   other pause, and one that an operator proposed, is a manual pause.
+//!   other pause, and one that an operator proposed, is a manual pause. One that follows a failed plan to pause, before
+//!   that plan expires, pages as under FOLD-N12.
 //!
 //! # Patterns (rules 4)
 //!

@@ -43,7 +43,8 @@ pub(super) struct Provenance {
     pub(super) paused_by: Option<PlanAuthor>,
     /// Whether an agent may still have a plan from earlier rules, which kept too little of it to permit its rollback.
     pub(super) may_have_unknown_plan: bool,
-    /// Whether the switch ran before a recovery, and has not been seen running since. A lost plan may have paused it.
+    /// Whether a plan may have paused the switch without a receipt that says so: one that a recovery lost, or whose
+    /// request seemed to fail. It lasts until the switch is seen running.
     pub(super) may_have_unreported_pause: bool,
     /// The amount that a person or another controller set last.
     pub(super) manual_amount: Option<u32>,

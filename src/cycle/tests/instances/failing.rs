@@ -2,8 +2,9 @@
 
 use super::{
     DagFleetFixture, NO_PLANS, genesis,
-    observed::{RUNNING, expected_pause_plan},
+    observed::{PAUSED, RUNNING, expected_pause_plan},
 };
+use quorate_documents::receipt::{ReceiptOutcome, Refusal};
 
 const FLEET: &str = include_str!("../../../../examples/policies/fleet.toml");
 
@@ -48,4 +49,23 @@ fn a_higher_cap_pauses_the_targets_that_were_held_back() {
     assert_eq!(fail(&mut fleet, &["a", "b", "c", "d"]).len(), 3);
     fleet.sign_policy_change(&[0, 1, 2], &genesis(&format!("{FLEET}max_paused = 0.9\n"), "a b c d e f"));
     assert_eq!(fail(&mut fleet, &[]), expected_pause_plan("d"));
+}
+
+/// Returns a fleet in which the plan to pause `a` waits for its agent.
+fn with_unanswered_pause() -> DagFleetFixture {
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(FLEET, "a b"));
+    fleet.is_agent_down = true;
+    assert_eq!(fleet.fail_dags_until_plan(&["a"], 13), expected_pause_plan("a"));
+    fleet
+}
+
+#[test]
+fn a_pause_that_follows_a_failed_request_has_an_unknown_origin_until_it_ends() {
+    let mut fleet = with_unanswered_pause();
+    fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Refused { why: Refusal::TargetFailed });
+    for (found, is_unknown) in [(RUNNING, false), (PAUSED, true), (RUNNING, false)] {
+        fleet.report_dag_state("a", found);
+        fleet.report_dag_state("b", found);
+        assert_eq!([0, 1].map(|index| fleet.state().has_pause_of_unknown_origin(index)), [is_unknown, false]);
+    }
 }

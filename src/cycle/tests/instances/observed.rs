@@ -21,7 +21,7 @@ use quorate_knowledge::{
 use quorate_types::{CycleNumber, Millis, SecretKey, TargetId};
 
 pub(super) const RUNNING: TargetReadResult = TargetReadResult::State(DesiredState::Running {});
-const PAUSED: TargetReadResult = TargetReadResult::State(DesiredState::Paused {});
+pub(super) const PAUSED: TargetReadResult = TargetReadResult::State(DesiredState::Paused {});
 
 /// The keys with which a resume counts against a pause, as it does against any other plan.
 pub(super) const EVALUATED: &str = "if_worse = 'resume'";
@@ -45,7 +45,7 @@ impl DagFleetFixture {
         self.cluster.cycles[0].state()
     }
 
-    fn newest_plan(&self, dag: &str) -> Plan {
+    pub(super) fn newest_plan(&self, dag: &str) -> Plan {
         let mut plans = self.state().newest_plans().map(|plan| plan.document());
         plans.find(|plan| plan.target == dag_target_id(dag)).expect("the DAG has a plan").clone()
     }

@@ -213,8 +213,14 @@ impl TargetRecord {
         }
         self.tracking.restraints.changed_by_hand = Some(when.later_of_agreed_and_agent_time());
         self.state.failed = None;
+        // An engine may commit a write after its request has timed out.
+        let may_be_late_pause = to == DesiredState::Paused {}
+            && self.newest_plan_requests(to)
+            && self.tracking.restraints.unapplied > 0
+            && self.newest.as_ref().is_some_and(|plan| when.agreed <= plan.document().expires_at);
         if let Some(provenance) = &mut self.provenance {
             provenance.manual_amount = to.numeric_value(); // PLAN-47
+            provenance.may_have_unreported_pause = may_be_late_pause; // FOLD-U5
         }
         let applied = self.state.recent_plans.iter().rfind(|plan| plan.applied);
         let undone = applied.filter(|plan| {

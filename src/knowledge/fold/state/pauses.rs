@@ -25,7 +25,7 @@ impl ReplicatedState {
         quotas.collect()
     }
 
-    /// Returns whether the target at this index was found paused after a recovery (FOLD-N12).
+    /// Returns whether the target at this index was found paused after a recovery or a failed plan (FOLD-N12, FOLD-U5).
     #[must_use]
     pub fn has_pause_of_unknown_origin(&self, index: usize) -> bool {
         self.targets
