@@ -74,11 +74,15 @@ impl DagFleetFixture {
     /// Runs one window in which each listed DAG has the given number of failed runs. Returns the plans that
     /// were logged.
     fn run_window_with_failures(&mut self, failures: &[(&str, i64)]) -> Vec<String> {
+        self.run_window_with_runs("failed", failures)
+    }
+
+    fn run_window_with_runs(&mut self, outcome: &str, runs: &[(&str, i64)]) -> Vec<String> {
         let series = |(dag, tasks): &(&str, i64)| {
             let attributes = [("dag_id", *dag), ("run_type", "scheduled")];
             let key = SeriesKey {
                 source: SourceId::new("airflow").expect("a valid name"),
-                name: "airflow.dagrun.duration.failed".to_owned(),
+                name: format!("airflow.dagrun.duration.{outcome}"),
                 attributes: attributes
                     .map(|(key, value)| (key.to_owned(), AttributeValue::Text(value.to_owned())))
                     .into(),
@@ -91,7 +95,7 @@ impl DagFleetFixture {
         let cluster = &mut self.cluster;
         let reported = cluster.outputs[0].changes.len();
         for index in 0..4 {
-            let summary = WindowSummary { series: failures.iter().map(series).collect() };
+            let summary = WindowSummary { series: runs.iter().map(series).collect() };
             cluster.cycles[index].report_window(
                 window,
                 summary,

@@ -31,6 +31,10 @@ pub enum Withdrawal {
     EarlierRules,
     #[error("its engine no longer lists the target, or discovery now excludes it")]
     Leaving,
+    #[error("someone changed the target afterwards")]
+    Overruled,
+    #[error("its target is no longer failing")]
+    Recovered,
 }
 
 /// The reason why agents may not apply a target's newest plan.

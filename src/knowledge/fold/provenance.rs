@@ -2,6 +2,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
+use super::authority::Withdrawal;
 use crate::windows::snapshot::RecentPlan;
 use quorate_documents::{
     plan::{DesiredState, OnStale, Plan},
@@ -46,6 +47,8 @@ pub(super) struct Provenance {
     /// Whether a plan may have paused the switch without a receipt that says so: one that a recovery lost, or whose
     /// request seemed to fail. It lasts until the switch is seen running.
     pub(super) may_have_unreported_pause: bool,
+    /// The event that has made the newest plan obsolete, if there was one.
+    pub(super) obsolete: Option<Withdrawal>,
     /// The amount that a person or another controller set last.
     pub(super) manual_amount: Option<u32>,
 }
@@ -65,6 +68,7 @@ impl Provenance {
     }
 
     pub(super) fn record_plan(&mut self, plan: &Plan, author: PlanAuthor, is_applied: bool) {
+        self.obsolete = None;
         if self.changes.len() == MAX_PLANS_ACCEPTING_RECEIPTS {
             // The oldest is the only one that may have a receipt.
             self.changes.remove(1);

@@ -5,6 +5,7 @@ use super::{
     observed::{PAUSED, RUNNING, expected_pause_plan},
 };
 use quorate_documents::receipt::{ReceiptOutcome, Refusal};
+use quorate_knowledge::fold::{ApplyObstacle, Withdrawal};
 
 const FLEET: &str = include_str!("../../../../examples/policies/fleet.toml");
 
@@ -63,9 +64,28 @@ fn with_unanswered_pause() -> DagFleetFixture {
 fn a_pause_that_follows_a_failed_request_has_an_unknown_origin_until_it_ends() {
     let mut fleet = with_unanswered_pause();
     fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Refused { why: Refusal::TargetFailed });
-    for (found, is_unknown) in [(RUNNING, false), (PAUSED, true), (RUNNING, false)] {
+    for (found, is_unknown) in [(RUNNING, false), (PAUSED, true), (RUNNING, false), (PAUSED, false)] {
         fleet.report_dag_state("a", found);
         fleet.report_dag_state("b", found);
         assert_eq!([0, 1].map(|index| fleet.state().has_pause_of_unknown_origin(index)), [is_unknown, false]);
     }
+}
+
+#[test]
+fn a_pause_that_waits_for_its_agent_is_withdrawn_by_a_success() {
+    let mut fleet = with_unanswered_pause();
+    fleet.run_idle_windows(3);
+    assert_eq!(fleet.state().apply_obstacle(0), None);
+    fleet.run_window_with_runs("success", &[("a", 1)]);
+    assert_eq!(fleet.state().apply_obstacle(0), Some(ApplyObstacle::Withdrawn(Withdrawal::Recovered)));
+}
+
+#[test]
+fn no_other_agent_may_apply_a_plan_that_a_person_has_undone() {
+    let mut fleet = with_unanswered_pause();
+    fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Applied {});
+    fleet.report_dag_state("a", RUNNING);
+    assert_eq!(fleet.state().apply_obstacle(0), Some(ApplyObstacle::Withdrawn(Withdrawal::Overruled)));
+    assert_eq!(fleet.fail_dags_until_plan(&["a"], 30), expected_pause_plan("a"));
+    assert_eq!(fleet.state().apply_obstacle(0), None);
 }

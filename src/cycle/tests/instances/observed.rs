@@ -78,7 +78,8 @@ impl DagFleetFixture {
         let name = |change: &FoldChange| {
             if let FoldChange::Target { fact, .. } = change { (&**fact).into() } else { "refused" }
         };
-        self.cluster.outputs[0].changes[known..].iter().map(name).collect()
+        let changes = self.cluster.outputs[0].changes[known..].iter();
+        changes.filter(|change| !matches!(change, FoldChange::HeadDerived(_))).map(name).collect()
     }
 
     pub(super) fn report_dag_state(&mut self, dag: &str, found: TargetReadResult) -> Vec<&'static str> {

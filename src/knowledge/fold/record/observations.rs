@@ -3,6 +3,7 @@
 use super::TargetRecord;
 use crate::{
     fold::{
+        authority::Withdrawal,
         target_controls::TargetControls,
         tracking::{ObservationTime, PlanWithdrawal, TargetTrackingState, TargetView},
     },
@@ -218,9 +219,14 @@ impl TargetRecord {
             && self.newest_plan_requests(to)
             && self.tracking.restraints.unapplied > 0
             && self.newest.as_ref().is_some_and(|plan| when.agreed <= plan.document().expires_at);
+        let is_answered = !self.newest_plan_lacks_receipt();
         if let Some(provenance) = &mut self.provenance {
+            provenance.may_have_unreported_pause = may_be_late_pause && provenance.obsolete.is_none(); // FOLD-U5
+            if is_answered {
+                // Only one agent's state shows that the plan is done, so another would apply it again (FOLD-U1).
+                provenance.obsolete = Some(Withdrawal::Overruled);
+            }
             provenance.manual_amount = to.numeric_value(); // PLAN-47
-            provenance.may_have_unreported_pause = may_be_late_pause; // FOLD-U5
         }
         let applied = self.state.recent_plans.iter().rfind(|plan| plan.applied);
         let undone = applied.filter(|plan| {

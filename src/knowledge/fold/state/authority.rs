@@ -13,16 +13,17 @@ use crate::{
         provenance::{LoggedChange, PlanAuthor},
         target_controls::TargetControls,
     },
-    log::change::{FoldChange, TargetUpdate},
+    log::change::{FoldChange, MergedWindow, TargetUpdate},
     proposal::Proposal,
+    windows::snapshot::Finality,
 };
 use quorate_documents::{
     head::{Mode, SHARD_TARGETS},
     plan::{DesiredState, Limits, Plan, PlanReason},
-    policy::{PolicyMode, Target, TargetKind},
+    policy::{Condition, PolicyMode, Target, TargetKind},
     root::RequestKind,
 };
-use quorate_types::{CycleNumber, KeyId, TargetId, UnixMillis};
+use quorate_types::{CycleNumber, KeyId, Quantity, TargetId, UnixMillis};
 
 impl ReplicatedState {
     /// Returns why agents may not apply the newest plan of the target at this index (FOLD-U1). Returns `None` if they
@@ -70,6 +71,8 @@ impl ReplicatedState {
             && self.inventory.is_leaving(target, now)
         {
             Some(Withdrawal::Leaving)
+        } else if let Some(event) = self.targets.provenance(index).and_then(|known| known.obsolete.clone()) {
+            Some(event)
         } else if controls.is_approval_denied() {
             Some(Withdrawal::Rejected)
         } else if self.targets.is_withdrawn(index) {
@@ -195,8 +198,38 @@ impl ReplicatedState {
     /// `earlier` is the agreed time before the command.
     pub(super) fn update_authority(&mut self, earlier: Option<UnixMillis>, changes: &mut Vec<FoldChange>) {
         if self.genesis.rules.derives_modes() {
-            self.decide_again(self.affected_targets(earlier, changes), changes);
+            let mut affected = self.affected_targets(earlier, changes);
+            for change in changes.iter() {
+                if let FoldChange::WindowClosed(closed) = change {
+                    affected.extend(self.mark_recovered_targets(closed));
+                }
+            }
+            self.decide_again(affected, changes);
         }
+    }
+
+    /// Makes the plans obsolete whose targets have recovered while they waited, and returns those targets' indexes.
+    fn mark_recovered_targets(&mut self, closed: &MergedWindow) -> Vec<usize> {
+        let present = self.genesis.present_targets().map(|(index, _)| index);
+        let recovered =
+            Vec::from_iter(present.filter(|index| self.has_recovered(*index, closed) == Some(true)));
+        for index in &recovered {
+            if let Some(provenance) = self.targets.provenance_mut(*index) {
+                provenance.obsolete = Some(Withdrawal::Recovered);
+            }
+        }
+        recovered
+    }
+
+    /// Returns whether the count of failures behind a plan without a receipt is certainly below its threshold. Other
+    /// conditions also end when events are merely rare, so they prove no recovery.
+    fn has_recovered(&self, index: usize, closed: &MergedWindow) -> Option<bool> {
+        let plan = self.targets.plan_without_receipt(index)?.document();
+        let policy = *self.policies.get(&plan.policy).filter(|_| plan.reason != PlanReason::Rollback)?;
+        let Condition::Failing(failing) = &self.genesis.policies[policy].condition else { return None };
+        let count =
+            closed.readings.get(policy)?.value().filter(|_| closed.finality == Finality::Confirmed)?;
+        Some(count.high < Quantity::from_u64(failing.times.into()))
     }
 
     /// Decides again for the targets at these indexes, and starts new heads.
@@ -295,6 +328,8 @@ impl ReplicatedState {
             | Withdrawal::Limits
             | Withdrawal::PolicyChanged
             | Withdrawal::Leaving
+            | Withdrawal::Overruled
+            | Withdrawal::Recovered
             | Withdrawal::Author(_)
             | Withdrawal::Approver => TargetUpdate::PlanWithdrawn(plan.seq),
         };

@@ -263,7 +263,12 @@ impl Model {
                 )?;
             }
             Event::Answered(target, seq, answer) => self.record_answer(*target, *seq, *answer),
-            Event::ChangedByHand(target, state) => self.record_change(*target, *state, true),
+            Event::ChangedByHand(target, state) => {
+                if let Some(newest) = self.target(*target).plans.last_mut() {
+                    newest.is_withdrawn |= newest.answer.is_some();
+                }
+                self.record_change(*target, *state, true);
+            }
             Event::Listed { exists } => {
                 let has_row = self.configuration.targets.contains(&Target::DagB);
                 self.membership.record_list(self.now, *exists && !has_row);
