@@ -300,6 +300,8 @@ capabilities! {
     /// A request about a proposer obeys its operator's scope, and a proposal cannot replace an identical one
     /// (FOLD-Q11).
     guards_proposal_requests since 4;
+    /// The rollback at the end of a hold is repeated until it succeeds, and any agent's receipt starts a hold (FOLD-Q7).
+    restores_every_hold since 4;
     /// A replica writes batches to its journal when they arrive (EARLY-1).
     writes_batches_on_arrival since 4;
 

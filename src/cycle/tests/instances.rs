@@ -135,7 +135,7 @@ impl DagFleetFixture {
             seq: plan.seq,
             plan: Digest::of(&plan.to_bytes()),
             before: plan.preconditions.state,
-            after: if outcome == (ReceiptOutcome::Applied {}) {
+            after: if matches!(outcome, ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {}) {
                 plan.desired
             } else {
                 plan.preconditions.state

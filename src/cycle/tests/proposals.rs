@@ -332,8 +332,20 @@ fn any_operator_can_end_a_hold_and_a_stop_delays_the_restoring_plan() {
 }
 
 #[test]
-fn a_hold_ends_after_three_restoring_plans_have_failed() {
+fn a_hold_is_restored_however_often_that_fails() {
     let mut pool = PoolFixture::new("[proposals]\nverify_within = '20s'");
+    let id = pool.approved(change(3, 6, Some(10)));
+    pool.run(1, CALM);
+    pool.outcome = Some(ReceiptOutcome::Refused { why: quorate_documents::receipt::Refusal::TargetFailed });
+    assert!(pool.moves(20, CALM).len() > 3);
+    pool.outcome = Some(ReceiptOutcome::Applied {});
+    assert_eq!(pool.moves(5, CALM), [(PlanReason::Rollback, 3)]);
+    pool.assert_state(id, "restored");
+}
+
+#[test]
+fn under_rules_3_a_hold_ends_after_three_restoring_plans_have_failed() {
+    let mut pool = PoolFixture::new("[proposals]\nverify_within = '20s'\n[cycle]\nrules = 3");
     let id = pool.approved(change(3, 6, Some(10)));
     pool.run(1, CALM);
     pool.outcome = Some(ReceiptOutcome::Refused { why: quorate_documents::receipt::Refusal::TargetFailed });

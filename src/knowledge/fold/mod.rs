@@ -398,7 +398,8 @@
 //!   If the agent applied it anyway, the late receipt starts the hold.
 //! - **FOLD-Q7** A hold starts when the plan is applied. When it ends, a rollback restores the earlier state, with
 //!   up to three attempts. Any other change to the target ends the hold without a rollback, and so does a pause that
-//!   the agent finds already in place.
+//!   the agent finds already in place. Under rules 4, attempts are unlimited, and such a pause gets its hold if another
+//!   agent reports that it made it.
 //! - **FOLD-Q8** A proposal that names a finding is evaluated by that policy's symptom (FOLD-E3, FOLD-E8), and the
 //!   result counts for its proposer, not for the policy. If the symptom is no better, the change is rolled back,
 //!   unless it is a pause.

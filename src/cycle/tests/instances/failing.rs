@@ -2,10 +2,18 @@
 
 use super::{
     DagFleetFixture, NO_PLANS, genesis,
-    observed::{PAUSED, RUNNING, expected_pause_plan},
+    observed::{PAUSED, RUNNING, dag_target_id, expected_pause_plan},
 };
-use quorate_documents::receipt::{ReceiptOutcome, Refusal};
-use quorate_knowledge::fold::{ApplyObstacle, Withdrawal};
+use quorate_documents::{
+    plan::DesiredState,
+    receipt::{ReceiptOutcome, Refusal},
+};
+use quorate_knowledge::{
+    fold::{ApplyObstacle, Withdrawal},
+    operator_request::OperatorAction,
+    proposal::{ProposalAction, ProposedChange},
+};
+use quorate_types::Millis;
 
 const FLEET: &str = include_str!("../../../../examples/policies/fleet.toml");
 
@@ -88,4 +96,28 @@ fn no_other_agent_may_apply_a_plan_that_a_person_has_undone() {
     assert_eq!(fleet.state().apply_obstacle(0), Some(ApplyObstacle::Withdrawn(Withdrawal::Overruled)));
     assert_eq!(fleet.fail_dags_until_plan(&["a"], 30), expected_pause_plan("a"));
     assert_eq!(fleet.state().apply_obstacle(0), None);
+}
+
+#[test]
+fn a_timed_pause_ends_even_if_a_second_agent_reports_it_first() {
+    let mut fleet =
+        DagFleetFixture::from_genesis(&genesis(&format!("{FLEET}[proposals]\napprovals = 0"), "a"));
+    fleet.is_agent_down = true;
+    let change = ProposedChange {
+        target: dag_target_id("a"),
+        from: DesiredState::Running {},
+        to: DesiredState::Paused {},
+        reason: "a migration".to_owned(),
+        hold: Some(Millis::from_secs(20)),
+        finding: None,
+    };
+    fleet.commit_operator_request(
+        &[0],
+        OperatorAction::Proposal { action: ProposalAction::Submit(Box::new(change)) },
+    );
+    assert_eq!(fleet.fail_dags_until_plan(&[], 3), expected_pause_plan("a"));
+    fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Noop {});
+    assert_eq!(fleet.fail_dags_until_plan(&[], 5), NO_PLANS, "a person may have paused it");
+    fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Applied {});
+    assert_eq!(fleet.fail_dags_until_plan(&[], 5), ["airflow/dag/a running"]);
 }

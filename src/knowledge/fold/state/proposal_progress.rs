@@ -20,8 +20,10 @@ use quorate_documents::{
 };
 use quorate_types::{Digest, TargetId, UnixMillis};
 
-/// The number of restoring plans that the agent may fail to apply before policies get the target back.
+/// The number of restoring plans that the agent may fail to apply before policies get the target back (rules 3).
 const MAX_RESTORE_FAILURES: u32 = 3;
+
+const ALREADY_PAUSED: &str = "the agent found the target already paused";
 
 impl ReplicatedState {
     /// Returns the proposals that the planner reads at agreed time `now`.
@@ -95,9 +97,13 @@ impl ReplicatedState {
     }
 
     /// Cancels the hold of a pause if the agent found the target paused, because its end would undo someone else's
-    /// pause (FOLD-Q7).
+    /// pause. Another agent's receipt may then show that the pause was the plan's after all (FOLD-Q7).
     fn leave_manual_pause(&mut self, receipt: &Receipt, changes: &mut Vec<FoldChange>) {
         let now = self.now().unwrap_or_default();
+        let provenance =
+            self.genesis.target_index(&receipt.target).and_then(|index| self.targets.provenance(index));
+        let is_still_paused = self.newest_seq(&receipt.target) == Some(receipt.seq)
+            && provenance.is_some_and(|known| known.obsolete.is_none());
         for proposal in self.proposals.by_target.get_mut(&receipt.target).into_iter().flatten() {
             if receipt.outcome == (ReceiptOutcome::Noop {})
                 && proposal.plan == Some((receipt.seq, receipt.plan))
@@ -105,10 +111,16 @@ impl ReplicatedState {
                 && proposal.change.to == (DesiredState::Paused {})
                 && proposal.change.hold.is_some()
             {
-                proposal.state =
-                    ProposalState::Ended { why: "the agent found the target already paused".to_owned() };
+                proposal.state = ProposalState::Ended { why: ALREADY_PAUSED.to_owned() };
                 proposal.updated_ms = now;
                 changes.push(proposal_change(proposal));
+            } else if self.genesis.rules.restores_every_hold()
+                && is_still_paused
+                && receipt.outcome == (ReceiptOutcome::Applied {})
+                && proposal.plan == Some((receipt.seq, receipt.plan))
+                && matches!(&proposal.state, ProposalState::Ended { why } if why == ALREADY_PAUSED)
+            {
+                proposal.state = ProposalState::Planned;
             }
         }
     }
@@ -327,9 +339,9 @@ impl ReplicatedState {
             None
         } else if self.plan_lacks_receipt(proposal) {
             (!self.may_agent_apply(facts)).then_some(ProposalState::Restoring { due_ms: Some(now), failures })
-        } else if failures + 1 < MAX_RESTORE_FAILURES {
+        } else if self.genesis.rules.restores_every_hold() || failures + 1 < MAX_RESTORE_FAILURES {
             let due_ms = Some(now.plus(self.genesis.governance.proposals.verify_within));
-            Some(ProposalState::Restoring { due_ms, failures: failures + 1 })
+            Some(ProposalState::Restoring { due_ms, failures: failures.saturating_add(1) })
         } else {
             ended(format!("the agent could not apply {MAX_RESTORE_FAILURES} restoring plans"))
         }
