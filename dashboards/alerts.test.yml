@@ -616,6 +616,24 @@ tests:
               summary: "Template failing has reached its cap of failing or paused targets: look for a common cause"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratepausecap
 
+  - name: An overdue rollback pages only once the replicas list it as a page
+    interval: 1m
+    input_series:
+      - {series: 'quorate_committee_size{instance="r0"}', values: '1+0x20'}
+      - {series: 'quorate_committee_max_faults{instance="r0"}', values: '0+0x20'}
+      - {series: 'quorate_works{word="degraded",instance="r0"}', values: '1+0x20'}
+      - {series: 'quorate_problem{kind="not_restored",subject="dag/a",severity="warning",instance="r0"}', values: '1+0x9 stale'}
+      - {series: 'quorate_problem{kind="not_restored",subject="dag/a",severity="page",instance="r0"}', values: '_x10 1+0x10'}
+    alert_rule_test:
+      - {alertname: QuorateNotRestored, eval_time: 5m, exp_alerts: []}
+      - alertname: QuorateNotRestored
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: page, target: dag/a}
+            exp_annotations:
+              summary: "A temporary change to dag/a has not been rolled back: run `quorate why dag/a`"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratenotrestored
+
   - name: A finding without an action fires the alert if most replicas report it, and the runbook link uses the configured base
     interval: 1m
     external_labels: {runbook_base: "https://wiki.example/quorate"}

@@ -276,6 +276,16 @@ groups:
           summary: "Policy {{ $labels.policy }} has its symptom and asks for a person: run `quorate why {{ $labels.policy }}`"
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratesymptom'
 
+      - alert: QuorateNotRestored
+        expr: |
+          max by (target) (label_replace(quorate:paging{kind="not_restored"}, "target", "$1", "subject", "(.*)"))
+          unless on () quorate:stopped
+        labels:
+          severity: page
+        annotations:
+          summary: "A temporary change to {{ $labels.target }} has not been rolled back: run `quorate why {{ $labels.target }}`"
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratenotrestored'
+
       - alert: QuoratePauseCap
         expr: max by (policy) (label_replace(quorate:paging{kind="pause_cap"}, "policy", "$1", "subject", "(.*)"))
         labels:

@@ -11,6 +11,7 @@ mod merge;
 mod pages;
 mod patterns;
 mod policies;
+mod proposals;
 mod summary;
 #[cfg(test)]
 mod tests;

@@ -215,6 +215,10 @@ kinds! {
     PolicyBlind(Degraded, Lasting, Policies)
         "policy NAME has been blind" / "policies are blind", lacks "a usable reading for NAME",
         next "`quorate why NAME`";
+    /// A proposal's change is due to be rolled back, but is still in force.
+    NotRestored(Degraded, Lasting, Agents)
+        "NAME has been waiting for a rollback" / "targets wait for a rollback", lacks "the earlier state of NAME",
+        next "`quorate why NAME`, or restore the state in the engine";
     /// No agent has sent a receipt for the target's newest plan.
     NoReceipt(Degraded, Never, Agents)
         "NAME has had a plan without a receipt" / "targets have plans without a receipt",
@@ -362,7 +366,7 @@ impl ProblemKind {
         match self {
             Self::ReplicaDown | Self::Threat | Self::BadLink | Self::NoAgent => &[Self::QuorumLost],
             Self::Stalled => &[Self::QuorumLost, Self::TimeAhead],
-            Self::NoTelemetry | Self::NoReceipt | Self::Unanswered => {
+            Self::NoTelemetry | Self::NoReceipt | Self::NotRestored | Self::Unanswered => {
                 &[Self::QuorumLost, Self::TimeAhead, Self::Stalled]
             }
             Self::SourceUnreadable

@@ -15,6 +15,7 @@ use super::{
     },
     policies::{PolicyState, Review},
     progress_limit,
+    proposals::overdue_rollbacks,
 };
 use crate::{
     DecisionRecorder, LocalFacts,
@@ -204,6 +205,7 @@ impl ProblemWatch {
         faults.extend(self.policies.values().filter_map(|policy| policy.fault.clone()));
         faults.extend(self.policy_pages.faults(state.genesis()).cloned());
         faults.extend(pattern_faults(state).into_iter().chain(missing_target_faults(&self.missing_targets)));
+        faults.extend(overdue_rollbacks(state));
         excuse_leaving_members(&mut faults, state);
         let before = std::mem::take(&mut self.first_seen);
         for fault in &mut faults {
