@@ -373,7 +373,8 @@
 //!   remembered for a day, for up to 1,024 members of each pattern. If there is no capacity to keep something that still
 //!   restrains a member, it is not retired yet.
 //! - **FOLD-M8** A member has the agent keys of its pattern, which requests name by its stand-in. A stop of all targets,
-//!   and the hold after a recovery, also apply to later members. The limits on changing targets (FOLD-P6) and the halts
+//!   and the hold after a recovery, also apply to later members, and to later rows that a pattern covers.
+//!   The limits on changing targets (FOLD-P6) and the halts
 //!   of templates (FOLD-S9) apply separately to the listed targets and to each pattern's members.
 //! - **FOLD-M9** After a signed change, each target without a row is a member of the pattern that now covers it, if it
 //!   has that pattern's owner and would join it with its first state. Otherwise it is removed. A new row replaces a

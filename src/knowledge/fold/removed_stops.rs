@@ -4,7 +4,7 @@
 //! Invariant: every entry has a stop, and no present target has an entry.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::target_controls::{OperatorStop, StopDetails, TargetControls};
 use quorate_documents::{
@@ -37,13 +37,10 @@ impl RemovedTarget {
         self.stops.iter().map(|(key, stop)| (*key, *stop, self.details.get(key).cloned().unwrap_or_default()))
     }
 
-    /// Adds the stops of the operators who `may_stop` a target, unless they have already stopped it.
+    /// Adds the stops of the operators who `may_stop` a target.
     pub(super) fn add_to(&self, controls: &mut TargetControls, may_stop: impl Fn(KeyId) -> bool) {
         for (by, stop) in self.stops.iter().filter(|(by, _)| may_stop(**by)) {
-            if let Entry::Vacant(entry) = controls.stops.entry(*by) {
-                entry.insert(*stop);
-                controls.stop_details.extend(self.details.get(by).map(|details| (*by, details.clone())));
-            }
+            controls.merge_stop(*by, *stop, self.details.get(by).cloned().unwrap_or_default());
         }
     }
 }

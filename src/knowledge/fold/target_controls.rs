@@ -283,8 +283,23 @@ impl TargetControls {
         mode: StopMode,
         counter: u64,
         now: Option<UnixMillis>,
-        new: StopDetails,
+        details: StopDetails,
     ) {
+        if let Some(consent) = &mut self.approvals {
+            consent.stop();
+        }
+        let mode = mode.mode();
+        self.mode.raise_stored(mode);
+        self.merge_stop(by, OperatorStop { mode, since: now, counter }, details).counter = counter;
+    }
+
+    /// Combines a stop with the same operator's earlier one, so that neither weakens the other.
+    pub(super) fn merge_stop(
+        &mut self,
+        by: KeyId,
+        stop: OperatorStop,
+        new: StopDetails,
+    ) -> &mut OperatorStop {
         let old =
             self.stop_details.remove(&by).or_else(|| self.stops.contains_key(&by).then(StopDetails::default));
         // FOLD-O26: the stop that ends later decides.
@@ -294,15 +309,10 @@ impl TargetControls {
         };
         let details = StopDetails { reason: longer.reason.or(shorter.reason), ..longer };
         self.stop_details.extend((details != StopDetails::default()).then_some((by, details)));
-
-        if let Some(consent) = &mut self.approvals {
-            consent.stop();
-        }
-        let mode = mode.mode();
-        self.mode.raise_stored(mode);
-        let stop = self.stops.entry(by).or_insert(OperatorStop { mode, since: now, counter });
-        stop.mode = stop.mode.max(mode);
-        stop.counter = counter;
+        let merged = self.stops.entry(by).or_insert(stop);
+        merged.mode = merged.mode.max(stop.mode);
+        merged.counter = merged.counter.max(stop.counter);
+        merged
     }
 
     /// Stops the target after the cluster has recovered from a lost quorum (FOLD-N8). No operator issued this

@@ -17,7 +17,7 @@ use quorate_knowledge::{
     log::{change::FoldChange, command::ControlCommand},
     operator_request::{AllTargets, OperatorAction, StopMode, TargetSelection},
 };
-use quorate_types::{Digest, SecretKey, TargetId};
+use quorate_types::{Digest, Millis, SecretKey, TargetId};
 
 const DAGS: &str = "airflow/dag/*";
 const POOLS: &str = "airflow/pool/*";
@@ -463,4 +463,25 @@ fn the_diff_shows_that_a_row_in_shadow_mode_becomes_a_member_that_acts() {
         diff.contains("~ target airflow/dag/a") && diff.contains("pattern") && diff.contains("shadow"),
         "{diff}"
     );
+}
+
+#[test]
+fn a_stop_of_all_targets_reaches_a_new_row_and_outlasts_a_returning_members_timed_stop() {
+    let mut fleet = DagFleetFixture::from_genesis(&ordinary());
+    fleet.keep_listing(3, &["a", "b"]);
+    let timed = OperatorAction::StopWithDetails {
+        targets: TargetSelection::These([dag_target_id("a")].into()),
+        mode: StopMode::Hold,
+        reason: None,
+        lasts: Some(Millis::from_secs(10 * (RETIREMENT_WINDOWS + 6))),
+    };
+    fleet.commit_operator_request(&[0], timed);
+    fleet.keep_listing(RETIREMENT_WINDOWS, &["b"]);
+    fleet.stop(TargetSelection::All(AllTargets::All));
+    fleet.keep_listing(9, &["a", "b"]);
+    let policies = pattern(DAGS, "max_members = 10\nmax_changing = 10") + EXAMPLE;
+    fleet.sign_policy_change(&[0, 1], &genesis(&policies, "row new"));
+    assert_eq!(fleet.fail_dags_until_plan(&["a", "new"], 3), NO_PLANS);
+    fleet.resume_all();
+    assert_eq!(fleet.fail_dags_until_plan(&["a", "new"], 3).len(), 2);
 }

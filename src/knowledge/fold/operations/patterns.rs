@@ -61,6 +61,13 @@ impl OperatorState {
         former: Option<&Target>,
         (genesis, operators): (&Genesis, &Operators),
     ) {
+        // A row takes the place of a member, so it gets the stops that the member would have got.
+        if let Some(pattern) = genesis.covering_pattern(&target.id).filter(|_| former.is_none())
+            && let Some(stops) = self.removed.0.get(&pattern.stand_in_id()).cloned()
+            && let Some(controls) = self.target_mut(index)
+        {
+            stops.add_to(controls, |by| operators.scope_of(by).covers(&target.id));
+        }
         let Some(pattern) = target.pattern().and_then(|name| genesis.pattern(name)) else {
             let has_own_key = |controls: &&mut TargetControls| !controls.is_bound(target.agent.id());
             if former.and_then(Target::pattern).is_some()
@@ -71,10 +78,8 @@ impl OperatorState {
             return;
         };
         let keys = self.pattern_keys(pattern.name());
-        let stops = self.removed.0.get(&pattern.stand_in_id()).filter(|_| former.is_none()).cloned();
         if let Some(controls) = self.target_mut(index) {
             controls.replace_keys(&keys);
-            stops.inspect(|stops| stops.add_to(controls, |by| operators.scope_of(by).covers(&target.id)));
         }
     }
 
