@@ -369,7 +369,7 @@
 //!   While no live agent can list the engine, the newest complete list decides this.
 //! - **FOLD-M6** Members change in batches, after an object list or before a report. Batches are at least 30 s apart, and
 //!   at least a quarter of `deadline` plus `window`. A batch takes effect like a change of targets (FOLD-F1 to FOLD-F9).
-//! - **FOLD-M7** A retired member's stops are kept (FOLD-O29). Its first size, recent plans, records and restraints are
+//! - **FOLD-M7** A retired member's stops are kept (FOLD-O29). Its sizes, recent plans, records and restraints are
 //!   remembered for a day, for up to 1,024 members of each pattern. If there is no capacity to keep something that still
 //!   restrains a member, it is not retired yet.
 //! - **FOLD-M8** A member has the agent keys of its pattern, which requests name by its stand-in. A stop of all targets,

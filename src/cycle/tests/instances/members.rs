@@ -360,6 +360,17 @@ fn a_pool_that_a_person_has_enlarged_gets_the_min_for_that_size() {
         fleet.report_state(&pool, DesiredState::Slots { slots });
         assert_eq!(fleet.state().size_bounds(&pool).min, min);
     }
+    for (why, slots) in [("it was created again with this size", 6), ("it has kept its size", 6)] {
+        let size = DesiredState::Slots { slots };
+        for (windows, name) in [(RETIREMENT_WINDOWS, "other"), (6, "a")] {
+            fleet.run_listing(windows, |fleet| {
+                let list = fleet.list_of(POOLS, &[(name, size)]);
+                fleet.commit_list(&list, &agent_key());
+            });
+        }
+        fleet.report_state(&pool, size);
+        assert_eq!(fleet.state().size_bounds(&pool).min, slots, "{why}");
+    }
 }
 
 #[test]

@@ -21,6 +21,9 @@ pub(in crate::fold) struct RecentHistory {
     restraints: TargetBlockers,
     undone: Option<UnixMillis>,
     paused_by: Option<PlanAuthor>,
+    manual_amount: Option<u32>,
+    /// The last known size of a pool.
+    size: Option<u32>,
 }
 
 impl RecentHistory {
@@ -42,6 +45,8 @@ impl TargetRecord {
             restraints: self.tracking.restraints,
             undone: self.tracking.undone,
             paused_by: self.provenance.as_ref().and_then(|provenance| provenance.paused_by.clone()),
+            manual_amount: self.provenance.as_ref().and_then(|provenance| provenance.manual_amount),
+            size: self.state.state.numeric_value(),
         }
     }
 
@@ -56,7 +61,13 @@ impl TargetRecord {
         self.state.records = history.records.into_iter().filter(|(policy, _)| is_policy(policy)).collect();
         self.tracking.restraints = history.restraints;
         self.tracking.undone = history.undone;
+        // No plan changes a retired pool, so any other size that it returns with is a manual change (PLAN-47).
+        if let (Some(slots), DesiredState::Slots { .. }) = (history.size, self.state.state) {
+            self.state.state = DesiredState::Slots { slots };
+            self.tracking.is_observed = true;
+        }
         if let Some(provenance) = &mut self.provenance {
+            provenance.manual_amount = history.manual_amount;
             provenance.paused_by =
                 history.paused_by.filter(|_| member.kind.initial_state() == DesiredState::Paused {});
         }
