@@ -27,7 +27,9 @@ impl Cycle {
         let target = genesis.target(acting_target(genesis.policies.get(index)?, genesis)?)?;
         let TargetKind::Pool { max, .. } = target.kind else { return None };
         let max = max.min(self.state.size_bounds(&target.id).max);
-        (need > max).then_some((need, max))
+        // A person may have enlarged the pool beyond its `max`.
+        let size = self.state.target(genesis.target_index(&target.id)?)?.state.numeric_value()?;
+        (need > max.max(size)).then_some((need, max))
     }
 
     /// Records the verdicts on added workers that the newest window produced (FOLD-E12).

@@ -195,7 +195,7 @@ impl PoolFixture {
     }
 
     /// Commits the agent's report of the pool's size, or that it could not read it.
-    fn report(&mut self, size: Option<u32>) {
+    pub(super) fn report(&mut self, size: Option<u32>) {
         let state = self.cluster.cycles[0].state();
         let (seq, at) =
             (state.newest_seq(&target()).expect("it exists"), state.now().expect("a window has closed"));

@@ -147,6 +147,8 @@ fn a_pool_that_needs_more_than_its_maximum_says_so() {
     workers.run(20, 500);
     let need = workers.pool.cluster.cycles[0].required_size_above_max(1);
     assert!(need.is_some_and(|(need, max)| need > 50 && i64::from(max) == workers.sizes[3]), "{need:?}");
+    workers.pool.report(need.map(|(need, _)| need));
+    assert_eq!(workers.pool.cluster.cycles[0].required_size_above_max(1), None, "a person has enlarged it");
 }
 
 #[test]
