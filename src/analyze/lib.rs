@@ -56,6 +56,8 @@
 //!   regardless of the median. A hold time that is still running restarts. The finding is `Disputed` if the
 //!   symptom is active, if the median shows it, or if there is no hold time and both bounds are known.
 //!   Expressions that refer to the policy treat it as undecided.
+//! - **ANA-T6** Under rules 4, the value must stay past the entering bound for the whole hold time. Only then does the
+//!   leaving bound apply.
 //!
 //! For absence:
 //!

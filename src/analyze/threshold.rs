@@ -1,5 +1,5 @@
 //! The threshold detector: reports a value past a bound, with hysteresis and a hold time (rules ANA-T1 to
-//! ANA-T4). It processes one reading per window. The analyzer decides whether the window can be trusted.
+//! ANA-T6). It processes one reading per window. The analyzer decides whether the window can be trusted.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -71,7 +71,10 @@ impl ThresholdDetector {
         measured: UnixMillis,
     ) -> Option<DetectedSymptom> {
         let before = self.active;
-        let shows = |point| self.shows_symptom(before.is_some(), point);
+        // ANA-T6.
+        let has_started =
+            before.is_some_and(|symptom| symptom.is_past_hold || !moment.rules.holds_at_the_threshold());
+        let shows = |point| self.shows_symptom(has_started, point);
         let points = [value.low, value.median, value.high].map(shows);
         if moment.rules.symptoms_follow_the_whole_interval() && points[0] != points[2] {
             return self.observe_undecided(moment, value);

@@ -239,6 +239,8 @@ capabilities! {
     /// A symptom starts or ends only when the entire range of values merged from the reports crosses the
     /// threshold. Under earlier rules, the median decides (ANA-T1, ANA-X3).
     symptoms_follow_the_whole_interval since 3;
+    /// A threshold's `until` applies only once its symptom has lasted for its hold time (ANA-T6).
+    holds_at_the_threshold since 4;
     /// Policies may use `inactive` (FOLD-R8).
     has_inactivity_condition since 3;
     /// `absent` and `inactive` may be a duration instead of a multiple of the series' interval (FOLD-R10).

@@ -6,6 +6,7 @@
 
 mod bodies;
 mod engines;
+mod pages;
 mod replay;
 mod replica;
 mod scenarios;

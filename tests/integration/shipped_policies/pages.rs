@@ -1,0 +1,39 @@
+//! Tests when a policy without an action pages, as most starter policies do, if its gauge is noisy or has gaps.
+
+use super::{
+    bodies::{EngineRequest, ExportTimes},
+    replica::ScenarioReplica,
+    timeline::{START_TIME, ScenarioWindow, WINDOW},
+};
+use quorate_explain::problems::Severity;
+use quorate_types::WindowIndex;
+
+const POLICY: &str = "
+[[policy]]
+name = 'backlog'
+series = { source = 'engine', name = 'backlog' }
+statistic = 'last'
+when = { above = 20, until = 5, for = '3m' }
+page = true
+";
+
+/// Returns whether anything pages in each window of 25 minutes. `backlog` gives a window's sample, if it has one.
+fn paging_windows(backlog: impl Fn(u32) -> Option<u32>) -> Vec<bool> {
+    let mut replica = ScenarioReplica::new("policy.toml", POLICY, START_TIME);
+    let pages_in = |at: ScenarioWindow| {
+        let gauge = |name, value| ExportTimes::new(at).gauge(name, &[], value);
+        let metrics =
+            backlog(at.window).map(|value| gauge("backlog", value)).into_iter().chain([gauge("other", 1)]);
+        let request = EngineRequest::otlp(&[("service.name", "engine")], "test", metrics.collect());
+        assert_eq!(replica.receive(&request, at.time()), None);
+        replica.close_window(WindowIndex::from_time(at.time(), WINDOW));
+        replica.problems(at.time().plus(WINDOW)).iter().any(|problem| problem.severity == Severity::Page)
+    };
+    ScenarioWindow::all_windows([25, 0, 0]).map(pages_in).collect()
+}
+
+#[test]
+fn one_bad_sample_does_not_complete_the_hold_time() {
+    assert!(!paging_windows(|window| Some(if window == 10 { 25 } else { 6 })).contains(&true));
+    assert!(!paging_windows(|window| Some(if window < 20 { 25 } else { 6 }))[20..].contains(&false));
+}
