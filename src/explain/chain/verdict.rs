@@ -124,7 +124,7 @@ impl ChainWalk<'_> {
     }
 
     fn judge_finding(&self) -> Option<Judgement> {
-        let action = self.policy.action.as_ref()?;
+        let Some(action) = &self.policy.action else { return self.judge_pending_page() };
         let Some(finding) = self.symptom() else {
             if self.cycle.pending_symptom(self.index).is_some() && self.standing_hold(action).is_none() {
                 return Some(Judgement::new(Verdict::Pending, None));
@@ -171,6 +171,17 @@ impl ChainWalk<'_> {
                 .push(ProblemKind::PolicySuspended.about(Subject::Policy(self.policy.name.clone())));
         }
         Some(judgement)
+    }
+
+    /// Judges a policy without an action, so that gaps which keep it from paging are noticed.
+    fn judge_pending_page(&self) -> Option<Judgement> {
+        if !self.would_page() || self.symptom().is_some() {
+            None
+        } else if self.cycle.pending_symptom(self.index).is_some() {
+            Some(Judgement::new(Verdict::Pending, None))
+        } else {
+            Some(Judgement { since: Some(self.counter_gap()?), ..Judgement::new(Verdict::CounterGap, None) })
+        }
     }
 
     /// Returns the key that the problem would have if the policy's template had paused as many targets as it may.

@@ -18,8 +18,18 @@ pub(super) struct PolicyPages {
 }
 
 impl PolicyPages {
-    /// Replaces the pages with those of the newest window.
-    pub(super) fn update(&mut self, pages: Vec<Fault>, state: &ReplicatedState) {
+    /// Replaces the pages with those of the newest window. Lost data is no recovery, so the `undecided` policies keep
+    /// the pages that they have.
+    pub(super) fn update(
+        &mut self,
+        mut pages: Vec<Fault>,
+        mut undecided: BTreeSet<&str>,
+        state: &ReplicatedState,
+    ) {
+        for page in &pages {
+            undecided.remove(page.problem.subject.name());
+        }
+        pages.extend(self.faults.drain(..).filter(|page| undecided.contains(page.problem.subject.name())));
         let caps = reached_caps(state, &pages);
         self.merge(pages, caps);
     }

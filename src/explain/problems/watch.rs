@@ -3,7 +3,7 @@
 //! It outlives epochs, but not the process. Invariant: durations are measured on the monotonic clock, so a step of the
 //! wall clock neither causes nor delays a page.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Fault, Problem, ProblemKey, ProblemKind, SETTLING_TIME, Subject,
@@ -136,6 +136,7 @@ impl ProblemWatch {
             page_after: self.page_after,
             parameters: &state.genesis().parameters,
         };
+        let mut undecided = BTreeSet::new();
         for (index, policy) in state.genesis().policies.iter().enumerate() {
             let known = before.remove(&policy.name);
             let clear = || {
@@ -145,12 +146,20 @@ impl ProblemWatch {
                     .then(|| Judgement::new(Verdict::Clear, None))
             };
             let Some(judgement) = recorder.judge(cycle, index, local).or_else(clear) else { continue };
+            if policy.action.is_none()
+                && matches!(
+                    judgement.verdict,
+                    Verdict::Blind { would_act: true } | Verdict::Pending | Verdict::NotEvaluated
+                )
+            {
+                undecided.insert(policy.name.as_str());
+            }
             let mut known = known.unwrap_or_default();
             known.update(judgement, &policy.name, review);
             self.policies.insert(policy.name.clone(), known);
         }
         if let Some(pages) = recorder.requested_pages(cycle) {
-            self.policy_pages.update(pages, state);
+            self.policy_pages.update(pages, undecided, state);
         }
         let with_gaps = self.policies.iter().filter(|(_, state)| state.blames_gaps);
         self.inputs.record_repeated_gaps(with_gaps.map(|(name, _)| name.clone()).collect());

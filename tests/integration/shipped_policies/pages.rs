@@ -37,3 +37,19 @@ fn one_bad_sample_does_not_complete_the_hold_time() {
     assert!(!paging_windows(|window| Some(if window == 10 { 25 } else { 6 })).contains(&true));
     assert!(!paging_windows(|window| Some(if window < 20 { 25 } else { 6 }))[20..].contains(&false));
 }
+
+#[test]
+fn gaps_that_keep_restarting_the_hold_time_page() {
+    assert!(!paging_windows(|window| (window % 20 < 10).then_some(80))[120..].contains(&false));
+    assert!(!paging_windows(|window| (window % 20 < 10).then_some(0)).contains(&true));
+}
+
+#[test]
+fn a_page_outlasts_lost_data_and_ends_with_an_observed_recovery() {
+    let pages = paging_windows(|window| match window {
+        ..30 | 60..90 => Some(80),
+        30..60 | 90..120 => None,
+        120.. => Some(0),
+    });
+    assert!(!pages[20..120].contains(&false) && !pages[122..].contains(&true), "{pages:?}");
+}
