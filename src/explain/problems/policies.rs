@@ -6,6 +6,7 @@
 use super::{Fault, ProblemKind, Subject, progress_limit, watch::time_between};
 use crate::{
     chain::{Judgement, Verdict, repeated_gaps},
+    explanation::Link,
     text::escape_line,
 };
 use quorate_documents::genesis::Parameters;
@@ -97,6 +98,12 @@ impl PolicyState {
             let interrupts = was_unanswered || self.pending_since.is_some() || self.gaps > 0;
             let is_blind = interrupts && gap < page_after;
             judgement.verdict = if is_blind { Verdict::Blind { would_act: true } } else { Verdict::Clear };
+        }
+        // A full pool has a free slot for a moment between two jobs, so its witness comes and goes.
+        let lacks_witness = judgement.verdict == Verdict::Held
+            && judgement.obstacle.as_ref().is_some_and(|obstacle| obstacle.step.link == Link::Witness);
+        if lacks_witness && self.has_incident() {
+            judgement.verdict = Verdict::Clear;
         }
         let verdict = judgement.verdict;
         self.follow_incident(verdict, review);
@@ -241,6 +248,7 @@ fn policy_fault(kind: ProblemKind, judgement: Judgement, policy: &str) -> Fault 
 #[cfg(test)]
 mod tests {
     use super::{Judgement, Millis, Parameters, PolicyState, Review, UnixMillis, Verdict};
+    use crate::explanation::{Link, Obstacle, StepState};
     use quorate_documents::rules::Rules;
 
     const PAGE_AFTER: Millis = Millis::from_secs(600);
@@ -268,13 +276,17 @@ mod tests {
                 'g' => Verdict::CounterGap,
                 'x' => Verdict::Exhausted,
                 'i' => Verdict::InProgress,
+                'w' => Verdict::Held,
                 _ => Verdict::Clear,
             };
+            let obstacle = (letter == 'w').then(|| {
+                Obstacle::new((Link::Witness, StepState::Blocked), "unwitnessed", "", String::new())
+            });
             let follows_restart = age.is_some() && window < 6;
             let review =
                 Review { now, agreed, follows_restart, page_after: PAGE_AFTER, parameters: &parameters };
             state.update(
-                Judgement { since: Some(since), ..Judgement::new(verdict, None) },
+                Judgement { since: Some(since), ..Judgement::new(verdict, obstacle) },
                 "backlog",
                 review,
             );
@@ -294,6 +306,8 @@ mod tests {
         for (name, verdicts, age, first) in [
             ("a lasting symptom", "u", None, Some(60)),
             ("gaps that restart `for`", "uuuuuuuuuuubbbpppppp", None, Some(60)),
+            ("a witness that comes and goes", "uuuuuuuuuw", None, Some(60)),
+            ("a witness that no longer confirms", &format!("uwu{}", "w".repeat(117)), None, None),
             ("further attempts", "xxxxxi", None, Some(60)),
             ("events in every third window", "u..", None, Some(60)),
             ("samples that are too rare for `for`", "bbbppppppppp", None, Some(60)),
