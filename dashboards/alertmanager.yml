@@ -6,7 +6,7 @@ route:
   routes:
     - matchers: ['alertname =~ "Quorate.*"']
       # `instance` and `target` are left out, so an alert that fires for several replicas or targets is one notification that lists them all.
-      # If this Alertmanager serves several clusters, add the external label that identifies the cluster.
+      # If this Alertmanager serves several clusters, add the external label that identifies the cluster to each `group_by`.
       group_by: [alertname]
       # Replicas are scraped at different moments, so the same alert can start one evaluation later for some of them.
       group_wait: 1m
@@ -14,6 +14,8 @@ route:
       routes:
         - matchers: ['severity = "page"']
           receiver: pager
+          # A group is one incident for the pager. A paused DAG pages for days, and must not hide a dead scheduler.
+          group_by: [alertname, policy]
           repeat_interval: 4h
         - receiver: tickets
           repeat_interval: 24h
