@@ -6,7 +6,10 @@
 use std::{
     num::NonZeroU32,
     path::PathBuf,
-    sync::{LazyLock, Mutex, PoisonError},
+    sync::{
+        LazyLock, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -28,12 +31,18 @@ const STARTUP_CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// process's session immediately, but takes about 30 s if that process's machine disappeared.
 const DATABASE_LOCK_TIMEOUT: Millis = Millis::from_secs(10);
 
+/// The time that a new epoch waits for this process's previous session to close. The store task keeps trying after it.
+const OWN_LOCK_TIMEOUT: Millis = Millis::from_secs(1);
+
 /// The interval between connection attempts while another process holds the database.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Names this process to any other that tries to use the database. In containers, all have the same ID.
 static PROCESS: LazyLock<String> =
     LazyLock::new(|| format!("(process {}, run {:x})", std::process::id(), wall_clock().as_millis()));
+
+/// Whether this process has held the database's lock, in any epoch.
+static HAS_HELD_LOCK: AtomicBool = AtomicBool::new(false);
 
 #[derive(Clone, Debug)]
 pub(crate) struct StoreConfig {
@@ -89,6 +98,7 @@ impl StoreConfig {
         });
         let name = format!("quorate {} {}", self.identity.replica, *PROCESS);
         let writer = StoreWriter::connect_expiring(&url, self.identity, self.window, &name, found).await?;
+        HAS_HELD_LOCK.store(true, Ordering::Relaxed);
         // The URL and its files may have changed since the start.
         log_new_warnings(DatabaseAddress::parse(&url)?);
         Ok(writer)
@@ -129,9 +139,10 @@ fn log_new_warnings(address: DatabaseAddress) {
     *logged = address.warnings;
 }
 
-/// Returns whether the database's lock is held by another process of this replica, and not by a broken connection of this one.
+/// Returns whether the database's lock has passed from this process to another process of this replica.
 pub(super) fn is_taken_over(error: &ConnectError) -> bool {
-    matches!(error, ConnectError::InUse { holder } if holder.contains("(process ") && !holder.contains(&*PROCESS))
+    HAS_HELD_LOCK.load(Ordering::Relaxed)
+        && matches!(error, ConnectError::InUse { holder } if holder.contains("(process ") && !holder.contains(&*PROCESS))
 }
 
 /// Makes the first connection, before anything is signed. Returns `None` if the database is temporarily
@@ -151,6 +162,12 @@ async fn connect_unless_refused(config: &StoreConfig) -> Result<Option<StoreWrit
             Ok(writer) => return config.check_journal(&writer).map(|()| Some(writer)),
             Err(error) => error,
         };
+        // After an epoch change, the server may still have a session whose connection has broken.
+        if matches!(&error, ConnectError::InUse { holder } if holder.contains(&*PROCESS))
+            && watch.elapsed() >= OWN_LOCK_TIMEOUT
+        {
+            return Ok(None);
+        }
         match error.failure_kind() {
             StoreFailureKind::InUse if watch.elapsed() < DATABASE_LOCK_TIMEOUT => {
                 tokio::time::sleep(LOCK_RETRY_INTERVAL).await;

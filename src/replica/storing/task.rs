@@ -181,7 +181,7 @@ impl StoreTask {
                 (Ok(()), None) => tokio::select! {
                     connected = self.connect() => match connected {
                         // This process has held the lock, so the other has replaced it, and must be the only one to vote.
-                        Err(error) if self.is_checked && is_taken_over(&error) => return Err(StoreStartError::Refused(error)),
+                        Err(error) if is_taken_over(&error) => return Err(StoreStartError::Refused(error)),
                         connected => connected.map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error)),
                     },
                     () = wait_for_stop(&mut stop) => return Ok(()),
