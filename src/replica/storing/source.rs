@@ -40,8 +40,9 @@ pub(crate) struct PreviousEpoch {
 
 pub(super) struct BlockSource {
     queue: BlockQueueReceiver,
-    /// The previous epoch, or `None` once all its available blocks are stored.
+    /// The previous epoch, or `None` once its journal has failed to provide a block.
     former: Option<PreviousEpoch>,
+    reads_former: bool,
     journal: JournalHandle,
     config: CycleConfig,
     follower: Option<JournalReplayer>,
@@ -61,6 +62,7 @@ impl BlockSource {
             former,
             journal: JournalHandle(journal),
             config,
+            reads_former: false,
             follower: None,
             max_blocks: usize::MAX,
         }
@@ -69,7 +71,8 @@ impl BlockSource {
     /// Returns the data for the next transaction, starting above the newest stored height.
     pub(super) async fn next(&mut self, stored: Height) -> Result<NextBatch, FollowError> {
         // STORE-7
-        if self.former.as_ref().is_some_and(|former| stored < former.last) {
+        self.select_journal(stored);
+        if self.reads_former {
             match self.catch_up(stored).await {
                 Ok(NextBatch::Blocks(blocks)) if blocks.is_empty() => {}
                 Ok(next) => return Ok(next),
@@ -77,9 +80,8 @@ impl BlockSource {
                     target: LOG_TARGET, %error, "cannot store the remaining blocks of the previous epoch"
                 ),
             }
-        }
-        if self.former.take().is_some() {
-            self.follower = None;
+            self.former = None;
+            self.select_journal(stored);
         }
         // STORE-2
         if let Some(blocks) = self.queue.batch_after(stored, self.max_blocks) {
@@ -93,10 +95,18 @@ impl BlockSource {
         self.catch_up(stored).await
     }
 
+    /// Chooses the journal that has the next block. A restore can take the database back into the previous epoch.
+    fn select_journal(&mut self, stored: Height) {
+        let reads_former = self.former.as_ref().is_some_and(|former| stored < former.last);
+        if std::mem::replace(&mut self.reads_former, reads_former) != reads_former {
+            self.follower = None;
+        }
+    }
+
     /// Replays blocks from the journal of the epoch that contains the next block (STORE-3).
     async fn catch_up(&mut self, stored: Height) -> Result<NextBatch, FollowError> {
         let most = self.max_blocks;
-        let (config, journal, through) = match &self.former {
+        let (config, journal, through) = match self.former.as_ref().filter(|_| self.reads_former) {
             Some(PreviousEpoch { config, last, journal }) => {
                 (config, JournalHandle(journal.downgrade()), *last)
             }

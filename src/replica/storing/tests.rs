@@ -205,6 +205,8 @@ async fn missing_blocks_of_the_previous_epoch_are_read_from_its_journal() {
         queue.reset_to_height(Height::new(8));
         fold_blocks(&chain).into_iter().skip(8).for_each(|folded| queue.push(folded, Default::default()));
         let mut source = BlockSource::new(queued, requests.downgrade(), config(), former);
+        // The database is up to date, and is then restored from a backup.
+        assert_eq!(heights(&next_batch(&mut source, Height::new(8)).await), [9]);
         let (mut stored, mut all) = (Height::new(1), Vec::new());
         let mut gap = None;
         loop {
