@@ -108,9 +108,9 @@ pub(crate) struct StoreTask {
     /// The size of the certified heads stored since old heads were last deleted, or `None` if old heads must
     /// wait for the next hourly sweep.
     new_head_bytes: Option<usize>,
-    /// Whether this process has written to the database.
-    has_stored: bool,
-    /// The time since the database was first found empty after this process had written to it.
+    /// Whether the replica has a history, so that a database that returns empty may be about to be restored.
+    expects_tables: bool,
+    /// The time since the database was first found empty although tables were expected.
     emptied: Option<Stopwatch>,
 }
 
@@ -158,7 +158,7 @@ impl StoreTask {
             is_checked: false,
             last_sweep_hour: None,
             new_head_bytes: None,
-            has_stored: false,
+            expects_tables: height > Height::ZERO,
             emptied: None,
         };
         (task, StoreChannels { queue, heads: head_sender, progress: seen, breaker })
@@ -214,7 +214,7 @@ impl StoreTask {
     }
 
     async fn connect(&mut self) -> Result<StoreWriter, ConnectError> {
-        if !self.has_stored || self.emptied.is_some_and(|since| since.elapsed() >= RESTORE_GRACE_PERIOD) {
+        if !self.expects_tables || self.emptied.is_some_and(|since| since.elapsed() >= RESTORE_GRACE_PERIOD) {
             return self.config.connect(ExpectedContents::Anything).await;
         }
         let connected = self.config.connect(ExpectedContents::Tables).await;
@@ -347,7 +347,7 @@ impl StoreTask {
         let applied = writer.apply_with_records(&blocks, &records, signed).await;
         applied.map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error))?;
         self.source.record_stored(writer.applied_height().height);
-        (self.has_stored, self.emptied) = (true, None);
+        (self.expects_tables, self.emptied) = (true, None);
         // Record every successful transaction, so that failures can be compared with successes.
         if let Some(attempt) = self.breaker.try_start() {
             attempt.record_success();
