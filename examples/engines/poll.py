@@ -180,8 +180,16 @@ def prefect_pool(api: str, pool: dict, since: float, now: float) -> list:
 
     ended = {"after_": utc(since), "before_": utc(now)}
     failed = count(state={"type": {"any_": ["FAILED", "CRASHED"]}}, end_time=ended)
-    runs = {state: count(state={"name": {"any_": [state]}}) for state in ("Late", "Pending", "Running")}
-    # Prefect counts runs against the limit by the type of their state, which has more names than these two.
+    # A type has several names. For example, a run that a worker cannot launch stays `Submitting`.
+    runs = {state: count(state={"type": {"any_": [state.upper()]}}) for state in ("Pending", "Running")}
+    # Neither slots nor workers would start the runs of a paused pool or queue.
+    late = {"state": {"name": {"any_": ["Late"]}}}
+    runs["Late"] = 0 if pool.get("is_paused") else count(**late)
+    queues = pages(f"{api}/work_pools/{urllib.parse.quote(name, safe='')}/queues/filter") if runs["Late"] else []
+    if paused := [queue["id"] for queue in queues if queue["is_paused"]]:
+        held = post(f"{api}/flow_runs/count", {"work_pool_queues": {"id": {"any_": paused}}, "flow_runs": late})
+        runs["Late"] = max(0, runs["Late"] - int(held))
+    # The sum of the two counts above would include a run twice if it starts between them.
     open_slots = [] if limit is None else [max(0, limit - count(state={"type": {"any_": ["PENDING", "RUNNING"]}}))]
     workers = pages(f"{api}/work_pools/{urllib.parse.quote(name, safe='')}/workers/filter")
     online = sum(worker["status"] == "ONLINE" for worker in workers)
@@ -190,7 +198,7 @@ def prefect_pool(api: str, pool: dict, since: float, now: float) -> list:
         *(level("prefect.open_slots", number, work_pool=name) for number in open_slots),
         rise("prefect.flow_runs_failed", failed, work_pool=name),
         level("prefect.workers_online", online, work_pool=name),
-        level("prefect.late_without_workers", runs["Late"] if limit is None and not online and not pool.get("is_paused") else 0, work_pool=name),
+        level("prefect.late_without_workers", runs["Late"] if limit is None and not online else 0, work_pool=name),
     ]
 
 

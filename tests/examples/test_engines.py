@@ -119,9 +119,14 @@ class Prefect(PollTest):
     def respond_as_engine(self, path: str, body: Json) -> Any:
         match path.split("/")[2:]:
             case ["work_pools", "filter"]:
-                return [{"name": name, "concurrency_limit": 8} for name in self.pools][
-                    body.get("offset", 0) :
-                ][:PAGE]
+                pools = self.pools[body.get("offset", 0) :][:PAGE]
+                return [
+                    {"name": name, "concurrency_limit": 8, "is_paused": name == "paused"} for name in pools
+                ]
+            case ["work_pools", name, "queues", "filter"]:
+                return [{"id": name, "is_paused": name == "paused-queue"}][body.get("offset", 0) :]
+            case ["flow_runs", "count"] if "work_pool_queues" in body:
+                return 4
             case ["work_pools", name, "workers", "filter"] if urllib.parse.unquote(name) in self.pools:
                 return [{"status": status} for status in self.workers][body.get("offset", 0) :][:PAGE]
             case ["flow_runs", "filter"]:
@@ -142,8 +147,8 @@ class Prefect(PollTest):
                 if ended := runs.get("end_time"):
                     return int(ended["before_"][17:19]) - int(ended["after_"][17:19])
                 if "type" in runs["state"]:
-                    return 5
-                return {"Late": 7, "Pending": 2, "Running": 3}[runs["state"]["name"]["any_"][0]]
+                    return sum({"PENDING": 2, "RUNNING": 3}[kind] for kind in runs["state"]["type"]["any_"])
+                return 7 if runs["state"]["name"]["any_"] == ["Late"] else 0
         return ERROR
 
     def test_posts_every_series_of_a_pool(self) -> None:
@@ -156,6 +161,12 @@ class Prefect(PollTest):
         failed = {"name": "prefect.flow_runs_failed", "kind": "increase", "value": 10, "at_ms": 10_000}
         self.assertIn(failed | {"attributes": {"work_pool": "etl"}}, self.posts[10]["samples"])
         self.assertEqual(self.posts[10]["source"], "prefect")
+
+    def test_runs_that_a_person_holds_back_are_no_backlog(self) -> None:
+        self.pools = ["paused", "paused-queue"]
+        self.poll()
+        runs = self.values("prefect.flow_runs")
+        self.assertEqual((runs["paused/Late"], runs["paused-queue/Late"]), (0, 3))
 
     def test_counts_the_failures_of_each_deployment_that_is_not_paused(self) -> None:
         self.poll(times=2)

@@ -17,7 +17,7 @@ use quorate_types::UnixMillis;
 
 /// After this many pools in a row without a response, the server counts as down.
 const MAX_UNANSWERED: u32 = 3;
-/// A pool takes up to seven requests. One pool at a time, a poll of a busy server takes longer than a minute, and that
+/// A pool takes seven requests or more. One pool at a time, a poll of a busy server takes longer than a minute, and that
 /// gap restarts the policies' periods. By default, the server has 15 database connections.
 const CONCURRENT_POOLS: usize = 8;
 const FAILED: [&str; 2] = ["FAILED", "CRASHED"];
@@ -110,15 +110,16 @@ async fn read_pool(
     let failed =
         count_runs(api, name, json!({ "state": { "type": { "any_": FAILED } }, "end_time": ended })).await?;
     let mut samples = vec![increase("prefect.flow_runs_failed", failed, &labels)];
-    let mut late = 0;
-    for state in ["Pending", "Running", "Late"] {
-        let runs = count_runs(api, name, json!({ "state": { "name": { "any_": [state] } } })).await?;
+    // A type has several names. For example, a run that a worker cannot launch stays `Submitting`.
+    let pending = count_runs(api, name, json!({ "state": { "type": { "any_": ["PENDING"] } } })).await?;
+    let running = count_runs(api, name, json!({ "state": { "type": { "any_": ["RUNNING"] } } })).await?;
+    let late = if pool["is_paused"] == true { 0 } else { count_late_runs(api, name).await? };
+    for (state, runs) in [("Pending", pending), ("Running", running), ("Late", late)] {
         samples.push(gauge("prefect.flow_runs", runs, &json!({ "work_pool": name, "state": state })));
-        late = runs;
     }
     let limit = pool["concurrency_limit"].as_u64();
     if let Some(limit) = limit {
-        // Prefect counts runs against the limit by the type of their state, which has more names than these two.
+        // The sum of the two counts above would include a run twice if it starts between them.
         let active =
             count_runs(api, name, json!({ "state": { "type": { "any_": ["PENDING", "RUNNING"] } } })).await?;
         samples.push(gauge("prefect.open_slots", limit.saturating_sub(active), &labels));
@@ -126,10 +127,28 @@ async fn read_pool(
     let workers =
         api.list_prefect_items(&format!("/work_pools/{}/workers/filter", percent_encode_value(name))).await?;
     let online = workers.iter().filter(|worker| worker["status"] == "ONLINE").count() as u64;
-    let needs_workers = limit.is_none() && online == 0 && pool["is_paused"] != true;
+    let needs_workers = limit.is_none() && online == 0;
     samples.push(gauge("prefect.workers_online", online, &labels));
     samples.push(gauge("prefect.late_without_workers", if needs_workers { late } else { 0 }, &labels));
     Ok(samples)
+}
+
+/// Counts a pool's late runs, except those of paused queues, which neither slots nor workers would start.
+async fn count_late_runs(api: &EngineClient, pool: &str) -> Result<u64, ListError> {
+    let late = json!({ "state": { "name": { "any_": ["Late"] } } });
+    let all = count_runs(api, pool, late.clone()).await?;
+    if all == 0 {
+        return Ok(0);
+    }
+    let queues =
+        api.list_prefect_items(&format!("/work_pools/{}/queues/filter", percent_encode_value(pool))).await?;
+    let paused =
+        Vec::from_iter(queues.iter().filter(|queue| queue["is_paused"] == true).map(|queue| &queue["id"]));
+    if paused.is_empty() {
+        return Ok(all);
+    }
+    let filter = json!({ "work_pool_queues": { "id": { "any_": paused } }, "flow_runs": late });
+    Ok(all.saturating_sub(deserialize_field(&api.call("/flow_runs/count", Some(filter)).await?, "")?))
 }
 
 async fn count_runs(api: &EngineClient, pool: &str, runs: Value) -> Result<u64, ListError> {
