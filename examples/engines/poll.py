@@ -142,8 +142,10 @@ def prefect_failures(api: str, now: float) -> list:
         ended = runs(["COMPLETED", "FAILED", "CRASHED"], MAX_IN_A_ROW, deployment_id={"any_": [deployment]})
         return sum(itertools.takewhile(bool, (run["state_type"] != "COMPLETED" for run in ended)))
 
-    failed = runs(["FAILED", "CRASHED"], PAGE, expected_start_time={"after_": utc(now - FAILURE_SECONDS)}, deployment_id={"is_null_": False})
-    counts = count_failures_in_a_row([(run["deployment_id"], run["id"]) for run in failed], len(failed) >= PAGE, now, count)
+    # A run may fail long after it was due.
+    recent = {"after_": utc(now - FAILURE_SECONDS)}
+    due, ended = (runs(["FAILED", "CRASHED"], PAGE, deployment_id={"is_null_": False}, **{key: recent}) for key in ("expected_start_time", "end_time"))
+    counts = count_failures_in_a_row([(run["deployment_id"], run["id"]) for run in due + ended], max(len(due), len(ended)) >= PAGE, now, count)
     deployments = post(f"{api}/deployments/filter", {"deployments": {"id": {"any_": list(counts)[:PAGE]}}}) if counts else []
     names = {deployment["id"]: deployment["name"] for deployment in deployments if not deployment["paused"]}
     return [({"deployment": names[deployment]}, failures) for deployment, failures in counts.items() if deployment in names]

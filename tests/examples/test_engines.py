@@ -111,6 +111,8 @@ class Prefect(PollTest):
     """Each pool has one failed run per second."""
 
     engine, path = "prefect", "/api"
+    # The field by which no run is recent.
+    old_time = "end_time"
 
     def setUp(self) -> None:
         super().setUp()
@@ -129,6 +131,8 @@ class Prefect(PollTest):
                 return 4
             case ["work_pools", name, "workers", "filter"] if urllib.parse.unquote(name) in self.pools:
                 return [{"status": status} for status in self.workers][body.get("offset", 0) :][:PAGE]
+            case ["flow_runs", "filter"] if self.old_time in body["flow_runs"]:
+                return []
             case ["flow_runs", "filter"]:
                 asked = body["flow_runs"]
                 return [
@@ -169,6 +173,11 @@ class Prefect(PollTest):
         self.assertEqual((runs["paused/Late"], runs["paused-queue/Late"]), (0, 3))
 
     def test_counts_the_failures_of_each_deployment_that_is_not_paused(self) -> None:
+        self.poll(times=2)
+        self.assertEqual(self.values("prefect.failures_in_a_row", 20), {"": 0, "broken": 2})
+
+    def test_counts_fresh_failures_of_runs_that_were_due_long_ago(self) -> None:
+        self.old_time = "expected_start_time"
         self.poll(times=2)
         self.assertEqual(self.values("prefect.failures_in_a_row", 20), {"": 0, "broken": 2})
 

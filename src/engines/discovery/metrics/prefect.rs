@@ -63,14 +63,19 @@ impl MetricsPoller {
         api: &EngineClient,
         now: UnixMillis,
     ) -> Result<Vec<(Value, u64)>, ListError> {
-        // A run that crashes before it starts has no end time.
-        let recent = json!({
-            "state": { "type": { "any_": FAILED } },
-            "expected_start_time": { "after_": format_time(now.minus(FAILURE_AGE)) },
-            "deployment_id": { "is_null_": false },
-        });
-        let failed = newest_runs(api, recent, RUNS_PER_PAGE).await?;
-        let is_truncated = failed.len() >= RUNS_PER_PAGE;
+        let mut failed = Vec::new();
+        let mut is_truncated = false;
+        // A run that crashes before it starts has no end time, and one may fail long after it was due.
+        for time in ["expected_start_time", "end_time"] {
+            let recent = json!({
+                "state": { "type": { "any_": FAILED } },
+                time: { "after_": format_time(now.minus(FAILURE_AGE)) },
+                "deployment_id": { "is_null_": false },
+            });
+            let runs = newest_runs(api, recent, RUNS_PER_PAGE).await?;
+            is_truncated |= runs.len() >= RUNS_PER_PAGE;
+            failed.extend(runs);
+        }
         let ids = |run| Ok((deserialize_field(run, "/deployment_id")?, deserialize_field(run, "/id")?));
         let failed = failed.iter().map(ids).collect::<Result<_, ListError>>()?;
         for (deployment, _) in self.prefect_deployments.due(failed, is_truncated, now) {
