@@ -10,6 +10,9 @@ export SQLX_OFFLINE := "true"
 # features.
 simulator := env("CARGO_TARGET_DIR", "target") / "sim/quorate-sim"
 
+# The start of the commit hash, so that each commit tests new seeds. Without git, it is 300.
+commit_seed := `printf %d "0x$(git rev-parse --verify --short=12 HEAD 2>/dev/null || echo 12c)"`
+
 # The Python tests import `rig` from this directory.
 rig_path := justfile_directory() / "tests/support"
 
@@ -34,7 +37,7 @@ cores:
 # crates.
 # `sim-sweep` runs the three tests that take longest. Most test programs have one long test, so two run at once.
 # Run the simulator's tests, then new seeds
-sim: && commit-seeds
+sim: && (commit-seeds commit_seed "20")
     cargo test --locked --profile sim --no-run -p quorate-sim
     printf '%s\n' $(printf -- '--test=%s ' $(basename -s .rs tests/sim/tests/*.rs)) --lib --bins --doc | \
         xargs -P 2 -I {} cargo test --locked --profile sim --quiet -p quorate-sim {} -- \
@@ -45,11 +48,10 @@ sim-sweep:
     cargo test --locked --profile sim -p quorate-sim --test seeds
     {{simulator}} --seeds 150
 
-# The first seed is the start of the commit hash, so each commit tests new seeds. Without git, it is 300.
-# Run the simulator on 100 seeds derived from the current commit
-commit-seeds first=`printf %d "0x$(git rev-parse --verify --short=12 HEAD 2>/dev/null || echo 12c)"`:
+# Run the simulator on seeds derived from the current commit
+commit-seeds first=commit_seed seeds="100":
     cargo test --locked --profile sim --quiet --no-run -p quorate-sim
-    {{simulator}} --first {{first}} --seeds 100
+    {{simulator}} --first {{first}} --seeds {{seeds}}
 
 # The simulator's tests cover the first 150 seeds.
 # Simulate the whole loop, from engines to agents, and check it against ground truth (takes minutes)
@@ -242,7 +244,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs demo manual slow-tests sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life patterns pattern-churn scorecard recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
+    for step in docs demo manual slow-tests commit-seeds sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life patterns pattern-churn scorecard recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")
