@@ -55,7 +55,7 @@ def mask_variable_words(line: str) -> str:
     def mask(index: int, word: str) -> str:
         is_state = "->" in words[max(index - 1, 0) : index + 2] and word.isdigit()
         is_json = word.startswith("{")
-        return word if is_state or is_json or not re.search(r"\d|\.\.", word) else "#"
+        return word if is_state or is_json or not re.search(r"\d|\.\.|^[a-f]{4,}$", word) else "#"
 
     return " ".join(mask(index, word) for index, word in enumerate(words))
 
