@@ -35,13 +35,14 @@ cores:
 
 # The simulator is built separately so that other crates' features are not enabled in the I/O-free core
 # crates.
-# `sim-sweep` runs the three tests that take longest. Most test programs have one long test, so two run at once.
+# `sim-sweep` and `models` run the skipped tests. Most test programs have one long test, so two run at once.
 # Run the simulator's tests, then new seeds
 sim: && (commit-seeds commit_seed "20")
     cargo test --locked --profile sim --no-run -p quorate-sim
     printf '%s\n' $(printf -- '--test=%s ' $(basename -s .rs tests/sim/tests/*.rs)) --lib --bins --doc | \
         xargs -P 2 -I {} cargo test --locked --profile sim --quiet -p quorate-sim {} -- \
-        --skip f_adversaries_of_any_one_kind --skip large_committees --skip in_pbft_no_new_view
+        --skip f_adversaries_of_any_one_kind --skip large_committees --skip in_pbft_no_new_view \
+        --skip a_view_change_breaks_pbft --skip two_successive_partitions
 
 # Run the simulator on fixed seeds for each committee size and each kind of adversary (takes minutes)
 sim-sweep:
