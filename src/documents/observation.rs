@@ -133,7 +133,10 @@ impl SeriesSummary {
             self,
             Self::Awaited(_)
                 | Self::Incomplete(_)
-                | Self::Combined(CombinedSeries { freshness: Freshness::Carried | Freshness::Overdue, .. })
+                | Self::Combined(CombinedSeries {
+                    freshness: Freshness::Carried | Freshness::Overdue | Freshness::Unreachable,
+                    ..
+                })
         )
     }
 

@@ -97,9 +97,9 @@ impl SourcePartition {
         Ok(())
     }
 
-    /// Records the export that a point at `time` shows, if any.
-    pub(crate) fn record_export(&mut self, context: PointContext, time: UnixNanos, window: Millis) {
-        self.senders.exports.record(context, time, window);
+    /// Records the export or the failed scrape that a point shows, if any.
+    pub(crate) fn record_export(&mut self, point: &BatchPoint<'_>, context: PointContext, window: Millis) {
+        self.senders.exports.record(point, context, window);
     }
 
     /// Returns the ID of the point's series, adding the series if needed. Returns `None` if it is not

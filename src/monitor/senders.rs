@@ -8,12 +8,15 @@ use std::{
     hash::{DefaultHasher, Hash, Hasher as _},
 };
 
-use crate::point::UnixNanos;
+use crate::point::{BatchPoint, SampleValue, UnixNanos};
 use quorate_documents::observation::time_unit::TimeUnit;
-use quorate_types::{Millis, UnixMillis, WindowIndex};
+use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
 /// The points of one export may have timestamps that differ by up to one part in this many of a window.
 const EXPORT_SPREAD_DIVISOR: u64 = 20;
+
+/// The gauge that Prometheus writes for each scrape: 1 if it succeeded, and 0 if it failed.
+pub const SCRAPE_METRIC: &str = "up";
 
 /// A hash of what identifies a sender. No result depends on its order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,7 +64,7 @@ pub enum PointRole {
     Alone,
     /// The point is part of an export of its sender.
     Exported,
-    /// The point shows that Prometheus has scraped its sender. It has the hashes of the target's labels and of the
+    /// The point shows whether Prometheus could scrape its sender. It has the hashes of the target's labels and of the
     /// labels that identify the server within a high-availability pair.
     Scraped { labels: SenderId, server: SenderId },
     /// The point's level is the number of a classic histogram's values up to this bound.
@@ -102,6 +105,10 @@ pub(crate) type WindowExports = BTreeMap<SenderId, Export>;
 pub(crate) struct Exports {
     open: BTreeMap<WindowIndex, WindowExports>,
     closed: BTreeMap<SenderId, EarlierExport>,
+    /// The newest failed scrape of each sender in each open window.
+    open_failures: BTreeMap<WindowIndex, BTreeMap<SenderId, UnixMillis>>,
+    /// The senders whose newest scrape failed, each with its time.
+    failing: BTreeMap<SenderId, UnixMillis>,
     /// The export that was recorded last, which the next point usually belongs to.
     last: (SenderId, UnixNanos),
     limit: usize,
@@ -112,19 +119,30 @@ impl Exports {
         Self {
             open: BTreeMap::new(),
             closed: BTreeMap::new(),
+            open_failures: BTreeMap::new(),
+            failing: BTreeMap::new(),
             last: (SenderId::UNKNOWN, UnixNanos::ZERO),
             limit,
         }
     }
 
-    /// Records the export that a point shows, if any.
+    /// Records the export or the failed scrape that a point shows, if any.
     pub(crate) fn record(
         &mut self,
+        point: &BatchPoint<'_>,
         PointContext { sender, role, .. }: PointContext,
-        time: UnixNanos,
         window: Millis,
     ) {
+        let time = point.sample.time;
         let at = time.to_millis();
+        if is_failed_scrape(point, role) {
+            let failures = self.open_failures.entry(WindowIndex::from_time(at, window)).or_default();
+            if failures.len() < self.limit || failures.contains_key(&sender) {
+                let newest = failures.entry(sender).or_insert(at);
+                *newest = at.max(*newest);
+            }
+            return;
+        }
         let (counts_at, labels, server) = match role {
             // An export at the very end of a window may have more points in the next one, so it counts there.
             PointRole::Exported if self.last != (sender, time) => {
@@ -145,12 +163,26 @@ impl Exports {
     }
 
     pub(crate) fn oldest_window(&self) -> Option<WindowIndex> {
-        self.open.keys().next().copied()
+        self.open.keys().next().into_iter().chain(self.open_failures.keys().next()).min().copied()
     }
 
-    /// Removes and returns the exports of a window. Pass them to [`Self::finish`] once it is closed.
-    pub(crate) fn take(&mut self, window: WindowIndex) -> WindowExports {
-        self.open.remove(&window).unwrap_or_default()
+    /// Removes and returns the exports of a window. Pass them to [`Self::finish`] once it is closed. Failed scrapes from
+    /// before `since` are forgotten.
+    pub(crate) fn take(&mut self, window: WindowIndex, since: UnixMillis) -> WindowExports {
+        let exports = self.open.remove(&window).unwrap_or_default();
+        for (sender, at) in self.open_failures.remove(&window).unwrap_or_default() {
+            if self.failing.len() < self.limit || self.failing.contains_key(&sender) {
+                self.failing.insert(sender, at);
+            }
+        }
+        self.failing
+            .retain(|sender, at| *at >= since && exports.get(sender).is_none_or(|export| export.at <= *at));
+        exports
+    }
+
+    /// Returns the time of a sender's newest scrape, if it failed.
+    pub(crate) fn failed_scrape(&self, sender: SenderId) -> Option<UnixMillis> {
+        self.failing.get(&sender).copied()
     }
 
     /// Remembers a closed window's exports, and forgets the senders that have not exported since `since`.
@@ -176,4 +208,14 @@ impl Exports {
     pub(crate) fn record_evicted_counter(&mut self, sender: SenderId) {
         self.closed.entry(sender).and_modify(|earlier| earlier.has_evicted_counter = true);
     }
+}
+
+/// Returns whether a point is `up = 0`, from Prometheus or from the Prometheus receiver of an OpenTelemetry Collector.
+fn is_failed_scrape(point: &BatchPoint<'_>, role: PointRole) -> bool {
+    point.sample.measure == SampleValue::Level(Quantity::ZERO)
+        && match role {
+            PointRole::Scraped { .. } => true,
+            PointRole::Exported => point.name() == SCRAPE_METRIC,
+            PointRole::Alone | PointRole::Bucket(_) | PointRole::BucketSum => false,
+        }
 }

@@ -35,7 +35,7 @@ use quorate_types::{
 };
 
 /// What goes wrong at the replicas.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Faults {
     /// What the last replica adds to every value.
     lie: i64,

@@ -8,6 +8,7 @@ mod policies;
 mod prometheus;
 mod requests;
 mod senders;
+mod situations;
 
 use std::{collections::BTreeMap, ops::Range};
 

@@ -8,7 +8,7 @@ use crate::senders::{BOUNDS, Event, Export, Job, Process, Time, Transport, WINDO
 use quorate_ingest::{form::BodyFormat, otlp::OtlpFormat};
 
 /// The NaN with which Prometheus marks the end of a series.
-const STALE: f64 = f64::from_bits(0x7ff0_0000_0000_0002);
+pub(crate) const STALE: f64 = f64::from_bits(0x7ff0_0000_0000_0002);
 
 /// The label that distinguishes the servers of a pair. It has this meaning only through the setting `ha_labels`.
 pub(crate) const HA_LABEL: &str = "replica";
@@ -79,6 +79,16 @@ impl Samples {
         }
         body
     }
+}
+
+/// Returns the request for one scrape of the job `job`, with one series for each metric.
+pub(crate) fn single_scrape(instance: &str, at: Time, origin: i64, metrics: &[(&str, f64)]) -> Request {
+    let mut samples = Samples::default();
+    for (name, value) in metrics {
+        let labels = [("__name__", *name), ("job", "job"), ("instance", instance)];
+        samples.add(labels.map(|(name, value)| (name, value.to_owned())).into(), origin + at, *value);
+    }
+    Request { arrives: at + DELAY, format: BodyFormat::RemoteWrite, body: samples.encode() }
 }
 
 pub(crate) fn to_float(number: i64) -> f64 {

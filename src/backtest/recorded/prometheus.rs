@@ -196,8 +196,9 @@ impl<'a> SamplePage<'a> {
             server: SenderId::new(up.target(query), false),
         };
         let context = PointContext::new(up.sender(), role);
-        for sample in up.values.iter().filter(|sample| sample.value > 0.0) {
-            self.push(key, context, MetricKind::Gauge, (sample.at, SampleValue::Level(Quantity::ONE)));
+        for sample in &up.values {
+            let level = Quantity::from_u64((sample.value > 0.0).into());
+            self.push(key, context, MetricKind::Gauge, (sample.at, SampleValue::Level(level)));
         }
         self.scrapes.insert(up.target(query), up.values.iter().map(|sample| sample.at).collect());
     }

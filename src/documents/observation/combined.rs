@@ -50,6 +50,8 @@ impl Totals {
 /// How recently the most punctual sender of a series has exported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub enum Freshness {
+    /// Prometheus cannot scrape any sender. The series may still add its last value to others, but has none by itself.
+    Unreachable,
     /// Every sender is overdue or has exported only once, so the series may have ended.
     Overdue,
     /// The window has no sample, and the next one is not overdue.

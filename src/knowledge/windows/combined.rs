@@ -1,7 +1,7 @@
 //! Computes an indicator from the series of one report, under rules 4. `spec/readings.md` is the contract.
 //!
 //! - **READ-1** An overdue series may or may not still exist. The value is a range that covers both cases. If all
-//!   series are overdue, at least one is assumed to exist.
+//!   series are overdue, at least one is assumed to exist. An unreachable series counts as overdue, but only beside others.
 //! - **READ-2** If the replica may lack samples, a sum or maximum is a lower bound, and a minimum of gauges is an upper
 //!   bound. A pooled mean or a quantile has no value, and neither has a selector whose series are all overdue. If
 //!   samples of the window itself may be lost, a series' minimum may be lower, its maximum higher, and its mean either.
@@ -96,10 +96,11 @@ pub(super) fn read(
         matching.iter().map(Cow::as_ref).filter(|series| has_statistic(series, statistic)).collect();
     let freshness = series.iter().map(|series| series.freshness).max();
     let is_sampled = freshness == Some(Freshness::Sampled);
-    let interval = matching.iter().map(|series| series.interval).max();
+    let reachable = matching.iter().filter(|series| series.freshness > Freshness::Unreachable);
+    let interval = reachable.map(|series| series.interval).max();
     let counts_once = statistic == Statistic::Increase && query.increases != IncreaseMode::Newest;
     let is_usable = match freshness {
-        None => false,
+        None | Some(Freshness::Unreachable) => false,
         Some(Freshness::Overdue) => is_complete && !counts_once && !query.needs_sample,
         Some(Freshness::Carried) => !query.needs_sample,
         Some(Freshness::Sampled) => true,

@@ -16,7 +16,8 @@ use quorate_documents::{
     finding::Interval,
     observation::{
         IncompleteSeries, PendingSeries, SeriesKey, SeriesSummary, UnconfirmedSources, WindowSummary,
-        buckets::Buckets, combined::Totals,
+        buckets::Buckets,
+        combined::{Freshness, Totals},
     },
     policy::{Indicator, LabelFilter, Selector, SeriesAggregation, Statistic},
     rules::Rules,
@@ -185,8 +186,9 @@ impl<'a> IndexedReport<'a> {
         let series = Vec::from_iter(allowed.filter_map(|(_, summary)| combined::to_combined(summary)));
         let is_complete = self.proves_no_samples(selector);
         let list = self.awaited.incomplete.as_ref();
+        let reachable = series.iter().filter(|series| series.freshness > Freshness::Unreachable);
         let continuity = Continuity {
-            totals: Totals::sum(series.iter().map(|series| series.totals)).filter(|_| is_complete),
+            totals: Totals::sum(reachable.map(|series| series.totals)).filter(|_| is_complete),
             has_cut_off_sender: list.is_some_and(|(list, _)| list.has_cut_off_sender(selector)),
         };
         ReportReading { continuity, ..combined::read(indicator, query, &series, is_complete) }

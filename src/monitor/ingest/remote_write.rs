@@ -26,8 +26,8 @@
 //!   ways, the name decides. A selector that names a source applies only to that `job`.
 //! - **REMOTE-8** If a policy reads a quantile of `x` or `x_bucket`, the series `x_bucket` and `x_sum` become the parts
 //!   of one histogram with the policy's name (rules version 4). The monitor joins them.
-//! - **REMOTE-9** The sender is `job` and `instance`. Only `up` shows that it was scraped, and with which target
-//!   labels. Prometheus writes some other series even while a target is down.
+//! - **REMOTE-9** The sender is `job` and `instance`. Only `up` shows whether its scrape succeeded, and with which
+//!   target labels. Prometheus writes some other series even while a target is down.
 //!
 //! This module is stateless and independent of HTTP. Invariant: a body is either rejected entirely, or
 //! accepted except for individually rejected points.
@@ -50,7 +50,9 @@ use crate::body::{
     wire::{Field, FieldReader, ProtobufError},
 };
 use quorate_documents::{governance::STANDARD_HA_LABELS, rules::Rules};
-use quorate_monitor::{Batch, MetricKind, PointContext, PointRole, RefusalReason, SenderId, Temporality};
+use quorate_monitor::{
+    Batch, MetricKind, PointContext, PointRole, RefusalReason, SCRAPE_METRIC, SenderId, Temporality,
+};
 
 /// The metric name suffixes that indicate a counter.
 const COUNTER_SUFFIXES: [&str; 4] = ["_total", "_count", "_sum", "_bucket"];
@@ -336,7 +338,7 @@ impl<'a> WriteRequestReader<'_, 'a> {
                     labels: SenderId::new(&self.labels.attributes, false),
                     server: SenderId::new(self.labels.server, false),
                 };
-                let role = if name == "up" && value > 0.0 { scraped() } else { PointRole::Alone }; // REMOTE-9
+                let role = if name == SCRAPE_METRIC && value >= 0.0 { scraped() } else { PointRole::Alone }; // REMOTE-9
                 self.into.set_context(PointContext::new(sender, role));
             }
             self.into.add_number(shape, head, Some(PointValue::Double(value)));

@@ -188,7 +188,7 @@ impl Monitor {
         let (has_quota, share) =
             self.dedicated.get_mut(source).map_or((false, &mut self.others), |own| (true, own));
         if tracks_senders && !is_end {
-            share.record_export(context, point.sample.time, self.parameters.window);
+            share.record_export(point, context, self.parameters.window);
         }
         let catalog = |key: &SeriesKey, is_read: bool| {
             self.catalog.add_series(&key.source, &key.name, point.sample.kind, is_read && has_quota);

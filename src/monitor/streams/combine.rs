@@ -58,8 +58,8 @@ impl<'a> SeriesCombiner<'a> {
         let sampled = take_if_next(&mut samples.levels, window.key)
             .and_then(|levels| apply_levels(stream, levels, window));
         let is_counted = self.apply_counts(stream, samples, window);
-        let ended = samples.ended.get(&window.key.without_start());
-        stream.has_ended |= ended.is_some_and(|ended| ended.to_millis() >= stream.newest);
+        let marker = samples.ended.get(&window.key.without_start());
+        stream.apply_end_marker(marker.map(|marker| marker.to_millis()), window);
         self.has_regular_sender |= stream.gaps.interval(window.closing.lookback).is_some();
         self.recent_times.extend(stream.is_recent_counter(window.closing).then_some(stream.newest));
         let interval = stream.established_interval(window);
@@ -71,8 +71,12 @@ impl<'a> SeriesCombiner<'a> {
             self.unfinished.push((window.key.sender, stream.newest, interval.or(assumed)));
         }
         // A counter's last increase happened, even if the stream has ended since.
-        if is_counted || stream.is_live(window.closing) {
-            let freshness = if is_counted || sampled.is_some() {
+        if is_counted || stream.is_live(window.closing) || stream.is_unreachable {
+            let freshness = if is_counted {
+                Freshness::Sampled
+            } else if stream.is_unreachable {
+                Freshness::Unreachable
+            } else if sampled.is_some() {
                 Freshness::Sampled
             } else if stream.is_on_time(window) {
                 Freshness::Carried
@@ -281,7 +285,8 @@ impl<'a> SeriesCombiner<'a> {
                 if !is_overdue(closing.end().since(part.stream.newest), counter.period) {
                     growth.add_rate(increase, counter.period);
                 }
-            } else if is_paced && part.freshness > Freshness::Overdue {
+            } else if is_paced && (part.freshness > Freshness::Overdue || freshness == Freshness::Unreachable)
+            {
                 let (increase, period) = counter.pace();
                 growth.add_rate(increase, period);
             } else if part.freshness == Freshness::Sampled {

@@ -99,7 +99,7 @@ impl SenderStreams {
         index: &SeriesIndex,
     ) -> SeriesTable<SeriesSummary> {
         samples.join_classic_histograms();
-        let exports = self.exports.take(closing.window);
+        let exports = self.exports.take(closing.window, closing.oldest_live());
         self.add_new_streams(closing, samples, &exports, index);
         let mut summaries = SeriesTable::for_index(index);
         let mut streams = self.streams.iter_mut().peekable();
@@ -115,6 +115,7 @@ impl SenderStreams {
                     lost_until,
                     key,
                     export: exports.get(&key.sender).map(|export| export.at),
+                    failed_scrape: self.exports.failed_scrape(key.sender),
                     is_paired: self
                         .exports
                         .earlier(key.sender)
@@ -228,6 +229,7 @@ impl SenderStreams {
             // A regular counter shows that its successor is a worker, and not a task that exports once.
             let is_kept = stream.has_total() || stream.is_regular_counter(closing);
             let is_needed = stream.is_live(closing)
+                || stream.is_unreachable
                 || stream.is_recent_counter(closing)
                 || is_kept && stream.newest >= idle_since;
             if is_needed {

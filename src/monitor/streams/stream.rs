@@ -1,7 +1,7 @@
 //! One sender's stream of one series: its last value, and when its next sample is due.
 
 use super::{Closing, counter::Counter};
-use crate::{point::UnixNanos, windows::StreamKey};
+use crate::{point::UnixNanos, series::SERIES_IDLE_TIMEOUT, windows::StreamKey};
 use quorate_documents::observation::combined::{Totals, longest_export_interval, overdue_after};
 use quorate_types::{Millis, Quantity, UnixMillis};
 
@@ -18,6 +18,8 @@ pub(super) struct StreamWindow<'a> {
     pub(super) lost_until: Option<UnixMillis>,
     /// The time of the sender's newest export in the window.
     pub(super) export: Option<UnixMillis>,
+    /// The time of the sender's newest scrape, if it failed.
+    pub(super) failed_scrape: Option<UnixMillis>,
     /// Whether two servers have recently taken turns to scrape the sender.
     pub(super) is_paired: bool,
 }
@@ -37,6 +39,8 @@ pub(super) struct Stream {
     pub(super) newest: UnixMillis,
     pub(super) gaps: Gaps,
     pub(super) has_ended: bool,
+    /// Whether the stream has ended only because the scrapes of its sender fail.
+    pub(super) is_unreachable: bool,
     /// Whether the newest sample came clearly before it was due, as the export of a process that shuts down does. It is
     /// `None` while the stream has shown no export interval.
     pub(super) is_early: Option<bool>,
@@ -110,6 +114,7 @@ impl Stream {
             newest: UnixMillis::ZERO,
             gaps: Gaps::default(),
             has_ended: false,
+            is_unreachable: false,
             is_early: None,
             has_periodic_sender: false,
             value,
@@ -133,6 +138,16 @@ impl Stream {
             self.has_ended = false;
         }
         longest
+    }
+
+    /// Applies the window's end marker, if it has one. Prometheus also writes end markers when a scrape fails, which
+    /// does not show that the sender has exited.
+    pub(super) fn apply_end_marker(&mut self, marker: Option<UnixMillis>, window: &StreamWindow<'_>) {
+        let ends = !self.has_ended && marker >= Some(self.newest);
+        self.has_ended |= ends;
+        self.is_unreachable = (ends || self.is_unreachable && self.has_ended)
+            && window.failed_scrape > Some(self.newest)
+            && window.closing.end().since(self.newest) <= SERIES_IDLE_TIMEOUT;
     }
 
     /// Returns whether the stream has a value at the end of the window.

@@ -1,0 +1,121 @@
+//! Situations that the generator does not produce, each with the readings that must follow.
+
+use serde_json::json;
+use std::ops::Range;
+
+use crate::{
+    ORIGIN,
+    cluster::{self, Faults},
+    policies::genesis,
+    requests::{Request, STALE, single_scrape},
+    senders::{DURATION, Job, Time, Transport},
+};
+use quorate_ingest::{form::BodyFormat, otlp::OtlpFormat};
+
+/// The time at which each situation begins. The replicas have run for over a lookback by then.
+const START: Time = 200_000;
+
+/// The ends of a reading's range, or `None` if it has no value.
+type Ends = Option<(f64, f64)>;
+
+/// Returns the distinct readings of a policy, in their order, in the windows that end within `period`.
+fn readings(policy: &str, mut requests: Vec<Request>, period: Range<Time>) -> Vec<Ends> {
+    let job = Job {
+        name: "job".to_owned(),
+        transport: Transport::RemoteWrite,
+        processes: Vec::new(),
+        deploy: None,
+        incident: 0..0,
+    };
+    let genesis = genesis(&job);
+    let index = genesis.policy_index(policy).expect("the policy exists");
+    requests.sort_by_key(|request| request.arrives);
+    let windows = cluster::run(&genesis, requests, &Faults::default(), ORIGIN).readings;
+    let values = windows.range(period).map(|(_, readings)| readings[index].value());
+    let mut ends = Vec::from_iter(values.map(|value| {
+        let value = value?;
+        Some((
+            value.low.to_f64(),
+            if value.is_unbounded_above() { f64::INFINITY } else { value.high.to_f64() },
+        ))
+    }));
+    ends.dedup();
+    ends
+}
+
+fn every(seconds: usize, period: Range<Time>) -> impl Iterator<Item = Time> {
+    period.step_by(seconds * 1_000)
+}
+
+fn scrapes(instance: &str, period: Range<Time>, metrics: &[(&str, f64)]) -> Vec<Request> {
+    every(15, period).map(|at| single_scrape(instance, at, ORIGIN, metrics)).collect()
+}
+
+/// Returns an OTLP export of gauges by one process.
+fn export((host, process): (&str, &str), at: Time, metrics: &[(&str, Option<f64>)]) -> Request {
+    let text = |key: &str, value: &str| json!({"key": key, "value": {"stringValue": value}});
+    let resource =
+        [text("service.name", "job"), text("host.name", host), text("service.instance.id", process)];
+    let metrics = Vec::from_iter(metrics.iter().map(|(name, value)| {
+        let time = ((ORIGIN + at) * 1_000_000).to_string();
+        let point = json!({"timeUnixNano": time, "asDouble": value.unwrap_or(0.0), "flags": u8::from(value.is_none())});
+        json!({"name": name, "gauge": {"dataPoints": [point]}})
+    }));
+    let request = json!({"resourceMetrics": [{"resource": {"attributes": resource}, "scopeMetrics": [{"metrics": metrics}]}]});
+    Request {
+        arrives: at,
+        format: BodyFormat::Otlp(OtlpFormat::Json),
+        body: request.to_string().into_bytes(),
+    }
+}
+
+/// Returns the scrapes of a pod with 30 jobs, which fail from [`START`] until `until`.
+fn failing_pod(until: Time) -> Vec<Request> {
+    let mut requests = scrapes("busy", 6_000..START, &[("up", 1.0), ("depth", 30.0)]);
+    requests.push(single_scrape("busy", START + 1_000, ORIGIN, &[("depth", STALE)]));
+    requests.extend(scrapes("busy", START + 1_000..until, &[("up", 0.0)]));
+    requests
+}
+
+fn healthy_pod() -> Vec<Request> {
+    scrapes("healthy", 2_000..DURATION, &[("up", 1.0), ("depth", 5.0)])
+}
+
+#[test]
+fn a_target_whose_scrapes_fail_may_still_have_its_last_value() {
+    let mut recovers = failing_pod(START + 150_000);
+    recovers.extend(scrapes("busy", START + 151_000..DURATION, &[("up", 1.0), ("depth", 40.0)]));
+    let mut drops_the_series = failing_pod(START + 150_000);
+    drops_the_series.extend(scrapes("busy", START + 151_000..DURATION, &[("up", 1.0)]));
+    for (what, mut requests, afterwards) in [
+        ("keeps failing", failing_pod(DURATION), None),
+        ("recovers", recovers, Some(45.0)),
+        ("recovers without the series", drops_the_series, Some(5.0)),
+        ("is removed", failing_pod(START + 30_000), Some(5.0)),
+    ] {
+        requests.extend(healthy_pod());
+        let mut expected = vec![Some((35.0, 35.0)), Some((5.0, 35.0))];
+        expected.extend(afterwards.map(|sum| Some((sum, sum))));
+        assert_eq!(readings("depth-last-sum", requests, START..DURATION), expected, "{what}");
+    }
+}
+
+#[test]
+fn a_job_whose_scrapes_all_fail_has_no_value() {
+    let found = readings("depth-last-sum", failing_pod(DURATION), START..DURATION);
+    assert_eq!(found, [Some((30.0, 30.0)), None]);
+}
+
+#[test]
+fn a_failed_scrape_of_a_collector_is_no_exit_either() {
+    let scraped = |host, at, depth| export((host, host), at, &[("up", Some(1.0)), ("depth", Some(depth))]);
+    let mut requests = Vec::from_iter(every(15, 2_000..DURATION).map(|at| scraped("healthy", at, 5.0)));
+    requests.extend(every(15, 6_000..START).map(|at| scraped("busy", at, 30.0)));
+    requests.push(export(("busy", "busy"), START + 1_000, &[("depth", None)]));
+    let failed = |at| export(("busy", "busy"), at, &[("up", Some(0.0))]);
+    requests.extend(every(15, START + 1_000..DURATION).map(failed));
+    assert_eq!(
+        readings("depth-last-sum", requests, START..DURATION),
+        [Some((35.0, 35.0)), Some((5.0, 35.0))]
+    );
+}
