@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use crate::point::{Amount, UnixNanos};
-use quorate_documents::observation::combined::CombinedLevel;
+use quorate_documents::observation::combined::{CombinedLevel, LevelDoubt};
 use quorate_types::{Quantity, UnixMillis};
 
 /// The memory usage of a sample, in units of one sample without buckets.
@@ -94,7 +94,7 @@ impl SampleSet<Quantity> {
             max: values().max()?,
             sum: values().fold(Quantity::ZERO, Quantity::plus),
             samples: self.newest.len() as u64,
-            doubt: None,
+            doubt: LevelDoubt::None,
             is_partial: false,
         })
     }

@@ -146,7 +146,9 @@ pub(crate) fn promql(job: &Job, indicator: &Indicator) -> String {
             "{outer}(histogram_quantile({thousandths} / 1000, sum by (le, {by}) ({buckets})) >= 0)"
         );
     }
-    let last = format!("{name}{{job=\"{}\"}}", job.name);
+    let is_shared = name == "depth" && !job.transport.is_scraped();
+    let prefix = if is_shared && indicator.statistic == Statistic::Last { "shared_" } else { "" };
+    let last = format!("{prefix}{name}{{job=\"{}\"}}", job.name);
     let in_window = |function: &str, otherwise: &str| {
         format!("(({function}_over_time({last}[10s]) and {last}) or {otherwise})")
     };
@@ -158,14 +160,18 @@ pub(crate) fn promql(job: &Job, indicator: &Indicator) -> String {
             last.clone()
         }
     };
-    if !is_pooled || indicator.statistic != Statistic::Mean {
+    let mean_by = |label: &str| {
+        let count = in_window("count", &format!("({last} * 0 + 1)"));
+        format!("sum by ({label}) ({}) / sum by ({label}) ({count})", in_window("sum", &last))
+    };
+    if is_shared && matches!(indicator.statistic, Statistic::Min | Statistic::Max) {
+        format!("{outer}({} by (queue) ({of_sender}))", indicator.statistic.as_str())
+    } else if is_shared && indicator.statistic == Statistic::Mean && !is_pooled {
+        format!("{outer}({})", mean_by("queue"))
+    } else if !is_pooled || indicator.statistic != Statistic::Mean {
         format!("{outer}(sum by ({series}) ({of_sender}))")
     } else if name == "depth" || job.transport.is_scraped() {
-        format!(
-            "sum({}) / sum({})",
-            in_window("sum", &last),
-            in_window("count", &format!("({last} * 0 + 1)"))
-        )
+        mean_by("job")
     } else {
         format!("avg(sum by (queue) ({of_sender}))")
     }

@@ -236,16 +236,16 @@ pub(crate) fn for_prometheus(job: &Job, origin: i64, grace: Time) -> Vec<u8> {
             labels.insert("__name__", "latency_covered".to_owned());
             series.push((labels, to_float(covered_time(job, process, export))));
             for (mut labels, value) in series {
-                // The processes that send a gauge over OTLP all measure the same thing.
+                if !labels["__name__"].starts_with(prefix) {
+                    continue;
+                }
+                let at = origin + stale_at.unwrap_or(export.at);
+                samples.add(labels.clone(), at, stale_at.map_or(value, |_| STALE));
+                // The last value of a gauge over OTLP is that of the process that exported last.
                 if labels["__name__"] == "depth" && !job.transport.is_scraped() {
                     labels.remove("instance");
-                }
-                if labels["__name__"].starts_with(prefix) {
-                    samples.add(
-                        labels,
-                        origin + stale_at.unwrap_or(export.at),
-                        stale_at.map_or(value, |_| STALE),
-                    );
+                    labels.insert("__name__", "shared_depth".to_owned());
+                    samples.add(labels, at, value);
                 }
             }
         };

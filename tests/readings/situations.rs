@@ -119,3 +119,14 @@ fn a_failed_scrape_of_a_collector_is_no_exit_either() {
         [Some((35.0, 35.0)), Some((5.0, 35.0))]
     );
 }
+
+#[test]
+fn the_statistics_of_a_gauge_cover_the_senders_that_export_in_other_windows() {
+    let exports = |process, first, depth| {
+        every(60, first..DURATION).map(move |at| export(("host", process), at, &[("depth", Some(depth))]))
+    };
+    for (policy, value) in [("depth-max-max", 100.0), ("depth-min-min", 0.0), ("depth-mean-sum", 50.0)] {
+        let requests = exports("busy", 5_000, 100.0).chain(exports("idle", 35_000, 0.0)).collect();
+        assert_eq!(readings(policy, requests, START..DURATION), [Some((value, value))], "{policy}");
+    }
+}

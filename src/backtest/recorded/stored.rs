@@ -13,7 +13,7 @@ use quorate_documents::{
     observation::{
         SeriesKey, SeriesSummary, WindowSummary,
         buckets::Buckets,
-        combined::{CombinedLevel, CombinedValue},
+        combined::{CombinedLevel, CombinedValue, LevelDoubt},
     },
     policy::{Condition, Policy, SeriesAggregation, Statistic},
     rules::Rules,
@@ -92,7 +92,7 @@ impl StoredSummary {
                         max,
                         sum,
                         samples,
-                        doubt: None,
+                        doubt: LevelDoubt::None,
                         is_partial: false,
                     });
                 }

@@ -70,7 +70,7 @@ pub enum CombinedValue {
     Growth(Box<CombinedGrowth>),
 }
 
-/// The statistics of a gauge or an up-down counter. Without a sample in the window, all are its last value.
+/// The statistics of a gauge or an up-down counter. A sender without a sample in the window counts with its last value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct CombinedLevel {
     pub last: Quantity,
@@ -79,11 +79,20 @@ pub struct CombinedLevel {
     /// The mean multiplied by `samples`.
     pub sum: Quantity,
     pub samples: u64,
-    /// How far each statistic would fall and rise without the senders that may have ended. `None` for a gauge,
-    /// whose senders are not added up.
-    pub doubt: Option<(Quantity, Quantity)>,
+    pub doubt: LevelDoubt,
     /// Whether some of the window's samples may have been lost.
     pub is_partial: bool,
+}
+
+/// How the senders that may have ended affect a level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum LevelDoubt {
+    /// The level is a gauge without such senders.
+    None,
+    /// The last values of a gauge's overdue senders, which its statistics leave out.
+    Gauge { min: Quantity, max: Quantity, sum: Quantity, samples: u64 },
+    /// How far each statistic of an up-down counter would fall and rise without them.
+    Sum { fall: Quantity, rise: Quantity },
 }
 
 /// The increases of a counter, or the new values of a histogram.
@@ -213,8 +222,10 @@ impl CombinedSeries {
     pub fn is_exact(&self) -> bool {
         self.freshness == Freshness::Sampled
             && match &self.value {
-                CombinedValue::Level(level) => level.doubt.is_none_or(|doubt| doubt == Default::default()),
-                CombinedValue::Unchanged => true,
+                CombinedValue::Level(CombinedLevel { doubt: LevelDoubt::Sum { fall, rise }, .. }) => {
+                    *fall == Quantity::ZERO && *rise == Quantity::ZERO
+                }
+                CombinedValue::Level(_) | CombinedValue::Unchanged => true,
                 CombinedValue::Growth(growth) => !growth.has_undated_increase(),
             }
     }

@@ -18,7 +18,7 @@ use quorate_documents::{
         SeriesSummary,
         buckets::Buckets,
         combined::{
-            CombinedGrowth, CombinedLevel, CombinedSeries, CombinedValue, Freshness, IncreaseAge,
+            CombinedGrowth, CombinedLevel, CombinedSeries, CombinedValue, Freshness, IncreaseAge, LevelDoubt,
             NewestValues, Totals,
         },
     },
@@ -67,7 +67,7 @@ pub(super) fn to_combined(summary: &SeriesSummary) -> Option<Cow<'_, CombinedSer
             max,
             sum,
             samples,
-            doubt: None,
+            doubt: LevelDoubt::None,
             is_partial: false,
         }),
         SeriesSummary::Increase { increase, .. } => growth(increase, None),
@@ -124,9 +124,7 @@ pub(super) fn read(
 
 /// Returns the bound that a value gives if samples may be missing (READ-2).
 fn to_bound(value: Interval, indicator: &Indicator, series: &[&CombinedSeries]) -> Option<Interval> {
-    let is_gauge = |series: &&CombinedSeries| {
-        matches!(series.value, CombinedValue::Level(CombinedLevel { doubt: None, .. }))
-    };
+    let is_gauge = |series: &&CombinedSeries| matches!(series.value, CombinedValue::Level(level) if !matches!(level.doubt, LevelDoubt::Sum { .. }));
     let is_partial =
         series.iter().any(|series| matches!(series.value, CombinedValue::Level(level) if level.is_partial));
     let has_bound = match (indicator.statistic, indicator.combine) {
@@ -226,6 +224,14 @@ fn has_statistic(series: &CombinedSeries, statistic: Statistic) -> bool {
 /// Returns a statistic of one series, or `None` if the series has no such statistic.
 pub(super) fn series_value(series: &CombinedSeries, statistic: Statistic, query: Query) -> Option<Interval> {
     match (&series.value, statistic) {
+        (
+            CombinedValue::Level(level @ CombinedLevel { doubt: LevelDoubt::Gauge { min, .. }, .. }),
+            Statistic::Min,
+        ) => Some(Interval { low: level.min.min(*min), ..Interval::point(level.min) }),
+        (
+            CombinedValue::Level(level @ CombinedLevel { doubt: LevelDoubt::Gauge { max, .. }, .. }),
+            Statistic::Max,
+        ) => Some(Interval { high: level.max.max(*max), ..Interval::point(level.max) }),
         (CombinedValue::Level(level), Statistic::Last) => Some(with_doubt(level.last, level, 1)),
         (CombinedValue::Level(level), Statistic::Min) => Some(with_doubt(level.min, level, 1)),
         (CombinedValue::Level(level), Statistic::Max) => Some(with_doubt(level.max, level, 1)),
@@ -242,9 +248,9 @@ pub(super) fn series_value(series: &CombinedSeries, statistic: Statistic, query:
     }
 }
 
-/// Widens `value`, which is the sum of `count` statistics of a level, by the senders that may have ended.
+/// Widens `value`, which is the sum of `count` statistics of an up-down counter, by the senders that may have ended.
 fn with_doubt(value: Quantity, level: &CombinedLevel, count: u64) -> Interval {
-    let (fall, rise) = level.doubt.unwrap_or_default();
+    let LevelDoubt::Sum { fall, rise } = level.doubt else { return Interval::point(value) };
     let scaled = |doubt: Quantity| doubt.max(Quantity::ZERO).times(i64::try_from(count).unwrap_or(i64::MAX));
     Interval { low: value.minus(scaled(fall)), median: value, high: value.plus(scaled(rise)) }
 }
@@ -287,10 +293,16 @@ fn pool<'a>(
     let mut sum = ZERO;
     let mut count = 0_u64;
     let mut buckets = Buckets::default();
+    let mut overdue_sum = Quantity::ZERO;
+    let mut overdue_count = 0_u64;
     for series in series {
         if is_mean && let CombinedValue::Level(level) = &series.value {
             sum = sum.plus(with_doubt(level.sum, level, level.samples));
             count = count.saturating_add(level.samples);
+            if let LevelDoubt::Gauge { sum, samples, .. } = level.doubt {
+                overdue_sum = overdue_sum.plus(sum);
+                overdue_count = overdue_count.saturating_add(samples);
+            }
         }
         let Some(CombinedGrowth { values: Some(values), .. }) = growth_of(series) else { continue };
         let high = values.sum.plus(values.doubtful_sum.max(Quantity::ZERO));
@@ -310,10 +322,15 @@ fn pool<'a>(
             buckets.quantile_range(thousandths, all).map(|(low, high)| Interval::from_bounds(low, high))
         }
         // OTLP allows a sum only for values that are not negative, so doubtful values at most dilute the mean.
-        None => Some(Interval {
-            low: sum.low.divided_by(all)?.min(sum.low.divided_by(count)?),
-            median: sum.median.divided_by(count)?,
-            high: sum.high.divided_by(count)?,
-        }),
+        None => {
+            let mean = Interval {
+                low: sum.low.divided_by(all)?.min(sum.low.divided_by(count)?),
+                median: sum.median.divided_by(count)?,
+                high: sum.high.divided_by(count)?,
+            };
+            let with_overdue =
+                sum.median.plus(overdue_sum).divided_by(count.saturating_add(overdue_count))?;
+            Some(hull(mean, Interval::point(with_overdue)))
+        }
     }
 }

@@ -15,7 +15,8 @@ use crate::{
     windows::{SampleCursor, take_if_next},
 };
 use quorate_documents::observation::combined::{
-    CombinedGrowth, CombinedLevel, CombinedSeries, CombinedValue, Freshness, Totals, longest_export_interval,
+    CombinedGrowth, CombinedLevel, CombinedSeries, CombinedValue, Freshness, LevelDoubt, Totals,
+    longest_export_interval,
 };
 use quorate_documents::observation::time_unit::TimeUnit;
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
@@ -147,7 +148,7 @@ impl<'a> SeriesCombiner<'a> {
         let is_partial = lost_until > Some(closing.start());
         let interval = self.parts.iter().filter_map(|part| part.interval).max();
         let mut value = match entry.kind {
-            MetricKind::Gauge => CombinedValue::Level(CombinedLevel { is_partial, ..self.newest_level()? }),
+            MetricKind::Gauge => CombinedValue::Level(CombinedLevel { is_partial, ..self.gauge()? }),
             MetricKind::Sum => {
                 CombinedValue::Level(CombinedLevel { is_partial, ..self.sum_of_levels(freshness) })
             }
@@ -188,16 +189,18 @@ impl<'a> SeriesCombiner<'a> {
         self.was_reset = false;
     }
 
-    fn newest_level(&self) -> Option<CombinedLevel> {
-        let newest = self.parts.iter().map(|part| (part.stream.newest, part.level().last)).max()?.1;
-        let sampled = self.parts.iter().filter_map(|part| part.sampled).reduce(|one, other| CombinedLevel {
-            min: one.min.min(other.min),
-            max: one.max.max(other.max),
-            sum: one.sum.plus(other.sum),
-            samples: one.samples + other.samples,
-            ..one
+    /// Returns the statistics of all senders that are on time. If none is, the newest one is assumed to exist.
+    fn gauge(&self) -> Option<CombinedLevel> {
+        let (newest, last) = self.parts.iter().map(|part| (part.stream.newest, part.level().last)).max()?;
+        let is_on_time = |part: &Part<'_>| part.freshness > Freshness::Overdue;
+        let assumed = (!self.parts.iter().any(is_on_time)).then_some(newest);
+        let is_certain = |part: &&Part<'_>| is_on_time(part) || Some(part.stream.newest) == assumed;
+        let certain = self.parts.iter().filter(is_certain).map(Part::level).reduce(pooled)?;
+        let overdue = self.parts.iter().filter(|part| !is_certain(part)).map(Part::level).reduce(pooled);
+        let doubt = overdue.map_or(LevelDoubt::None, |CombinedLevel { min, max, sum, samples, .. }| {
+            LevelDoubt::Gauge { min, max, sum, samples }
         });
-        Some(CombinedLevel { last: newest, ..sampled.unwrap_or(constant(newest)) })
+        Some(CombinedLevel { last, doubt, ..certain })
     }
 
     fn sum_of_levels(&self, freshness: Freshness) -> CombinedLevel {
@@ -210,7 +213,7 @@ impl<'a> SeriesCombiner<'a> {
         }
         let fall = self.doubtful_part(freshness, |level| level.max);
         let rise = self.doubtful_part(freshness, |level| Quantity::ZERO.minus(level.min));
-        CombinedLevel { doubt: Some((fall, rise)), ..total }
+        CombinedLevel { doubt: LevelDoubt::Sum { fall, rise }, ..total }
     }
 
     /// Returns the largest sum of `amount` over streams that may all have ended.
@@ -334,8 +337,18 @@ const fn constant(value: Quantity) -> CombinedLevel {
         max: value,
         sum: value,
         samples: 1,
-        doubt: None,
+        doubt: LevelDoubt::None,
         is_partial: false,
+    }
+}
+
+fn pooled(one: CombinedLevel, other: CombinedLevel) -> CombinedLevel {
+    CombinedLevel {
+        min: one.min.min(other.min),
+        max: one.max.max(other.max),
+        sum: one.sum.plus(other.sum),
+        samples: one.samples + other.samples,
+        ..one
     }
 }
 

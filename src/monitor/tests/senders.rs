@@ -8,7 +8,7 @@ use quorate_documents::{
     genesis::Parameters,
     observation::{
         Attributes, SeriesKey, SeriesSummary,
-        combined::{CombinedGrowth, CombinedValue, Freshness},
+        combined::{CombinedGrowth, CombinedValue, Freshness, LevelDoubt},
         time_unit::TimeUnit,
     },
     rules::Rules,
@@ -295,7 +295,7 @@ fn a_new_sender_makes_only_one_part_of_a_sum_doubtful() {
             };
             let CombinedValue::Level(level) = series.value else { panic!("{series:?}") };
             assert_eq!(level.last, Quantity::from_u64(90 + first_value));
-            assert_eq!(level.doubt, Some((Quantity::from_u64(30), Quantity::ZERO)));
+            assert_eq!(level.doubt, LevelDoubt::Sum { fall: Quantity::from_u64(30), rise: Quantity::ZERO });
         }
     }
 }

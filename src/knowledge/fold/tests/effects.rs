@@ -12,7 +12,7 @@ use crate::{
 };
 use quorate_documents::{
     advice::Advice,
-    observation::combined::{CombinedLevel, CombinedSeries, CombinedValue, Freshness},
+    observation::combined::{CombinedLevel, CombinedSeries, CombinedValue, Freshness, LevelDoubt},
     policy::{Approvals, OwnersApproval},
 };
 
@@ -512,7 +512,7 @@ fn exports_from_before_a_plan_do_not_make_it_worse() {
             max: last,
             sum: last,
             samples: 1,
-            doubt: None,
+            doubt: LevelDoubt::None,
             is_partial: false,
         };
         let series = CombinedSeries {
