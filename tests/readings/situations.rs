@@ -130,3 +130,23 @@ fn the_statistics_of_a_gauge_cover_the_senders_that_export_in_other_windows() {
         assert_eq!(readings(policy, requests, START..DURATION), [Some((value, value))], "{policy}");
     }
 }
+
+#[test]
+fn a_deploy_that_renames_a_series_does_not_double_its_sum() {
+    let exports =
+        |host, period| every(60, period).map(move |at| export((host, host), at, &[("depth", Some(30.0))]));
+    let requests = exports("old", 5_000..START).chain(exports("new", START + 5_000..DURATION)).collect();
+    let found = readings("depth-last-sum", requests, START..DURATION);
+    assert_eq!(found, [Some((30.0, 30.0)), Some((30.0, 60.0)), Some((30.0, 30.0))]);
+}
+
+#[test]
+fn an_added_sender_makes_only_one_series_of_a_sum_doubtful() {
+    let exports = |host, first| {
+        every(60, first..DURATION).map(move |at| export((host, host), at, &[("depth", Some(30.0))]))
+    };
+    let senders = [("a", 5_000), ("b", 6_000), ("c", 7_000), ("added", START + 5_000)];
+    let requests = senders.into_iter().flat_map(|(host, first)| exports(host, first)).collect();
+    let found = readings("depth-last-sum", requests, START..DURATION);
+    assert_eq!(found, [Some((90.0, 90.0)), Some((90.0, 120.0)), Some((120.0, 120.0))]);
+}

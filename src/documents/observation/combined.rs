@@ -19,6 +19,17 @@ pub struct CombinedSeries {
     pub value: CombinedValue,
     /// Present if every sender exports a running total with a start time.
     pub totals: Option<Totals>,
+    pub turnover: Turnover,
+}
+
+/// The part that a series may play in a deploy, which can give a process a new `instance`, version or host name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Turnover {
+    None,
+    /// A new sender began the series, and another series of its metric has had no sample since.
+    New,
+    /// The series has had no sample since a new sender began another series of its metric.
+    MayBeReplaced,
 }
 
 /// The running totals of some counters. Comparing two of them shows what happened in a gap between them.

@@ -8,8 +8,10 @@
 //! - **READ-3** An increase whose start is unknown counts only towards the upper end of a range.
 //! - **READ-4** A rate is the sum of each sender's increase divided by the period that it covers.
 //! - **READ-5** The work of a pool is converted to seconds. For a histogram, it is the rate times the newest mean.
+//! - **READ-6** In a sum, each new series may have replaced one that has been silent since. The largest of those count as
+//!   overdue.
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap};
 
 use super::query::{IncreaseMode, Query, to_one_sided_interval};
 use quorate_documents::{
@@ -19,7 +21,7 @@ use quorate_documents::{
         buckets::Buckets,
         combined::{
             CombinedGrowth, CombinedLevel, CombinedSeries, CombinedValue, Freshness, IncreaseAge, LevelDoubt,
-            NewestValues, Totals,
+            NewestValues, Totals, Turnover,
         },
     },
     policy::{Indicator, SeriesAggregation, Statistic},
@@ -81,6 +83,7 @@ pub(super) fn to_combined(summary: &SeriesSummary) -> Option<Cow<'_, CombinedSer
         interval: Millis::ZERO,
         value,
         totals: None,
+        turnover: Turnover::None,
     }))
 }
 
@@ -157,11 +160,13 @@ fn to_bound(value: Interval, indicator: &Indicator, series: &[&CombinedSeries]) 
 /// Combines the statistic of several series (READ-1).
 fn combine(indicator: &Indicator, query: Query, series: &[&CombinedSeries]) -> Option<Interval> {
     let statistic = indicator.statistic;
+    let is_pooled = statistic == Statistic::Mean || statistic.quantile().is_some();
+    let is_sum = indicator.combine == SeriesAggregation::Sum && !is_pooled;
+    let is_replaceable = |series: &&CombinedSeries| is_sum && series.turnover == Turnover::MayBeReplaced;
     let is_certain = |series: &&CombinedSeries| series.freshness > Freshness::Overdue;
-    let certain = series.iter().copied().filter(is_certain);
+    let certain = series.iter().copied().filter(|series| is_certain(series) && !is_replaceable(series));
     let value = |series| series_value(series, statistic, query);
     let overdue = series.iter().copied().filter(|series| !is_certain(series)).filter_map(value);
-    let is_pooled = statistic == Statistic::Mean || statistic.quantile().is_some();
     let join = match indicator.combine {
         SeriesAggregation::Min => Quantity::min,
         SeriesAggregation::Max => Quantity::max,
@@ -190,9 +195,20 @@ fn combine(indicator: &Indicator, query: Query, series: &[&CombinedSeries]) -> O
         median: join(one.median, other.median),
         high: join(one.high, other.high),
     };
-    let certain = certain.filter_map(value).reduce(both);
+    // READ-6
+    let mut replaceable = Vec::from_iter(
+        series
+            .iter()
+            .copied()
+            .filter(|series| is_certain(series) && is_replaceable(series))
+            .filter_map(value),
+    );
+    replaceable.sort_by_key(|value| Reverse(value.high));
+    let new = series.iter().filter(|series| series.turnover == Turnover::New).count();
+    let (replaced, kept) = replaceable.split_at(new.min(replaceable.len()));
+    let certain = certain.filter_map(value).chain(kept.iter().copied()).reduce(both);
     let has_certain = certain.is_some();
-    certain.into_iter().chain(overdue).reduce(|so_far, next| {
+    certain.into_iter().chain(overdue).chain(replaced.iter().copied()).reduce(|so_far, next| {
         let with_or_without = hull(both(so_far, next), so_far);
         if has_certain { with_or_without } else { hull(with_or_without, next) }
     })

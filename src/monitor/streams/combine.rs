@@ -6,6 +6,7 @@ use super::{
     counter::{Counter, IncreasesByAge},
     histogram::PooledValues,
     stream::{Stream, StreamValue, StreamWindow, is_overdue},
+    turnover::Lifetime,
 };
 use crate::{
     point::MetricKind,
@@ -15,7 +16,7 @@ use crate::{
     windows::{SampleCursor, take_if_next},
 };
 use quorate_documents::observation::combined::{
-    CombinedGrowth, CombinedLevel, CombinedSeries, CombinedValue, Freshness, LevelDoubt, Totals,
+    CombinedGrowth, CombinedLevel, CombinedSeries, CombinedValue, Freshness, LevelDoubt, Totals, Turnover,
     longest_export_interval,
 };
 use quorate_documents::observation::time_unit::TimeUnit;
@@ -163,7 +164,21 @@ impl<'a> SeriesCombiner<'a> {
                 if entry.unit_changed_at.is_some_and(is_recent) { Some(TimeUnit::Mixed) } else { entry.unit };
         }
         let totals = Totals::sum(self.parts.iter().map(|part| part.totals));
-        Some(CombinedSeries { freshness, interval: interval.unwrap_or(Millis::ZERO), value, totals })
+        Some(CombinedSeries {
+            freshness,
+            interval: interval.unwrap_or(Millis::ZERO),
+            value,
+            totals,
+            turnover: Turnover::None,
+        })
+    }
+
+    /// Returns when the series began and when it last had a sample, or `None` if it has no value.
+    pub(super) fn lifetime(&self, closing: &Closing<'_>) -> Option<Lifetime> {
+        let oldest = self.parts.iter().map(|part| part.stream).min_by_key(|stream| stream.first)?;
+        let is_new = oldest.has_new_sender && oldest.first >= closing.oldest_live();
+        let newest = self.parts.iter().map(|part| part.stream.newest).max()?;
+        Some(Lifetime { began: is_new.then_some(oldest.first), newest })
     }
 
     /// Returns the senders whose counters became overdue in this window, each with the time of its last export. A process

@@ -1,7 +1,7 @@
 //! Tracks the stream of each sender of a series, and combines the streams in every window (rules 4).
 //!
 //! `spec/readings.md` is the contract. `stream` has the timing of one stream, `counter` computes its
-//! increases, and `combine` turns the streams of a series into its entry in a report.
+//! increases, `combine` turns the streams of a series into its entry in a report, and `turnover` relates the series of a metric.
 //!
 //! Invariant: the result depends only on the set of each window's samples, and an evicted counter is never counted from
 //! zero again.
@@ -12,12 +12,14 @@ pub(crate) mod drops;
 mod histogram;
 pub(crate) mod quota;
 mod stream;
+mod turnover;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::{
     combine::SeriesCombiner,
     stream::{Stream, StreamWindow},
+    turnover::TurnoverFinder,
 };
 use crate::{
     point::{MetricKind, UnixNanos},
@@ -106,6 +108,7 @@ impl SenderStreams {
         let mut cursor = samples.cursor();
         let mut combiner = SeriesCombiner::default();
         let mut overdue = BTreeSet::new();
+        let mut turnover = TurnoverFinder::default();
         while let Some(series) = streams.peek().map(|(key, _)| key.series) {
             let entry = index.entry(series);
             let lost_until = entry.and_then(|entry| closing.losses.lost_until(&entry.key, closing.has_quota));
@@ -124,6 +127,9 @@ impl SenderStreams {
                 combiner.add(stream, &mut cursor, &window);
             }
             let combined = entry.and_then(|entry| combiner.finish(closing, entry, lost_until));
+            if let Some((combined, lifetime)) = combined.as_ref().zip(combiner.lifetime(closing)) {
+                turnover.add(series, combined.freshness, lifetime);
+            }
             *summaries.slot(series) = combined.map(SeriesSummary::Combined);
             if let Some(source) = entry.map(|entry| &entry.key.source) {
                 self.cut_off.extend(combiner.was_reset.then(|| source.clone()));
@@ -131,6 +137,7 @@ impl SenderStreams {
             }
             combiner.clear();
         }
+        turnover.mark(index, &mut summaries);
         self.record_cut_off_senders(overdue, export_spread(closing.length));
         self.exports.finish(exports, closing.oldest_live());
         summaries
@@ -167,20 +174,26 @@ impl SenderStreams {
         exports: &WindowExports,
         index: &SeriesIndex,
     ) {
-        let is_periodic =
-            |key: &StreamKey| key.sender.is_one_process() && self.exports.earlier(key.sender).is_some();
+        let of_sender = |key: &StreamKey, stream: Stream| {
+            let has_new_sender = self.exports.earlier(key.sender).is_none();
+            Stream {
+                has_new_sender,
+                has_periodic_sender: key.sender.is_one_process() && !has_new_sender,
+                ..stream
+            }
+        };
         for key in samples.levels.keys() {
-            self.streams.entry(*key).or_insert_with(Stream::level);
+            self.streams.entry(*key).or_insert_with(|| of_sender(key, Stream::level()));
         }
         for key in samples.deltas.keys() {
-            self.streams.entry(*key).or_insert_with(|| Stream::counter(None, is_periodic(key)));
+            self.streams.entry(*key).or_insert_with(|| of_sender(key, Stream::counter(None)));
         }
         for key in samples.cumulative.keys() {
             if !self.streams.contains_key(key) {
                 let zero_at = index.entry(key.series).and_then(|entry| {
                     self.time_of_zero(closing, key, exports.get(&key.sender), entry, index)
                 });
-                self.streams.insert(*key, Stream::counter(zero_at, is_periodic(key)));
+                self.streams.insert(*key, of_sender(key, Stream::counter(zero_at)));
             }
         }
     }

@@ -12,7 +12,7 @@ use crate::{
 };
 use quorate_documents::{
     advice::Advice,
-    observation::combined::{CombinedLevel, CombinedSeries, CombinedValue, Freshness, LevelDoubt},
+    observation::combined::{CombinedLevel, CombinedSeries, CombinedValue, Freshness, LevelDoubt, Turnover},
     policy::{Approvals, OwnersApproval},
 };
 
@@ -520,6 +520,7 @@ fn exports_from_before_a_plan_do_not_make_it_worse() {
             interval: Millis::from_secs(60),
             value: CombinedValue::Level(level),
             totals: None,
+            turnover: Turnover::None,
         };
         summary.series.values_mut().for_each(|entry| *entry = SeriesSummary::Combined(series.clone()));
         summary
