@@ -150,3 +150,13 @@ fn an_added_sender_makes_only_one_series_of_a_sum_doubtful() {
     let found = readings("depth-last-sum", requests, START..DURATION);
     assert_eq!(found, [Some((90.0, 90.0)), Some((90.0, 120.0)), Some((120.0, 120.0))]);
 }
+
+#[test]
+fn a_counter_that_appears_with_a_large_total_is_no_certain_burst() {
+    for (total, certain) in [(7.0, 7.0), (50_000.0, 0.0)] {
+        let mut requests = scrapes("exporter", 6_000..START, &[("up", 1.0)]);
+        requests.extend(scrapes("exporter", START + 1_000..DURATION, &[("up", 1.0), ("done", total)]));
+        let found = readings("done-increase-sum", requests, START + 1_000..DURATION);
+        assert_eq!(found, [Some((certain, total)), Some((0.0, 0.0))]);
+    }
+}

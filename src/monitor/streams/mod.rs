@@ -26,10 +26,14 @@ use crate::{
     recent_losses::RecentLosses,
     senders::{Export, Exports, SenderId, WindowExports, export_spread},
     series::{SERIES_IDLE_TIMEOUT, SeriesEntry, SeriesId, SeriesIndex, SeriesTable},
-    windows::{StreamKey, WindowSamples},
+    windows::{CumulativeSamples, StreamKey, WindowSamples},
 };
 use quorate_documents::observation::SeriesSummary;
-use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
+use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
+
+/// The most events per second that a counter without a start time is believed to have had before its first sample. An
+/// exporter can also begin to show an old total at any time, for example once it has reached its database.
+const MAX_FIRST_RATE: u64 = 10;
 
 /// The window that is being closed.
 #[derive(Clone, Copy, Debug)]
@@ -188,10 +192,10 @@ impl SenderStreams {
         for key in samples.deltas.keys() {
             self.streams.entry(*key).or_insert_with(|| of_sender(key, Stream::counter(None)));
         }
-        for key in samples.cumulative.keys() {
+        for (key, totals) in &samples.cumulative {
             if !self.streams.contains_key(key) {
                 let zero_at = index.entry(key.series).and_then(|entry| {
-                    self.time_of_zero(closing, key, exports.get(&key.sender), entry, index)
+                    self.time_of_zero(closing, (key, totals), exports.get(&key.sender), entry, index)
                 });
                 self.streams.insert(*key, of_sender(key, Stream::counter(zero_at)));
             }
@@ -202,7 +206,7 @@ impl SenderStreams {
     fn time_of_zero(
         &self,
         closing: &Closing<'_>,
-        key: &StreamKey,
+        (key, totals): (&StreamKey, &CumulativeSamples),
         export: Option<&Export>,
         entry: &SeriesEntry,
         index: &SeriesIndex,
@@ -225,8 +229,12 @@ impl SenderStreams {
                     && export.is_some_and(|export| export.labels == earlier.labels)
                     && !entry.key.name.contains(':')
         };
-        own.filter(|own| !own.has_evicted_counter && !may_be_old() && is_same_target(own.export))
-            .map(|own| own.export.at)
+        let own =
+            own.filter(|own| !own.has_evicted_counter && !may_be_old() && is_same_target(own.export))?;
+        let (time, first) = totals.samples.values_by_time().next()?;
+        let period = time.to_millis().since(own.export.at).max(closing.length);
+        let most = Quantity::from_u64(period.as_millis().div_ceil(1_000).saturating_mul(MAX_FIRST_RATE));
+        (first.value <= most).then_some(own.export.at)
     }
 
     /// Removes the streams that are no longer needed, and then more until the quota is met. Returns the number of
