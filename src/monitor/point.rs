@@ -92,6 +92,9 @@ const MAX_REFUSED_SOURCES: usize = 64;
 /// The maximum number of metrics per source and request whose refused points are recorded by name.
 const MAX_LOST_METRICS: usize = 256;
 
+/// The size of the identities that a request keeps of points that are not finite: about a thousand typical series.
+const MAX_NOT_FINITE_BYTES: usize = 256 * 1_024;
+
 /// The wildcard name that matches any metric of a source. It is not a valid metric name.
 pub(crate) const ANY_METRIC: &str = "";
 
@@ -262,6 +265,14 @@ pub struct RefusalExample {
 /// The first refused point for each reason.
 pub type RefusalExamples = BTreeMap<RefusalReason, RefusalExample>;
 
+/// The refused points of one metric in one request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LostMetric {
+    pub(crate) reason: RefusalReason,
+    /// Whether [`Batch::not_finite_series`] has the series of all of them.
+    pub(crate) is_listed: bool,
+}
+
 #[derive(Clone, Debug)]
 struct BatchEntry {
     identity: Range<usize>,
@@ -281,8 +292,10 @@ pub struct Batch {
     refused: RefusalCounts,
     refused_by_source: RefusedBySource,
     examples: RefusalExamples,
-    /// The metrics with refused points, by source, each with a refusal reason.
-    pub(crate) lost: BTreeMap<SourceId, BTreeMap<String, RefusalReason>>,
+    /// The metrics with refused points, by source.
+    pub(crate) lost: BTreeMap<SourceId, BTreeMap<String, LostMetric>>,
+    /// The identities of points that were refused because their values are not finite, back to back.
+    not_finite: Vec<u8>,
     /// Whether a point with an unknown source was refused.
     has_unattributed_loss: bool,
     /// The explicit bucket bounds of each histogram, paired with the index of the histogram's first point in
@@ -411,8 +424,41 @@ impl Batch {
         text: impl FnOnce() -> String,
     ) {
         if LossCause::from_refusal(reason).is_some() {
-            self.record_loss(source, metric.unwrap_or(ANY_METRIC), reason);
+            self.record_loss(source, metric.unwrap_or(ANY_METRIC), LostMetric { reason, is_listed: false });
         }
+        self.count_refused(source, reason, points, text);
+    }
+
+    /// Counts a point whose only fault is a value that is not finite. `identity` must be a valid series key.
+    #[doc(hidden)]
+    pub fn refuse_not_finite(
+        &mut self,
+        source: Option<&SourceId>,
+        metric: &str,
+        identity: &[u8],
+        text: impl FnOnce() -> String,
+    ) {
+        let reason = RefusalReason::NotFinite;
+        let is_listed = self.not_finite.len() < MAX_NOT_FINITE_BYTES;
+        if is_listed {
+            self.not_finite.extend_from_slice(identity);
+        }
+        self.record_loss(source, metric, LostMetric { reason, is_listed });
+        self.count_refused(source, reason, 1, text);
+    }
+
+    pub(crate) fn not_finite_series(&self) -> impl Iterator<Item = SeriesKey> {
+        let mut rest = self.not_finite.as_slice();
+        std::iter::from_fn(move || SeriesKey::deserialize(&mut rest).ok())
+    }
+
+    fn count_refused(
+        &mut self,
+        source: Option<&SourceId>,
+        reason: RefusalReason,
+        points: u64,
+        text: impl FnOnce() -> String,
+    ) {
         *self.refused.entry(reason).or_default() += points;
         self.examples
             .entry(reason)
@@ -423,7 +469,7 @@ impl Batch {
         *self.refused_by_source.entry(source).or_default().entry(reason).or_default() += points;
     }
 
-    fn record_loss(&mut self, source: Option<&SourceId>, metric: &str, reason: RefusalReason) {
+    fn record_loss(&mut self, source: Option<&SourceId>, metric: &str, lost: LostMetric) {
         let has_space =
             |source: &&SourceId| self.lost.len() < MAX_REFUSED_SOURCES || self.lost.contains_key(*source);
         let Some(source) = source.filter(has_space) else {
@@ -431,9 +477,12 @@ impl Batch {
             return;
         };
         let metrics = self.lost.entry(source.clone()).or_default();
-        if !metrics.contains_key(metric) {
-            let metric = if metrics.len() < MAX_LOST_METRICS { metric } else { ANY_METRIC };
-            metrics.insert(metric.to_owned(), reason);
+        if let Some(known) = metrics.get_mut(metric) {
+            known.is_listed &= lost.is_listed;
+        } else if metrics.len() < MAX_LOST_METRICS {
+            metrics.insert(metric.to_owned(), lost);
+        } else {
+            metrics.insert(ANY_METRIC.to_owned(), LostMetric { is_listed: false, ..lost });
         }
     }
 
@@ -447,6 +496,7 @@ impl Batch {
     /// Prevents the batch's refused points from being recorded as a loss for their sources.
     pub fn ignore_losses(&mut self) {
         self.lost.clear();
+        self.not_finite.clear();
     }
 
     /// Records the explicit bounds of the newest point's histogram.
@@ -582,6 +632,7 @@ impl Batch {
     #[must_use]
     pub const fn memory_bytes(&self) -> usize {
         self.identities.capacity()
+            + self.not_finite.capacity()
             + self.contexts.capacity() * size_of::<(usize, PointContext)>()
             + self.entries.capacity() * size_of::<BatchEntry>()
             + self.bucket_count * BUCKET_BYTES

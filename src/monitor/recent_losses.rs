@@ -21,6 +21,8 @@ const MAX_LIST_BYTES: usize = 256 * 1_024;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum LostPart<'a> {
     Series(&'a SeriesKey),
+    /// A series for which a sender exported NaN or an infinity. The other senders' samples have all arrived.
+    NotFinite(&'a SeriesKey),
     Metric(&'a str),
     Source,
 }
@@ -31,6 +33,7 @@ struct SourceLosses {
     all: Option<UnixMillis>,
     metrics: BTreeMap<String, UnixMillis>,
     series: BTreeMap<SeriesKey, UnixMillis>,
+    not_finite: BTreeMap<SeriesKey, UnixMillis>,
 }
 
 #[derive(Clone, Debug)]
@@ -90,7 +93,12 @@ impl RecentLosses {
             {
                 losses.series.entry(key.clone()).or_insert(until)
             }
-            LostPart::Series(key) => {
+            LostPart::NotFinite(key)
+                if losses.not_finite.len() < MAX_PARTS_PER_SOURCE || losses.not_finite.contains_key(key) =>
+            {
+                losses.not_finite.entry(key.clone()).or_insert(until)
+            }
+            LostPart::Series(key) | LostPart::NotFinite(key) => {
                 return self.record(source, has_quota, LostPart::Metric(&key.name), until);
             }
             LostPart::Metric(name)
@@ -132,7 +140,8 @@ impl RecentLosses {
             losses.all = losses.all.filter(is_recent);
             losses.metrics.retain(|_, until| is_recent(until));
             losses.series.retain(|_, until| is_recent(until));
-            losses.all.is_some() || !losses.metrics.is_empty() || !losses.series.is_empty()
+            losses.not_finite.retain(|_, until| is_recent(until));
+            losses.all.is_some() || losses.metrics.len() + losses.series.len() + losses.not_finite.len() > 0
         });
     }
 
@@ -170,7 +179,7 @@ impl RecentLosses {
                 list.sources.insert(source.clone());
                 continue;
             }
-            list.series.extend(losses.series.keys().cloned());
+            list.series.extend(losses.series.keys().chain(losses.not_finite.keys()).cloned());
             for metric in losses.metrics.keys() {
                 list.metrics.entry(metric.clone()).or_default().insert(Some(source.clone()));
             }

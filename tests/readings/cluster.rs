@@ -29,7 +29,7 @@ use quorate_knowledge::{
         command::{ControlCommand, SharedBody},
     },
 };
-use quorate_monitor::{LossCause, Monitor, MonitorParameters};
+use quorate_monitor::{LossCause, Monitor, MonitorParameters, RefusalReason};
 use quorate_types::{
     Committee, Digest, Epoch, Millis, Quantity, ReplicaIndex, SecretKey, UnixMillis, WindowIndex,
 };
@@ -151,7 +151,8 @@ pub(crate) fn run(genesis: &Genesis, mut requests: Vec<Request>, faults: &Faults
         while let Some(request) = requests.next_if(|request| request.arrives < now) {
             restart_due(&mut monitors, request.arrives);
             let batch = request.format.decode_for(genesis, &request.body).expect("the request is valid");
-            assert!(batch.refusal_counts().is_empty(), "{:?}", batch.refusal_examples());
+            let is_valid = batch.refusal_counts().keys().all(|reason| *reason == RefusalReason::NotFinite);
+            assert!(is_valid, "{:?}", batch.refusal_examples());
             for monitor in &mut monitors {
                 monitor.ingest(&batch, unix(request.arrives));
             }

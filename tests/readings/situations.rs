@@ -58,7 +58,7 @@ fn export((host, process): (&str, &str), at: Time, metrics: &[(&str, Option<f64>
         [text("service.name", "job"), text("host.name", host), text("service.instance.id", process)];
     let metrics = Vec::from_iter(metrics.iter().map(|(name, value)| {
         let time = ((ORIGIN + at) * 1_000_000).to_string();
-        let point = json!({"timeUnixNano": time, "asDouble": value.unwrap_or(0.0), "flags": u8::from(value.is_none())});
+        let point = json!({"timeUnixNano": time, "asDouble": value.unwrap_or(0.0).to_string(), "flags": u8::from(value.is_none())});
         json!({"name": name, "gauge": {"dataPoints": [point]}})
     }));
     let request = json!({"resourceMetrics": [{"resource": {"attributes": resource}, "scopeMetrics": [{"metrics": metrics}]}]});
@@ -158,5 +158,17 @@ fn a_counter_that_appears_with_a_large_total_is_no_certain_burst() {
         requests.extend(scrapes("exporter", START + 1_000..DURATION, &[("up", 1.0), ("done", total)]));
         let found = readings("done-increase-sum", requests, START + 1_000..DURATION);
         assert_eq!(found, [Some((certain, total)), Some((0.0, 0.0))]);
+    }
+}
+
+#[test]
+fn a_sender_of_nan_leaves_the_other_senders_a_steady_lower_bound() {
+    let exports = |host, process, first, depth| {
+        every(60, first..DURATION).map(move |at| export((host, process), at, &[("depth", Some(depth))]))
+    };
+    for host in ["same", "other"] {
+        let requests = exports("same", "busy", 5_000, 100.0).chain(exports(host, "idle", 35_000, f64::NAN));
+        let found = readings("depth-last-max", requests.collect(), START..DURATION);
+        assert_eq!(found, [Some((100.0, f64::INFINITY))], "{host}");
     }
 }

@@ -3,7 +3,7 @@
 use super::{IngestOutcome, Monitor, MonitorParameters};
 use crate::{
     loss::LossCause,
-    point::{ANY_METRIC, Batch, BatchPoint, RefusalExample, SampleValue, Temporality},
+    point::{ANY_METRIC, Batch, BatchPoint, LostMetric, RefusalExample, SampleValue, Temporality},
     reason::RefusalReason,
     recent_losses::LostPart,
     senders::PointContext,
@@ -73,8 +73,20 @@ impl Monitor {
     /// Records the points that the decoder refused. Their timestamps are unknown, so the loss is recorded in
     /// the window in which they arrived.
     fn record_refused_metrics(&mut self, batch: &Batch, now: UnixMillis) {
+        let period = (now.minus(self.parameters.window), now);
+        let tracks_senders = self.parameters.rules.tracks_senders();
+        for key in batch.not_finite_series().take_while(|_| tracks_senders) {
+            if self.selecting.is_read_by_selector(&key) {
+                self.record_lost_point(
+                    &key.source,
+                    LostPart::NotFinite(&key),
+                    LossCause::InvalidPoint,
+                    period,
+                );
+            }
+        }
         for (source, metrics) in &batch.lost {
-            for (name, reason) in metrics {
+            for (name, LostMetric { reason, is_listed }) in metrics {
                 let is_read = name == ANY_METRIC || self.selecting.is_metric_selected(source, name);
                 if name != ANY_METRIC {
                     self.catalog.add_refusal(
@@ -84,9 +96,10 @@ impl Monitor {
                         is_read && self.dedicated.contains_key(source),
                     );
                 }
-                if let Some(loss) = LossCause::from_refusal(*reason).filter(|_| is_read) {
+                let is_recorded = *is_listed && tracks_senders;
+                if let Some(loss) = LossCause::from_refusal(*reason).filter(|_| is_read && !is_recorded) {
                     let part = if name == ANY_METRIC { LostPart::Source } else { LostPart::Metric(name) };
-                    self.record_lost_point(source, part, loss, (now.minus(self.parameters.window), now));
+                    self.record_lost_point(source, part, loss, period);
                 }
             }
         }

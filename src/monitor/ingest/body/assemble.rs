@@ -277,13 +277,18 @@ impl<'a> BatchAssembler<'a> {
 
     /// Counts `points` points of the current metric as rejected for `reason`.
     pub(crate) fn refuse(&mut self, reason: RefusalReason, points: u64) {
+        let series =
+            (reason == RefusalReason::NotFinite && self.encode_identity().is_ok()).then_some(&self.identity);
         let text = || {
             let metric: String =
                 self.name.unwrap_or("a metric").chars().take(MAX_QUOTED_CHARACTERS).collect();
             let source = self.source.as_ref().map_or(self.invalid_source_name.as_str(), SourceId::as_str);
             reason.format_example(&metric, source)
         };
-        self.batch.refuse_metric(self.source.as_ref(), self.name.ok(), reason, points, text);
+        match self.name.ok().zip(series) {
+            Some((name, series)) => self.batch.refuse_not_finite(self.source.as_ref(), name, series, text),
+            None => self.batch.refuse_metric(self.source.as_ref(), self.name.ok(), reason, points, text),
+        }
     }
 
     /// Adds a gauge or sum point.
@@ -398,7 +403,14 @@ impl<'a> BatchAssembler<'a> {
         let (start, time) = (UnixNanos::new(head.start), UnixNanos::new(head.time));
         let ended = head.flags & NO_RECORDED_VALUE_FLAG != 0;
         let measure = if ended { SampleValue::Ended } else { measure()? };
-        let sample = MetricSample { kind, start, time, measure };
+        self.encode_identity()?;
+        self.batch.push_encoded(&self.identity, MetricSample { kind, start, time, measure }, continues);
+        Ok(())
+    }
+
+    /// Stores the identity of the current point's series in `self.identity`.
+    #[inline]
+    fn encode_identity(&mut self) -> Result<(), RefusalReason> {
         let name = self.name?;
         self.sort_attributes()?;
         if self.has_invalid_attribute {
@@ -415,7 +427,6 @@ impl<'a> BatchAssembler<'a> {
         if self.identity.len() > MAX_IDENTITY_BYTES {
             return Err(RefusalReason::IdentityTooLarge);
         }
-        self.batch.push_encoded(&self.identity, sample, continues);
         Ok(())
     }
 
