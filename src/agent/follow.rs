@@ -213,6 +213,7 @@ impl HeadFollower {
         };
         let has_news = !newest.is_empty();
         for head in newest.into_iter().flatten() {
+            self.state_dir.save_roots()?;
             let mark = Arc::new(HeadHighWaterMark::from_head(&head));
             if self.context.scope == AgentScope::Many {
                 self.context.paths.save_head(&mark)?;

@@ -32,7 +32,7 @@ use quorate_types::{Digest, Envelope, Shard, TargetId, from_strict_json};
 
 const STATE_FILE_NAME: &str = "state";
 /// The name of the file that stores the chain of roots, from the first pinned root to the latest. The file
-/// exists only once the chain has more than one root.
+/// is written once a head has been verified, because until then the pinned root may be a mistake.
 const ROOTS_FILE_NAME: &str = "roots.json";
 const TARGETS_DIR_NAME: &str = "targets";
 const HEADS_DIR_NAME: &str = "heads";
@@ -115,6 +115,7 @@ impl StateFile {
 pub struct AgentStateDir {
     paths: StatePaths,
     roots: Roots,
+    has_saved_roots: bool,
     _lock: FileLock,
 }
 
@@ -140,7 +141,7 @@ impl AgentStateDir {
         let lock = FileLock::try_acquire(&lock).map_err(failed)?;
         let lock = lock.ok_or_else(|| StateFileError::Taken(directory.to_owned()))?;
         let roots = load_roots(directory, pinned)?;
-        Ok(Self { paths: StatePaths(directory.to_owned()), roots, _lock: lock })
+        Ok(Self { paths: StatePaths(directory.to_owned()), roots, has_saved_roots: false, _lock: lock })
     }
 
     pub(crate) const fn paths(&self) -> &StatePaths {
@@ -160,12 +161,19 @@ impl AgentStateDir {
         let mut roots = self.roots.clone();
         roots
             .append_successor(envelope)
-            .map_err(|error| StateFileError::Roots { path: path.clone(), error: error.to_string() })?;
-        let envelopes: Vec<&Envelope> =
-            roots.earlier_roots().iter().chain([roots.newest_root()]).map(|root| root.envelope()).collect();
-        let text = serde_json::to_vec(&envelopes).expect("envelopes are valid JSON");
-        replace_file(&path, &text).map_err(|source| StateFileError::Write { path, source })?;
-        self.roots = roots;
+            .map_err(|error| StateFileError::Roots { path, error: error.to_string() })?;
+        self.paths.write_roots(&roots)?;
+        (self.roots, self.has_saved_roots) = (roots, true);
+        Ok(())
+    }
+
+    /// Writes the chain durably to disk, unless this run has done so. Stored plans can then still be verified after a
+    /// later root is pinned.
+    pub(crate) fn save_roots(&mut self) -> Result<(), StateFileError> {
+        if !self.has_saved_roots {
+            self.paths.write_roots(&self.roots)?;
+            self.has_saved_roots = true;
+        }
         Ok(())
     }
 
@@ -298,6 +306,14 @@ impl StatePaths {
         }
     }
 
+    fn write_roots(&self, roots: &Roots) -> Result<(), StateFileError> {
+        let path = self.0.join(ROOTS_FILE_NAME);
+        let envelopes: Vec<&Envelope> =
+            roots.earlier_roots().iter().chain([roots.newest_root()]).map(|root| root.envelope()).collect();
+        let text = serde_json::to_vec(&envelopes).expect("envelopes are valid JSON");
+        replace_file(&path, &text).map_err(|source| StateFileError::Write { path, source })
+    }
+
     fn read_retired_counter(&self) -> Result<u64, StateFileError> {
         Ok(read_json(&self.0.join(RETIRED_FILE_NAME))?.unwrap_or(0))
     }
@@ -409,20 +425,36 @@ fn load_roots(directory: &Path, pinned: &VerifiedRoot) -> Result<Roots, StateFil
     let first = envelopes.next().ok_or_else(|| refused("the file is empty".to_owned()))?;
     let mut roots =
         Roots::new(VerifiedRoot::verify_pinned(&first).map_err(|error| refused(error.to_string()))?);
+    let is_pinned = |root: &Arc<VerifiedRoot>| root.committee().root() == pinned.committee().root();
     for next in envelopes {
-        roots.append_successor(&next).map_err(|error| refused(error.to_string()))?;
+        let Err(error) = roots.append_successor(&next) else { continue };
+        let once_pinned = VerifiedRoot::verify_pinned(&next).ok().filter(|root| is_later(root, &roots));
+        let once_pinned = once_pinned.ok_or_else(|| refused(error.to_string()))?;
+        // Nothing proves a root after a gap, so it must not overrule the one that is pinned now.
+        if roots.iter().any(is_pinned) {
+            break;
+        }
+        roots.push(once_pinned);
     }
-    let is_known = |root: &Arc<VerifiedRoot>| root.committee().root() == pinned.committee().root();
-    if roots.iter().any(is_known) {
+    if roots.iter().any(is_pinned) {
         return Ok(roots);
     }
-    let newest = roots.newest_root().committee();
-    if newest.cluster() == pinned.committee().cluster() && newest.epoch() < pinned.committee().epoch() {
+    if is_later(pinned, &roots) {
         // Keep the earlier roots, so that plans applied in their epochs can still be verified.
         roots.push(pinned.clone());
         return Ok(roots);
     }
+    if roots.earlier_roots().is_empty() {
+        // The agent has adopted no root, so a new pin contradicts nothing.
+        return Ok(Roots::new(pinned.clone()));
+    }
     Err(refused("the pinned root (--root or `root_file`) is not among the roots in this file".to_owned()))
+}
+
+/// Returns whether `root` is of the same cluster as the chain, and of a later epoch.
+fn is_later(root: &VerifiedRoot, roots: &Roots) -> bool {
+    let newest = roots.newest_root().committee();
+    newest.cluster() == root.committee().cluster() && newest.epoch() < root.committee().epoch()
 }
 
 fn verify_checksum(bytes: &[u8]) -> Option<&[u8]> {
@@ -491,6 +523,25 @@ mod tests {
 
         let other = Root { genesis: Digest::ZERO, ..verified_root().root().clone() };
         assert!(matches!(epochs(&pinned(&signed(&other))), Err(StateFileError::Roots { .. })));
+    }
+
+    #[test]
+    fn a_stored_plan_stays_valid_after_a_later_root_is_pinned() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let (mut file, mut state) = open(directory.path()).expect("it is new");
+        file.0.save_roots().expect("the directory is writable");
+        state.start_applying(certified_plan(&plan()), DesiredState::Slots { slots: 3 }, ApplyGoal::Desired);
+        file.save(&state).expect("the directory is writable");
+        drop(file);
+        let third = Root { epoch: Epoch::new(3), prev: Digest::of(&next_root().to_bytes()), ..next_root() };
+        let third = VerifiedRoot::verify_pinned(&signed_envelope(ROOT_TYPE, third.to_bytes(), &owner_keys()));
+        let third = third.expect("its owners have signed it");
+        for (pinned, newest) in [(&third, 3), (&third, 3), (&verified_root(), 1)] {
+            let (mut file, read) =
+                StateFile::open(directory.path(), pinned, &target()).expect("the plan verifies");
+            assert_eq!((&read, file.0.roots().newest_root().committee().epoch().number()), (&state, newest));
+            file.0.save_roots().expect("the directory is writable");
+        }
     }
 
     #[test]

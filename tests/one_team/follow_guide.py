@@ -169,9 +169,7 @@ def recover(team: Team) -> None:
         team.up()
         team.check_history()
         team.check_stopped()
-        # A surviving agent drops the targets whose plans are older than the newly pinned root.
-        if not has_survived:
-            team.check_lost_pause_pages()
+        team.check_lost_pause_pages()
         cluster.run(*resume)
         require("kept by a restore" in cluster.attempt("status").stdout, "an operator's stop remains")
         require("nothing to resume" in cluster.run(*resume), "a second resume changes nothing")
