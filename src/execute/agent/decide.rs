@@ -389,7 +389,7 @@ pub fn decide_next_step(trust: &TrustConfig, state: &AgentState, now: &DecisionI
         return AgentStep::Wait(IdleReason::Unsettled);
     }
     if now.freshness.is_stale(trust.stale_after, now.monotonic) {
-        return step_when_stale(trust, state, now.observed);
+        return step_when_stale(trust, state, now);
     }
     let Some(head) = now.head else { return AgentStep::Wait(IdleReason::NoHead) };
     match (
@@ -411,7 +411,7 @@ pub fn decide_next_step(trust: &TrustConfig, state: &AgentState, now: &DecisionI
 
 /// Returns the agent's next step while no new heads arrive. The applied plan's `on_stale` mode decides
 /// whether the agent keeps or rolls back the change (AGENT-3).
-fn step_when_stale(trust: &TrustConfig, state: &AgentState, observed: Option<DesiredState>) -> AgentStep {
+fn step_when_stale(trust: &TrustConfig, state: &AgentState, now: &DecisionInputs<'_>) -> AgentStep {
     let Some(mark) = state.plan() else { return AgentStep::Wait(IdleReason::Stale) };
     let document = mark.plan.document();
     match (document.on_stale, mark.is_applied()) {
@@ -428,6 +428,12 @@ fn step_when_stale(trust: &TrustConfig, state: &AgentState, observed: Option<Des
         Some(Mode::Act | Mode::Waiting) => {}
         Some(Mode::Hold | Mode::Revoked) | None => return AgentStep::Wait(IdleReason::StaleOnHold),
     }
+    let waited = Millis::new(now.monotonic.as_millis().saturating_sub(now.freshness.advanced_at.as_millis()));
+    let longest_age = waited.plus(trust.stale_after).plus(trust.clock_tolerance);
+    // The target may have been stopped while the agent was down.
+    if now.head.is_none() && head.as_ref().is_some_and(|head| now.wall.since(head.time) > longest_age) {
+        return AgentStep::Wait(IdleReason::Stale);
+    }
     let respects_people = head.is_some_and(|head| head.roster.is_some());
     let was_found_paused = mark.progress == (PlanProgress::Done { outcome: ReceiptOutcome::Noop {} })
         && document.desired == (DesiredState::Paused {});
@@ -435,7 +441,7 @@ fn step_when_stale(trust: &TrustConfig, state: &AgentState, observed: Option<Des
         return AgentStep::Wait(IdleReason::Stale);
     }
     let plan = Box::new(mark.plan.clone());
-    match observed {
+    match now.observed {
         None => AgentStep::Read(plan),
         Some(state) if state == document.rollback && !respects_people => {
             AgentStep::AlreadyBack { plan, state }

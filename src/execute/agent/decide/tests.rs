@@ -332,6 +332,24 @@ fn rule_3_a_target_on_hold_is_left_unchanged_while_heads_are_stale() {
 }
 
 #[test]
+fn rule_3_an_agent_that_was_down_for_long_needs_a_head_before_it_rolls_back() {
+    for (head, down_s, rolls_back) in
+        [(None, 55, true), (None, 65, false), (Some(head(6, Mode::Act)), 3_600, true)]
+    {
+        let monotonic = Millis::from_secs(600);
+        let wall = WALL_CLOCK_TIME.plus(Millis::from_secs(down_s)).plus(monotonic);
+        let state = state_with_plan(&plan(), applied_progress());
+        let step = DecisionCase { state, head, observed: Some(slots(6)), monotonic, wall, ..valid_case() }
+            .next_step();
+        assert_eq!(
+            matches!(step, AgentStep::Apply { aim: ApplyGoal::Rollback, .. }),
+            rolls_back,
+            "{down_s} s"
+        );
+    }
+}
+
+#[test]
 fn rule_3_a_fresh_head_reapplies_a_rolled_back_plan() {
     let taken_back = || state_with_plan(&plan(), PlanProgress::RolledBack {});
     let again = AgentStep::Apply {
