@@ -425,6 +425,26 @@ fn a_manual_change_to_the_proposed_value_does_not_revive_a_refused_proposal() {
 }
 
 #[test]
+fn a_change_that_arrives_after_its_request_failed_outlasts_its_hold() {
+    for (hold_s, late_size, outlasts) in [(Some(60), 6, true), (Some(60), 5, false), (None, 6, false)] {
+        let mut pool = PoolFixture::new("");
+        pool.report(Some(3));
+        pool.outcome =
+            Some(ReceiptOutcome::Refused { why: quorate_documents::receipt::Refusal::TargetFailed });
+        let id = pool.approved(change(3, 6, hold_s));
+        let has_outlasted =
+            |pool: &PoolFixture| pool.cluster.cycles[0].state().has_outlasted_its_hold(pool.proposal(id));
+        assert_eq!(pool.run(2, CALM).len(), 1);
+        pool.report(Some(late_size));
+        assert!(!has_outlasted(&pool));
+        assert_eq!(pool.moves(8, CALM), []);
+        assert_eq!(has_outlasted(&pool), outlasts);
+        pool.report(Some(3));
+        assert!(!has_outlasted(&pool));
+    }
+}
+
+#[test]
 fn a_manual_change_ends_a_hold_without_restoring() {
     let mut pool = PoolFixture::new("");
     let id = pool.approved(change(3, 6, Some(40)));

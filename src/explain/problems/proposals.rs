@@ -3,14 +3,18 @@
 use super::{Fault, ProblemKind, Subject, progress_limit};
 use quorate_knowledge::{fold::ReplicatedState, proposal::ProposalState};
 
-/// Iterates over the overdue rollbacks. Policies leave their targets alone, so no other problem would page for them.
+/// Iterates over the overdue rollbacks. No other problem would page for them.
 pub(super) fn overdue_rollbacks(state: &ReplicatedState) -> impl Iterator<Item = Fault> {
-    let restoring =
-        state.proposals().iter().filter(|proposal| matches!(proposal.state, ProposalState::Restoring { .. }));
-    restoring.filter_map(|proposal| {
+    let overdue = state.proposals().iter().filter(|proposal| state.has_outlasted_its_hold(proposal));
+    overdue.filter_map(|proposal| {
         let target = &proposal.change.target;
         let controls = state.operator_state().target(state.genesis().target_index(target)?)?;
-        let cause = format!("{} has not returned it to {}", proposal.label(), proposal.change.from);
+        let label = proposal.label();
+        let cause = if matches!(proposal.state, ProposalState::Restoring { .. }) {
+            format!("{label} has not returned it to {}", proposal.change.from)
+        } else {
+            format!("it changed after {label} failed, so nothing will return it to {}", proposal.change.from)
+        };
         let mut fault = Fault::new(ProblemKind::NotRestored, Subject::Target(target.to_string()), cause);
         fault.shown_after = progress_limit(&state.genesis().parameters);
         (!controls.is_stopped()).then_some(fault)

@@ -196,6 +196,24 @@ impl ReplicatedState {
         Some(Proposal { state, ..proposal.clone() })
     }
 
+    /// Returns whether a proposal's change is still in force after its time. An engine may commit a write after its
+    /// request has failed. Nothing restores such a change, because a person may have made it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_outlasted_its_hold(&self, proposal: &Proposal) -> bool {
+        let was_applied_late = || {
+            let plan = self.newest_plan(&proposal.change.target)?;
+            let facts = self.target_facts(&proposal.change.target).ok()?;
+            let changed_at = facts.blockers.changed_by_hand?;
+            let is_its_change = plan.digest() == proposal.plan?.1
+                && facts.state.state == proposal.change.to
+                && (plan.document().issued_at..=plan.document().expires_at).contains(&changed_at);
+            Some(is_its_change && facts.now >= changed_at.plus(proposal.change.hold?))
+        };
+        matches!(proposal.state, ProposalState::Restoring { .. })
+            || matches!(proposal.state, ProposalState::Refused { .. }) && was_applied_late() == Some(true)
+    }
+
     fn is_being_evaluated(&self, proposal: &Proposal) -> bool {
         let index = self.genesis.target_index(&proposal.change.target);
         index
