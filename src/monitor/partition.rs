@@ -12,7 +12,7 @@ use crate::{
     point::{BatchPoint, MetricKind, UnixNanos},
     reason::RefusalReason,
     selection_tracker::SelectionTracker,
-    senders::{PointContext, SenderId},
+    senders::{Exports, PointContext, SenderId},
     series::{SERIES_IDLE_TIMEOUT, SeriesEntry, SeriesId, SeriesIndex, SeriesTable},
     streams::{Closing, SenderStreams},
     unselected::{UnselectedList, UnselectedSeries},
@@ -97,9 +97,8 @@ impl SourcePartition {
         Ok(())
     }
 
-    /// Records the export or the failed scrape that a point shows, if any.
-    pub(crate) fn record_export(&mut self, point: &BatchPoint<'_>, context: PointContext, window: Millis) {
-        self.senders.exports.record(point, context, window);
+    pub(crate) const fn exports(&mut self) -> &mut Exports {
+        &mut self.senders.exports
     }
 
     /// Returns the ID of the point's series, adding the series if needed. Returns `None` if it is not

@@ -98,6 +98,13 @@ pub(crate) struct EarlierExport {
     pub(crate) paired_at: UnixMillis,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum MissedScrape {
+    Failed,
+    /// The sender is no longer a target.
+    Removed,
+}
+
 pub(crate) type WindowExports = BTreeMap<SenderId, Export>;
 
 /// The newest exports of a partition's senders. A sender beyond the limit is not tracked, so it proves nothing.
@@ -105,8 +112,8 @@ pub(crate) type WindowExports = BTreeMap<SenderId, Export>;
 pub(crate) struct Exports {
     open: BTreeMap<WindowIndex, WindowExports>,
     closed: BTreeMap<SenderId, EarlierExport>,
-    /// The newest failed scrape of each sender in each open window.
-    open_failures: BTreeMap<WindowIndex, BTreeMap<SenderId, UnixMillis>>,
+    /// The newest of each sender's failed scrapes and removals in each open window.
+    open_failures: BTreeMap<WindowIndex, BTreeMap<SenderId, (UnixMillis, MissedScrape)>>,
     /// The senders whose newest scrape failed, each with its time.
     failing: BTreeMap<SenderId, UnixMillis>,
     /// The export that was recorded last, which the next point usually belongs to.
@@ -126,7 +133,24 @@ impl Exports {
         }
     }
 
-    /// Records the export or the failed scrape that a point shows, if any.
+    /// Records that a scrape failed or its target was removed, if the point shows that. `window` is the point's own, or
+    /// the oldest open one: a scrape that times out is dated to its start, so it is often late.
+    pub(crate) fn record_missed_scrape(
+        &mut self,
+        point: &BatchPoint<'_>,
+        context: PointContext,
+        window: WindowIndex,
+    ) {
+        let Some(missed) = missed_scrape(point, context.role) else { return };
+        let missed = (point.sample.time.to_millis(), missed);
+        let failures = self.open_failures.entry(window).or_default();
+        if failures.len() < self.limit || failures.contains_key(&context.sender) {
+            let newest = failures.entry(context.sender).or_insert(missed);
+            *newest = missed.max(*newest);
+        }
+    }
+
+    /// Records the export that a point shows, if any.
     pub(crate) fn record(
         &mut self,
         point: &BatchPoint<'_>,
@@ -135,12 +159,7 @@ impl Exports {
     ) {
         let time = point.sample.time;
         let at = time.to_millis();
-        if is_failed_scrape(point, role) {
-            let failures = self.open_failures.entry(WindowIndex::from_time(at, window)).or_default();
-            if failures.len() < self.limit || failures.contains_key(&sender) {
-                let newest = failures.entry(sender).or_insert(at);
-                *newest = at.max(*newest);
-            }
+        if point.sample.measure == SampleValue::Ended || missed_scrape(point, role).is_some() {
             return;
         }
         let (counts_at, labels, server) = match role {
@@ -170,8 +189,10 @@ impl Exports {
     /// before `since` are forgotten.
     pub(crate) fn take(&mut self, window: WindowIndex, since: UnixMillis) -> WindowExports {
         let exports = self.open.remove(&window).unwrap_or_default();
-        for (sender, at) in self.open_failures.remove(&window).unwrap_or_default() {
-            if self.failing.len() < self.limit || self.failing.contains_key(&sender) {
+        for (sender, (at, missed)) in self.open_failures.remove(&window).unwrap_or_default() {
+            if missed == MissedScrape::Removed {
+                self.failing.remove(&sender);
+            } else if self.failing.len() < self.limit || self.failing.contains_key(&sender) {
                 self.failing.insert(sender, at);
             }
         }
@@ -210,12 +231,18 @@ impl Exports {
     }
 }
 
-/// Returns whether a point is `up = 0`, from Prometheus or from the Prometheus receiver of an OpenTelemetry Collector.
-fn is_failed_scrape(point: &BatchPoint<'_>, role: PointRole) -> bool {
-    point.sample.measure == SampleValue::Level(Quantity::ZERO)
-        && match role {
-            PointRole::Scraped { .. } => true,
-            PointRole::Exported => point.name() == SCRAPE_METRIC,
-            PointRole::Alone | PointRole::Bucket(_) | PointRole::BucketSum => false,
-        }
+/// Interprets `up = 0` and the end marker of `up`, from Prometheus or from the receiver of an OpenTelemetry Collector.
+#[inline]
+fn missed_scrape(point: &BatchPoint<'_>, role: PointRole) -> Option<MissedScrape> {
+    let missed = match point.sample.measure {
+        SampleValue::Level(Quantity::ZERO) => MissedScrape::Failed,
+        SampleValue::Ended => MissedScrape::Removed,
+        SampleValue::Level(_) | SampleValue::Growth(..) => return None,
+    };
+    let is_about_scrape = match role {
+        PointRole::Scraped { .. } => true,
+        PointRole::Exported => point.name() == SCRAPE_METRIC,
+        PointRole::Alone | PointRole::Bucket(_) | PointRole::BucketSum => false,
+    };
+    is_about_scrape.then_some(missed)
 }

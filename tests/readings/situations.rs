@@ -101,6 +101,28 @@ fn a_target_whose_scrapes_fail_may_still_have_its_last_value() {
 }
 
 #[test]
+fn a_scrape_that_times_out_counts_although_it_arrives_late() {
+    let mut requests = failing_pod(DURATION);
+    requests
+        .iter_mut()
+        .filter(|request| request.arrives > START)
+        .for_each(|request| request.arrives += 16_000);
+    requests.extend(healthy_pod());
+    assert_eq!(
+        readings("depth-last-sum", requests, START..DURATION),
+        [Some((35.0, 35.0)), Some((5.0, 35.0))]
+    );
+}
+
+#[test]
+fn a_target_is_no_longer_unreachable_once_it_is_removed() {
+    let mut requests = failing_pod(START + 10_000);
+    requests.push(single_scrape("busy", START + 16_000, ORIGIN, &[("up", STALE)]));
+    requests.extend(healthy_pod());
+    assert_eq!(readings("depth-last-sum", requests, START + 20_000..DURATION), [Some((5.0, 5.0))]);
+}
+
+#[test]
 fn a_job_whose_scrapes_all_fail_has_no_value() {
     let found = readings("depth-last-sum", failing_pod(DURATION), START..DURATION);
     assert_eq!(found, [Some((30.0, 30.0)), None]);

@@ -338,7 +338,7 @@ impl<'a> WriteRequestReader<'_, 'a> {
                     labels: SenderId::new(&self.labels.attributes, false),
                     server: SenderId::new(self.labels.server, false),
                 };
-                let role = if name == SCRAPE_METRIC && value >= 0.0 { scraped() } else { PointRole::Alone }; // REMOTE-9
+                let role = if name == SCRAPE_METRIC { scraped() } else { PointRole::Alone }; // REMOTE-9
                 self.into.set_context(PointContext::new(sender, role));
             }
             self.into.add_number(shape, head, Some(PointValue::Double(value)));

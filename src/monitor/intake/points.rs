@@ -188,11 +188,9 @@ impl Monitor {
         let is_end = point.sample.measure == SampleValue::Ended;
         let window = WindowIndex::from_time(time, self.parameters.window);
         // Prometheus dates an end marker back to the scrape that did not happen.
-        if window < self.oldest_open && !(is_end && tracks_senders) {
-            return Err(RefusalReason::Late);
-        }
+        let is_late = window < self.oldest_open && !(is_end && tracks_senders);
         let window = window.max(self.oldest_open);
-        if time > self.latest_accepted_timestamp(now) {
+        if !is_late && time > self.latest_accepted_timestamp(now) {
             return Err(RefusalReason::Future);
         }
         if window.index() - self.oldest_open.index() >= MAX_OPEN_WINDOWS {
@@ -200,8 +198,14 @@ impl Monitor {
         }
         let (has_quota, share) =
             self.dedicated.get_mut(source).map_or((false, &mut self.others), |own| (true, own));
-        if tracks_senders && !is_end {
-            share.record_export(point, context, self.parameters.window);
+        if tracks_senders {
+            share.exports().record_missed_scrape(point, context, window);
+        }
+        if is_late {
+            return Err(RefusalReason::Late);
+        }
+        if tracks_senders {
+            share.exports().record(point, context, self.parameters.window);
         }
         let catalog = |key: &SeriesKey, is_read: bool| {
             self.catalog.add_series(&key.source, &key.name, point.sample.kind, is_read && has_quota);
