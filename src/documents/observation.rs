@@ -134,7 +134,10 @@ impl SeriesSummary {
             Self::Awaited(_)
                 | Self::Incomplete(_)
                 | Self::Combined(CombinedSeries {
-                    freshness: Freshness::Carried | Freshness::Overdue | Freshness::Unreachable,
+                    freshness: Freshness::Carried
+                        | Freshness::Overdue
+                        | Freshness::Unreachable
+                        | Freshness::LongUnreachable,
                     ..
                 })
         )

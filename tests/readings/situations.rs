@@ -123,6 +123,13 @@ fn a_target_is_no_longer_unreachable_once_it_is_removed() {
 }
 
 #[test]
+fn an_unreachable_target_leaves_a_maximum_after_one_lookback() {
+    let requests = failing_pod(DURATION).into_iter().chain(healthy_pod()).collect();
+    let found = readings("depth-last-max", requests, START..DURATION);
+    assert_eq!(found, [Some((30.0, 30.0)), Some((5.0, 30.0)), Some((5.0, 5.0))]);
+}
+
+#[test]
 fn a_job_whose_scrapes_all_fail_has_no_value() {
     let found = readings("depth-last-sum", failing_pod(DURATION), START..DURATION);
     assert_eq!(found, [Some((30.0, 30.0)), None]);

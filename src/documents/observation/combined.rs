@@ -61,6 +61,8 @@ impl Totals {
 /// How recently the most punctual sender of a series has exported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub enum Freshness {
+    /// Like the next, for longer than a lookback. Only sums still count the series.
+    LongUnreachable,
     /// Prometheus cannot scrape any sender. The series may still add its last value to others, but has none by itself.
     Unreachable,
     /// Every sender is overdue or has exported only once, so the series may have ended.

@@ -1,7 +1,8 @@
 //! Computes an indicator from the series of one report, under rules 4. `spec/readings.md` is the contract.
 //!
 //! - **READ-1** An overdue series may or may not still exist. The value is a range that covers both cases. If all
-//!   series are overdue, at least one is assumed to exist. An unreachable series counts as overdue, but only beside others.
+//!   series are overdue, at least one is assumed to exist. An unreachable series counts as overdue, but only beside others,
+//!   and after one lookback only in a sum. For a model, which must not learn from an old value, it makes the value a bound.
 //! - **READ-2** If the replica may lack samples, a sum or maximum is a lower bound, and a minimum of gauges is an upper
 //!   bound. A pooled mean or a quantile has no value, and neither has a selector whose series are all overdue. If
 //!   samples of the window itself may be lost, a series' minimum may be lower, its maximum higher, and its mean either.
@@ -103,7 +104,7 @@ pub(super) fn read(
     let interval = reachable.map(|series| series.interval).max();
     let counts_once = statistic == Statistic::Increase && query.increases != IncreaseMode::Newest;
     let is_usable = match freshness {
-        None | Some(Freshness::Unreachable) => false,
+        None | Some(Freshness::Unreachable | Freshness::LongUnreachable) => false,
         Some(Freshness::Overdue) => is_complete && !counts_once && !query.needs_sample,
         Some(Freshness::Carried) => !query.needs_sample,
         Some(Freshness::Sampled) => true,
@@ -111,6 +112,12 @@ pub(super) fn read(
     if !is_usable {
         return ReportReading { interval, ..ReportReading::default() };
     }
+    series.retain(|series| series.freshness > Freshness::LongUnreachable || is_sum(indicator));
+    let count = series.len();
+    if matches!(query.increases, IncreaseMode::Rate | IncreaseMode::Seconds { .. }) {
+        series.retain(|series| series.freshness > Freshness::Unreachable);
+    }
+    let is_complete = is_complete && series.len() == count;
     let mut increases = BTreeMap::new();
     if counts_once && query.increases == IncreaseMode::InWindow {
         series.retain(|series| Some(series.freshness) == freshness);
@@ -123,6 +130,12 @@ pub(super) fn read(
     let value = combine(indicator, query, &series);
     let value = if is_complete { value } else { value.and_then(|value| to_bound(value, indicator, &series)) };
     ReportReading { value, is_sampled, interval, increases, continuity: Continuity::default() }
+}
+
+/// Returns whether the indicator adds up the values of its series, which a mean or a quantile does not.
+fn is_sum(indicator: &Indicator) -> bool {
+    let is_pooled = indicator.statistic == Statistic::Mean || indicator.statistic.quantile().is_some();
+    indicator.combine == SeriesAggregation::Sum && !is_pooled
 }
 
 /// Returns the bound that a value gives if samples may be missing (READ-2).
@@ -160,8 +173,7 @@ fn to_bound(value: Interval, indicator: &Indicator, series: &[&CombinedSeries]) 
 /// Combines the statistic of several series (READ-1).
 fn combine(indicator: &Indicator, query: Query, series: &[&CombinedSeries]) -> Option<Interval> {
     let statistic = indicator.statistic;
-    let is_pooled = statistic == Statistic::Mean || statistic.quantile().is_some();
-    let is_sum = indicator.combine == SeriesAggregation::Sum && !is_pooled;
+    let is_sum = is_sum(indicator);
     let is_replaceable = |series: &&CombinedSeries| is_sum && series.turnover == Turnover::MayBeReplaced;
     let is_certain = |series: &&CombinedSeries| series.freshness > Freshness::Overdue;
     let certain = series.iter().copied().filter(|series| is_certain(series) && !is_replaceable(series));
@@ -171,7 +183,7 @@ fn combine(indicator: &Indicator, query: Query, series: &[&CombinedSeries]) -> O
         SeriesAggregation::Min => Quantity::min,
         SeriesAggregation::Max => Quantity::max,
         // The mean or quantile of a union lies between those of its parts.
-        SeriesAggregation::Sum if is_pooled => {
+        SeriesAggregation::Sum if !is_sum => {
             let widest = pool(statistic, certain.clone(), 0).into_iter().chain(overdue).reduce(hull)?;
             // However extreme the overdue values are, a few of them cannot move a quantile far.
             let overdue =

@@ -76,6 +76,8 @@ impl<'a> SeriesCombiner<'a> {
         if is_counted || stream.is_live(window.closing) || stream.is_unreachable {
             let freshness = if is_counted {
                 Freshness::Sampled
+            } else if stream.is_unreachable && stream.newest < window.closing.oldest_live() {
+                Freshness::LongUnreachable
             } else if stream.is_unreachable {
                 Freshness::Unreachable
             } else if sampled.is_some() {
@@ -211,7 +213,9 @@ impl<'a> SeriesCombiner<'a> {
         let assumed = (!self.parts.iter().any(is_on_time)).then_some(newest);
         let is_certain = |part: &&Part<'_>| is_on_time(part) || Some(part.stream.newest) == assumed;
         let certain = self.parts.iter().filter(is_certain).map(Part::level).reduce(pooled)?;
-        let overdue = self.parts.iter().filter(|part| !is_certain(part)).map(Part::level).reduce(pooled);
+        let overdue =
+            self.parts.iter().filter(|part| !is_certain(part) && part.freshness > Freshness::LongUnreachable);
+        let overdue = overdue.map(Part::level).reduce(pooled);
         let doubt = overdue.map_or(LevelDoubt::None, |CombinedLevel { min, max, sum, samples, .. }| {
             LevelDoubt::Gauge { min, max, sum, samples }
         });
@@ -303,8 +307,7 @@ impl<'a> SeriesCombiner<'a> {
                 if !is_overdue(closing.end().since(part.stream.newest), counter.period) {
                     growth.add_rate(increase, counter.period);
                 }
-            } else if is_paced && (part.freshness > Freshness::Overdue || freshness == Freshness::Unreachable)
-            {
+            } else if is_paced && part.freshness > Freshness::Overdue {
                 let (increase, period) = counter.pace();
                 growth.add_rate(increase, period);
             } else if part.freshness == Freshness::Sampled {
