@@ -201,3 +201,13 @@ fn a_sender_of_nan_leaves_the_other_senders_a_steady_lower_bound() {
         assert_eq!(found, [Some((100.0, f64::INFINITY))], "{host}");
     }
 }
+
+#[test]
+fn the_maximum_of_a_restarted_process_is_no_longer_certain() {
+    let exports = |process, period, depth| {
+        every(60, period).map(move |at| export(("host", process), at, &[("depth", Some(depth))]))
+    };
+    let requests = exports("old", 5_000..START, 200.0).chain(exports("new", START + 5_000..DURATION, 10.0));
+    let found = readings("depth-max-max", requests.collect(), START..DURATION);
+    assert_eq!(found, [Some((200.0, 200.0)), Some((10.0, 200.0)), Some((10.0, 10.0))]);
+}

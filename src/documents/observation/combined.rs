@@ -102,7 +102,7 @@ pub struct CombinedLevel {
 pub enum LevelDoubt {
     /// The level is a gauge without such senders.
     None,
-    /// The last values of a gauge's overdue senders, which its statistics leave out.
+    /// The last values of a gauge's overdue or possibly replaced senders, which its statistics leave out.
     Gauge { min: Quantity, max: Quantity, sum: Quantity, samples: u64 },
     /// How far each statistic of an up-down counter would fall and rise without them.
     Sum { fall: Quantity, rise: Quantity },
@@ -230,7 +230,7 @@ impl CombinedSeries {
         growth.increases.is_sorted_by(|(younger, _), (older, _)| younger < older)
     }
 
-    /// Returns whether the window's samples alone determine the series' value.
+    /// Returns whether the window's samples alone determine the series' last value or increase.
     #[must_use]
     pub fn is_exact(&self) -> bool {
         self.freshness == Freshness::Sampled

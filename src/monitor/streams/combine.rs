@@ -206,10 +206,15 @@ impl<'a> SeriesCombiner<'a> {
         self.was_reset = false;
     }
 
-    /// Returns the statistics of all senders that are on time. If none is, the newest one is assumed to exist.
+    /// Returns the statistics of the senders that are on time, and that no new one may have replaced. If there is none,
+    /// the newest is assumed to exist.
     fn gauge(&self) -> Option<CombinedLevel> {
         let (newest, last) = self.parts.iter().map(|part| (part.stream.newest, part.level().last)).max()?;
-        let is_on_time = |part: &Part<'_>| part.freshness > Freshness::Overdue;
+        let appeared = self.parts.iter().map(|part| part.stream.first).max()?;
+        let is_on_time = |part: &Part<'_>| {
+            part.freshness == Freshness::Sampled
+                || part.freshness == Freshness::Carried && part.stream.newest >= appeared
+        };
         let assumed = (!self.parts.iter().any(is_on_time)).then_some(newest);
         let is_certain = |part: &&Part<'_>| is_on_time(part) || Some(part.stream.newest) == assumed;
         let certain = self.parts.iter().filter(is_certain).map(Part::level).reduce(pooled)?;
