@@ -164,9 +164,12 @@ fn the_statistics_of_a_gauge_cover_the_senders_that_export_in_other_windows() {
 fn a_deploy_that_renames_a_series_does_not_double_its_sum() {
     let exports =
         |host, period| every(60, period).map(move |at| export((host, host), at, &[("depth", Some(30.0))]));
-    let requests = exports("old", 5_000..START).chain(exports("new", START + 5_000..DURATION)).collect();
-    let found = readings("depth-last-sum", requests, START..DURATION);
-    assert_eq!(found, [Some((30.0, 30.0)), Some((30.0, 60.0)), Some((30.0, 30.0))]);
+    // The second successor begins in the window of the old process's last export.
+    for began in [START + 5_000, START - 13_000] {
+        let requests = exports("old", 5_000..START).chain(exports("new", began..DURATION)).collect();
+        let found = readings("depth-last-sum", requests, START - 20_000..DURATION);
+        assert_eq!(found, [Some((30.0, 30.0)), Some((30.0, 60.0)), Some((30.0, 30.0))], "{began}");
+    }
 }
 
 #[test]
@@ -210,4 +213,12 @@ fn the_maximum_of_a_restarted_process_is_no_longer_certain() {
     let requests = exports("old", 5_000..START, 200.0).chain(exports("new", START + 5_000..DURATION, 10.0));
     let found = readings("depth-max-max", requests.collect(), START..DURATION);
     assert_eq!(found, [Some((200.0, 200.0)), Some((10.0, 200.0)), Some((10.0, 10.0))]);
+}
+
+#[test]
+fn idle_short_lived_senders_do_not_lower_a_sum() {
+    let mut requests = scrapes("worker", 2_000..DURATION, &[("up", 1.0), ("depth", 100.0)]);
+    let task = |at: Time| export((&at.to_string(), "task"), at, &[("depth", Some(0.0))]);
+    requests.extend(every(20, 9_000..DURATION).map(task));
+    assert_eq!(readings("depth-last-sum", requests, START..DURATION), [Some((100.0, 100.0))]);
 }

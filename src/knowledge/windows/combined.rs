@@ -9,8 +9,8 @@
 //! - **READ-3** An increase whose start is unknown counts only towards the upper end of a range.
 //! - **READ-4** A rate is the sum of each sender's increase divided by the period that it covers.
 //! - **READ-5** The work of a pool is converted to seconds. For a histogram, it is the rate times the newest mean.
-//! - **READ-6** In a sum, each new series may have replaced one that has been silent since. The largest of those count as
-//!   overdue.
+//! - **READ-6** In a sum, each new series may have replaced one that has been silent since. Only the larger of the two is
+//!   certain, so a new sender never lowers the sum.
 
 use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap};
 
@@ -173,17 +173,15 @@ fn to_bound(value: Interval, indicator: &Indicator, series: &[&CombinedSeries]) 
 /// Combines the statistic of several series (READ-1).
 fn combine(indicator: &Indicator, query: Query, series: &[&CombinedSeries]) -> Option<Interval> {
     let statistic = indicator.statistic;
-    let is_sum = is_sum(indicator);
-    let is_replaceable = |series: &&CombinedSeries| is_sum && series.turnover == Turnover::MayBeReplaced;
     let is_certain = |series: &&CombinedSeries| series.freshness > Freshness::Overdue;
-    let certain = series.iter().copied().filter(|series| is_certain(series) && !is_replaceable(series));
+    let certain = series.iter().copied().filter(is_certain);
     let value = |series| series_value(series, statistic, query);
     let overdue = series.iter().copied().filter(|series| !is_certain(series)).filter_map(value);
     let join = match indicator.combine {
         SeriesAggregation::Min => Quantity::min,
         SeriesAggregation::Max => Quantity::max,
         // The mean or quantile of a union lies between those of its parts.
-        SeriesAggregation::Sum if !is_sum => {
+        SeriesAggregation::Sum if !is_sum(indicator) => {
             let widest = pool(statistic, certain.clone(), 0).into_iter().chain(overdue).reduce(hull)?;
             // However extreme the overdue values are, a few of them cannot move a quantile far.
             let overdue =
@@ -207,23 +205,33 @@ fn combine(indicator: &Indicator, query: Query, series: &[&CombinedSeries]) -> O
         median: join(one.median, other.median),
         high: join(one.high, other.high),
     };
-    // READ-6
-    let mut replaceable = Vec::from_iter(
-        series
-            .iter()
-            .copied()
-            .filter(|series| is_certain(series) && is_replaceable(series))
-            .filter_map(value),
-    );
-    replaceable.sort_by_key(|value| Reverse(value.high));
-    let new = series.iter().filter(|series| series.turnover == Turnover::New).count();
-    let (replaced, kept) = replaceable.split_at(new.min(replaceable.len()));
-    let certain = certain.filter_map(value).chain(kept.iter().copied()).reduce(both);
+    let certain = certain.filter_map(value).reduce(both);
     let has_certain = certain.is_some();
-    certain.into_iter().chain(overdue).chain(replaced.iter().copied()).reduce(|so_far, next| {
+    let total = certain.into_iter().chain(overdue).reduce(|so_far, next| {
         let with_or_without = hull(both(so_far, next), so_far);
         if has_certain { with_or_without } else { hull(with_or_without, next) }
-    })
+    })?;
+    // A window's increases are separate events, whichever process counted them.
+    let counts_events = statistic == Statistic::Increase && query.increases == IncreaseMode::InWindow;
+    let doubled = if is_sum(indicator) && !counts_events {
+        doubled_part(series, statistic, query)
+    } else {
+        Quantity::ZERO
+    };
+    Some(Interval { low: total.low.minus(doubled), median: total.median.minus(doubled), ..total })
+}
+
+/// Returns the part of a sum that may be counted under both the old and the new name of a series (READ-6).
+fn doubled_part(series: &[&CombinedSeries], statistic: Statistic, query: Query) -> Quantity {
+    let largest_first = |turnover| {
+        let marked = series.iter().filter(|series| series.turnover == turnover);
+        let mut values =
+            Vec::from_iter(marked.filter_map(|series| Some(series_value(series, statistic, query)?.low)));
+        values.sort_unstable_by_key(|value| Reverse(*value));
+        values
+    };
+    let pairs = largest_first(Turnover::New).into_iter().zip(largest_first(Turnover::MayBeReplaced));
+    pairs.map(|(new, old)| new.min(old).max(Quantity::ZERO)).fold(Quantity::ZERO, Quantity::plus)
 }
 
 /// Widens `main` so that it contains `other`, and keeps its median.

@@ -141,7 +141,7 @@ impl SenderStreams {
             }
             combiner.clear();
         }
-        turnover.mark(index, &mut summaries);
+        turnover.mark(index, export_spread(closing.length), &mut summaries);
         self.record_cut_off_senders(overdue, export_spread(closing.length));
         self.exports.finish(exports, closing.oldest_live());
         summaries

@@ -10,7 +10,7 @@ use quorate_documents::observation::{
     SeriesSummary,
     combined::{Freshness, Turnover},
 };
-use quorate_types::UnixMillis;
+use quorate_types::{Millis, UnixMillis};
 
 #[derive(Clone, Copy)]
 pub(super) struct Lifetime {
@@ -24,22 +24,25 @@ pub(super) struct Lifetime {
 pub(super) struct TurnoverFinder {
     /// The new series, each with the time of its first sample.
     new: Vec<(SeriesId, UnixMillis)>,
-    /// The series without a sample in the window, each with the time of its newest one.
-    carried: Vec<(SeriesId, UnixMillis)>,
+    /// All of the series, each with the time of its newest sample.
+    certain: Vec<(SeriesId, UnixMillis)>,
 }
 
 impl TurnoverFinder {
     pub(super) fn add(&mut self, series: SeriesId, freshness: Freshness, lifetime: Lifetime) {
         if freshness > Freshness::Overdue {
             self.new.extend(lifetime.began.map(|began| (series, began)));
-        }
-        if freshness == Freshness::Carried {
-            self.carried.push((series, lifetime.newest));
+            self.certain.push((series, lifetime.newest));
         }
     }
 
-    /// Sets the turnover of the summaries that have one.
-    pub(super) fn mark(self, index: &SeriesIndex, summaries: &mut SeriesTable<SeriesSummary>) {
+    /// Sets the turnover of the summaries that have one. The samples of one export are at most `spread` apart.
+    pub(super) fn mark(
+        self,
+        index: &SeriesIndex,
+        spread: Millis,
+        summaries: &mut SeriesTable<SeriesSummary>,
+    ) {
         if self.new.is_empty() {
             return;
         }
@@ -55,7 +58,8 @@ impl TurnoverFinder {
             *latest = (*began).max(*latest);
         }
         let mut silent_since = BTreeMap::new();
-        for (series, newest) in self.carried {
+        for (series, newest) in self.certain {
+            let newest = newest.plus(spread);
             if last_began.get(&metric_of(series)) > Some(&newest) {
                 set(series, Turnover::MayBeReplaced);
                 let earliest = silent_since.entry(metric_of(series)).or_insert(newest);
