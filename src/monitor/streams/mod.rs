@@ -234,7 +234,7 @@ impl SenderStreams {
         let (time, first) = totals.samples.values_by_time().next()?;
         let period = time.to_millis().since(own.export.at).max(closing.length);
         let most = Quantity::from_u64(period.as_millis().div_ceil(1_000).saturating_mul(MAX_FIRST_RATE));
-        (first.value <= most).then_some(own.export.at)
+        (key.start > UnixNanos::ZERO || first.value <= most).then_some(own.export.at)
     }
 
     /// Removes the streams that are no longer needed, and then more until the quota is met. Returns the number of
