@@ -156,6 +156,7 @@ impl RecentLosses {
     /// Returns whether the replica has received every sample of the series for a whole lookback.
     pub(crate) fn is_complete(&self, key: &SeriesKey, has_quota: bool) -> bool {
         self.lost_until(key, has_quota).is_none()
+            && self.sources.get(&key.source).is_none_or(|losses| !losses.not_finite.contains_key(key))
             && !self.added.iter().any(|(_, added)| added.is_read_by_selector(key))
     }
 

@@ -277,16 +277,19 @@ impl<'a> BatchAssembler<'a> {
 
     /// Counts `points` points of the current metric as rejected for `reason`.
     pub(crate) fn refuse(&mut self, reason: RefusalReason, points: u64) {
-        let series =
-            (reason == RefusalReason::NotFinite && self.encode_identity().is_ok()).then_some(&self.identity);
+        self.record_refusal(reason, points, false);
+    }
+
+    /// `is_not_finite` states that `self.identity` is the series of a point whose only fault is its value.
+    fn record_refusal(&mut self, reason: RefusalReason, points: u64, is_not_finite: bool) {
         let text = || {
             let metric: String =
                 self.name.unwrap_or("a metric").chars().take(MAX_QUOTED_CHARACTERS).collect();
             let source = self.source.as_ref().map_or(self.invalid_source_name.as_str(), SourceId::as_str);
             reason.format_example(&metric, source)
         };
-        match self.name.ok().zip(series) {
-            Some((name, series)) => self.batch.refuse_not_finite(self.source.as_ref(), name, series, text),
+        match self.name.ok().filter(|_| is_not_finite) {
+            Some(name) => self.batch.refuse_not_finite(self.source.as_ref(), name, &self.identity, text),
             None => self.batch.refuse_metric(self.source.as_ref(), self.name.ok(), reason, points, text),
         }
     }
@@ -380,7 +383,8 @@ impl<'a> BatchAssembler<'a> {
         measure: impl FnOnce() -> Result<SampleValue, RefusalReason>,
     ) {
         if let Err(reason) = self.try_add_point(kind, head, measure, false) {
-            self.refuse(reason, 1);
+            let is_not_finite = reason == RefusalReason::NotFinite && self.encode_identity().is_ok();
+            self.record_refusal(reason, 1, is_not_finite);
         }
     }
 
