@@ -411,7 +411,7 @@ pub(crate) fn write_checksummed(path: &Path, body: &[u8]) -> Result<(), StateFil
 }
 
 /// Loads the saved chain of roots. The pinned root must either be in the chain, or be a later root of the
-/// same cluster, which is then appended.
+/// same cluster, which is then appended and may leave a gap. Any other root replaces a chain of one.
 fn load_roots(directory: &Path, pinned: &VerifiedRoot) -> Result<Roots, StateFileError> {
     let path = directory.join(ROOTS_FILE_NAME);
     let refused = |error: String| StateFileError::Roots { path: path.clone(), error };

@@ -16,8 +16,8 @@
 //!   change. When heads are fresh again, a rolled-back plan is reapplied. Under rules 3, the agent reapplies
 //!   only a plan that it rolled back itself, and never rolls back a pause that was already in place, because
 //!   a person may have made either change. `stale_after` is the cluster's value, or the agent's own if that
-//!   is longer. An agent that was down for longer than that plus the clock tolerance rolls nothing back until it
-//!   has received a head.
+//!   is longer. If its stored head was older than that plus the clock tolerance when it started, an agent rolls
+//!   nothing back until it has received a head.
 //! - **AGENT-4** *Clock.* If the wall clock differs from the head's time by more than the tolerance, the
 //!   agent applies nothing new.
 //! - **AGENT-5** *Sequence.* The head's entry is compared with the newest plan that the agent has accepted. A
