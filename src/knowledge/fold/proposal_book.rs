@@ -74,7 +74,7 @@ impl ProposalBook {
         self.iter().filter(|proposal| proposal.author.keyid == author && !is_finished(proposal)).count()
     }
 
-    /// Drops the oldest finished proposals. `may_be_applied` marks those whose plan may still get a receipt.
+    /// Drops the oldest finished proposals. `may_be_applied` marks those whose plan may be in force.
     pub(super) fn drop_old(&mut self, may_be_applied: impl Fn(&Proposal) -> bool) {
         let finished = self.iter().filter(|proposal| is_finished(proposal) && !may_be_applied(proposal));
         let newest_last: BTreeSet<_> = finished.map(|it| (it.updated_ms, it.id, it.author.keyid)).collect();

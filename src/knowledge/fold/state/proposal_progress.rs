@@ -90,7 +90,9 @@ impl ReplicatedState {
         }
         if affects_all {
             let mut book = std::mem::take(&mut self.proposals);
-            book.drop_old(|proposal| self.plan_lacks_receipt(proposal));
+            book.drop_old(|proposal| {
+                self.plan_lacks_receipt(proposal) || self.end_of_late_change(proposal).is_some()
+            });
             book.proposers.retain(|key, _| self.genesis.governance.proposer_by_key(*key).is_some());
             self.proposals = book;
         }
@@ -196,22 +198,26 @@ impl ReplicatedState {
         Some(Proposal { state, ..proposal.clone() })
     }
 
-    /// Returns whether a proposal's change is still in force after its time. An engine may commit a write after its
-    /// request has failed. Nothing restores such a change, because a person may have made it.
+    /// Returns whether a proposal's change is still in force after its time.
     #[doc(hidden)]
     #[must_use]
     pub fn has_outlasted_its_hold(&self, proposal: &Proposal) -> bool {
-        let was_applied_late = || {
-            let plan = self.newest_plan(&proposal.change.target)?;
-            let facts = self.target_facts(&proposal.change.target).ok()?;
-            let changed_at = facts.blockers.changed_by_hand?;
-            let is_its_change = plan.digest() == proposal.plan?.1
-                && facts.state.state == proposal.change.to
-                && (plan.document().issued_at..=plan.document().expires_at).contains(&changed_at);
-            Some(is_its_change && facts.now >= changed_at.plus(proposal.change.hold?))
-        };
         matches!(proposal.state, ProposalState::Restoring { .. })
-            || matches!(proposal.state, ProposalState::Refused { .. }) && was_applied_late() == Some(true)
+            || self.end_of_late_change(proposal).is_some_and(|end| self.now() >= Some(end))
+    }
+
+    /// Returns when a refused proposal's hold would end, if its change is in force all the same. An engine may commit a
+    /// write after its request has failed. Nothing restores such a change, because a person may have made it.
+    fn end_of_late_change(&self, proposal: &Proposal) -> Option<UnixMillis> {
+        let hold = proposal.change.hold.filter(|_| self.genesis.rules.restores_every_hold())?;
+        let plan = self.newest_plan(&proposal.change.target)?;
+        let facts = self.target_facts(&proposal.change.target).ok()?;
+        let changed_at = facts.blockers.changed_by_hand?;
+        let is_its_change = matches!(proposal.state, ProposalState::Refused { .. })
+            && plan.digest() == proposal.plan?.1
+            && facts.state.state == proposal.change.to
+            && (plan.document().issued_at..=plan.document().expires_at).contains(&changed_at);
+        is_its_change.then(|| changed_at.plus(hold))
     }
 
     fn is_being_evaluated(&self, proposal: &Proposal) -> bool {
