@@ -13,6 +13,7 @@ import base64
 import collections
 import concurrent.futures
 import dataclasses
+import datetime
 import functools
 import http.client
 import itertools
@@ -34,9 +35,13 @@ UNREAD_SINCE = {}
 # A job's failures in a row are counted if one of them is at most this old, and only up to `MAX_IN_A_ROW`.
 FAILURE_SECONDS = 26 * 3_600
 MAX_IN_A_ROW = 10
-# The pages of Dagster runs in which one search looks for runs.
+# The pages of runs in which one search looks for runs.
 MAX_PAGES = 10
 PAGE = 200
+# Most Prefect runs start within this time, so those cost no requests.
+USUAL_WAIT_SECONDS = 60
+# A Prefect run that sends no heartbeats counts as alive for this long.
+HEARTBEAT_SECONDS = 26 * 3_600
 # The number of jobs whose runs one poll reads, and of those that get a series.
 MAX_FAILING_JOBS = 20
 # The state of each job that has failed lately.
@@ -57,7 +62,8 @@ def post(url: str, body, timeout: float = SECONDS) -> dict:
 
 
 def call(url: str, body, headers: dict, timeout: float = SECONDS) -> dict:
-    request = urllib.request.Request(url, json.dumps(body).encode(), headers)
+    """Sends a GET request if there is no body."""
+    request = urllib.request.Request(url, None if body is None else json.dumps(body).encode(), headers)
     with urllib.request.urlopen(request, timeout=timeout) as answer:
         return json.load(answer)
 
@@ -151,6 +157,104 @@ def prefect_failures(api: str, now: float) -> list:
     return [({"deployment": names[deployment]}, failures) for deployment, failures in counts.items() if deployment in names]
 
 
+def parse_time(text) -> float:
+    """Returns 0 for a time that is not set."""
+    return datetime.datetime.fromisoformat(text.replace("Z", "+00:00")).timestamp() if text else 0
+
+
+def is_switched_off(pool_or_queue: dict) -> bool:
+    return pool_or_queue["is_paused"] or pool_or_queue["concurrency_limit"] == 0
+
+
+def prefect_waits(api: str, now: float) -> dict:
+    """Returns since when runs have waited, by their state type and the path of their work queue, or else of their deployment."""
+    waits, seen = {}, set()
+    overdue = {"state": {"type": {"any_": ["SCHEDULED", "PENDING"]}}, "expected_start_time": {"before_": utc(now - USUAL_WAIT_SECONDS)}}
+    for _ in range(MAX_PAGES):
+        # Each page leaves out the deployments of earlier ones, so that a long backlog does not hide the others.
+        deployments = {"paused": {"eq_": False}, "id": {"not_any_": sorted(seen)}}
+        runs = post(f"{api}/flow_runs/filter", {"flow_runs": overdue, "deployments": deployments, "sort": "EXPECTED_START_TIME_ASC", "limit": PAGE})
+        for run in runs:
+            seen.add(run["deployment_id"])
+            # No worker starts a run that retries in its own process.
+            if run["state_type"] != "PENDING" and run.get("empirical_policy", {}).get("retry_type") == "in_process":
+                continue
+            path = f"/work_queues/{run['work_queue_id']}" if run["work_queue_id"] else f"/deployments/{run['deployment_id']}"
+            since = parse_time(run["state"]["timestamp"] if run["state_type"] == "PENDING" else run["next_scheduled_start_time"]) or now
+            waits[run["state_type"], path] = min(since, waits.get((run["state_type"], path), now))
+        if len(runs) < PAGE:
+            break
+    return waits
+
+
+def prefect_last_end(api: str, scope: dict, due_by: float) -> float:
+    ended = {"end_time": {"is_null_": False}, "expected_start_time": {"before_": utc(due_by)}}
+    runs = post(f"{api}/flow_runs/filter", {**scope, "flow_runs": ended, "sort": "END_TIME_DESC", "limit": 1})
+    return parse_time(runs[0]["end_time"]) if runs else 0
+
+
+def prefect_last_heartbeat(api: str, scope: dict, now: float) -> float:
+    running = {"state": {"type": {"any_": ["RUNNING"]}}}
+    runs = post(f"{api}/flow_runs/filter", {**scope, "flow_runs": running, "sort": "START_TIME_DESC", "limit": PAGE})
+    if not runs:
+        return 0
+    heartbeats = {
+        "event": {"name": ["prefect.flow-run.heartbeat"]},
+        "resource": {"id": [f"prefect.flow-run.{run['id']}" for run in runs]},
+        "occurred": {"since": utc(now - HEARTBEAT_SECONDS)},
+    }
+    if events := post(f"{api}/events/filter", {"filter": heartbeats, "limit": 1})["events"]:
+        return parse_time(events[0]["occurred"])
+    # Heartbeats can be turned off.
+    return now if parse_time(runs[0]["start_time"]) + HEARTBEAT_SECONDS > now else 0
+
+
+def prefect_last_progress(api: str, state: str, source: dict, pool, since: float, now: float) -> float:
+    """Returns the last time at which the runs of `source`, a work queue or a deployment, had a good reason to wait."""
+    own = {"work_pool_queues" if pool else "deployments": {"id": {"any_": [source["id"]]}}}
+    if state == "PENDING":
+        # Pending runs can queue for a cluster's capacity. Later runs that overtake them are no progress.
+        return prefect_last_end(api, own, since)
+    polled = parse_time(source["last_polled"])
+    if not pool:
+        return polled
+    limit = source["concurrency_limit"]
+    active = {"state": {"type": {"any_": ["PENDING", "RUNNING"]}}}
+    is_full = limit is not None and post(f"{api}/flow_runs/count", {**own, "flow_runs": active}) >= limit
+    # Queues share the slots of their pool and of its workers.
+    scope = own if is_full else {"work_pools": {"name": {"any_": [pool]}}}
+    return min(polled, max(prefect_last_end(api, scope, now), prefect_last_heartbeat(api, scope, now)))
+
+
+def prefect_stalls(api: str, pools: dict, now: float) -> list:
+    """Returns for how long overdue runs have made no progress. An error affects only these series."""
+
+    def read(wait: tuple) -> tuple:
+        (state, path), since = wait
+        source = post(api + path, None)
+        pool = source["work_pool_name"] if path.startswith("/work_queues/") else None
+        if pool and (pool not in pools or is_switched_off(pools[pool]) or is_switched_off(source)):
+            return pool, source["name"], 0
+        return pool, source["name"], int(now - max(since, prefect_last_progress(api, state, source, pool, since, now)))
+
+    try:
+        by_pool, by_deployment = collections.Counter(), collections.Counter()
+        for pool, name, seconds in POOL_READERS.map(read, prefect_waits(api, now).items()):
+            longest = by_pool if pool else by_deployment
+            longest[pool or name] = max(longest[pool or name], seconds)
+        stalled = functools.partial(level, "prefect.stalled_seconds")
+        kinds = {name: "unlimited" if pool["concurrency_limit"] is None else "limited" for name, pool in pools.items()}
+        return [
+            stalled(0, pool_kind="none"),
+            stalled(0, pool_kind="unlimited"),
+            *(stalled(by_pool[name], pool_kind=kind, work_pool=name) for name, kind in kinds.items()),
+            *(stalled(seconds, pool_kind="none", deployment=name) for name, seconds in by_deployment.most_common(MAX_FAILING_JOBS)),
+        ]
+    except ERRORS as error:
+        print(f"poll: prefect.stalled_seconds: {error}", file=sys.stderr, flush=True)
+        return []
+
+
 def prefect(api: str, since: float, now: float) -> list:
     """For each work pool: runs by state, free slots, runs that failed, and workers that are there."""
     samples, timeouts = [], 0
@@ -170,7 +274,7 @@ def prefect(api: str, since: float, now: float) -> list:
                 concurrent.futures.wait(reads.values())
                 raise
             print(f"poll: work pool {name!r}: {error}", file=sys.stderr, flush=True)
-    return samples + failure_levels("prefect", lambda: prefect_failures(api, now))
+    return samples + prefect_stalls(api, pools, now) + failure_levels("prefect", lambda: prefect_failures(api, now))
 
 
 def prefect_pool(api: str, pool: dict, since: float, now: float) -> list:
@@ -200,7 +304,6 @@ def prefect_pool(api: str, pool: dict, since: float, now: float) -> list:
         *(level("prefect.open_slots", number, work_pool=name) for number in open_slots),
         rise("prefect.flow_runs_failed", failed, work_pool=name),
         level("prefect.workers_online", online, work_pool=name),
-        level("prefect.late_without_workers", runs["Late"] if limit is None and not online else 0, work_pool=name),
     ]
 
 

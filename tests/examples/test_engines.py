@@ -38,9 +38,14 @@ Json = dict[str, Any]
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self) -> None:
+        self.reply(self.server.respond(self.path, self.headers, {}))
+
     def do_POST(self) -> None:
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        response = self.server.respond(self.path, self.headers, body)
+        self.reply(self.server.respond(self.path, self.headers, body))
+
+    def reply(self, response: Any) -> None:
         if not isinstance(response, bytes):
             response = b"HTTP/1.0 200 OK\r\n\r\n" + json.dumps(response).encode()
         self.wfile.write(response)
@@ -131,7 +136,7 @@ class Prefect(PollTest):
                 return 4
             case ["work_pools", name, "workers", "filter"] if urllib.parse.unquote(name) in self.pools:
                 return [{"status": status} for status in self.workers][body.get("offset", 0) :][:PAGE]
-            case ["flow_runs", "filter"] if self.old_time in body["flow_runs"]:
+            case ["flow_runs", "filter"] if self.old_time in body["flow_runs"] or "deployments" in body:
                 return []
             case ["flow_runs", "filter"]:
                 asked = body["flow_runs"]
@@ -236,6 +241,90 @@ class Prefect(PollTest):
         self.poll(ENGINE_LOGIN="user:password")
         self.assertEqual(self.headers["engine"]["Authorization"], "Basic dXNlcjpwYXNzd29yZA==")
         self.assertNotIn("Authorization", self.headers["relay"])
+
+
+class PrefectStalls(PollTest):
+    """A pool's backlog is 900 s old. `case` has what differs from that, with ages in seconds.
+
+    The Rust poller's test has the same cases.
+    """
+
+    engine, path = "prefect", "/api"
+
+    def respond_as_engine(self, path: str, body: Json) -> Any:
+        case = self.case
+
+        def ago(seconds: int | None) -> str | None:
+            return seconds and time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(self.now - seconds))
+
+        def run_with(key: str) -> list[Json]:
+            return [{"id": "run", key: ago(case[key])}] if key in case else []
+
+        def overdue(deployment: str, queue: str | None) -> Json:
+            times = {"next_scheduled_start_time": ago(900), "state": {"timestamp": ago(800)}}
+            return {
+                "deployment_id": deployment,
+                "work_queue_id": queue,
+                "empirical_policy": {"retry_type": queue and case.get("retry")},
+                "state_type": case.get("state", "SCHEDULED"),
+            } | times
+
+        match path, body.get("sort"):
+            case "/api/work_pools/filter", _ if body["offset"] == 0:
+                return [
+                    {
+                        "name": "etl",
+                        "concurrency_limit": case.get("limit"),
+                        "is_paused": case.get("paused") == "pool",
+                    }
+                ]
+            case "/api/work_queues/queue" | "/api/deployments/served", _:
+                source = {
+                    "id": "id",
+                    "name": "served",
+                    "work_pool_name": "etl",
+                    "last_polled": ago(case.get("polled")),
+                }
+                return source | {
+                    "is_paused": case.get("paused") == "queue",
+                    "concurrency_limit": case.get("queue_limit"),
+                }
+            case "/api/flow_runs/count", _:
+                return 2
+            case "/api/events/filter", _:
+                return {"events": run_with("occurred")}
+            case _, "EXPECTED_START_TIME_ASC":
+                is_first_page = not body["deployments"]["id"]["not_any_"]
+                return [overdue("job", "queue")] * PAGE if is_first_page else [overdue("served", None)]
+            # The run that has ended belongs to another queue.
+            case _, "END_TIME_DESC" if "work_pools" in body:
+                return run_with("end_time")
+            case _, "START_TIME_DESC":
+                return run_with("start_time")
+        return []
+
+    def test_overdue_runs_are_stalled_since_their_last_progress(self) -> None:
+        for situation, case, in_pool, served in [
+            ("nothing polls", {"end_time": 20}, 900, 900),
+            ("the worker has stopped", {"polled": 100, "end_time": 20}, 100, 100),
+            ("the backlog drains", {"polled": 5, "end_time": 20, "queue_limit": 3}, 20, 5),
+            ("a full queue is stuck", {"polled": 5, "end_time": 20, "queue_limit": 2}, 900, 5),
+            ("a long run is alive", {"polled": 5, "start_time": 2000, "occurred": 30}, 30, 5),
+            ("a run is lost", {"polled": 5, "start_time": 2000, "occurred": 600, "limit": 1}, 600, 5),
+            ("heartbeats are off", {"polled": 5, "start_time": 2000}, 5, 5),
+            ("a run was lost days ago", {"polled": 5, "start_time": 200_000}, 900, 5),
+            ("runs stay pending", {"polled": 5, "end_time": 20, "state": "PENDING"}, 800, 800),
+            ("a run retries by itself", {"retry": "in_process"}, 0, 900),
+            ("the pool is paused", {"paused": "pool"}, 0, 900),
+            ("the queue is paused", {"paused": "queue"}, 0, 900),
+            ("the limit is zero", {"limit": 0}, 0, 900),
+        ]:
+            with self.subTest(situation):
+                self.case, self.now = case, 999_990
+                self.poll(times=100_000)
+                pool = "limited/etl" if "limit" in case else "unlimited/etl"
+                expected = {"none": 0, "unlimited": 0, pool: in_pool, "none/served": served}
+                self.assertEqual(self.values("prefect.stalled_seconds", 1_000_000), expected)
 
 
 def dagster_workspace() -> Json:

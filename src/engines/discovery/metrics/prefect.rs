@@ -1,5 +1,7 @@
 //! Reads the runs and the workers of each Prefect work pool, and the failures of each deployment.
 
+mod stalls;
+
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -29,13 +31,16 @@ impl MetricsPoller {
         now: UnixMillis,
     ) -> Result<Vec<Value>, ListError> {
         // A list that changes while it is read can repeat a pool.
-        let mut reads = BTreeMap::new();
+        let mut pools: BTreeMap<String, Value> = BTreeMap::new();
         for pool in api.list_prefect_items("/work_pools/filter").await? {
-            let name: String = deserialize_field(&pool, "/name")?;
-            let period = (self.counted_until(&name), now);
-            reads.insert(name.clone(), async move { (read_pool(api, &name, &pool, period).await, name) });
+            pools.insert(deserialize_field(&pool, "/name")?, pool);
         }
-        let mut reads = stream::iter(reads.into_values()).buffered(CONCURRENT_POOLS);
+        let mut reads = Vec::new();
+        for (name, pool) in pools.clone() {
+            let period = (self.counted_until(&name), now);
+            reads.push(async move { (read_pool(api, &name, &pool, period).await, name) });
+        }
+        let mut reads = stream::iter(reads).buffered(CONCURRENT_POOLS);
         let mut samples = Vec::new();
         let mut unanswered = 0;
         while let Some((read, name)) = reads.next().await {
@@ -53,6 +58,10 @@ impl MetricsPoller {
                     tracing::warn!(target: LOG_TARGET, "cannot read the work pool {name:?}: {error}");
                 }
             }
+        }
+        match stalls::read_stalls(api, &pools, now).await {
+            Ok(stalled) => samples.extend(stalled),
+            Err(error) => tracing::warn!(target: LOG_TARGET, "cannot read Prefect's overdue runs: {error}"),
         }
         Ok(samples)
     }
@@ -122,8 +131,7 @@ async fn read_pool(
     for (state, runs) in [("Pending", pending), ("Running", running), ("Late", late)] {
         samples.push(gauge("prefect.flow_runs", runs, &json!({ "work_pool": name, "state": state })));
     }
-    let limit = pool["concurrency_limit"].as_u64();
-    if let Some(limit) = limit {
+    if let Some(limit) = pool["concurrency_limit"].as_u64() {
         // The sum of the two counts above would include a run twice if it starts between them.
         let active =
             count_runs(api, name, json!({ "state": { "type": { "any_": ["PENDING", "RUNNING"] } } })).await?;
@@ -132,9 +140,7 @@ async fn read_pool(
     let workers =
         api.list_prefect_items(&format!("/work_pools/{}/workers/filter", percent_encode_value(name))).await?;
     let online = workers.iter().filter(|worker| worker["status"] == "ONLINE").count() as u64;
-    let needs_workers = limit.is_none() && online == 0;
     samples.push(gauge("prefect.workers_online", online, &labels));
-    samples.push(gauge("prefect.late_without_workers", if needs_workers { late } else { 0 }, &labels));
     Ok(samples)
 }
 
@@ -171,3 +177,6 @@ fn format_time(time: UnixMillis) -> String {
         .unwrap_or(jiff::Timestamp::MAX)
         .to_string()
 }
+
+#[cfg(test)]
+mod tests;

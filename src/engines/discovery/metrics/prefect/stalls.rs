@@ -1,0 +1,210 @@
+//! Measures for how long Prefect's overdue runs have made no progress.
+//!
+//! It does not measure how late they are. Invariant: a run is not stalled while something polls for it and the runs that
+//! hold the slots end or send heartbeats, or while its pool, queue or deployment is paused.
+
+use futures_util::{StreamExt as _, stream};
+use serde_json::{Value, json};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use super::{CONCURRENT_POOLS, format_time};
+use crate::discovery::{
+    EngineClient, ListError, deserialize_field, deserialize_list,
+    metrics::{MAX_REPORTED_JOBS, RUNS_PER_PAGE, gauge},
+};
+use quorate_types::{Millis, UnixMillis};
+
+const METRIC: &str = "prefect.stalled_seconds";
+/// Most runs start within this time, so those cost no requests.
+const USUAL_WAIT: Millis = Millis::from_secs(60);
+/// A run that sends no heartbeats counts as alive for this long.
+const HEARTBEAT_AGE: Millis = Millis::from_secs(26 * 3_600);
+/// The pages of overdue runs that one poll reads, oldest first.
+const MAX_PAGES: usize = 10;
+
+/// The overdue runs that wait for the same thing.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Wait {
+    is_pending: bool,
+    /// The path of their work queue, or of their deployment if they have none.
+    path: String,
+}
+
+struct Stall {
+    pool: Option<String>,
+    /// The name of the work queue or deployment.
+    name: String,
+    seconds: u64,
+}
+
+pub(super) async fn read_stalls(
+    api: &EngineClient,
+    pools: &BTreeMap<String, Value>,
+    now: UnixMillis,
+) -> Result<Vec<Value>, ListError> {
+    let mut reads = Vec::new();
+    for (wait, since) in read_waits(api, now).await? {
+        reads.push(read_stall(api, pools, wait, (since, now)));
+    }
+    let mut reads = stream::iter(reads).buffered(CONCURRENT_POOLS);
+    let mut by_pool: BTreeMap<String, u64> = BTreeMap::new();
+    let mut by_deployment: BTreeMap<String, u64> = BTreeMap::new();
+    while let Some(stall) = reads.next().await {
+        let stall = stall?;
+        let longest = match stall.pool {
+            Some(pool) => by_pool.entry(pool).or_default(),
+            None => by_deployment.entry(stall.name).or_default(),
+        };
+        *longest = stall.seconds.max(*longest);
+    }
+    let mut samples =
+        Vec::from(["none", "unlimited"].map(|kind| gauge(METRIC, 0, &json!({ "pool_kind": kind }))));
+    for (name, pool) in pools {
+        let kind = if pool["concurrency_limit"].is_null() { "unlimited" } else { "limited" };
+        let seconds = by_pool.get(name).copied().unwrap_or(0);
+        samples.push(gauge(METRIC, seconds, &json!({ "pool_kind": kind, "work_pool": name })));
+    }
+    let mut deployments = Vec::from_iter(by_deployment);
+    deployments.sort_by_key(|(_, seconds)| Reverse(*seconds));
+    for (name, seconds) in deployments.into_iter().take(MAX_REPORTED_JOBS) {
+        samples.push(gauge(METRIC, seconds, &json!({ "pool_kind": "none", "deployment": name })));
+    }
+    Ok(samples)
+}
+
+/// Returns the time at which each wait began.
+async fn read_waits(api: &EngineClient, now: UnixMillis) -> Result<BTreeMap<Wait, UnixMillis>, ListError> {
+    let mut waits: BTreeMap<Wait, UnixMillis> = BTreeMap::new();
+    let mut seen: BTreeSet<String> = BTreeSet::new();
+    let overdue = json!({
+        "state": { "type": { "any_": ["SCHEDULED", "PENDING"] } },
+        "expected_start_time": { "before_": format_time(now.minus(USUAL_WAIT)) },
+    });
+    for _ in 0..MAX_PAGES {
+        // Each page leaves out the deployments of earlier ones, so that a long backlog does not hide the others.
+        let scope = json!({ "deployments": { "paused": { "eq_": false }, "id": { "not_any_": seen } } });
+        let runs = list_runs(api, &scope, &overdue, "EXPECTED_START_TIME_ASC", RUNS_PER_PAGE).await?;
+        for run in &runs {
+            let deployment: String = deserialize_field(run, "/deployment_id")?;
+            let path = match run["work_queue_id"].as_str() {
+                Some(queue) => format!("/work_queues/{queue}"),
+                None => format!("/deployments/{deployment}"),
+            };
+            seen.insert(deployment);
+            let is_pending = run["state_type"] == "PENDING";
+            // No worker starts a run that retries in its own process.
+            if !is_pending && run["empirical_policy"]["retry_type"] == "in_process" {
+                continue;
+            }
+            let since =
+                if is_pending { &run["state"]["timestamp"] } else { &run["next_scheduled_start_time"] };
+            let oldest = waits.entry(Wait { is_pending, path }).or_insert(now);
+            *oldest = parse_time(since).unwrap_or(now).min(*oldest);
+        }
+        if runs.len() < RUNS_PER_PAGE {
+            break;
+        }
+    }
+    Ok(waits)
+}
+
+async fn read_stall(
+    api: &EngineClient,
+    pools: &BTreeMap<String, Value>,
+    wait: Wait,
+    (since, now): (UnixMillis, UnixMillis),
+) -> Result<Stall, ListError> {
+    let source = api.call(&wait.path, None).await?;
+    let is_queue = wait.path.starts_with("/work_queues/");
+    let pool = source["work_pool_name"].as_str().filter(|_| is_queue);
+    let key = if pool.is_some() { "work_pool_queues" } else { "deployments" };
+    let own = json!({ key: { "id": { "any_": [source["id"]] } } });
+    let is_held =
+        pool.is_some_and(|name| pools.get(name).is_none_or(is_switched_off) || is_switched_off(&source));
+    let progress = if is_held {
+        Some(now)
+    } else if wait.is_pending {
+        // Pending runs can queue for a cluster's capacity. Later runs that overtake them are no progress.
+        last_end(api, &own, since).await?
+    } else if let Some(pool) = pool {
+        // Queues share the slots of their pool and of its workers.
+        let shared = json!({ "work_pools": { "name": { "any_": [pool] } } });
+        let scope = if is_full(api, &source).await? { own } else { shared };
+        let ended = last_end(api, &scope, now).await?;
+        let alive = last_heartbeat(api, &scope, now).await?;
+        parse_time(&source["last_polled"]).min(ended.max(alive))
+    } else {
+        parse_time(&source["last_polled"])
+    };
+    let seconds = now.since(progress.unwrap_or(since).max(since)).as_millis() / 1000;
+    Ok(Stall { pool: pool.map(str::to_owned), name: deserialize_field(&source, "/name")?, seconds })
+}
+
+fn is_switched_off(pool_or_queue: &Value) -> bool {
+    pool_or_queue["is_paused"] == true || pool_or_queue["concurrency_limit"] == 0
+}
+
+async fn is_full(api: &EngineClient, queue: &Value) -> Result<bool, ListError> {
+    let Some(limit) = queue["concurrency_limit"].as_u64() else { return Ok(false) };
+    let filter = json!({
+        "work_pool_queues": { "id": { "any_": [queue["id"]] } },
+        "flow_runs": { "state": { "type": { "any_": ["PENDING", "RUNNING"] } } },
+    });
+    let active: u64 = deserialize_field(&api.call("/flow_runs/count", Some(filter)).await?, "")?;
+    Ok(active >= limit)
+}
+
+async fn last_end(
+    api: &EngineClient,
+    scope: &Value,
+    due_by: UnixMillis,
+) -> Result<Option<UnixMillis>, ListError> {
+    let ended = json!({ "end_time": { "is_null_": false }, "expected_start_time": { "before_": format_time(due_by) } });
+    let runs = list_runs(api, scope, &ended, "END_TIME_DESC", 1).await?;
+    Ok(runs.first().and_then(|run| parse_time(&run["end_time"])))
+}
+
+async fn last_heartbeat(
+    api: &EngineClient,
+    scope: &Value,
+    now: UnixMillis,
+) -> Result<Option<UnixMillis>, ListError> {
+    let running = json!({ "state": { "type": { "any_": ["RUNNING"] } } });
+    let runs = list_runs(api, scope, &running, "START_TIME_DESC", RUNS_PER_PAGE).await?;
+    let Some(newest) = runs.first() else { return Ok(None) };
+    let resources = Vec::from_iter(
+        runs.iter().filter_map(|run| Some(format!("prefect.flow-run.{}", run["id"].as_str()?))),
+    );
+    let cutoff = now.minus(HEARTBEAT_AGE);
+    let heartbeats = json!({
+        "event": { "name": ["prefect.flow-run.heartbeat"] },
+        "resource": { "id": resources },
+        "occurred": { "since": format_time(cutoff) },
+    });
+    let answer = api.call("/events/filter", Some(json!({ "filter": heartbeats, "limit": 1 }))).await?;
+    // Heartbeats can be turned off.
+    let assumed = (parse_time(&newest["start_time"]) > Some(cutoff)).then_some(now);
+    Ok(parse_time(&answer["events"][0]["occurred"]).or(assumed))
+}
+
+async fn list_runs(
+    api: &EngineClient,
+    scope: &Value,
+    runs: &Value,
+    sort: &str,
+    limit: usize,
+) -> Result<Vec<Value>, ListError> {
+    let mut filter = scope.clone();
+    filter["flow_runs"] = runs.clone();
+    filter["sort"] = json!(sort);
+    filter["limit"] = json!(limit);
+    deserialize_list(&api.call("/flow_runs/filter", Some(filter)).await?, "")
+}
+
+fn parse_time(text: &Value) -> Option<UnixMillis> {
+    let time: jiff::Timestamp = text.as_str()?.parse().ok()?;
+    u64::try_from(time.as_millisecond()).ok().map(UnixMillis::new)
+}

@@ -1,0 +1,98 @@
+//! Tests the samples against a fake server. The scorecard checks the queries against a real Prefect.
+
+use axum::{Json, Router, body::Bytes, http::Uri};
+use serde_json::{Value, json};
+
+use super::{EngineClient, MetricsPoller, RUNS_PER_PAGE, UnixMillis, format_time};
+use crate::discovery::EngineKind;
+use quorate_runtime::http::client::HttpClient;
+use quorate_types::Millis;
+
+const NOW: UnixMillis = UnixMillis::new(1_000_000_000);
+
+/// Responds for a pool with a backlog that is 900 s old. `case` has what differs from that, with ages in seconds.
+fn respond(case: &Value, path: &str, body: &Value) -> Value {
+    let ago = |seconds: u64| format_time(NOW.minus(Millis::from_secs(seconds)));
+    let time = |key: &str| case[key].as_u64().map(ago);
+    let run_with = |key: &str| json!(Vec::from_iter(time(key).map(|at| json!({ "id": "run", key: at }))));
+    let overdue = |deployment: &str, queue: Option<&str>| {
+        json!({
+            "deployment_id": deployment, "work_queue_id": queue, "state_type": case["state"],
+            "next_scheduled_start_time": ago(900), "state": { "timestamp": ago(800) },
+            "empirical_policy": { "retry_type": queue.map(|_| &case["retry"]) },
+        })
+    };
+    let is_first_page = body["deployments"]["id"]["not_any_"] == json!([]);
+    match (path, body["sort"].as_str().unwrap_or("")) {
+        ("/api/work_pools/filter", _) if body["offset"] == 0 => {
+            json!([{ "name": "etl", "concurrency_limit": case["limit"], "is_paused": case["paused"] == "pool" }])
+        }
+        ("/api/work_pools/etl/workers/filter", _) if body["offset"] == 0 => {
+            json!([{ "status": "ONLINE" }, { "status": "OFFLINE" }])
+        }
+        ("/api/work_queues/queue" | "/api/deployments/served", _) => json!({
+            "id": "id", "name": "served", "work_pool_name": "etl", "last_polled": time("polled"),
+            "is_paused": case["paused"] == "queue", "concurrency_limit": case["queue_limit"],
+        }),
+        ("/api/flow_runs/count", _) => json!(2),
+        ("/api/events/filter", _) => json!({ "events": run_with("occurred") }),
+        (_, "EXPECTED_START_TIME_ASC") if is_first_page => {
+            json!(vec![overdue("job", Some("queue")); RUNS_PER_PAGE])
+        }
+        (_, "EXPECTED_START_TIME_ASC") => json!([overdue("served", None)]),
+        // The run that has ended belongs to another queue.
+        (_, "END_TIME_DESC") if body["work_pools"].is_object() => run_with("end_time"),
+        (_, "START_TIME_DESC") => run_with("start_time"),
+        _ => json!([]),
+    }
+}
+
+/// Returns the labels and the value of each series of a metric.
+async fn poll(case: Value, metric: &str) -> Value {
+    let router = Router::new().fallback(async move |uri: Uri, body: Bytes| {
+        let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+        Json(respond(&case, uri.path(), &body))
+    });
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+    let url = format!("http://{}", listener.local_addr().expect("it is bound"));
+    tokio::spawn(axum::serve(listener, router).into_future());
+    let api = EngineClient::new(EngineKind::Prefect, HttpClient::new(), &url);
+    let samples = MetricsPoller::new(NOW).poll(&api, NOW).await.expect("the server answers");
+    let wanted = samples.iter().filter(|sample| sample["name"] == metric);
+    wanted.map(|sample| json!([sample["attributes"], sample["value"]])).collect()
+}
+
+#[tokio::test]
+async fn a_pool_reports_its_open_slots_and_online_workers() {
+    for (name, value) in [("prefect.open_slots", 3), ("prefect.workers_online", 1)] {
+        assert_eq!(poll(json!({ "limit": 5 }), name).await, json!([[{ "work_pool": "etl" }, value]]));
+    }
+}
+
+#[tokio::test]
+async fn overdue_runs_are_stalled_since_their_last_progress() {
+    for (situation, case, in_pool, served) in [
+        ("nothing polls", json!({ "end_time": 20 }), 900, 900),
+        ("the worker has stopped", json!({ "polled": 100, "end_time": 20 }), 100, 100),
+        ("the backlog drains", json!({ "polled": 5, "end_time": 20, "queue_limit": 3 }), 20, 5),
+        ("a full queue is stuck", json!({ "polled": 5, "end_time": 20, "queue_limit": 2 }), 900, 5),
+        ("a long run is alive", json!({ "polled": 5, "start_time": 2000, "occurred": 30 }), 30, 5),
+        ("a run is lost", json!({ "polled": 5, "start_time": 2000, "occurred": 600, "limit": 1 }), 600, 5),
+        ("heartbeats are off", json!({ "polled": 5, "start_time": 2000 }), 5, 5),
+        ("a run was lost days ago", json!({ "polled": 5, "start_time": 200_000 }), 900, 5),
+        ("runs stay pending", json!({ "polled": 5, "end_time": 20, "state": "PENDING" }), 800, 800),
+        ("a run retries by itself", json!({ "retry": "in_process" }), 0, 900),
+        ("the pool is paused", json!({ "paused": "pool" }), 0, 900),
+        ("the queue is paused", json!({ "paused": "queue" }), 0, 900),
+        ("the limit is zero", json!({ "limit": 0 }), 0, 900),
+    ] {
+        let kind = if case["limit"].is_null() { "unlimited" } else { "limited" };
+        let expected = json!([
+            [{ "pool_kind": "none" }, 0],
+            [{ "pool_kind": "unlimited" }, 0],
+            [{ "pool_kind": kind, "work_pool": "etl" }, in_pool],
+            [{ "pool_kind": "none", "deployment": "served" }, served],
+        ]);
+        assert_eq!(poll(case, "prefect.stalled_seconds").await, expected, "{situation}");
+    }
+}
