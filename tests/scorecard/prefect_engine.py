@@ -1,8 +1,13 @@
 """A real Prefect server with a process worker for each work pool, and its situations."""
 
+import os
+import signal
 import subprocess
+import threading
 import time
+from datetime import UTC, datetime, timedelta
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from lab import Lab
@@ -18,11 +23,13 @@ from pool_situations import (
 )
 from rig import fetch
 from runner import Run, State, poll
-from situation import Situation, Trial
+from situation import Kind, Situation, Trial
 
 # Further pools with their limits.
 OWN_POOLS = {"unstaffed": 1, "paused": 1, "roomy": 2, "failing": 2, "stuck": 1}
-WITHOUT_WORKERS = ("raised", "deleted", "unstaffed", "unlimited")
+WITHOUT_WORKERS = ("raised", "deleted", "unstaffed", "unlimited", "pending", "shelved")
+# The starter pages after 7 minutes of a stall.
+STALL_PAGE: dict[Kind, float] = {"page": 540}
 
 
 class Prefect(PolledEngine):
@@ -70,20 +77,40 @@ class Prefect(PolledEngine):
         self.call(
             "POST", "work_pools/", pool | {"base_job_template": template["default_base_job_configuration"]}
         )
+        self.deploy(name, name)
+        if name not in WITHOUT_WORKERS:
+            self.start_worker(name)
+
+    def deploy(self, name: str, pool: str, queue: str = "default") -> None:
         source = {
             "path": str(WORKLOADS),
             "entrypoint": "prefect_flow.py:job",
             "enforce_parameter_schema": False,
         }
-        deployment = {"name": name, "flow_id": self.flow, "work_pool_name": name} | source
-        self.deployments[name] = self.call("POST", "deployments/", deployment)["id"]
-        if name not in WITHOUT_WORKERS:
-            # In the pool `roomy`, the worker's own limit holds the runs back.
-            limit = ["--limit=1"] if name == "roomy" else []
-            self.spawn(f"worker-{name}", self.program, "worker", "start", f"--pool={name}", *limit)
-            # The last situation stops the server, without which a worker does not exit.
-            self.cluster.callback(self.processes[f"worker-{name}"][0].kill)
-            poll(lambda: self.call("POST", f"work_pools/{name}/workers/filter", {}), f"a worker for {name}")
+        deployment = {"name": name, "flow_id": self.flow, "work_pool_name": pool, "work_queue_name": queue}
+        self.deployments[name] = self.call("POST", "deployments/", deployment | source)["id"]
+
+    def start_worker(self, pool: str) -> None:
+        # In the pool `roomy`, the worker's own limit holds the runs back.
+        flags = [f"--pool={pool}", "--work-queue=default", *(["--limit=1"] if pool == "roomy" else [])]
+        self.spawn(f"worker-{pool}", self.program, "worker", "start", *flags)
+        # The last situation stops the server, without which a worker does not exit.
+        self.cluster.callback(self.processes[f"worker-{pool}"][0].kill)
+        poll(lambda: self.call("POST", f"work_pools/{pool}/workers/filter", {}), f"a worker for {pool}")
+
+    def serve(self) -> None:
+        """Starts the process `served`, which creates the deployment of that name."""
+        self.spawn("served", self.program.with_name("python"), WORKLOADS / "prefect_flow.py")
+        polled = "SELECT id FROM deployment WHERE name = 'served' AND last_polled IS NOT NULL"
+        [[self.deployments["served"]]] = poll(lambda: self.rows(polled), "the flow to be served")
+
+    def kill(self, name: str) -> None:
+        """Kills a process and its runs, as the loss of their machine would."""
+        processes = [self.processes[name][0].pid]
+        for process in processes:
+            for children in Path(f"/proc/{process}/task").glob("*/children"):
+                processes += map(int, children.read_text().split())
+            os.kill(process, signal.SIGKILL)
 
     def resize_pool(self, name: str, size: int) -> None:
         self.call("PATCH", f"work_pools/{name}", {"concurrency_limit": size})
@@ -98,6 +125,13 @@ class Prefect(PolledEngine):
         for _ in range(jobs):
             self.call("POST", f"deployments/{self.deployments[name]}/create_flow_run", body)
 
+    def submit_overdue(self, name: str) -> str:
+        """Adds a run that was due an hour ago, and returns its ID."""
+        due = (datetime.now(UTC) - timedelta(hours=1)).isoformat()
+        state = {"type": "SCHEDULED", "state_details": {"scheduled_time": due}}
+        body = {"parameters": {"seconds": 0, "fails": False}, "state": state}
+        return str(self.call("POST", f"deployments/{self.deployments[name]}/create_flow_run", body)["id"])
+
     def count(self, name: str, state: str) -> int:
         deployment = self.deployments[name]
         return len(
@@ -108,6 +142,95 @@ class Prefect(PolledEngine):
 
     def waiting(self, name: str) -> int:
         return self.count(name, "SCHEDULED")
+
+
+def stalls(prefect: Prefect) -> list[Situation]:
+    # Pools without a limit share a page, so their situations take turns.
+    unlimited_is_over = threading.Event()
+
+    def expect_page(trial: Trial) -> None:
+        trial.allow("page")
+        trial.wait_for("page")
+
+    def forgotten_queue(trial: Trial) -> None:
+        prefect.create_pool("queues", 4)
+        prefect.deploy("forgotten", "queues", "forgotten")
+        prefect.submit("queues", 1, 600)
+        prefect.submit("forgotten", 1, 0)
+        expect_page(trial)
+
+    def lost_run(trial: Trial) -> None:
+        prefect.create_pool("lost", 1)
+        prefect.submit("lost", 2, 600)
+        heartbeats = (
+            "SELECT 1 FROM events JOIN flow_run ON resource_id = 'prefect.flow-run.' || flow_run.id "
+            f"WHERE event = 'prefect.flow-run.heartbeat' AND deployment_id = '{prefect.deployments['lost']}'"
+        )
+        poll(lambda: prefect.rows(heartbeats), "a heartbeat")
+        prefect.kill("worker-lost")
+        prefect.start_worker("lost")
+        expect_page(trial)
+
+    def unlimited(trial: Trial) -> None:
+        prefect.create_pool("unlimited", None)
+        overdue = prefect.submit_overdue("unlimited")
+        expect_page(trial)
+        trial.forbid("page")
+        prefect.call("DELETE", f"flow_runs/{overdue}")
+        unlimited_is_over.set()
+
+    def pending(trial: Trial) -> None:
+        prefect.create_pool("pending", None)
+        poll(unlimited_is_over.is_set, "the other page for a pool without a limit")
+        prefect.submit("pending", 2, 0, state="PENDING")
+        expect_page(trial)
+
+    def served(trial: Trial) -> None:
+        prefect.serve()
+        prefect.kill("served")
+        prefect.submit("served", 1, 0)
+        expect_page(trial)
+
+    prefix, shared = prefect.pool_prefix, ["unlimited-runs-do-not-start"]
+    return [
+        Situation("no worker polls one queue", forgotten_queue, STALL_PAGE, [prefix + "queues"], True),
+        Situation("a lost run holds a pool's only slot", lost_run, STALL_PAGE, [prefix + "lost"], True),
+        Situation("a pool without a limit has no workers", unlimited, {"page": 360}, shared, True),
+        Situation("runs stay pending in a pool without a limit", pending, STALL_PAGE, shared, True),
+        Situation("a served flow's process dies", served, STALL_PAGE, ["served-runs-do-not-start"], True),
+    ]
+
+
+def harmless_waits(prefect: Prefect) -> list[Situation]:
+    def long_run(trial: Trial) -> None:
+        prefect.create_pool("long", 1)
+        prefect.submit("long", 1, 600)
+        prefect.submit("long", 1, 0)
+        trial.linger(600)
+
+    def shelved(trial: Trial) -> None:
+        prefect.create_pool("shelved", 2)
+        prefect.deploy("in-paused-queue", "shelved", "paused")
+        prefect.call("PATCH", "work_pools/shelved/queues/paused", {"is_paused": True})
+        prefect.call("POST", f"deployments/{prefect.deployments['shelved']}/pause_deployment")
+        for deployment in ("shelved", "in-paused-queue"):
+            prefect.submit_overdue(deployment)
+        trial.linger(600)
+
+    def worker_restart(trial: Trial) -> None:
+        prefect.create_pool("restarted", 2)
+        prefect.kill("worker-restarted")
+        prefect.submit("restarted", 1, 0)
+        time.sleep(240)
+        prefect.start_worker("restarted")
+        trial.linger(300)
+
+    prefix = prefect.pool_prefix
+    return [
+        Situation("a long run holds a pool's only slot", long_run, {}, [prefix + "long"], True),
+        Situation("a person pauses a queue and a deployment", shelved, {}, [prefix + "shelved"], True),
+        Situation("a worker is down for four minutes", worker_restart, {}, [prefix + "restarted"], True),
+    ]
 
 
 def prefect_situations(run: Run, prefect: Prefect) -> list[Situation]:
@@ -129,12 +252,6 @@ def prefect_situations(run: Run, prefect: Prefect) -> list[Situation]:
         prefect.submit("failing", 1, 0, fails=True)
         trial.wait_for("page")
 
-    def unlimited(trial: Trial) -> None:
-        prefect.create_pool("unlimited", None)
-        submit_surge(run, "unlimited", 1)
-        trial.allow("page")
-        trial.wait_for("page")
-
     def stuck(trial: Trial) -> None:
         """A lost worker has left one run pending, and another one running."""
         for state in ("PENDING", "RUNNING", "SCHEDULED"):
@@ -149,15 +266,10 @@ def prefect_situations(run: Run, prefect: Prefect) -> list[Situation]:
         *pool_situations(run),
         lock_situation(run),
         Situation("every run of a deployment fails", failing, {"page": 120}, ["runs-keep-failing"]),
-        Situation("a lost worker's runs fill a pool", stuck, {"page": 720}, pool("stuck"), True),
-        Situation(
-            "a pool without a limit has no workers",
-            unlimited,
-            {"page": 360},
-            ["unlimited-pool-has-no-workers"],
-            True,
-        ),
-        Situation("a backlog has no workers", unstaffed, {"page": 360}, pool("unstaffed"), True),
+        Situation("a lost worker's runs fill a pool", stuck, STALL_PAGE, pool("stuck"), True),
+        *stalls(prefect),
+        *harmless_waits(prefect),
+        Situation("a backlog has no workers", unstaffed, STALL_PAGE, pool("unstaffed"), True),
         Situation("a person pauses a pool with a backlog", paused, {}, pool("paused"), True),
         limited_elsewhere(run, "a worker's own limit causes a backlog"),
         restart("the server restarts", partial(prefect.restart, "server")),

@@ -11,3 +11,7 @@ def job(seconds: int, fails: bool) -> None:
     time.sleep(seconds)
     if fails:
         raise RuntimeError("the run fails as prescribed")
+
+
+if __name__ == "__main__":
+    job.serve("served")
