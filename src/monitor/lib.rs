@@ -71,5 +71,5 @@ pub use windows::{MAX_DELTAS_PER_SERIES, MAX_OPEN_WINDOWS, PartitionLimits};
 #[doc(hidden)]
 pub use {
     classic::HistogramScrape,
-    senders::{PointContext, PointRole, SCRAPE_METRIC, SenderId},
+    senders::{INSTANCE_LABEL, PointContext, PointRole, SCRAPE_METRIC, SenderId},
 };

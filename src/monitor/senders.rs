@@ -18,6 +18,9 @@ const EXPORT_SPREAD_DIVISOR: u64 = 20;
 /// The gauge that Prometheus writes for each scrape: 1 if it succeeded, and 0 if it failed.
 pub const SCRAPE_METRIC: &str = "up";
 
+/// The label that names a scraped sender. A series that has it therefore has no other sender.
+pub const INSTANCE_LABEL: &str = "instance";
+
 /// A hash of what identifies a sender. No result depends on its order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SenderId(u64);

@@ -29,7 +29,7 @@ use quorate_knowledge::{
         command::{ControlCommand, SharedBody},
     },
 };
-use quorate_monitor::{LossCause, Monitor, MonitorParameters, RefusalReason};
+use quorate_monitor::{Batch, LossCause, Monitor, MonitorParameters, RefusalReason};
 use quorate_types::{
     Committee, Digest, Epoch, Millis, Quantity, ReplicaIndex, SecretKey, UnixMillis, WindowIndex,
 };
@@ -117,6 +117,14 @@ impl Outcome {
     }
 }
 
+/// Decodes a request, of whose points only NaN may be refused.
+fn decode(genesis: &Genesis, request: &Request) -> Batch {
+    let batch = request.format.decode_for(genesis, &request.body).expect("the request is valid");
+    let is_valid = batch.refusal_counts().keys().all(|reason| *reason == RefusalReason::NotFinite);
+    assert!(is_valid, "{:?}", batch.refusal_examples());
+    batch
+}
+
 pub(crate) fn run(genesis: &Genesis, mut requests: Vec<Request>, faults: &Faults, origin: i64) -> Outcome {
     faults.hold_back(&mut requests);
     let unix = |time: Time| UnixMillis::new((origin + time).cast_unsigned());
@@ -150,9 +158,7 @@ pub(crate) fn run(genesis: &Genesis, mut requests: Vec<Request>, faults: &Faults
         };
         while let Some(request) = requests.next_if(|request| request.arrives < now) {
             restart_due(&mut monitors, request.arrives);
-            let batch = request.format.decode_for(genesis, &request.body).expect("the request is valid");
-            let is_valid = batch.refusal_counts().keys().all(|reason| *reason == RefusalReason::NotFinite);
-            assert!(is_valid, "{:?}", batch.refusal_examples());
+            let batch = decode(genesis, &request);
             for monitor in &mut monitors {
                 monitor.ingest(&batch, unix(request.arrives));
             }

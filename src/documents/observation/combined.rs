@@ -93,7 +93,7 @@ pub struct CombinedLevel {
     pub sum: Quantity,
     pub samples: u64,
     pub doubt: LevelDoubt,
-    /// Whether some of the window's samples may have been lost.
+    /// Whether the statistics may lack a lost sample: one of the window, or the last one of a gauge's sender.
     pub is_partial: bool,
 }
 

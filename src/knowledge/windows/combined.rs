@@ -5,7 +5,7 @@
 //!   and after one lookback only in a sum. For a model, which must not learn from an old value, it makes the value a bound.
 //! - **READ-2** If the replica may lack samples, a sum or maximum is a lower bound, and a minimum of gauges is an upper
 //!   bound. A pooled mean or a quantile has no value, and neither has a selector whose series are all overdue. If
-//!   samples of the window itself may be lost, a series' minimum may be lower, its maximum higher, and its mean either.
+//!   a series' own statistics may lack a sample, its minimum may be lower, its maximum higher, and its mean either.
 //! - **READ-3** An increase whose start is unknown counts only towards the upper end of a range.
 //! - **READ-4** A rate is the sum of each sender's increase divided by the period that it covers.
 //! - **READ-5** The work of a pool is converted to seconds. For a histogram, it is the rate times the newest mean.

@@ -51,7 +51,8 @@ use crate::body::{
 };
 use quorate_documents::{governance::STANDARD_HA_LABELS, rules::Rules};
 use quorate_monitor::{
-    Batch, MetricKind, PointContext, PointRole, RefusalReason, SCRAPE_METRIC, SenderId, Temporality,
+    Batch, INSTANCE_LABEL, MetricKind, PointContext, PointRole, RefusalReason, SCRAPE_METRIC, SenderId,
+    Temporality,
 };
 
 /// The metric name suffixes that indicate a counter.
@@ -61,7 +62,6 @@ const COUNTER_SUFFIXES: [&str; 4] = ["_total", "_count", "_sum", "_bucket"];
 /// that the series has the same key under every rules version.
 const TYPE_LABEL: &str = "__type__";
 
-const INSTANCE_LABEL: &str = "instance";
 const BUCKET_BOUND_LABEL: &str = "le";
 
 /// The bits of Prometheus' staleness marker, a NaN that marks the end of a series.

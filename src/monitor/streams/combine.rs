@@ -11,7 +11,7 @@ use super::{
 use crate::{
     point::MetricKind,
     samples::SampleSet,
-    senders::SenderId,
+    senders::{INSTANCE_LABEL, SenderId},
     series::SeriesEntry,
     windows::{SampleCursor, take_if_next},
 };
@@ -151,7 +151,14 @@ impl<'a> SeriesCombiner<'a> {
         let is_partial = lost_until > Some(closing.start());
         let interval = self.parts.iter().filter_map(|part| part.interval).max();
         let mut value = match entry.kind {
-            MetricKind::Gauge => CombinedValue::Level(CombinedLevel { is_partial, ..self.gauge()? }),
+            MetricKind::Gauge => {
+                let may_lack_sender = !closing.losses.is_complete(&entry.key, closing.has_quota)
+                    && !entry.key.attributes.contains_key(INSTANCE_LABEL);
+                CombinedValue::Level(CombinedLevel {
+                    is_partial: is_partial || may_lack_sender,
+                    ..self.gauge()?
+                })
+            }
             MetricKind::Sum => {
                 CombinedValue::Level(CombinedLevel { is_partial, ..self.sum_of_levels(freshness) })
             }
