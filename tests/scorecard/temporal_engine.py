@@ -5,10 +5,12 @@ There is no kubelet, so this module runs one local worker for each replica of a 
 
 import itertools
 import json
+import signal
 import subprocess
 import threading
 import time
 import uuid
+from collections.abc import Callable
 from pathlib import Path
 
 from polled_engine import WORKLOADS, install, request
@@ -20,6 +22,11 @@ from situation import Situation, Trial
 # The activities that one worker runs at once.
 SLOTS = 2
 OWN_POOLS = {"short": 1, "steady": 1, "unstaffed": 1, "failing": 1, "off": 1}
+OWN_POOLS |= {"buggy": 1, "brief": 1, "blocked": 1, "stopped": 1, "long": 1, "flows": 1}
+# The queues whose workers do not run both workflows and activities.
+ROLES = {"stopped": "activities", "long": "activities", "flows": "workflows"}
+# By this time, the other situations no longer need the server.
+OUTAGE_START_SECONDS = 540
 
 
 class Temporal(Engine):
@@ -86,6 +93,7 @@ class Temporal(Engine):
             workers = self.workers.setdefault(name, [])
             while len(workers) < count:
                 arguments = [f"127.0.0.1:{self.port}", self.cluster.url("relay"), name, str(SLOTS)]
+                arguments.append(ROLES.get(name, "both"))
                 command = [self.python, "-B", WORKLOADS / "temporal_worker.py", *arguments]
                 workers.append(self.cluster.start_other(f"{name}-{next(self.numbers)}", *map(str, command)))
             while len(workers) > count:
@@ -101,14 +109,19 @@ class Temporal(Engine):
         self.kubectl(f"delete deployment {name}")
 
     def submit(self, name: str, jobs: int, seconds: int) -> None:
-        self.start_workflow(name, jobs * SLOTS, seconds)
+        self.start_batch(name, jobs * SLOTS, seconds)
 
-    def start_workflow(self, name: str, activities: int, seconds: float, failures: int = 0) -> None:
+    def start_batch(self, name: str, activities: int, seconds: float, failures: int = 0) -> None:
         """Runs activities in parallel, each of which fails this many attempts."""
+        queue = "flows" if ROLES.get(name) == "activities" else name
+        self.start_workflow(queue, "Batch", name, activities, seconds, failures)
+
+    def start_workflow(self, queue: str, kind: str, *arguments: object, timeout_seconds: int = 0) -> None:
         body = {
-            "workflowType": {"name": "Batch"},
-            "taskQueue": {"name": name},
-            "input": [activities, seconds, failures],
+            "workflowType": {"name": kind},
+            "taskQueue": {"name": queue},
+            "input": arguments,
+            "workflowExecutionTimeout": f"{timeout_seconds}s",
         }
         request("POST", f"{self.api}/workflows/{uuid.uuid4()}", body)
 
@@ -119,15 +132,68 @@ class Temporal(Engine):
         return int(answer.get("stats", {}).get("approximateBacklogCount", 0))
 
 
+def stall_situations(run: Run, temporal: Temporal) -> list[Situation]:
+    """Returns the situations in which work stops although the workers stay up, and their look-alikes."""
+
+    def pool(*names: str) -> list[str]:
+        return [temporal.pool_prefix + name for name in names]
+
+    def incident(name: str, begin: Callable[[], None], seconds: int, subjects: list[str]) -> Situation:
+        def script(trial: Trial) -> None:
+            begin()
+            trial.allow("page")
+            trial.wait_for("page")
+
+        return Situation(name, script, {"page": seconds}, subjects)
+
+    def fail_workflow_task() -> None:
+        temporal.start_workflow("buggy", "Buggy")
+
+    def block_event_loop() -> None:
+        temporal.start_workflow("blocked", "Single", "block")
+        time.sleep(10)
+        # The worker polls until its 100 workflow slots are taken.
+        for _ in range(100):
+            temporal.start_batch("blocked", 0, 0)
+
+    def shut_down_worker() -> None:
+        temporal.workers["stopped"][0].send_signal(signal.SIGUSR1)
+
+    def kill_server() -> None:
+        time.sleep(OUTAGE_START_SECONDS)
+        stop_process(temporal.server, signal.SIGKILL)
+
+    def brief_faults(trial: Trial) -> None:
+        for _ in range(10):
+            temporal.start_workflow("brief", "Buggy", timeout_seconds=120)
+        temporal.start_workflow("brief", "Single", "hang", timeout_seconds=120)
+        trial.linger()
+
+    def long_activities(trial: Trial) -> None:
+        temporal.submit("long", 3, 220)
+        poll(lambda: temporal.waiting("long"), "a backlog")
+        work_off(run, trial, "long")
+
+    return [
+        incident("a workflow task keeps failing", fail_workflow_task, 660, pool("buggy")),
+        incident("an activity blocks the event loop", block_event_loop, 360, pool("blocked")),
+        incident("a worker shuts down, but its process stays", shut_down_worker, 360, pool("stopped")),
+        incident("the server dies", kill_server, 300, ["server-unreachable"]),
+        Situation("failures and timeouts end after two minutes", brief_faults, {}, pool("brief"), True),
+        Situation("long activities fill an activity worker", long_activities, GROW_AND_SHRINK, pool("long")),
+        Situation("a worker runs only workflows", Trial.linger, {}, pool("flows"), True),
+    ]
+
+
 def temporal_situations(run: Run, temporal: Temporal) -> list[Situation]:
     def short_activities(trial: Trial) -> None:
-        temporal.start_workflow("short", 200, 2)
+        temporal.start_batch("short", 200, 2)
         poll(lambda: temporal.waiting("short"), "a backlog")
         work_off(run, trial, "short")
 
     def light_load(failures: int) -> None:
         for _ in range(30):
-            temporal.start_workflow("steady", 1, 1, failures)
+            temporal.start_batch("steady", 1, 1, failures)
             time.sleep(5)
 
     def rolling_deploy(_: Trial) -> None:
@@ -146,7 +212,7 @@ def temporal_situations(run: Run, temporal: Temporal) -> list[Situation]:
         trial.wait_for("page")
 
     def failing(trial: Trial) -> None:
-        temporal.start_workflow("failing", 2, 0, 1_000)
+        temporal.start_batch("failing", 2, 0, 1_000)
         trial.allow("page")
         trial.wait_for("page")
 
@@ -163,6 +229,7 @@ def temporal_situations(run: Run, temporal: Temporal) -> list[Situation]:
 
     return [
         *pool_situations(run),
+        *stall_situations(run, temporal),
         Situation("a surge of short activities", short_activities, GROW_AND_SHRINK, pool("short")),
         Situation("every attempt fails", failing, {"page": 300}, pool("failing")),
         Situation("a backlog has no workers", unstaffed, {"page": 360}, pool("unstaffed"), True),
