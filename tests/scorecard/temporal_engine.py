@@ -22,7 +22,7 @@ from situation import Situation, Trial
 # The activities that one worker runs at once.
 SLOTS = 2
 OWN_POOLS = {"short": 1, "steady": 1, "unstaffed": 1, "failing": 1, "off": 1}
-OWN_POOLS |= {"buggy": 1, "brief": 1, "blocked": 1, "stopped": 1, "long": 1, "flows": 1}
+OWN_POOLS |= {"hanging": 1, "buggy": 1, "brief": 1, "blocked": 1, "stopped": 1, "long": 1, "flows": 1}
 # The queues whose workers do not run both workflows and activities.
 ROLES = {"stopped": "activities", "long": "activities", "flows": "workflows"}
 # By this time, the other situations no longer need the server.
@@ -146,6 +146,9 @@ def stall_situations(run: Run, temporal: Temporal) -> list[Situation]:
 
         return Situation(name, script, {"page": seconds}, subjects)
 
+    def hang() -> None:
+        temporal.start_workflow("hanging", "Single", "hang")
+
     def fail_workflow_task() -> None:
         temporal.start_workflow("buggy", "Buggy")
 
@@ -175,6 +178,7 @@ def stall_situations(run: Run, temporal: Temporal) -> list[Situation]:
         work_off(run, trial, "long")
 
     return [
+        incident("every attempt times out", hang, 780, pool("hanging")),
         incident("a workflow task keeps failing", fail_workflow_task, 660, pool("buggy")),
         incident("an activity blocks the event loop", block_event_loop, 360, pool("blocked")),
         incident("a worker shuts down, but its process stays", shut_down_worker, 360, pool("stopped")),
