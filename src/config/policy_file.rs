@@ -186,7 +186,8 @@ impl PolicyFile {
         let witnesses = declared
             .iter()
             .filter_map(|policy| policy.action.as_ref())
-            .flat_map(|action| action.witnesses.clone());
+            .flat_map(|action| action.witnesses.clone())
+            .chain(self.outline.page_inputs(&declared).into_iter().map(str::to_owned));
         let needs_no_action =
             BTreeSet::from_iter(witnesses.chain(self.outline.governance.pages.iter().cloned()));
         let cron_jobs = Vec::from_iter(declared.iter().filter_map(advice::cron_job_note));

@@ -76,7 +76,7 @@ pub fn prometheus_names(genesis: &Genesis) -> BTreeSet<(String, String)> {
         let name = match (source.as_str(), metric.replace('.', "_")) {
             ("airflow", name) if name.starts_with("airflow_dagrun_duration_") => name + "_milliseconds_count",
             ("airflow", name) if name.ends_with("_heartbeat") => name + "_total",
-            ("temporal-core-sdk", name) if name.ends_with("_succeed_endtoend_latency") => name + "_count",
+            ("temporal-core-sdk", name) if name.ends_with("_latency") => name + "_count",
             ("airflow" | "temporal-core-sdk", name) => name,
             ("workflows-controller", name) => format!("argo_workflows_{name}"),
             _ => return None,

@@ -29,7 +29,8 @@ const MAX_EVENT_COUNT_PERIOD: Millis = Millis::from_secs(31 * 24 * 3600);
 
 impl Genesis {
     /// Returns the policies that only decide when a goal may resize its pool (since rules version 4). A goal also shrinks
-    /// an idle pool, so their condition holds in a healthy system, and is no symptom.
+    /// an idle pool, so their condition holds in a healthy system, and is no symptom. The same applies to the policies
+    /// that a paging expression refers to, which are included.
     #[doc(hidden)]
     #[must_use]
     pub fn goal_witnesses(&self) -> BTreeSet<&str> {
@@ -37,8 +38,26 @@ impl Genesis {
             matches!(policy.condition, Condition::Goal(_)) && self.rules.counts_failures_in_a_row()
         };
         let actions = self.policies.iter().filter(is_goal).filter_map(|goal| goal.action.as_ref());
-        let witnesses = actions.flat_map(|action| &action.witnesses).filter_map(|name| self.policy(name));
+        let names = actions.flat_map(|action| &action.witnesses).map(String::as_str);
+        let parts = self.page_inputs(&self.policies);
+        let witnesses = names.chain(parts).filter_map(|name| self.policy(name));
         witnesses.filter(|witness| self.only_reports(witness)).map(|witness| witness.name.as_str()).collect()
+    }
+
+    /// Returns the names that the paging expressions among `policies` refer to (since rules version 4).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn page_inputs<'a>(&self, policies: &'a [Policy]) -> Vec<&'a str> {
+        let mut names = Vec::new();
+        for policy in policies {
+            if let Condition::Expression { expression, .. } = &policy.condition
+                && self.rules.counts_failures_in_a_row()
+                && self.governance.asks_for_page(&policy.name)
+            {
+                names.extend(expression.referenced_policies().map(|(_, name)| name));
+            }
+        }
+        names
     }
 
     /// Iterates over the policies whose symptom reaches a person only as a finding.
