@@ -5,6 +5,7 @@ import signal
 import subprocess
 import threading
 import time
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
@@ -233,6 +234,16 @@ def harmless_waits(prefect: Prefect) -> list[Situation]:
     ]
 
 
+def after_the_surges(situation: Situation) -> Situation:
+    """Delays a situation. If all workers start at once, two cores starve the server for minutes."""
+
+    def script(trial: Trial) -> None:
+        time.sleep(180)
+        situation.script(trial)
+
+    return replace(situation, script=script)
+
+
 def prefect_situations(run: Run, prefect: Prefect) -> list[Situation]:
     def unstaffed(trial: Trial) -> None:
         submit_surge(run, "unstaffed")
@@ -267,8 +278,7 @@ def prefect_situations(run: Run, prefect: Prefect) -> list[Situation]:
         lock_situation(run),
         Situation("every run of a deployment fails", failing, {"page": 120}, ["runs-keep-failing"]),
         Situation("a lost worker's runs fill a pool", stuck, STALL_PAGE, pool("stuck"), True),
-        *stalls(prefect),
-        *harmless_waits(prefect),
+        *map(after_the_surges, stalls(prefect) + harmless_waits(prefect)),
         Situation("a backlog has no workers", unstaffed, STALL_PAGE, pool("unstaffed"), True),
         Situation("a person pauses a pool with a backlog", paused, {}, pool("paused"), True),
         limited_elsewhere(run, "a worker's own limit causes a backlog"),
