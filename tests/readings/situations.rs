@@ -7,7 +7,7 @@ use crate::{
     ORIGIN,
     cluster::{self, Faults},
     policies::genesis,
-    requests::{Request, STALE, single_scrape},
+    requests::{Request, STALE, single_scrape, to_float},
     senders::{DURATION, Job, Time, Transport},
 };
 use quorate_ingest::{form::BodyFormat, otlp::OtlpFormat};
@@ -221,4 +221,18 @@ fn idle_short_lived_senders_do_not_lower_a_sum() {
     let task = |at: Time| export((&at.to_string(), "task"), at, &[("depth", Some(0.0))]);
     requests.extend(every(20, 9_000..DURATION).map(task));
     assert_eq!(readings("depth-last-sum", requests, START..DURATION), [Some((100.0, 100.0))]);
+}
+
+#[test]
+fn the_events_of_an_unreachable_target_stay_possible() {
+    let counted = |instance, at: Time, rate: Time| {
+        single_scrape(instance, at, ORIGIN, &[("up", 1.0), ("done", to_float(at / 1_000 * rate))])
+    };
+    let mut requests = Vec::from_iter(every(15, 6_000..START).map(|at| counted("busy", at, 5)));
+    requests.push(single_scrape("busy", START + 1_000, ORIGIN, &[("done", STALE)]));
+    requests.extend(scrapes("busy", START + 1_000..DURATION, &[("up", 0.0)]));
+    requests.extend(every(15, 2_000..DURATION).map(|at| counted("idle", at, 0)));
+    let found = readings("too-few", requests, START..DURATION);
+    assert!(found.iter().all(|ends| ends.is_none_or(|(_, high)| high > 400.0)), "{found:?}");
+    assert!(found.last().is_some_and(|ends| ends.is_some_and(|(low, _)| low < 1.0)), "{found:?}");
 }

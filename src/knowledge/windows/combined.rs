@@ -120,7 +120,9 @@ pub(super) fn read(
     let is_complete = is_complete && series.len() == count;
     let mut increases = BTreeMap::new();
     if counts_once && query.increases == IncreaseMode::InWindow {
-        series.retain(|series| Some(series.freshness) == freshness);
+        series.retain(|series| {
+            Some(series.freshness) == freshness || series.freshness <= Freshness::Unreachable
+        });
         let dated = series.iter().filter_map(|series| growth_of(series)).flat_map(|growth| &growth.increases);
         for (age, increase) in dated.filter(|(age, _)| age.windows().is_some()) {
             let sum: &mut Quantity = increases.entry(*age).or_default();
@@ -272,6 +274,12 @@ pub(super) fn series_value(series: &CombinedSeries, statistic: Statistic, query:
         (CombinedValue::Level(level), Statistic::Min) => Some(with_doubt(level.min, level, 1)),
         (CombinedValue::Level(level), Statistic::Max) => Some(with_doubt(level.max, level, 1)),
         (CombinedValue::Unchanged, Statistic::Increase) => Some(ZERO),
+        // An unreachable sender may rise in each window as it did in its last.
+        (CombinedValue::Growth(growth), Statistic::Increase)
+            if series.freshness <= Freshness::Unreachable =>
+        {
+            Some(Interval { high: growth.doubtful.max(Quantity::ZERO), ..ZERO })
+        }
         (CombinedValue::Growth(growth), Statistic::Increase) => Some(increase(growth, query)),
         (_, Statistic::Mean | Statistic::P50 | Statistic::P90 | Statistic::P99) => {
             pool(statistic, std::iter::once(series), 0)
