@@ -123,10 +123,13 @@ fn a_target_is_no_longer_unreachable_once_it_is_removed() {
 }
 
 #[test]
-fn an_unreachable_target_leaves_a_maximum_after_one_lookback() {
-    let requests = failing_pod(DURATION).into_iter().chain(healthy_pod()).collect();
-    let found = readings("depth-last-max", requests, START..DURATION);
-    assert_eq!(found, [Some((30.0, 30.0)), Some((5.0, 30.0)), Some((5.0, 5.0))]);
+fn an_unreachable_target_stays_in_a_maximum_but_leaves_a_pooled_mean() {
+    let found = |policy| {
+        let requests = failing_pod(DURATION).into_iter().chain(healthy_pod()).collect();
+        readings(policy, requests, START + 10_000..DURATION)
+    };
+    assert_eq!(found("depth-last-max"), [Some((5.0, 30.0))]);
+    assert_eq!(found("depth-mean-sum"), [Some((5.0, 30.0)), Some((5.0, 5.0))]);
 }
 
 #[test]

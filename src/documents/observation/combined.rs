@@ -61,7 +61,7 @@ impl Totals {
 /// How recently the most punctual sender of a series has exported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub enum Freshness {
-    /// Like the next, for longer than a lookback. Only sums still count the series.
+    /// Like the next, for longer than a lookback. Pooled means and quantiles no longer count the series.
     LongUnreachable,
     /// Prometheus cannot scrape any sender. The series may still add its last value to others, but has none by itself.
     Unreachable,

@@ -2,7 +2,7 @@
 //!
 //! - **READ-1** An overdue series may or may not still exist. The value is a range that covers both cases. If all
 //!   series are overdue, at least one is assumed to exist. An unreachable series counts as overdue, but only beside others,
-//!   and after one lookback only in a sum. For a model, which must not learn from an old value, it makes the value a bound.
+//!   and in a pooled mean or quantile only for a lookback. For a model, which must not learn from an old value, it makes the value a bound.
 //! - **READ-2** If the replica may lack samples, a sum or maximum is a lower bound, and a minimum of gauges is an upper
 //!   bound. A pooled mean or a quantile has no value, and neither has a selector whose series are all overdue. If
 //!   a series' own statistics may lack a sample, its minimum may be lower, its maximum higher, and its mean either.
@@ -112,7 +112,7 @@ pub(super) fn read(
     if !is_usable {
         return ReportReading { interval, ..ReportReading::default() };
     }
-    series.retain(|series| series.freshness > Freshness::LongUnreachable || is_sum(indicator));
+    series.retain(|series| series.freshness > Freshness::LongUnreachable || !is_pooled(indicator));
     let count = series.len();
     if matches!(query.increases, IncreaseMode::Rate | IncreaseMode::Seconds { .. }) {
         series.retain(|series| series.freshness > Freshness::Unreachable);
@@ -134,10 +134,10 @@ pub(super) fn read(
     ReportReading { value, is_sampled, interval, increases, continuity: Continuity::default() }
 }
 
-/// Returns whether the indicator adds up the values of its series, which a mean or a quantile does not.
-fn is_sum(indicator: &Indicator) -> bool {
-    let is_pooled = indicator.statistic == Statistic::Mean || indicator.statistic.quantile().is_some();
-    indicator.combine == SeriesAggregation::Sum && !is_pooled
+/// Returns whether the indicator is a mean or a quantile of the values of all its series together.
+fn is_pooled(indicator: &Indicator) -> bool {
+    indicator.combine == SeriesAggregation::Sum
+        && (indicator.statistic == Statistic::Mean || indicator.statistic.quantile().is_some())
 }
 
 /// Returns the bound that a value gives if samples may be missing (READ-2).
@@ -183,7 +183,7 @@ fn combine(indicator: &Indicator, query: Query, series: &[&CombinedSeries]) -> O
         SeriesAggregation::Min => Quantity::min,
         SeriesAggregation::Max => Quantity::max,
         // The mean or quantile of a union lies between those of its parts.
-        SeriesAggregation::Sum if !is_sum(indicator) => {
+        SeriesAggregation::Sum if is_pooled(indicator) => {
             let widest = pool(statistic, certain.clone(), 0).into_iter().chain(overdue).reduce(hull)?;
             // However extreme the overdue values are, a few of them cannot move a quantile far.
             let overdue =
@@ -215,7 +215,7 @@ fn combine(indicator: &Indicator, query: Query, series: &[&CombinedSeries]) -> O
     })?;
     // A window's increases are separate events, whichever process counted them.
     let counts_events = statistic == Statistic::Increase && query.increases == IncreaseMode::InWindow;
-    let doubled = if is_sum(indicator) && !counts_events {
+    let doubled = if indicator.combine == SeriesAggregation::Sum && !counts_events {
         doubled_part(series, statistic, query)
     } else {
         Quantity::ZERO
