@@ -239,3 +239,12 @@ fn the_events_of_an_unreachable_target_stay_possible() {
     assert!(found.iter().all(|ends| ends.is_none_or(|(_, high)| high > 400.0)), "{found:?}");
     assert!(found.last().is_some_and(|ends| ends.is_some_and(|(low, _)| low < 1.0)), "{found:?}");
 }
+
+#[test]
+fn a_gauge_that_appears_after_a_warm_up_does_not_double_its_sum() {
+    let mut requests = scrapes("old", 6_000..START, &[("up", 1.0), ("depth", 30.0)]);
+    requests.extend(scrapes("new", START - 38_000..START - 10_000, &[("up", 1.0)]));
+    requests.extend(scrapes("new", START - 8_000..DURATION, &[("up", 1.0), ("depth", 30.0)]));
+    let found = readings("depth-last-sum", requests, START - 20_000..DURATION);
+    assert_eq!(found, [Some((30.0, 30.0)), Some((30.0, 60.0)), Some((30.0, 30.0))]);
+}

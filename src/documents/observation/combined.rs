@@ -26,9 +26,9 @@ pub struct CombinedSeries {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Turnover {
     None,
-    /// A new sender began the series, and another series of its metric has had no sample since.
+    /// The series is recent, and another series of its metric has had no sample since.
     New,
-    /// The series has had no sample since a new sender began another series of its metric.
+    /// The series has had no sample since another series of its metric began.
     MayBeReplaced,
 }
 

@@ -10,7 +10,7 @@
 //! - **READ-4** A rate is the sum of each sender's increase divided by the period that it covers.
 //! - **READ-5** The work of a pool is converted to seconds. For a histogram, it is the rate times the newest mean.
 //! - **READ-6** In a sum, each new series may have replaced one that has been silent since. Only the larger of the two is
-//!   certain, so a new sender never lowers the sum.
+//!   certain, so a new series never lowers the sum.
 
 use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap};
 

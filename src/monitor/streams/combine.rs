@@ -184,10 +184,9 @@ impl<'a> SeriesCombiner<'a> {
 
     /// Returns when the series began and when it last had a sample, or `None` if it has no value.
     pub(super) fn lifetime(&self, closing: &Closing<'_>) -> Option<Lifetime> {
-        let oldest = self.parts.iter().map(|part| part.stream).min_by_key(|stream| stream.first)?;
-        let is_new = oldest.has_new_sender && oldest.first >= closing.oldest_live();
+        let first = self.parts.iter().map(|part| part.stream.first).min()?;
         let newest = self.parts.iter().map(|part| part.stream.newest).max()?;
-        Some(Lifetime { began: is_new.then_some(oldest.first), newest })
+        Some(Lifetime { began: (first >= closing.oldest_live()).then_some(first), newest })
     }
 
     /// Returns the senders whose counters became overdue in this window, each with the time of its last export. A process

@@ -178,26 +178,20 @@ impl SenderStreams {
         exports: &WindowExports,
         index: &SeriesIndex,
     ) {
-        let of_sender = |key: &StreamKey, stream: Stream| {
-            let has_new_sender = self.exports.earlier(key.sender).is_none();
-            Stream {
-                has_new_sender,
-                has_periodic_sender: key.sender.is_one_process() && !has_new_sender,
-                ..stream
-            }
-        };
+        let is_periodic =
+            |key: &StreamKey| key.sender.is_one_process() && self.exports.earlier(key.sender).is_some();
         for key in samples.levels.keys() {
-            self.streams.entry(*key).or_insert_with(|| of_sender(key, Stream::level()));
+            self.streams.entry(*key).or_insert_with(Stream::level);
         }
         for key in samples.deltas.keys() {
-            self.streams.entry(*key).or_insert_with(|| of_sender(key, Stream::counter(None)));
+            self.streams.entry(*key).or_insert_with(|| Stream::counter(None, is_periodic(key)));
         }
         for (key, totals) in &samples.cumulative {
             if !self.streams.contains_key(key) {
                 let zero_at = index.entry(key.series).and_then(|entry| {
                     self.time_of_zero(closing, (key, totals), exports.get(&key.sender), entry, index)
                 });
-                self.streams.insert(*key, of_sender(key, Stream::counter(zero_at)));
+                self.streams.insert(*key, Stream::counter(zero_at, is_periodic(key)));
             }
         }
     }

@@ -46,8 +46,6 @@ pub(super) struct Stream {
     pub(super) is_early: Option<bool>,
     /// Whether the stream's process had exported before the stream began, unlike a task that exports once.
     pub(super) has_periodic_sender: bool,
-    /// Whether the stream began with its sender's first export.
-    pub(super) has_new_sender: bool,
     pub(super) value: StreamValue,
 }
 
@@ -106,8 +104,8 @@ impl Stream {
     }
 
     /// Creates a counter. A cumulative one counts from zero if `zero_at` is given.
-    pub(super) fn counter(zero_at: Option<UnixMillis>) -> Self {
-        Self::new(StreamValue::Counter(Box::new(Counter::new(zero_at))))
+    pub(super) fn counter(zero_at: Option<UnixMillis>, has_periodic_sender: bool) -> Self {
+        Self { has_periodic_sender, ..Self::new(StreamValue::Counter(Box::new(Counter::new(zero_at)))) }
     }
 
     fn new(value: StreamValue) -> Self {
@@ -119,7 +117,6 @@ impl Stream {
             is_unreachable: false,
             is_early: None,
             has_periodic_sender: false,
-            has_new_sender: false,
             value,
         }
     }

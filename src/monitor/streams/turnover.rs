@@ -14,7 +14,7 @@ use quorate_types::{Millis, UnixMillis};
 
 #[derive(Clone, Copy)]
 pub(super) struct Lifetime {
-    /// The time of the first sample, if it is recent and came from a new sender.
+    /// The time of the first sample, if it is recent.
     pub(super) began: Option<UnixMillis>,
     pub(super) newest: UnixMillis,
 }
