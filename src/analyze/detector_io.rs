@@ -113,6 +113,12 @@ impl WindowContext {
         self.window.end_time(self.length)
     }
 
+    /// Returns whether the reading is a range that only awaits its next sample (ANA-T7).
+    pub(crate) fn awaits_sample(self, reading: IndicatorReading) -> bool {
+        let IndicatorReading::Held { value, .. } = reading else { return false };
+        self.rules.holds_between_samples() && value.low < value.high && !value.is_unbounded()
+    }
+
     /// Returns the event time up to which a reading has been measured. Under rules version 1, a value
     /// repeated from an earlier window counts as a new measurement.
     pub(crate) fn last_measured_at(self, reading: IndicatorReading) -> UnixMillis {

@@ -60,6 +60,9 @@ impl ExpressionDetector {
         // ANA-X6.
         let is_seen =
             everywhere == StepValue::Condition(Truth::Every) && sight.matches_an_honest_report(holds);
+        if everywhere == StepValue::Condition(Truth::Some) && self.awaits_samples(moment, &readings) {
+            return None; // ANA-T7
+        }
         // ANA-X3.
         let is_whole = moment.rules.symptoms_follow_the_whole_interval();
         match if is_whole { everywhere } else { in_the_middle } {
@@ -86,6 +89,15 @@ impl ExpressionDetector {
             observed: None,
             against: Quantity::ZERO,
         })
+    }
+
+    /// Returns whether a hold time is running, and every range among the readings awaits its next sample.
+    fn awaits_samples(&self, moment: WindowContext, readings: &[IndicatorReading]) -> bool {
+        let is_exact =
+            |reading: &IndicatorReading| reading.value().is_some_and(|value| value.low == value.high);
+        self.active.is_some_and(|symptom| !symptom.is_past_hold)
+            && !readings.iter().all(is_exact)
+            && readings.iter().all(|reading| is_exact(reading) || moment.awaits_sample(*reading))
     }
 
     /// Returns the event time up to which the symptom counts as observed, for measuring its minimum duration

@@ -58,6 +58,8 @@
 //!   Expressions that refer to the policy treat it as undecided.
 //! - **ANA-T6** Under rules 4, the value must stay past the entering bound for the whole hold time. Only then does the
 //!   leaving bound apply.
+//! - **ANA-T7** Under rules 4, a held range with both ends does not restart a hold time under ANA-T5 or ANA-X3. A late
+//!   export widens the range, and the next sample decides.
 //!
 //! For absence:
 //!

@@ -1,5 +1,5 @@
 //! The threshold detector: reports a value past a bound, with hysteresis and a hold time (rules ANA-T1 to
-//! ANA-T6). It processes one reading per window. The analyzer decides whether the window can be trusted.
+//! ANA-T7). It processes one reading per window. The analyzer decides whether the window can be trusted.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -12,7 +12,7 @@ use quorate_documents::{
     policy::ThresholdSide,
     reading::IndicatorReading,
 };
-use quorate_types::{Millis, Quantity, UnixMillis};
+use quorate_types::{Millis, Quantity};
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct ThresholdDetector {
@@ -39,7 +39,7 @@ impl ThresholdDetector {
     ) -> Option<DetectedSymptom> {
         match reading {
             IndicatorReading::Fresh(value) | IndicatorReading::Held { value, .. } => {
-                self.observe_value(moment, value, moment.last_measured_at(reading))
+                self.observe_value(moment, value, reading)
             }
             IndicatorReading::NoSamples { .. } => {
                 // ANA-T4.
@@ -68,7 +68,7 @@ impl ThresholdDetector {
         &mut self,
         moment: WindowContext,
         value: Interval,
-        measured: UnixMillis,
+        reading: IndicatorReading,
     ) -> Option<DetectedSymptom> {
         let before = self.active;
         // ANA-T6.
@@ -77,8 +77,12 @@ impl ThresholdDetector {
         let shows = |point| self.shows_symptom(has_started, point);
         let points = [value.low, value.median, value.high].map(shows);
         if moment.rules.symptoms_follow_the_whole_interval() && points[0] != points[2] {
+            if before.is_some_and(|symptom| !symptom.is_past_hold) && moment.awaits_sample(reading) {
+                return None; // ANA-T7
+            }
             return self.observe_undecided(moment, value);
         }
+        let measured = moment.last_measured_at(reading);
         let lasting = ActiveSymptom::start_or_extend(before, moment, self.hold, measured); // ANA-T2
         // ANA-T1.
         self.active = shows(value.median).then_some(lasting);

@@ -84,7 +84,7 @@ impl Rules {
             Self::One => 10,
             Self::Two => 17,
             Self::Three => 21,
-            Self::Four => 28,
+            Self::Four => 29,
         }
     }
 
@@ -226,6 +226,8 @@ capabilities! {
     holds_by_measured_time since 2;
     /// A value from an earlier window never completes a hold time, even one of zero (ANA-T2).
     completes_holds_with_samples since 4;
+    /// A hold time keeps running while a range is undecided only between two samples (ANA-T7).
+    holds_between_samples since 4;
     /// A capacity model ignores its first samples when it learns the job arrival rate, and discards the
     /// learned rate when jobs stop arriving (ANA-C2, ANA-C9).
     tracks_last_arrival since 2;
