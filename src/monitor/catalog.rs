@@ -11,7 +11,7 @@ use quorate_documents::{
     policy::{Condition, Indicator, Policy, Statistic, ThresholdSide},
     rules::Rules,
 };
-use quorate_types::{Millis, Quantity, SourceId};
+use quorate_types::{Millis, Quantity, SourceId, UnixMillis};
 
 /// The memory limit for one source's metrics, enough for about 3,000 metrics.
 const MAX_BYTES_PER_SOURCE: usize = 512 * 1_024;
@@ -25,6 +25,12 @@ const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 /// The maximum number of bucket bounds stored per histogram.
 const MAX_BUCKET_BOUNDS: usize = 256;
+
+/// The number of large first values that are kept per source. A common cause needs only some of its pages.
+const MAX_LARGE_FIRST_VALUES: usize = 64;
+
+/// How long a large first value is kept. A count of failures shows it up to 1.5 export intervals later.
+const LARGE_FIRST_VALUE_LIFETIME: Millis = Millis::from_secs(180);
 
 #[derive(Clone, Debug, Default)]
 struct CatalogMetric {
@@ -47,6 +53,8 @@ struct CatalogSource {
     bytes: usize,
     /// Whether the source has a series that is exported even if nothing happens.
     is_periodic: bool,
+    /// The counters whose first value may be a burst or an old total, each with the end of its window.
+    large_first_values: Vec<(SeriesKey, UnixMillis)>,
 }
 
 /// The metrics that arrived since the replica started, by source and name.
@@ -128,6 +136,33 @@ impl Catalog {
             self.version += u64::from(metric.export_interval != interval);
             metric.export_interval = interval;
         }
+    }
+
+    /// Adds the large first values of the window that ends at `now`, and removes old ones.
+    pub(crate) fn record_large_first_values(
+        &mut self,
+        keys: impl Iterator<Item = SeriesKey>,
+        now: UnixMillis,
+    ) {
+        for source in self.sources.values_mut() {
+            let count = source.large_first_values.len();
+            source.large_first_values.retain(|(_, at)| now.since(*at) <= LARGE_FIRST_VALUE_LIFETIME);
+            self.version += u64::from(source.large_first_values.len() < count);
+        }
+        for key in keys {
+            if let Some(source) = self.sources.get_mut(&key.source)
+                && source.large_first_values.len() < MAX_LARGE_FIRST_VALUES
+            {
+                source.large_first_values.push((key, now));
+                self.version += 1;
+            }
+        }
+    }
+
+    /// Returns the counters that a running process recently began to export with a value too large to be certainly new.
+    #[doc(hidden)]
+    pub fn large_first_values(&self) -> impl Iterator<Item = &(SeriesKey, UnixMillis)> {
+        self.sources.values().flat_map(|source| &source.large_first_values)
     }
 
     /// Returns how often the slowest sender of a series' metric exports, if a policy reads it. Several senders fill

@@ -189,6 +189,11 @@ impl SourcePartition {
         std::mem::take(&mut self.senders.cut_off)
     }
 
+    /// Removes and returns the counters whose first value may be either a burst or an old total.
+    pub(crate) fn take_large_first_values(&mut self) -> Vec<SeriesKey> {
+        std::mem::take(&mut self.senders.large_first_values)
+    }
+
     fn oldest_window(&self) -> Option<WindowIndex> {
         self.windows.oldest_window().into_iter().chain(self.senders.exports.oldest_window()).min()
     }

@@ -229,6 +229,11 @@ impl Exports {
         self.closed.get(&sender).copied()
     }
 
+    /// Returns whether the sender is one process that has exported before, unlike a task that exports once.
+    pub(crate) fn is_periodic(&self, sender: SenderId) -> bool {
+        sender.is_one_process() && self.closed.contains_key(&sender)
+    }
+
     pub(crate) fn record_evicted_counter(&mut self, sender: SenderId) {
         self.closed.entry(sender).and_modify(|earlier| earlier.has_evicted_counter = true);
     }

@@ -41,6 +41,11 @@ impl Monitor {
             drop_replaced_series(&mut kinds);
             self.catalog.record_export_intervals(&kinds, self.parameters.window);
             let partitions = self.dedicated.values_mut().chain([&mut self.others]);
+            self.catalog.record_large_first_values(
+                partitions.flat_map(SourcePartition::take_large_first_values),
+                window.end_time(self.parameters.window),
+            );
+            let partitions = self.dedicated.values_mut().chain([&mut self.others]);
             let cut_off = partitions.flat_map(SourcePartition::take_cut_off_sources).collect();
             incomplete = self.recent_losses.to_list(lower_bounds, cut_off);
         } else if let Some(selection) = &selection {

@@ -28,11 +28,11 @@ use crate::{
     series::{SERIES_IDLE_TIMEOUT, SeriesEntry, SeriesId, SeriesIndex, SeriesTable},
     windows::{CumulativeSamples, StreamKey, WindowSamples},
 };
-use quorate_documents::observation::SeriesSummary;
+use quorate_documents::observation::{SeriesKey, SeriesSummary};
 use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
-/// The most events per second that a counter without a start time is believed to have had before its first sample. An
-/// exporter can also begin to show an old total at any time, for example once it has reached its database.
+/// The most events per second that a counter without a recent start time is believed to have had before its first sample.
+/// An exporter can also begin to show an old total at any time, for example once it has reached its database.
 const MAX_FIRST_RATE: u64 = 10;
 
 /// The window that is being closed.
@@ -69,6 +69,8 @@ pub(crate) struct SenderStreams {
     pub(crate) exports: Exports,
     /// The sources that have lost a sender since the last report.
     pub(crate) cut_off: BTreeSet<SourceId>,
+    /// The counters that have appeared since the last report with more than [`MAX_FIRST_RATE`] allows.
+    pub(crate) large_first_values: Vec<SeriesKey>,
     limit: usize,
     started_at: UnixNanos,
 }
@@ -79,6 +81,7 @@ impl SenderStreams {
             streams: BTreeMap::new(),
             exports: Exports::new(limit),
             cut_off: BTreeSet::new(),
+            large_first_values: Vec::new(),
             limit,
             started_at,
         }
@@ -93,6 +96,7 @@ impl SenderStreams {
                 .collect(),
             exports: self.exports.clone(),
             cut_off: BTreeSet::new(),
+            large_first_values: Vec::new(),
             ..*self
         }
     }
@@ -178,27 +182,28 @@ impl SenderStreams {
         exports: &WindowExports,
         index: &SeriesIndex,
     ) {
-        let is_periodic =
-            |key: &StreamKey| key.sender.is_one_process() && self.exports.earlier(key.sender).is_some();
         for key in samples.levels.keys() {
             self.streams.entry(*key).or_insert_with(Stream::level);
         }
         for key in samples.deltas.keys() {
-            self.streams.entry(*key).or_insert_with(|| Stream::counter(None, is_periodic(key)));
+            self.streams
+                .entry(*key)
+                .or_insert_with(|| Stream::counter(None, self.exports.is_periodic(key.sender)));
         }
         for (key, totals) in &samples.cumulative {
             if !self.streams.contains_key(key) {
                 let zero_at = index.entry(key.series).and_then(|entry| {
                     self.time_of_zero(closing, (key, totals), exports.get(&key.sender), entry, index)
                 });
-                self.streams.insert(*key, Stream::counter(zero_at, is_periodic(key)));
+                self.streams.insert(*key, Stream::counter(zero_at, self.exports.is_periodic(key.sender)));
             }
         }
     }
 
-    /// Returns a time at which a new cumulative stream was still zero, if one is known.
+    /// Returns a time at which a new cumulative stream was still zero, if one is known. Records the series if only the
+    /// size of its first value leaves that in doubt.
     fn time_of_zero(
-        &self,
+        &mut self,
         closing: &Closing<'_>,
         (key, totals): (&StreamKey, &CumulativeSamples),
         export: Option<&Export>,
@@ -228,7 +233,11 @@ impl SenderStreams {
         let (time, first) = totals.samples.values_by_time().next()?;
         let period = time.to_millis().since(own.export.at).max(closing.length);
         let most = Quantity::from_u64(period.as_millis().div_ceil(1_000).saturating_mul(MAX_FIRST_RATE));
-        (key.start > UnixNanos::ZERO || first.value <= most).then_some(own.export.at)
+        if first.value > most {
+            self.large_first_values.push(SeriesKey::clone(&entry.key));
+            return None;
+        }
+        Some(own.export.at)
     }
 
     /// Removes the streams that are no longer needed, and then more until the quota is met. Returns the number of
