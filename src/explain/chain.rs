@@ -25,6 +25,7 @@ use crate::{
 use quorate_cycle::Cycle;
 use quorate_documents::{
     engine_errors::EngineError,
+    observation::SeriesKey,
     policy::{Policy, PolicyAction, PolicyMode},
 };
 use quorate_knowledge::fold::TargetControls;
@@ -92,7 +93,7 @@ pub(crate) fn explain(
             awaits_cycle("no control cycle has run since the replica started or the policies changed"),
         ),
         (None, Some(evaluation)) => {
-            let mut walk = ChainWalk { cycle, evaluation, local, index, policy, steps: Vec::new() };
+            let mut walk = ChainWalk::new(cycle, evaluation, index, local);
             let mut obstacle = walk.first_obstacle();
             obstacle.step.detail.extend(walk.undo_note());
             (walk.steps, obstacle)
@@ -126,22 +127,26 @@ pub(crate) fn judge(
     index: usize,
     local: LocalFacts<'_>,
 ) -> Option<Judgement> {
-    let policy = &cycle.state().genesis().policies[index];
-    ChainWalk { cycle, evaluation, local, index, policy, steps: Vec::new() }.judge()
+    ChainWalk::new(cycle, evaluation, index, local).judge()
+}
+
+pub(crate) fn is_undecided_by(
+    cycle: &Cycle,
+    evaluation: &Evaluation,
+    index: usize,
+    series: &SeriesKey,
+) -> bool {
+    ChainWalk::new(cycle, evaluation, index, LocalFacts::default()).is_undecided_by(series)
+}
+
+pub(crate) fn would_respond(cycle: &Cycle, evaluation: &Evaluation, index: usize) -> bool {
+    ChainWalk::new(cycle, evaluation, index, LocalFacts::default()).would_respond()
 }
 
 /// Returns the pages that policies ask for.
 pub(crate) fn requested_pages(cycle: &Cycle, evaluation: &Evaluation) -> Vec<Fault> {
-    let local = LocalFacts::default();
-    let policies = cycle.state().genesis().policies.iter().enumerate();
-    let walks = policies.map(|(index, policy)| ChainWalk {
-        cycle,
-        evaluation,
-        local,
-        index,
-        policy,
-        steps: Vec::new(),
-    });
+    let indexes = 0..cycle.state().genesis().policies.len();
+    let walks = indexes.map(|index| ChainWalk::new(cycle, evaluation, index, LocalFacts::default()));
     walks.filter_map(|walk| walk.requested_page()).collect()
 }
 
@@ -152,8 +157,7 @@ pub(crate) fn has_stopped_input(
     index: usize,
     local: LocalFacts<'_>,
 ) -> bool {
-    let policy = &cycle.state().genesis().policies[index];
-    ChainWalk { cycle, evaluation, local, index, policy, steps: Vec::new() }
+    ChainWalk::new(cycle, evaluation, index, local)
         .lost_input()
         .is_some_and(|lost| matches!(lost.loss, Loss::Stopped(_) | Loss::SourceSilent(_)))
 }
@@ -168,9 +172,14 @@ fn awaits_cycle(detail: &str) -> Box<Obstacle> {
     Obstacle::new((Link::Cycle, StepState::Waiting), "next_cycle", "the next control cycle decides", detail)
 }
 
-impl ChainWalk<'_> {
+impl<'a> ChainWalk<'a> {
+    fn new(cycle: &'a Cycle, evaluation: &'a Evaluation, index: usize, local: LocalFacts<'a>) -> Self {
+        let policy = &cycle.state().genesis().policies[index];
+        Self { cycle, evaluation, local, index, policy, steps: Vec::new() }
+    }
+
     fn of_policy(&self, index: usize) -> Self {
-        Self { index, policy: &self.cycle.state().genesis().policies[index], steps: Vec::new(), ..*self }
+        Self::new(self.cycle, self.evaluation, index, self.local)
     }
 
     fn pass(&mut self, link: Link, detail: impl Into<String>) {

@@ -4,6 +4,7 @@
 //! causes which. Clients [`merge()`] the lists of several replicas, and [`summarize`] gives one line for each cause.
 //! Invariant: no decision of the control loop depends on a problem.
 
+mod bursts;
 mod facts;
 mod inputs;
 mod kind;

@@ -19,6 +19,7 @@ use quorate_cycle::{Cycle, CycleResult, FoldedBlock};
 use quorate_documents::{
     finding::{Certainty, Symptom},
     genesis::Genesis,
+    observation::SeriesKey,
     policy::{Condition, JobSeries, Policy, TargetKind, ThresholdSide},
     reading::IndicatorReading,
 };
@@ -131,6 +132,20 @@ impl DecisionRecorder {
     /// Returns the pages that policies ask for, or `None` if no window has been evaluated for the policies in force.
     pub(crate) fn requested_pages(&self, cycle: &Cycle) -> Option<Vec<crate::problems::Fault>> {
         Some(chain::requested_pages(cycle, self.evaluation.as_ref()?))
+    }
+
+    /// Returns the policies that count the events of `series`, and cannot decide whether there are too many.
+    pub(crate) fn policies_undecided_by(&self, cycle: &Cycle, series: &SeriesKey) -> Vec<&str> {
+        let Some(evaluation) = &self.evaluation else { return Vec::new() };
+        let policies = self.genesis.policies.iter().enumerate();
+        let undecided =
+            policies.filter(|(index, _)| chain::is_undecided_by(cycle, evaluation, *index, series));
+        undecided.map(|(_, policy)| policy.name.as_str()).collect()
+    }
+
+    /// Returns whether a symptom of the policy at `index` would cause neither a plan nor a page.
+    pub(crate) fn would_ignore_symptom(&self, cycle: &Cycle, index: usize) -> bool {
+        self.evaluation.as_ref().is_some_and(|evaluation| !chain::would_respond(cycle, evaluation, index))
     }
 
     pub(crate) fn jobs_of_models_without_a_counter(&self) -> impl Iterator<Item = (&str, JobCounts)> {

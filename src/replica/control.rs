@@ -21,12 +21,12 @@ mod context;
 mod endorsements;
 mod events;
 mod feed;
+mod names_file;
 mod on_call;
 mod oversight;
 pub(crate) mod problems;
 pub(crate) mod publisher;
 mod reviews;
-mod steady_sources;
 mod store;
 #[cfg(test)]
 mod tests;

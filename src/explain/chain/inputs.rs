@@ -140,7 +140,7 @@ impl ChainWalk<'_> {
         }
     }
 
-    fn reading(&self) -> IndicatorReading {
+    pub(super) fn reading(&self) -> IndicatorReading {
         self.evaluation.readings(self.index).next().unwrap_or(IndicatorReading::Unknown)
     }
 
@@ -204,8 +204,11 @@ impl ChainWalk<'_> {
                 detail,
             );
         }
+        let pending = self.cycle.pending_symptom(self.index);
         let comparison = match (condition, reading.value()) {
-            (_, Some(value)) if straddles_threshold(self.policy, value) => return self.undecided(),
+            (_, Some(value)) if straddles_threshold(self.policy, value) && pending.is_none() => {
+                return self.undecided();
+            }
             (Condition::Threshold { side: ThresholdSide::Above, enter, .. }, Some(value))
                 if value.low >= *enter =>
             {
@@ -218,7 +221,7 @@ impl ChainWalk<'_> {
             }
             _ => "true".to_owned(),
         };
-        if let Some((started, hold)) = self.cycle.pending_symptom(self.index) {
+        if let Some((started, hold)) = pending {
             let held = Millis::from_secs(self.window_end().since(started).min(hold).as_millis() / 1000);
             let detail = format!("{comparison} for {} of {}", format_duration(held), format_duration(hold));
             return Obstacle::new(

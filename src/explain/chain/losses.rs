@@ -9,15 +9,17 @@ use crate::{
     problems::SourceState,
     text::{describe_selector, format_date},
 };
-use quorate_cycle::undecided_reason;
+use quorate_cycle::{straddles_threshold, undecided_reason};
 use quorate_documents::{
-    finding::Certainty,
+    finding::{Certainty, Symptom},
+    observation::SeriesKey,
     policy::{Condition, Indicator, JobSeries, Statistic, ThresholdSide},
     reading::IndicatorReading,
 };
+use quorate_knowledge::windows::merge::selector_matches;
 use quorate_monitor::MissingValueDiagnosis;
 use quorate_plan::{PolicyDecision, QuietReason};
-use quorate_types::{Quantity, UnixMillis};
+use quorate_types::{Millis, Quantity, UnixMillis};
 
 /// The way in which an input is unusable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +67,36 @@ impl<'a> ChainWalk<'a> {
                     && matches!(decision, PolicyDecision::Quiet { why: QuietReason::NoSymptom })
             }
         }
+    }
+
+    /// Returns whether the policy counts the events of `series`, and one burst of them may have met its condition.
+    pub(super) fn is_undecided_by(&self, series: &SeriesKey) -> bool {
+        let rules = self.cycle.state().genesis().rules;
+        let counts = |indicator: &Indicator| {
+            indicator.statistic == Statistic::Increase && selector_matches(rules, &indicator.selector, series)
+        };
+        let may_fire = match self.policy.condition {
+            Condition::Threshold { side: ThresholdSide::Above, hold, .. } => {
+                hold == Millis::ZERO || self.policy.over > Some(hold)
+            }
+            Condition::Expression { .. } => {
+                let finding = self.evaluation.finding(self.index);
+                return finding.is_some_and(|finding| finding.symptom == Symptom::Disputed)
+                    && self.inputs().any(|(indicator, _)| counts(indicator));
+            }
+            Condition::Failing(_) => true,
+            Condition::Threshold { side: ThresholdSide::Below, .. }
+            | Condition::Absence { .. }
+            | Condition::Inactivity { .. }
+            | Condition::Conservation { .. }
+            | Condition::Capacity(_)
+            | Condition::Goal(_)
+            | Condition::Brake { .. }
+            | Condition::Detection { .. } => false,
+        };
+        may_fire
+            && counts(&self.policy.indicator)
+            && self.reading().value().is_some_and(|value| straddles_threshold(self.policy, value))
     }
 
     /// Returns whether some input has only an earlier value, or none.
@@ -122,8 +154,10 @@ impl<'a> ChainWalk<'a> {
                 {
                     return Some(Loss::SourceSilent(since));
                 }
-                let is_imprecise =
-                    position == 0 && !self.is_decided() && undecided_reason(self.policy, reading).is_some();
+                let is_imprecise = position == 0
+                    && !self.is_decided()
+                    && undecided_reason(self.policy, reading).is_some()
+                    && self.cycle.pending_symptom(self.index).is_none();
                 return is_imprecise.then_some(Loss::Imprecise);
             }
             IndicatorReading::Unknown => {

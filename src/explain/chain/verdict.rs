@@ -257,10 +257,7 @@ impl ChainWalk<'_> {
                 let mut walks = self.dependencies().map(|index| self.of_policy(index));
                 walks.find_map(|walk| walk.lost_input().map(|lost| (walk, lost)))
             })?;
-        let would_act = || match &self.policy.action {
-            Some(action) => self.would_act(action) && !self.is_switched_off(action),
-            None => self.would_page(),
-        };
+        let would_act = || self.would_respond();
         let verdict = match lost.loss {
             Loss::NeverRead | Loss::StoppedBeforeStart(_) => Verdict::NoData,
             // The silence itself made a sum low, so the target's state does not answer the symptom.
@@ -310,6 +307,14 @@ impl ChainWalk<'_> {
         self.is_low_sum()
             && self.evaluation.finding(self.index).is_some_and(|finding| finding.since > since)
             && self.policy.action.as_ref().is_some_and(|action| self.standing_hold(action).is_none())
+    }
+
+    /// Returns whether a symptom would lead to a plan or, if the policy has no action, to a page.
+    pub(super) fn would_respond(&self) -> bool {
+        match &self.policy.action {
+            Some(action) => self.would_act(action) && !self.is_switched_off(action),
+            None => self.would_page(),
+        }
     }
 
     /// Returns whether a symptom would lead to a plan.

@@ -15,9 +15,23 @@ pub(super) struct PolicyPages {
     faults: Vec<Fault>,
     /// The instances whose pages are part of their template's.
     merged: BTreeSet<String>,
+    /// The policies whose pages are kept although the newest window does not show their symptom.
+    unconfirmed: Vec<String>,
 }
 
 impl PolicyPages {
+    pub(super) fn unconfirmed(&self) -> impl Iterator<Item = &str> {
+        self.unconfirmed.iter().map(String::as_str)
+    }
+
+    pub(super) fn restore<'a>(&mut self, policies: impl Iterator<Item = &'a str>) {
+        for policy in policies {
+            let cause = "its data stopped during the symptom, and has shown no recovery";
+            self.faults.push(Fault::new(ProblemKind::Symptom, Subject::Policy(policy.to_owned()), cause));
+            self.unconfirmed.push(policy.to_owned());
+        }
+    }
+
     /// Replaces the pages with those of the newest window. Lost data is no recovery, so the `undecided` policies keep
     /// the pages that they have.
     pub(super) fn update(
@@ -29,7 +43,9 @@ impl PolicyPages {
         for page in &pages {
             undecided.remove(page.problem.subject.name());
         }
-        pages.extend(self.faults.drain(..).filter(|page| undecided.contains(page.problem.subject.name())));
+        self.faults.retain(|page| undecided.contains(page.problem.subject.name()));
+        self.unconfirmed = self.faults.iter().map(|page| page.problem.subject.name().to_owned()).collect();
+        pages.append(&mut self.faults);
         let caps = reached_caps(state, &pages);
         self.merge(pages, caps);
     }

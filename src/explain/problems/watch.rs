@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Fault, Problem, ProblemKey, ProblemKind, SETTLING_TIME, Subject,
+    bursts::PossibleBursts,
     inputs::{Durations, InputActivity},
     list_problems,
     pages::PolicyPages,
@@ -56,6 +57,7 @@ pub struct ProblemWatch {
     policies: BTreeMap<String, Box<PolicyState>>,
     missing_targets: MissingTargets,
     policy_pages: PolicyPages,
+    bursts: PossibleBursts,
 }
 
 impl ProblemWatch {
@@ -74,12 +76,23 @@ impl ProblemWatch {
             policies: BTreeMap::new(),
             missing_targets: MissingTargets::new(),
             policy_pages: PolicyPages::default(),
+            bursts: PossibleBursts::default(),
         }
     }
 
     #[must_use]
     pub const fn inputs(&self) -> &InputActivity {
         &self.inputs
+    }
+
+    /// Returns the policies whose pages last only because their data is lost. The replicated state does not show these.
+    pub fn unconfirmed_pages(&self) -> impl Iterator<Item = &str> {
+        self.policy_pages.unconfirmed()
+    }
+
+    /// Continues the [`Self::unconfirmed_pages`] of this replica's previous process.
+    pub fn restore_pages<'a>(&mut self, policies: impl Iterator<Item = &'a str>) {
+        self.policy_pages.restore(policies);
     }
 
     /// Records how many points of each source this replica has accepted.
@@ -161,6 +174,7 @@ impl ProblemWatch {
         if let Some(pages) = recorder.requested_pages(cycle) {
             self.policy_pages.update(pages, undecided, state);
         }
+        self.bursts.update(recorder, cycle, local.catalog, review);
         let with_gaps = self.policies.iter().filter(|(_, state)| state.blames_gaps);
         self.inputs.record_repeated_gaps(with_gaps.map(|(name, _)| name.clone()).collect());
     }
@@ -211,6 +225,7 @@ impl ProblemWatch {
                     .since(Some(since)),
             )
         }));
+        faults.extend(self.bursts.faults(now.elapsed).cloned());
         faults.extend(self.policies.values().filter_map(|policy| policy.fault.clone()));
         faults.extend(self.policy_pages.faults(state.genesis()).cloned());
         faults.extend(pattern_faults(state).into_iter().chain(missing_target_faults(&self.missing_targets)));

@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use super::{reviews::ReviewSchedule, steady_sources::SteadySourcesFile};
+use super::{names_file::NamesFile, reviews::ReviewSchedule};
 use crate::{observability::webhook::WebhookQueue, status::problems::SharedProblems};
 use quorate_api::status::{NotReadyReason, ServiceLevel, StatusSnapshot};
 use quorate_explain::{
@@ -17,7 +17,7 @@ use quorate_explain::{
     problems::{Moment, Problem, ProblemKey, ProblemWatch, Severity},
 };
 use quorate_runtime::clock::{Stopwatch, steady_clock};
-use quorate_types::Millis;
+use quorate_types::{Millis, SourceId};
 
 /// How often the list is renewed while nothing urgent changes. Renewing it visits every target.
 const RENEWAL_INTERVAL: Millis = Millis::from_secs(1);
@@ -31,7 +31,9 @@ pub(crate) struct ProblemHandle(Arc<Mutex<ProblemState>>);
 #[derive(Debug)]
 pub(super) struct ProblemState {
     pub(super) watch: ProblemWatch,
-    sources_file: SteadySourcesFile,
+    /// The sources that export periodically, so that one that does not return after a restart is missed.
+    sources_file: NamesFile,
+    pages_file: NamesFile,
     stopwatch: Stopwatch,
     shared: SharedProblems,
     pub(super) reviews: ReviewSchedule,
@@ -47,14 +49,16 @@ type UrgentFacts = (Vec<NotReadyReason>, Vec<(bool, bool)>, usize);
 
 impl ProblemHandle {
     pub(crate) fn new(page_after: Millis, data_dir: &Path, shared: SharedProblems) -> Self {
-        let (sources_file, steady_sources) = SteadySourcesFile::read(data_dir);
+        let sources_file = NamesFile::read(data_dir.join("steady-sources"));
+        let pages_file = NamesFile::read(data_dir.join("unconfirmed-pages"));
+        let steady_sources = sources_file.names().filter_map(|name| SourceId::new(name).ok()).collect();
+        let now = Moment { wall: steady_clock(), elapsed: Millis::ZERO };
+        let mut watch = ProblemWatch::new(page_after, steady_sources, now);
+        watch.restore_pages(pages_file.names());
         Self(Arc::new(Mutex::new(ProblemState {
-            watch: ProblemWatch::new(
-                page_after,
-                steady_sources,
-                Moment { wall: steady_clock(), elapsed: Millis::ZERO },
-            ),
+            watch,
             sources_file,
+            pages_file,
             stopwatch: Stopwatch::start(),
             shared,
             reviews: ReviewSchedule::default(),
@@ -115,6 +119,7 @@ impl ProblemState {
             Vec::from_iter(recorded.map(|(page, has_started)| HistoryEntry::for_page(page, has_started)));
         self.add_entries(entries);
         self.shared.publish(problems);
-        self.sources_file.save(self.watch.inputs());
+        self.sources_file.save(self.watch.inputs().steady_sources().map(SourceId::as_str));
+        self.pages_file.save(self.watch.unconfirmed_pages());
     }
 }

@@ -1,11 +1,13 @@
-//! Tests when a policy without an action pages, as most starter policies do, if its gauge is noisy or has gaps.
+//! Tests when a policy without an action pages, as most starter policies do, if its series is noisy or has gaps.
+
+use opentelemetry_proto::tonic::metrics::v1::Metric;
 
 use super::{
     bodies::{EngineRequest, ExportTimes},
     replica::ScenarioReplica,
     timeline::{START_TIME, ScenarioWindow, WINDOW},
 };
-use quorate_explain::problems::Severity;
+use quorate_explain::problems::{ProblemKind, Severity};
 use quorate_types::WindowIndex;
 
 const POLICY: &str = "
@@ -17,19 +19,31 @@ when = { above = 20, until = 5, for = '3m' }
 page = true
 ";
 
-/// Returns whether anything pages in each window of 25 minutes. `backlog` gives a window's sample, if it has one.
+/// Sends one export, unless it is empty, and returns the kinds of the problems that page after its window.
+fn pages_after(replica: &mut ScenarioReplica, at: ScenarioWindow, metrics: Vec<Metric>) -> Vec<ProblemKind> {
+    if !metrics.is_empty() {
+        let resource = [("service.name", "engine"), ("service.instance.id", "one")];
+        assert_eq!(replica.receive(&EngineRequest::otlp(&resource, "test", metrics), at.time()), None);
+    }
+    replica.close_window(WindowIndex::from_time(at.time(), WINDOW));
+    let problems = replica.problems(at.time().plus(WINDOW)).into_iter();
+    problems.filter(|problem| problem.severity == Severity::Page).map(|problem| problem.kind).collect()
+}
+
+fn gauges(at: ScenarioWindow, backlog: Option<u32>) -> Vec<Metric> {
+    let gauge = |name, value| ExportTimes::new(at).gauge(name, &[], value);
+    backlog.map(|value| gauge("backlog", value)).into_iter().chain([gauge("other", 1)]).collect()
+}
+
+/// Returns the pages in each window of 25 minutes.
+fn pages(policy: &str, metrics: impl Fn(ScenarioWindow) -> Vec<Metric>) -> Vec<Vec<ProblemKind>> {
+    let mut replica = ScenarioReplica::new("policy.toml", policy, START_TIME);
+    ScenarioWindow::all_windows([25, 0, 0]).map(|at| pages_after(&mut replica, at, metrics(at))).collect()
+}
+
+/// Returns whether anything pages in each window. `backlog` gives a window's sample, if it has one.
 fn paging_windows(backlog: impl Fn(u32) -> Option<u32>) -> Vec<bool> {
-    let mut replica = ScenarioReplica::new("policy.toml", POLICY, START_TIME);
-    let pages_in = |at: ScenarioWindow| {
-        let gauge = |name, value| ExportTimes::new(at).gauge(name, &[], value);
-        let metrics =
-            backlog(at.window).map(|value| gauge("backlog", value)).into_iter().chain([gauge("other", 1)]);
-        let request = EngineRequest::otlp(&[("service.name", "engine")], "test", metrics.collect());
-        assert_eq!(replica.receive(&request, at.time()), None);
-        replica.close_window(WindowIndex::from_time(at.time(), WINDOW));
-        replica.problems(at.time().plus(WINDOW)).iter().any(|problem| problem.severity == Severity::Page)
-    };
-    ScenarioWindow::all_windows([25, 0, 0]).map(pages_in).collect()
+    pages(POLICY, |at| gauges(at, backlog(at.window))).iter().map(|pages| !pages.is_empty()).collect()
 }
 
 #[test]
@@ -52,4 +66,67 @@ fn a_page_outlasts_lost_data_and_ends_with_an_observed_recovery() {
         120.. => Some(0),
     });
     assert!(!pages[20..120].contains(&false) && !pages[122..].contains(&true), "{pages:?}");
+}
+
+#[test]
+fn a_page_that_outlasts_lost_data_survives_a_restart() {
+    let mut replica = ScenarioReplica::new("policy.toml", POLICY, START_TIME);
+    for at in ScenarioWindow::all_windows([12, 0, 0]) {
+        let backlog = match at.window {
+            ..30 => Some(80),
+            30..60 => None,
+            60.. => Some(0),
+        };
+        if at.window == 45 {
+            replica.restart_watch(at.time());
+        }
+        let pages = pages_after(&mut replica, at, gauges(at, backlog));
+        assert_eq!(pages == [ProblemKind::Symptom], (19..60).contains(&at.window), "{}", at.window);
+    }
+}
+
+#[test]
+fn a_late_export_does_not_restart_the_hold_time() {
+    let expression = "
+        [[policy]]
+        name = 'backlog'
+        inputs.backlog = { source = 'engine', name = 'backlog', statistic = 'last' }
+        when = { expr = 'backlog > 20', for = '3m' }
+        page = true";
+    for policy in [POLICY, expression] {
+        for (afterwards, first_page) in [(80, Some(19)), (0, None)] {
+            let pages = pages(policy, |at| {
+                let pool = |name, value| ExportTimes::new(at).gauge("backlog", &[("pool", name)], value);
+                match at.window {
+                    ..14 => vec![pool("busy", 80), pool("idle", 0)],
+                    14..18 => Vec::new(),
+                    18.. => vec![pool("busy", afterwards), pool("idle", 0)],
+                }
+            });
+            assert_eq!(pages.iter().position(|pages| !pages.is_empty()), first_page, "{policy}");
+        }
+    }
+}
+
+#[test]
+fn a_first_value_that_may_be_a_burst_pages_unless_it_makes_no_difference() {
+    for (what, threshold, first, per_window, expected) in [
+        ("a few first failures", 20, 40, 0, vec![ProblemKind::Symptom]),
+        ("a burst or an old total", 20, 500, 0, vec![ProblemKind::PolicyBlind]),
+        ("failures that continue", 20, 500, 30, vec![ProblemKind::Symptom]),
+        ("too few in either case", 900, 500, 0, vec![]),
+    ] {
+        let policy = POLICY
+            .replace("'last'", "'increase'")
+            .replace("20, until = 5, for = '3m'", &format!("{threshold}, until = 0, over = '1m'"));
+        let pages = pages(&policy, |at| {
+            let total = at.window.checked_sub(30).map(|windows| first + per_window * windows.min(5));
+            let counter = total.map(|total| ExportTimes::new(at).counter("backlog", &[], total));
+            gauges(at, None).into_iter().chain(counter).collect()
+        });
+        let mut kinds = pages.concat();
+        kinds.dedup();
+        assert_eq!(kinds, expected, "{what}");
+        assert_eq!(pages[100..].concat(), [], "{what}");
+    }
 }

@@ -187,6 +187,14 @@ impl ScenarioReplica {
         self.watch.assess(Vec::new(), cycle.state(), now)
     }
 
+    /// Replaces the state of the list of problems with what a restarted replica reads from its files.
+    pub(super) fn restart_watch(&mut self, now: UnixMillis) {
+        let steady = self.watch.inputs().steady_sources().cloned().collect();
+        let mut watch = ProblemWatch::new(DEFAULT_PAGE_AFTER, steady, moment(now));
+        watch.restore_pages(self.watch.unconfirmed_pages());
+        self.watch = watch;
+    }
+
     fn run_until_idle(&mut self, now: UnixMillis) {
         loop {
             while let Some(output) = self.driver.poll_output() {

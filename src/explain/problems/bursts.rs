@@ -1,0 +1,73 @@
+//! Pages when a counter's first value may be a burst of events on which a policy should have acted.
+//!
+//! Such a value usually leaves the policy's period before a blind policy pages. Invariant: a policy that finds its symptom
+//! anyway does not page here.
+
+use std::collections::BTreeMap;
+
+use super::{Fault, ProblemKind, Subject, policies::Review};
+use crate::{
+    DecisionRecorder,
+    text::{escape_line, format_date},
+};
+use quorate_cycle::Cycle;
+use quorate_documents::observation::SeriesKey;
+use quorate_monitor::Catalog;
+use quorate_types::{Millis, UnixMillis};
+
+#[derive(Debug, Default)]
+pub(super) struct PossibleBursts {
+    by_policy: BTreeMap<String, Burst>,
+}
+
+#[derive(Debug)]
+struct Burst {
+    /// The start of the page on the monotonic clock. Until then, the next export may prove the symptom.
+    pages_from: Millis,
+    /// The page, or `None` once it is not needed.
+    fault: Option<Fault>,
+}
+
+impl PossibleBursts {
+    pub(super) fn update(
+        &mut self,
+        recorder: &DecisionRecorder,
+        cycle: &Cycle,
+        catalog: Option<&Catalog>,
+        review: Review<'_>,
+    ) {
+        let genesis = cycle.state().genesis();
+        for (series, at) in catalog.into_iter().flat_map(Catalog::large_first_values) {
+            for policy in recorder.policies_undecided_by(cycle, series) {
+                self.by_policy.entry(policy.to_owned()).or_insert_with(|| Burst {
+                    pages_from: review.now.plus(review.parameters.longest_hold),
+                    fault: Some(page(policy, series, *at, review.page_after)),
+                });
+            }
+        }
+        self.by_policy.retain(|policy, burst| {
+            let Some(index) = genesis.policy_index(policy) else { return false };
+            if cycle.symptom_start(index).is_some() || recorder.would_ignore_symptom(cycle, index) {
+                burst.fault = None;
+            } else if cycle.pending_symptom(index).is_some() && review.now < burst.pages_from {
+                burst.pages_from = review.now.plus(review.parameters.longest_hold);
+            }
+            review.now < burst.pages_from.plus(review.page_after)
+        });
+    }
+
+    pub(super) fn faults(&self, now: Millis) -> impl Iterator<Item = &Fault> {
+        let due = self.by_policy.values().filter(move |burst| now >= burst.pages_from);
+        due.filter_map(|burst| burst.fault.as_ref())
+    }
+}
+
+fn page(policy: &str, series: &SeriesKey, at: UnixMillis, page_after: Millis) -> Fault {
+    let cause = format!(
+        "{} appeared with a large value, which may be a burst of events or an old total",
+        escape_line(&series.name)
+    );
+    let next = format!("check in the engine whether these events happened just before {}", format_date(at));
+    let fault = Fault::new(ProblemKind::PolicyBlind, Subject::Policy(policy.to_owned()), cause);
+    Fault { lasted: page_after, is_settled: true, ..fault.since(Some(at)).next(next) }
+}
