@@ -21,6 +21,7 @@ mod policy_edit;
 mod policy_file;
 mod policy_text;
 mod replica;
+mod rules_differences;
 mod scale;
 pub mod signer;
 pub mod time_zones;
@@ -39,5 +40,6 @@ pub use policy_file::{
 };
 pub use policy_text::{attribute_text, policy_text};
 pub use replica::{ReplicaConfig, ReplicaFlags};
+pub use rules_differences::describe_rules_differences;
 pub use scale::{ReplaySpeed, SpeedError, scale_genesis};
 pub use webhook::WebhookUrl;

@@ -3,7 +3,7 @@
 import time
 
 import rig
-from incident import POLICIES, REPLICA_URLS
+from incident import POLICIES, POLICY, REPLICA_URLS
 from page import PageTest
 
 
@@ -23,7 +23,9 @@ class UpgradeTest(PageTest):
         self.run_block("--wait-ready")
         self.run_block("--history")
         self.assertIn("rules = 4", (self.directory / "next-policy.toml").read_text())
-        fingerprint = self.run_block("cluster propose").rpartition("fingerprint: ")[2].strip()
+        proposal = self.run_block("cluster propose")
+        self.assertIn(f"; affects {POLICY}", proposal)
+        fingerprint = proposal.rpartition("fingerprint: ")[2].strip()
         for key in sorted((self.directory / "cluster/owners").glob("*.key"))[:3]:
             self.run_block("root sign", {"owner.key": str(key), "FINGERPRINT": fingerprint})
         # The replicas refuse new rules during their first minute.

@@ -11,7 +11,7 @@ use crate::{
 use quorate_api::OutdatedAgents;
 use quorate_client::{ClusterConnection, ClusterTopology, files::read_root};
 use quorate_config::{GenesisDefaults, PolicyFile, ReplicaConfig};
-use quorate_documents::{root::VerifiedRoot, rules::Rules};
+use quorate_documents::{genesis::Genesis, root::VerifiedRoot, rules::Rules};
 
 /// The extra time allowed for fetching the cluster's current rules version. It is needed because earlier
 /// requests to a replica that is down can use up all of `--timeout`.
@@ -27,6 +27,8 @@ pub(super) struct CurrentEpoch {
     /// The agents that are too old for the draft's rules. `None` if the draft needs no agent upgrade, or no
     /// replica was queried.
     pub(super) outdated: Option<OutdatedAgents>,
+    /// The policies in force, if they were fetched.
+    pub(super) policies: Option<Genesis>,
 }
 
 /// Fetches the current root, the replicas' peer addresses, and the targets whose agents have not identified
@@ -49,7 +51,8 @@ async fn fetch_current_epoch(
     let ClusterConnection { client, root, .. } = arguments.connect(output).await?;
     let around = client.fetch_topology(&root, output.progress().of_responses()).await;
     let mut rules = root.root().rules;
-    if rules.is_none() {
+    let mut policies = None;
+    if rules.is_none() || rules < wanted {
         // Ignore errors: a cluster that has lost most of its replicas must still be able to get a new root.
         let served = client
             .with_extended_deadline(RULES_FETCH_TIMEOUT)
@@ -57,8 +60,9 @@ async fn fetch_current_epoch(
             .await
             .ok();
         let file = served.and_then(|served| PolicyFile::parse("the policies in force", &served.text).ok());
-        let genesis = file.and_then(|file| file.genesis(&GenesisDefaults::default()).ok());
-        rules = genesis.map(|genesis| genesis.rules.number()).or(root.root().known_rules());
+        policies = file.and_then(|file| file.genesis(&GenesisDefaults::default()).ok());
+        rules =
+            rules.or(policies.as_ref().map(|genesis| genesis.rules.number())).or(root.root().known_rules());
     }
     let needs_upgrade = |number| Rules::from_number(number).is_some_and(Rules::requires_upgraded_agents);
     let outdated = match wanted.filter(|wanted| needs_upgrade(*wanted) && rules < Some(*wanted)) {
@@ -67,7 +71,7 @@ async fn fetch_current_epoch(
         ),
         None => None,
     };
-    Ok(CurrentEpoch { root, around, rules, outdated })
+    Ok(CurrentEpoch { root, around, rules, outdated, policies })
 }
 
 /// Reads the current epoch from the root file `after` if given, otherwise from the replicas. `wanted` is the
@@ -98,6 +102,7 @@ pub(super) fn load_current_epoch(
         around: ClusterTopology { addresses, unheard: Vec::new() },
         rules,
         outdated: None,
+        policies: None,
     })
 }
 

@@ -19,8 +19,9 @@ use crate::{
 };
 use quorate_api::OutdatedAgents;
 use quorate_client::ClusterTopology;
-use quorate_config::draft::Draft;
+use quorate_config::{describe_rules_differences, draft::Draft};
 use quorate_documents::{
+    genesis::Genesis,
     root::{EpochParameters, Root, RootReplica},
     rules::Rules,
 };
@@ -47,7 +48,8 @@ pub(super) fn check_rules(requested: u32, in_force: Option<u32>) -> anyhow::Resu
 }
 
 pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> Result<ExitCode, Failure> {
-    let CurrentEpoch { root, around: ClusterTopology { addresses, unheard }, rules, outdated } = current;
+    let CurrentEpoch { root, around: ClusterTopology { addresses, unheard }, rules, outdated, policies } =
+        current;
     let mut draft = match Draft::read(file).map_err(Failure::config_error)? {
         Some(draft) => draft,
         None => {
@@ -77,10 +79,24 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> 
             .chain(signature_threshold_warning(root.root(), &next))
             .chain(second_operator_warning(root.root(), &next))
             .chain(lost_replicas_warning(&draft.replicas_still_open(&root, &next), &next))
+            .chain(policy_warnings(policies.as_ref(), rules, &next))
             .collect(),
         ..RootProposal::new(file, root.root(), &addresses, rules, &next)
     })?;
     Ok(ExitCode::Done)
+}
+
+/// Returns how the next root's rules change the behaviour of the policies in force.
+fn policy_warnings(policies: Option<&Genesis>, in_force: Option<u32>, next: &Root) -> Vec<String> {
+    let newer = next.rules.filter(|next| Some(*next) > in_force).and_then(Rules::from_number);
+    match (policies, newer.filter(|rules| rules.tracks_senders())) {
+        (Some(policies), Some(next)) => describe_rules_differences(policies, next),
+        (None, Some(next)) if in_force.is_some() => vec![format!(
+            "policies may behave differently under {next}; to see which, run this command against the replicas, \
+             without --after"
+        )],
+        (_, _) => Vec::new(),
+    }
 }
 
 fn second_operator_warning(before: &Root, next: &Root) -> Option<String> {

@@ -1,0 +1,127 @@
+//! Names the policies that may behave differently once their cluster moves to rules 4.
+//!
+//! It reads no telemetry, so it cannot tell how many senders a series has. Invariant: a difference is listed only if the
+//! move enables its feature.
+
+use quorate_documents::{
+    genesis::Genesis,
+    policy::{Condition, Indicator, Policy, Statistic},
+    rules::Rules,
+};
+use quorate_types::Millis;
+
+struct Difference {
+    feature: fn(Rules) -> bool,
+    affects: fn(&Policy) -> bool,
+    text: &'static str,
+}
+
+const DIFFERENCES: &[Difference] = &[
+    Difference {
+        feature: Rules::tracks_senders,
+        affects: |policy| {
+            policy.calendar_condition().is_none()
+                && !policy.condition.watches_silence()
+                && (policy.over.is_none()
+                    || inputs(policy).any(|input| input.statistic != Statistic::Increase))
+        },
+        text: "a series with several senders combines them all, so check values that were tuned to one process",
+    },
+    Difference {
+        feature: Rules::holds_at_the_threshold,
+        affects: |policy| matches!(policy.condition, Condition::Threshold { enter, leave, hold, .. } if enter != leave && hold > Millis::ZERO),
+        text: "the value must stay past `above` or `below` throughout `for`, and not only past `until`",
+    },
+    Difference {
+        feature: Rules::tracks_senders,
+        affects: |policy| policy.summed_period().is_some(),
+        text: "an increase is certain only if both samples lie within `over`, so make it at least two exports long",
+    },
+    Difference {
+        feature: Rules::tracks_senders,
+        affects: |policy| {
+            matches!(policy.condition, Condition::Absence { .. })
+                && policy.indicator.statistic == Statistic::Increase
+        },
+        text: "a delta counter that an export omits is not `absent`, so use `inactive` for one",
+    },
+    Difference {
+        feature: Rules::measures_silence_by_duration,
+        affects: |policy| policy.condition.watches_silence(),
+        text: "silence is measured in each sender's export interval, so prefer a duration after the move",
+    },
+    Difference {
+        feature: Rules::caps_pauses,
+        affects: |policy| policy.has_pause_cap(Rules::NEWEST),
+        text: "only a share of the targets can be paused at once, so set `max_paused` after the move to allow more",
+    },
+    Difference {
+        feature: Rules::reads_work_in_seconds,
+        affects: |policy| !policy.job_series().is_empty(),
+        text: "`work` is converted to seconds, and a histogram gives its sum instead of its count",
+    },
+    Difference {
+        feature: Rules::checks_goals,
+        affects: |policy| matches!(policy.condition, Condition::Goal(_)),
+        text: "a goal pages if it keeps being missed, or if its series contradict each other",
+    },
+    Difference {
+        feature: Rules::limits_belong_to_targets,
+        affects: |policy| {
+            policy.action.as_ref().is_some_and(|action| action.controls.changing_milli.is_some())
+        },
+        text: "`changing_at_once` also limits other policies and proposals for the same targets",
+    },
+    Difference {
+        feature: Rules::calendars_set_bounds,
+        affects: |policy| policy.calendar_bound().is_some(),
+        text: "other policies can no longer undo the size that the calendar sets",
+    },
+];
+
+fn inputs(policy: &Policy) -> impl Iterator<Item = &Indicator> {
+    std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators())
+}
+
+/// Describes each difference that a move to the rules `next` makes, with the policies that it affects.
+#[must_use]
+pub fn describe_rules_differences(genesis: &Genesis, next: Rules) -> Vec<String> {
+    let is_new =
+        |difference: &&Difference| (difference.feature)(next) && !(difference.feature)(genesis.rules);
+    let describe = |difference: &Difference| {
+        let affected = genesis.declarations().filter(|(policy, _)| (difference.affects)(policy));
+        let names = Vec::from_iter(affected.map(|(policy, _)| policy.name.as_str()));
+        (!names.is_empty())
+            .then(|| format!("under {next}, {}; affects {}", difference.text, names.join(", ")))
+    };
+    DIFFERENCES.iter().filter(is_new).filter_map(describe).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Rules, describe_rules_differences};
+    use crate::{GenesisDefaults, PolicyFile};
+
+    #[test]
+    fn each_difference_names_only_the_policies_that_it_affects() {
+        let policies = [
+            ("at-once", "last", "above = 9, until = 1"),
+            ("lasting", "last", "above = 9, until = 1, for = '1m'"),
+            ("counted", "increase", "above = 3, until = 0, over = '5m'"),
+            ("silent", "increase", "absent = 3"),
+        ];
+        let policies = policies.map(|(name, statistic, when)| {
+            format!("[[policy]]\nname = '{name}'\nseries.name = 'x'\nstatistic = '{statistic}'\nwhen = {{ {when} }}\n")
+        });
+        let affected = |from: u32, to| {
+            let text = format!("[cycle]\nrules = {from}\n{}", policies.concat());
+            let file = PolicyFile::parse("policy.toml", &text).expect("the file is valid");
+            let genesis = file.genesis(&GenesisDefaults::default()).expect("it has no targets");
+            let lines = describe_rules_differences(&genesis, to);
+            Vec::from_iter(lines.iter().filter_map(|line| Some(line.split_once("; affects ")?.1.to_owned())))
+        };
+        assert_eq!(affected(3, Rules::Four), ["at-once, lasting", "lasting", "counted", "silent", "silent"]);
+        assert!(affected(2, Rules::Three).is_empty());
+        assert!(affected(4, Rules::Four).is_empty());
+    }
+}
