@@ -130,6 +130,12 @@ deny:
     PATH="$PWD/.tools/bin:$PATH" cargo deny --locked check licenses bans sources
     sha256sum deny.toml Cargo.lock >deny.sha256
 
+# It downloads the RustSec database, so it is a step of a release and not of CI.
+# Check the dependencies for security advisories
+advisories:
+    scripts/setup deny
+    PATH="$PWD/.tools/bin:$PATH" cargo deny --locked check advisories
+
 # Build the tests and check their queries against `.sqlx` in one pass
 build:
     tests/checks/sqlx-prepare --check cargo test --locked --workspace --exclude quorate-sim --no-run
