@@ -167,7 +167,7 @@ def is_switched_off(pool_or_queue: dict) -> bool:
 
 
 def prefect_waits(api: str, now: float) -> dict:
-    """Returns since when runs have waited, by their state type and the path of their work queue, or else of their deployment."""
+    """Returns since when runs have waited, by state type, path of their work queue or deployment, and deployment that refuses them a slot."""
     waits, seen = {}, set()
     overdue = {"state": {"type": {"any_": ["SCHEDULED", "PENDING"]}}, "expected_start_time": {"before_": utc(now - USUAL_WAIT_SECONDS)}}
     for _ in range(MAX_PAGES):
@@ -181,7 +181,12 @@ def prefect_waits(api: str, now: float) -> dict:
                 continue
             path = f"/work_queues/{run['work_queue_id']}" if run["work_queue_id"] else f"/deployments/{run['deployment_id']}"
             since = parse_time(run["state"]["timestamp"] if run["state_type"] == "PENDING" else run["next_scheduled_start_time"]) or now
-            waits[run["state_type"], path] = min(since, waits.get((run["state_type"], path), now))
+            # Each refusal reschedules the run. Without a recent one, it waits for its pool or a worker instead.
+            is_refused = run["state_name"] == "AwaitingConcurrencySlot" and since > now - USUAL_WAIT_SECONDS
+            if is_refused:
+                since = parse_time(run["expected_start_time"]) or now
+            wait = run["state_type"], path, run["deployment_id"] if is_refused else None
+            waits[wait] = min(since, waits.get(wait, now))
         if len(runs) < PAGE:
             break
     return waits
@@ -209,6 +214,15 @@ def prefect_last_heartbeat(api: str, scope: dict, now: float) -> float:
     return now if parse_time(runs[0]["start_time"]) + HEARTBEAT_SECONDS > now else 0
 
 
+def prefect_last_slot_use(api: str, deployment: str, now: float) -> float:
+    scope = {"deployments": {"id": {"any_": [deployment]}}}
+    # These runs can hold a slot without running. One that stays pending is a stall of its own.
+    holding = {"operator": "or_", "type": {"any_": ["PENDING"]}, "name": {"any_": ["Paused", "AwaitingRetry"]}}
+    if post(f"{api}/flow_runs/count", {**scope, "flow_runs": {"state": holding}}):
+        return now
+    return max(prefect_last_end(api, scope, now), prefect_last_heartbeat(api, scope, now))
+
+
 def prefect_last_progress(api: str, state: str, source: dict, pool, since: float, now: float) -> float:
     """Returns the last time at which the runs of `source`, a work queue or a deployment, had a good reason to wait."""
     own = {"work_pool_queues" if pool else "deployments": {"id": {"any_": [source["id"]]}}}
@@ -230,12 +244,13 @@ def prefect_stalls(api: str, pools: dict, now: float) -> list:
     """Returns for how long overdue runs have made no progress. An error affects only these series."""
 
     def read(wait: tuple) -> tuple:
-        (state, path), since = wait
+        (state, path, refused_by), since = wait
         source = post(api + path, None)
         pool = source["work_pool_name"] if path.startswith("/work_queues/") else None
         if pool and (pool not in pools or is_switched_off(pools[pool]) or is_switched_off(source)):
             return pool, source["name"], 0
-        return pool, source["name"], int(now - max(since, prefect_last_progress(api, state, source, pool, since, now)))
+        progress = prefect_last_slot_use(api, refused_by, now) if refused_by else prefect_last_progress(api, state, source, pool, since, now)
+        return pool, source["name"], int(now - max(since, progress))
 
     try:
         by_pool, by_deployment = collections.Counter(), collections.Counter()

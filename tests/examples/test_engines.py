@@ -261,13 +261,16 @@ class PrefectStalls(PollTest):
             return [{"id": "run", key: ago(case[key])}] if key in case else []
 
         def overdue(deployment: str, queue: str | None) -> Json:
-            times = {"next_scheduled_start_time": ago(900), "state": {"timestamp": ago(800)}}
             return {
+                "expected_start_time": ago(950),
+                "next_scheduled_start_time": ago(case.get("refused", 900)),
+                "state": {"timestamp": ago(800)},
+                "state_name": "AwaitingConcurrencySlot" if "refused" in case else None,
                 "deployment_id": deployment,
                 "work_queue_id": queue,
                 "empirical_policy": {"retry_type": queue and case.get("retry")},
                 "state_type": case.get("state", "SCHEDULED"),
-            } | times
+            }
 
         match path, body.get("sort"):
             case "/api/work_pools/filter", _ if body["offset"] == 0:
@@ -290,7 +293,7 @@ class PrefectStalls(PollTest):
                     "concurrency_limit": case.get("queue_limit"),
                 }
             case "/api/flow_runs/count", _:
-                return 2
+                return case.get("holders", 0) if "deployments" in body else 2
             case "/api/events/filter", _:
                 return {"events": run_with("occurred")}
             case _, "EXPECTED_START_TIME_ASC":
@@ -315,6 +318,11 @@ class PrefectStalls(PollTest):
             ("a run was lost days ago", {"polled": 5, "start_time": 200_000}, 900, 5),
             ("runs stay pending", {"polled": 5, "end_time": 20, "state": "PENDING"}, 800, 800),
             ("a run retries by itself", {"retry": "in_process"}, 0, 900),
+            ("a slot has leaked", {"refused": 5, "polled": 5, "end_time": 20}, 950, 950),
+            ("a live run has the slot", {"refused": 5, "start_time": 2000, "occurred": 30}, 30, 30),
+            ("a lost run has the slot", {"refused": 5, "start_time": 2000, "occurred": 600}, 600, 600),
+            ("a paused run has the slot", {"refused": 5, "holders": 1}, 0, 0),
+            ("the refusals have stopped", {"refused": 500, "polled": 5, "end_time": 20}, 20, 5),
             ("the pool is paused", {"paused": "pool"}, 0, 900),
             ("the queue is paused", {"paused": "queue"}, 0, 900),
             ("the limit is zero", {"limit": 0}, 0, 900),

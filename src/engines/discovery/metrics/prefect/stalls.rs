@@ -31,6 +31,8 @@ struct Wait {
     is_pending: bool,
     /// The path of their work queue, or of their deployment if they have none.
     path: String,
+    /// The ID of their deployment, if its concurrency limit holds them back.
+    refused_by: Option<String>,
 }
 
 struct Stall {
@@ -93,7 +95,7 @@ async fn read_waits(api: &EngineClient, now: UnixMillis) -> Result<BTreeMap<Wait
                 Some(queue) => format!("/work_queues/{queue}"),
                 None => format!("/deployments/{deployment}"),
             };
-            seen.insert(deployment);
+            seen.insert(deployment.clone());
             let is_pending = run["state_type"] == "PENDING";
             // No worker starts a run that retries in its own process.
             if !is_pending && run["empirical_policy"]["retry_type"] == "in_process" {
@@ -101,7 +103,12 @@ async fn read_waits(api: &EngineClient, now: UnixMillis) -> Result<BTreeMap<Wait
             }
             let since =
                 if is_pending { &run["state"]["timestamp"] } else { &run["next_scheduled_start_time"] };
-            let oldest = waits.entry(Wait { is_pending, path }).or_insert(now);
+            // Each refusal reschedules the run. Without a recent one, it waits for its pool or a worker instead.
+            let is_refused = run["state_name"] == "AwaitingConcurrencySlot"
+                && parse_time(since).unwrap_or(now) > now.minus(USUAL_WAIT);
+            let since = if is_refused { &run["expected_start_time"] } else { since };
+            let refused_by = is_refused.then_some(deployment);
+            let oldest = waits.entry(Wait { is_pending, path, refused_by }).or_insert(now);
             *oldest = parse_time(since).unwrap_or(now).min(*oldest);
         }
         if runs.len() < RUNS_PER_PAGE {
@@ -126,6 +133,8 @@ async fn read_stall(
         pool.is_some_and(|name| pools.get(name).is_none_or(is_switched_off) || is_switched_off(&source));
     let progress = if is_held {
         Some(now)
+    } else if let Some(deployment) = &wait.refused_by {
+        last_slot_use(api, deployment, now).await?
     } else if wait.is_pending {
         // Pending runs can queue for a cluster's capacity. Later runs that overtake them are no progress.
         last_end(api, &own, since).await?
@@ -155,6 +164,25 @@ async fn is_full(api: &EngineClient, queue: &Value) -> Result<bool, ListError> {
     });
     let active: u64 = deserialize_field(&api.call("/flow_runs/count", Some(filter)).await?, "")?;
     Ok(active >= limit)
+}
+
+async fn last_slot_use(
+    api: &EngineClient,
+    deployment: &str,
+    now: UnixMillis,
+) -> Result<Option<UnixMillis>, ListError> {
+    let scope = json!({ "deployments": { "id": { "any_": [deployment] } } });
+    let mut filter = scope.clone();
+    // These runs can hold a slot without running. One that stays pending is a stall of its own.
+    filter["flow_runs"] = json!({ "state": {
+        "operator": "or_", "type": { "any_": ["PENDING"] }, "name": { "any_": ["Paused", "AwaitingRetry"] },
+    } });
+    let holders: u64 = deserialize_field(&api.call("/flow_runs/count", Some(filter)).await?, "")?;
+    if holders > 0 {
+        return Ok(Some(now));
+    }
+    let ended = last_end(api, &scope, now).await?;
+    Ok(ended.max(last_heartbeat(api, &scope, now).await?))
 }
 
 async fn last_end(

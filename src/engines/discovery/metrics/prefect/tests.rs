@@ -18,7 +18,9 @@ fn respond(case: &Value, path: &str, body: &Value) -> Value {
     let overdue = |deployment: &str, queue: Option<&str>| {
         json!({
             "deployment_id": deployment, "work_queue_id": queue, "state_type": case["state"],
-            "next_scheduled_start_time": ago(900), "state": { "timestamp": ago(800) },
+            "state_name": time("refused").and(Some("AwaitingConcurrencySlot")),
+            "next_scheduled_start_time": ago(case["refused"].as_u64().unwrap_or(900)),
+            "expected_start_time": ago(950), "state": { "timestamp": ago(800) },
             "empirical_policy": { "retry_type": queue.map(|_| &case["retry"]) },
         })
     };
@@ -34,6 +36,9 @@ fn respond(case: &Value, path: &str, body: &Value) -> Value {
             "id": "id", "name": "served", "work_pool_name": "etl", "last_polled": time("polled"),
             "is_paused": case["paused"] == "queue", "concurrency_limit": case["queue_limit"],
         }),
+        ("/api/flow_runs/count", _) if body["deployments"].is_object() => {
+            json!(case["holders"].as_u64().unwrap_or(0))
+        }
         ("/api/flow_runs/count", _) => json!(2),
         ("/api/events/filter", _) => json!({ "events": run_with("occurred") }),
         (_, "EXPECTED_START_TIME_ASC") if is_first_page => {
@@ -82,6 +87,11 @@ async fn overdue_runs_are_stalled_since_their_last_progress() {
         ("a run was lost days ago", json!({ "polled": 5, "start_time": 200_000 }), 900, 5),
         ("runs stay pending", json!({ "polled": 5, "end_time": 20, "state": "PENDING" }), 800, 800),
         ("a run retries by itself", json!({ "retry": "in_process" }), 0, 900),
+        ("a slot has leaked", json!({ "refused": 5, "polled": 5, "end_time": 20 }), 950, 950),
+        ("a live run has the slot", json!({ "refused": 5, "start_time": 2000, "occurred": 30 }), 30, 30),
+        ("a lost run has the slot", json!({ "refused": 5, "start_time": 2000, "occurred": 600 }), 600, 600),
+        ("a paused run has the slot", json!({ "refused": 5, "holders": 1 }), 0, 0),
+        ("the refusals have stopped", json!({ "refused": 500, "polled": 5, "end_time": 20 }), 20, 5),
         ("the pool is paused", json!({ "paused": "pool" }), 0, 900),
         ("the queue is paused", json!({ "paused": "queue" }), 0, 900),
         ("the limit is zero", json!({ "limit": 0 }), 0, 900),
