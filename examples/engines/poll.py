@@ -292,6 +292,22 @@ def prefect(api: str, since: float, now: float) -> list:
     return samples + prefect_stalls(api, pools, now) + failure_levels("prefect", lambda: prefect_failures(api, now))
 
 
+def prefect_held_runs(api: str, queue: dict, late: dict) -> int:
+    """Counts the late runs that exceed a queue's free slots. A paused queue has no slots."""
+
+    def count(flow_runs: dict) -> int:
+        return int(post(f"{api}/flow_runs/count", {"work_pool_queues": {"id": {"any_": [queue["id"]]}}, "flow_runs": flow_runs}))
+
+    limit = 0 if queue["is_paused"] else queue["concurrency_limit"]
+    if limit is None:
+        return 0
+    waiting = count(late)
+    if not waiting or not limit:
+        return waiting
+    free = max(0, limit - count({"state": {"type": {"any_": ["PENDING", "RUNNING"]}}}))
+    return max(0, waiting - free)
+
+
 def prefect_pool(api: str, pool: dict, since: float, now: float) -> list:
     name, limit = pool.get("name"), pool.get("concurrency_limit")
 
@@ -303,13 +319,11 @@ def prefect_pool(api: str, pool: dict, since: float, now: float) -> list:
     failed = count(state={"type": {"any_": ["FAILED", "CRASHED"]}}, end_time=ended)
     # A type has several names. For example, a run that a worker cannot launch stays `Submitting`.
     runs = {state: count(state={"type": {"any_": [state.upper()]}}) for state in ("Pending", "Running")}
-    # Neither slots nor workers would start the runs of a paused pool or queue.
+    # Neither slots nor workers would start the runs of a paused pool, or those that their queue holds back.
     late = {"state": {"name": {"any_": ["Late"]}}}
     runs["Late"] = 0 if pool.get("is_paused") else count(**late)
     queues = pages(f"{api}/work_pools/{urllib.parse.quote(name, safe='')}/queues/filter") if runs["Late"] else []
-    if paused := [queue["id"] for queue in queues if queue["is_paused"]]:
-        held = post(f"{api}/flow_runs/count", {"work_pool_queues": {"id": {"any_": paused}}, "flow_runs": late})
-        runs["Late"] = max(0, runs["Late"] - int(held))
+    runs["Late"] = max(0, runs["Late"] - sum(prefect_held_runs(api, queue, late) for queue in queues))
     # The sum of the two counts above would include a run twice if it starts between them.
     open_slots = [] if limit is None else [max(0, limit - count(state={"type": {"any_": ["PENDING", "RUNNING"]}}))]
     workers = pages(f"{api}/work_pools/{urllib.parse.quote(name, safe='')}/workers/filter")

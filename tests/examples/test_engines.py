@@ -131,9 +131,11 @@ class Prefect(PollTest):
                     {"name": name, "concurrency_limit": 8, "is_paused": name == "paused"} for name in pools
                 ]
             case ["work_pools", name, "queues", "filter"]:
-                return [{"id": name, "is_paused": name == "paused-queue"}][body.get("offset", 0) :]
+                limit = int(name) if name.isdigit() else None
+                queue = {"id": name, "is_paused": name == "paused-queue", "concurrency_limit": limit}
+                return [queue][body.get("offset", 0) :]
             case ["flow_runs", "count"] if "work_pool_queues" in body:
-                return 4
+                return 4 if "name" in body["flow_runs"]["state"] else 2
             case ["work_pools", name, "workers", "filter"] if urllib.parse.unquote(name) in self.pools:
                 return [{"status": status} for status in self.workers][body.get("offset", 0) :][:PAGE]
             case ["flow_runs", "filter"] if self.old_time in body["flow_runs"] or "deployments" in body:
@@ -176,6 +178,13 @@ class Prefect(PollTest):
         self.poll()
         runs = self.values("prefect.flow_runs")
         self.assertEqual((runs["paused/Late"], runs["paused-queue/Late"]), (0, 3))
+
+    def test_a_queue_adds_no_more_late_runs_than_it_has_free_slots(self) -> None:
+        # A pool is named after its queue's limit. The queue has 2 active runs, and 4 of the 7 late runs.
+        self.pools = ["0", "1", "3", "9"]
+        self.poll()
+        runs = self.values("prefect.flow_runs")
+        self.assertEqual([runs[f"{pool}/Late"] for pool in self.pools], [3, 3, 4, 7])
 
     def test_counts_the_failures_of_each_deployment_that_is_not_paused(self) -> None:
         self.poll(times=2)

@@ -144,7 +144,7 @@ async fn read_pool(
     Ok(samples)
 }
 
-/// Counts a pool's late runs, except those of paused queues, which neither slots nor workers would start.
+/// Counts a pool's late runs, except those that their queue holds back, which neither slots nor workers would start.
 async fn count_late_runs(api: &EngineClient, pool: &str) -> Result<u64, ListError> {
     let late = json!({ "state": { "name": { "any_": ["Late"] } } });
     let all = count_runs(api, pool, late.clone()).await?;
@@ -153,13 +153,29 @@ async fn count_late_runs(api: &EngineClient, pool: &str) -> Result<u64, ListErro
     }
     let queues =
         api.list_prefect_items(&format!("/work_pools/{}/queues/filter", percent_encode_value(pool))).await?;
-    let paused =
-        Vec::from_iter(queues.iter().filter(|queue| queue["is_paused"] == true).map(|queue| &queue["id"]));
-    if paused.is_empty() {
-        return Ok(all);
+    let mut held = 0;
+    for queue in &queues {
+        held += count_held_runs(api, queue, &late).await?;
     }
-    let filter = json!({ "work_pool_queues": { "id": { "any_": paused } }, "flow_runs": late });
-    Ok(all.saturating_sub(deserialize_field(&api.call("/flow_runs/count", Some(filter)).await?, "")?))
+    Ok(all.saturating_sub(held))
+}
+
+/// Counts the late runs that exceed a queue's free slots. A paused queue has no slots.
+async fn count_held_runs(api: &EngineClient, queue: &Value, late: &Value) -> Result<u64, ListError> {
+    let limit = if queue["is_paused"] == true { Some(0) } else { queue["concurrency_limit"].as_u64() };
+    let Some(limit) = limit else { return Ok(0) };
+    let waiting = count_queue_runs(api, queue, late).await?;
+    if waiting == 0 || limit == 0 {
+        return Ok(waiting);
+    }
+    let active = json!({ "state": { "type": { "any_": ["PENDING", "RUNNING"] } } });
+    let free = limit.saturating_sub(count_queue_runs(api, queue, &active).await?);
+    Ok(waiting.saturating_sub(free))
+}
+
+async fn count_queue_runs(api: &EngineClient, queue: &Value, runs: &Value) -> Result<u64, ListError> {
+    let filter = json!({ "work_pool_queues": { "id": { "any_": [queue["id"]] } }, "flow_runs": runs });
+    deserialize_field(&api.call("/flow_runs/count", Some(filter)).await?, "")
 }
 
 async fn count_runs(api: &EngineClient, pool: &str, runs: Value) -> Result<u64, ListError> {

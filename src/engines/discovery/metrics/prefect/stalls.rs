@@ -10,7 +10,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use super::{CONCURRENT_POOLS, format_time};
+use super::{CONCURRENT_POOLS, count_queue_runs, format_time};
 use crate::discovery::{
     EngineClient, ListError, deserialize_field, deserialize_list,
     metrics::{MAX_REPORTED_JOBS, RUNS_PER_PAGE, gauge},
@@ -158,12 +158,8 @@ fn is_switched_off(pool_or_queue: &Value) -> bool {
 
 async fn is_full(api: &EngineClient, queue: &Value) -> Result<bool, ListError> {
     let Some(limit) = queue["concurrency_limit"].as_u64() else { return Ok(false) };
-    let filter = json!({
-        "work_pool_queues": { "id": { "any_": [queue["id"]] } },
-        "flow_runs": { "state": { "type": { "any_": ["PENDING", "RUNNING"] } } },
-    });
-    let active: u64 = deserialize_field(&api.call("/flow_runs/count", Some(filter)).await?, "")?;
-    Ok(active >= limit)
+    let active = json!({ "state": { "type": { "any_": ["PENDING", "RUNNING"] } } });
+    Ok(count_queue_runs(api, queue, &active).await? >= limit)
 }
 
 async fn last_slot_use(

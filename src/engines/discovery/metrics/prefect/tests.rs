@@ -32,6 +32,12 @@ fn respond(case: &Value, path: &str, body: &Value) -> Value {
         ("/api/work_pools/etl/workers/filter", _) if body["offset"] == 0 => {
             json!([{ "status": "ONLINE" }, { "status": "OFFLINE" }])
         }
+        ("/api/work_pools/etl/queues/filter", _) if body["offset"] == 0 => {
+            json!([{ "id": "id", "is_paused": case["paused"] == "queue", "concurrency_limit": case["queue_limit"] }])
+        }
+        ("/api/flow_runs/count", _) if body["flow_runs"]["state"]["name"]["any_"][0] == "Late" => {
+            json!(if body["work_pools"].is_object() { 7 } else { 4 })
+        }
         ("/api/work_queues/queue" | "/api/deployments/served", _) => json!({
             "id": "id", "name": "served", "work_pool_name": "etl", "last_polled": time("polled"),
             "is_paused": case["paused"] == "queue", "concurrency_limit": case["queue_limit"],
@@ -71,6 +77,22 @@ async fn poll(case: Value, metric: &str) -> Value {
 async fn a_pool_reports_its_open_slots_and_online_workers() {
     for (name, value) in [("prefect.open_slots", 3), ("prefect.workers_online", 1)] {
         assert_eq!(poll(json!({ "limit": 5 }), name).await, json!([[{ "work_pool": "etl" }, value]]));
+    }
+}
+
+#[tokio::test]
+async fn a_queue_adds_no_more_late_runs_than_it_has_free_slots() {
+    // The queue has 2 active runs, and 4 of the pool's 7 late runs.
+    for (case, late) in [
+        (json!({}), 7),
+        (json!({ "queue_limit": 0 }), 3),
+        (json!({ "queue_limit": 1 }), 3),
+        (json!({ "queue_limit": 3 }), 4),
+        (json!({ "queue_limit": 9 }), 7),
+        (json!({ "queue_limit": 9, "paused": "queue" }), 3),
+    ] {
+        let runs = poll(case.clone(), "prefect.flow_runs").await;
+        assert_eq!(runs[2], json!([{ "work_pool": "etl", "state": "Late" }, late]), "{case}");
     }
 }
 
