@@ -6,7 +6,7 @@ mod kubeconfig;
 mod resource;
 mod yaml;
 
-pub use kubeconfig::{KubeconfigError, check_kubeconfig};
+pub use kubeconfig::{KubeconfigError, KubeconfigOrigin, check_kubeconfig};
 pub use resource::{Control, KubernetesResource, ResourceNameError};
 
 use std::{path::PathBuf, sync::Arc, time::Duration};

@@ -24,7 +24,7 @@ use quorate_config::{
     policy_text,
 };
 use quorate_documents::{genesis::Genesis, root::OperatorScope, rules::Rules};
-use quorate_engines::{SecretSource, discovery::EngineKind};
+use quorate_engines::{SecretSource, discovery::EngineKind, kubernetes::KubeconfigOrigin};
 use quorate_runtime::clock::wall_clock;
 
 const PARTY: &str = "team";
@@ -166,9 +166,7 @@ fn write_agent(directory: &TeamDirectory, settings: &TeamSettings) -> Result<(),
             }
         }
         Starter::Temporal | Starter::Kubernetes => {
-            let kubeconfig = access.kubeconfig.as_deref().map(absolute).transpose()?;
-            let cluster =
-                table([("kubeconfig", kubeconfig.as_deref()), ("context", access.kube_context.as_deref())]);
+            let cluster = pin_cluster(access.kubeconfig.as_deref(), access.kube_context.as_deref())?;
             toml! {
                 name = "kubernetes"
                 kubernetes = cluster
@@ -192,6 +190,13 @@ fn write_agent(directory: &TeamDirectory, settings: &TeamSettings) -> Result<(),
         engine = [engine]
     };
     directory.write(AGENT_CONFIG, format!("# `quorate config example --agent` explains every key.\n{keys}"))
+}
+
+/// Returns the agent's keys for a Kubernetes cluster, so that `kubectl config use-context` cannot redirect its changes.
+fn pin_cluster(kubeconfig: Option<&Path>, context: Option<&str>) -> Result<Table, TeamError> {
+    let origin = KubeconfigOrigin::resolve(kubeconfig, context)?;
+    let file = origin.file.as_deref().map(absolute).transpose()?;
+    Ok(table([("kubeconfig", file.as_deref()), ("context", origin.context.as_deref())]))
 }
 
 /// Copies the engine's secret, so that a backup has it. Returns the agent's keys for the login.

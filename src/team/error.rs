@@ -48,6 +48,8 @@ pub enum TeamError {
     MetricsRefused { url: String, status: u16 },
     #[error(transparent)]
     Http(#[from] quorate_runtime::http::client::HttpError),
+    #[error(transparent)]
+    Kubeconfig(#[from] quorate_engines::kubernetes::KubeconfigError),
     #[error("the backup has no owner key, which must sign the recovery; pass it as --owner-key")]
     NoOwnerKey,
     #[error("the database is in use by a replica; create an empty one, and name it with --database-url-file")]

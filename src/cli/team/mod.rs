@@ -61,6 +61,7 @@ impl From<TeamError> for Failure {
             | TeamError::Exited { .. }
             | TeamError::Io { .. }
             | TeamError::Engine(_)
+            | TeamError::Kubeconfig(_)
             | TeamError::Key(_)
             | TeamError::Client(_)
             | TeamError::Replica(_)

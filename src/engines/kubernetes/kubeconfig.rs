@@ -76,11 +76,27 @@ impl KubeconfigError {
 #[derive(Debug, Default)]
 pub(super) struct ClusterAccess {
     pub(super) server: String,
+    pub(super) origin: KubeconfigOrigin,
     pub(super) authority: Option<Credential>,
     pub(super) certificate: Option<Credential>,
     pub(super) key: Option<Credential>,
     pub(super) token: Option<Credential>,
     pub(super) plugin: Option<ExecPlugin>,
+}
+
+/// The settings that select the same cluster again, whatever the environment and the current context are by then.
+#[derive(Debug, Default)]
+pub struct KubeconfigOrigin {
+    /// The file with the context, its cluster and its user. It is `None` in a pod, or if they are in several files.
+    pub file: Option<PathBuf>,
+    pub context: Option<String>,
+}
+
+impl KubeconfigOrigin {
+    /// Fills in the defaults for a kubeconfig file and a context.
+    pub fn resolve(kubeconfig: Option<&Path>, context: Option<&str>) -> Result<Self, KubeconfigError> {
+        Ok(ClusterAccess::find(kubeconfig, context)?.origin)
+    }
 }
 
 /// A certificate, key or token. A file is read again whenever credentials are renewed.
@@ -181,10 +197,10 @@ impl ClusterAccess {
             Err(KubeconfigError::in_file(&names, format!("there is no {kind} {name:?}, only {known:?}")))
         };
         let mut current = files.iter().filter_map(|(_, config)| config.current_context.as_deref());
-        let Some(context) = context.or(current.find(|name| !name.is_empty())) else {
+        let Some(context_name) = context.or(current.find(|name| !name.is_empty())) else {
             return Err(KubeconfigError::in_file(&names, "there is no current context; name one"));
         };
-        let context = find("context", |config| &config.contexts, context)?;
+        let context = find("context", |config| &config.contexts, context_name)?;
         let cluster =
             find("cluster", |config| &config.clusters, context.text("cluster").unwrap_or_default())?;
         let user = match context.text("user") {
@@ -205,6 +221,11 @@ impl ClusterAccess {
         let plugin = if token.is_some() || certificate.is_some() { None } else { user.plugin(&cluster)? };
         Ok(Self {
             server: server.trim_end_matches('/').to_owned(),
+            origin: KubeconfigOrigin {
+                file: (cluster.file == context.file && user.file == context.file)
+                    .then(|| context.file.to_owned()),
+                context: Some(context_name.to_owned()),
+            },
             authority: cluster.pem("certificate-authority")?,
             certificate,
             key: user.pem("client-key")?,

@@ -210,3 +210,13 @@ async fn oversized_output_of_an_exec_plugin_is_named() {
     let error = api.credentials().await.expect_err("the output is too long").to_string();
     assert!(error.contains("printed more than 131072 bytes"), "{error}");
 }
+
+#[test]
+fn the_origin_of_a_login_names_the_current_context() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let path = directory.path().join("kubeconfig");
+    let text = "current-context: x\ncontexts: [{name: x, context: {cluster: c}}]\nclusters: [{name: c, cluster: {server: s}}]";
+    replace_private_file(&path, text.as_bytes()).expect("the directory is writable");
+    let origin = ClusterAccess::find(Some(&path), None).expect("the file is valid").origin;
+    assert_eq!((origin.file, origin.context.as_deref()), (Some(path), Some("x")));
+}
