@@ -223,7 +223,8 @@ impl EngineClient {
     }
 
     async fn list_airflow_pools(&self) -> Result<DiscoveredItems, ListError> {
-        extract_pools(&self.list_airflow_resources(POOL_LIST, "/pools", "/name").await?, &["/name"], "/slots")
+        let pools = self.list_airflow_resources(POOL_LIST, "/pools", "/name").await?;
+        Ok(exclude_shared_metrics(ObjectKind::AirflowPool, extract_pools(&pools, &["/name"], "/slots")?))
     }
 
     /// Returns every resource that exists while the pages are read. A large fleet changes too often to start over.
@@ -339,6 +340,21 @@ fn extract_labels(item: &Value, pointers: &[&str]) -> Result<Vec<String>, ListEr
     pointers.iter().map(|pointer| deserialize_field(item, pointer)).collect()
 }
 
+/// Marks the objects that have the same name in the engine's metrics, because each would be sized by the other's load.
+fn exclude_shared_metrics(objects: ObjectKind, mut found: DiscoveredItems) -> DiscoveredItems {
+    let Some(label) = objects.metric_label() else { return found };
+    let mut by_label = BTreeMap::<_, Vec<_>>::new();
+    for (name, state) in &mut found {
+        by_label.entry((label.value)(&name.concat())).or_default().push(state);
+    }
+    for state in by_label.into_values().filter(|states| states.len() > 1).flatten() {
+        *state = DiscoveredState::Unfit(
+            "not added, because another pool has the same name in metrics; rename one",
+        );
+    }
+    found
+}
+
 /// Extracts each pool's labels and slot count at the given JSON pointers. Engines use -1 or null for an
 /// unlimited pool.
 fn extract_pools(items: &[Value], labels: &[&str], slots: &str) -> Result<DiscoveredItems, ListError> {
@@ -368,7 +384,7 @@ fn extract_pools(items: &[Value], labels: &[&str], slots: &str) -> Result<Discov
 mod tests {
     use serde_json::json;
 
-    use super::{ObjectKind, dag_state, extract_pools};
+    use super::{ObjectKind, dag_state, exclude_shared_metrics, extract_pools};
     use quorate_config::{DiscoveredState, DiscoveryProposal, EngineListing, MetricLabel, PolicyFile};
     use quorate_documents::{observation::AttributeValue, policy::Policy};
     use quorate_runtime::config_file::ConfigText;
@@ -431,6 +447,15 @@ mod tests {
         assert_eq!(reported.len(), 1, "{reported:?}");
         assert!(reported[0].as_str().starts_with("airflow/pool/nightly_etl-"), "{reported:?}");
         assert_eq!((again.unchanged, &again.text), (2, &text));
+    }
+
+    #[test]
+    fn pools_with_the_same_name_in_metrics_are_not_added() {
+        let pools = ["a b", "a_b", "c d", "数据", "报表"]
+            .map(|name| (vec![name.to_owned()], DiscoveredState::Slots(2)));
+        let mut found = exclude_shared_metrics(ObjectKind::AirflowPool, pools.into());
+        found.retain(|_, state| matches!(state, DiscoveredState::Slots(_)));
+        assert_eq!(Vec::from_iter(found.into_keys().flatten()), ["c d"]);
     }
 
     #[test]
