@@ -35,7 +35,9 @@ use crate::{
     process::{keyed_api::KeyedApi, lineage_file::LineageFile, servers::HttpServers},
     status,
     status::external::ExternalState,
-    storing::{PreviousEpoch, StoreChannels, StoreConfig, StoreTask, StoreTaskInputs, connect_at_startup},
+    storing::{
+        OutageFile, PreviousEpoch, StoreChannels, StoreConfig, StoreTask, StoreTaskInputs, connect_at_startup,
+    },
 };
 use quorate_api::status::{StatusSnapshot, StoreState};
 use quorate_config::{OnCallSettings, ReplicaConfig};
@@ -536,6 +538,7 @@ async fn connect_database(
         .map(|origin| (origin.start_height(), QuorumCertificate::genesis(&cycle.committee).block));
     let store = StoreConfig {
         url,
+        outage: OutageFile::in_directory(&config.data_dir),
         identity: StoreIdentity { cluster, epoch, replica: cycle.me, key: cycle.key.public().id(), begins },
         window: cycle.genesis.parameters.window,
         keep_days: config.database_keep_days,

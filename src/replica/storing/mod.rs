@@ -24,6 +24,7 @@
 //! lags.
 
 mod follower;
+mod outage;
 mod progress;
 mod queue;
 mod source;
@@ -32,6 +33,7 @@ mod task;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use outage::OutageFile;
 pub(crate) use progress::StoreProgress;
 pub(crate) use source::PreviousEpoch;
 pub use startup::StoreStartError;

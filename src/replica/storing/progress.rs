@@ -9,7 +9,7 @@ use quorate_types::{Height, UnixMillis};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StoreProgress {
     /// The newest height stored in Postgres. Until Postgres has reported a height, this is the journal's
-    /// height at startup.
+    /// height at startup, or the stored height if the database was already failing.
     pub(crate) applied: Height,
     /// The agreed time at the `applied` height, or zero if it is not known yet.
     pub(crate) agreed_time: UnixMillis,

@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use super::OutageFile;
 use quorate_config::DatabaseUrl;
 use quorate_consensus::Slot;
 use quorate_cycle::JournalPosition;
@@ -47,6 +48,7 @@ static HAS_HELD_LOCK: AtomicBool = AtomicBool::new(false);
 #[derive(Clone, Debug)]
 pub(crate) struct StoreConfig {
     pub(crate) url: DatabaseUrl,
+    pub(crate) outage: OutageFile,
     /// The identity of the replica that owns the database.
     pub(crate) identity: StoreIdentity,
     pub(crate) window: Millis,

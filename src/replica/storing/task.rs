@@ -140,7 +140,7 @@ impl StoreTask {
         let StoreTaskInputs { journal, consensus, injected_fault, stop } = follows;
         let (queue, queued) = BlockQueueSender::new();
         let (head_sender, heads) = mpsc::channel(HEAD_QUEUE_CAPACITY);
-        let (progress, seen) = watch::channel(StoreProgress::new(height));
+        let (progress, seen) = watch::channel(StoreProgress::new(config.outage.stored_height(height)));
         let interval = cycle.genesis.parameters.checkpoint_interval;
         let breaker = SharedCircuitBreaker::new("database", RECONNECT_BACKOFF);
         let task = Self {
@@ -239,6 +239,10 @@ impl StoreTask {
     fn report_failure(&mut self, failure: ConnectionFailure) {
         let ConnectionFailure { kind, message } = failure;
         self.source.record_failure();
+        let before = self.progress.borrow().clone();
+        if before.failure.is_none() {
+            self.config.outage.begin(before.applied);
+        }
         self.progress.send_modify(|progress| {
             let state = StoreState::Trouble(kind);
             if progress.state != state {
@@ -388,7 +392,7 @@ impl StoreTask {
         if let Some(attempt) = attempt.take() {
             attempt.record_success();
         }
-        self.progress.send_if_modified(|progress| {
+        let has_recovered = self.progress.send_if_modified(|progress| {
             let recovers = progress.state != StoreState::Storing;
             if recovers && progress.failure.is_some() {
                 tracing::info!(target: LOG_TARGET, applied = %progress.applied, "storing blocks has resumed");
@@ -397,6 +401,9 @@ impl StoreTask {
             progress.failure = None;
             recovers
         });
+        if has_recovered {
+            self.config.outage.end();
+        }
     }
 
     /// Creates the next day's tables and drops expired daily tables, once per hour of agreed time. A failure
