@@ -58,6 +58,7 @@ pub(super) struct Switch {
     pub(super) is_paused: bool,
     pub(super) is_paused_by_hand: bool,
     pub(super) changed_by_hand: Option<UnixMillis>,
+    pub(super) is_unreadable: bool,
 }
 
 /// A window that is being closed.
@@ -107,6 +108,10 @@ impl Streak {
 
     /// Starts over after a resume, and stays at zero while a person has paused the target (FOLD-R13).
     pub(super) fn follow_switch(&mut self, switch: Switch, span: Span) {
+        if switch.is_unreadable {
+            // Earlier failures stay certain, so that a brief outage does not hide a daily job's count.
+            self.doubt_until = self.doubt_until.max(span.end);
+        }
         let was_paused = std::mem::replace(&mut self.was_paused, switch.is_paused);
         let is_idle = switch.is_paused_by_hand || was_paused && !switch.is_paused;
         if let Some(time) =

@@ -139,5 +139,6 @@ fn switch_of(policy: &Policy, genesis: &Genesis, targets: &TargetTable) -> Optio
         is_paused: view.state == Some(DesiredState::Paused {}),
         is_paused_by_hand: view.restraints.is_paused_by_hand,
         changed_by_hand: view.restraints.changed_by_hand,
+        is_unreadable: view.unreadable_since.is_some(),
     })
 }

@@ -200,8 +200,18 @@ fn a_resume_resets_the_count_but_the_policys_own_pause_does_not() {
     assert_eq!(dag.run("|"), "3");
     dag.switch.is_paused = false;
     assert_eq!(dag.run("|F||"), "1");
-    dag.switch = Switch { is_paused: true, is_paused_by_hand: true, changed_by_hand: None };
+    dag.switch = Switch { is_paused: true, is_paused_by_hand: true, ..Switch::default() };
     assert_eq!(dag.run("FFF|"), "0");
+}
+
+#[test]
+fn failures_during_an_outage_of_the_engine_are_only_possible() {
+    let mut dag = Dag::new();
+    dag.run("F|");
+    dag.switch.is_unreadable = true;
+    assert_eq!(dag.run("F|F|F||"), "1..4");
+    dag.switch.is_unreadable = false;
+    assert_eq!(dag.run("|F|F||"), "3..6");
 }
 
 #[test]
