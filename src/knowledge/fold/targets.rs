@@ -822,6 +822,11 @@ impl TargetTable {
     /// Cancels a policy's rollback for good (FOLD-U2).
     pub(super) fn cancel_rollback(&mut self, index: usize) {
         self.clear_failed_plan(index);
+        self.give_up_rollback(index);
+    }
+
+    /// Stops repeating the target's newest plan, if that is a rollback.
+    pub(super) fn give_up_rollback(&mut self, index: usize) {
         self.records.get_mut(index).into_iter().for_each(TargetRecord::give_up_rollback);
     }
 

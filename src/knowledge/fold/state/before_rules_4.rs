@@ -4,6 +4,7 @@
 use super::ReplicatedState;
 use crate::{
     fold::{
+        authority::Withdrawal,
         provenance::{MAX_PLANS_ACCEPTING_RECEIPTS, PlanAuthor, Provenance},
         target_controls::TargetControls,
     },
@@ -87,9 +88,12 @@ impl ReplicatedState {
     pub(super) fn start_deriving_modes(&mut self) {
         for index in 0..self.genesis.targets.len() {
             self.targets.set_provenance(index, self.infer_provenance(index).unwrap_or_default());
-            let has_plan = self.targets.newest_plan(index).is_some();
+            let newest = self.targets.newest_plan(index).map(|plan| plan.document().seq);
             if let Some(controls) = self.operations.target_mut(index) {
-                controls.start_deriving_mode(has_plan);
+                controls.start_deriving_mode(newest.is_some());
+                if newest.is_some_and(|seq| seq <= controls.resumed_in_cycle()) {
+                    self.targets.give_up_rollback(index);
+                }
             }
         }
     }
@@ -135,6 +139,10 @@ impl ReplicatedState {
             }
         }
         provenance.record_plan(plan, author, is_applied);
+        let view = self.targets.belief(index)?;
+        if view.reported >= plan.seq && view.restraints.changed_by_hand > Some(plan.issued_at) {
+            provenance.obsolete = Some(Withdrawal::Overruled);
+        }
         Some(provenance)
     }
 

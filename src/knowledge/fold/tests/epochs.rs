@@ -318,6 +318,52 @@ fn a_move_to_rules_4_keeps_a_valid_plan_and_does_not_revive_a_stopped_one() {
     }
 }
 
+/// Checks rule FOLD-N11.
+#[test]
+fn a_move_to_rules_4_withdraws_a_plan_that_a_person_undid() {
+    for was_undone in [false, true] {
+        let (mut replicas, next) = cluster_and_next_root_with_rules(Rules::Three);
+        replicas.close_window_with_all_reports(100, &window_summary(&[("queue", 200)]));
+        let logged = plan(&replicas.state, 1, Digest::ZERO, 1012);
+        assert_eq!(plan_refusal(&replicas.log_plan(&logged)), None);
+        replicas.submit_receipt(&receipt(&logged, 1));
+        replicas.close_window_with_all_reports(101, &window_summary(&[("queue", 200)]));
+        if was_undone {
+            replicas.submit_receipt(&Receipt {
+                outcome: ReceiptOutcome::Reverted {},
+                after: logged.preconditions.state,
+                at: unix_secs(1022),
+                ..receipt(&logged, 2)
+            });
+        }
+        assert_eq!(replicas.end_epoch(&Root { rules: Some(4), ..next.clone() }, 4), None);
+        replicas.state = restore_in_next_epoch(&replicas, &next, Rules::Four).1;
+        assert_eq!(replicas.state.apply_obstacle(1).is_some(), was_undone);
+    }
+}
+
+/// Checks rule FOLD-N11.
+#[test]
+fn a_move_to_rules_4_does_not_revive_a_rollback_that_a_resume_cancelled() {
+    for was_resumed in [false, true] {
+        let (mut replicas, next) = cluster_and_next_root_with_rules(Rules::Three);
+        replicas.close_window_with_all_reports(100, &window_summary(&[("queue", 200)]));
+        let rollback = Plan { reason: PlanReason::Rollback, ..plan(&replicas.state, 1, Digest::ZERO, 1012) };
+        assert_eq!(plan_refusal(&replicas.log_plan(&rollback)), None);
+        if was_resumed {
+            replicas.submit_and_expect_ok(OPERATOR_ANA, 1, stop(&["pool"]));
+            replicas.submit_and_expect_ok(OPERATOR_ANA, 2, resume(&["pool"]));
+        }
+        assert_eq!(replicas.end_epoch(&Root { rules: Some(4), ..next.clone() }, 4), None);
+        replicas.state = restore_in_next_epoch(&replicas, &next, Rules::Four).1;
+        let is_due_again = (101..200).any(|window| {
+            replicas.close_window_with_all_reports(window, &window_summary(&[("queue", 200)]));
+            replicas.state.target(1).is_some_and(|pool| pool.failed.is_some())
+        });
+        assert_eq!(is_due_again, !was_resumed);
+    }
+}
+
 /// Returns a cluster in which the operators of two owners can change the policies, and its next root.
 fn editable_cluster_under_rules_3() -> (FoldHarness, Root) {
     let (mut replicas, next) = cluster_and_next_root_with_rules(Rules::Three);
