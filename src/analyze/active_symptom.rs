@@ -48,6 +48,11 @@ impl ActiveSymptom {
         SymptomProgress { started: self.start_window.end_time(window), hold, is_reported: self.is_past_hold }
     }
 
+    /// Returns the same symptom after the window length has changed from `old` to `new`.
+    pub(crate) fn with_window_length(self, old: Millis, new: Millis) -> Self {
+        Self { start_window: WindowIndex::from_time(self.start_window.start(old), new), ..self }
+    }
+
     /// Returns the event time at which the symptom started.
     pub(crate) fn started_at(self, moment: WindowContext) -> UnixMillis {
         self.start_window.end_time(moment.length)

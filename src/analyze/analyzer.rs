@@ -9,7 +9,7 @@ use std::{
 
 use crate::{
     absence::AbsenceDetector,
-    active_symptom::SymptomProgress,
+    active_symptom::{ActiveSymptom, SymptomProgress},
     blindness::MissingDataTimer,
     budget::{FindingBudget, FindingBudgets},
     capacity::{CapacityDetector, WorkloadReadings as CapacitySide},
@@ -84,6 +84,45 @@ enum LastEventFinding {
         /// The newest finding that came from new events.
         newest: Option<Finding>,
     },
+    /// Like `NotCounted`, for a gauge. Its silence does not show that the symptom is absent (ANA-X7).
+    Gauge,
+}
+
+impl LastEventFinding {
+    fn new(rules: Rules, policy: &Policy) -> Self {
+        match (policy.indicator.statistic, &policy.condition) {
+            (
+                Statistic::Increase,
+                Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Inactivity { .. },
+            ) => Self::Counted { newest: None },
+            (
+                Statistic::Last | Statistic::Min | Statistic::Max,
+                Condition::Threshold { .. } | Condition::Detection { .. },
+            ) if rules.finds_only_observed_symptoms() => Self::Gauge,
+            // A conservation imbalance is a state, not an event. Capacity and expressions are evaluated
+            // separately in each window. A value that is anomalous now may be normal later.
+            (
+                Statistic::Increase,
+                Condition::Conservation { .. }
+                | Condition::Capacity(_)
+                | Condition::Goal(_)
+                | Condition::Brake { .. }
+                | Condition::Detection { .. }
+                | Condition::Failing(_)
+                | Condition::Expression { .. },
+            )
+            | (
+                Statistic::Last
+                | Statistic::Min
+                | Statistic::Max
+                | Statistic::Mean
+                | Statistic::P50
+                | Statistic::P90
+                | Statistic::P99,
+                _,
+            ) => Self::NotCounted,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -113,6 +152,20 @@ impl ConditionDetector {
             // The policy has gained or lost its action.
             (Self::Scaling(_), _) | (_, Self::Scaling(_)) => self,
             _ => before.clone(),
+        }
+    }
+
+    /// Returns the symptom of a detector that has hysteresis, and so might not find it again.
+    fn symptom_mut(&mut self) -> Option<&mut Option<ActiveSymptom>> {
+        match self {
+            Self::Threshold(threshold) => Some(&mut threshold.active),
+            Self::Expression(expression) => Some(&mut expression.active),
+            Self::Absence(_)
+            | Self::Conservation(_)
+            | Self::Capacity(_)
+            | Self::Detection(_)
+            | Self::Scaling(_)
+            | Self::Brake { .. } => None,
         }
     }
 
@@ -164,6 +217,21 @@ impl Analyzer {
     #[must_use]
     pub fn is_outdated(&self, genesis: &Genesis) -> bool {
         self.rules < genesis.rules || self.window != genesis.parameters.window
+    }
+
+    /// Returns the successor of an outdated analyzer. Its detectors start over, but an open incident continues.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn renew(mut self, genesis: &Genesis) -> Self {
+        let mut renewed = Self::new(genesis);
+        let pairs = renewed.policies.iter_mut().zip(&mut self.policies);
+        for (new, old) in pairs.filter(|_| genesis.rules.keeps_symptoms_across_epochs()) {
+            if let Some((new, old)) = new.detector.symptom_mut().zip(old.detector.symptom_mut()) {
+                let firing = old.filter(|symptom| symptom.is_past_hold);
+                *new = firing.map(|symptom| symptom.with_window_length(self.window, renewed.window));
+            }
+        }
+        renewed
     }
 
     /// Replaces the policies in `before` with those of `genesis`, keeping the state of unchanged detectors
@@ -296,6 +364,17 @@ impl Analyzer {
         now: UnixMillis,
         targets: TargetStates<'_>,
     ) -> Vec<Finding> {
+        self.evaluate_window(closed, now, targets).0
+    }
+
+    /// Like [`Self::advance_with_targets`], and also returns the policies that have no finding but may have their symptom.
+    #[doc(hidden)]
+    pub fn evaluate_window(
+        &mut self,
+        closed: &MergedWindow,
+        now: UnixMillis,
+        targets: TargetStates<'_>,
+    ) -> (Vec<Finding>, BTreeSet<String>) {
         let moment = WindowContext { rules: self.rules, window: closed.window, length: self.window, now };
         let (mut found, mut undecided, mut brake) = (BTreeMap::new(), BTreeSet::new(), None);
         for (index, further) in self.evaluation_order() {
@@ -316,7 +395,8 @@ impl Analyzer {
                     watch.observe_unconfirmed(moment, sight, self.budgets.policy_budget_mut(index).clone())
                 } // ANA-W3
             };
-            if finding.is_none() && !watch.detector.is_conclusive(moment, sight) {
+            let lacks_gauge = watch.events == LastEventFinding::Gauge && sight.own.value().is_none();
+            if finding.is_none() && (lacks_gauge || !watch.detector.is_conclusive(moment, sight)) {
                 undecided.insert(watch.policy.clone());
             }
             if let Some(scaler) = watch.detector.scaler() {
@@ -330,10 +410,8 @@ impl Analyzer {
             Finality::Confirmed => None,
             Finality::Unconfirmed => Some(control_loop_finding(Symptom::Unconfirmed, moment)), // ANA-W3
         };
-        about_the_loop
-            .into_iter()
-            .chain(self.policies.iter().filter_map(|watch| found.remove(&watch.policy)))
-            .collect()
+        let of_policies = self.policies.iter().filter_map(|watch| found.remove(&watch.policy));
+        (about_the_loop.into_iter().chain(of_policies).collect(), undecided)
     }
 
     /// Returns the indexes of the policies in evaluation order, in which policies with an expression
@@ -429,34 +507,7 @@ impl PolicyAnalyzer {
                 ExpressionDetector::new(&policy.name, expression, *hold),
             )),
         };
-        let events = match (policy.indicator.statistic, &policy.condition) {
-            (
-                Statistic::Increase,
-                Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Inactivity { .. },
-            ) => LastEventFinding::Counted { newest: None },
-            // A conservation imbalance is a state, not an event. Capacity and expressions are evaluated
-            // separately in each window. A value that is anomalous now may be normal later.
-            (
-                Statistic::Increase,
-                Condition::Conservation { .. }
-                | Condition::Capacity(_)
-                | Condition::Goal(_)
-                | Condition::Brake { .. }
-                | Condition::Detection { .. }
-                | Condition::Failing(_)
-                | Condition::Expression { .. },
-            )
-            | (
-                Statistic::Last
-                | Statistic::Min
-                | Statistic::Max
-                | Statistic::Mean
-                | Statistic::P50
-                | Statistic::P90
-                | Statistic::P99,
-                _,
-            ) => LastEventFinding::NotCounted,
-        };
+        let events = LastEventFinding::new(rules, policy);
         let further = policy.condition.additional_indicators().len();
         let extra_readings = u8::try_from(further).expect("no condition reads more than eight series");
         let blindness = fallback_of_policy(policy).map(|fallback| MissingDataTimer::new(fallback.after));
@@ -467,7 +518,7 @@ impl PolicyAnalyzer {
         self.detector.reset();
         match &mut self.events {
             LastEventFinding::Counted { newest } => *newest = None,
-            LastEventFinding::NotCounted => {}
+            LastEventFinding::NotCounted | LastEventFinding::Gauge => {}
         }
         if let Some(blindness) = &mut self.blindness {
             blindness.reset();
@@ -477,7 +528,7 @@ impl PolicyAnalyzer {
     const fn remembered_finding(&self) -> Option<&Finding> {
         match &self.events {
             LastEventFinding::Counted { newest } => newest.as_ref(),
-            LastEventFinding::NotCounted => None,
+            LastEventFinding::NotCounted | LastEventFinding::Gauge => None,
         }
     }
 
@@ -513,8 +564,8 @@ impl PolicyAnalyzer {
             Some(Certainty::Proven | Certainty::Doubtful) => false,
             // Having no samples is normal for an event count.
             None => {
-                self.events == LastEventFinding::NotCounted
-                    && self.detector.lacks_samples(sight, usize::from(self.extra_readings))
+                !matches!(self.events, LastEventFinding::Counted { .. })
+                    && self.detector.lacks_samples(moment, sight, usize::from(self.extra_readings))
             }
         };
         let (since, after) = self.blindness.as_mut()?.observe(moment, is_blind)?;
@@ -618,7 +669,7 @@ impl ConditionDetector {
 
     /// Returns whether a series that the detector depends on had samples before but has none now (ANA-F1).
     /// `further` is the number of series that the detector reads besides the policy's main series.
-    fn lacks_samples(&self, sight: DetectorInput<'_>, further: usize) -> bool {
+    fn lacks_samples(&self, moment: WindowContext, sight: DetectorInput<'_>, further: usize) -> bool {
         let is_missing =
             |index: usize| matches!(sight.reading(index), IndicatorReading::NoSamples { since: Some(_), .. });
         match self {
@@ -628,7 +679,9 @@ impl ConditionDetector {
             // Having no samples is normal for the event count, so check only the other series.
             Self::Detection(detection) if detection.counts_events() => (1..=further).any(is_missing),
             Self::Detection(_) => (0..=further).any(is_missing),
-            Self::Expression(expression) => expression.missing_input_index(sight).is_some_and(is_missing),
+            Self::Expression(expression) => {
+                expression.missing_input_index(moment, sight).is_some_and(is_missing)
+            }
             // Missing samples are what this detector reports.
             Self::Absence(_) => false,
             // A conservation policy has no action, so it has no fallback.

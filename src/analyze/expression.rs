@@ -21,7 +21,7 @@ pub(crate) struct ExpressionDetector {
     policy: String,
     expression: expression::Expression,
     hold: Millis,
-    active: Option<ActiveSymptom>,
+    pub(crate) active: Option<ActiveSymptom>,
 }
 
 impl ExpressionDetector {
@@ -47,7 +47,7 @@ impl ExpressionDetector {
             .collect();
         let ranges: Vec<_> = values.iter().map(|value| value.map(ValueRange::from)).collect();
         let value = |inputs: &[Option<ValueRange>]| {
-            self.expression.evaluate_final_value(inputs, |policy| self.symptom_truth(policy, sight))
+            self.expression.evaluate_final_value(inputs, |policy| self.symptom_truth(policy, moment, sight))
         };
         let lasting = ActiveSymptom::start_or_extend(
             self.active,
@@ -93,11 +93,12 @@ impl ExpressionDetector {
 
     /// Returns whether a hold time is running, and every range among the readings awaits its next sample.
     fn awaits_samples(&self, moment: WindowContext, readings: &[IndicatorReading]) -> bool {
-        let is_exact =
-            |reading: &IndicatorReading| reading.value().is_some_and(|value| value.low == value.high);
+        let is_range =
+            |reading: &&IndicatorReading| reading.value().is_some_and(|value| value.low < value.high);
+        let mut ranges = readings.iter().filter(is_range).peekable();
         self.active.is_some_and(|symptom| !symptom.is_past_hold)
-            && !readings.iter().all(is_exact)
-            && readings.iter().all(|reading| is_exact(reading) || moment.awaits_sample(*reading))
+            && ranges.peek().is_some()
+            && ranges.all(|reading| moment.awaits_sample(*reading))
     }
 
     /// Returns the event time up to which the symptom counts as observed, for measuring its minimum duration
@@ -115,8 +116,12 @@ impl ExpressionDetector {
 
     /// Returns the index of the series whose missing value prevents the expression from being evaluated, if
     /// any. Index 0 is the policy's main series.
-    pub(crate) fn missing_input_index(&self, sight: DetectorInput<'_>) -> Option<usize> {
-        match self.expression.steps().get(self.unknown_step_index(sight)?) {
+    pub(crate) fn missing_input_index(
+        &self,
+        moment: WindowContext,
+        sight: DetectorInput<'_>,
+    ) -> Option<usize> {
+        match self.expression.steps().get(self.unknown_step_index(moment, sight)?) {
             Some(ExpressionStep::Input(input)) => Some(usize::from(*input)),
             Some(_) | None => None,
         }
@@ -124,23 +129,23 @@ impl ExpressionDetector {
 
     /// Returns whether the lack of a finding means that the symptom is absent.
     pub(crate) fn is_conclusive(&self, moment: WindowContext, sight: DetectorInput<'_>) -> bool {
-        match self.evaluate(sight) {
+        match self.evaluate(moment, sight) {
             StepValue::Unknown(_) => false,
             StepValue::Condition(Truth::Some) => !moment.rules.symptoms_follow_the_whole_interval(),
             StepValue::Condition(Truth::Every | Truth::None) | StepValue::Number(_) => true,
         }
     }
 
-    fn evaluate(&self, sight: DetectorInput<'_>) -> StepValue {
+    fn evaluate(&self, moment: WindowContext, sight: DetectorInput<'_>) -> StepValue {
         let readings = self.readings(sight);
         let ranges: Vec<_> = readings.iter().map(|reading| reading.value().map(ValueRange::from)).collect();
-        self.expression.evaluate_final_value(&ranges, |policy| self.symptom_truth(policy, sight))
+        self.expression.evaluate_final_value(&ranges, |policy| self.symptom_truth(policy, moment, sight))
     }
 
     /// Returns the index of the expression's evaluation step whose missing value leaves the expression
     /// undecided, if any.
-    fn unknown_step_index(&self, sight: DetectorInput<'_>) -> Option<usize> {
-        match self.evaluate(sight) {
+    fn unknown_step_index(&self, moment: WindowContext, sight: DetectorInput<'_>) -> Option<usize> {
+        match self.evaluate(moment, sight) {
             StepValue::Unknown(step) => Some(step),
             StepValue::Condition(_) | StepValue::Number(_) => None,
         }
@@ -148,9 +153,13 @@ impl ExpressionDetector {
 
     /// Returns whether the named policy currently has a symptom (ANA-X1). If that is the policy that this
     /// expression belongs to, returns whether its symptom was already active before this window.
-    fn symptom_truth(&self, policy: &str, sight: DetectorInput<'_>) -> Option<Truth> {
+    fn symptom_truth(&self, policy: &str, moment: WindowContext, sight: DetectorInput<'_>) -> Option<Truth> {
         if policy == self.policy {
-            return Some(if self.active.is_some() { Truth::Every } else { Truth::None });
+            // ANA-X7.
+            let is_found = self
+                .active
+                .is_some_and(|symptom| symptom.is_past_hold || !moment.rules.finds_only_observed_symptoms());
+            return Some(if is_found { Truth::Every } else { Truth::None });
         }
         sight.symptom_truth(policy)
     }

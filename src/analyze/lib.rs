@@ -59,7 +59,7 @@
 //! - **ANA-T6** Under rules 4, the value must stay past the entering bound for the whole hold time. Only then does the
 //!   leaving bound apply.
 //! - **ANA-T7** Under rules 4, a held range with both ends does not restart a hold time under ANA-T5 or ANA-X3. A late
-//!   export widens the range, and the next sample decides.
+//!   export widens the range, and the next sample decides. Another policy's disputed finding still restarts it.
 //!
 //! For absence:
 //!
@@ -247,6 +247,8 @@
 //!   counted reports, each evaluated with its own values where those are new. Otherwise it is `Disputed`.
 //!   Each series lies between honest values, but one wrong report can still produce a combination of values
 //!   that no honest replica observed.
+//! - **ANA-X7** Under rules 4, another policy's symptom is also unknown if it tests the `last`, `min` or `max` of a series
+//!   that has no value. An expression finds its own symptom only once that has lasted for the hold time.
 //!
 //! For policies with a fallback:
 //!

@@ -20,7 +20,7 @@ pub(crate) struct ThresholdDetector {
     enter: Quantity,
     leave: Quantity,
     hold: Millis,
-    active: Option<ActiveSymptom>,
+    pub(crate) active: Option<ActiveSymptom>,
 }
 
 impl ThresholdDetector {

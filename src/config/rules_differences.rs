@@ -5,7 +5,7 @@
 
 use quorate_documents::{
     genesis::Genesis,
-    policy::{Condition, Indicator, Policy, Statistic},
+    policy::{Condition, Indicator, Policy, Statistic, expression::ExpressionStep},
     rules::Rules,
 };
 use quorate_types::Millis;
@@ -49,6 +49,14 @@ const DIFFERENCES: &[Difference] = &[
         feature: Rules::measures_silence_by_duration,
         affects: |policy| policy.condition.watches_silence(),
         text: "silence is measured in each sender's export interval, so prefer a duration after the move",
+    },
+    Difference {
+        feature: Rules::finds_only_observed_symptoms,
+        affects: |policy| {
+            let Condition::Expression { expression, .. } = &policy.condition else { return false };
+            expression.steps().iter().any(|step| matches!(step, ExpressionStep::Found(_)))
+        },
+        text: "`found` is unknown for a silent `last`, `min` or `max`, and false for the policy itself during `for`",
     },
     Difference {
         feature: Rules::caps_pauses,

@@ -212,6 +212,8 @@ pub struct Cycle {
     key: SecretKey,
     state: ReplicatedState,
     analyzer: Analyzer,
+    /// The policies that the newest window left undecided. Only explanations read it, so no snapshot has it.
+    undecided: BTreeSet<String>,
     collector: EndorsementCollector,
     signing_records: SigningRecords,
     reports: DoubleReportDetector,
@@ -260,6 +262,7 @@ impl Cycle {
         collector.set_documents_per_cycle(genesis.policies.len());
         Ok(Self {
             analyzer: Analyzer::new(&genesis),
+            undecided: BTreeSet::new(),
             state: ReplicatedState::new(genesis, Committee::clone(&committee), operators)?
                 .with_history(bootstrap, committees),
             previous_root: former.last().cloned(),
@@ -538,6 +541,13 @@ impl Cycle {
         self.analyzer.pending_symptom(index)
     }
 
+    /// Returns whether a policy has no finding in the newest window, but may have its symptom.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_undecided(&self, policy: &str) -> bool {
+        self.undecided.contains(policy)
+    }
+
     /// See [`Analyzer::symptom_start`].
     #[must_use]
     pub fn symptom_start(&self, index: usize) -> Option<UnixMillis> {
@@ -586,7 +596,8 @@ impl Cycle {
                 let now = self.state.now().unwrap_or(closed.closed_at);
                 let state = &self.state;
                 let targets = |id: &_| Some(state.target(state.genesis().target_index(id)?)?.state);
-                let found = self.analyzer.advance_with_targets(closed, now, &targets);
+                let (found, undecided) = self.analyzer.evaluate_window(closed, now, &targets);
+                self.undecided = undecided;
                 self.record_gains(changes);
                 let cycle = closed.cycle;
                 changes.extend(found.iter().cloned().map(|finding| FoldChange::Found { cycle, finding }));

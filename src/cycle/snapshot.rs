@@ -113,7 +113,7 @@ impl Cycle {
         let mut analyzer: Analyzer =
             borsh::from_slice(rest).map_err(|error| RestoreError::Malformed(error.to_string()))?;
         if analyzer.is_outdated(state.genesis()) {
-            analyzer = Analyzer::new(state.genesis()); // FOLD-N7, FOLD-N9
+            analyzer = analyzer.renew(state.genesis()); // FOLD-N7, FOLD-N9
         }
         if !analyzer.matches_genesis(state.genesis()) {
             return Err(RestoreError::Unsound(

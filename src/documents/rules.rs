@@ -228,6 +228,10 @@ capabilities! {
     completes_holds_with_samples since 4;
     /// A hold time keeps running while a range is undecided only between two samples (ANA-T7).
     holds_between_samples since 4;
+    /// `found` is unknown for a gauge without a value, and false for a policy's own pending symptom (ANA-X7).
+    finds_only_observed_symptoms since 4;
+    /// A firing threshold or expression keeps firing when the rules or the window length change (FOLD-N7, FOLD-N9).
+    keeps_symptoms_across_epochs since 4;
     /// A capacity model ignores its first samples when it learns the job arrival rate, and discards the
     /// learned rate when jobs stop arriving (ANA-C2, ANA-C9).
     tracks_last_arrival since 2;

@@ -626,3 +626,16 @@ fn a_conservation_imbalance_is_reported_under_its_policy_and_reset_by_missed_win
     let bytes = borsh::to_vec(&analyzer).expect("writing to memory does not fail");
     assert_eq!(borsh::from_slice::<Analyzer>(&bytes).ok(), Some(analyzer));
 }
+
+#[test]
+fn a_firing_threshold_survives_only_the_move_to_rules_4() {
+    let under = |rules| Genesis { rules, ..genesis(&[threshold_condition(ThresholdSide::Above, 20, 5, 0)]) };
+    for (next, findings) in [(Rules::Three, 0), (Rules::Four, 1)] {
+        let mut analyzer = Analyzer::new(&under(Rules::Two));
+        analyzer.advance(&closed_window(100, Finality::Confirmed, vec![exact_reading(50)]), agreed_time(100));
+        let mut analyzer = analyzer.renew(&under(next));
+        assert!(analyzer.matches_genesis(&under(next)));
+        let between_the_bounds = closed_window(101, Finality::Confirmed, vec![exact_reading(15)]);
+        assert_eq!(analyzer.advance(&between_the_bounds, agreed_time(101)).len(), findings, "{next}");
+    }
+}

@@ -342,7 +342,9 @@ enum OperatorPrecedence {
 }
 
 impl ExpressionStep {
-    fn operand_count(&self) -> usize {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn operand_count(&self) -> usize {
         match self {
             Self::Number(_) | Self::Input(_) | Self::Found(_) => 0,
             Self::Negate | Self::Absolute | Self::Not => 1,

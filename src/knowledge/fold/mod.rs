@@ -123,6 +123,7 @@
 //! - **FOLD-R13** The count starts over when its switch is resumed or changed manually, and stays zero during a manual
 //!   pause. It survives any change of policies that leaves its series and its target as they are. When a template is at the
 //!   cap of PLAN-45 and one of its targets is resumed, the counts of those that run are lowered to one less than the threshold.
+//!   Failures while the switch is unreadable are only possible, because an outage of the engine fails healthy jobs too.
 //!
 //! # Plans
 //!
@@ -484,7 +485,7 @@
 //!     current policy.
 //!   - It assigns another role to a bound agent key.
 //! - **FOLD-N7** The epoch uses the rules version that its root names. If the version changes, detectors are
-//!   reset.
+//!   reset. Under rules 4, a threshold or an expression that is firing keeps firing.
 //! - **FOLD-N8** After a lost quorum, the epoch starts from the newest surviving state, which the recovery
 //!   root identifies. Such a root is never ordered. Cycle numbers continue 2^32 above that state's, so that
 //!   no new plan reuses the number of a lost plan. Every target is on hold until an operator of its owner
@@ -492,7 +493,7 @@
 //! - **FOLD-N9** Since rules 2, a root may change `window`, `series_limit` and `checkpoint_interval`. A new
 //!   window length comes with the default timing parameters for that length. The first new window is the
 //!   first that starts after all closed windows. Data stored for an old window is assigned to the new window
-//!   in which the old one ended. Detectors are reset.
+//!   in which the old one ended. Detectors are reset as in FOLD-N7.
 //! - **FOLD-N10** A move to rules 4 changes what readings mean. So learned intervals are forgotten, no plan is evaluated
 //!   as worse than values from before the move, and counted events are dated at the start of their windows.
 //! - **FOLD-N11** At a move to rules 4, a plan that is on hold stays withdrawn. A pause that is not manual is
