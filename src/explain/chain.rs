@@ -4,6 +4,7 @@
 //! really checked.
 
 mod agent;
+mod expressions;
 mod inputs;
 mod losses;
 mod plan;
@@ -96,6 +97,13 @@ pub(crate) fn explain(
             let mut walk = ChainWalk::new(cycle, evaluation, index, local);
             let mut obstacle = walk.first_obstacle();
             obstacle.step.detail.extend(walk.undo_note());
+            if walk.has_paused_its_target() && walk.would_page() {
+                obstacle.step.detail +=
+                    "; this policy has paused its target, and pages while it stays paused";
+                obstacle
+                    .next
+                    .get_or_insert_with(|| "fix the cause, then resume the target in the engine".to_owned());
+            }
             (walk.steps, obstacle)
         }
     };

@@ -8,6 +8,7 @@ mod bursts;
 mod facts;
 mod inputs;
 mod kind;
+mod limits;
 mod merge;
 mod pages;
 mod patterns;

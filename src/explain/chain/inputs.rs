@@ -42,7 +42,7 @@ impl ChainWalk<'_> {
             // Without a duration, a goal's finding only repeats the pool's size.
             Loss::NeverRead | Loss::Unusable if self.lacks_job_duration() => true,
             Loss::NeverRead | Loss::Unusable | Loss::Unknown { .. } => is_quiet || is_unconfirmed,
-            Loss::Imprecise => is_quiet,
+            Loss::Imprecise | Loss::Uncounted => is_quiet,
             // Between the first two samples, a missing interval is normal.
             Loss::StoppedWithoutInterval(since) => {
                 is_quiet
@@ -74,12 +74,7 @@ impl ChainWalk<'_> {
                 "its detector has reported too often",
                 why.to_string(),
             )),
-            (PolicyDecision::Quiet { why: why @ QuietReason::NoValue { .. } }, _) => Err(Obstacle::new(
-                (Link::Reading, StepState::Blocked),
-                "no_value",
-                "its expression has no value",
-                why.to_string(),
-            )),
+            (PolicyDecision::Quiet { why: QuietReason::NoValue { .. } }, _) => Err(self.undecided()),
             (PolicyDecision::Quiet { why: why @ QuietReason::IntervalNotLearned }, _) => {
                 Err(learning(why.to_string()))
             }
@@ -172,6 +167,12 @@ impl ChainWalk<'_> {
     }
 
     pub(super) fn undecided(&self) -> Box<Obstacle> {
+        if let (PolicyDecision::Quiet { why: why @ QuietReason::NoValue { .. } }, _) =
+            self.evaluation.decision(self.index)
+        {
+            let summary = "its expression has no value";
+            return Obstacle::new((Link::Reading, StepState::Blocked), "no_value", summary, why.to_string());
+        }
         let detail = format!(
             "{} is not precise enough to decide: {}",
             describe_reading(&self.reading()),

@@ -41,6 +41,8 @@ pub(super) enum Loss {
     },
     /// The value is a range that is too wide for the condition.
     Imprecise,
+    /// An expression lacks a counter, and would hold if that counter had no events.
+    Uncounted,
 }
 
 pub(super) struct LostInput<'a> {
@@ -65,6 +67,8 @@ impl<'a> ChainWalk<'a> {
             None => {
                 matches!(self.policy.condition, Condition::Expression { .. })
                     && matches!(decision, PolicyDecision::Quiet { why: QuietReason::NoSymptom })
+                    && (!self.cycle.is_undecided(&self.policy.name)
+                        || self.cycle.pending_symptom(self.index).is_some())
             }
         }
     }
@@ -156,7 +160,7 @@ impl<'a> ChainWalk<'a> {
                 }
                 let is_imprecise = position == 0
                     && !self.is_decided()
-                    && undecided_reason(self.policy, reading).is_some()
+                    && (undecided_reason(self.policy, reading).is_some() || self.has_undecidable_values())
                     && self.cycle.pending_symptom(self.index).is_none();
                 return is_imprecise.then_some(Loss::Imprecise);
             }
@@ -186,6 +190,13 @@ impl<'a> ChainWalk<'a> {
         match (since, source()) {
             (Some(since), _) if needs_samples || self.other_counters_rise(position) => {
                 Some(Loss::Stopped(since))
+            }
+            (_, SourceState::Present)
+                if indicator.statistic == Statistic::Increase
+                    && !is_harmless()
+                    && self.holds_without_events() =>
+            {
+                Some(Loss::Uncounted)
             }
             (None, _) if self.is_unusable(indicator, !needs_samples && has_source()) => Some(Loss::Unusable),
             (None, _) if needs_samples || self.sizes_a_pool() => Some(Loss::NeverRead),
@@ -349,6 +360,12 @@ impl<'a> ChainWalk<'a> {
             )
             .next("`quorate status --details` names the source and the cause"),
             Loss::Imprecise => self.undecided(),
+            Loss::Uncounted => blocked(
+                "no_samples",
+                "its condition holds if a missing counter had no events",
+                format!("{series} has no samples"),
+            )
+            .next("check the engine; to let the policy decide, export the counter even while it is zero"),
         }
     }
 

@@ -207,13 +207,20 @@ impl ChainWalk<'_> {
         self.watches_silence() && size() == Some(0)
     }
 
+    pub(super) fn has_paused_its_target(&self) -> bool {
+        let state = self.cycle.state();
+        let target =
+            self.policy.action.as_ref().and_then(|action| state.genesis().target_index(&action.target));
+        target.and_then(|index| state.paused_by(index)) == Some(&self.policy.name)
+    }
+
     /// Returns the page that the policy asks for. It lasts as long as the symptom, or the policy's pause of its target.
     pub(super) fn requested_page(&self) -> Option<Fault> {
         let state = self.cycle.state();
         let since = self.cycle.symptom_start(self.index);
         let target =
             self.policy.action.as_ref().and_then(|action| state.genesis().target_index(&action.target));
-        let has_paused = target.and_then(|index| state.paused_by(index)) == Some(&self.policy.name);
+        let has_paused = self.has_paused_its_target();
         let pauses = self.policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause);
         let may_have_paused = pauses && target.is_some_and(|index| state.has_pause_of_unknown_origin(index));
         if since.is_none() && !has_paused && !may_have_paused || !self.would_page() {
@@ -275,7 +282,9 @@ impl ChainWalk<'_> {
             Loss::Imprecise if matches!(self.policy.condition, Condition::Failing(_)) && !would_act() => {
                 return None;
             }
-            Loss::Unknown { .. } | Loss::Imprecise => Verdict::Blind { would_act: would_act() },
+            Loss::Unknown { .. } | Loss::Imprecise | Loss::Uncounted => {
+                Verdict::Blind { would_act: would_act() }
+            }
         };
         let mut obstacle = walk.loss_obstacle(&lost);
         if walk.index != self.index {
@@ -298,6 +307,11 @@ impl ChainWalk<'_> {
         if let Some(source) = &lost.indicator.selector.source {
             let kinds = [ProblemKind::SourceUnreadable, ProblemKind::SourceSilent, ProblemKind::SourceLoss];
             judgement.causes.extend(kinds.map(|kind| kind.about(Subject::Source(source.to_string()))));
+        }
+        if let (Condition::Failing(_), Some(action)) = (&self.policy.condition, &self.policy.action) {
+            judgement
+                .causes
+                .push(ProblemKind::TargetUnreadable.about(Subject::Target(action.target.to_string())));
         }
         Some(judgement)
     }

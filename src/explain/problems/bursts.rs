@@ -22,6 +22,7 @@ pub(super) struct PossibleBursts {
 
 #[derive(Debug)]
 struct Burst {
+    at: UnixMillis,
     /// The start of the page on the monotonic clock. Until then, the next export may prove the symptom.
     pages_from: Millis,
     /// The page, or `None` once it is not needed.
@@ -39,10 +40,15 @@ impl PossibleBursts {
         let genesis = cycle.state().genesis();
         for (series, at) in catalog.into_iter().flat_map(Catalog::large_first_values) {
             for policy in recorder.policies_undecided_by(cycle, series) {
-                self.by_policy.entry(policy.to_owned()).or_insert_with(|| Burst {
+                if self.by_policy.get(policy).is_some_and(|known| known.fault.is_some() || known.at >= *at) {
+                    continue;
+                }
+                let burst = Burst {
+                    at: *at,
                     pages_from: review.now.plus(review.parameters.longest_hold),
                     fault: Some(page(policy, series, *at, review.page_after)),
-                });
+                };
+                self.by_policy.insert(policy.to_owned(), burst);
             }
         }
         self.by_policy.retain(|policy, burst| {

@@ -192,6 +192,10 @@ impl InputActivity {
             .is_some_and(|free| free < Quantity::ZERO)
     }
 
+    pub(super) const fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
     pub(super) fn has_sending_source(&self) -> bool {
         self.sources.values().any(|run| run.accepted > 0 && !run.is_paused)
     }

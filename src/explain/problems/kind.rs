@@ -295,6 +295,10 @@ kinds! {
     Unprotected(Full, Never, Policies)
         "some of NAME have been unprotected" / "groups of objects are unprotected", lacks "targets for some of NAME",
         next "remove the cause, or list them in `except` (docs/fleets.md)";
+    /// New limits exclude the size that a plan gave the target, so it gets no further plans.
+    OutsideLimits(Full, Never, Policies)
+        "NAME has been outside its limits" / "targets are outside their limits", lacks "control of NAME",
+        next "resize it in the engine, or widen its limits";
     /// A kind that a later release has added.
     #[serde(other)]
     Other(Full, Never, Replicas)

@@ -16,7 +16,7 @@ pub(super) struct PolicyPages {
     /// The instances whose pages are part of their template's.
     merged: BTreeSet<String>,
     /// The policies whose pages are kept although the newest window does not show their symptom.
-    unconfirmed: Vec<String>,
+    unconfirmed: BTreeSet<String>,
 }
 
 impl PolicyPages {
@@ -24,11 +24,15 @@ impl PolicyPages {
         self.unconfirmed.iter().map(String::as_str)
     }
 
+    pub(super) fn is_unconfirmed(&self, policy: &str) -> bool {
+        self.unconfirmed.contains(policy)
+    }
+
     pub(super) fn restore<'a>(&mut self, policies: impl Iterator<Item = &'a str>) {
         for policy in policies {
             let cause = "its data stopped during the symptom, and has shown no recovery";
             self.faults.push(Fault::new(ProblemKind::Symptom, Subject::Policy(policy.to_owned()), cause));
-            self.unconfirmed.push(policy.to_owned());
+            self.unconfirmed.insert(policy.to_owned());
         }
     }
 

@@ -9,6 +9,7 @@ use super::{
     Fault, Problem, ProblemKey, ProblemKind, SETTLING_TIME, Subject,
     bursts::PossibleBursts,
     inputs::{Durations, InputActivity},
+    limits::stranded_targets,
     list_problems,
     pages::PolicyPages,
     patterns::{
@@ -158,15 +159,18 @@ impl ProblemWatch {
                     .is_some_and(PolicyState::has_incident)
                     .then(|| Judgement::new(Verdict::Clear, None))
             };
-            let Some(judgement) = recorder.judge(cycle, index, local).or_else(clear) else { continue };
+            let judgement = recorder.judge(cycle, index, local).or_else(clear);
+            let verdict = judgement.as_ref().map_or(Verdict::Clear, |judgement| judgement.verdict);
+            // A new process cannot tell yet whether a source is silent.
+            let may_lack_data = verdict.lacks_data()
+                || !self.inputs.is_complete() && self.policy_pages.is_unconfirmed(&policy.name);
             if policy.action.is_none()
-                && matches!(
-                    judgement.verdict,
-                    Verdict::Blind { would_act: true } | Verdict::Pending | Verdict::NotEvaluated
-                )
+                && (matches!(verdict, Verdict::Pending | Verdict::NotEvaluated)
+                    || may_lack_data && !recorder.would_ignore_symptom(cycle, index))
             {
                 undecided.insert(policy.name.as_str());
             }
+            let Some(judgement) = judgement else { continue };
             let mut known = known.unwrap_or_default();
             known.update(judgement, &policy.name, review);
             self.policies.insert(policy.name.clone(), known);
@@ -229,7 +233,7 @@ impl ProblemWatch {
         faults.extend(self.policies.values().filter_map(|policy| policy.fault.clone()));
         faults.extend(self.policy_pages.faults(state.genesis()).cloned());
         faults.extend(pattern_faults(state).into_iter().chain(missing_target_faults(&self.missing_targets)));
-        faults.extend(overdue_rollbacks(state));
+        faults.extend(overdue_rollbacks(state).chain(stranded_targets(state)));
         excuse_leaving_members(&mut faults, state);
         let before = std::mem::take(&mut self.first_seen);
         for fault in &mut faults {

@@ -130,3 +130,77 @@ fn a_first_value_that_may_be_a_burst_pages_unless_it_makes_no_difference() {
         assert_eq!(pages[100..].concat(), [], "{what}");
     }
 }
+
+/// Returns the kinds of the pages at the end of a run with an expression over `inputs`. The counters have no samples, and the
+/// policy `busy` reads the gauge `load`. `sample` gives the gauges of each window.
+fn last_pages(
+    expression: &str,
+    inputs: &[(&str, &str)],
+    sample: impl Fn(u32) -> Vec<(&'static str, u32)>,
+) -> Vec<ProblemKind> {
+    let inputs = String::from_iter(inputs.iter().map(|(name, statistic)| {
+        format!("inputs.{name} = {{ source = 'engine', name = '{name}', statistic = '{statistic}' }}\n")
+    }));
+    let policy = format!(
+        "[[policy]]
+        name = 'busy'
+        series = {{ source = 'engine', name = 'load' }}
+        statistic = 'last'
+        when = {{ above = 90, until = 50 }}
+        [[policy]]
+        name = 'tested'
+        when = {{ expr = \"{expression}\", for = '3m' }}
+        page = true
+        {inputs}"
+    );
+    let mut pages = pages(&policy, |at| {
+        sample(at.window)
+            .into_iter()
+            .map(|(name, value)| ExportTimes::new(at).gauge(name, &[], value))
+            .collect()
+    });
+    pages.pop().expect("the run has windows")
+}
+
+#[test]
+fn an_undecided_expression_pages_only_if_it_may_hide_its_symptom() {
+    for (expression, other, waiting, is_blind) in [
+        ("waiting > 20 && done < 1", ("done", "increase"), 500, true),
+        ("waiting > 20 && done < 1", ("done", "increase"), 0, false),
+        ("waiting > 20 && errors > 5", ("errors", "increase"), 500, false),
+        ("waiting / workers > 10", ("workers", "last"), 500, true),
+        ("waiting / workers > 10", ("workers", "last"), 0, false),
+        ("waiting > 0 && workers / (2 * workers) > 1", ("workers", "last"), 500, false),
+    ] {
+        let pages = last_pages(expression, &[("waiting", "last"), other], |_| {
+            vec![("waiting", waiting), ("workers", 0)]
+        });
+        assert_eq!(
+            pages,
+            Vec::from_iter(is_blind.then_some(ProblemKind::PolicyBlind)),
+            "{expression}, {waiting}"
+        );
+    }
+}
+
+#[test]
+fn a_gauge_that_stops_does_not_show_that_its_symptom_is_absent() {
+    for (afterwards, expected) in [(None, ProblemKind::PolicyBlind), (Some(0), ProblemKind::Symptom)] {
+        let pages = last_pages("waiting > 20 && !found('busy')", &[("waiting", "last")], |window| {
+            let load = if window < 20 { Some(99) } else { afterwards };
+            load.map(|load| ("load", load)).into_iter().chain([("waiting", 500)]).collect()
+        });
+        assert_eq!(pages, [expected]);
+    }
+}
+
+#[test]
+fn the_hysteresis_of_an_expression_starts_after_its_hold_time() {
+    for (high, pages) in [(10..11, 0), (10..40, 1)] {
+        let sample = |window| vec![("x", if high.contains(&window) { 120 } else { 60 })];
+        assert_eq!(
+            last_pages("x >= 100 || (found('tested') && x > 50)", &[("x", "last")], sample).len(),
+            pages
+        );
+    }
+}
