@@ -17,6 +17,10 @@ route:
           # A group is one incident for the pager. A paused DAG pages for days, and must not hide a dead scheduler.
           group_by: [alertname, policy]
           repeat_interval: 4h
+          routes:
+            # One outage of an engine blinds many policies.
+            - matchers: ['alertname = "QuoratePolicyBlind"']
+              group_by: [alertname]
         - receiver: tickets
           repeat_interval: 24h
 

@@ -616,6 +616,20 @@ tests:
               summary: "Template failing has reached its cap of failing or paused targets: look for a common cause"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratepausecap
 
+  - name: A chat webhook that keeps failing at one replica opens a ticket
+    interval: 1m
+    input_series:
+      - {series: 'quorate_problem{kind="export_failing",subject="r0",severity="warning",instance="r0"}', values: '1+0x20'}
+    alert_rule_test:
+      - {alertname: QuorateWarning, eval_time: 5m, exp_alerts: []}
+      - alertname: QuorateWarning
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: ticket, kind: export_failing}
+            exp_annotations:
+              summary: "The problem export_failing has lasted for 15 minutes: run `quorate status`"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratewarning
+
   - name: An overdue rollback pages only once the replicas list it as a page
     interval: 1m
     input_series:

@@ -256,6 +256,19 @@ groups:
           summary: "Some of {{ $labels.pattern }} may have no target: run `quorate status`"
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quorateunprotected'
 
+      # Only its own replica lists a failing export, so that needs no confirmation.
+      - alert: QuorateWarning
+        expr: |
+          count by (kind) (
+            quorate:problem{kind=~"contested|contradicted|outside_limits"} or quorate_problem{kind="export_failing"}
+          )
+        for: 15m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "The problem {{ $labels.kind }} has lasted for 15 minutes: run `quorate status`"
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratewarning'
+
       - alert: QuoratePolicyHalted
         expr: max by (policy) (label_replace(quorate:paging{kind="policy_halted"}, "policy", "$1", "subject", "(.*)"))
         labels:
