@@ -240,8 +240,9 @@ pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Bo
 }
 
 pub(crate) fn leaving() -> Box<Obstacle> {
-    let detail = "the last complete list of its engine lacks it, so it was deleted, has lost its limit, or has an \
-                  autoscaler now; it is retired once the lists have lacked it for five minutes";
+    let detail = "the last complete list of its engine lacks it, so it was deleted, has lost its limit, shares its \
+                  name in metrics, or has an autoscaler now; \
+                  it is retired once the lists have lacked it for five minutes";
     Obstacle::new((Link::Stop, Blocked), "leaving", "its target is leaving its pattern", detail)
 }
 

@@ -20,7 +20,7 @@ use quorate_documents::{
     reading::IndicatorReading,
 };
 use quorate_plan::{HoldReason, PolicyDecision, calendar_hold, referenced_policies};
-use quorate_types::{Quantity, TargetId, UnixMillis};
+use quorate_types::{Millis, Quantity, TargetId, UnixMillis};
 
 /// The state of a policy that has a symptom or lacks data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +66,8 @@ pub(crate) struct Judgement {
     pub(crate) has_rare_samples: bool,
     /// Whether the reading is incomplete in the way that it is for one lookback after a start or a new selector.
     pub(crate) may_be_warming_up: bool,
+    /// The `for` time of an undecided expression, before which even a true one would do nothing.
+    pub(crate) hold: Millis,
     pub(crate) obstacle: Option<Box<Obstacle>>,
     /// The problems that cause this state if they exist.
     pub(crate) causes: Vec<ProblemKey>,
@@ -80,6 +82,7 @@ impl Judgement {
             since: None,
             has_rare_samples: false,
             may_be_warming_up: false,
+            hold: Millis::ZERO,
             obstacle,
             causes: Vec::new(),
             consequences: Vec::new(),
@@ -302,6 +305,12 @@ impl ChainWalk<'_> {
             matches!(lost.reading, IndicatorReading::NoSamples { since: Some(_), learned_interval_ms: 0 });
         let is_bound =
             lost.loss == Loss::Imprecise && lost.reading.value().is_some_and(Interval::is_unbounded);
+        if let (Condition::Expression { hold, .. }, Loss::Imprecise | Loss::Uncounted) =
+            (&self.policy.condition, lost.loss)
+            && !is_bound
+        {
+            judgement.hold = *hold;
+        }
         let is_unproven_absence = matches!(lost.loss, Loss::Unknown { .. }) && walk.awaits_a_first_value();
         judgement.may_be_warming_up = self.tracks_senders() && (is_bound || is_unproven_absence);
         if let Some(source) = &lost.indicator.selector.source {

@@ -79,6 +79,11 @@ const fn usual_gap(judgement: &Judgement, review: Review<'_>) -> Millis {
     }
 }
 
+fn lacks_witness(judgement: &Judgement) -> bool {
+    judgement.verdict == Verdict::Held
+        && judgement.obstacle.as_ref().is_some_and(|obstacle| obstacle.step.link == Link::Witness)
+}
+
 impl PolicyState {
     pub(super) const fn has_incident(&self) -> bool {
         self.incident.is_some()
@@ -100,9 +105,7 @@ impl PolicyState {
             judgement.verdict = if is_blind { Verdict::Blind { would_act: true } } else { Verdict::Clear };
         }
         // A full pool has a free slot for a moment between two jobs, so its witness comes and goes.
-        let lacks_witness = judgement.verdict == Verdict::Held
-            && judgement.obstacle.as_ref().is_some_and(|obstacle| obstacle.step.link == Link::Witness);
-        if lacks_witness && self.has_incident() {
+        if lacks_witness(&judgement) && self.has_incident() {
             judgement.verdict = Verdict::Clear;
         }
         let verdict = judgement.verdict;
@@ -154,12 +157,14 @@ impl PolicyState {
         if self.blames_gaps {
             judgement.obstacle = Some(repeated_gaps());
         }
+        let hold = judgement.hold;
         self.fault = kind.map(|kind| {
             let mut fault = policy_fault(kind, judgement, policy);
             if kind == ProblemKind::Unanswered {
                 self.join_incident(&mut fault, review);
             } else {
                 fault.lasted = blind;
+                fault.may_page &= blind >= hold;
                 fault.is_settled = true;
             }
             fault

@@ -204,3 +204,17 @@ fn the_hysteresis_of_an_expression_starts_after_its_hold_time() {
         );
     }
 }
+
+#[test]
+fn an_undecided_expression_pages_no_sooner_than_a_true_one() {
+    let policy = "
+        [[policy]]
+        name = 'stuck'
+        inputs.backlog = { source = 'engine', name = 'backlog', statistic = 'last' }
+        inputs.done = { source = 'engine', name = 'done', statistic = 'increase' }
+        when = { expr = 'backlog > 20 && done < 1', for = '20m' }
+        page = true";
+    let pages = pages(policy, |at| gauges(at, Some(80)));
+    assert_eq!(pages[..120].concat(), []);
+    assert_eq!(pages[140], [ProblemKind::PolicyBlind]);
+}
