@@ -14,7 +14,6 @@ use std::{
 };
 use tokio::{sync::mpsc, time::Instant};
 
-use quorate_config::WebhookUrl;
 use quorate_explain::{
     HistoryEntry, HistoryKind,
     problems::{Problem, ProblemKey, summarize},
@@ -37,7 +36,7 @@ const EVENTS_PER_MESSAGE: usize = 20;
 /// The minimum interval between two messages. Slack accepts one message per second.
 const MESSAGE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a message is retried. After that it would be more confusing than useful.
+/// How long a message is retried. After that only its pages are kept.
 const RETRY_PERIOD: Duration = Duration::from_secs(600);
 
 /// The age, beyond three windows, at which a block is old: the replica is catching up.
@@ -80,11 +79,12 @@ pub(crate) struct WebhookQueue {
 }
 
 impl WebhookQueue {
-    pub(crate) fn start(url: &WebhookUrl, cluster: Digest, posts_shadow_plans: bool) -> Self {
+    pub(crate) fn start(url: &str, cluster: Digest, posts_shadow_plans: bool) -> Self {
         let (events, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let dropped = Arc::default();
         let breaker = SharedCircuitBreaker::new("webhook", BACKOFF);
-        let sender = WebhookSender { url: url.clone(), client: HttpClient::new(), breaker: breaker.clone() };
+        let sender =
+            WebhookSender { url: url.to_owned(), client: HttpClient::new(), breaker: breaker.clone() };
         tokio::spawn(sender.run(cluster, receiver, Arc::clone(&dropped)));
         Self { events, dropped, breaker, posts_shadow_plans }
     }
@@ -207,8 +207,17 @@ fn escape_markup(text: &str) -> String {
     escaped
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Delivery {
+    Confirmed,
+    /// The webhook is down or revoked, and may accept the message later.
+    Unavailable,
+    /// The message may have been posted, or is itself unacceptable.
+    Abandoned,
+}
+
 struct WebhookSender {
-    url: WebhookUrl,
+    url: String,
     client: HttpClient,
     breaker: SharedCircuitBreaker,
 }
@@ -216,7 +225,7 @@ struct WebhookSender {
 impl WebhookSender {
     async fn run(self, cluster: Digest, mut receiver: mpsc::Receiver<ChatEvent>, dropped: Arc<AtomicUsize>) {
         let mut events: Vec<ChatEvent> = Vec::new();
-        while receiver.recv_many(&mut events, QUEUE_CAPACITY).await > 0 {
+        while !events.is_empty() || receiver.recv_many(&mut events, QUEUE_CAPACITY).await > 0 {
             let unlisted =
                 events.len().saturating_sub(EVENTS_PER_MESSAGE) + dropped.swap(0, Ordering::Relaxed);
             // In a burst, the events that need a person come first.
@@ -229,36 +238,41 @@ impl WebhookSender {
                     "\nMore events: {unlisted}. Run `quorate status`, `quorate history` and `quorate review`"
                 );
             }
-            if !self.post(&text).await {
-                dropped.fetch_add(events.len() + unlisted, Ordering::Relaxed);
+            let delivery = self.post(&text).await;
+            let count = events.len() + unlisted;
+            let keeps_pages = delivery == Delivery::Unavailable && !receiver.is_closed();
+            events.retain(|event| keeps_pages && event.urgency == Urgency::Page);
+            if delivery != Delivery::Confirmed {
+                dropped.fetch_add(count - events.len(), Ordering::Relaxed);
             }
-            events.clear();
             tokio::time::sleep(MESSAGE_INTERVAL).await;
+            events.extend(std::iter::from_fn(|| receiver.try_recv().ok()).take(QUEUE_CAPACITY));
         }
     }
 
-    /// Posts one message. Returns whether the webhook has confirmed it.
-    async fn post(&self, text: &str) -> bool {
+    async fn post(&self, text: &str) -> Delivery {
         let body = serde_json::json!({ "text": text }).to_string();
         let deadline = Instant::now() + RETRY_PERIOD;
         while Instant::now() < deadline {
             let attempt = self.breaker.wait_and_start().await;
             match self
                 .client
-                .post(self.url.reveal(), "application/json", body.clone().into_bytes(), RESPONSE_LIMITS)
+                .post(&self.url, "application/json", body.clone().into_bytes(), RESPONSE_LIMITS)
                 .await
             {
                 Ok(response) if response.status.is_success() => {
                     attempt.record_success();
-                    return true;
+                    return Delivery::Confirmed;
                 }
                 Ok(response) => {
                     attempt.record_failure(
                         format_args!("the webhook responded with {}", response.status),
                         response.retry_after,
                     );
-                    if !response.status.is_server_error() && response.status.as_u16() != 429 {
-                        return false;
+                    match response.status.as_u16() {
+                        429 | 500.. => {}
+                        401 | 403 | 404 | 410 => return Delivery::Unavailable,
+                        _ => return Delivery::Abandoned,
                     }
                 }
                 Err(error) => {
@@ -266,17 +280,40 @@ impl WebhookSender {
                     let may_be_posted = !error.is_connect_error();
                     attempt.record_failure(error.with_address("the webhook"), None);
                     if may_be_posted {
-                        return false;
+                        return Delivery::Abandoned;
                     }
                 }
             }
         }
-        false
+        Delivery::Unavailable
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::{Arc, AtomicUsize, Digest, Ordering, Urgency, WebhookQueue, mpsc};
+    use axum::http::StatusCode;
+
+    #[tokio::test]
+    async fn a_page_is_posted_once_a_revoked_webhook_works_again() {
+        let (sender, mut bodies) = mpsc::channel(8);
+        let requests = Arc::new(AtomicUsize::new(0));
+        let chat = axum::Router::new().fallback(async move |body: String| {
+            sender.send(body).await.expect("the test is waiting");
+            if requests.fetch_add(1, Ordering::Relaxed) == 0 { StatusCode::NOT_FOUND } else { StatusCode::OK }
+        });
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+        let url = format!("http://{}", listener.local_addr().expect("it is bound"));
+        tokio::spawn(axum::serve(listener, chat).into_future());
+        let queue = WebhookQueue::start(&url, Digest::of(b"cluster"), false);
+        queue.push(Urgency::Page, "first page".to_owned());
+        queue.push(Urgency::Routine, "applied".to_owned());
+        bodies.recv().await;
+        queue.push(Urgency::Page, "second page".to_owned());
+        let body = bodies.recv().await.expect("the server runs");
+        assert!(body.contains(r"first page\nsecond page\nMore events: 1."), "{body}");
+    }
+
     #[test]
     fn names_cannot_mention_people_or_add_links() {
         let escaped = super::escape_chat_text("<!channel> @all [a](http://b) `c` & failing@etl/a");

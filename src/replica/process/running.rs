@@ -131,7 +131,11 @@ impl CrossEpochState {
             feed: None,
             recent: RecentHistory::default(),
             webhook: config.webhook.as_ref().map(|url| {
-                WebhookQueue::start(url, member.root.committee().cluster(), on_call.webhook_shadow_plans)
+                WebhookQueue::start(
+                    url.reveal(),
+                    member.root.committee().cluster(),
+                    on_call.webhook_shadow_plans,
+                )
             }),
         }
     }
