@@ -17,8 +17,8 @@ use quorate_documents::{
     policy::{
         ActionKind, Approvals, BoundSource, Brake, CapacityModelSpec, Condition, DetectorSpec,
         DirectionState, Fallback, Goal, IfWorse, Indicator, LabelFilter, OwnersApproval, Policy,
-        PolicyAction, PolicyControls, PolicyMode, Risk, Selector, SuccessCriterion, Target, TargetKind,
-        TargetLabels, ThresholdSide, TunableDetector,
+        PolicyAction, PolicyControls, PolicyMode, Risk, Selector, SeriesAggregation, SuccessCriterion,
+        Target, TargetKind, TargetLabels, ThresholdSide, TunableDetector,
     },
 };
 use quorate_types::{Digest, Millis, Quantity, format_duration};
@@ -481,7 +481,11 @@ fn write_goal(lines: &mut PolicyTextWriter, goal: &Goal) {
         ("running", goal.running.as_ref()),
     ];
     for (key, series) in series.into_iter().filter_map(|(key, series)| Some((key, series?))) {
-        lines.write_line(format_args!("{key} = {}", format_selector(&series.selector)));
+        let mut keys = format_selector_keys(&series.selector);
+        if series.combine != SeriesAggregation::Sum {
+            keys += &format!(", combine = {}", format_toml_value(series.combine));
+        }
+        lines.write_line(format_args!("{key} = {{ {keys} }}"));
     }
     lines.write_key("startup", format_duration(goal.startup));
     lines.write_key("concurrency", goal.concurrency);

@@ -5,7 +5,7 @@ use toml::Spanned;
 use super::{
     check_fraction, check_series,
     target::FileTarget,
-    text::{BrakeText, CapacityText, GoalText, SeriesText, WhenText},
+    text::{BacklogText, BrakeText, CapacityText, GoalText, SeriesText, WhenText},
 };
 use quorate_documents::{
     genesis::PLAN_HISTORY_RETENTION,
@@ -62,6 +62,11 @@ pub(super) fn check_goal(
     let optional = |series: Option<SeriesText>, statistic| {
         series.map(|series| sum(series, statistic, source)).transpose()
     };
+    let BacklogText { name, source: of, attributes, combine } = text.backlog;
+    if combine == SeriesAggregation::Min {
+        return Err(source.error(span, "the `combine` of a backlog must be \"sum\" or \"max\""));
+    }
+    let backlog = sum(SeriesText { name, source: of, attributes }, Statistic::Last, source)?;
     let goal = Goal {
         wait: text.wait.0,
         startup: text.startup.map_or(Goal::DEFAULT_STARTUP, |startup| startup.0),
@@ -74,7 +79,7 @@ pub(super) fn check_goal(
         counts_arrivals,
         work: optional(text.work, Statistic::Increase)?,
         completions: optional(text.completions, Statistic::Increase)?,
-        backlog: sum(text.backlog, Statistic::Last, source)?,
+        backlog: Indicator { combine, ..backlog },
         running: optional(text.running, Statistic::Last)?,
     };
     goal.check_settings().map_err(|message| source.error(span, message))?;

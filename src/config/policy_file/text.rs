@@ -206,6 +206,17 @@ pub(super) struct SeriesText {
     pub(super) attributes: BTreeMap<String, AttributeLiteral>,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a series, such as { name = \"queue.depth\" }")]
+pub(super) struct BacklogText {
+    pub(super) name: Spanned<String>,
+    pub(super) source: Option<SourceId>,
+    #[serde(default)]
+    pub(super) attributes: BTreeMap<String, AttributeLiteral>,
+    #[serde(default)]
+    pub(super) combine: SeriesAggregation,
+}
+
 /// One of the series that an expression reads.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -304,7 +315,7 @@ pub(super) struct GoalText {
     pub(super) wait: DurationText,
     pub(super) work: Option<SeriesText>,
     pub(super) completions: Option<SeriesText>,
-    pub(super) backlog: SeriesText,
+    pub(super) backlog: BacklogText,
     pub(super) running: Option<SeriesText>,
     pub(super) startup: Option<DurationText>,
     pub(super) concurrency: Option<u32>,
