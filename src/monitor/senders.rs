@@ -184,6 +184,10 @@ impl Exports {
         }
     }
 
+    pub(crate) fn has_senders(&self) -> bool {
+        !self.closed.is_empty() || !self.failing.is_empty()
+    }
+
     pub(crate) fn oldest_window(&self) -> Option<WindowIndex> {
         self.open.keys().next().into_iter().chain(self.open_failures.keys().next()).min().copied()
     }

@@ -14,11 +14,14 @@ pub(crate) mod quota;
 mod stream;
 mod turnover;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+};
 
 use self::{
     combine::SeriesCombiner,
-    stream::{Stream, StreamWindow},
+    stream::{Stream, StreamValue, StreamWindow},
     turnover::TurnoverFinder,
 };
 use crate::{
@@ -34,6 +37,9 @@ use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 /// The most events per second that a counter without a recent start time is believed to have had before its first sample.
 /// An exporter can also begin to show an old total at any time, for example once it has reached its database.
 const MAX_FIRST_RATE: u64 = 10;
+
+/// The smallest total that a new process is unlikely to reach by coincidence in its first export.
+const MIN_STORED_TOTAL: Quantity = Quantity::from_i64(10);
 
 /// The window that is being closed.
 #[derive(Clone, Copy, Debug)]
@@ -69,8 +75,10 @@ pub(crate) struct SenderStreams {
     pub(crate) exports: Exports,
     /// The sources that have lost a sender since the last report.
     pub(crate) cut_off: BTreeSet<SourceId>,
-    /// The counters that have appeared since the last report with more than [`MAX_FIRST_RATE`] allows.
+    /// The counters that have appeared since the last report with a value that may be a burst or an old total.
     pub(crate) large_first_values: Vec<SeriesKey>,
+    /// Since when some sender has exported in every lookback.
+    exporting_since: Option<UnixMillis>,
     limit: usize,
     started_at: UnixNanos,
 }
@@ -82,6 +90,7 @@ impl SenderStreams {
             exports: Exports::new(limit),
             cut_off: BTreeSet::new(),
             large_first_values: Vec::new(),
+            exporting_since: None,
             limit,
             started_at,
         }
@@ -148,6 +157,8 @@ impl SenderStreams {
         turnover.mark(index, export_spread(closing.length), &mut summaries);
         self.record_cut_off_senders(overdue, export_spread(closing.length));
         self.exports.finish(exports, closing.oldest_live());
+        self.exporting_since =
+            self.exports.has_senders().then(|| self.exporting_since.unwrap_or(closing.end()));
         summaries
     }
 
@@ -190,9 +201,16 @@ impl SenderStreams {
                 .entry(*key)
                 .or_insert_with(|| Stream::counter(None, self.exports.is_periodic(key.sender)));
         }
+        let mut old_totals = BTreeMap::new();
         for (key, totals) in &samples.cumulative {
             if !self.streams.contains_key(key) {
                 let zero_at = index.entry(key.series).and_then(|entry| {
+                    let (_, first) = totals.samples.values_by_time().next()?;
+                    // An exporter that reads its totals from a database states a new start time after each restart.
+                    let old = old_totals.entry(key.series).or_insert_with(|| self.old_totals(key.series));
+                    if old.iter().any(|continued| continued.contains(&first.value)) {
+                        return None;
+                    }
                     self.time_of_zero(closing, (key, totals), exports.get(&key.sender), entry, index)
                 });
                 self.streams.insert(*key, Stream::counter(zero_at, self.exports.is_periodic(key.sender)));
@@ -200,8 +218,20 @@ impl SenderStreams {
         }
     }
 
-    /// Returns a time at which a new cumulative stream was still zero, if one is known. Records the series if only the
-    /// size of its first value leaves that in doubt.
+    /// Returns the values that would continue the series' totals, for those that took many exports to build up.
+    fn old_totals(&self, series: SeriesId) -> Vec<RangeInclusive<Quantity>> {
+        let continued = |(_, stream): (_, &Stream)| {
+            let StreamValue::Counter(counter) = &stream.value else { return None };
+            let total = counter.total()?;
+            let step = counter.newest.value.times(4);
+            let is_old = stream.first < stream.newest && total >= MIN_STORED_TOTAL && total > step;
+            is_old.then_some(total..=total.plus(step).plus(total.divided_by(20)?))
+        };
+        self.streams.range(StreamKey::all_of(series)).filter_map(continued).collect()
+    }
+
+    /// Returns a time at which a new cumulative stream was still zero, if one is known. Records the series if its first
+    /// value is likely to be new although that is in doubt.
     fn time_of_zero(
         &mut self,
         closing: &Closing<'_>,
@@ -228,9 +258,17 @@ impl SenderStreams {
                     && export.is_some_and(|export| export.labels == earlier.labels)
                     && !entry.key.name.contains(':')
         };
+        let (time, first) = totals.samples.values_by_time().next()?;
+        // A target that joins those that are already scraped has usually just started.
+        let has_joined = earlier.is_none()
+            && export.is_some()
+            && key.start == UnixNanos::ZERO
+            && self.exporting_since.is_some_and(|since| since < closing.oldest_live());
+        if has_joined && first.value > Quantity::ZERO && is_complete() && !may_be_old() {
+            self.large_first_values.push(SeriesKey::clone(&entry.key));
+        }
         let own =
             own.filter(|own| !own.has_evicted_counter && !may_be_old() && is_same_target(own.export))?;
-        let (time, first) = totals.samples.values_by_time().next()?;
         let period = time.to_millis().since(own.export.at).max(closing.length);
         let most = Quantity::from_u64(period.as_millis().div_ceil(1_000).saturating_mul(MAX_FIRST_RATE));
         if first.value > most {

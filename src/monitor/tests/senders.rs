@@ -429,3 +429,19 @@ fn a_restarted_replica_reports_the_same_totals_unless_the_sender_has_restarted_t
     assert_ne!(totals(1), totals(2));
     assert_eq!(totals(0), None, "there is no start time");
 }
+
+#[test]
+fn the_first_value_of_a_target_that_joins_later_may_be_a_burst() {
+    for (joins_in, possible_bursts) in [(3, 0), (15, 1)] {
+        let mut monitor = monitor(100);
+        for window in 0..=joins_in {
+            let targets = ["old"].into_iter().chain((window == joins_in).then_some("new"));
+            for target in targets {
+                let total = count(Temporality::Restarting, 40);
+                send(&mut monitor, SenderId::new(target, true), "done", (0, 10 * window + 5), total);
+            }
+            close(&mut monitor, window);
+        }
+        assert_eq!(monitor.catalog().large_first_values().count(), possible_bursts);
+    }
+}
