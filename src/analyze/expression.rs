@@ -60,7 +60,7 @@ impl ExpressionDetector {
         // ANA-X6.
         let is_seen =
             everywhere == StepValue::Condition(Truth::Every) && sight.matches_an_honest_report(holds);
-        if everywhere == StepValue::Condition(Truth::Some) && self.awaits_samples(moment, &readings) {
+        if everywhere == StepValue::Condition(Truth::Some) && self.awaits_samples(moment, &readings, sight) {
             return None; // ANA-T7
         }
         // ANA-X3.
@@ -91,12 +91,19 @@ impl ExpressionDetector {
         })
     }
 
-    /// Returns whether a hold time is running, and every range among the readings awaits its next sample.
-    fn awaits_samples(&self, moment: WindowContext, readings: &[IndicatorReading]) -> bool {
+    /// Returns whether a hold time is running, and the only doubts are ranges that await their next sample.
+    fn awaits_samples(
+        &self,
+        moment: WindowContext,
+        readings: &[IndicatorReading],
+        sight: DetectorInput<'_>,
+    ) -> bool {
+        let is_disputed = |step: &ExpressionStep| matches!(step, ExpressionStep::Found(policy) if sight.symptom_truth(policy) == Some(Truth::Some));
         let is_range =
             |reading: &&IndicatorReading| reading.value().is_some_and(|value| value.low < value.high);
         let mut ranges = readings.iter().filter(is_range).peekable();
         self.active.is_some_and(|symptom| !symptom.is_past_hold)
+            && !self.expression.steps().iter().any(is_disputed)
             && ranges.peek().is_some()
             && ranges.all(|reading| moment.awaits_sample(*reading))
     }

@@ -249,3 +249,22 @@ fn an_expression_can_refer_to_its_own_finding_for_hysteresis() {
         assert_eq!(!found.is_empty(), expected, "{backlog} in window {index}");
     }
 }
+
+/// Checks rule ANA-T7.
+#[test]
+fn a_disputed_finding_restarts_the_hold_time_although_a_range_awaits_its_sample() {
+    let mut genesis = Genesis { rules: Rules::Four, ..starvation_genesis() };
+    let bound = Quantity::from_i64(5);
+    genesis.policies[1].condition =
+        Condition::Threshold { side: ThresholdSide::Above, enter: bound, leave: bound, hold: Millis::ZERO };
+    let value = interval_reading(10, 30, 30).value().expect("it has a value");
+    let overdue = IndicatorReading::Held { value, since: agreed_time(100) };
+    for (other, is_pending) in [(exact_reading(0), true), (interval_reading(0, 9, 9), false)] {
+        let mut analyzer = Analyzer::new(&genesis);
+        for (index, backlog, other) in [(100, exact_reading(30), exact_reading(0)), (101, overdue, other)] {
+            let readings = vec![backlog, other, exact_reading(1), exact_reading(2)];
+            analyzer.advance(&closed_window(index, Finality::Confirmed, readings), agreed_time(index));
+        }
+        assert_eq!(analyzer.pending_symptom(0).is_some(), is_pending);
+    }
+}
