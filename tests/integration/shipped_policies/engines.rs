@@ -223,14 +223,21 @@ pub(super) fn dagster_requests(
     poller_requests(at, "dagster", &samples)
 }
 
-/// Returns the gauges of an Airflow pool of 8 slots, in which one task runs during the incident.
-pub(super) fn stuck_pool_requests(at: ScenarioWindow) -> Vec<EngineRequest> {
-    let slots = [
-        ("airflow.pool.scheduled_slots", at.value_for_phase(0, 100)),
-        ("airflow.pool.queued_slots", at.value_for_phase(0, 7)),
+/// Returns the metrics of an Airflow pool with 8 slots and no triggerer. `stuck` has the gauges that differ in the incident.
+pub(super) fn stuck_pool_requests(at: ScenarioWindow, stuck: &[(&str, u32)]) -> Vec<EngineRequest> {
+    let healthy = [
+        ("airflow.pool.scheduled_slots", 0),
+        ("airflow.pool.queued_slots", 0),
         ("airflow.pool.running_slots", 1),
-        ("airflow.pool.open_slots", at.value_for_phase(7, 0)),
+        ("airflow.pool.open_slots", 7),
+        ("airflow.pool.deferred_slots", 0),
+        ("airflow.pool.starving_tasks", 0),
+        ("airflow.scheduler.tasks.starving", 0),
     ];
+    let slots = healthy.map(|(name, usual)| {
+        let changed = stuck.iter().find(|(part, _)| name.contains(part));
+        (name, at.value_for_phase(usual, changed.map_or(usual, |(_, value)| *value)))
+    });
     let mut samples = slots.map(|(name, slots)| (name, "gauge", slots, json!({"pool_name": "etl"}))).to_vec();
     samples.push(("airflow.scheduler_heartbeat", "increase", 2, json!({})));
     poller_requests(at, "airflow", &samples)

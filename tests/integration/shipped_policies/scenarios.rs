@@ -353,11 +353,32 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "most workers are lost",
         targets: STUCK_POOL_TOML,
         minutes: [1, 11, 1],
-        engine: stuck_pool_requests,
+        engine: |at| stuck_pool_requests(at, &[("scheduled", 100), ("queued", 7), ("open", 0)]),
         expected: &[
             ("few-tasks-start@airflow/pool/etl", ExpectedReaction::Finding),
             ("pool-is-the-limit@airflow/pool/etl", ExpectedReaction::Witness),
         ],
+    },
+    PolicyScenario {
+        file: "../starters/airflow.toml",
+        incident: "a task needs more slots than its pool has",
+        targets: STUCK_POOL_TOML,
+        minutes: [1, 6, 1],
+        engine: |at| {
+            stuck_pool_requests(at, &[("scheduled", 9), ("running", 0), ("open", 8), ("starving", 1)])
+        },
+        expected: &[
+            ("tasks-do-not-start@airflow/pool/etl", ExpectedReaction::Finding),
+            ("pool-is-the-limit@airflow/pool/etl", ExpectedReaction::Witness),
+        ],
+    },
+    PolicyScenario {
+        file: "../starters/airflow.toml",
+        incident: "tasks are deferred without a triggerer",
+        targets: STUCK_POOL_TOML,
+        minutes: [1, 6, 1],
+        engine: |at| stuck_pool_requests(at, &[("deferred", 3)]),
+        expected: &[("no-triggerer", ExpectedReaction::Finding)],
     },
     PolicyScenario {
         file: "../starters/dagster.toml",
