@@ -364,16 +364,18 @@ impl Analyzer {
         now: UnixMillis,
         targets: TargetStates<'_>,
     ) -> Vec<Finding> {
-        self.evaluate_window(closed, now, targets).0
+        self.evaluate_window(closed, now, targets, &|_| false).0
     }
 
     /// Like [`Self::advance_with_targets`], and also returns the policies that have no finding but may have their symptom.
+    /// `expects_values` tells whether the series of the policy at an index should have a value (FOLD-R14).
     #[doc(hidden)]
     pub fn evaluate_window(
         &mut self,
         closed: &MergedWindow,
         now: UnixMillis,
         targets: TargetStates<'_>,
+        expects_values: &dyn Fn(usize) -> bool,
     ) -> (Vec<Finding>, BTreeSet<String>) {
         let moment = WindowContext { rules: self.rules, window: closed.window, length: self.window, now };
         let (mut found, mut undecided, mut brake) = (BTreeMap::new(), BTreeSet::new(), None);
@@ -395,8 +397,11 @@ impl Analyzer {
                     watch.observe_unconfirmed(moment, sight, self.budgets.policy_budget_mut(index).clone())
                 } // ANA-W3
             };
-            let lacks_gauge = watch.events == LastEventFinding::Gauge && sight.own.value().is_none();
-            if finding.is_none() && (lacks_gauge || !watch.detector.is_conclusive(moment, sight)) {
+            let tests_a_value =
+                matches!(watch.detector, ConditionDetector::Threshold(_) | ConditionDetector::Detection(_));
+            let lacks_value = sight.own.value().is_none()
+                && (watch.events == LastEventFinding::Gauge || tests_a_value && expects_values(index));
+            if finding.is_none() && (lacks_value || !watch.detector.is_conclusive(moment, sight)) {
                 undecided.insert(watch.policy.clone());
             }
             if let Some(scaler) = watch.detector.scaler() {

@@ -248,7 +248,8 @@
 //!   Each series lies between honest values, but one wrong report can still produce a combination of values
 //!   that no honest replica observed.
 //! - **ANA-X7** Under rules 4, another policy's symptom is also unknown if it tests the `last`, `min` or `max` of a series
-//!   that has no value. An expression finds its own symptom only once that has lasted for the hold time.
+//!   that has no value, or a mean or quantile that should have one (FOLD-R14). An expression finds its own symptom only once that
+//!   has lasted for the hold time.
 //!
 //! For policies with a fallback:
 //!

@@ -58,7 +58,7 @@ use quorate_documents::{
 };
 use quorate_knowledge::{
     evidence::{EvidenceKind, MAX_PROOFS_PER_KIND, StatementSlot, VerifiedEvidence, first_invalid_signature},
-    fold::ReplicatedState,
+    fold::{ReplicatedState, ValueOrigin},
     log::{
         change::{FoldChange, MergedWindow},
         command::{ControlCommand, EncodedCommand, SharedBody},
@@ -596,7 +596,9 @@ impl Cycle {
                 let now = self.state.now().unwrap_or(closed.closed_at);
                 let state = &self.state;
                 let targets = |id: &_| Some(state.target(state.genesis().target_index(id)?)?.state);
-                let (found, undecided) = self.analyzer.evaluate_window(closed, now, &targets);
+                let expects_values = |index| state.value_origin(index) != ValueOrigin::Events;
+                let (found, undecided) =
+                    self.analyzer.evaluate_window(closed, now, &targets, &expects_values);
                 self.undecided = undecided;
                 self.record_gains(changes);
                 let cycle = closed.cycle;

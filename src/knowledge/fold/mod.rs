@@ -124,6 +124,10 @@
 //!   pause. It survives any change of policies that leaves its series and its target as they are. When a template is at the
 //!   cap of PLAN-45 and one of its targets is resumed, the counts of those that run are lowered to one less than the threshold.
 //!   Failures while the switch is unreadable are only possible, because an outage of the engine fails healthy jobs too.
+//! - **FOLD-R14** Under rules 4, a mean or quantile should have a value if it last came from a gauge, or from a regularly exported
+//!   histogram that has not been exported without new values since.
+//! - **FOLD-R15** Under rules 4, an expression may compare an increase with that of a counter whose export interval
+//!   is over 1.5 times as long. The increase is then a range, up to its value scaled to that interval.
 //!
 //! # Plans
 //!
@@ -494,8 +498,9 @@
 //!   window length comes with the default timing parameters for that length. The first new window is the
 //!   first that starts after all closed windows. Data stored for an old window is assigned to the new window
 //!   in which the old one ended. Detectors are reset as in FOLD-N7.
-//! - **FOLD-N10** A move to rules 4 changes what readings mean. So learned intervals are forgotten, no plan is evaluated
-//!   as worse than values from before the move, and counted events are dated at the start of their windows.
+//! - **FOLD-N10** A move to rules 4 changes what readings mean. So learned intervals are forgotten, except those of
+//!   silent series, no plan is evaluated as worse than values from before the move,
+//!   and counted events are dated at the start of their windows.
 //! - **FOLD-N11** At a move to rules 4, a plan that is on hold stays withdrawn. A pause that is not manual is
 //!   attributed to the newest plan if that is a pause, and else to the last applied one. A policy is identified by its
 //!   name, because it may have been edited. If the newest plan is not applied, the recent ones from the last applied
@@ -661,6 +666,7 @@ pub use policies::{
     requested_change_digest, required_owner_count,
 };
 pub use proposal_book::{ProposalBook, ProposerRecord};
+pub use readings::ValueOrigin;
 pub use removed_stops::RemovedTarget;
 pub use restore_error::RestoreError;
 pub use roster::build_roster;

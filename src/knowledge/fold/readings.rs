@@ -2,8 +2,9 @@
 //! windows (rules FOLD-R1 to FOLD-R10).
 
 mod before_rules_4;
+mod encoding;
+pub(super) mod periods;
 
-use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;
 
 use crate::windows::{
@@ -121,8 +122,20 @@ pub(super) fn counter_semantics(genesis: &Genesis) -> impl Iterator<Item = Count
     })
 }
 
+/// The kind of series behind a mean or a quantile, which shows whether a missing value is a loss (FOLD-R14).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ValueOrigin {
+    /// The series has values only while there are events, as far as is known.
+    #[default]
+    Events,
+    /// A histogram that is exported regularly, and had new values in its last export.
+    BusyHistogram,
+    /// A gauge or an up-down counter, which always has a value.
+    Level,
+}
+
 /// The recent values and sample intervals of one indicator.
-#[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct IndicatorHistory {
     /// The newest values, oldest first.
     values: VecDeque<IndicatorObservation>,
@@ -132,6 +145,7 @@ pub(super) struct IndicatorHistory {
     /// The newest window after the last value in which samples may have been missed: it had no reports, fewer
     /// than a quorum of reports, or an unknown value.
     last_uncertain: Option<WindowIndex>,
+    pub(super) origin: ValueOrigin,
 }
 
 impl IndicatorHistory {
@@ -155,8 +169,16 @@ impl IndicatorHistory {
         self.last_uncertain = self.last_uncertain.map(resized);
     }
 
-    pub(super) fn forget_interval(&mut self) {
-        self.distances.clear();
+    pub(super) fn last_sampled(&self) -> Option<WindowIndex> {
+        self.values.back().map(|last| last.window)
+    }
+
+    /// Forgets the interval, unless the series is silent, so that no report would state a new one.
+    pub(super) fn forget_interval(&mut self, now: UnixMillis, parameters: &Parameters) {
+        let sampled = self.last_sampled().map_or(now, |window| window.end_time(parameters.window));
+        if now.since(sampled) <= parameters.longest_hold.max(self.learned_interval().times(2)) {
+            self.distances.clear();
+        }
     }
 
     /// Records that samples may have been missed in this window, and possibly in earlier ones (FOLD-R4).
@@ -192,8 +214,12 @@ impl IndicatorHistory {
         usage: IndicatorUsage,
         parameters: &Parameters,
     ) -> IndicatorReading {
+        let describes_values = usage.statistic == Statistic::Mean || usage.statistic.quantile().is_some();
         if finality == Finality::Confirmed {
             self.record_interval(merged, parameters);
+            if describes_values {
+                self.record_origin(merged);
+            }
         }
         let last = self.values.back().map(|last| (last.value, last.window.end_time(parameters.window)));
         let age = last.map(|(_, since)| window.end_time(parameters.window).since(since));
@@ -216,9 +242,7 @@ impl IndicatorHistory {
             }
             // A histogram that is exported without new values has no mean or quantile.
             MergeOutcome::NoSamples => last_value.filter(|_| {
-                (usage.statistic == Statistic::Mean || usage.statistic.quantile().is_some())
-                    && merged.interval.is_some()
-                    && age <= Some(parameters.longest_hold)
+                describes_values && merged.interval.is_some() && age <= Some(parameters.longest_hold)
             }),
         };
         let reading = reading.unwrap_or_else(|| {
@@ -232,6 +256,19 @@ impl IndicatorHistory {
             IndicatorReading::Held { .. } | IndicatorReading::NoSamples { .. } => {}
         }
         reading
+    }
+
+    fn record_origin(&mut self, merged: &MergedIndicator) {
+        self.origin = match merged.outcome {
+            MergeOutcome::Value(_) if merged.is_level => ValueOrigin::Level,
+            MergeOutcome::Value(_) if merged.interval > Some(Millis::ZERO) => ValueOrigin::BusyHistogram,
+            MergeOutcome::NoSamples
+                if merged.interval.is_some() && self.origin == ValueOrigin::BusyHistogram =>
+            {
+                ValueOrigin::Events
+            }
+            MergeOutcome::Value(_) | MergeOutcome::NoSamples | MergeOutcome::Unknown => self.origin,
+        };
     }
 
     /// Stores the export interval that the reports state. It does not shrink during a silence, in which the
@@ -383,6 +420,7 @@ mod tests {
             let merged = super::MergedIndicator {
                 outcome,
                 is_sampled: true,
+                is_level: false,
                 interval: Some(exports),
                 increases: Vec::new(),
                 continuity: crate::windows::merge::readings::Continuity::default(),
@@ -426,6 +464,7 @@ mod tests {
             let merged = super::MergedIndicator {
                 outcome: MergeOutcome::Value(Interval::point(Quantity::ONE)),
                 is_sampled: true,
+                is_level: false,
                 interval: Some(Millis::from_secs(*interval)),
                 increases: Vec::new(),
                 continuity: crate::windows::merge::readings::Continuity::default(),
@@ -451,6 +490,18 @@ mod tests {
     #[test]
     fn tasks_that_follow_a_regular_sender_set_their_own_interval() {
         assert_eq!(interval_of_silence_after(&[(1, 10), (2, 10), (32, 0), (72, 0)]), 400);
+    }
+
+    /// Checks rule FOLD-N10.
+    #[test]
+    fn only_a_silent_series_keeps_its_interval_at_the_move_to_rules_4() {
+        for (now, kept) in [(12, Millis::ZERO), (30, WINDOW)] {
+            let mut history =
+                IndicatorHistory { distances: [WINDOW.as_millis()].into(), ..IndicatorHistory::default() };
+            history.push_value(WindowIndex::new(10), Interval::point(Quantity::ONE));
+            history.forget_interval(WindowIndex::new(now).start(WINDOW), &genesis(Rules::Three).parameters);
+            assert_eq!(history.learned_interval(), kept);
+        }
     }
 
     /// Checks rule FOLD-F1.

@@ -37,7 +37,7 @@ use super::{
     offences::EvidenceLog,
     operations::{OperatorState, RequestEffects, check_supported_by_rules},
     proposal_book::ProposalBook,
-    readings::IndicatorHistory,
+    readings::{IndicatorHistory, ValueOrigin},
     selections::SeriesSelectionHistory,
     sliding_counts::SlidingCounts,
     streaks::Streaks,
@@ -415,6 +415,18 @@ impl ReplicatedState {
     #[must_use]
     pub fn has_had_value(&self, indicator: usize) -> bool {
         self.histories.get(indicator).is_some_and(IndicatorHistory::has_values)
+    }
+
+    /// Returns the end of the newest window in which the indicator at this position had a new value.
+    #[must_use]
+    pub fn last_sampled(&self, indicator: usize) -> Option<UnixMillis> {
+        Some(self.histories.get(indicator)?.last_sampled()?.end_time(self.genesis.parameters.window))
+    }
+
+    /// Returns what the mean or quantile at this position of `Genesis::indicators` was last computed from.
+    #[must_use]
+    pub fn value_origin(&self, indicator: usize) -> ValueOrigin {
+        self.histories.get(indicator).map_or(ValueOrigin::Events, |history| history.origin)
     }
 
     /// Returns the policies whose events a plan or a manual change has already responded to (FOLD-S6).

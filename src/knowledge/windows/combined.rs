@@ -36,6 +36,7 @@ const ZERO: Interval = Interval::point(Quantity::ZERO);
 pub(super) struct ReportReading {
     pub(super) value: Option<Interval>,
     pub(super) is_sampled: bool,
+    pub(super) is_level: bool,
     /// The longest export interval of the matching series, or `None` if there are none.
     pub(super) interval: Option<Millis>,
     /// The sum of the window's increases of each known age. Filled only for [`IncreaseMode::InWindow`].
@@ -131,7 +132,8 @@ pub(super) fn read(
     }
     let value = combine(indicator, query, &series);
     let value = if is_complete { value } else { value.and_then(|value| to_bound(value, indicator, &series)) };
-    ReportReading { value, is_sampled, interval, increases, continuity: Continuity::default() }
+    let is_level = series.iter().any(|series| matches!(series.value, CombinedValue::Level(_)));
+    ReportReading { value, is_sampled, is_level, interval, increases, continuity: Continuity::default() }
 }
 
 /// Returns whether the indicator is a mean or a quantile of the values of all its series together.

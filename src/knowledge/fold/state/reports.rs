@@ -6,7 +6,7 @@ use std::{cell::LazyCell, collections::BTreeMap, sync::Arc};
 use super::{MAX_REPORT_BODY_BYTES, ReplicatedState};
 use crate::{
     fold::{
-        readings::{IndicatorHistory, Silence, indicator_usages, treat_zero_increase_as_no_samples},
+        readings::{IndicatorHistory, Silence, indicator_usages, periods, treat_zero_increase_as_no_samples},
         sliding_counts::SlidingCounts,
         streaks::StreakInput,
         windows::{
@@ -164,7 +164,7 @@ impl ReplicatedState {
         let pauses = &self.pause_quotas();
         let input = StreakInput { window: closing.window, finality, reports: &counted, is_sending, pauses };
         let streaks = self.streaks.read(&self.genesis, &self.targets, &input);
-        let readings = read_indicators(
+        let mut readings = read_indicators(
             &self.genesis,
             &counted,
             streaks,
@@ -172,6 +172,9 @@ impl ReplicatedState {
             &mut self.histories,
             &mut self.sliding_counts,
         );
+        if self.genesis.rules.tracks_senders() {
+            periods::align(&self.genesis, &self.histories, &mut readings);
+        }
         MergedWindow {
             window: closing.window,
             cycle: self.cycle,

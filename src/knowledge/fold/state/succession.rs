@@ -112,8 +112,9 @@ impl ReplicatedState {
 
     /// Converts what the fold remembers about readings to rules 4 (FOLD-N10).
     fn start_tracking_senders(&mut self) {
+        let now = self.now().unwrap_or_default();
         for history in &mut self.histories {
-            history.forget_interval();
+            history.forget_interval(now, &self.genesis.parameters);
         }
         self.targets.forget_baselines();
         self.sliding_counts.date_at_window_starts(self.genesis.parameters.window);

@@ -30,6 +30,7 @@ fn counter(events: usize, windows: u64) -> MergedIndicator {
     MergedIndicator {
         outcome: MergeOutcome::Value(Interval::point(increase)),
         is_sampled: true,
+        is_level: false,
         interval: Some(Millis::from_secs(60)),
         increases: Vec::from_iter((events > 0).then(|| (IncreaseAge::from_windows(windows), increase))),
         continuity: Continuity::default(),

@@ -18,6 +18,8 @@ pub(crate) struct MergedIndicator {
     pub(crate) outcome: MergeOutcome,
     /// Whether the value includes a sample from this window.
     pub(crate) is_sampled: bool,
+    /// Whether the value comes from a gauge or an up-down counter.
+    pub(crate) is_level: bool,
     /// The longest export interval of the matching series, which is zero if it is unknown. `None` if there are no series.
     pub(crate) interval: Option<Millis>,
     /// How the lower end of the window's increase is divided by age, youngest first.
@@ -89,6 +91,7 @@ impl CountedReports<'_> {
         MergedIndicator {
             outcome: merge(&|reading| reading.value),
             is_sampled: valued().filter(|reading| reading.is_sampled).count() >= self.size.weak_quorum(),
+            is_level: valued().filter(|reading| reading.is_level).count() >= self.size.weak_quorum(),
             interval: has_series.then(|| interval.copied().unwrap_or(Millis::ZERO)),
             increases,
             continuity: self.merge_continuity(&each().map(|reading| reading.continuity)),

@@ -1,0 +1,75 @@
+//! Keeps an expression from comparing the events of ten seconds with those of a minute (FOLD-R15).
+//!
+//! Invariant: a reading is only widened, so a wrong export interval can leave an expression undecided but cannot make it true.
+
+use super::IndicatorHistory;
+use quorate_documents::{
+    genesis::Genesis,
+    observation::combined::overdue_after,
+    policy::{
+        Condition, Statistic,
+        expression::{Expression, ExpressionStep},
+    },
+    reading::IndicatorReading,
+};
+use quorate_types::Millis;
+
+/// Widens each increase that an expression compares with that of a slower counter, up to what it would be in the slower
+/// counter's interval.
+pub(in crate::fold) fn align(
+    genesis: &Genesis,
+    histories: &[IndicatorHistory],
+    readings: &mut [IndicatorReading],
+) {
+    let mut end = genesis.policies.len();
+    for (index, policy) in genesis.policies.iter().enumerate() {
+        let further = end..end + policy.condition.additional_indicators().len();
+        end = further.end;
+        let Condition::Expression { expression, others, .. } = &policy.condition else { continue };
+        let inputs = std::iter::once((index, &policy.indicator)).chain(further.zip(others));
+        let counters = Vec::from_iter(inputs.enumerate().filter_map(|(input, (index, indicator))| {
+            let interval =
+                (indicator.statistic == Statistic::Increase).then(|| histories[index].learned_interval())?;
+            (interval > Millis::ZERO).then(|| Counter {
+                input,
+                index,
+                period: interval.max(genesis.parameters.window),
+            })
+        }));
+        for counter in &counters {
+            let slower = counters.iter().filter(|other| {
+                other.period > overdue_after(counter.period)
+                    && compares(expression, [counter.input, other.input])
+            });
+            if let Some(longest) = slower.map(|other| other.period.as_millis()).max()
+                && let IndicatorReading::Fresh(value) | IndicatorReading::Held { value, .. } =
+                    &mut readings[counter.index]
+                && !value.is_unbounded()
+            {
+                let scaled = value.high.times(i64::try_from(longest).unwrap_or(i64::MAX));
+                value.high = value.high.max(scaled.divided_by(counter.period.as_millis()).unwrap_or(scaled));
+            }
+        }
+    }
+}
+
+struct Counter {
+    /// The positions among the expression's inputs and among the window's readings.
+    input: usize,
+    index: usize,
+    period: Millis,
+}
+
+/// Returns whether one comparison depends on both inputs.
+fn compares(expression: &Expression, inputs: [usize; 2]) -> bool {
+    let mut operands: Vec<[bool; 2]> = Vec::new();
+    expression.steps().iter().any(|step| {
+        let taken = operands.split_off(operands.len().saturating_sub(step.operand_count()));
+        let depends = [0, 1].map(|nth| {
+            matches!(step, ExpressionStep::Input(input) if usize::from(*input) == inputs[nth])
+                || taken.iter().any(|operand| operand[nth])
+        });
+        operands.push(depends);
+        matches!(step, ExpressionStep::Compare(_)) && depends == [true; 2]
+    })
+}
