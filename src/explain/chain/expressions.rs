@@ -11,6 +11,7 @@ use quorate_documents::{
     },
     reading::IndicatorReading,
 };
+use quorate_knowledge::fold::ValueOrigin;
 use quorate_types::Quantity;
 
 const ZERO: Interval = Interval::point(Quantity::ZERO);
@@ -25,12 +26,30 @@ impl ChainWalk<'_> {
     pub(super) fn has_undecidable_values(&self) -> bool {
         let Condition::Expression { expression, .. } = &self.policy.condition else { return false };
         let values = self.steps_without_events();
-        match values.last() {
-            Some(StepValue::Condition(truth)) => *truth == Truth::Some,
-            Some(StepValue::Unknown(step)) => numerator_of(&expression.steps()[..=*step])
-                .is_some_and(|numerator| values[numerator] != StepValue::Number(ZERO.into())),
-            Some(StepValue::Number(_)) | None => false,
+        // Each operand has its value, and whether it has none only because nothing is happening.
+        let mut operands: Vec<(StepValue, bool)> = Vec::new();
+        for (step, value) in expression.steps().iter().zip(values) {
+            let taken = operands.split_off(operands.len().saturating_sub(step.operand_count()));
+            let is_idle = match (step, value) {
+                (_, StepValue::Number(_) | StepValue::Condition(_)) => false,
+                (ExpressionStep::Found(policy), _) => !self.has_lost_histogram(policy),
+                (ExpressionStep::Input(_), _) => true,
+                (ExpressionStep::Divide, _) if taken[0].0 == StepValue::Number(ZERO.into()) => true,
+                (ExpressionStep::Any(_), _) => !taken.iter().any(is_doubtful),
+                (_, _) => taken.iter().any(|(_, is_idle)| *is_idle),
+            };
+            operands.push((value, is_idle));
         }
+        operands.last().is_some_and(is_doubtful)
+    }
+
+    /// Returns whether the policy's histogram stopped while it had new values. Other losses are found from that policy.
+    fn has_lost_histogram(&self, policy: &str) -> bool {
+        let state = self.cycle.state();
+        state.genesis().policy_index(policy).is_some_and(|index| {
+            state.value_origin(index) == ValueOrigin::BusyHistogram
+                && self.of_policy(index).lost_input().is_none()
+        })
     }
 
     /// Returns the value of each step of the expression, or nothing if the condition is no expression.
@@ -49,13 +68,6 @@ impl ChainWalk<'_> {
     }
 }
 
-/// Returns the index of the step that yields the numerator, if the last of these postfix steps is a division.
-fn numerator_of(steps: &[ExpressionStep]) -> Option<usize> {
-    let (ExpressionStep::Divide, operands) = steps.split_last()? else { return None };
-    let mut missing = 1;
-    let divisor_start = operands.iter().rposition(|step| {
-        missing = missing + step.operand_count() - 1;
-        missing == 0
-    })?;
-    divisor_start.checked_sub(1)
+const fn is_doubtful(operand: &(StepValue, bool)) -> bool {
+    matches!(operand, (StepValue::Unknown(_) | StepValue::Condition(Truth::Some), false))
 }

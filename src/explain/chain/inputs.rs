@@ -42,7 +42,7 @@ impl ChainWalk<'_> {
             // Without a duration, a goal's finding only repeats the pool's size.
             Loss::NeverRead | Loss::Unusable if self.lacks_job_duration() => true,
             Loss::NeverRead | Loss::Unusable | Loss::Unknown { .. } => is_quiet || is_unconfirmed,
-            Loss::Imprecise | Loss::Uncounted => is_quiet,
+            Loss::Imprecise | Loss::Uncounted | Loss::UnprovenSilence(_) => is_quiet,
             // Between the first two samples, a missing interval is normal.
             Loss::StoppedWithoutInterval(since) => {
                 is_quiet
@@ -144,7 +144,7 @@ impl ChainWalk<'_> {
         format!("{} of {replicas} replicas", self.evaluation.window.reporters.len())
     }
 
-    fn window_end(&self) -> UnixMillis {
+    pub(super) fn window_end(&self) -> UnixMillis {
         self.evaluation.window.window.end_time(self.cycle.state().genesis().parameters.window)
     }
 
@@ -187,7 +187,8 @@ impl ChainWalk<'_> {
         Obstacle::new((Link::Reading, StepState::Blocked), "undecided", "its metric value is too imprecise", detail)
             .next(
                 "`quorate status --details` shows lost samples, replicas that disagree and wide histogram buckets; after a \
-                 start or a loss, wait for `longest_hold` plus the policy's `over`",
+                 start or a loss, wait for `longest_hold` plus the policy's `over`; an expression's counters must be \
+                 exported equally often",
             )
     }
 

@@ -3,7 +3,7 @@
 //! Many engines export a counter only while it rises, and none exports the failures of a pipeline that has never
 //! failed. Invariant: a missing counter is a loss only if something else shows that it should be there.
 
-use super::ChainWalk;
+use super::{ChainWalk, Judgement, Verdict};
 use crate::{
     explanation::{Link, Obstacle, StepState},
     problems::SourceState,
@@ -11,12 +11,12 @@ use crate::{
 };
 use quorate_cycle::{straddles_threshold, undecided_reason};
 use quorate_documents::{
-    finding::{Certainty, Symptom},
+    finding::Certainty,
     observation::SeriesKey,
     policy::{Condition, Indicator, JobSeries, Statistic, ThresholdSide},
     reading::IndicatorReading,
 };
-use quorate_knowledge::windows::merge::selector_matches;
+use quorate_knowledge::{fold::ValueOrigin, windows::merge::selector_matches};
 use quorate_monitor::MissingValueDiagnosis;
 use quorate_plan::{PolicyDecision, QuietReason};
 use quorate_types::{Millis, Quantity, UnixMillis};
@@ -35,6 +35,8 @@ pub(super) enum Loss {
     StoppedBeforeStart(UnixMillis),
     /// The series has had no samples since this time, and had too few to show how long its gaps usually are.
     StoppedWithoutInterval(UnixMillis),
+    /// No sample has ended the silence since this time, which is long enough for the symptom, but one may have been lost.
+    UnprovenSilence(UnixMillis),
     /// Samples may have been lost on their way.
     Unknown {
         has_had_data: bool,
@@ -79,14 +81,13 @@ impl<'a> ChainWalk<'a> {
         let counts = |indicator: &Indicator| {
             indicator.statistic == Statistic::Increase && selector_matches(rules, &indicator.selector, series)
         };
+        let outlasts = |hold| hold == Millis::ZERO || self.policy.over > Some(hold);
         let may_fire = match self.policy.condition {
-            Condition::Threshold { side: ThresholdSide::Above, hold, .. } => {
-                hold == Millis::ZERO || self.policy.over > Some(hold)
-            }
-            Condition::Expression { .. } => {
-                let finding = self.evaluation.finding(self.index);
-                return finding.is_some_and(|finding| finding.symptom == Symptom::Disputed)
-                    && self.inputs().any(|(indicator, _)| counts(indicator));
+            Condition::Threshold { side: ThresholdSide::Above, hold, .. } => outlasts(hold),
+            Condition::Expression { hold, .. } => {
+                return outlasts(hold)
+                    && self.inputs().any(|(indicator, _)| counts(indicator))
+                    && self.has_undecidable_values();
             }
             Condition::Failing(_) => true,
             Condition::Threshold { side: ThresholdSide::Below, .. }
@@ -149,6 +150,7 @@ impl<'a> ChainWalk<'a> {
             inputs.map_or(SourceState::Unknown, |inputs| inputs.source_state(indicator, self.local.catalog))
         };
         let has_source = || matches!(source(), SourceState::Present | SourceState::SilentSince(_));
+        let index = || self.evaluation.indicator_indexes(self.index).nth(position);
         let watches_silence = self.watches_silence();
         let since = match reading {
             IndicatorReading::Fresh(_) | IndicatorReading::Held { .. } => {
@@ -165,8 +167,7 @@ impl<'a> ChainWalk<'a> {
                 return is_imprecise.then_some(Loss::Imprecise);
             }
             IndicatorReading::Unknown => {
-                let index = self.evaluation.indicator_indexes(self.index).nth(position)?;
-                let has_had_data = self.cycle.state().has_had_value(index) || has_source();
+                let has_had_data = self.cycle.state().has_had_value(index()?) || has_source();
                 return Some(Loss::Unknown { has_had_data });
             }
             IndicatorReading::NoSamples { since: Some(since), learned_interval_ms: 0 }
@@ -174,7 +175,9 @@ impl<'a> ChainWalk<'a> {
             {
                 return Some(Loss::StoppedWithoutInterval(since));
             }
-            IndicatorReading::NoSamples { since: Some(_), .. } if watches_silence => return None,
+            IndicatorReading::NoSamples { since: Some(_), .. } if watches_silence => {
+                return self.unproven_silence();
+            }
             // Replicas derive these series only for the data sets that have recent events.
             IndicatorReading::NoSamples { .. } if indicator.selector.name.starts_with("lineage.") => {
                 return None;
@@ -186,7 +189,7 @@ impl<'a> ChainWalk<'a> {
             indicator.statistic == Statistic::Increase
                 && self.policy.action.as_ref().is_some_and(|action| self.is_at_rest(action))
         };
-        let needs_samples = (watches_silence || !self.counts_events(indicator)) && !is_harmless();
+        let needs_samples = (watches_silence || !self.counts_events(indicator, index()?)) && !is_harmless();
         match (since, source()) {
             (Some(since), _) if needs_samples || self.other_counters_rise(position) => {
                 Some(Loss::Stopped(since))
@@ -210,6 +213,42 @@ impl<'a> ChainWalk<'a> {
             }
             (_, SourceState::Unknown | SourceState::Present) => None,
         }
+    }
+
+    /// Returns a loss if only lost data keeps the policy from finding that its series is silent.
+    fn unproven_silence(&self) -> Option<Loss> {
+        let (Condition::Absence { after_milli_intervals } | Condition::Inactivity { after_milli_intervals }) =
+            self.policy.condition
+        else {
+            return None;
+        };
+        let IndicatorReading::NoSamples { learned_interval_ms, .. } = self.reading() else { return None };
+        let state = self.cycle.state();
+        let without_losses =
+            IndicatorReading::NoSamples { since: state.last_sampled(self.index), learned_interval_ms };
+        without_losses
+            .detect_absence(self.window_end(), after_milli_intervals)
+            .map(|(since, _)| Loss::UnprovenSilence(since))
+    }
+
+    /// Returns the judgement of a threshold whose series has no value, which interrupts its `for` but shows no recovery.
+    pub(super) fn judge_gap(&self) -> Option<Judgement> {
+        let (&Condition::Threshold { hold, .. }, IndicatorReading::NoSamples { since: Some(since), .. }) =
+            (&self.policy.condition, self.reading())
+        else {
+            return None;
+        };
+        let gap = Judgement { since: Some(since), ..Judgement::new(Verdict::CounterGap, None) };
+        if self.counter_gap().is_some() {
+            return Some(gap);
+        }
+        // The time after a histogram's last value must not count towards its `for`.
+        let hold = hold.plus(self.evaluation.window.closed_at.since(since));
+        (self.policy.indicator.statistic != Statistic::Increase).then_some(Judgement {
+            hold,
+            lacks_events: true,
+            ..gap
+        })
     }
 
     /// Returns since when a threshold's counter has had no samples, unless something shows that it had no events.
@@ -267,12 +306,14 @@ impl<'a> ChainWalk<'a> {
         matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Below, .. })
     }
 
-    /// Returns whether the policy can treat a lack of samples as a lack of events.
-    fn counts_events(&self, indicator: &Indicator) -> bool {
+    /// Returns whether the policy can treat a lack of samples as a lack of events. `index` is that of the reading.
+    fn counts_events(&self, indicator: &Indicator, index: usize) -> bool {
         match indicator.statistic {
             Statistic::Last | Statistic::Min | Statistic::Max => false,
             Statistic::Increase => !self.fires_without_events(),
-            Statistic::Mean => self.is_level(indicator) != Some(true),
+            Statistic::Mean => !self
+                .is_level(indicator)
+                .unwrap_or_else(|| self.cycle.state().value_origin(index) == ValueOrigin::Level),
             Statistic::P50 | Statistic::P90 | Statistic::P99 => true,
         }
     }
@@ -352,6 +393,14 @@ impl<'a> ChainWalk<'a> {
                 blocked("learning", "its series stopped before its interval was known", detail).next(format!(
                     "check the engine; if such gaps are usual, give a duration, as in `{key} = \"2h\"`"
                 ))
+            }
+            Loss::UnprovenSilence(since) => {
+                let detail = format!(
+                    "{series} was last active at {}, but samples may have been lost since",
+                    format_date(since)
+                );
+                blocked("unknown", "its series seems silent, but lost data leaves that in doubt", detail)
+                    .next("check the engine; `quorate status --details` shows late and lost samples")
             }
             Loss::Unknown { .. } => blocked(
                 "unknown",

@@ -66,7 +66,9 @@ pub(crate) struct Judgement {
     pub(crate) has_rare_samples: bool,
     /// Whether the reading is incomplete in the way that it is for one lookback after a start or a new selector.
     pub(crate) may_be_warming_up: bool,
-    /// The `for` time of an undecided expression, before which even a true one would do nothing.
+    /// Whether a gap is that of a histogram without events, which ends a symptom.
+    pub(crate) lacks_events: bool,
+    /// The time before which even a true condition would have done nothing.
     pub(crate) hold: Millis,
     pub(crate) obstacle: Option<Box<Obstacle>>,
     /// The problems that cause this state if they exist.
@@ -82,6 +84,7 @@ impl Judgement {
             since: None,
             has_rare_samples: false,
             may_be_warming_up: false,
+            lacks_events: false,
             hold: Millis::ZERO,
             obstacle,
             causes: Vec::new(),
@@ -132,8 +135,8 @@ impl ChainWalk<'_> {
             if self.cycle.pending_symptom(self.index).is_some() && self.standing_hold(action).is_none() {
                 return Some(Judgement::new(Verdict::Pending, None));
             }
-            if let Some(since) = self.counter_gap().filter(|_| self.would_act(action)) {
-                return Some(Judgement { since: Some(since), ..Judgement::new(Verdict::CounterGap, None) });
+            if let Some(gap) = self.judge_gap().filter(|_| self.would_act(action)) {
+                return Some(gap);
             }
             let decides_on_new_samples = matches!(
                 self.policy.condition,
@@ -183,7 +186,7 @@ impl ChainWalk<'_> {
         } else if self.cycle.pending_symptom(self.index).is_some() {
             Some(Judgement::new(Verdict::Pending, None))
         } else {
-            Some(Judgement { since: Some(self.counter_gap()?), ..Judgement::new(Verdict::CounterGap, None) })
+            self.judge_gap()
         }
     }
 
@@ -227,6 +230,10 @@ impl ChainWalk<'_> {
         let pauses = self.policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause);
         let may_have_paused = pauses && target.is_some_and(|index| state.has_pause_of_unknown_origin(index));
         if since.is_none() && !has_paused && !may_have_paused || !self.would_page() {
+            return None;
+        }
+        // A stop shows that a person has taken over the paused target.
+        if (has_paused || may_have_paused) && self.check_stops(self.policy.action.as_ref()?).is_err() {
             return None;
         }
         let symptom = self.symptom().map(|finding| describe_symptom(self.policy, finding));
@@ -285,7 +292,7 @@ impl ChainWalk<'_> {
             Loss::Imprecise if matches!(self.policy.condition, Condition::Failing(_)) && !would_act() => {
                 return None;
             }
-            Loss::Unknown { .. } | Loss::Imprecise | Loss::Uncounted => {
+            Loss::Unknown { .. } | Loss::UnprovenSilence(_) | Loss::Imprecise | Loss::Uncounted => {
                 Verdict::Blind { would_act: would_act() }
             }
         };

@@ -3,6 +3,8 @@
 //! Invariant: neither a further attempt, nor a brief gap in the data or pause of the symptom, restarts the delay of a
 //! page.
 
+use std::collections::BTreeSet;
+
 use super::{Fault, ProblemKind, Subject, progress_limit, watch::time_between};
 use crate::{
     chain::{Judgement, Verdict, repeated_gaps},
@@ -26,6 +28,8 @@ pub(super) struct Review<'a> {
     pub(super) agreed: UnixMillis,
     /// Whether the process is so new that its predecessor may have been paging for what it finds.
     pub(super) follows_restart: bool,
+    /// The policies for whose lost data its predecessor was paging.
+    pub(super) blind_before_restart: &'a BTreeSet<String>,
     pub(super) page_after: Millis,
     pub(super) parameters: &'a Parameters,
 }
@@ -98,16 +102,7 @@ impl PolicyState {
         let was_unanswered = self.is(ProblemKind::Unanswered);
         let gap = review.agreed.since(judgement.since.unwrap_or(review.agreed));
         let is_counter_gap = judgement.verdict == Verdict::CounterGap;
-        if is_counter_gap {
-            // Such a gap is usual, and matters only if it interrupts a condition.
-            let interrupts = was_unanswered || self.pending_since.is_some() || self.gaps > 0;
-            let is_blind = interrupts && gap < page_after;
-            judgement.verdict = if is_blind { Verdict::Blind { would_act: true } } else { Verdict::Clear };
-        }
-        // A full pool has a free slot for a moment between two jobs, so its witness comes and goes.
-        if lacks_witness(&judgement) && self.has_incident() {
-            judgement.verdict = Verdict::Clear;
-        }
+        judgement.verdict = self.in_context(&judgement, gap < page_after);
         let verdict = judgement.verdict;
         self.follow_incident(verdict, review);
         let follows_gap = self.track_gaps(verdict, review);
@@ -119,7 +114,7 @@ impl PolicyState {
             }
             return;
         }
-        let (without_data, blind) = self.track_missing_data(&judgement, review);
+        let (without_data, blind) = self.track_missing_data(&judgement, policy, review);
         let uncertified = track(&mut self.uncertified_since, verdict == Verdict::Uncertified, now);
         let usual_gap = usual_gap(&judgement, review);
         let kind = match verdict {
@@ -171,6 +166,24 @@ impl PolicyState {
         });
     }
 
+    /// Returns what a verdict means after the earlier ones.
+    fn in_context(&self, judgement: &Judgement, is_recent: bool) -> Verdict {
+        if judgement.verdict == Verdict::CounterGap {
+            // Such a gap is usual, and matters only if it interrupts a condition.
+            let interrupts = if self.is(ProblemKind::Unanswered) {
+                !judgement.lacks_events
+            } else {
+                self.pending_since.is_some() || self.gaps > 0
+            };
+            if interrupts && is_recent { Verdict::Blind { would_act: true } } else { Verdict::Clear }
+        } else if lacks_witness(judgement) && self.has_incident() {
+            // A full pool has a free slot for a moment between two jobs, so its witness comes and goes.
+            Verdict::Clear
+        } else {
+            judgement.verdict
+        }
+    }
+
     /// Returns whether a pending condition continues a loss of data. A gap restarts the condition's `for`, so samples
     /// that are too rare for it alternate between missing and pending.
     fn track_gaps(&mut self, verdict: Verdict, review: Review<'_>) -> bool {
@@ -185,10 +198,17 @@ impl PolicyState {
     }
 
     /// Returns for how long the policy has lacked data, and for how long that has kept it from acting.
-    fn track_missing_data(&mut self, judgement: &Judgement, review: Review<'_>) -> (Millis, Millis) {
+    fn track_missing_data(
+        &mut self,
+        judgement: &Judgement,
+        policy: &str,
+        review: Review<'_>,
+    ) -> (Millis, Millis) {
         let is_blind = judgement.verdict == Verdict::Blind { would_act: true };
         if !is_blind {
             self.blind_before = Millis::ZERO;
+        } else if review.blind_before_restart.contains(policy) {
+            self.blind_before = review.page_after.max(judgement.hold);
         } else if self.blind_since.is_none() && review.follows_restart {
             self.blind_before = review.agreed.since(judgement.since.unwrap_or(review.agreed));
         }
@@ -288,8 +308,14 @@ mod tests {
                 Obstacle::new((Link::Witness, StepState::Blocked), "unwitnessed", "", String::new())
             });
             let follows_restart = age.is_some() && window < 6;
-            let review =
-                Review { now, agreed, follows_restart, page_after: PAGE_AFTER, parameters: &parameters };
+            let review = Review {
+                now,
+                agreed,
+                follows_restart,
+                blind_before_restart: &[].into(),
+                page_after: PAGE_AFTER,
+                parameters: &parameters,
+            };
             state.update(
                 Judgement { since: Some(since), ..Judgement::new(verdict, obstacle) },
                 "backlog",

@@ -59,6 +59,7 @@ pub struct ProblemWatch {
     missing_targets: MissingTargets,
     policy_pages: PolicyPages,
     bursts: PossibleBursts,
+    blind_before_restart: BTreeSet<String>,
 }
 
 impl ProblemWatch {
@@ -78,6 +79,7 @@ impl ProblemWatch {
             missing_targets: MissingTargets::new(),
             policy_pages: PolicyPages::default(),
             bursts: PossibleBursts::default(),
+            blind_before_restart: BTreeSet::new(),
         }
     }
 
@@ -91,9 +93,24 @@ impl ProblemWatch {
         self.policy_pages.unconfirmed()
     }
 
-    /// Continues the [`Self::unconfirmed_pages`] of this replica's previous process.
-    pub fn restore_pages<'a>(&mut self, policies: impl Iterator<Item = &'a str>) {
-        self.policy_pages.restore(policies);
+    /// Returns the policies that have been blind for long enough to page.
+    pub fn blind_pages(&self) -> impl Iterator<Item = &str> {
+        let faults = self.policies.values().filter_map(|state| state.fault.as_ref());
+        let blind = faults
+            .filter(|fault| fault.problem.kind == ProblemKind::PolicyBlind && fault.pages(self.page_after));
+        blind
+            .map(|fault| fault.problem.subject.name())
+            .chain(self.blind_before_restart.iter().map(String::as_str))
+    }
+
+    /// Continues the [`Self::unconfirmed_pages`] and [`Self::blind_pages`] of this replica's previous process.
+    pub fn restore_pages<'a>(
+        &mut self,
+        unconfirmed: impl Iterator<Item = &'a str>,
+        blind: impl Iterator<Item = &'a str>,
+    ) {
+        self.policy_pages.restore(unconfirmed);
+        self.blind_before_restart = blind.map(str::to_owned).collect();
     }
 
     /// Records how many points of each source this replica has accepted.
@@ -141,12 +158,17 @@ impl ProblemWatch {
         self.inputs.record_jobs(recorder.jobs_of_models_without_a_counter());
         let local = LocalFacts { inputs: Some(&self.inputs), ..local };
         let mut before = std::mem::take(&mut self.policies);
+        // A new process needs two exports to read a total, and a minute to detect a dead agent.
+        let follows_restart = time_between(*self.first_review.get_or_insert(now.elapsed), now.elapsed)
+            < state.genesis().parameters.longest_hold.times(2).plus(SETTLING_TIME);
+        if !follows_restart {
+            self.blind_before_restart.clear();
+        }
         let review = Review {
             now: now.elapsed,
             agreed: state.now().unwrap_or_default(),
-            // A new process needs two exports to read a total, and a minute to detect a dead agent.
-            follows_restart: time_between(*self.first_review.get_or_insert(now.elapsed), now.elapsed)
-                < state.genesis().parameters.longest_hold.times(2).plus(SETTLING_TIME),
+            follows_restart,
+            blind_before_restart: &self.blind_before_restart,
             page_after: self.page_after,
             parameters: &state.genesis().parameters,
         };

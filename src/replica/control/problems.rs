@@ -34,6 +34,7 @@ pub(super) struct ProblemState {
     /// The sources that export periodically, so that one that does not return after a restart is missed.
     sources_file: NamesFile,
     pages_file: NamesFile,
+    blind_file: NamesFile,
     stopwatch: Stopwatch,
     shared: SharedProblems,
     pub(super) reviews: ReviewSchedule,
@@ -51,14 +52,16 @@ impl ProblemHandle {
     pub(crate) fn new(page_after: Millis, data_dir: &Path, shared: SharedProblems) -> Self {
         let sources_file = NamesFile::read(data_dir.join("steady-sources"));
         let pages_file = NamesFile::read(data_dir.join("unconfirmed-pages"));
+        let blind_file = NamesFile::read(data_dir.join("blind-pages"));
         let steady_sources = sources_file.names().filter_map(|name| SourceId::new(name).ok()).collect();
         let now = Moment { wall: steady_clock(), elapsed: Millis::ZERO };
         let mut watch = ProblemWatch::new(page_after, steady_sources, now);
-        watch.restore_pages(pages_file.names());
+        watch.restore_pages(pages_file.names(), blind_file.names());
         Self(Arc::new(Mutex::new(ProblemState {
             watch,
             sources_file,
             pages_file,
+            blind_file,
             stopwatch: Stopwatch::start(),
             shared,
             reviews: ReviewSchedule::default(),
@@ -121,5 +124,6 @@ impl ProblemState {
         self.shared.publish(problems);
         self.sources_file.save(self.watch.inputs().steady_sources().map(SourceId::as_str));
         self.pages_file.save(self.watch.unconfirmed_pages());
+        self.blind_file.save(self.watch.blind_pages());
     }
 }

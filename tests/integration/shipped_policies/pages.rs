@@ -8,7 +8,9 @@ use super::{
     timeline::{START_TIME, ScenarioWindow, WINDOW},
 };
 use quorate_explain::problems::{ProblemKind, Severity};
-use quorate_types::WindowIndex;
+use quorate_types::{Millis, WindowIndex};
+
+const RESOURCE: [(&str, &str); 2] = [("service.name", "engine"), ("service.instance.id", "one")];
 
 const POLICY: &str = "
 [[policy]]
@@ -22,8 +24,7 @@ page = true
 /// Sends one export, unless it is empty, and returns the kinds of the problems that page after its window.
 fn pages_after(replica: &mut ScenarioReplica, at: ScenarioWindow, metrics: Vec<Metric>) -> Vec<ProblemKind> {
     if !metrics.is_empty() {
-        let resource = [("service.name", "engine"), ("service.instance.id", "one")];
-        assert_eq!(replica.receive(&EngineRequest::otlp(&resource, "test", metrics), at.time()), None);
+        assert_eq!(replica.receive(&EngineRequest::otlp(&RESOURCE, "test", metrics), at.time()), None);
     }
     replica.close_window(WindowIndex::from_time(at.time(), WINDOW));
     let problems = replica.problems(at.time().plus(WINDOW)).into_iter();
@@ -78,7 +79,7 @@ fn a_page_that_outlasts_lost_data_survives_a_restart() {
             60.. => Some(0),
         };
         if at.window == 45 {
-            replica.restart_watch(at.time());
+            replica.restart(at.time());
         }
         let pages = pages_after(&mut replica, at, gauges(at, backlog));
         assert_eq!(pages == [ProblemKind::Symptom], (19..60).contains(&at.window), "{}", at.window);
@@ -170,6 +171,7 @@ fn an_undecided_expression_pages_only_if_it_may_hide_its_symptom() {
         ("waiting > 20 && errors > 5", ("errors", "increase"), 500, false),
         ("waiting / workers > 10", ("workers", "last"), 500, true),
         ("waiting / workers > 10", ("workers", "last"), 0, false),
+        ("workers / workers > 1 || waiting / workers > 10", ("workers", "last"), 500, true),
         ("waiting > 0 && workers / (2 * workers) > 1", ("workers", "last"), 500, false),
     ] {
         let pages = last_pages(expression, &[("waiting", "last"), other], |_| {
@@ -217,4 +219,149 @@ fn an_undecided_expression_pages_no_sooner_than_a_true_one() {
     let pages = pages(policy, |at| gauges(at, Some(80)));
     assert_eq!(pages[..120].concat(), []);
     assert_eq!(pages[140], [ProblemKind::PolicyBlind]);
+}
+
+/// Returns a paging policy whose `when` has these keys, and which reads a statistic of `backlog`.
+fn policy(statistic: &str, when: &str) -> String {
+    let series = "source = 'engine', name = 'backlog'";
+    let reads = if when.starts_with("expr") {
+        format!("inputs.x = {{ {series}, statistic = '{statistic}' }}")
+    } else {
+        format!("series = {{ {series} }}\nstatistic = '{statistic}'")
+    };
+    format!("[[policy]]\nname = 'tested'\npage = true\nwhen = {{ {when} }}\n{reads}\n")
+}
+
+/// Returns an export in which `backlog` has a type that fits the statistic. A histogram has `value` slow events.
+fn export(at: ScenarioWindow, statistic: &str, value: u32) -> Vec<Metric> {
+    let times = ExportTimes::new(at);
+    let metric = match statistic {
+        "increase" => times.counter("backlog", &[], value),
+        "p90" => times.timer("backlog", &[], value),
+        _ => times.gauge("backlog", &[], value),
+    };
+    vec![metric, times.gauge("other", &[], 1)]
+}
+
+#[test]
+fn exports_that_keep_arriving_too_late_hide_no_incident_and_cause_no_page() {
+    type Values = fn(u32) -> u32;
+    let cases: [(&str, &str, Values, Values); 2] = [
+        ("last", "expr = 'x <= 0', for = '5m'", |_| 0, |_| 50),
+        ("increase", "inactive = '5m'", |window| window.min(12), |window| window),
+    ];
+    let mut wrong = Vec::new();
+    for (statistic, when, broken, healthy) in cases {
+        for (values, is_broken) in [(broken, true), (healthy, false)] {
+            let mut replica = ScenarioReplica::new("policy.toml", &policy(statistic, when), START_TIME);
+            let mut in_flight = None;
+            let mut has_paged = false;
+            for at in ScenarioWindow::all_windows([35, 0, 0]) {
+                if at.window % 6 == 0 {
+                    let delay = if at.window / 6 % 4 == 3 { 2 } else { 0 };
+                    in_flight = Some((at.window + delay, export(at, statistic, values(at.window))));
+                }
+                if let Some((_, metrics)) = in_flight.take_if(|(arrival, _)| *arrival == at.window) {
+                    replica.receive(&EngineRequest::otlp(&RESOURCE, "test", metrics), at.time());
+                }
+                has_paged |= !pages_after(&mut replica, at, Vec::new()).is_empty();
+            }
+            wrong.extend((has_paged != is_broken).then_some((statistic, when, is_broken)));
+        }
+    }
+    assert_eq!(wrong, []);
+}
+
+#[test]
+fn rare_events_that_are_all_slow_page_once_they_span_the_hold_time() {
+    for (events, is_paged) in [(3, false), (99, true)] {
+        let policy = policy("p90", "above = 1000, until = 500, for = '10m'");
+        let pages = pages(&policy, |at| export(at, "p90", (at.window / 15).min(events)));
+        assert_eq!(!pages.concat().is_empty(), is_paged, "{events}");
+    }
+}
+
+#[test]
+fn a_page_for_lost_data_continues_after_a_restart() {
+    for (statistic, when, keeps_exporting) in
+        [("mean", "above = 20, until = 5", true), ("increase", "above = 20, until = 0, over = '3m'", false)]
+    {
+        let mut replica = ScenarioReplica::new("policy.toml", &policy(statistic, when), START_TIME);
+        for at in ScenarioWindow::all_windows([35, 0, 0]) {
+            if at.window == 160 {
+                replica.restart(at.time());
+            }
+            let metrics = match at.window {
+                ..70 => export(at, statistic, 1),
+                _ if keeps_exporting => gauges(at, None),
+                _ => Vec::new(),
+            };
+            let pages = pages_after(&mut replica, at, metrics);
+            assert!(
+                !matches!(at.window, 150..160 | 172..) || !pages.is_empty(),
+                "{statistic}, {}",
+                at.window
+            );
+        }
+    }
+}
+
+#[test]
+fn a_mean_or_quantile_that_stops_does_not_show_that_its_symptom_is_absent() {
+    for (statistic, is_idle, expected) in [
+        ("mean", false, ProblemKind::PolicyBlind),
+        ("p90", false, ProblemKind::PolicyBlind),
+        ("p90", true, ProblemKind::Symptom),
+    ] {
+        let busy = policy(statistic, "above = 20, until = 5").replace("'tested'\npage = true", "'busy'");
+        let calm =
+            policy("last", "expr = \"x > 0 && !found('busy')\", for = '3m'").replace("'backlog'", "'other'");
+        let pages = pages(&(busy + &calm), |at| {
+            if at.window < 30 || is_idle {
+                export(at, statistic, 50 + at.window.min(30))
+            } else {
+                gauges(at, None)
+            }
+        });
+        assert_eq!(pages[149], [expected], "{statistic}");
+    }
+}
+
+#[test]
+fn a_ratio_of_counters_with_different_export_intervals_is_not_taken_at_face_value() {
+    let policy = policy("increase", "expr = 'bad / x > 0.5', for = '3m'")
+        + "inputs.bad = { source = 'engine', name = 'bad', statistic = 'increase' }";
+    for (percent, expected) in
+        [(1, None), (10, Some(ProblemKind::PolicyBlind)), (90, Some(ProblemKind::Symptom))]
+    {
+        let pages = pages(&policy, |at| {
+            let bad =
+                (at.window % 6 == 0).then(|| ExportTimes::new(at).counter("bad", &[], percent * at.window));
+            export(at, "increase", 100 * at.window).into_iter().chain(bad).collect()
+        });
+        assert_eq!(pages.concat().first().copied(), expected, "{percent}");
+    }
+}
+
+#[test]
+fn a_stored_total_is_no_burst_when_its_exporter_restarts() {
+    for (first, is_burst) in [(5_000, false), (5_003, false), (300, true)] {
+        let pages = pages(&policy("increase", "above = 20, until = 0, over = '3m'"), |at| {
+            let restarted = ExportTimes { start: START_TIME.plus(Millis::from_secs(395)), time: at.time() };
+            if at.window < 40 {
+                export(at, "increase", 5_000)
+            } else {
+                vec![restarted.counter("backlog", &[], first)]
+            }
+        });
+        assert_eq!(!pages.concat().is_empty(), is_burst, "{first}");
+    }
+}
+
+#[test]
+fn a_possible_burst_pages_for_an_expression() {
+    let pages = pages(&policy("increase", "expr = 'x > 20'"), |at| {
+        if at.window < 30 { gauges(at, None) } else { export(at, "increase", 500) }
+    });
+    assert_eq!(pages[45], [ProblemKind::PolicyBlind]);
 }

@@ -83,15 +83,8 @@ impl ScenarioReplica {
             key,
         };
         let cycle = Cycle::new(config).expect("the genesis is valid");
-        let mut monitor = Monitor::new(
-            MonitorParameters::from_cluster_parameters(genesis.rules, &genesis.parameters),
-            // The scenarios show a replica that has run for more than a lookback.
-            start.minus(genesis.parameters.longest_hold),
-        );
-        monitor.set_named_sources(genesis.named_sources().into_iter().cloned().collect());
-        monitor.set_selection(Arc::clone(cycle.state().selection()));
-        let window = genesis.parameters.window;
-        monitor.close(WindowIndex::from_time(start.minus(window), window)).expect("the window is open");
+        // The scenarios show a replica that has run for more than a lookback.
+        let monitor = new_monitor(cycle.state(), start.minus(genesis.parameters.longest_hold), start);
         let recorder = DecisionRecorder::new(&cycle, |_, _| String::new());
         let mut driver = CycleDriver::new(cycle, DriverStart::default(), start);
         driver.finish_replay(start);
@@ -187,11 +180,13 @@ impl ScenarioReplica {
         self.watch.assess(Vec::new(), cycle.state(), now)
     }
 
-    /// Replaces the state of the list of problems with what a restarted replica reads from its files.
-    pub(super) fn restart_watch(&mut self, now: UnixMillis) {
+    /// Forgets what a replica has only in memory: the monitor's streams, and most of the list of problems.
+    pub(super) fn restart(&mut self, now: UnixMillis) {
+        self.monitor = new_monitor(self.state(), now, now);
+        self.received_points.clear();
         let steady = self.watch.inputs().steady_sources().cloned().collect();
         let mut watch = ProblemWatch::new(DEFAULT_PAGE_AFTER, steady, moment(now));
-        watch.restore_pages(self.watch.unconfirmed_pages());
+        watch.restore_pages(self.watch.unconfirmed_pages(), self.watch.blind_pages());
         self.watch = watch;
     }
 
@@ -273,4 +268,17 @@ impl ScenarioReplica {
 
 fn moment(wall: UnixMillis) -> Moment {
     Moment { wall, elapsed: wall.since(UnixMillis::ZERO) }
+}
+
+/// Returns a monitor that has run since `started`, and whose oldest open window contains `now`.
+fn new_monitor(state: &ReplicatedState, started: UnixMillis, now: UnixMillis) -> Monitor {
+    let genesis = state.genesis();
+    let mut monitor =
+        Monitor::new(MonitorParameters::from_cluster_parameters(genesis.rules, &genesis.parameters), started);
+    monitor.set_named_sources(genesis.named_sources().into_iter().cloned().collect());
+    monitor.set_selection(Arc::clone(state.selection()));
+    if started < now {
+        monitor.close(WindowIndex::from_time(now.minus(WINDOW), WINDOW)).expect("the window is open");
+    }
+    monitor
 }
