@@ -28,7 +28,7 @@ use quorate_backtest_io::{
 };
 use quorate_client::{ReplicaClient, served_genesis};
 use quorate_config::{GenesisDefaults, PolicyFile};
-use quorate_documents::{genesis::Genesis, rules::Rules};
+use quorate_documents::{genesis::Genesis, policy::TargetKind, rules::Rules};
 use quorate_explain::text::format_date;
 use quorate_knowledge::fold::preview_members;
 use quorate_runtime::clock::wall_clock;
@@ -107,7 +107,8 @@ pub(super) async fn run(
     let in_force = if flags.history || (flags.compare_with.is_some() && other.is_none()) {
         let query = ReplicaQueryArgs { cluster: flags.replicas.clone(), timeout: CLUSTER_TIMEOUT_S };
         let cluster = query.connect(output).await?;
-        Some(cluster.with_members(served_genesis(&cluster.await_policies(|_| true).await?)?).await?)
+        let signed = served_genesis(&cluster.await_policies(|_| true).await?)?;
+        Some(with_running_members(cluster.with_members(signed).await?))
     } else {
         None
     };
@@ -153,6 +154,17 @@ pub(super) async fn run(
         output.human_line("  next: `quorate up`, and then `quorate policy enable NAME`")
     })?;
     Ok(ExitCode::Done)
+}
+
+/// Starts the patterns' switches as running. A member's initial state is the one in which it joined, and Airflow
+/// creates DAGs paused.
+fn with_running_members(mut genesis: Genesis) -> Genesis {
+    for member in genesis.targets.iter_mut().filter(|target| target.pattern().is_some()) {
+        if let TargetKind::Switch { initially_paused } = &mut member.kind {
+            *initially_paused = false;
+        }
+    }
+    genesis
 }
 
 async fn replay_prometheus(
