@@ -84,7 +84,7 @@ fn write_cluster(directory: &TeamDirectory, settings: &TeamSettings) -> Result<G
         scope: OperatorScope::UNLIMITED,
     };
     draft.add_member::<TeamError>(member, |message| Ok(replica.sign(message)))?;
-    let text = settings.starter.policy_text();
+    let text = settings.starter.policy_text(PARTY, agent.public());
     let file = PolicyFile::parse("the starter policy", &text)?;
     let agents = file.targets_without_agent().map(|target| (target.clone(), agent.public())).collect();
     draft.set_policies(

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_documents::genesis::Genesis;
+use quorate_types::{Digest, PublicKey};
 
 /// An engine that has a starter policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, strum::IntoStaticStr)]
@@ -16,6 +17,8 @@ pub enum Starter {
     Kubernetes,
 }
 
+const PATTERN_HEADER: &str = "\n[[pattern]]";
+
 const LONE_OPERATOR: &str = "
 # There is one operator, so a proposal needs no approval. Set this to 1 once there is a second one.
 [proposals]
@@ -23,8 +26,9 @@ approvals = 0
 ";
 
 impl Starter {
-    /// Returns the policy file of a new deployment, in which no policy acts yet.
-    pub(crate) fn policy_text(self) -> String {
+    /// Returns the policy file of a new deployment, in which no policy acts yet. Each pattern names its owner and
+    /// agent, so that the file also applies to a cluster that no longer has the pattern.
+    pub(crate) fn policy_text(self, owner: &str, agent: PublicKey) -> String {
         let text = match self {
             Self::Airflow => include_str!("../../examples/starters/airflow.toml"),
             Self::Prefect => include_str!("../../examples/starters/prefect.toml"),
@@ -32,6 +36,13 @@ impl Starter {
             Self::Temporal => include_str!("../../examples/starters/temporal.toml"),
             Self::Argo => include_str!("../../examples/starters/argo.toml"),
             Self::Kubernetes => include_str!("../../examples/starters/kubernetes.toml"),
+        };
+        let agent = Digest::from_bytes(agent.to_bytes());
+        let keys = format!("\nowner = \"{owner}\"\nagent = \"{agent}\"");
+        let text = if text.contains(PATTERN_HEADER) {
+            text.replace(PATTERN_HEADER, &format!("{PATTERN_HEADER}{keys}"))
+        } else {
+            format!("{text}\n# Give each target that you add these keys:{}\n", keys.replace('\n', "\n# "))
         };
         text.replace("mode = \"act\"", "mode = \"shadow\"") + LONE_OPERATOR
     }
@@ -84,4 +95,25 @@ pub fn prometheus_names(genesis: &Genesis) -> BTreeSet<(String, String)> {
         Some((format!("{source}:{metric}"), name))
     });
     names.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::ValueEnum as _;
+
+    use super::Starter;
+    use quorate_config::{GenesisDefaults, PolicyFile, key_file::generate_secret_key};
+    use quorate_documents::rules::Rules;
+
+    #[test]
+    fn a_teams_policy_file_needs_no_owner_or_agent_from_the_cluster() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let agent = generate_secret_key(&directory.path().join("agent.key")).expect("it is writable");
+        let defaults = GenesisDefaults { rules: Rules::NEWEST, ..GenesisDefaults::default() };
+        for starter in Starter::value_variants() {
+            let text = starter.policy_text("team", agent.public());
+            let file = PolicyFile::parse("policy.toml", &text).expect("it is valid");
+            assert!(file.genesis(&defaults).is_ok(), "{starter:?}");
+        }
+    }
 }
