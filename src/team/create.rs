@@ -176,19 +176,38 @@ fn write_agent(directory: &TeamDirectory, settings: &TeamSettings) -> Result<(),
                 }]
             }
         }
-        // Its starter has no targets.
-        Starter::Argo => return Ok(()),
+        // Its starter has no targets, so it needs no access to Kubernetes.
+        Starter::Argo if access.kubeconfig.is_none() && access.kube_context.is_none() => {
+            return write_agent_file(directory, None);
+        }
+        Starter::Argo => {
+            let cluster = pin_cluster(access.kubeconfig.as_deref(), access.kube_context.as_deref())?;
+            toml! {
+                name = "argo"
+                kubernetes = cluster
+                target = [{
+                    id = "kubernetes/{kind}/{namespace}/{name}",
+                    kubernetes = "{target.kind}/{target.namespace}/{target.name}",
+                }]
+            }
+        }
     };
     if let Some(file) = &access.ca_file {
         directory.write("engine-ca.pem", fs::read(file).map_err(at(file))?)?;
         engine.insert("ca_file".to_owned(), "engine-ca.pem".into());
     }
-    let keys = toml! {
+    write_agent_file(directory, Some(engine))
+}
+
+fn write_agent_file(directory: &TeamDirectory, engine: Option<Table>) -> Result<(), TeamError> {
+    let mut keys = toml! {
         root_file = "root.json"
         key_file = "agent.key"
         state_dir = "agent"
-        engine = [engine]
     };
+    if let Some(engine) = engine {
+        keys.extend(toml! { engine = [engine] });
+    }
     directory.write(AGENT_CONFIG, format!("# `quorate config example --agent` explains every key.\n{keys}"))
 }
 

@@ -8,7 +8,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::error::{TeamError, at};
+use crate::{
+    error::{TeamError, at},
+    restore::read_table,
+};
 use quorate_config::{ReplicaConfig, ReplicaFlags};
 use quorate_disk::FileLock;
 use quorate_runtime::durable::replace_private_file;
@@ -94,6 +97,12 @@ impl TeamDirectory {
         Ok(ReplicaConfig::resolve(flags)?)
     }
 
+    /// Returns whether the agent has an engine to serve. An invalid file counts, so that the agent reports the error.
+    pub(crate) fn needs_agent(&self) -> bool {
+        let path = self.join(AGENT_CONFIG);
+        read_table(&path).map_or_else(|_| path.exists(), |keys| keys.contains_key("engine"))
+    }
+
     /// Writes a file that only this user can read.
     pub(crate) fn write(&self, name: &str, bytes: impl AsRef<[u8]>) -> Result<(), TeamError> {
         replace_private_file(&self.join(name), bytes.as_ref()).map_err(at(&self.join(name)))
@@ -174,7 +183,18 @@ pub(crate) fn create_private(path: &Path, mode: u32) -> io::Result<File> {
 
 #[cfg(test)]
 mod tests {
-    use super::{LOST_AND_FOUND, PROFILE, Staging, fs};
+    use super::{AGENT_CONFIG, LOST_AND_FOUND, PROFILE, Staging, TeamDirectory, fs};
+
+    #[test]
+    fn the_agent_is_not_needed_until_its_file_has_an_engine() {
+        let root = tempfile::tempdir().expect("a temporary directory");
+        let directory = TeamDirectory::locate(Some(root.path()));
+        assert!(!directory.needs_agent());
+        for (text, is_needed) in [("state_dir = 'agent'", false), ("[[engine]]", true), ("[[", true)] {
+            directory.write(AGENT_CONFIG, text).expect("it is writable");
+            assert_eq!(directory.needs_agent(), is_needed, "{text}");
+        }
+    }
 
     #[test]
     fn an_empty_directory_is_filled_in_place_and_only_when_it_is_published() {

@@ -25,7 +25,7 @@ const POST_LIMITS: ResponseLimits = ResponseLimits { timeout: POLL_INTERVAL, bod
 
 fn listers(directory: &TeamDirectory) -> Result<Vec<EngineLister>, TeamError> {
     let path = directory.join(AGENT_CONFIG);
-    if !path.exists() {
+    if !directory.needs_agent() {
         return Ok(Vec::new());
     }
     Ok(ConfiguredTargets::open(&AgentFile::read(&path)?, &directory.join("agent"))?.listers())

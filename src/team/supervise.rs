@@ -72,10 +72,7 @@ impl Supervisor {
             }
         };
         let mut replica = service("the replica", &["run"], REPLICA_CONFIG);
-        let agent = directory
-            .join(AGENT_CONFIG)
-            .exists()
-            .then(|| service("the agent", &["agent", "run"], AGENT_CONFIG));
+        let agent = directory.needs_agent().then(|| service("the agent", &["agent", "run"], AGENT_CONFIG));
         let mut postgres = None;
         if directory.replica_config()?.database.is_none() {
             let (server, url) = database::start_private(&directory).await?;
