@@ -68,7 +68,9 @@ impl Starter {
                 "Start each worker with this runtime, here in Python:\n  \
                  Runtime(telemetry=TelemetryConfig(metrics=OpenTelemetryConfig(url=\"{url}/v1/metrics\", http=True)))"
             ),
-            Self::Argo => format!("Restart the workflow controller with:\n{otlp}"),
+            Self::Argo => format!(
+                "Restart the workflow controller with:\n  OTEL_SERVICE_NAME=workflows-controller\n{otlp}"
+            ),
             Self::Kubernetes => format!(
                 "Add this to prometheus.yml:\n  remote_write:\n    - url: {url}/api/v1/write\n      write_relabel_configs:\n        \
                  - source_labels: [__name__]\n          regex: up|jobs_.*|kube_deployment_status_replicas_unavailable\n          \
