@@ -71,6 +71,11 @@ impl ClusterAccess {
             connection_key(key, open_follower(HttpClient::new(), root.clone()).roots().newest_root())?;
         let client = HttpClient::with_key(&self.settings, key, authorization)?;
         let mut follower = open_follower(client.clone(), root);
+        if let Some(pinned) = &self.root
+            && Box::pin(follower.skip_lost_committees(pinned)).await
+        {
+            drop(follower.save());
+        }
         match follower.follow().await {
             // The file is only a cache.
             Ok(true) => drop(follower.save()),

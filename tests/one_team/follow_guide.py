@@ -224,6 +224,10 @@ def grow(team: Team) -> None:
     backup = team.cluster.run("backup", "member.tar", "--config=party1/replica.toml")
     require(re.search("lacks .*hook", backup), "a backup names what it leaves out")
     team.refused("create a new one", "restore", "member.tar", "--dir=member")
+    team.cluster.stop("up")
+    team.cluster.environment["XDG_CACHE_HOME"] = str(team.cluster.directory / "empty-cache")
+    stop = team.cluster.attempt("stop", "--all")
+    require(stop.returncode == 0, "the root files lead to the other replicas")
 
 
 def main() -> None:

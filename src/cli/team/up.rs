@@ -32,6 +32,8 @@ file is invalid.";
 
 /// The delay between attempts to reach a replica that is still starting.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// A replica normally starts within this many attempts.
+const FAILURES_BEFORE_WARNING: u64 = 40;
 
 /// Run one team's replica, agent, database and console
 #[derive(Debug, clap::Args)]
@@ -95,7 +97,13 @@ async fn start_console(
     let operator_key =
         Profile::read(&directory.profile())?.operator_key.map(|key| directory.path().join(key));
     let access = ClusterAccess { root: Some(directory.profile()), operator_key, ..ClusterAccess::default() };
-    while access.connect_to_one().await?.fetch_policies().await.is_err() {
+    let mut failures = 0;
+    while let Err(error) = access.connect_to_one().await?.fetch_policies().await {
+        failures += 1;
+        if failures == FAILURES_BEFORE_WARNING {
+            output
+                .warn(format_args!("the console is waiting for a replica: {error}; see `quorate doctor`"))?;
+        }
         tokio::time::sleep(RETRY_DELAY).await;
     }
     remember_root(directory);

@@ -3,10 +3,13 @@
 //! Invariant: each replica's key is pinned before a request is sent to its address.
 
 use axum::http::StatusCode;
-use std::{fs, io, path::PathBuf};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
-use super::{ROOT_LIMITS, append_successors, successor_path, to_json_lines};
-use crate::{Agreement, Round, operator_client::endpoint::error_message};
+use super::{ROOT_LIMITS, append_successors, root_path, successor_path, to_json_lines};
+use crate::{Agreement, Round, files::read_envelope, operator_client::endpoint::error_message};
 use quorate_documents::root::{Roots, VerifiedRoot};
 use quorate_runtime::{durable::replace_file, http::client::HttpClient};
 
@@ -99,10 +102,60 @@ impl RootFollower {
         refusal.await.map_or(Ok(false), |why| Err(KeyRefused(why)))
     }
 
+    /// Continues the chain with the files `root-N.json` beside `pinned`, if the newest known committee is unreachable.
+    /// Returns whether it adopted a root. A signed root may never take effect, so its own committee must serve it.
+    pub(crate) async fn skip_lost_committees(&mut self, pinned: &Path) -> bool {
+        let mut chains = chains_in_files(self.roots.clone(), pinned);
+        if chains.is_empty() || is_served(&self.client, self.roots.newest_root()).await {
+            return false;
+        }
+        let mut has_adopted = false;
+        while let Some(chain) = chains.pop() {
+            if is_served(&self.client, chain.newest_root()).await {
+                self.roots = chain;
+                has_adopted = true;
+                break;
+            }
+        }
+        // A root that was not adopted may have pinned another key for the same address.
+        update_urls(&self.client, self.roots.newest_root(), &mut self.urls);
+        has_adopted
+    }
+
     /// Writes the chain to its file, if there is one.
     pub fn save(&self) -> io::Result<()> {
         self.file.as_ref().map_or(Ok(()), |file| replace_file(file, &to_json_lines(&self.roots)))
     }
+}
+
+/// Returns each valid extension of `chain` by the root files beside `pinned`, shortest first.
+fn chains_in_files(mut chain: Roots, pinned: &Path) -> Vec<Roots> {
+    let mut chains = Vec::new();
+    loop {
+        let epoch = chain.newest_root().committee().epoch().next();
+        let bytes = read_envelope(&pinned.with_file_name(format!("root-{epoch}.json"))).unwrap_or_default();
+        if chain.append_successor(&bytes).is_err() {
+            return chains;
+        }
+        chains.push(chain.clone());
+    }
+}
+
+/// Returns whether f + 1 of a root's own replicas serve it.
+async fn is_served(client: &HttpClient, root: &VerifiedRoot) -> bool {
+    let urls = pin_replicas(client, root);
+    if urls.len() < root.committee().size().weak_quorum() {
+        return false;
+    }
+    let mut round = Round::ask(urls.into_iter().map(|url| {
+        let client = client.clone();
+        let address = format!("{url}{}", root_path(root.committee().epoch()));
+        async move { client.get(&address, ROOT_LIMITS).await }
+    }));
+    let served = round.agree(Agreement::one_honest(root), |response| {
+        Some(VerifiedRoot::verify_pinned(&response.as_ref().ok()?.body).ok()?.committee().root())
+    });
+    served.await == Some(root.committee().root())
 }
 
 /// Switches to the API addresses in `root`. A root without any leaves the earlier ones in use.
