@@ -28,6 +28,10 @@ use quorate_runtime::{clock::wall_clock, config_file::ConfigText, text_file};
 use quorate_types::UnixMillis;
 
 pub(crate) const DUMP: &str = "database.dump";
+/// The files to copy from a data directory that also holds keys, where an unknown file may be a secret. From any other
+/// data directory, every file without an extension is copied.
+const STATE_FILES: [&str; 7] =
+    ["started", "left", "origins", "lineage", "steady-sources", "unconfirmed-pages", "blind-pages"];
 /// A copy is unusable if the replica deletes a segment or ends its epoch just then.
 const COPY_ATTEMPTS: u32 = 5;
 
@@ -82,7 +86,7 @@ pub async fn back_up(
     let mut attempts = 1..=COPY_ATTEMPTS;
     let (time, replicas) = loop {
         let time = wall_clock();
-        match copy_journals(&config.data_dir, copy) {
+        match copy_state(&config, copy) {
             Ok(replicas) => break (time, replicas),
             Err(error) if attempts.next().is_none() => return Err(error),
             Err(_) => {}
@@ -170,13 +174,18 @@ fn copy_identity(config: &ReplicaConfig, config_file: &Path, copy: &TeamDirector
     copy.write(REPLICA_CONFIG, keys.to_string())
 }
 
-/// Copies the journals, and checks that the copy opens. Returns the size of the committee.
-fn copy_journals(data_dir: &Path, copy: &TeamDirectory) -> Result<usize, TeamError> {
+/// Copies the journals and the files beside them, and checks that the copy opens. Returns the size of the committee.
+fn copy_state(config: &ReplicaConfig, copy: &TeamDirectory) -> Result<usize, TeamError> {
+    let data_dir = &config.data_dir;
     let copied = copy.join(REPLICA_DATA);
     // It exists only after a failed attempt.
     drop(fs::remove_dir_all(&copied));
-    let is_wanted =
-        |name: &str| name == "started" || name.starts_with("journal") || name.starts_with("ended-");
+    let is_shared = config.key_file.file_name().is_some_and(|name| data_dir.join(name).exists());
+    let is_wanted = |name: &str| {
+        let is_known =
+            STATE_FILES.contains(&name) || name.starts_with("journal") || name.starts_with("ended-");
+        is_known || (!is_shared && !name.contains('.') && data_dir.join(name).is_file())
+    };
     copy_files(data_dir, &is_wanted, &copied).map_err(at(data_dir))?;
     let mut member = read_membership(copy)?;
     if !member.has_recoverable_state()? {
