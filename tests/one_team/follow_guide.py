@@ -204,7 +204,10 @@ def add_party(team: Team, party: int, epoch: int) -> None:
         fingerprint = proposal.rpartition("fingerprint: ")[2].strip()
         cluster.run("root", "sign", *sign, f"--owner-key={owner}/owner.key", f"--fingerprint={fingerprint}")
     first = [f"--root={team.home}/root.json", f"--genesis={team.home}/genesis.toml"]
+    config = Path(name, "replica.toml")
+    config.write_text('data_dir = "state"\n')
     cluster.run("join", *first, f"--next-root={root}", f"--dir={name}", f"--http=127.0.0.1:{port + 2}")
+    require('data_dir = "state"' in config.read_text(), "`join` keeps the settings")
     cluster.start(name, "run", f"--config={name}/replica.toml")
     cluster.run("cluster", "submit", root)
     cluster.wait_until(lambda: fetch(f"http://127.0.0.1:{port + 2}/readyz"), f"{name} to be ready")

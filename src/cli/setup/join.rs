@@ -9,6 +9,7 @@ use std::{
 };
 
 use serde::Serialize;
+use toml::{Table, Value};
 
 use super::init::bind_address;
 use crate::{
@@ -60,8 +61,9 @@ pub struct JoinArgs {
     #[arg(long, value_name = "ADDRESS")]
     listen: Option<SocketAddr>,
     /// Listen address for exporters and Prometheus; a non-loopback address needs a certificate and tokens in replica.toml
-    #[arg(long, value_name = "ADDRESS", default_value_t = SocketAddr::from((Ipv4Addr::LOCALHOST, 8100)))]
-    http: SocketAddr,
+    /// [default: the one in an existing replica.toml, or 127.0.0.1:8100]
+    #[arg(long, value_name = "ADDRESS")]
+    http: Option<SocketAddr>,
 }
 
 /// Writes the replica's files to its directory.
@@ -85,10 +87,16 @@ pub fn run(arguments: &JoinArgs, output: CliOutput) -> Result<ExitCode, Failure>
         let error = anyhow::anyhow!("{}: this key is not one of the root's replicas", key_file.display());
         Failure::refusal_error(error).with_hint("use the key that was added to the draft")
     })?;
-    let listen = match arguments.listen {
-        Some(address) => address,
-        None => bind_address(&peers[usize::from(index.as_u16())]),
-    };
+    let config = arguments.dir.join("replica.toml");
+    let existing: Table =
+        text_file::read(&config).ok().and_then(|text| toml::from_str(&text).ok()).unwrap_or_default();
+    let configured = |key: &str| existing.get(key)?.as_str()?.parse::<SocketAddr>().ok();
+    let address = &peers[usize::from(index.as_u16())];
+    // A replica that has moved cannot listen on its old address.
+    let old_peers = existing.get("peers").and_then(Value::as_array);
+    let has_moved = old_peers.is_some_and(|old| !old.contains(&Value::from(address.as_str())));
+    let listen = arguments.listen.or(configured("listen").filter(|_| !has_moved));
+    let http = arguments.http.or(configured("http"));
     if let Some(next) = &next {
         write_cluster_file(&arguments.dir.join("next-root.json"), &next.envelope().to_json())?;
     }
@@ -97,18 +105,61 @@ pub fn run(arguments: &JoinArgs, output: CliOutput) -> Result<ExitCode, Failure>
     let file = ReplicaFile {
         cluster: "",
         next_root: next.is_some(),
-        listen,
+        listen: listen.unwrap_or_else(|| bind_address(address)),
         peers: &peers,
-        http: arguments.http,
+        http: http.unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, 8100))),
         database_url_file: None,
     };
-    file.write(&arguments.dir).map_err(Failure::operation_error)?;
+    if config.exists() {
+        update_config(&config, &existing, &file, output)?;
+    } else {
+        file.write(&arguments.dir).map_err(Failure::operation_error)?;
+    }
     output.event(&ReplicaJoinedEvent {
         replica: index.to_string(),
         cluster: root.committee().cluster(),
-        config: arguments.dir.join("replica.toml"),
+        config,
     })?;
     Ok(ExitCode::Done)
+}
+
+/// Sets the membership and the addresses in an existing `replica.toml`, and keeps its other settings.
+fn update_config(
+    path: &Path,
+    existing: &Table,
+    file: &ReplicaFile<'_>,
+    output: CliOutput,
+) -> Result<(), Failure> {
+    let mut keys = existing.clone();
+    keys.entry("data_dir").or_insert(Value::from("."));
+    for (key, value) in [
+        ("key_file", Value::from("replica.key")),
+        ("root_file", Value::from("root.json")),
+        ("genesis_file", Value::from("genesis.toml")),
+        ("listen", Value::from(file.listen.to_string())),
+        ("peers", Value::from(file.peers.to_vec())),
+        ("http", Value::from(file.http.to_string())),
+    ] {
+        keys.insert(key.to_owned(), value);
+    }
+    keys.remove("next_root_file");
+    if file.next_root {
+        keys.insert("next_root_file".to_owned(), Value::from("next-root.json"));
+    }
+    if keys == *existing {
+        return Ok(());
+    }
+    let previous = path.with_added_extension("previous");
+    // Writing in place keeps the owner and mode of a file that may hold a password.
+    fs::copy(path, &previous).and_then(|_| fs::write(path, keys.to_string())).map_err(|error| {
+        Failure::operation_error(anyhow::Error::new(error).context(path.display().to_string()))
+    })?;
+    output.warn(format_args!(
+        "{} was updated; the old file, with its comments, is {}",
+        path.display(),
+        previous.display()
+    ))?;
+    Ok(())
 }
 
 /// The cluster data from which a replica's directory is written.
