@@ -28,6 +28,11 @@ pub(crate) async fn start_private(directory: &TeamDirectory) -> Result<(PrivateP
     Ok((server, url))
 }
 
+/// Returns the URL that [`start_private`] will return, if the server has run before.
+pub(crate) fn expected_url(directory: &TeamDirectory) -> Option<String> {
+    PrivatePostgres::expected_url(&directory.join(POSTGRES), DATABASE_NAME)
+}
+
 pub(crate) async fn require_unused(url: &str) -> Result<(), TeamError> {
     let mut connection = DatabaseAddress::parse(url).map_err(TeamError::DatabaseUrl)?.connect().await?;
     let query = sqlx::query_scalar("SELECT to_regclass('replica_meta') IS NOT NULL");

@@ -1,9 +1,9 @@
 //! Keeps a team's replica, agent and private Postgres running.
 //!
-//! The replica keeps running while the agent fails, because it is the replica that pages for that. Invariant: no child
+//! The replica keeps running while the agent or Postgres fails, because it is the replica that pages for that. Invariant: no child
 //! outlives this process, because its standard input closes.
 
-use std::{env, ffi::OsString, path::PathBuf, process::Stdio, time::Duration};
+use std::{convert::Infallible, env, ffi::OsString, path::PathBuf, process::Stdio, time::Duration};
 use tokio::{
     process::{Child, ChildStdin, Command},
     time::Instant,
@@ -16,7 +16,7 @@ use crate::{
 };
 use quorate_dev::postgres::PrivatePostgres;
 use quorate_disk::FileLock;
-use quorate_runtime::lifecycle::EXIT_WITH_PARENT_ENV;
+use quorate_runtime::{causes::error_chain, lifecycle::EXIT_WITH_PARENT_ENV};
 
 const LOG_TARGET: &str = "quorate::team::supervise";
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -36,6 +36,7 @@ const INHERITED_VARIABLES: [&str; 2] = ["QUORATE_LOG_FILTER", "QUORATE_OTLP_TRAC
 #[derive(Debug)]
 pub struct Supervisor {
     directory: TeamDirectory,
+    has_private_postgres: bool,
     postgres: Option<PrivatePostgres>,
     replica: Service,
     agent: Option<Service>,
@@ -74,26 +75,33 @@ impl Supervisor {
         let mut replica = service("the replica", &["run"], REPLICA_CONFIG);
         let agent = directory.needs_agent().then(|| service("the agent", &["agent", "run"], AGENT_CONFIG));
         let mut postgres = None;
-        if directory.replica_config()?.database.is_none() {
-            let (server, url) = database::start_private(&directory).await?;
+        let has_private_postgres = directory.replica_config()?.database.is_none();
+        if has_private_postgres {
+            let url = match database::start_private(&directory).await {
+                Ok((server, url)) => {
+                    postgres = Some(server);
+                    url
+                }
+                // `run` retries, and logs the error. A server that has never run is a mistake in the setup.
+                Err(error) => database::expected_url(&directory).ok_or(error)?,
+            };
             directory.write(POSTGRES_URL, &url)?;
             replica.arguments.extend(["--database-url".into(), url.into()]);
-            postgres = Some(server);
         }
-        Ok(Self { directory, postgres, replica, agent, _lock: lock })
+        Ok(Self { directory, has_private_postgres, postgres, replica, agent, _lock: lock })
     }
 
     /// Starts the children, and starts again those that exit. Returns when that cannot help.
-    pub async fn run(&mut self) -> Result<std::convert::Infallible, TeamError> {
+    pub async fn run(&mut self) -> Result<Infallible, TeamError> {
+        let mut postgres = Box::pin(keep_postgres_running(&self.directory, &mut self.postgres));
+        let has_private_postgres = self.has_private_postgres;
         loop {
             self.replica.keep_running(true)?;
             self.agent.iter_mut().try_for_each(|agent| agent.keep_running(false))?;
-            if let Some(status) = self.postgres.as_mut().and_then(PrivatePostgres::exit_status) {
-                tracing::error!(target: LOG_TARGET, "Postgres has exited ({status}); starting it again");
-                self.postgres = None;
-                self.postgres = Some(database::start_private(&self.directory).await?.0);
+            tokio::select! {
+                () = &mut postgres, if has_private_postgres => {}
+                () = tokio::time::sleep(CHECK_INTERVAL) => {}
             }
-            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 
@@ -110,6 +118,32 @@ impl Supervisor {
             Some(postgres) => Ok(postgres.stop().await?),
             None => Ok(()),
         }
+    }
+}
+
+/// Starts the private Postgres whenever it is not running, and never returns.
+async fn keep_postgres_running(directory: &TeamDirectory, server: &mut Option<PrivatePostgres>) {
+    loop {
+        if let Some(status) = server.as_mut().and_then(PrivatePostgres::exit_status) {
+            tracing::error!(target: LOG_TARGET, "Postgres has exited ({status}); starting it again");
+            *server = None;
+        }
+        let mut delay = CHECK_INTERVAL;
+        if server.is_none() {
+            match database::start_private(directory).await {
+                Ok((started, _)) => *server = Some(started),
+                Err(error) => {
+                    delay = STABLE_AFTER;
+                    tracing::error!(
+                        target: LOG_TARGET,
+                        "cannot start Postgres; retrying in {delay:?}. Fix the cause, or replace the private Postgres \
+                         (docs/recovery.md): {}",
+                        error_chain(&error)
+                    );
+                }
+            }
+        }
+        tokio::time::sleep(delay).await;
     }
 }
 

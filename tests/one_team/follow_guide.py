@@ -187,6 +187,18 @@ def recover(team: Team) -> None:
     require(not team.steps, "every command of the guide has run")
 
 
+def break_postgres(team: Team) -> None:
+    cluster = team.cluster
+    cluster.stop("up")
+    version = team.home / "postgres/cluster/PG_VERSION"
+    installed = version.read_text()
+    version.write_text("10\n")
+    team.up()
+    cluster.wait_until(lambda: "cannot start Postgres" in cluster.log("up"), "`up` to log the cause")
+    version.write_text(installed)
+    team.check_history()
+
+
 def add_party(team: Team, party: int, epoch: int) -> None:
     """Adds one party by the steps of docs/deploy.md."""
     cluster, name, port = team.cluster, f"party{party}", BASE_PORT + 2 + 3 * party
@@ -244,6 +256,7 @@ def main() -> None:
         team = Team(cluster)
         go_live(team)
         recover(team)
+        break_postgres(team)
         grow(team)
 
 

@@ -118,8 +118,15 @@ impl PrivatePostgres {
 
     #[must_use]
     pub fn url(&self, database: &str) -> String {
-        let directory = percent_encoded(self.socket_directory.as_os_str().as_bytes());
-        format!("postgres:///{database}?host={directory}&port=5432&user={SUPERUSER}&sslmode=disable")
+        socket_url(&self.socket_directory, database)
+    }
+
+    /// Returns the URL that a stopped server will have, or `None` if `data_dir` is inaccessible or has no data yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expected_url(data_dir: &Path, database: &str) -> Option<String> {
+        let directory = PostgresDirectory::prepare(data_dir, ServerUser::for_current_process()).ok()?;
+        directory.cluster.exists().then(|| socket_url(&directory.socket, database))
     }
 
     /// Creates the database unless it exists.
@@ -176,6 +183,11 @@ impl PrivatePostgres {
         })?;
         Ok(_locks)
     }
+}
+
+fn socket_url(socket_directory: &Path, database: &str) -> String {
+    let directory = percent_encoded(socket_directory.as_os_str().as_bytes());
+    format!("postgres:///{database}?host={directory}&port=5432&user={SUPERUSER}&sslmode=disable")
 }
 
 fn percent_encoded(bytes: &[u8]) -> String {
