@@ -18,6 +18,9 @@ use quorate_runtime::http::client::{ClientSettings, HttpClient, ResponseLimits};
 pub const DEV_REPLICA_URLS: [&str; 4] =
     ["http://127.0.0.1:7101", "http://127.0.0.1:7103", "http://127.0.0.1:7105", "http://127.0.0.1:7107"];
 
+/// The variable that names a team's directory. While it is set, a command must not fall back to `quorate dev`.
+pub const DIRECTORY_VARIABLE: &str = "QUORATE_DIR";
+
 /// The limits for finding a replica that responds.
 const PROBE_LIMITS: ResponseLimits = ResponseLimits { timeout: Duration::from_secs(3), body_bytes: 4_096 };
 
@@ -46,6 +49,10 @@ impl ClusterAccess {
     /// Creates the client. With a key, it first follows the roots to the current committee.
     pub async fn connect(&self) -> Result<Connection, ClientError> {
         let given = &self.replicas[..];
+        let names_team = std::env::var_os(DIRECTORY_VARIABLE).is_some_and(|path| !path.is_empty());
+        if names_team && given.is_empty() && self.root.is_none() {
+            return Err(ClientError::NoDeployment);
+        }
         let signer = self.operator_key.as_deref().map(Signer::open).transpose()?;
         let may_use_key = given.is_empty()
             || (signer.is_some()

@@ -77,6 +77,8 @@ pub enum ClientError {
     SessionKey(KeyFileError),
     #[error("the replicas in this root require key authentication")]
     KeyRequired,
+    #[error("QUORATE_DIR names no usable deployment")]
+    NoDeployment,
     #[error("{0}")]
     KeyRefused(String),
     #[error("this command signs a request, so it needs --operator-key <FILE>")]
@@ -154,9 +156,11 @@ impl Diagnosis for ClientError {
             | Self::NoAnswerInTime
             | Self::UnreadablePolicies(_)
             | Self::IncompletePolicies(_) => ErrorKind::Failed,
-            Self::InvalidProfileName(_) | Self::Address(_) | Self::KeyRequired | Self::NoSigningKey => {
-                ErrorKind::Usage
-            }
+            Self::InvalidProfileName(_)
+            | Self::Address(_)
+            | Self::KeyRequired
+            | Self::NoDeployment
+            | Self::NoSigningKey => ErrorKind::Usage,
             Self::InvalidRoot(..)
             | Self::Signer(_)
             | Self::KeyRefused(_)
@@ -179,6 +183,7 @@ impl Diagnosis for ClientError {
             Self::NotStopped(_, error) if error.kind() != ErrorKind::Failed => return error.next_step(),
             Self::NotStopped(..) | Self::StopUnconfirmed(..) => STOP_THE_AGENTS,
             Self::UnreadableProfile(..) => "see `quorate profile list`",
+            Self::NoDeployment => "correct the variable, or unset it to reach `quorate dev`",
             Self::KeyRequired => "pass --operator-key, or see `quorate profile --help`",
             Self::NoSigningKey => "pass the flag, or save the key with `quorate profile new`",
             Self::NotAnOperator(_) => {

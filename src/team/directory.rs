@@ -16,7 +16,7 @@ use quorate_config::{ReplicaConfig, ReplicaFlags};
 use quorate_disk::FileLock;
 use quorate_runtime::durable::replace_private_file;
 
-pub const DIRECTORY_VARIABLE: &str = "QUORATE_DIR";
+pub const DIRECTORY_VARIABLE: &str = quorate_client::access::DIRECTORY_VARIABLE;
 /// The directory of root and of the Debian package's user, who owns its parent.
 const SYSTEM_DIRECTORY: &str = "/var/lib/quorate/team";
 

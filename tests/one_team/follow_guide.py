@@ -118,6 +118,7 @@ def go_live(team: Team) -> None:
     password.write_text("wrong\n")
     init = team.step("init")
     require("Go live" in cluster.run("--help"), "the help needs no directory")
+    require(cluster.attempt("status").returncode == 2, "a command does not fall back to `quorate dev`")
     require(
         cluster.attempt(*init).returncode == 1 and not team.home.exists(), "a wrong login creates nothing"
     )
