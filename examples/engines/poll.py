@@ -46,6 +46,8 @@ HEARTBEAT_SECONDS = 26 * 3_600
 MAX_FAILING_JOBS = 20
 # The state of each job that has failed lately.
 FAILED_JOBS = {}
+# What one poll of Dagster keeps for the next.
+DAGSTER_STATE = {}
 # What a failed request or an unexpected response raises.
 ERRORS = (OSError, http.client.HTTPException, ValueError, KeyError, TypeError, AttributeError)
 
@@ -560,6 +562,9 @@ def dagster(api: str, since: float, now: float) -> list:
     """Runs that wait, that run, that failed; the steps, backlog and free slots of each pool; and how old each daemon's last sign of life is."""
     data = graphql(api, DAGSTER, since=UNREAD_SINCE.setdefault(None, since), now=now)
     daemons = data["instance"]["daemonHealth"]["allDaemonStatuses"]
+    # Without a heartbeat, a daemon is silent since polling started.
+    started_at = DAGSTER_STATE.setdefault("started_at", since)
+    silences = {daemon["daemonType"]: max(0, int(now - (daemon["lastHeartbeatTime"] or started_at))) for daemon in daemons if daemon["required"]}
     pools = data["instance"]["concurrencyLimits"]
     # If `runsOrError` is an error, it has no count. Only that series is missing, and a later poll counts the runs that failed.
     if missing := [runs for runs in ("queued", "started", "failed") if "count" not in data[runs]]:
@@ -578,8 +583,7 @@ def dagster(api: str, since: float, now: float) -> list:
           for pool in pools if pool["limit"] is not None),
         *(level("dagster.steps", pool[count], pool=pool["concurrencyKey"], status=status) for pool in pools
           for status, count in (("pending", "pendingStepCount"), ("active", "activeSlotCount"))),
-        *(level("dagster.daemon_silent_seconds", int(now - daemon["lastHeartbeatTime"]), daemon=daemon["daemonType"])
-          for daemon in daemons if daemon["required"] and daemon["lastHeartbeatTime"]),
+        *(level("dagster.daemon_silent_seconds", seconds, daemon=daemon) for daemon, seconds in silences.items()),
     ]
 
 

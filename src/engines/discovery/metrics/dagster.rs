@@ -39,14 +39,11 @@ impl MetricsPoller {
         for pool in deserialize_list::<Value>(data, "/instance/concurrencyLimits")? {
             samples.extend(pool_samples(&pool, queued.as_ref())?);
         }
-        for daemon in deserialize_list::<Value>(data, "/instance/daemonHealth/allDaemonStatuses")? {
-            if let Some(heartbeat) =
-                daemon["lastHeartbeatTime"].as_f64().filter(|_| daemon["required"] == true)
-            {
-                let silence = Duration::try_from_secs_f64(seconds(now) - heartbeat).unwrap_or_default();
-                let labels = json!({ "daemon": daemon["daemonType"] });
-                samples.push(gauge("dagster.daemon_silent_seconds", silence.as_secs(), &labels));
-            }
+        let daemons: Vec<Value> = deserialize_list(data, "/instance/daemonHealth/allDaemonStatuses")?;
+        for daemon in daemons.iter().filter(|daemon| daemon["required"] == true) {
+            let silence = self.silent_seconds(daemon, now);
+            let labels = json!({ "daemon": daemon["daemonType"] });
+            samples.push(gauge("dagster.daemon_silent_seconds", silence, &labels));
         }
         samples.extend(self.dagster_triggers.sample(api, now).await);
         match read_stalls(api).await {
@@ -54,6 +51,11 @@ impl MetricsPoller {
             Err(error) => tracing::warn!(target: LOG_TARGET, "cannot read Dagster's workspace: {error}"),
         }
         Ok(samples)
+    }
+
+    /// Returns the age of a daemon's last heartbeat. Without one, the daemon is silent since polling started.
+    fn silent_seconds(&self, daemon: &Value, now: UnixMillis) -> u64 {
+        seconds_since(daemon["lastHeartbeatTime"].as_f64().unwrap_or(seconds(self.started_at)), now)
     }
 }
 
@@ -79,4 +81,21 @@ fn pool_samples(pool: &Value, queued: Option<&Vec<Value>>) -> Result<Vec<Value>,
 
 pub(super) fn seconds(time: UnixMillis) -> f64 {
     Duration::from_millis(time.as_millis()).as_secs_f64()
+}
+
+pub(super) fn seconds_since(time: f64, now: UnixMillis) -> u64 {
+    Duration::try_from_secs_f64(seconds(now) - time).unwrap_or_default().as_secs()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_types::Millis;
+
+    #[test]
+    fn a_daemon_without_a_heartbeat_is_silent_since_polling_started() {
+        let start = UnixMillis::ZERO.plus(Millis::from_secs(1_000));
+        let now = start.plus(Millis::from_secs(200));
+        assert_eq!(MetricsPoller::new(start).silent_seconds(&json!({ "lastHeartbeatTime": null }), now), 200);
+    }
 }
