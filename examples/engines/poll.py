@@ -344,7 +344,7 @@ query ($since: Float!, $now: Float!) {
   started: runsOrError(filter: {statuses: [STARTING, STARTED]}) { ... on Runs { count } }
   failed: runsOrError(filter: {statuses: [FAILURE], updatedAfter: $since, updatedBefore: $now}) { ... on Runs { count } }
   instance {
-    concurrencyLimits { concurrencyKey limit activeSlotCount pendingStepCount }
+    concurrencyLimits { concurrencyKey limit claimedSlots { runId } pendingStepCount assignedStepCount assignedStepRunIds }
     daemonHealth { allDaemonStatuses { daemonType required lastHeartbeatTime } }
   }
 }
@@ -377,12 +377,8 @@ query ($ticks: Int!) {
   } } }
 }
 """
-# A slot is assigned before it is claimed, also to a step whose run was killed while it waited.
-DAGSTER_STALLS = """
-{
-  workspaceOrError { ... on Workspace { locationEntries { locationOrLoadError { __typename } } } }
-  instance { concurrencyLimits { limit assignedStepCount assignedStepRunIds } }
-}
+DAGSTER_LOCATIONS = """
+{ workspaceOrError { ... on Workspace { locationEntries { locationOrLoadError { __typename } } } } }
 """
 DAGSTER_ENDED = """
 query ($runs: [String]) { runsOrError(filter: {runIds: $runs, statuses: [SUCCESS, FAILURE, CANCELED]}) { ... on Runs { results { id } } } }
@@ -540,22 +536,46 @@ def dagster_triggers(api: str, minute: float) -> list:
         return []
 
 
-def dagster_stalls(api: str) -> list:
-    """Returns the series for faults that stop work without failing run after run. An error affects only these series."""
+def optional(subject: str, samples) -> list:
+    """Returns the samples of a generator. An error affects only these series."""
     try:
-        data = graphql(api, DAGSTER_STALLS)
-        locations = [entry["locationOrLoadError"] or {} for entry in data["workspaceOrError"]["locationEntries"]]
-        full = [pool for pool in data["instance"]["concurrencyLimits"] if pool["assignedStepCount"] >= (pool["limit"] or 0)]
-        runs = [run for pool in full for run in pool["assignedStepRunIds"]]
-        # An empty filter would match every run.
-        ended = graphql(api, DAGSTER_ENDED, runs=runs)["runsOrError"]["results"] if runs else []
-        return [
-            level("dagster.broken_code_locations", sum(location.get("__typename") == "PythonError" for location in locations)),
-            level("dagster.ended_runs_with_slots", len(ended)),
-        ]
+        return list(samples)
     except ERRORS as error:
-        print(f"poll: Dagster's workspace: {error}", file=sys.stderr, flush=True)
+        print(f"poll: {subject}: {error}", file=sys.stderr, flush=True)
         return []
+
+
+def dagster_locations(api: str):
+    locations = [entry["locationOrLoadError"] or {} for entry in graphql(api, DAGSTER_LOCATIONS)["workspaceOrError"]["locationEntries"]]
+    yield level("dagster.broken_code_locations", sum(location.get("__typename") == "PythonError" for location in locations))
+
+
+def needs_pool(run: dict, pool: str) -> bool:
+    """Returns whether a run stays in the queue while this pool is full."""
+    return pool in (run["rootConcurrencyKeys"] or [])
+
+
+def dagster_pools(api: str, data: dict):
+    """Yields the series of all pools. The slots of ended runs are not in use, so their pool does not grow."""
+    pools = data["instance"]["concurrencyLimits"]
+    # A slot is assigned before it is claimed, also to a step whose run was killed while it waited.
+    runs = [run for pool in pools for run in pool["assignedStepRunIds"]]
+    # An empty filter would match every run.
+    ended = {run["id"] for run in graphql(api, DAGSTER_ENDED, runs=runs)["runsOrError"]["results"]} if runs else set()
+    blocking = set()
+    for pool in pools:
+        name, backlog = pool["concurrencyKey"], pool["pendingStepCount"]
+        active = sum(slot["runId"] not in ended for slot in pool["claimedSlots"])
+        yield level("dagster.steps", pool["pendingStepCount"], pool=name, status="pending")
+        yield level("dagster.steps", active, pool=name, status="active")
+        if "results" in data["queued"]:
+            backlog += sum(needs_pool(run, name) for run in data["queued"]["results"])
+            yield level("dagster.pool_backlog", backlog, pool=name)
+        if pool["limit"] is not None:
+            yield level("dagster.open_slots", max(0, pool["limit"] - active), pool=name)
+        if backlog or pool["assignedStepCount"] >= (pool["limit"] or 0):
+            blocking.update(pool["assignedStepRunIds"])
+    yield level("dagster.ended_runs_with_slots", len(ended & blocking))
 
 
 def dagster(api: str, since: float, now: float) -> list:
@@ -565,24 +585,16 @@ def dagster(api: str, since: float, now: float) -> list:
     # Without a heartbeat, a daemon is silent since polling started.
     started_at = DAGSTER_STATE.setdefault("started_at", since)
     silences = {daemon["daemonType"]: max(0, int(now - (daemon["lastHeartbeatTime"] or started_at))) for daemon in daemons if daemon["required"]}
-    pools = data["instance"]["concurrencyLimits"]
     # If `runsOrError` is an error, it has no count. Only that series is missing, and a later poll counts the runs that failed.
     if missing := [runs for runs in ("queued", "started", "failed") if "count" not in data[runs]]:
         print(f"poll: Dagster returned no count of {' or '.join(missing)} runs", file=sys.stderr, flush=True)
-    # A run stays in the queue while a pool of its first steps is full, so it is part of that pool's backlog.
-    queued = collections.Counter(key for run in data["queued"].get("results", []) for key in set(run["rootConcurrencyKeys"] or []))
     return [
         *(level("dagster.runs", data[status]["count"], status=status) for status in ("queued", "started") if status not in missing),
         *([] if "failed" in missing else [rise("dagster.runs_failed", data["failed"]["count"])]),
         *failure_levels("dagster", lambda: dagster_failures(api, now)),
-        *dagster_stalls(api),
+        *optional("Dagster's workspace", dagster_locations(api)),
         *dagster_triggers(api, now // 60),
-        *(level("dagster.pool_backlog", pool["pendingStepCount"] + queued[pool["concurrencyKey"]], pool=pool["concurrencyKey"])
-          for pool in pools if "queued" not in missing),
-        *(level("dagster.open_slots", max(0, pool["limit"] - pool["activeSlotCount"]), pool=pool["concurrencyKey"])
-          for pool in pools if pool["limit"] is not None),
-        *(level("dagster.steps", pool[count], pool=pool["concurrencyKey"], status=status) for pool in pools
-          for status, count in (("pending", "pendingStepCount"), ("active", "activeSlotCount"))),
+        *optional("Dagster's pools", dagster_pools(api, data)),
         *(level("dagster.daemon_silent_seconds", seconds, daemon=daemon) for daemon, seconds in silences.items()),
     ]
 

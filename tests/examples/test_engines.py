@@ -353,14 +353,9 @@ def dagster_workspace() -> Json:
         "sensors": [trigger("RUNNING", "FAILURE"), trigger("RUNNING", "SKIPPED")],
     }
     locations = [None, {"__typename": "PythonError"}, {"__typename": "RepositoryLocation"}]
-    pools = [
-        {"limit": size, "assignedStepCount": 2, "assignedStepRunIds": ["killed", "running"]}
-        for size in (2, 3)
-    ]
     return {
         "repositoriesOrError": {"nodes": [repository]},
         "workspaceOrError": {"locationEntries": [{"locationOrLoadError": each} for each in locations]},
-        "instance": {"concurrencyLimits": pools},
     }
 
 
@@ -375,6 +370,23 @@ class Dagster(PollTest):
         super().setUp()
         # The fields that differ from the usual, by the ID of the run.
         self.fields: dict[int, Json] = {}
+        self.pool: Json = {
+            "concurrencyKey": "größe 1",
+            "limit": 3,
+            "claimedSlots": [{"runId": run} for run in ("killed", "running", "running")],
+            "pendingStepCount": 5,
+            "assignedStepCount": 3,
+            "assignedStepRunIds": ["killed", "running"],
+        }
+        self.daemons: list[Json] = [
+            {"daemonType": "SCHEDULER", "required": True, "lastHeartbeatTime": 4.0},
+            {"daemonType": "SENSOR", "required": True, "lastHeartbeatTime": None},
+            {"daemonType": "BACKFILL", "required": False, "lastHeartbeatTime": 4.0},
+        ]
+        self.instance: Json = {
+            "concurrencyLimits": [self.pool],
+            "daemonHealth": {"allDaemonStatuses": self.daemons},
+        }
 
     def tag(self, number: int, **tags: str) -> None:
         pairs = [{"key": f"dagster/{key}", "value": value} for key, value in tags.items()]
@@ -422,12 +434,6 @@ class Dagster(PollTest):
             if body["variables"]["cursor"] is None and asked["statuses"] == ["FAILURE"]:
                 page = [runs[0] | {"tags": backfill}] * PAGE
             return {"data": {"runsOrError": {"results": page}}}
-        pools = [{"concurrencyKey": "größe 1", "limit": 3, "activeSlotCount": 2, "pendingStepCount": 5}]
-        daemons = [
-            {"daemonType": "SCHEDULER", "required": True, "lastHeartbeatTime": 4.0},
-            {"daemonType": "SENSOR", "required": True, "lastHeartbeatTime": None},
-            {"daemonType": "BACKFILL", "required": False, "lastHeartbeatTime": 4.0},
-        ]
         data = {
             "queued": {
                 "count": 7,
@@ -435,7 +441,7 @@ class Dagster(PollTest):
             },
             "started": {"count": 3},
             "failed": {"count": body["variables"]["now"] - body["variables"]["since"]},
-            "instance": {"concurrencyLimits": pools, "daemonHealth": {"allDaemonStatuses": daemons}},
+            "instance": self.instance,
         }
         return {"data": data | self.faults.get((self.now, "data"), {})}
 
@@ -489,6 +495,12 @@ class Dagster(PollTest):
         self.fields[6] = {"assetSelection": [{"path": ["one_asset"]}]}
         self.tag(6, is_asset_resume_retry="true")
         self.assertEqual(self.failing(), {"broken": 2})
+
+    def test_a_higher_limit_hides_no_leak_while_work_waits(self) -> None:
+        self.pool |= {"limit": 6, "pendingStepCount": 0}
+        self.faults = {(20, "data"): {"queued": {"count": 0, "results": []}}}
+        self.poll(times=2)
+        self.assertEqual([self.values("dagster.ended_runs_with_slots", at)[""] for at in (10, 20)], [1, 0])
 
     def test_dagster_plus_gets_its_token_header_and_the_relay_does_not(self) -> None:
         self.poll(ENGINE_TOKEN="for-dagster", QUORATE_TOKEN="for-quorate")

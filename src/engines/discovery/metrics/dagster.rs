@@ -3,8 +3,12 @@
 use serde_json::{Value, json};
 use std::time::Duration;
 
-use super::{LOG_TARGET, MetricsPoller, dagster_stalls::read_stalls, gauge, increase};
-use crate::discovery::{EngineClient, ListError, deserialize_field, deserialize_list};
+use super::{
+    LOG_TARGET, MetricsPoller,
+    dagster_stalls::{read_broken_locations, read_ended_runs},
+    gauge, increase, items,
+};
+use crate::discovery::{EngineClient, ListError, deserialize_list};
 use quorate_types::UnixMillis;
 
 const STATE_QUERY: &str = "query ($since: Float!, $now: Float!) {
@@ -12,7 +16,7 @@ const STATE_QUERY: &str = "query ($since: Float!, $now: Float!) {
   started: runsOrError(filter: {statuses: [STARTING, STARTED]}) { ... on Runs { count } }
   failed: runsOrError(filter: {statuses: [FAILURE], updatedAfter: $since, updatedBefore: $now}) { ... on Runs { count } }
   instance {
-    concurrencyLimits { concurrencyKey limit activeSlotCount pendingStepCount }
+    concurrencyLimits { concurrencyKey limit claimedSlots { runId } pendingStepCount assignedStepCount assignedStepRunIds }
     daemonHealth { allDaemonStatuses { daemonType required lastHeartbeatTime } }
   }
 }";
@@ -35,9 +39,10 @@ impl MetricsPoller {
             samples.push(increase("dagster.runs_failed", failed, &json!({})));
             self.polled.insert(String::new(), now);
         }
-        let queued = deserialize_list::<Value>(data, "/queued/results").ok();
-        for pool in deserialize_list::<Value>(data, "/instance/concurrencyLimits")? {
-            samples.extend(pool_samples(&pool, queued.as_ref())?);
+        let pools: Vec<Value> = deserialize_list(data, "/instance/concurrencyLimits")?;
+        match read_ended_runs(api, &pools).await {
+            Ok(ended) => samples.extend(pool_samples(data, &ended)),
+            Err(error) => tracing::warn!(target: LOG_TARGET, "cannot read Dagster's pools: {error}"),
         }
         let daemons: Vec<Value> = deserialize_list(data, "/instance/daemonHealth/allDaemonStatuses")?;
         for daemon in daemons.iter().filter(|daemon| daemon["required"] == true) {
@@ -46,8 +51,8 @@ impl MetricsPoller {
             samples.push(gauge("dagster.daemon_silent_seconds", silence, &labels));
         }
         samples.extend(self.dagster_triggers.sample(api, now).await);
-        match read_stalls(api).await {
-            Ok(stalls) => samples.extend(stalls),
+        match read_broken_locations(api).await {
+            Ok(broken) => samples.push(broken),
             Err(error) => tracing::warn!(target: LOG_TARGET, "cannot read Dagster's workspace: {error}"),
         }
         Ok(samples)
@@ -59,24 +64,39 @@ impl MetricsPoller {
     }
 }
 
-fn pool_samples(pool: &Value, queued: Option<&Vec<Value>>) -> Result<Vec<Value>, ListError> {
-    let name = &pool["concurrencyKey"];
-    let labels = json!({ "pool": name });
-    let pending: u64 = deserialize_field(pool, "/pendingStepCount")?;
-    let active: u64 = deserialize_field(pool, "/activeSlotCount")?;
-    let steps = |(status, count)| gauge("dagster.steps", count, &json!({ "pool": name, "status": status }));
-    let mut samples = Vec::from([("pending", pending), ("active", active)].map(steps));
-    // A run stays in the queue while a pool of its first steps is full, so it is part of that pool's backlog.
-    let needs_pool =
-        |run: &&Value| run["rootConcurrencyKeys"].as_array().is_some_and(|pools| pools.contains(name));
-    let backlog = queued.map(|runs| pending + runs.iter().filter(needs_pool).count() as u64);
-    samples.extend(backlog.map(|backlog| gauge("dagster.pool_backlog", backlog, &labels)));
-    samples.extend(
-        pool["limit"]
-            .as_u64()
-            .map(|limit| gauge("dagster.open_slots", limit.saturating_sub(active), &labels)),
-    );
-    Ok(samples)
+/// Returns the series of all pools. The slots of `ended` runs are not in use, so their pool does not grow.
+fn pool_samples(data: &Value, ended: &[Value]) -> Vec<Value> {
+    let mut samples = Vec::new();
+    let mut blocking: Vec<&Value> = Vec::new();
+    for pool in items(&data["instance"]["concurrencyLimits"]) {
+        let name = &pool["concurrencyKey"];
+        let labels = json!({ "pool": name });
+        let count_runs = |status: &str| {
+            let runs = data[status]["results"].as_array()?;
+            Some(runs.iter().filter(|run| needs_pool(run, name)).count() as u64)
+        };
+        let claimed = items(&pool["claimedSlots"]).filter(|slot| !ended.contains(&slot["runId"]));
+        let active = claimed.count() as u64;
+        let Some(pending) = pool["pendingStepCount"].as_u64() else { continue };
+        for (status, count) in [("pending", pending), ("active", active)] {
+            samples.push(gauge("dagster.steps", count, &json!({ "pool": name, "status": status })));
+        }
+        let backlog = count_runs("queued").map(|queued| pending + queued);
+        samples.extend(backlog.map(|backlog| gauge("dagster.pool_backlog", backlog, &labels)));
+        let limit = pool["limit"].as_u64();
+        samples.extend(limit.map(|limit| gauge("dagster.open_slots", limit.saturating_sub(active), &labels)));
+        if backlog.unwrap_or(pending) > 0 || pool["assignedStepCount"].as_u64() >= limit {
+            blocking.extend(items(&pool["assignedStepRunIds"]));
+        }
+    }
+    let leaks = ended.iter().filter(|run| blocking.contains(run)).count();
+    samples.push(gauge("dagster.ended_runs_with_slots", leaks as u64, &json!({})));
+    samples
+}
+
+/// Returns whether a run stays in the queue while this pool is full.
+fn needs_pool(run: &Value, pool: &Value) -> bool {
+    items(&run["rootConcurrencyKeys"]).any(|name| name == pool)
 }
 
 pub(super) fn seconds(time: UnixMillis) -> f64 {
@@ -97,5 +117,19 @@ mod tests {
         let start = UnixMillis::ZERO.plus(Millis::from_secs(1_000));
         let now = start.plus(Millis::from_secs(200));
         assert_eq!(MetricsPoller::new(start).silent_seconds(&json!({ "lastHeartbeatTime": null }), now), 200);
+    }
+
+    #[test]
+    fn a_leaked_slot_is_not_in_use_and_is_reported_while_it_delays_work() {
+        for (limit, pending, leaks) in [(2_u64, 0, 1), (4, 3, 1), (4, 0, 0)] {
+            let pool = json!({
+                "concurrencyKey": "db", "limit": limit, "pendingStepCount": pending, "assignedStepCount": 2,
+                "claimedSlots": [{ "runId": "killed" }, { "runId": "alive" }], "assignedStepRunIds": ["killed", "alive"],
+            });
+            let samples =
+                pool_samples(&json!({ "instance": { "concurrencyLimits": [pool] } }), &[json!("killed")]);
+            assert!(samples.contains(&gauge("dagster.open_slots", limit - 1, &json!({ "pool": "db" }))));
+            assert!(samples.contains(&gauge("dagster.ended_runs_with_slots", leaks, &json!({}))));
+        }
     }
 }
