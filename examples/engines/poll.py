@@ -340,11 +340,13 @@ def prefect_pool(api: str, pool: dict, since: float, now: float) -> list:
 
 DAGSTER = """
 query ($since: Float!, $now: Float!) {
-  queued: runsOrError(filter: {statuses: [QUEUED]}, limit: 1000) { ... on Runs { count results { rootConcurrencyKeys } } }
+  queued: runsOrError(filter: {statuses: [QUEUED]}, limit: 1000) { ... on Runs { count results { rootConcurrencyKeys allPools } } }
+  running: runsOrError(filter: {statuses: [STARTING, STARTED, CANCELING]}, limit: 1000) { ... on Runs { results { allPools } } }
   started: runsOrError(filter: {statuses: [STARTING, STARTED]}) { ... on Runs { count } }
   failed: runsOrError(filter: {statuses: [FAILURE], updatedAfter: $since, updatedBefore: $now}) { ... on Runs { count } }
   instance {
     concurrencyLimits { concurrencyKey limit claimedSlots { runId } pendingStepCount assignedStepCount assignedStepRunIds }
+    poolConfig { poolGranularity }
     daemonHealth { allDaemonStatuses { daemonType required lastHeartbeatTime } }
   }
 }
@@ -550,9 +552,14 @@ def dagster_locations(api: str):
     yield level("dagster.broken_code_locations", sum(location.get("__typename") == "PythonError" for location in locations))
 
 
-def needs_pool(run: dict, pool: str) -> bool:
+def limits_runs(data: dict) -> bool:
+    """Returns whether pools limit whole runs, which claim no slots."""
+    return data["instance"].get("poolConfig") == {"poolGranularity": "run"}
+
+
+def needs_pool(data: dict, run: dict, pool: str) -> bool:
     """Returns whether a run stays in the queue while this pool is full."""
-    return pool in (run["rootConcurrencyKeys"] or [])
+    return pool in (run["allPools" if limits_runs(data) else "rootConcurrencyKeys"] or [])
 
 
 def dagster_pools(api: str, data: dict):
@@ -566,10 +573,12 @@ def dagster_pools(api: str, data: dict):
     for pool in pools:
         name, backlog = pool["concurrencyKey"], pool["pendingStepCount"]
         active = sum(slot["runId"] not in ended for slot in pool["claimedSlots"])
+        if limits_runs(data):
+            active = sum(needs_pool(data, run, name) for run in data["running"]["results"])
         yield level("dagster.steps", pool["pendingStepCount"], pool=name, status="pending")
         yield level("dagster.steps", active, pool=name, status="active")
         if "results" in data["queued"]:
-            backlog += sum(needs_pool(run, name) for run in data["queued"]["results"])
+            backlog += sum(needs_pool(data, run, name) for run in data["queued"]["results"])
             yield level("dagster.pool_backlog", backlog, pool=name)
         if pool["limit"] is not None:
             yield level("dagster.open_slots", max(0, pool["limit"] - active), pool=name)

@@ -502,6 +502,14 @@ class Dagster(PollTest):
         self.poll(times=2)
         self.assertEqual([self.values("dagster.ended_runs_with_slots", at)[""] for at in (10, 20)], [1, 0])
 
+    def test_runs_fill_a_pool_that_limits_runs(self) -> None:
+        self.instance["poolConfig"] = {"poolGranularity": "run"}
+        runs = {"count": 4, "results": [{"allPools": ["größe 1"]}] * 3 + [{"allPools": None}]}
+        self.faults = {(10, "data"): {"queued": runs, "running": runs}}
+        self.poll()
+        self.assertEqual(self.values("dagster.open_slots"), {"größe 1": 0})
+        self.assertEqual(self.values("dagster.pool_backlog"), {"größe 1": 8})
+
     def test_dagster_plus_gets_its_token_header_and_the_relay_does_not(self) -> None:
         self.poll(ENGINE_TOKEN="for-dagster", QUORATE_TOKEN="for-quorate")
         self.assertEqual(self.headers["engine"]["Dagster-Cloud-Api-Token"], "for-dagster")

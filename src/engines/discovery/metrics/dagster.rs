@@ -12,11 +12,13 @@ use crate::discovery::{EngineClient, ListError, deserialize_list};
 use quorate_types::UnixMillis;
 
 const STATE_QUERY: &str = "query ($since: Float!, $now: Float!) {
-  queued: runsOrError(filter: {statuses: [QUEUED]}, limit: 1000) { ... on Runs { count results { rootConcurrencyKeys } } }
+  queued: runsOrError(filter: {statuses: [QUEUED]}, limit: 1000) { ... on Runs { count results { rootConcurrencyKeys allPools } } }
+  running: runsOrError(filter: {statuses: [STARTING, STARTED, CANCELING]}, limit: 1000) { ... on Runs { results { allPools } } }
   started: runsOrError(filter: {statuses: [STARTING, STARTED]}) { ... on Runs { count } }
   failed: runsOrError(filter: {statuses: [FAILURE], updatedAfter: $since, updatedBefore: $now}) { ... on Runs { count } }
   instance {
     concurrencyLimits { concurrencyKey limit claimedSlots { runId } pendingStepCount assignedStepCount assignedStepRunIds }
+    poolConfig { poolGranularity }
     daemonHealth { allDaemonStatuses { daemonType required lastHeartbeatTime } }
   }
 }";
@@ -73,10 +75,11 @@ fn pool_samples(data: &Value, ended: &[Value]) -> Vec<Value> {
         let labels = json!({ "pool": name });
         let count_runs = |status: &str| {
             let runs = data[status]["results"].as_array()?;
-            Some(runs.iter().filter(|run| needs_pool(run, name)).count() as u64)
+            Some(runs.iter().filter(|run| needs_pool(data, run, name)).count() as u64)
         };
         let claimed = items(&pool["claimedSlots"]).filter(|slot| !ended.contains(&slot["runId"]));
-        let active = claimed.count() as u64;
+        let active = if limits_runs(data) { count_runs("running") } else { Some(claimed.count() as u64) };
+        let Some(active) = active else { continue };
         let Some(pending) = pool["pendingStepCount"].as_u64() else { continue };
         for (status, count) in [("pending", pending), ("active", active)] {
             samples.push(gauge("dagster.steps", count, &json!({ "pool": name, "status": status })));
@@ -95,8 +98,14 @@ fn pool_samples(data: &Value, ended: &[Value]) -> Vec<Value> {
 }
 
 /// Returns whether a run stays in the queue while this pool is full.
-fn needs_pool(run: &Value, pool: &Value) -> bool {
-    items(&run["rootConcurrencyKeys"]).any(|name| name == pool)
+fn needs_pool(data: &Value, run: &Value, pool: &Value) -> bool {
+    let field = if limits_runs(data) { "allPools" } else { "rootConcurrencyKeys" };
+    items(&run[field]).any(|name| name == pool)
+}
+
+/// Returns whether pools limit whole runs, which claim no slots.
+fn limits_runs(data: &Value) -> bool {
+    data["instance"]["poolConfig"]["poolGranularity"] == "run"
 }
 
 pub(super) fn seconds(time: UnixMillis) -> f64 {
@@ -131,5 +140,17 @@ mod tests {
             assert!(samples.contains(&gauge("dagster.open_slots", limit - 1, &json!({ "pool": "db" }))));
             assert!(samples.contains(&gauge("dagster.ended_runs_with_slots", leaks, &json!({}))));
         }
+    }
+
+    #[test]
+    fn runs_fill_a_pool_that_limits_runs() {
+        let runs = json!({ "results": [{ "allPools": ["db"] }, { "allPools": null }] });
+        let instance = json!({
+            "poolConfig": { "poolGranularity": "run" },
+            "concurrencyLimits": [{ "concurrencyKey": "db", "limit": 1, "pendingStepCount": 0 }],
+        });
+        let samples = pool_samples(&json!({ "instance": instance, "queued": runs, "running": runs }), &[]);
+        assert!(samples.contains(&gauge("dagster.open_slots", 0, &json!({ "pool": "db" }))));
+        assert!(samples.contains(&gauge("dagster.pool_backlog", 1, &json!({ "pool": "db" }))));
     }
 }
