@@ -340,12 +340,15 @@ def prefect_pool(api: str, pool: dict, since: float, now: float) -> list:
 
 DAGSTER = """
 query ($since: Float!, $now: Float!) {
-  queued: runsOrError(filter: {statuses: [QUEUED]}, limit: 1000) { ... on Runs { count results { rootConcurrencyKeys allPools } } }
-  running: runsOrError(filter: {statuses: [STARTING, STARTED, CANCELING]}, limit: 1000) { ... on Runs { results { allPools } } }
+  queued: runsOrError(filter: {statuses: [QUEUED]}, limit: 1000) { ... on Runs { count results { creationTime rootConcurrencyKeys allPools } } }
+  running: runsOrError(filter: {statuses: [STARTING, STARTED, CANCELING]}, limit: 1000) { ... on Runs { results { id updateTime allPools } } }
   started: runsOrError(filter: {statuses: [STARTING, STARTED]}) { ... on Runs { count } }
   failed: runsOrError(filter: {statuses: [FAILURE], updatedAfter: $since, updatedBefore: $now}) { ... on Runs { count } }
   instance {
-    concurrencyLimits { concurrencyKey limit claimedSlots { runId } pendingStepCount assignedStepCount assignedStepRunIds }
+    concurrencyLimits {
+      concurrencyKey limit claimedSlots { runId } pendingStepCount assignedStepCount assignedStepRunIds
+      pendingSteps { runId enqueuedTimestamp assignedTimestamp }
+    }
     poolConfig { poolGranularity }
     daemonHealth { allDaemonStatuses { daemonType required lastHeartbeatTime } }
   }
@@ -381,6 +384,13 @@ query ($ticks: Int!) {
 """
 DAGSTER_LOCATIONS = """
 { workspaceOrError { ... on Workspace { locationEntries { locationOrLoadError { __typename } } } } }
+"""
+DAGSTER_EVENTS = """
+query ($id: ID!, $after: String) {
+  runOrError(runId: $id) { ... on Run {
+    eventConnection(afterCursor: $after, limit: 1000) { cursor hasMore events { ... on MessageEvent { timestamp } } }
+  } }
+}
 """
 DAGSTER_ENDED = """
 query ($runs: [String]) { runsOrError(filter: {runIds: $runs, statuses: [SUCCESS, FAILURE, CANCELED]}) { ... on Runs { results { id } } } }
@@ -587,6 +597,30 @@ def dagster_pools(api: str, data: dict):
     yield level("dagster.ended_runs_with_slots", len(ended & blocking))
 
 
+def dagster_progress(api: str, data: dict, now: float):
+    """Yields for how long work has waited while a run logged nothing, or while no run was in progress."""
+    pools = data["instance"]["concurrencyLimits"]
+    steps = [step for pool in pools for step in pool["pendingSteps"]]
+    # A run that only waits for a slot has nothing to log.
+    only_waits = {step["runId"] for step in steps} - {step["runId"] for step in steps if step["assignedTimestamp"]}
+    known = DAGSTER_STATE.get("logs", {})
+    running = [run for run in data["running"]["results"] if run["id"] not in only_waits]
+    logs = DAGSTER_STATE["logs"] = {run["id"]: known.get(run["id"], {"time": run["updateTime"], "cursor": None}) for run in running}
+    progress = DAGSTER_STATE["busy_at"] = now if logs else DAGSTER_STATE.get("busy_at", DAGSTER_STATE["started_at"])
+    # A limit of zero holds work back on purpose.
+    closed = [pool["concurrencyKey"] for pool in pools if pool["limit"] == 0]
+    waits = [run["creationTime"] for run in data["queued"]["results"] if not any(needs_pool(data, run, pool) for pool in closed)]
+    waits += [step["enqueuedTimestamp"] for pool in pools if pool["limit"] != 0 for step in pool["pendingSteps"] if not step["assignedTimestamp"]]
+    if waits and logs:
+        # The quietest run counts, because runs in other pools continue while a lost run blocks its own.
+        run, position = min(logs.items(), key=lambda item: item[1]["time"])
+        page = graphql(api, DAGSTER_EVENTS, id=run, after=position["cursor"])["runOrError"]["eventConnection"]
+        position["cursor"] = page["cursor"]
+        position["time"] = max([position["time"], *(float(event.get("timestamp", 0)) / 1000 for event in page["events"])])
+        progress = now if page["hasMore"] else position["time"]
+    yield level("dagster.stalled_seconds", max(0, int(now - max(progress, min(waits, default=now)))))
+
+
 def dagster(api: str, since: float, now: float) -> list:
     """Runs that wait, that run, that failed; the steps, backlog and free slots of each pool; and how old each daemon's last sign of life is."""
     data = graphql(api, DAGSTER, since=UNREAD_SINCE.setdefault(None, since), now=now)
@@ -604,6 +638,7 @@ def dagster(api: str, since: float, now: float) -> list:
         *optional("Dagster's workspace", dagster_locations(api)),
         *dagster_triggers(api, now // 60),
         *optional("Dagster's pools", dagster_pools(api, data)),
+        *optional("dagster.stalled_seconds", dagster_progress(api, data, now)),
         *(level("dagster.daemon_silent_seconds", seconds, daemon=daemon) for daemon, seconds in silences.items()),
     ]
 

@@ -414,6 +414,10 @@ class Dagster(PollTest):
             | self.fields.get(number, {})
             for number, job, has_failed in RUNS
         ]
+        if logged := body["variables"].get("id"):
+            event = {"timestamp": "5000" if logged == "lost" else "19000"}
+            log = {"cursor": "end", "hasMore": False, "events": [event]}
+            return {"data": {"runOrError": {"eventConnection": log}}}
         if held := body["variables"].get("runs"):
             return {"data": {"runsOrError": {"results": [{"id": run} for run in held if run != "running"]}}}
         if body["variables"].keys() <= {"ticks"}:
@@ -509,6 +513,16 @@ class Dagster(PollTest):
         self.poll()
         self.assertEqual(self.values("dagster.open_slots"), {"größe 1": 0})
         self.assertEqual(self.values("dagster.pool_backlog"), {"größe 1": 8})
+
+    def test_waiting_work_is_stalled_since_the_last_event_of_the_quietest_run(self) -> None:
+        self.pool["pendingSteps"] = [{"runId": "waiting", "enqueuedTimestamp": 3, "assignedTimestamp": None}]
+        queued = {"count": 1, "results": [{"creationTime": 2, "rootConcurrencyKeys": ["größe 1"]}]}
+        for runs, limit, age in ("alive lost", 1, 15), ("alive", 1, 1), ("waiting", 1, 18), ("lost", 0, 0):
+            running = {"results": [{"id": run, "updateTime": 1} for run in runs.split()]}
+            self.faults = {(at, "data"): {"queued": queued, "running": running} for at in (10, 20)}
+            self.now, self.pool["limit"] = 0, limit
+            self.poll(times=2)
+            self.assertEqual(self.values("dagster.stalled_seconds", 20), {"": age}, runs)
 
     def test_dagster_plus_gets_its_token_header_and_the_relay_does_not(self) -> None:
         self.poll(ENGINE_TOKEN="for-dagster", QUORATE_TOKEN="for-quorate")

@@ -5,6 +5,7 @@
 
 mod dagster;
 mod dagster_failures;
+mod dagster_progress;
 mod dagster_stalls;
 mod dagster_triggers;
 mod failing_jobs;
@@ -15,6 +16,7 @@ use std::collections::BTreeMap;
 
 use super::{EngineClient, EngineKind, ListError};
 use dagster_failures::DagsterJob;
+use dagster_progress::RunProgress;
 use dagster_triggers::FailingTriggers;
 use failing_jobs::FailingJobs;
 use quorate_types::UnixMillis;
@@ -35,6 +37,7 @@ pub struct MetricsPoller {
     prefect_deployments: FailingJobs<String, String>,
     /// Dagster's runs are identified by their creation time.
     dagster_jobs: FailingJobs<DagsterJob, f64>,
+    dagster_progress: RunProgress,
     dagster_triggers: FailingTriggers,
 }
 
@@ -47,6 +50,7 @@ impl MetricsPoller {
             polled: BTreeMap::new(),
             prefect_deployments: FailingJobs::new(),
             dagster_jobs: FailingJobs::new(),
+            dagster_progress: RunProgress::new(now),
             dagster_triggers: FailingTriggers::new(),
         }
     }

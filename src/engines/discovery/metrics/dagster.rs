@@ -12,12 +12,15 @@ use crate::discovery::{EngineClient, ListError, deserialize_list};
 use quorate_types::UnixMillis;
 
 const STATE_QUERY: &str = "query ($since: Float!, $now: Float!) {
-  queued: runsOrError(filter: {statuses: [QUEUED]}, limit: 1000) { ... on Runs { count results { rootConcurrencyKeys allPools } } }
-  running: runsOrError(filter: {statuses: [STARTING, STARTED, CANCELING]}, limit: 1000) { ... on Runs { results { allPools } } }
+  queued: runsOrError(filter: {statuses: [QUEUED]}, limit: 1000) { ... on Runs { count results { creationTime rootConcurrencyKeys allPools } } }
+  running: runsOrError(filter: {statuses: [STARTING, STARTED, CANCELING]}, limit: 1000) { ... on Runs { results { id updateTime allPools } } }
   started: runsOrError(filter: {statuses: [STARTING, STARTED]}) { ... on Runs { count } }
   failed: runsOrError(filter: {statuses: [FAILURE], updatedAfter: $since, updatedBefore: $now}) { ... on Runs { count } }
   instance {
-    concurrencyLimits { concurrencyKey limit claimedSlots { runId } pendingStepCount assignedStepCount assignedStepRunIds }
+    concurrencyLimits {
+      concurrencyKey limit claimedSlots { runId } pendingStepCount assignedStepCount assignedStepRunIds
+      pendingSteps { runId enqueuedTimestamp assignedTimestamp }
+    }
     poolConfig { poolGranularity }
     daemonHealth { allDaemonStatuses { daemonType required lastHeartbeatTime } }
   }
@@ -45,6 +48,10 @@ impl MetricsPoller {
         match read_ended_runs(api, &pools).await {
             Ok(ended) => samples.extend(pool_samples(data, &ended)),
             Err(error) => tracing::warn!(target: LOG_TARGET, "cannot read Dagster's pools: {error}"),
+        }
+        match self.dagster_progress.stalled_seconds(api, data, now).await {
+            Ok(stalled) => samples.push(gauge("dagster.stalled_seconds", stalled, &json!({}))),
+            Err(error) => tracing::warn!(target: LOG_TARGET, "cannot read dagster.stalled_seconds: {error}"),
         }
         let daemons: Vec<Value> = deserialize_list(data, "/instance/daemonHealth/allDaemonStatuses")?;
         for daemon in daemons.iter().filter(|daemon| daemon["required"] == true) {
@@ -98,7 +105,7 @@ fn pool_samples(data: &Value, ended: &[Value]) -> Vec<Value> {
 }
 
 /// Returns whether a run stays in the queue while this pool is full.
-fn needs_pool(data: &Value, run: &Value, pool: &Value) -> bool {
+pub(super) fn needs_pool(data: &Value, run: &Value, pool: &Value) -> bool {
     let field = if limits_runs(data) { "allPools" } else { "rootConcurrencyKeys" };
     items(&run[field]).any(|name| name == pool)
 }
