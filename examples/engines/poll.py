@@ -377,8 +377,11 @@ query ($run: ID!) { runOrError(runId: $run) { ... on Run { assetSelection { path
 DAGSTER_TICKS = """
 query ($ticks: Int!) {
   repositoriesOrError { ... on RepositoryConnection { nodes {
-    schedules { state: scheduleState { status ticks(limit: $ticks, dayRange: 22) { status } } }
-    sensors { state: sensorState { status ticks(limit: $ticks, dayRange: 22) { status } } }
+    schedules {
+      id cronSchedule executionTimezone state: scheduleState { status ticks(limit: $ticks, dayRange: 22) { status timestamp } }
+      futureTicks(limit: 1) { results { timestamp } }
+    }
+    sensors { id sensorType minIntervalSeconds state: sensorState { status ticks(limit: $ticks, dayRange: 22) { status timestamp } } }
   } } }
 }
 """
@@ -397,6 +400,10 @@ query ($runs: [String]) { runsOrError(filter: {runIds: $runs, statuses: [SUCCESS
 """
 # The number of failed ticks in a row from which a schedule or a sensor is failing.
 FAILED_TICKS = 3
+# The delay from which a tick is overdue. A busy daemon can be minutes late.
+OVERDUE_SECONDS = 600
+# The silence from which the starter pages for a daemon. Its missed ticks need no second page.
+DEAD_DAEMON_SECONDS = 180
 # Something that has its own count: a job or some of its ops, an asset, a check that runs without its asset, or one partition of any of them.
 DagsterJob = collections.namedtuple("DagsterJob", ["name", "ops", "location", "asset", "check", "partition"], defaults=[None] * 6)
 
@@ -535,6 +542,27 @@ def is_failing_trigger(state: dict) -> bool:
     return state["status"] == "RUNNING" and ended[:FAILED_TICKS] == ["FAILURE"] * FAILED_TICKS
 
 
+def next_tick(trigger: dict, now: float):
+    # A sensor of declarative automation has no ticks while it has nothing to evaluate.
+    if trigger.get("sensorType") == "AUTO_MATERIALIZE":
+        return None
+    if "minIntervalSeconds" in trigger:
+        return now + trigger["minIntervalSeconds"]
+    return next((tick["timestamp"] for tick in trigger["futureTicks"]["results"]), None)
+
+
+def count_failing_triggers(triggers: list, now: float) -> int:
+    known, count = DAGSTER_STATE.get("due", {}), 0
+    due = DAGSTER_STATE["due"] = {}
+    for trigger in (trigger for trigger in triggers if trigger["state"]["status"] == "RUNNING"):
+        newest = next((tick["timestamp"] for tick in trigger["state"]["ticks"]), 0)
+        # A new tick or a new timetable changes the key.
+        key = newest, *map(trigger.get, ("id", "cronSchedule", "executionTimezone", "minIntervalSeconds"))
+        due[key] = known[key] if (known.get(key) or 0) > newest else next_tick(trigger, now)
+        count += now - (due[key] or now) >= OVERDUE_SECONDS or is_failing_trigger(trigger["state"])
+    return count
+
+
 @functools.lru_cache(maxsize=1)
 def dagster_triggers(api: str, minute: float) -> list:
     """Returns the series of failing schedules and sensors. Reading hundreds takes seconds, so it is done once for each `minute`."""
@@ -542,7 +570,7 @@ def dagster_triggers(api: str, minute: float) -> list:
         # The newest tick may still be running.
         repositories = graphql(api, DAGSTER_TICKS, timeout=30, ticks=FAILED_TICKS + 1)["repositoriesOrError"]["nodes"]
         triggers = [trigger for repository in repositories for trigger in repository["schedules"] + repository["sensors"]]
-        return [level("dagster.failing_triggers", sum(is_failing_trigger(trigger["state"]) for trigger in triggers))]
+        return [level("dagster.failing_triggers", count_failing_triggers(triggers, time.time()))]
     except ERRORS as error:
         print(f"poll: dagster.failing_triggers: {error}", file=sys.stderr, flush=True)
         return []
@@ -628,6 +656,8 @@ def dagster(api: str, since: float, now: float) -> list:
     # Without a heartbeat, a daemon is silent since polling started.
     started_at = DAGSTER_STATE.setdefault("started_at", since)
     silences = {daemon["daemonType"]: max(0, int(now - (daemon["lastHeartbeatTime"] or started_at))) for daemon in daemons if daemon["required"]}
+    if max(silences.values(), default=0) >= DEAD_DAEMON_SECONDS:
+        DAGSTER_STATE.pop("due", None)
     # If `runsOrError` is an error, it has no count. Only that series is missing, and a later poll counts the runs that failed.
     if missing := [runs for runs in ("queued", "started", "failed") if "count" not in data[runs]]:
         print(f"poll: Dagster returned no count of {' or '.join(missing)} runs", file=sys.stderr, flush=True)

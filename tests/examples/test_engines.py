@@ -346,7 +346,8 @@ class PrefectStalls(PollTest):
 
 def dagster_workspace() -> Json:
     def trigger(status: str, newest: str) -> Json:
-        return {"state": {"status": status, "ticks": [{"status": newest}] + [{"status": "FAILURE"}] * 3}}
+        ticks = [{"status": each, "timestamp": 1} for each in [newest] + ["FAILURE"] * 3]
+        return {"id": newest, "minIntervalSeconds": 30, "state": {"status": status, "ticks": ticks}}
 
     repository = {
         "schedules": [trigger("RUNNING", "STARTED"), trigger("STOPPED", "FAILURE")],
@@ -523,6 +524,13 @@ class Dagster(PollTest):
             self.now, self.pool["limit"] = 0, limit
             self.poll(times=2)
             self.assertEqual(self.values("dagster.stalled_seconds", 20), {"": age}, runs)
+
+    def test_a_trigger_without_new_ticks_is_failing_unless_a_daemon_is_dead(self) -> None:
+        for heartbeat, expected in (660, [2, 3]), (4, [2, 2]):
+            self.daemons[:] = [{"daemonType": "SENSOR", "required": True, "lastHeartbeatTime": heartbeat}]
+            self.now = 0
+            self.poll(times=66)
+            self.assertEqual([self.values("dagster.failing_triggers", at)[""] for at in (600, 660)], expected)
 
     def test_dagster_plus_gets_its_token_header_and_the_relay_does_not(self) -> None:
         self.poll(ENGINE_TOKEN="for-dagster", QUORATE_TOKEN="for-quorate")

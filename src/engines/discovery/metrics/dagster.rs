@@ -25,6 +25,8 @@ const STATE_QUERY: &str = "query ($since: Float!, $now: Float!) {
     daemonHealth { allDaemonStatuses { daemonType required lastHeartbeatTime } }
   }
 }";
+/// The silence from which the starter pages for a daemon. Its missed ticks need no second page.
+const DEAD_DAEMON_SECONDS: u64 = 180;
 
 impl MetricsPoller {
     pub(super) async fn read_dagster(
@@ -56,6 +58,9 @@ impl MetricsPoller {
         let daemons: Vec<Value> = deserialize_list(data, "/instance/daemonHealth/allDaemonStatuses")?;
         for daemon in daemons.iter().filter(|daemon| daemon["required"] == true) {
             let silence = self.silent_seconds(daemon, now);
+            if silence >= DEAD_DAEMON_SECONDS {
+                self.dagster_triggers.clear_due_ticks();
+            }
             let labels = json!({ "daemon": daemon["daemonType"] });
             samples.push(gauge("dagster.daemon_silent_seconds", silence, &labels));
         }

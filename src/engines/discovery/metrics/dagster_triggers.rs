@@ -1,34 +1,46 @@
 //! Counts Dagster's failing schedules and sensors. Reading hundreds of them takes seconds, so no poll waits for it.
 
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use tokio::task::JoinHandle;
 
-use super::{LOG_TARGET, gauge, items};
+use super::{
+    LOG_TARGET,
+    dagster::{seconds, seconds_since},
+    gauge, items,
+};
 use crate::discovery::{EngineClient, ListError, deserialize_list};
 use quorate_types::{Millis, UnixMillis};
 
 /// Without `dayRange`, Dagster sorts all ticks ever stored, and finds none after a code location has moved.
 const TICKS_QUERY: &str = "query ($ticks: Int!) {
   repositoriesOrError { ... on RepositoryConnection { nodes {
-    schedules { state: scheduleState { status ticks(limit: $ticks, dayRange: 22) { status } } }
-    sensors { state: sensorState { status ticks(limit: $ticks, dayRange: 22) { status } } }
+    schedules {
+      id cronSchedule executionTimezone state: scheduleState { status ticks(limit: $ticks, dayRange: 22) { status timestamp } }
+      futureTicks(limit: 1) { results { timestamp } }
+    }
+    sensors { id sensorType minIntervalSeconds state: sensorState { status ticks(limit: $ticks, dayRange: 22) { status timestamp } } }
   } } }
 }";
 /// The number of failed ticks in a row from which a schedule or a sensor is failing.
 const FAILED_TICKS: usize = 3;
+/// The delay from which a tick is overdue. A busy daemon can be minutes late.
+const OVERDUE_SECONDS: u64 = 600;
 const READ_INTERVAL: Millis = Millis::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct FailingTriggers {
     /// The result of the last read, or `None` if it failed.
     count: Option<usize>,
-    reading: Option<JoinHandle<Result<usize, ListError>>>,
+    /// The time of each running trigger's next tick. A new tick or a new timetable changes the key.
+    due: BTreeMap<String, f64>,
+    reading: Option<JoinHandle<Result<Vec<Value>, ListError>>>,
     started_at: UnixMillis,
 }
 
 impl FailingTriggers {
     pub(super) const fn new() -> Self {
-        Self { count: None, reading: None, started_at: UnixMillis::ZERO }
+        Self { count: None, due: BTreeMap::new(), reading: None, started_at: UnixMillis::ZERO }
     }
 
     /// Returns the newest count, and starts another read if one is due.
@@ -38,17 +50,51 @@ impl FailingTriggers {
             if let Err(error) = &read {
                 tracing::warn!(target: LOG_TARGET, "cannot read Dagster's schedules and sensors: {error}");
             }
-            self.count = read.ok();
+            self.count = read.ok().map(|triggers| self.count_failing(&triggers, now));
         }
         if self.reading.is_none() && !(self.started_at..self.started_at.plus(READ_INTERVAL)).contains(&now) {
             self.started_at = now;
-            self.reading = Some(tokio::spawn(count_failing(api.clone())));
+            self.reading = Some(tokio::spawn(read_triggers(api.clone())));
         }
         Some(gauge("dagster.failing_triggers", self.count? as u64, &json!({})))
     }
+
+    /// Discards the times at which ticks are due, so that none is overdue.
+    pub(super) fn clear_due_ticks(&mut self) {
+        self.due.clear();
+    }
+
+    fn count_failing(&mut self, triggers: &[Value], now: UnixMillis) -> usize {
+        let known = std::mem::take(&mut self.due);
+        let mut count = 0;
+        for trigger in triggers.iter().filter(|trigger| trigger["state"]["status"] == "RUNNING") {
+            let newest = trigger["state"]["ticks"][0]["timestamp"].as_f64();
+            let timetable = ["id", "cronSchedule", "executionTimezone", "minIntervalSeconds"]
+                .map(|field| &trigger[field]);
+            let key = json!([timetable, newest]).to_string();
+            let due = known
+                .get(&key)
+                .copied()
+                .filter(|due| Some(*due) > newest)
+                .or_else(|| next_tick(trigger, now));
+            self.due.extend(due.map(|due| (key, due)));
+            let is_overdue = due.is_some_and(|due| seconds_since(due, now) >= OVERDUE_SECONDS);
+            count += usize::from(is_overdue || is_failing(&trigger["state"]));
+        }
+        count
+    }
 }
 
-async fn count_failing(api: EngineClient) -> Result<usize, ListError> {
+fn next_tick(trigger: &Value, now: UnixMillis) -> Option<f64> {
+    // A sensor of declarative automation has no ticks while it has nothing to evaluate.
+    if trigger["sensorType"] == "AUTO_MATERIALIZE" {
+        return None;
+    }
+    let scheduled = trigger["futureTicks"]["results"][0]["timestamp"].as_f64();
+    trigger["minIntervalSeconds"].as_f64().map(|interval| seconds(now) + interval).or(scheduled)
+}
+
+async fn read_triggers(api: EngineClient) -> Result<Vec<Value>, ListError> {
     // The newest tick may still be running.
     let request = json!({ "query": TICKS_QUERY, "variables": { "ticks": FAILED_TICKS + 1 } });
     let answer = api.call("", Some(request)).await?;
@@ -56,7 +102,7 @@ async fn count_failing(api: EngineClient) -> Result<usize, ListError> {
     let triggers = repositories
         .iter()
         .flat_map(|repository| items(&repository["schedules"]).chain(items(&repository["sensors"])));
-    Ok(triggers.filter(|trigger| is_failing(&trigger["state"])).count())
+    Ok(triggers.cloned().collect())
 }
 
 fn is_failing(state: &Value) -> bool {
@@ -67,7 +113,7 @@ fn is_failing(state: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{is_failing, json};
+    use super::{FailingTriggers, Millis, UnixMillis, is_failing, json};
 
     #[test]
     fn only_a_running_trigger_whose_last_three_ticks_failed_is_failing() {
@@ -79,6 +125,21 @@ mod tests {
         ] {
             let ticks = Vec::from_iter(ticks.split(' ').map(|status| json!({ "status": status })));
             assert_eq!(is_failing(&json!({ "status": status, "ticks": ticks })), expected, "{ticks:?}");
+        }
+    }
+
+    #[test]
+    fn a_schedule_is_failing_from_ten_minutes_after_a_missed_tick_until_its_next_one() {
+        let mut triggers = FailingTriggers::new();
+        for (now, newest, next, expected) in
+            [(5_000, 0, 9_000, 0), (9_599, 0, 18_000, 0), (9_600, 0, 18_000, 1), (9_660, 9_000, 18_000, 0)]
+        {
+            let state = json!({ "status": "RUNNING", "ticks": [{ "timestamp": newest }] });
+            let schedule = json!({ "state": state, "futureTicks": { "results": [{ "timestamp": next }] } });
+            assert_eq!(
+                triggers.count_failing(&[schedule], UnixMillis::ZERO.plus(Millis::from_secs(now))),
+                expected
+            );
         }
     }
 }
