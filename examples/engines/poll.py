@@ -371,7 +371,7 @@ query ($asset: AssetKeyInput!, $partitions: [String!], $limit: Int!) {
 }
 """
 DAGSTER_WRITTEN = """
-query ($run: ID!) { runOrError(runId: $run) { ... on Run { assetSelection { path } assetMaterializations { assetKey { path } } } } }
+query ($run: ID!) { runOrError(runId: $run) { ... on Run { executionPlan { assetKeys { path } } assetSelection { path } assetMaterializations { assetKey { path } } } } }
 """
 # Without `dayRange`, Dagster sorts all ticks ever stored, and finds none after a code location has moved.
 DAGSTER_TICKS = """
@@ -404,6 +404,8 @@ FAILED_TICKS = 3
 OVERDUE_SECONDS = 600
 # The silence from which the starter pages for a daemon. Its missed ticks need no second page.
 DEAD_DAEMON_SECONDS = 180
+# The number of a job's unwritten assets up to which a repair is detected. Each costs a request.
+MAX_REPAIRED_ASSETS = 50
 # Something that has its own count: a job or some of its ops, an asset, a check that runs without its asset, or one partition of any of them.
 DagsterJob = collections.namedtuple("DagsterJob", ["name", "ops", "location", "asset", "check", "partition"], defaults=[None] * 6)
 
@@ -507,16 +509,35 @@ def dagster_failures(api: str, now: float) -> list:
         asset = ask(DAGSTER_ASSET, asset={"path": path}, partitions=partition and [partition], limit=MAX_IN_A_ROW)["assetOrError"]
         return asset.get("assetMaterializations", [])
 
-    def last_write(job: DagsterJob) -> float:
+    def writers(path: tuple, partition) -> list:
         # A run of a partition can include an asset that has none.
-        events = materializations(job.asset, job.partition) or [event for event in materializations(job.asset, None) if not event["partition"]]
-        for run in (event["runOrError"] for event in events):
+        events = materializations(path, partition) or [event for event in materializations(path, None) if not event["partition"]]
+        return [event["runOrError"] for event in events]
+
+    def last_repair(job: DagsterJob, since: float) -> float:
+        """Returns the time from which successful runs wrote all assets that the job's last failure left out, or `since` if that is later."""
+        if not (failed := own_runs(job, "FAILURE", FAILED_JOBS[job].newest_failed_run - 1, 1, MAX_PAGES)):
+            return since
+        run = ask(DAGSTER_WRITTEN, run=failed[0]["id"])["runOrError"]
+        planned = (run.get("executionPlan") or {}).get("assetKeys", [])
+        missing = [asset["path"] for asset in planned if {"assetKey": asset} not in run["assetMaterializations"]]
+        if len(missing) > MAX_REPAIRED_ASSETS:
+            return since
+        repairs = []
+        for path in missing:
+            repairs.append(next((run["creationTime"] for run in writers(path, job.partition) if run.get("status") == "SUCCESS"), since))
+            if repairs[-1] <= since:
+                return since
+        return min(repairs, default=since)
+
+    def last_write(job: DagsterJob) -> float:
+        for run in writers(job.asset, job.partition):
             if run.get("status") == "SUCCESS" or (run.get("status") == "FAILURE" and not wrote_its_selection(run["id"])):
                 return run["creationTime"]
         return 0
 
     def last_success(job: DagsterJob, since: float, pages: int) -> float:
-        written = max(since, last_write(job) if job.asset else 0)
+        written = last_repair(job, since) if job.name else max(since, last_write(job) if job.asset else 0)
         # A run can succeed without writing its asset, so the runs are read for an asset too.
         return max((run["creationTime"] for run in own_runs(job, "SUCCESS", written, 1, pages)), default=written)
 

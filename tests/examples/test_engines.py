@@ -532,6 +532,12 @@ class Dagster(PollTest):
             self.poll(times=66)
             self.assertEqual([self.values("dagster.failing_triggers", at)[""] for at in (600, 660)], expected)
 
+    def test_materializing_all_assets_that_a_job_did_not_write_ends_its_count(self) -> None:
+        self.fields[6] = {"assetSelection": [{"path": ["fixed"]}]}
+        for assets, count in ("healthy fixed", None), ("fixed other", 1), ("healthy", 1):
+            self.fields[3] = {"executionPlan": {"assetKeys": [{"path": [name]} for name in assets.split()]}}
+            self.assertEqual(self.failing().get("fixed"), count, assets)
+
     def test_dagster_plus_gets_its_token_header_and_the_relay_does_not(self) -> None:
         self.poll(ENGINE_TOKEN="for-dagster", QUORATE_TOKEN="for-quorate")
         self.assertEqual(self.headers["engine"]["Dagster-Cloud-Api-Token"], "for-dagster")

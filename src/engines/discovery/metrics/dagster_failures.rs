@@ -9,6 +9,7 @@ use super::{
     MetricsPoller, RUNS_PER_PAGE,
     dagster::seconds,
     failing_jobs::{FAILURE_AGE, JobState, MAX_IN_A_ROW},
+    items,
 };
 use crate::discovery::{EngineClient, ListError, deserialize_field, deserialize_list};
 use quorate_types::UnixMillis;
@@ -26,10 +27,12 @@ const ASSET_QUERY: &str = "query ($asset: AssetKeyInput!, $partitions: [String!]
   } }
 }";
 const WRITTEN_QUERY: &str = "query ($run: ID!) {
-  runOrError(runId: $run) { ... on Run { assetSelection { path } assetMaterializations { assetKey { path } } } }
+  runOrError(runId: $run) { ... on Run { executionPlan { assetKeys { path } } assetSelection { path } assetMaterializations { assetKey { path } } } }
 }";
 /// The pages in which one search looks for runs.
 const MAX_RUN_PAGES: usize = 10;
+/// The number of a job's unwritten assets up to which a repair is detected. Each costs a request.
+const MAX_REPAIRED_ASSETS: usize = 50;
 
 impl MetricsPoller {
     /// Returns the labels and the count of everything that is failing, highest first.
@@ -62,11 +65,11 @@ impl History<'_> {
         if !state.has_unread_failure {
             // This runs at every poll, and Dagster cannot filter runs by asset.
             let pages = if matches!(job.subject, Subject::Asset(_)) { 1 } else { MAX_RUN_PAGES };
-            let has_recovered =
-                self.last_success(job, state.newest_failed_run, pages).await? > state.newest_failed_run;
+            let has_recovered = self.last_success(job, state, state.newest_failed_run, pages).await?
+                > state.newest_failed_run;
             return Ok(if has_recovered { 0 } else { state.failures });
         }
-        let success = self.last_success(job, 0.0, MAX_RUN_PAGES).await?;
+        let success = self.last_success(job, state, 0.0, MAX_RUN_PAGES).await?;
         if success >= state.newest_failed_run {
             return Ok(0);
         }
@@ -80,9 +83,16 @@ impl History<'_> {
     }
 
     /// Returns the creation time of the last run that was a success for `job`, or `since` if it finds no later one.
-    async fn last_success(&mut self, job: &DagsterJob, since: f64, pages: usize) -> Result<f64, ListError> {
+    async fn last_success(
+        &mut self,
+        job: &DagsterJob,
+        state: &JobState<f64>,
+        since: f64,
+        pages: usize,
+    ) -> Result<f64, ListError> {
         let written = match &job.subject {
-            Subject::Job { .. } | Subject::Check { .. } => since,
+            Subject::Job { .. } => self.last_repair(job, state, since).await?,
+            Subject::Check { .. } => since,
             Subject::Asset(path) => self.last_write(path, job.partition.as_deref()).await?.max(since),
         };
         // A run can succeed without writing its asset, so the runs are read for an asset too.
@@ -93,12 +103,7 @@ impl History<'_> {
 
     /// Returns the creation time of the last run that materialized an asset, and then succeeded or failed for another asset.
     async fn last_write(&mut self, path: &[String], partition: Option<&str>) -> Result<f64, ListError> {
-        let mut events = self.materializations(path, partition).await?;
-        if events.is_empty() && partition.is_some() {
-            // A run of a partition can include an asset that has none.
-            events = self.materializations(path, None).await?;
-            events.retain(|event| event["partition"].is_null());
-        }
+        let events = self.writes(path, partition).await?;
         for run in events.iter().map(|event| &event["runOrError"]) {
             if run["status"] == "SUCCESS"
                 || (run["status"] == "FAILURE" && !self.wrote_its_selection(&run["id"]).await?)
@@ -107,6 +112,46 @@ impl History<'_> {
             }
         }
         Ok(0.0)
+    }
+
+    /// Returns the time from which successful runs wrote all assets that the job's last failure left out, or `since` if that is later.
+    async fn last_repair(
+        &mut self,
+        job: &DagsterJob,
+        state: &JobState<f64>,
+        since: f64,
+    ) -> Result<f64, ListError> {
+        let filter = job.filter("FAILURE", state.newest_failed_run - 1.0);
+        let failed = self.newest_runs(&filter, 1, MAX_RUN_PAGES, |run| run.jobs().contains(job)).await?;
+        let Some(failed) = failed.first() else { return Ok(since) };
+        let run = &self.query(WRITTEN_QUERY, json!({ "run": failed.id })).await?["runOrError"];
+        let mut missing = Vec::from_iter(items(&run["executionPlan"]["assetKeys"]).cloned());
+        missing.retain(|asset| items(&run["assetMaterializations"]).all(|event| event["assetKey"] != *asset));
+        if missing.is_empty() || missing.len() > MAX_REPAIRED_ASSETS {
+            return Ok(since);
+        }
+        let mut repaired = f64::INFINITY;
+        for asset in missing {
+            let path: Vec<String> = deserialize_field(&asset, "/path")?;
+            let events = self.writes(&path, job.partition.as_deref()).await?;
+            let success =
+                events.iter().map(|event| &event["runOrError"]).find(|run| run["status"] == "SUCCESS");
+            repaired = repaired.min(success.and_then(|run| run["creationTime"].as_f64()).unwrap_or(since));
+            if repaired <= since {
+                return Ok(since);
+            }
+        }
+        Ok(repaired)
+    }
+
+    async fn writes(&mut self, path: &[String], partition: Option<&str>) -> Result<Vec<Value>, ListError> {
+        let mut events = self.materializations(path, partition).await?;
+        if events.is_empty() && partition.is_some() {
+            // A run of a partition can include an asset that has none.
+            events = self.materializations(path, None).await?;
+            events.retain(|event| event["partition"].is_null());
+        }
+        Ok(events)
     }
 
     async fn materializations(

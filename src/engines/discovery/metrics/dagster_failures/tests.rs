@@ -207,3 +207,20 @@ async fn repeating_the_failed_assets_of_a_job_ends_its_count() {
     let history = vec![run("named", &[], "FAILURE"), run("other", &[], "FAILURE"), repair];
     assert_eq!(counts(&[history]).await, json!([[{ "job": "other" }, 1]]));
 }
+
+#[tokio::test]
+async fn materializing_all_assets_that_a_job_did_not_write_ends_its_count() {
+    let mut failure = run("nightly", &["healthy", "!orders", "!users"], "FAILURE");
+    let planned = failure["assetSelection"].take();
+    failure["executionPlan"] = json!({ "assetKeys": planned });
+    let mut poller = MetricsPoller::new(UnixMillis::ZERO);
+    let mut history = vec![vec![failure.clone(); 5]];
+    for (next, expected) in [
+        (run(UNNAMED, &["orders"], "SUCCESS"), json!([[{ "job": "nightly" }, 5]])),
+        (run(UNNAMED, &["users"], "SUCCESS"), json!([])),
+        (failure, json!([[{ "job": "nightly" }, 1]])),
+    ] {
+        history.push(vec![next]);
+        assert_eq!(poll(&mut poller, &history).await, expected);
+    }
+}
