@@ -84,7 +84,7 @@ impl Rules {
             Self::One => 10,
             Self::Two => 17,
             Self::Three => 21,
-            Self::Four => 29,
+            Self::Four => 30,
         }
     }
 
@@ -170,8 +170,10 @@ capabilities! {
     /// If a metric arrives by Prometheus remote write without metadata, its type is inferred from the
     /// statistic that a policy computes from it (REMOTE-7).
     policies_decide_metric_types since 3;
-    /// The buckets of a classic Prometheus histogram are joined if a policy reads one of its quantiles (REMOTE-8).
+    /// The buckets of a classic Prometheus histogram are joined if a policy reads it as a whole (REMOTE-8).
     joins_classic_histograms since 4;
+    /// A metric that policies read only as an increase is a counter, whatever its metadata says (REMOTE-7).
+    counters_override_metadata since 4;
 
     // Reports
 
@@ -276,6 +278,8 @@ capabilities! {
     caps_pauses since 4;
     /// A policy file keeps added capacity by default, and such a plan halts no template (FOLD-S9).
     keeps_added_capacity since 4;
+    /// A new `cooldown` or `verify_within` does not end a template's halt (FOLD-S10).
+    halts_outlast_new_timing since 4;
     /// A calendar's `min` or `max` also binds the target's other policies (PLAN-46).
     calendars_set_bounds since 4;
     /// An approved plan is not replaced until its agent responds or it expires (PLAN-29).

@@ -23,9 +23,11 @@
 //! - **REMOTE-7** A series' type comes from the first of these that gives one: its `__type__` label,
 //!   metadata, the active policies, its name (rules version 3). A metric that policies and targets read only
 //!   as a level is a gauge, and one that they read only as an increase is a counter. If they read it both
-//!   ways, the name decides. A selector that names a source applies only to that `job`.
+//!   ways, the name decides. A selector that names a source applies only to that `job`. Under rules 4, a
+//!   counter by the policies stays one despite metadata, which names no job and would make its events vanish.
 //! - **REMOTE-8** If a policy reads a quantile of `x` or `x_bucket`, the series `x_bucket` and `x_sum` become the parts
-//!   of one histogram with the policy's name (rules version 4). The monitor joins them.
+//!   of one histogram with the policy's name (rules version 4). The monitor joins them. For the `mean` or `increase`
+//!   of `x`, the parts are `x_count` and `x_sum`, which summaries have too.
 //! - **REMOTE-9** The sender is `job` and `instance`. Only `up` shows whether its scrape succeeded, and with which
 //!   target labels. Prometheus writes some other series even while a target is down.
 //!
@@ -275,13 +277,21 @@ impl<'a> WriteRequestReader<'_, 'a> {
     fn is_counter(&self, job: Option<&str>, name: &str, type_label: Option<&str>) -> bool {
         let DecodeContext { rules, types, hints } = self.context;
         let policies_decide = rules.policies_decide_metric_types();
+        let by_policies = hints.is_read_as_counter(job, name).filter(|_| policies_decide);
         match type_label.filter(|_| policies_decide) {
             Some("counter") => true,
             Some("gauge" | "gaugehistogram") => false,
             // The name suffix distinguishes the counters of these types from a summary's quantiles.
             Some("histogram" | "summary") => has_counter_suffix(name),
+            // A summary's quantiles have the name under which its count is read.
+            Some(_) | None if by_policies == Some(true) && rules.counters_override_metadata() => {
+                self.labels.value("quantile").is_none()
+            }
             Some(_) | None => self.declared_types.get(name).copied().unwrap_or_else(|| {
-                types.is_counter(name, policies_decide && hints.overrides_type_from_name(job, name))
+                types.is_counter(
+                    name,
+                    by_policies.is_some_and(|is_counter| is_counter != has_counter_suffix(name)),
+                )
             }),
         }
     }
@@ -357,6 +367,7 @@ impl<'a> WriteRequestReader<'_, 'a> {
         let bound = self.labels.value(BUCKET_BOUND_LABEL).and_then(|bound| bound.parse().ok());
         let role = match bound.filter(|bound: &f64| !bound.is_nan()) {
             _ if self.labels.name.ends_with("_sum") => Some(PointRole::BucketSum),
+            _ if self.labels.name.ends_with("_count") => Some(PointRole::Bucket(f64::INFINITY)),
             bound => bound.map(PointRole::Bucket),
         };
         for_each_message(samples, 2, |sample, byte| {

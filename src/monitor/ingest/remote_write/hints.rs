@@ -10,14 +10,11 @@ use quorate_documents::{
 };
 use quorate_types::SourceId;
 
-/// The metrics whose names suggest one type (counter or gauge), but which policies or targets use as the
-/// other type.
-///
-/// Other metrics are not stored, so the map is empty in most clusters and the per-series lookup is cheap.
+/// The types as which policies and targets use metrics.
 #[derive(Debug, Default, PartialEq)]
 pub struct TypeHints {
     numbers: BTreeMap<String, MetricUsage>,
-    /// For each name that a part of a classic histogram can have, the names under which policies read its quantiles,
+    /// For each name that a part of a classic histogram can have, the names under which policies read it,
     /// each with the sources that they name (REMOTE-8).
     histograms: BTreeMap<String, BTreeMap<String, BTreeSet<Option<SourceId>>>>,
     /// The setting `ha_labels` (REMOTE-6).
@@ -48,6 +45,12 @@ impl TypeHints {
         let ha_labels = genesis.governance.ha_labels.iter().cloned().collect();
         let mut hints = Self { ha_labels, ..Self::default() };
         for indicator in genesis.indicators() {
+            if matches!(indicator.statistic, Statistic::Mean | Statistic::Increase)
+                && !has_counter_suffix(&indicator.selector.name)
+                && genesis.rules.joins_classic_histograms()
+            {
+                hints.add_histogram(&indicator.selector, "count");
+            }
             match indicator.statistic {
                 Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean => {
                     hints.add(&indicator.selector, false);
@@ -56,7 +59,7 @@ impl TypeHints {
                 Statistic::P50 | Statistic::P90 | Statistic::P99
                     if genesis.rules.joins_classic_histograms() =>
                 {
-                    hints.add_histogram(&indicator.selector);
+                    hints.add_histogram(&indicator.selector, "bucket");
                 }
                 // Neither a gauge nor a counter has quantiles.
                 Statistic::P50 | Statistic::P90 | Statistic::P99 => {}
@@ -71,8 +74,11 @@ impl TypeHints {
         for selector in genesis.present_targets().flat_map(|(_, target)| &target.seen) {
             hints.add(selector, false);
         }
-        hints.numbers.retain(|_, readers| {
-            readers.any_source.as_other || readers.by_source.values().any(|usage| usage.as_other)
+        // Each series is looked up, so the gauges that are used as such are left out.
+        hints.numbers.retain(|name, readers| {
+            readers.any_source.as_other
+                || readers.by_source.values().any(|usage| usage.as_other)
+                || has_counter_suffix(name) && genesis.rules.counters_override_metadata()
         });
         hints
     }
@@ -90,9 +96,10 @@ impl TypeHints {
         }
     }
 
-    fn add_histogram(&mut self, selector: &Selector) {
+    /// `counts` is the suffix of the series that have the numbers of values.
+    fn add_histogram(&mut self, selector: &Selector, counts: &str) {
         let family = selector.name.strip_suffix("_bucket").unwrap_or(&selector.name);
-        for part in [format!("{family}_bucket"), format!("{family}_sum")] {
+        for part in [format!("{family}_{counts}"), format!("{family}_sum")] {
             let readers = self.histograms.entry(part).or_default();
             readers.entry(selector.name.clone()).or_default().insert(selector.source.clone());
         }
@@ -107,13 +114,14 @@ impl TypeHints {
         readers.filter(move |(_, sources)| sources.iter().any(is_job)).map(|(name, _)| name.as_str())
     }
 
-    /// Returns whether policies override the type that a metric's name suggests for this job, because they
-    /// read it only as the other type (counter or gauge).
-    pub(super) fn overrides_type_from_name(&self, job: Option<&str>, name: &str) -> bool {
-        self.numbers.get(name).is_some_and(|readers| {
+    /// Returns whether policies read this job's metric as a counter, if they read it in only one way. It may be `None`
+    /// where the name gives the same answer.
+    pub(super) fn is_read_as_counter(&self, job: Option<&str>, name: &str) -> Option<bool> {
+        self.numbers.get(name).and_then(|readers| {
             let any = readers.any_source;
             let own = readers.by_source.get(job.unwrap_or(DEFAULT_SERVICE_NAME)).copied().unwrap_or_default();
-            (any.as_other || own.as_other) && !any.as_named && !own.as_named
+            let as_named = any.as_named || own.as_named;
+            (as_named != (any.as_other || own.as_other)).then(|| as_named == has_counter_suffix(name))
         })
     }
 }

@@ -349,6 +349,39 @@ fn a_declared_metric_type_overrides_the_type_that_policies_imply() {
     assert!(is_counter(&DecodeContext { rules: Rules::Two, ..context }, &gauge, Vec::new()));
 }
 
+#[test]
+fn under_rules_4_no_metadata_turns_a_policys_counter_into_a_gauge() {
+    for name in ["runs", "runs_total"] {
+        let context = decode_context_with_policies(
+            vec![policy_for_metric(Some("etl"), name, Statistic::Increase)],
+            Vec::new(),
+        );
+        let gauge = vec![reference::Metadata { kind: 2, name: name.to_owned(), help: String::new() }];
+        for (rules, job, expected) in
+            [(Rules::Four, "etl", true), (Rules::Four, "other", false), (Rules::Three, "etl", false)]
+        {
+            let context = DecodeContext { rules, ..context.clone() };
+            assert_eq!(
+                is_counter(&context, &[("__name__", name), ("job", job)], gauge.clone()),
+                expected,
+                "{name}, {job}"
+            );
+        }
+    }
+}
+
+#[test]
+fn the_count_and_the_sum_form_a_histogram_for_its_mean_or_increase() {
+    for (statistic, parts) in [(Statistic::Mean, 2), (Statistic::Increase, 2), (Statistic::Last, 0)] {
+        let context =
+            decode_context_with_policies(vec![policy_for_metric(None, "wait", statistic)], Vec::new());
+        let series = ["wait_count", "wait_sum"].map(|name| time_series(&[("__name__", name)], &[(4.0, 1)]));
+        let body = compress_snappy(&encode_write_request(series.to_vec()));
+        let batch = decode(&body, Some("snappy"), MAX_DECOMPRESSED_BYTES, &context).expect("it is valid");
+        assert_eq!(collect_points(&batch).iter().filter(|(key, _)| key.name == "wait").count(), parts);
+    }
+}
+
 /// The request bodies mimic what Vector and the OpenTelemetry Collector send, according to their source code.
 /// Vector writes metadata after the samples, and orders labels and series by their first sample. The
 /// OpenTelemetry Collector writes unordered series, a metric for the resource, and metadata in a separate
