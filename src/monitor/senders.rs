@@ -116,9 +116,11 @@ pub(crate) struct Exports {
     open: BTreeMap<WindowIndex, WindowExports>,
     closed: BTreeMap<SenderId, EarlierExport>,
     /// The newest of each sender's failed scrapes and removals in each open window.
-    open_failures: BTreeMap<WindowIndex, BTreeMap<SenderId, (UnixMillis, MissedScrape)>>,
-    /// The senders whose newest scrape failed, each with its time.
-    failing: BTreeMap<SenderId, UnixMillis>,
+    open_failures: BTreeMap<WindowIndex, BTreeMap<SenderId, (UnixMillis, MissedScrape, SenderId)>>,
+    /// The senders whose newest scrape failed, each with its time and the hash of its target's labels.
+    failing: BTreeMap<SenderId, (UnixMillis, SenderId)>,
+    /// The senders whose series come from another one's failing scrapes, as with `honor_labels`, each with that one.
+    scraped_through: BTreeMap<SenderId, SenderId>,
     /// The export that was recorded last, which the next point usually belongs to.
     last: (SenderId, UnixNanos),
     limit: usize,
@@ -131,6 +133,7 @@ impl Exports {
             closed: BTreeMap::new(),
             open_failures: BTreeMap::new(),
             failing: BTreeMap::new(),
+            scraped_through: BTreeMap::new(),
             last: (SenderId::UNKNOWN, UnixNanos::ZERO),
             limit,
         }
@@ -145,7 +148,9 @@ impl Exports {
         window: WindowIndex,
     ) {
         let Some(missed) = missed_scrape(point, context.role) else { return };
-        let missed = (point.sample.time.to_millis(), missed);
+        let labels =
+            if let PointRole::Scraped { labels, .. } = context.role { labels } else { SenderId::UNKNOWN };
+        let missed = (point.sample.time.to_millis(), missed, labels);
         let failures = self.open_failures.entry(window).or_default();
         if failures.len() < self.limit || failures.contains_key(&context.sender) {
             let newest = failures.entry(context.sender).or_insert(missed);
@@ -196,21 +201,37 @@ impl Exports {
     /// before `since` are forgotten.
     pub(crate) fn take(&mut self, window: WindowIndex, since: UnixMillis) -> WindowExports {
         let exports = self.open.remove(&window).unwrap_or_default();
-        for (sender, (at, missed)) in self.open_failures.remove(&window).unwrap_or_default() {
+        for (sender, (at, missed, labels)) in self.open_failures.remove(&window).unwrap_or_default() {
             if missed == MissedScrape::Removed {
                 self.failing.remove(&sender);
             } else if self.failing.len() < self.limit || self.failing.contains_key(&sender) {
-                self.failing.insert(sender, at);
+                self.failing.insert(sender, (at, labels));
             }
         }
-        self.failing
-            .retain(|sender, at| *at >= since && exports.get(sender).is_none_or(|export| export.at <= *at));
+        // Targets with different labels can share an `instance`, and one's success says nothing about the other.
+        self.failing.retain(|sender, (at, labels)| {
+            *at >= since
+                && exports.get(sender).is_none_or(|export| export.at <= *at || export.labels != Some(*labels))
+        });
+        self.scraped_through.retain(|_, target| self.failing.contains_key(target));
         exports
+    }
+
+    /// Finds the failed scrapes that wrote the end markers of senders without their own `up`. They have the same time.
+    pub(crate) fn attribute_end_markers(&mut self, markers: impl Iterator<Item = (SenderId, UnixMillis)>) {
+        let by_time = BTreeMap::from_iter(self.failing.iter().map(|(target, (at, _))| (*at, *target)));
+        for (sender, at) in markers.filter(|(sender, _)| !self.closed.contains_key(sender)) {
+            if let Some(target) = by_time.get(&at).filter(|_| self.scraped_through.len() < self.limit) {
+                self.scraped_through.insert(sender, *target);
+            }
+        }
     }
 
     /// Returns the time of a sender's newest scrape, if it failed.
     pub(crate) fn failed_scrape(&self, sender: SenderId) -> Option<UnixMillis> {
-        self.failing.get(&sender).copied()
+        let failure =
+            self.failing.get(&sender).or_else(|| self.failing.get(self.scraped_through.get(&sender)?));
+        failure.map(|(at, _)| *at)
     }
 
     /// Remembers a closed window's exports, and forgets the senders that have not exported since `since`.

@@ -23,6 +23,9 @@ use crate::{
 use quorate_documents::observation::combined::IncreaseAge;
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
+/// How far apart two samples can be and still be out of order: Prometheus' default scrape timeout.
+const MAX_REORDERING: Millis = Millis::from_secs(10);
+
 /// The increases of a series in one window, by the age of their period's start.
 pub(super) type IncreasesByAge = BTreeMap<IncreaseAge, Quantity>;
 
@@ -69,6 +72,8 @@ impl Counter {
         increases: &mut IncreasesByAge,
     ) {
         let closing = window.closing;
+        // Each server of a pair may read the total from another cache.
+        let reordering = if window.is_paired { closing.lookback } else { MAX_REORDERING };
         let mut samples = totals.samples.values_by_time();
         while let Some((time, total)) = samples.next() {
             let time = time.to_millis();
@@ -78,8 +83,8 @@ impl Counter {
                     let comes_back = || samples.clone().any(|(_, later)| later.value >= last.value);
                     match CounterDrop::classify(last.value, total.value, comes_back) {
                         CounterDrop::Reset => Some((total.clone(), *since)),
-                        CounterDrop::OutOfOrder => continue,
-                        CounterDrop::Unclear => None,
+                        CounterDrop::OutOfOrder if time.since(*since) <= reordering => continue,
+                        CounterDrop::OutOfOrder | CounterDrop::Unclear => None,
                     }
                 }
                 Some((last, since)) => Some((total.increase_since(last), *since)),

@@ -40,6 +40,8 @@ const MAX_FIRST_RATE: u64 = 10;
 
 /// The smallest total that a new process is unlikely to reach by coincidence in its first export.
 const MIN_STORED_TOTAL: Quantity = Quantity::from_i64(10);
+/// The total from which such a coincidence is too unlikely for a page.
+const UNMISTAKABLE_TOTAL: Quantity = Quantity::from_i64(1_000);
 
 /// The window that is being closed.
 #[derive(Clone, Copy, Debug)]
@@ -119,6 +121,8 @@ impl SenderStreams {
     ) -> SeriesTable<SeriesSummary> {
         samples.join_classic_histograms();
         let exports = self.exports.take(closing.window, closing.oldest_live());
+        self.exports
+            .attribute_end_markers(samples.ended.iter().map(|(key, at)| (key.sender, at.to_millis())));
         self.add_new_streams(closing, samples, &exports, index);
         let mut summaries = SeriesTable::for_index(index);
         let mut streams = self.streams.iter_mut().peekable();
@@ -208,7 +212,14 @@ impl SenderStreams {
                     let (_, first) = totals.samples.values_by_time().next()?;
                     // An exporter that reads its totals from a database states a new start time after each restart.
                     let old = old_totals.entry(key.series).or_insert_with(|| self.old_totals(key.series));
-                    if old.iter().any(|continued| continued.contains(&first.value)) {
+                    let may_replace = |sender| sender == key.sender || !self.exports.is_periodic(key.sender);
+                    if old
+                        .iter()
+                        .any(|(sender, continued)| continued.contains(&first.value) && may_replace(*sender))
+                    {
+                        let may_be_coincidence = first.value < UNMISTAKABLE_TOTAL;
+                        self.large_first_values
+                            .extend(may_be_coincidence.then(|| SeriesKey::clone(&entry.key)));
                         return None;
                     }
                     self.time_of_zero(closing, (key, totals), exports.get(&key.sender), entry, index)
@@ -219,13 +230,13 @@ impl SenderStreams {
     }
 
     /// Returns the values that would continue the series' totals, for those that took many exports to build up.
-    fn old_totals(&self, series: SeriesId) -> Vec<RangeInclusive<Quantity>> {
-        let continued = |(_, stream): (_, &Stream)| {
+    fn old_totals(&self, series: SeriesId) -> Vec<(SenderId, RangeInclusive<Quantity>)> {
+        let continued = |(key, stream): (&StreamKey, &Stream)| {
             let StreamValue::Counter(counter) = &stream.value else { return None };
             let total = counter.total()?;
             let step = counter.newest.value.times(4);
             let is_old = stream.first < stream.newest && total >= MIN_STORED_TOTAL && total > step;
-            is_old.then_some(total..=total.plus(step).plus(total.divided_by(20)?))
+            is_old.then_some((key.sender, total..=total.plus(step).plus(total.divided_by(20)?)))
         };
         self.streams.range(StreamKey::all_of(series)).filter_map(continued).collect()
     }
@@ -292,6 +303,7 @@ impl SenderStreams {
             let is_kept = stream.has_total() || stream.is_regular_counter(closing);
             let is_needed = stream.is_live(closing)
                 || stream.is_unreachable
+                || stream.may_be_slow_level(closing)
                 || stream.is_recent_counter(closing)
                 || is_kept && stream.newest >= idle_since;
             if is_needed {
@@ -306,6 +318,9 @@ impl SenderStreams {
         if quota::fits(self.streams.len(), buckets, self.limit) {
             return lost;
         }
+        self.streams.retain(|_, stream| {
+            stream.is_live(closing) || stream.is_unreachable || !stream.may_be_slow_level(closing)
+        });
         let usage = self
             .streams
             .iter()

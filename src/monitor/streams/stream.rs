@@ -9,6 +9,9 @@ use quorate_types::{Millis, Quantity, UnixMillis};
 /// pair need two, and four let a faster interval take effect soon.
 const RECENT_GAPS: usize = 4;
 
+/// The number of lookbacks for which a level without an export interval is kept, to learn whether it is merely slow.
+const SLOW_LEVEL_LOOKBACKS: u64 = 10;
+
 /// What is known about a stream in the window that is being closed, besides its samples.
 #[derive(Clone, Copy)]
 pub(super) struct StreamWindow<'a> {
@@ -39,7 +42,7 @@ pub(super) struct Stream {
     pub(super) newest: UnixMillis,
     pub(super) gaps: Gaps,
     pub(super) has_ended: bool,
-    /// Whether the stream has ended only because the scrapes of its sender fail.
+    /// Whether the stream has ended only because the scrapes of its sender fail, or because its samples are too rare.
     pub(super) is_unreachable: bool,
     /// Whether the newest sample came clearly before it was due, as the export of a process that shuts down does. It is
     /// `None` while the stream has shown no export interval.
@@ -148,6 +151,18 @@ impl Stream {
         self.is_unreachable = (ends || self.is_unreachable && self.has_ended)
             && window.failed_scrape > Some(self.newest)
             && window.closing.end().since(self.newest) <= SERIES_IDLE_TIMEOUT;
+        let age = window.closing.end().since(self.newest);
+        self.is_unreachable |= !self.is_live(window.closing)
+            && self.may_be_slow_level(window.closing)
+            && self.gaps.iter().any(|gap| !is_overdue(age, gap));
+    }
+
+    /// Returns whether the stream is a level whose samples may be over a lookback apart.
+    pub(super) fn may_be_slow_level(&self, closing: &Closing<'_>) -> bool {
+        matches!(self.value, StreamValue::Level(_))
+            && !self.has_ended
+            && self.gaps.interval(closing.lookback).is_none()
+            && closing.end().since(self.newest) <= closing.lookback.times(SLOW_LEVEL_LOOKBACKS)
     }
 
     /// Returns whether the stream has a value at the end of the window.

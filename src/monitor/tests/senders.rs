@@ -437,11 +437,82 @@ fn the_first_value_of_a_target_that_joins_later_may_be_a_burst() {
         for window in 0..=joins_in {
             let targets = ["old"].into_iter().chain((window == joins_in).then_some("new"));
             for target in targets {
-                let total = count(Temporality::Restarting, 40);
+                let total = count(Temporality::Restarting, 7);
                 send(&mut monitor, SenderId::new(target, true), "done", (0, 10 * window + 5), total);
             }
             close(&mut monitor, window);
         }
         assert_eq!(monitor.catalog().large_first_values().count(), possible_bursts);
+    }
+}
+
+fn freshness(closed: &WindowResult, name: &str) -> Option<Freshness> {
+    let SeriesSummary::Combined(series) = closed.summary.series.get(&key(name))? else { return None };
+    Some(series.freshness)
+}
+
+#[test]
+fn a_gauge_that_is_slower_than_the_lookback_has_not_ended_between_its_samples() {
+    let mut monitor = monitor(100);
+    let is_missing = |window: &u64| {
+        if [0, 12, 24].contains(window) {
+            send(
+                &mut monitor,
+                SenderId::UNKNOWN,
+                "depth",
+                (0, 10 * window + 5),
+                SampleValue::Level(Quantity::ONE),
+            );
+        }
+        freshness(&close(&mut monitor, *window), "depth").is_none()
+    };
+    assert_eq!(Vec::from_iter((0..44).filter(is_missing)), [9, 10, 11, 42, 43]);
+}
+
+#[test]
+fn a_total_that_stays_slightly_lower_is_counted_from_there() {
+    let mut monitor = monitor(100);
+    let increases = [50_000, 47_500, 47_510, 47_520].into_iter().zip(0..).map(|(total, window)| {
+        send(
+            &mut monitor,
+            SenderId::UNKNOWN,
+            "done",
+            (0, 10 * window + 5),
+            count(Temporality::Restarting, total),
+        );
+        growth(&close(&mut monitor, window)).newest
+    });
+    assert_eq!(Vec::from_iter(increases), [0, 0, 0, 10].map(Quantity::from_u64));
+}
+
+#[test]
+fn a_failed_scrape_is_no_exit_whatever_identity_its_series_have() {
+    for (instance, ended_at, expected) in [
+        ("target", 12, Some(Freshness::Unreachable)),
+        ("honoured", 12, Some(Freshness::Unreachable)),
+        ("honoured", 13, None),
+    ] {
+        let mut monitor = monitor(100);
+        let scraped =
+            |region| PointRole::Scraped { labels: SenderId::new(region, false), server: SenderId::UNKNOWN };
+        for (sender, role, name, at, measure) in [
+            (instance, PointRole::Alone, "depth", 2, SampleValue::Level(Quantity::ONE)),
+            (instance, PointRole::Alone, "depth", ended_at, SampleValue::Ended),
+            ("target", scraped("east"), "up", 12, SampleValue::Level(Quantity::ZERO)),
+            ("target", scraped("west"), "up", 17, SampleValue::Level(Quantity::ONE)),
+        ] {
+            let mut batch = Batch::default();
+            batch.set_context(PointContext::new(SenderId::new(sender, true), role));
+            let sample = MetricSample {
+                kind: MetricKind::Gauge,
+                start: UnixNanos::ZERO,
+                time: UnixNanos::from_millis(time(at)),
+                measure,
+            };
+            batch.push(&key(name), sample);
+            monitor.ingest(&batch, time(at));
+        }
+        close(&mut monitor, 0);
+        assert_eq!(freshness(&close(&mut monitor, 1), "depth"), expected, "{instance}, {ended_at}");
     }
 }
