@@ -107,3 +107,21 @@ fn other_policies_work_below_a_calendars_max() {
     assert_eq!(sizes(pool.moves(12, BACKLOG)), [3]);
     assert_eq!(sizes(pool.moves(4, BACKLOG)), [4]);
 }
+
+#[test]
+fn a_plan_that_is_not_applied_yet_is_withdrawn_when_a_bound_starts_or_its_condition_ends() {
+    let patient = SCALES.replace("'20s'", "'20m'");
+    for (policies, stays) in [
+        (format!("{patient}{}", bound("max = 3")), false),
+        (format!("{patient}{}", bound("max = 4")), true),
+        (bound("max = 1, verify_within = '20m'").replace("during", "outside"), false),
+    ] {
+        let mut pool = PoolFixture::new("");
+        pool.outcome = None;
+        pool.reconfigure(&policies);
+        assert_eq!(pool.run(4, BACKLOG).len(), 1);
+        assert!(pool.may_apply());
+        pool.run(4, BACKLOG);
+        assert_eq!(pool.may_apply(), stays, "{policies}");
+    }
+}

@@ -62,7 +62,9 @@ impl ReplicatedState {
         let mut approvers = of_plan.chain(of_proposal.map(|party| party.keyid));
         if target.mode == PolicyMode::Shadow {
             Some(Withdrawal::Shadow)
-        } else if !is_within_limits(plan, &target.kind) {
+        } else if !is_within_limits(plan, &target.kind)
+            || proposal.is_none() && self.leaves_calendar_bounds(plan, now)
+        {
             Some(Withdrawal::Limits)
         } else if proposal.is_none() && !self.policies.contains_key(&plan.policy) {
             Some(Withdrawal::PolicyChanged)
@@ -113,10 +115,21 @@ impl ReplicatedState {
         if let Some((name, _)) = freezes.find(|(_, calendar)| calendar.contains(now) != Some(false)) {
             return Some(name.clone());
         }
-        let schedule =
-            governance.schedule_for(&self.genesis.policies.get(*self.policies.get(&plan.policy)?)?.name)?;
-        let is_in = governance.calendars.get(&schedule.calendar)?.contains(now);
-        (is_in != Some(schedule.is_during)).then(|| schedule.calendar.clone())
+        let policy = self.genesis.policies.get(*self.policies.get(&plan.policy)?)?;
+        let condition = policy.calendar_condition().filter(|_| self.genesis.rules.derives_modes());
+        condition.iter().chain(governance.schedule_for(&policy.name)).find_map(|schedule| {
+            let is_in = governance.calendars.get(&schedule.calendar)?.contains(now);
+            (is_in != Some(schedule.is_during)).then(|| schedule.calendar.clone())
+        })
+    }
+
+    /// Returns whether a policy's plan moves its target out of a calendar's bound, or further from it (PLAN-46).
+    fn leaves_calendar_bounds(&self, plan: &Plan, now: UnixMillis) -> bool {
+        let amounts = plan.preconditions.state.numeric_value().zip(plan.desired.numeric_value());
+        amounts.filter(|_| plan.reason != PlanReason::Rollback).is_some_and(|(from, to)| {
+            let bounds = self.genesis.size_bounds(&plan.target, now, None);
+            to > from.max(bounds.max) || to < from.min(bounds.min)
+        })
     }
 
     /// Returns the plan that is or may be in force on the target at this index, and why it may not be undone (FOLD-U2). Returns
