@@ -307,7 +307,7 @@ fn a_recorded_incident_leads_to_the_same_bytes_on_every_machine() {
         (Rules::One, "7bc3b9e16af893c8a16622f"),
         (Rules::Two, "7620ca4a79930a7d916dda5"),
         (Rules::Three, "ab815b4fb13906cd6700627"),
-        (Rules::Four, "5248da7cea02444ac4cc0c0"),
+        (Rules::Four, "6f53e590097e7e22b43baba"),
     ];
     for (rules, expected) in pinned {
         let (totals, digest) =
@@ -325,7 +325,7 @@ fn learning_detectors_lead_to_the_same_bytes_on_every_machine() {
         (Rules::One, "8 plans; 2 holt, 2 level-shift, 6 novelty, 3 range", "28a42eb8e3effc6db150c29"),
         (Rules::Two, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "0255d4dfa0c00f839ab4f6b"),
         (Rules::Three, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "23eec488fc105b88717877e"),
-        (Rules::Four, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "fa445ff2e609d39d9951d94"),
+        (Rules::Four, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "17da162b29e9306b7295bb5"),
     ];
     for (rules, totals, digest) in pinned {
         let found = check_backtest("latency", rules, latency_genesis(), generated_latency(), 1);

@@ -5,7 +5,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use super::authority::Withdrawal;
 use crate::windows::snapshot::RecentPlan;
 use quorate_documents::{
-    plan::{DesiredState, OnStale, Plan},
+    plan::{DesiredState, OnStale, Plan, PlanReason},
     receipt::{Receipt, ReceiptOutcome},
 };
 use quorate_types::CycleNumber;
@@ -42,6 +42,8 @@ pub(super) struct Provenance {
     changes: Vec<LoggedChange>,
     /// The author of the plan that paused the target. It is `None` if the target runs, or if no plan paused it.
     pub(super) paused_by: Option<PlanAuthor>,
+    /// The author of the pause that the newest plan to resume has ended. A rollback gives the pause back to it.
+    pub(super) resumed_pause: Option<PlanAuthor>,
     /// Whether an agent may still have a plan from earlier rules, which kept too little of it to permit its rollback.
     pub(super) may_have_unknown_plan: bool,
     /// Whether a plan may have paused the switch without a receipt that says so: one that a recovery lost, or whose
@@ -69,6 +71,9 @@ impl Provenance {
 
     pub(super) fn record_plan(&mut self, plan: &Plan, author: PlanAuthor, is_applied: bool) {
         self.obsolete = None;
+        if plan.reason != PlanReason::Rollback {
+            self.resumed_pause = self.paused_by.clone().filter(|_| plan.desired == DesiredState::Running {});
+        }
         if self.changes.len() == MAX_PLANS_ACCEPTING_RECEIPTS {
             // The oldest is the only one that may have a receipt.
             self.changes.remove(1);
@@ -110,7 +115,7 @@ impl Provenance {
             ReceiptOutcome::Refused { .. } | ReceiptOutcome::Partial {} => return,
         }
         if receipt.after == (DesiredState::Paused {}) && receipt.before != receipt.after {
-            self.paused_by = Some(change.author.clone());
+            self.paused_by = Some(self.resumed_pause.as_ref().unwrap_or(&change.author).clone());
         }
     }
 

@@ -121,3 +121,25 @@ fn a_timed_pause_ends_even_if_a_second_agent_reports_it_first() {
     fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Applied {});
     assert_eq!(fleet.fail_dags_until_plan(&[], 5), ["airflow/dag/a running"]);
 }
+
+#[test]
+fn the_end_of_a_timed_resume_gives_the_pause_back_to_its_policy() {
+    let mut fleet =
+        DagFleetFixture::from_genesis(&genesis(&format!("{FLEET}[proposals]\napprovals = 0"), "a"));
+    assert_eq!(fail(&mut fleet, &["a"]), expected_pause_plan("a"));
+    fleet.run_idle_windows(70);
+    let change = ProposedChange {
+        target: dag_target_id("a"),
+        from: DesiredState::Paused {},
+        to: DesiredState::Running {},
+        reason: "to try a fix".to_owned(),
+        hold: Some(Millis::from_secs(20)),
+        finding: None,
+    };
+    fleet.commit_operator_request(
+        &[0],
+        OperatorAction::Proposal { action: ProposalAction::Submit(Box::new(change)) },
+    );
+    assert_eq!(fail(&mut fleet, &[]), ["airflow/dag/a running", "airflow/dag/a paused"]);
+    assert_eq!(fleet.state().paused_by(0), Some("keeps-failing@airflow/dag/a"));
+}

@@ -154,6 +154,8 @@ pub(super) struct Model {
     /// The end of each stop.
     stops: BTreeMap<(Target, Person), Option<u64>>,
     paused_by_person: BTreeSet<Target>,
+    /// The targets whose last pause was not a person's. Rolling back their resume restores that pause.
+    last_paused_by_loop: BTreeSet<Target>,
     proposals: BTreeMap<ProposalId, Proposal>,
     targets: BTreeMap<Target, TargetModel>,
     membership: Membership,
@@ -649,7 +651,10 @@ impl Model {
             model.applied_at.push(plan.issued_at);
         }
         match answer {
-            Answer::Applied => self.record_change(target, plan.to, self.is_by_operator(&plan)),
+            Answer::Applied => {
+                let restores = plan.is_rollback && self.last_paused_by_loop.contains(&target);
+                self.record_change(target, plan.to, self.is_by_operator(&plan) && !restores);
+            }
             Answer::RolledBack => self.record_change(target, plan.from, false),
             Answer::FoundDone | Answer::Refused => {
                 model.changes += 1;
@@ -671,7 +676,9 @@ impl Model {
         model.undo = None;
         if state == PAUSED && is_by_person {
             self.paused_by_person.insert(target);
+            self.last_paused_by_loop.remove(&target);
         } else {
+            self.last_paused_by_loop.extend((state == PAUSED).then_some(target));
             self.paused_by_person.remove(&target);
         }
     }
