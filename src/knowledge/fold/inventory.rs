@@ -238,7 +238,8 @@ impl Inventory {
         self.patterns.values_mut().find_map(|known| known.retired.remove(target)).map(|member| member.history)
     }
 
-    /// Drops the lists of keys that are no longer bound, and what concerns former patterns and members.
+    /// Drops the lists of keys that are no longer bound, and what concerns former members. A removed pattern's members
+    /// are remembered like retired ones, because a revert can bring them back.
     pub(super) fn remove_outdated(
         &mut self,
         genesis: &Genesis,
@@ -251,16 +252,17 @@ impl Inventory {
             known.last_missing.retain(is_member);
             known.lists.retain(|key, list| {
                 list.missing.retain(|id, _| is_member(id));
-                is_bound(name, *key)
+                genesis.pattern(name).is_some() && is_bound(name, *key)
             });
-            genesis.pattern(name).is_some()
+            genesis.pattern(name).is_some() || !known.retired.is_empty()
         });
     }
 
     pub(super) fn is_consistent_with(&self, genesis: &Genesis) -> bool {
-        self.patterns
-            .iter()
-            .all(|(name, known)| genesis.pattern(name).is_some() && known.retired.len() <= MAX_REMEMBERED)
+        self.patterns.iter().all(|(name, known)| {
+            (genesis.pattern(name).is_some() || known.lists.is_empty())
+                && known.retired.len() <= MAX_REMEMBERED
+        })
     }
 }
 

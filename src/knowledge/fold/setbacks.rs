@@ -10,7 +10,7 @@ use quorate_documents::{
     pattern::split_halt_name,
     policy::Policy,
 };
-use quorate_types::{TargetId, UnixMillis};
+use quorate_types::{Millis, TargetId, UnixMillis};
 
 /// A policy template halts only if its plans failed or were undone on at least this many targets. One or two
 /// such failures point to a problem with those targets rather than with the template.
@@ -91,9 +91,21 @@ impl TemplateFailures {
     /// Drops the recorded plan failures and halts that concern changed policy templates or removed targets.
     /// `before` holds the declared policies before the change.
     pub(super) fn remove_outdated(&mut self, before: &[Policy], genesis: &Genesis) {
+        let without_timing = |policy: &Policy| {
+            let mut policy = policy.clone();
+            if let Some(action) = policy.action.as_mut().filter(|_| genesis.rules.halts_outlast_new_timing())
+            {
+                action.cooldown = Millis::ZERO;
+                action.verify_within = Millis::ZERO;
+            }
+            policy
+        };
+        let is_unchanged = |new: &Policy| {
+            before.iter().any(|old| old.name == new.name && without_timing(old) == without_timing(new))
+        };
         let stays = |name: &String| {
             genesis.templates().iter().any(|template| {
-                template.policy.name == split_halt_name(name).0 && before.contains(&template.policy)
+                template.policy.name == split_halt_name(name).0 && is_unchanged(&template.policy)
             })
         };
         self.recent.retain(|name, targets| {

@@ -347,6 +347,10 @@ fn a_pools_limits_follow_from_its_first_size_and_stay_below_the_ceiling() {
     assert_eq!(fleet.members(), ["b"]);
     list(&mut fleet, &[("a", 8), ("b", 12)]);
     assert_eq!(kinds(&fleet), expected, "growing and returning raises no limit");
+    fleet.sign_policy_change(&[0, 1], &genesis(EXAMPLE, "row"));
+    fleet.sign_policy_change(&[0, 1], &genesis(&(pattern(POOLS, keys) + EXAMPLE), "row"));
+    fleet.run_listing(6, |fleet| list(fleet, &[("a", 8), ("b", 12)]));
+    assert_eq!(kinds(&fleet), expected, "nor does removing the pattern and adding it again");
 }
 
 #[test]
@@ -495,4 +499,21 @@ fn a_stop_of_all_targets_reaches_a_new_row_and_outlasts_a_returning_members_time
     assert_eq!(fleet.fail_dags_until_plan(&["a", "new"], 3), NO_PLANS);
     fleet.resume_all();
     assert_eq!(fleet.fail_dags_until_plan(&["a", "new"], 3).len(), 2);
+}
+
+#[test]
+fn a_halt_outlasts_a_new_cooldown() {
+    let created = with_pattern("max_members = 10\nmax_changing = 10", EVALUATED);
+    let mut fleet = DagFleetFixture::from_genesis(&created);
+    fleet.keep_listing(3, &["a", "b", "c"]);
+    assert_eq!(fleet.fail_dags_until_plan(&["a", "b", "c"], 1).len(), 3);
+    for dag in ["a", "b", "c"] {
+        fleet.report_dag_state(dag, RUNNING);
+    }
+    fleet.run_idle_windows(1);
+    let mut policies = created.declared_policies();
+    policies[0].action.as_mut().expect("it acts").cooldown = Millis::from_secs(77);
+    fleet.sign_policy_change(&[0, 1, 2], &created.with_policies(&policies).expect("they are valid"));
+    assert_eq!(fleet.current_genesis().declared_policies(), policies);
+    assert_eq!(fleet.state().halted_templates().len(), 1);
 }
