@@ -15,7 +15,10 @@ pub use self::{
     record::{Party, Proposal, ProposalState},
 };
 use quorate_documents::plan::DesiredState;
-use quorate_types::{Digest, Millis, TargetId, format_duration};
+use quorate_types::{Digest, Millis, TargetId, UnixMillis, format_duration};
+
+/// The due time of a rollback that is left to a person: the end of the year 9999.
+pub const NEVER_DUE: UnixMillis = UnixMillis::new(253_402_300_799_000);
 
 /// The maximum length of the reason for a proposal or a stop. It is stored in the replicated state.
 pub const MAX_REASON_BYTES: usize = 256;

@@ -24,9 +24,9 @@ use quorate_knowledge::{
     operator_request::{
         OperatorAction, OperatorRequest, REQUEST_LIFETIME, StopMode, TargetSelection, policy_list::PolicyList,
     },
-    proposal::{Proposal, ProposalAction, ProposalState, ProposedChange},
+    proposal::{NEVER_DUE, Proposal, ProposalAction, ProposalState, ProposedChange},
 };
-use quorate_types::{Digest, Millis, SecretKey, UnixMillis};
+use quorate_types::{Digest, EpochOrigin, Height, Millis, SecretKey, UnixMillis};
 
 pub(super) const ANA: usize = 0;
 const BEA: usize = 1;
@@ -461,4 +461,27 @@ fn an_outage_before_a_stop_does_not_shorten_it() {
     pool.stop(ANA, Some(120));
     assert_eq!(pool.moves(10, BACKLOG), []);
     assert_eq!(pool.moves(3, BACKLOG), [(PlanReason::Threshold, 4)]);
+}
+
+#[test]
+fn a_timed_pause_that_ends_during_a_recovery_is_left_to_a_person() {
+    let mut pool = PoolFixture::new("");
+    pool.genesis.targets[0].kind = quorate_documents::policy::TargetKind::Switch { initially_paused: false };
+    pool.cluster = CycleTestCluster::from_genesis(&pool.genesis);
+    pool.run(1, CALM);
+    let id = pool.approved(ProposedChange {
+        from: DesiredState::Running {},
+        to: DesiredState::Paused {},
+        ..change(0, 0, Some(20))
+    });
+    assert_eq!(pool.run(1, CALM).len(), 1);
+    let origin = EpochOrigin { height: Height::new(9), leap: 100, root: Digest::ZERO, chunks: 1, bytes: 1 };
+    let recovered = (*pool.cluster.committee).clone().with_origin(origin);
+    for cycle in &mut pool.cluster.cycles {
+        cycle.state = cycle.state.clone().into_next_epoch(recovered.clone(), cycle.state.operators().clone());
+    }
+    for window in pool.window..pool.window + 6 {
+        pool.cluster.run_window(window, &summary_with_backlog(CALM));
+    }
+    assert_eq!(pool.proposal(id).state, ProposalState::Restoring { due_ms: Some(NEVER_DUE), failures: 0 });
 }

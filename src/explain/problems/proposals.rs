@@ -1,7 +1,10 @@
 //! The faults of proposals whose change has outlasted its time.
 
 use super::{Fault, ProblemKind, Subject, progress_limit};
-use quorate_knowledge::{fold::ReplicatedState, proposal::ProposalState};
+use quorate_knowledge::{
+    fold::ReplicatedState,
+    proposal::{NEVER_DUE, ProposalState},
+};
 
 /// Iterates over the overdue rollbacks. No other problem would page for them.
 pub(super) fn overdue_rollbacks(state: &ReplicatedState) -> impl Iterator<Item = Fault> {
@@ -10,7 +13,9 @@ pub(super) fn overdue_rollbacks(state: &ReplicatedState) -> impl Iterator<Item =
         let target = &proposal.change.target;
         let controls = state.operator_state().target(state.genesis().target_index(target)?)?;
         let label = proposal.label();
-        let cause = if matches!(proposal.state, ProposalState::Restoring { .. }) {
+        let cause = if matches!(proposal.state, ProposalState::Restoring { due_ms: Some(NEVER_DUE), .. }) {
+            format!("{label} may have been undone before a recovery, so this pause may be a person's; resume it in the engine if it is not")
+        } else if matches!(proposal.state, ProposalState::Restoring { .. }) {
             format!("{label} has not returned it to {}", proposal.change.from)
         } else {
             format!("it changed after {label} failed, so nothing will return it to {}", proposal.change.from)

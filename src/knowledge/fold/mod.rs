@@ -220,7 +220,8 @@
 //!   it had setbacks on at least three targets and on at least a fifth of the targets that it changed.
 //! - **FOLD-S10** An operator of a target's owner may resume a target that is not stopped if it is contested,
 //!   is in backoff, or is named by a halt. Any resume of the target ends all three conditions. A halt also
-//!   ends when its template changes, or when all targets that it names are removed.
+//!   ends when its template changes, or when all targets that it names are removed. Under rules 4, a new `cooldown` or
+//!   `verify_within` is no such change, because their defaults follow the targets.
 //! - **FOLD-S11** If a plan is applied more than two windows after it was logged, cooldowns and hourly
 //!   budgets count it from the time at which it was applied.
 //!
@@ -354,7 +355,7 @@
 //!   head. A withdrawal lasts until the next plan.
 //! - **FOLD-U5** A pause belongs to the author of a plan whose receipt shows that the agent paused the target. Every
 //!   other pause, and one that an operator proposed, is a manual pause. One that follows a failed plan to pause, before
-//!   that plan expires, pages as under FOLD-N12.
+//!   that plan expires, pages as under FOLD-N12. The rollback of a resume gives a plan's pause back to its author.
 //!
 //! # Patterns (rules 4)
 //!
@@ -508,6 +509,7 @@
 //!   not be applied puts the target on hold.
 //! - **FOLD-N12** Under rules 4, a recovery makes the state of each running switch unknown. If it is next observed as
 //!   paused, a lost plan may have paused it. That pause counts as manual, but pages like a policy's until it ends.
+//!   A timed pause that is over during the recovery's stop is not rolled back, because that may have happened already.
 //!
 //! # Approvals
 //!

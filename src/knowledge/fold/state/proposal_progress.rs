@@ -7,7 +7,7 @@ use super::{ReplicatedState, proposal_requests::proposal_change};
 use crate::{
     fold::{authority::UndoObstacle, effect::compare_symptom, target_controls::TargetControls},
     log::change::{AdviceOutcome, FoldChange, MergedWindow, PlanEffect},
-    proposal::{Proposal, ProposalRefusal, ProposalState, TargetFacts},
+    proposal::{NEVER_DUE, Proposal, ProposalRefusal, ProposalState, TargetFacts},
     windows::{restraints::ProposalInputs, snapshot::TargetState},
 };
 use quorate_documents::{
@@ -18,7 +18,7 @@ use quorate_documents::{
     policy::PolicyMode,
     receipt::{Receipt, ReceiptOutcome},
 };
-use quorate_types::{Digest, TargetId, UnixMillis};
+use quorate_types::{Digest, KeyId, TargetId, UnixMillis};
 
 /// The number of restoring plans that the agent may fail to apply before policies get the target back (rules 3).
 const MAX_RESTORE_FAILURES: u32 = 3;
@@ -342,6 +342,17 @@ impl ReplicatedState {
             && expiry.is_some_and(|expiry| facts.now <= expiry.plus(self.genesis.parameters.stale_after))
     }
 
+    /// Returns whether a pause may have been rolled back in lost history, so that the present one is a person's (FOLD-N12).
+    fn may_have_lost_its_rollback(&self, proposal: &Proposal) -> bool {
+        let controls = self
+            .genesis
+            .target_index(&proposal.change.target)
+            .and_then(|index| self.operations.target(index));
+        self.genesis.rules.restores_every_hold()
+            && proposal.change.to == DesiredState::Paused {}
+            && controls.is_some_and(|controls| controls.stops().any(|(key, _)| key == KeyId::ZERO))
+    }
+
     /// Ends a hold, and follows the plans that restore the earlier state (FOLD-Q7).
     fn follow_hold(&self, proposal: &Proposal, facts: &TargetFacts<'_>) -> Option<ProposalState> {
         let (change, now) = (&proposal.change, facts.now);
@@ -354,11 +365,14 @@ impl ReplicatedState {
             return ended(format!("someone changed the target to {}", facts.state.state));
         }
         if let ProposalState::Holding { until_ms } = proposal.state {
-            return (now >= until_ms).then_some(ProposalState::Restoring { due_ms: Some(now), failures: 0 });
+            let due_ms = Some(if self.may_have_lost_its_rollback(proposal) { NEVER_DUE } else { now });
+            return (now >= until_ms).then_some(ProposalState::Restoring { due_ms, failures: 0 });
         }
         let ProposalState::Restoring { due_ms, failures } = proposal.state else { return None };
         if let Some(why) = self.reason_not_to_restore(proposal, facts) {
             ended(why)
+        } else if self.may_have_lost_its_rollback(proposal) {
+            Some(ProposalState::Restoring { due_ms: Some(NEVER_DUE), failures })
         } else if due_ms.is_some() {
             None
         } else if self.plan_lacks_receipt(proposal) {

@@ -6,7 +6,8 @@ use crate::{
     log::change::{FoldChange, TargetUpdate},
     operator_request::{IDENTICAL_REQUEST, VerifiedOperatorRequest},
     proposal::{
-        Party, Proposal, ProposalAction, ProposalRefusal, ProposalState, ProposedChange, TargetFacts,
+        NEVER_DUE, Party, Proposal, ProposalAction, ProposalRefusal, ProposalState, ProposedChange,
+        TargetFacts,
     },
 };
 use quorate_documents::{
@@ -281,7 +282,10 @@ impl ReplicatedState {
         } else if matches!(action, ProposalAction::Reject { .. }) && proposal.is_open() {
             proposal.state = ProposalState::Refused { why: format!("operator {} rejected it", signer.name) };
         } else if matches!(action, ProposalAction::EndHold { .. })
-            && matches!(proposal.state, ProposalState::Holding { .. })
+            && matches!(
+                proposal.state,
+                ProposalState::Holding { .. } | ProposalState::Restoring { due_ms: Some(NEVER_DUE), .. }
+            )
         {
             proposal.state = ProposalState::Restoring { due_ms: self.now(), failures: 0 };
         } else {
