@@ -82,7 +82,7 @@
 //!   windows gets no jitter.
 //! - **PLAN-26** No plan, not even a rollback, is made for a target while the metrics contradict the state
 //!   that its agent reports (FOLD-D3). A plan starts from the target's state, and that state is unknown.
-//! - **PLAN-27** A policy that names witness policies makes a plan for its symptom only in a window in which
+//! - **PLAN-27** A policy that names witness policies makes a plan, even a fallback, only in a window in which
 //!   each witness also has a proven finding. Voting among replicas cannot correct a source that sends the
 //!   same false data to all of them.
 //! - **PLAN-28** Above low risk, at least one witness must read independent data: every series of both

@@ -22,6 +22,7 @@ pub(super) fn policy_action_note(
     all: &[Policy],
 ) -> Option<String> {
     never_acts_note(&policy.name, action)
+        .or_else(|| fallback_note(&policy.name, action))
         .or_else(|| rollback_note(policy, genesis))
         .or_else(|| oscillation_note(policy, action, all))
         .or_else(|| unbounded_change_note(policy, action, genesis))
@@ -156,6 +157,15 @@ pub(super) fn cron_job_note(policy: &Policy) -> Option<String> {
             policy.name
         )
     })
+}
+
+/// Warns that a witness also guards a fallback. Otherwise one source could cause a plan by falling silent.
+fn fallback_note(name: &str, action: &PolicyAction) -> Option<String> {
+    let witness = action.witnesses.first().filter(|_| action.controls.fallback.is_some())?;
+    Some(format!(
+        "policy {name} applies its fallback only while its witness {witness} has a finding; to act on missing data alone, \
+         add a policy with `absent`"
+    ))
 }
 
 fn never_acts_note(name: &str, action: &PolicyAction) -> Option<String> {

@@ -125,3 +125,18 @@ fn a_calendar_that_rarely_means_what_it_says_gets_a_warning() {
         assert!(matches!(&warnings[..], [warning] if warning.contains(advice)), "{warnings:?}");
     }
 }
+
+#[test]
+fn a_fallback_that_needs_a_witness_gets_a_note() {
+    let when = "series.name = 'cpu'\nstatistic = 'last'\nwhen = { above = 9, until = 1 }";
+    let guarded = policy(
+        "guarded",
+        when,
+        "add_slots = 1, witness = 'backlog', fallback = { after = '5m', set_slots = 8 }",
+    );
+    assert!(
+        parse(&format!("{POOL}{guarded}"))
+            .policy_notes()
+            .any(|note| note.contains("its fallback only while"))
+    );
+}
