@@ -87,7 +87,8 @@ impl<'a> ChainWalk<'a> {
             Condition::Expression { hold, .. } => {
                 return outlasts(hold)
                     && self.inputs().any(|(indicator, _)| counts(indicator))
-                    && self.has_undecidable_values();
+                    && self.has_undecidable_values()
+                    && self.holds_with_all_possible_events();
             }
             Condition::Failing(_) => true,
             Condition::Threshold { side: ThresholdSide::Below, .. }
@@ -311,9 +312,10 @@ impl<'a> ChainWalk<'a> {
         match indicator.statistic {
             Statistic::Last | Statistic::Min | Statistic::Max => false,
             Statistic::Increase => !self.fires_without_events(),
-            Statistic::Mean => !self
-                .is_level(indicator)
-                .unwrap_or_else(|| self.cycle.state().value_origin(index) == ValueOrigin::Level),
+            Statistic::Mean => {
+                self.is_level(indicator) != Some(true)
+                    && self.cycle.state().value_origin(index) != ValueOrigin::Level
+            }
             Statistic::P50 | Statistic::P90 | Statistic::P99 => true,
         }
     }

@@ -70,7 +70,7 @@ impl PossibleBursts {
 
 fn page(policy: &str, series: &SeriesKey, at: UnixMillis, page_after: Millis) -> Fault {
     let cause = format!(
-        "{} appeared with a large value, which may be a burst of events or an old total",
+        "{} appeared with a value that may be a burst of events or an old total",
         escape_line(&series.name)
     );
     let next = format!("check in the engine whether these events happened just before {}", format_date(at));

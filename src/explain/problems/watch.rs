@@ -161,9 +161,6 @@ impl ProblemWatch {
         // A new process needs two exports to read a total, and a minute to detect a dead agent.
         let follows_restart = time_between(*self.first_review.get_or_insert(now.elapsed), now.elapsed)
             < state.genesis().parameters.longest_hold.times(2).plus(SETTLING_TIME);
-        if !follows_restart {
-            self.blind_before_restart.clear();
-        }
         let review = Review {
             now: now.elapsed,
             agreed: state.now().unwrap_or_default(),
@@ -201,6 +198,9 @@ impl ProblemWatch {
             self.policy_pages.update(pages, undecided, state);
         }
         self.bursts.update(recorder, cycle, local.catalog, review);
+        self.blind_before_restart.retain(|name| {
+            follows_restart && (!self.inputs.is_complete() || self.policies.contains_key(name))
+        });
         let with_gaps = self.policies.iter().filter(|(_, state)| state.blames_gaps);
         self.inputs.record_repeated_gaps(with_gaps.map(|(name, _)| name.clone()).collect());
     }

@@ -36,7 +36,7 @@ const EVENTS_PER_MESSAGE: usize = 20;
 /// The minimum interval between two messages. Slack accepts one message per second.
 const MESSAGE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a message is retried. After that only its pages are kept.
+/// How long a message is retried. After that only its newest pages are kept.
 const RETRY_PERIOD: Duration = Duration::from_secs(600);
 
 /// The age, beyond three windows, at which a block is old: the replica is catching up.
@@ -242,6 +242,8 @@ impl WebhookSender {
             let count = events.len() + unlisted;
             let keeps_pages = delivery == Delivery::Unavailable && !receiver.is_closed();
             events.retain(|event| keeps_pages && event.urgency == Urgency::Page);
+            // Old pages must leave space for new ones.
+            events.drain(..events.len().saturating_sub(EVENTS_PER_MESSAGE / 2));
             if delivery != Delivery::Confirmed {
                 dropped.fetch_add(count - events.len(), Ordering::Relaxed);
             }
