@@ -526,7 +526,8 @@ def dagster_failures(api: str, now: float) -> list:
         repairs = []
         for path in missing:
             repairs.append(next((run["creationTime"] for run in writers(path, job.partition) if run.get("status") == "SUCCESS"), since))
-            if repairs[-1] <= since:
+            # An earlier repair does not restart the count, or another job's regular writes would hide this one's failures.
+            if repairs[-1] <= FAILED_JOBS[job].newest_failed_run:
                 return since
         return min(repairs, default=since)
 
@@ -635,7 +636,7 @@ def dagster_pools(api: str, data: dict):
         if limits_runs(data):
             active = sum(needs_pool(data, run, name) for run in data["running"]["results"])
         yield level("dagster.steps", pool["pendingStepCount"], pool=name, status="pending")
-        yield level("dagster.steps", active, pool=name, status="active")
+        yield level("dagster.steps", max(active, len(pool["claimedSlots"])), pool=name, status="active")
         if "results" in data["queued"]:
             backlog += sum(needs_pool(data, run, name) for run in data["queued"]["results"])
             yield level("dagster.pool_backlog", backlog, pool=name)
@@ -667,7 +668,12 @@ def dagster_progress(api: str, data: dict, now: float):
         position["cursor"] = page["cursor"]
         position["time"] = max([position["time"], *(float(event.get("timestamp", 0)) / 1000 for event in page["events"])])
         progress = now if page["hasMore"] else position["time"]
-    yield level("dagster.stalled_seconds", max(0, int(now - max(progress, min(waits, default=now)))))
+    # Blocked work stays the oldest, unlike that of a long backfill.
+    oldest = min(waits, default=now)
+    before, since = DAGSTER_STATE.get("oldest", (oldest, oldest))
+    since = since if before == oldest else now
+    DAGSTER_STATE["oldest"] = oldest, since
+    yield level("dagster.stalled_seconds", max(0, int(now - max(progress, since))))
 
 
 def dagster(api: str, since: float, now: float) -> list:

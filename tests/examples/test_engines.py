@@ -456,7 +456,7 @@ class Dagster(PollTest):
         self.assertEqual(self.values("dagster.runs_failed"), {"": 10})
         self.assertEqual(self.values("dagster.pool_backlog"), {"größe 1": 6})
         self.assertEqual(self.values("dagster.open_slots"), {"größe 1": 1})
-        self.assertEqual(self.values("dagster.steps"), {"größe 1/pending": 5, "größe 1/active": 2})
+        self.assertEqual(self.values("dagster.steps"), {"größe 1/pending": 5, "größe 1/active": 3})
         self.assertEqual(self.values("dagster.daemon_silent_seconds"), {"SCHEDULER": 6, "SENSOR": 10})
         self.assertEqual(self.values("dagster.broken_code_locations"), {"": 1})
         self.assertEqual(self.values("dagster.failing_triggers"), {"": 2})

@@ -93,7 +93,8 @@ fn pool_samples(data: &Value, ended: &[Value]) -> Vec<Value> {
         let active = if limits_runs(data) { count_runs("running") } else { Some(claimed.count() as u64) };
         let Some(active) = active else { continue };
         let Some(pending) = pool["pendingStepCount"].as_u64() else { continue };
-        for (status, count) in [("pending", pending), ("active", active)] {
+        let with_leaks = active.max(items(&pool["claimedSlots"]).count() as u64);
+        for (status, count) in [("pending", pending), ("active", with_leaks)] {
             samples.push(gauge("dagster.steps", count, &json!({ "pool": name, "status": status })));
         }
         let backlog = count_runs("queued").map(|queued| pending + queued);

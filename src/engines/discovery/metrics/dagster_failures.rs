@@ -137,7 +137,8 @@ impl History<'_> {
             let success =
                 events.iter().map(|event| &event["runOrError"]).find(|run| run["status"] == "SUCCESS");
             repaired = repaired.min(success.and_then(|run| run["creationTime"].as_f64()).unwrap_or(since));
-            if repaired <= since {
+            // An earlier repair does not restart the count, or another job's regular writes would hide this one's failures.
+            if repaired <= state.newest_failed_run {
                 return Ok(since);
             }
         }

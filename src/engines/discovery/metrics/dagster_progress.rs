@@ -24,6 +24,8 @@ pub(super) struct RunProgress {
     logs: BTreeMap<String, LogPosition>,
     /// The last poll at which a run was in progress.
     busy_at: UnixMillis,
+    /// When the oldest waiting work was created, and since when it is the oldest. In a long backfill, that keeps changing.
+    oldest: Option<(f64, f64)>,
 }
 
 /// The newest event that was read from a run's log.
@@ -35,7 +37,7 @@ struct LogPosition {
 
 impl RunProgress {
     pub(super) const fn new(now: UnixMillis) -> Self {
-        Self { logs: BTreeMap::new(), busy_at: now }
+        Self { logs: BTreeMap::new(), busy_at: now, oldest: None }
     }
 
     pub(super) async fn stalled_seconds(
@@ -45,7 +47,10 @@ impl RunProgress {
         now: UnixMillis,
     ) -> Result<u64, ListError> {
         self.track_runs(data, now)?;
-        let Some(since) = waiting_since(data)? else { return Ok(0) };
+        let Some(oldest) = waiting_since(data)? else { return Ok(0) };
+        let (before, since) = self.oldest.unwrap_or((oldest, oldest));
+        let since = if before.total_cmp(&oldest).is_eq() { since } else { seconds(now) };
+        self.oldest = Some((oldest, since));
         let quietest = self.logs.iter_mut().min_by(|left, right| left.1.time.total_cmp(&right.1.time));
         let Some((id, position)) = quietest else {
             return Ok(seconds_since(since.max(seconds(self.busy_at)), now));
@@ -124,7 +129,7 @@ mod tests {
         {
             let running = Vec::from_iter(runs.split(' ').map(|id| json!({ "id": id, "updateTime": 1 })));
             let steps = json!([{ "runId": "waiting", "enqueuedTimestamp": 3 }]);
-            let data = json!({
+            let mut data = json!({
                 "running": { "results": running },
                 "queued": { "results": [{ "creationTime": 2, "rootConcurrencyKeys": ["db"] }] },
                 "instance": { "concurrencyLimits": [{ "concurrencyKey": "db", "limit": limit, "pendingSteps": steps }] },
@@ -132,6 +137,12 @@ mod tests {
             let mut progress = RunProgress::new(UnixMillis::ZERO);
             progress.stalled_seconds(&api, &data, now).await.expect("the server answers");
             assert_eq!(progress.stalled_seconds(&api, &data, now).await.ok(), Some(expected), "{runs}");
+            data["queued"]["results"] = json!([]);
+            assert_eq!(
+                progress.stalled_seconds(&api, &data, now).await.ok(),
+                Some(0),
+                "the oldest run has started"
+            );
         }
     }
 }

@@ -218,7 +218,7 @@ async fn materializing_all_assets_that_a_job_did_not_write_ends_its_count() {
     for (next, expected) in [
         (run(UNNAMED, &["orders"], "SUCCESS"), json!([[{ "job": "nightly" }, 5]])),
         (run(UNNAMED, &["users"], "SUCCESS"), json!([])),
-        (failure, json!([[{ "job": "nightly" }, 1]])),
+        (failure, json!([[{ "job": "nightly" }, 6]])),
     ] {
         history.push(vec![next]);
         assert_eq!(poll(&mut poller, &history).await, expected);
