@@ -73,6 +73,8 @@ pub(super) enum ArgoFault {
     Failures,
     OnlyFailures,
     NoLeader,
+    NothingStarts,
+    InvalidCronWorkflow,
 }
 
 /// Returns the metric exports of two Argo controllers, a leader and a standby. They have the same OTLP
@@ -99,11 +101,22 @@ pub(super) fn argo_requests(at: ScenarioWindow, fault: ArgoFault) -> Vec<EngineR
     };
     let mut metrics = vec![
         is_leader(export, 1),
-        pods("Running", 20),
+        counter(
+            at,
+            "error_count",
+            &[("cause", "CronWorkflowSpecError")],
+            0,
+            (fault == ArgoFault::InvalidCronWorkflow).into(),
+        ),
+        pods("Running", if fault == ArgoFault::NothingStarts { at.value_for_phase(20, 0) } else { 20 }),
         pods("Pending", if fault == ArgoFault::PendingPods { at.value_for_phase(3, 80) } else { 3 }),
         workflows(
             "Succeeded",
-            INITIAL_COUNT + at.running_total(8, if fault == ArgoFault::OnlyFailures { 0 } else { 8 }),
+            INITIAL_COUNT
+                + at.running_total(
+                    8,
+                    if matches!(fault, ArgoFault::OnlyFailures | ArgoFault::NothingStarts) { 0 } else { 8 },
+                ),
         ),
     ];
     if matches!(fault, ArgoFault::Failures | ArgoFault::OnlyFailures) && at.phase() != ScenarioPhase::Healthy
@@ -174,7 +187,7 @@ pub(super) fn temporal_requests(at: ScenarioWindow, fault: TemporalFault) -> Vec
 }
 
 /// Builds the request of `poll.py` from each sample's name, kind, value and attributes.
-fn poller_requests(
+pub(super) fn poller_requests(
     at: ScenarioWindow,
     source: &str,
     samples: &[(&str, &str, u32, Value)],
@@ -244,13 +257,13 @@ pub(super) fn stuck_pool_requests(at: ScenarioWindow, stuck: &[(&str, u32)]) -> 
 }
 
 /// Returns the metrics of a Deployment whose jobs normally need its 5 pods, and queue up during the incident.
-pub(super) fn kubernetes_requests(at: ScenarioWindow, unavailable: u32) -> Vec<EngineRequest> {
+pub(super) fn kubernetes_requests(at: ScenarioWindow, unavailable: u32, running: u32) -> Vec<EngineRequest> {
     let export = ExportTimes::new(at);
     let labels = &[("namespace", "workers"), ("deployment", "mail")];
     application_export(vec![
-        counter(at, "jobs_finished_total", labels, 10, 11),
+        counter(at, "jobs_finished_total", labels, 10, if running > 0 { 11 } else { 0 }),
         export.gauge("jobs_waiting", labels, at.value_for_phase(0, at.running_total(0, 20))),
-        export.gauge("jobs_running", labels, at.value_for_phase(4, 5)),
+        export.gauge("jobs_running", labels, at.value_for_phase(4, running)),
         export.gauge("kube_deployment_status_replicas_unavailable", labels, unavailable),
     ])
 }

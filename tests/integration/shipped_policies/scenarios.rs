@@ -1,10 +1,12 @@
 //! The incidents, and what each shipped policy must do in them.
 
+use serde_json::json;
+
 use super::{
     bodies::EngineRequest,
     engines::{
         AirflowFault, ArgoFault, TemporalFault, airflow_requests, all_symptoms_requests, argo_requests,
-        dagster_requests, drop_during_incident, job_queue_requests, kubernetes_requests,
+        dagster_requests, drop_during_incident, job_queue_requests, kubernetes_requests, poller_requests,
         pool_deadlock_requests, prefect_requests, race_events, rate_limited_requests, service_requests,
         stuck_pool_requests, temporal_requests,
     },
@@ -382,6 +384,21 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
     },
     PolicyScenario {
         file: "../starters/dagster.toml",
+        incident: "a lost run blocks its pool",
+        targets: "",
+        minutes: [1, 4, 1],
+        engine: |at| {
+            let stalled = ("dagster.stalled_seconds", "gauge", at.value_for_phase(0, 7_300), json!({}));
+            poller_requests(
+                at,
+                "dagster",
+                &[("dagster.runs", "gauge", 3, json!({"status": "queued"})), stalled],
+            )
+        },
+        expected: &[("runs-stalled", ExpectedReaction::Finding)],
+    },
+    PolicyScenario {
+        file: "../starters/dagster.toml",
         incident: "the web server is down",
         targets: "",
         minutes: [1, 4, 1],
@@ -394,7 +411,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         targets: "",
         minutes: [1, 11, 1],
         engine: |at| argo_requests(at, ArgoFault::PendingPods),
-        expected: &[("pods-wait", ExpectedReaction::Finding)],
+        expected: &[("many-pods-wait", ExpectedReaction::Finding)],
     },
     PolicyScenario {
         file: "../starters/argo.toml",
@@ -424,11 +441,42 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         expected: &[("controller-silent", ExpectedReaction::Finding)],
     },
     PolicyScenario {
+        file: "../starters/argo.toml",
+        incident: "a few pods are pending and none runs",
+        targets: "",
+        minutes: [1, 16, 1],
+        engine: |at| argo_requests(at, ArgoFault::NothingStarts),
+        expected: &[
+            ("nothing-starts", ExpectedReaction::Finding),
+            ("workflows-succeed", ExpectedReaction::Witness),
+        ],
+    },
+    PolicyScenario {
+        file: "../starters/argo.toml",
+        incident: "a CronWorkflow is invalid",
+        targets: "",
+        minutes: [1, 1, 32],
+        engine: |at| argo_requests(at, ArgoFault::InvalidCronWorkflow),
+        expected: &[("cron-workflow-invalid", ExpectedReaction::Finding)],
+    },
+    PolicyScenario {
+        file: "../starters/kubernetes.toml",
+        incident: "ready pods take no jobs",
+        targets: DEPLOYMENT_TOML,
+        minutes: [3, 11, 1],
+        engine: |at| kubernetes_requests(at, 0, 0),
+        expected: &[
+            ("jobs-finish@kubernetes/deployment/workers/mail", ExpectedReaction::Witness),
+            ("jobs-do-not-start@kubernetes/deployment/workers/mail", ExpectedReaction::Finding),
+            ("pods-start@kubernetes/deployment/workers/mail", ExpectedReaction::Witness),
+        ],
+    },
+    PolicyScenario {
         file: "../starters/kubernetes.toml",
         incident: "the load triples",
         targets: DEPLOYMENT_TOML,
         minutes: [3, 8, 12],
-        engine: |at| kubernetes_requests(at, 0),
+        engine: |at| kubernetes_requests(at, 0, 5),
         expected: &[("pool-size@kubernetes/deployment/workers/mail", ExpectedReaction::ScaleUpAndDown)],
     },
     PolicyScenario {
@@ -436,7 +484,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "jobs wait because pods do not start",
         targets: DEPLOYMENT_TOML,
         minutes: [3, 11, 1],
-        engine: |at| kubernetes_requests(at, at.value_for_phase(0, 2)),
+        engine: |at| kubernetes_requests(at, at.value_for_phase(0, 2), 5),
         expected: &[
             ("pods-do-not-start@kubernetes/deployment/workers/mail", ExpectedReaction::Finding),
             ("pods-start@kubernetes/deployment/workers/mail", ExpectedReaction::Witness),
@@ -447,7 +495,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "the metrics stop",
         targets: DEPLOYMENT_TOML,
         minutes: [1, 4, 1],
-        engine: |at| drop_during_incident(at, kubernetes_requests(at, 0)),
+        engine: |at| drop_during_incident(at, kubernetes_requests(at, 0, 5)),
         expected: &[("metrics-silent", ExpectedReaction::Finding)],
     },
     PolicyScenario {
