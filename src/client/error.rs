@@ -183,7 +183,9 @@ impl Diagnosis for ClientError {
             Self::NotStopped(_, error) if error.kind() != ErrorKind::Failed => return error.next_step(),
             Self::NotStopped(..) | Self::StopUnconfirmed(..) => STOP_THE_AGENTS,
             Self::UnreadableProfile(..) => "see `quorate profile list`",
-            Self::NoDeployment => "correct the variable, or unset it to reach `quorate dev`",
+            Self::NoDeployment => {
+                "correct the variable, run `quorate init --engine`, or unset it to reach `quorate dev`"
+            }
             Self::KeyRequired => "pass --operator-key, or see `quorate profile --help`",
             Self::NoSigningKey => "pass the flag, or save the key with `quorate profile new`",
             Self::NotAnOperator(_) => {

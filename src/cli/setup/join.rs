@@ -154,8 +154,10 @@ fn update_config(
     fs::copy(path, &previous).and_then(|_| fs::write(path, keys.to_string())).map_err(|error| {
         Failure::operation_error(anyhow::Error::new(error).context(path.display().to_string()))
     })?;
+    let change =
+        if existing.is_empty() { "was unreadable, so none of its settings is kept" } else { "was updated" };
     output.warn(format_args!(
-        "{} was updated; the old file, with its comments, is {}",
+        "{} {change}; the old file, with its comments, is {}",
         path.display(),
         previous.display()
     ))?;
