@@ -4,6 +4,7 @@
 //! if none of their series is selected.
 
 use std::{
+    cell::LazyCell,
     collections::BTreeMap,
     hash::{DefaultHasher, Hash, Hasher as _},
 };
@@ -107,6 +108,9 @@ enum MissedScrape {
     /// The sender is no longer a target.
     Removed,
 }
+
+/// The time of each failing target's newest scrape. It covers all sources, because a target's series can name another job.
+pub(crate) type FailedScrapes = BTreeMap<SenderId, UnixMillis>;
 
 pub(crate) type WindowExports = BTreeMap<SenderId, Export>;
 
@@ -213,13 +217,26 @@ impl Exports {
             *at >= since
                 && exports.get(sender).is_none_or(|export| export.at <= *at || export.labels != Some(*labels))
         });
-        self.scraped_through.retain(|_, target| self.failing.contains_key(target));
         exports
     }
 
-    /// Finds the failed scrapes that wrote the end markers of senders without their own `up`. They have the same time.
-    pub(crate) fn attribute_end_markers(&mut self, markers: impl Iterator<Item = (SenderId, UnixMillis)>) {
-        let by_time = BTreeMap::from_iter(self.failing.iter().map(|(target, (at, _))| (*at, *target)));
+    /// Iterates over the senders whose scrapes may be failing in `window`, with the times of the failures, oldest first.
+    pub(crate) fn failed_scrapes(&self, window: WindowIndex) -> impl Iterator<Item = (SenderId, UnixMillis)> {
+        let open = self.open_failures.range(..=window).flat_map(|(_, failures)| failures);
+        let new = open
+            .filter(|(_, (_, missed, _))| *missed == MissedScrape::Failed)
+            .map(|(sender, (at, ..))| (*sender, *at));
+        self.failing.iter().map(|(sender, (at, _))| (*sender, *at)).chain(new)
+    }
+
+    /// Finds the `failed` scrapes that wrote the end markers of senders without their own `up`. They have the same time.
+    pub(crate) fn attribute_end_markers(
+        &mut self,
+        markers: impl Iterator<Item = (SenderId, UnixMillis)>,
+        failed: &FailedScrapes,
+    ) {
+        self.scraped_through.retain(|_, target| failed.contains_key(target));
+        let by_time = LazyCell::new(|| BTreeMap::from_iter(failed.iter().map(|(target, at)| (*at, *target))));
         for (sender, at) in markers.filter(|(sender, _)| !self.closed.contains_key(sender)) {
             if let Some(target) = by_time.get(&at).filter(|_| self.scraped_through.len() < self.limit) {
                 self.scraped_through.insert(sender, *target);
@@ -228,10 +245,9 @@ impl Exports {
     }
 
     /// Returns the time of a sender's newest scrape, if it failed.
-    pub(crate) fn failed_scrape(&self, sender: SenderId) -> Option<UnixMillis> {
-        let failure =
-            self.failing.get(&sender).or_else(|| self.failing.get(self.scraped_through.get(&sender)?));
-        failure.map(|(at, _)| *at)
+    pub(crate) fn failed_scrape(&self, sender: SenderId, failed: &FailedScrapes) -> Option<UnixMillis> {
+        let own = self.failing.get(&sender).map(|(at, _)| at);
+        own.or_else(|| failed.get(self.scraped_through.get(&sender)?)).copied()
     }
 
     /// Remembers a closed window's exports, and forgets the senders that have not exported since `since`.

@@ -144,10 +144,19 @@ impl Monitor {
         let mut forgotten = BTreeMap::new();
         let mut without_baseline = BTreeSet::new();
         self.update_recent_losses(window);
+        let partitions = self.dedicated.values_mut().chain([&mut self.others]);
+        let failed_scrapes =
+            &partitions.flat_map(|partition| partition.exports().failed_scrapes(window)).collect();
         let dedicated = self.dedicated.values_mut().map(|share| (share, true));
         for (share, has_quota) in dedicated.chain([(&mut self.others, false)]) {
-            let closing =
-                Closing { window, length, lookback: self.lookback, losses: &self.recent_losses, has_quota };
+            let closing = Closing {
+                window,
+                length,
+                lookback: self.lookback,
+                losses: &self.recent_losses,
+                failed_scrapes,
+                has_quota,
+            };
             forgotten.extend(share.close(&closing, &mut kinds, &mut without_baseline));
         }
         for source in forgotten.keys().filter(|_| self.parameters.rules.tracks_senders()) {

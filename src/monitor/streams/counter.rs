@@ -31,8 +31,8 @@ pub(super) type IncreasesByAge = BTreeMap<IncreaseAge, Quantity>;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Counter {
-    /// The running total of a cumulative stream, and its time.
-    total: Option<(Amount, UnixMillis)>,
+    /// The running total of a cumulative stream.
+    total: Option<RunningTotal>,
     /// The increase in the newest window with samples, and what may have to be added to it.
     pub(super) newest: Amount,
     pub(super) doubtful: Amount,
@@ -52,9 +52,17 @@ pub(super) struct Counter {
     is_left_out: bool,
 }
 
+#[derive(Clone, Debug, Default)]
+struct RunningTotal {
+    amount: Amount,
+    at: UnixMillis,
+    /// The total from before a slight fall. The step back to it is not counted, because the fall may have been an error.
+    before_dip: Option<Box<Amount>>,
+}
+
 impl Counter {
     pub(super) fn new(zero_at: Option<UnixMillis>) -> Self {
-        Self { total: zero_at.map(|at| (Amount::default(), at)), ..Self::default() }
+        Self { total: zero_at.map(|at| RunningTotal { at, ..RunningTotal::default() }), ..Self::default() }
     }
 
     /// Starts a window with samples. `elapsed` is the time since the previous one's newest sample, or zero.
@@ -77,20 +85,30 @@ impl Counter {
         let mut samples = totals.samples.values_by_time();
         while let Some((time, total)) = samples.next() {
             let time = time.to_millis();
-            let known = match &self.total {
+            let mut before_dip = None;
+            let known = match &mut self.total {
                 None => None,
-                Some((last, since)) if totals.restarts && total.value < last.value => {
-                    let comes_back = || samples.clone().any(|(_, later)| later.value >= last.value);
-                    match CounterDrop::classify(last.value, total.value, comes_back) {
-                        CounterDrop::Reset => Some((total.clone(), *since)),
-                        CounterDrop::OutOfOrder if time.since(*since) <= reordering => continue,
-                        CounterDrop::OutOfOrder | CounterDrop::Unclear => None,
+                Some(last) if totals.restarts && total.value < last.amount.value => {
+                    let comes_back = || samples.clone().any(|(_, later)| later.value >= last.amount.value);
+                    match CounterDrop::classify(last.amount.value, total.value, comes_back) {
+                        CounterDrop::Reset => Some((total.clone(), last.at)),
+                        CounterDrop::OutOfOrder if time.since(last.at) <= reordering => continue,
+                        CounterDrop::OutOfOrder => {
+                            before_dip =
+                                last.before_dip.take().or_else(|| Some(Box::new(last.amount.clone())));
+                            None
+                        }
+                        CounterDrop::Unclear => None,
                     }
                 }
-                Some((last, since)) => Some((total.increase_since(last), *since)),
+                Some(last) => {
+                    before_dip = last.before_dip.take();
+                    let regained = before_dip.take_if(|earlier| earlier.value <= total.value);
+                    Some((total.increase_since(regained.as_deref().unwrap_or(&last.amount)), last.at))
+                }
             };
             self.was_reset |= totals.restarts && self.total() > Some(total.value);
-            self.total = Some((total.clone(), time));
+            self.total = Some(RunningTotal { amount: total.clone(), at: time, before_dip });
             let Some((increase, since)) = known else {
                 self.add_doubtful(total);
                 self.is_undated |= total.value > Quantity::ZERO;
@@ -192,7 +210,7 @@ impl Counter {
     }
 
     pub(super) fn total(&self) -> Option<Quantity> {
-        self.total.as_ref().map(|(total, _)| total.value)
+        self.total.as_ref().map(|total| total.amount.value)
     }
 
     pub(super) const fn has_total(&self) -> bool {
@@ -200,7 +218,7 @@ impl Counter {
     }
 
     pub(super) fn bucket_count(&self) -> usize {
-        self.newest.bucket_count() + self.total.as_ref().map_or(0, |(total, _)| total.bucket_count())
+        self.newest.bucket_count() + self.total.as_ref().map_or(0, |total| total.amount.bucket_count())
     }
 }
 

@@ -27,7 +27,7 @@ use self::{
 use crate::{
     point::{MetricKind, UnixNanos},
     recent_losses::RecentLosses,
-    senders::{Export, Exports, SenderId, WindowExports, export_spread},
+    senders::{Export, Exports, FailedScrapes, SenderId, WindowExports, export_spread},
     series::{SERIES_IDLE_TIMEOUT, SeriesEntry, SeriesId, SeriesIndex, SeriesTable},
     windows::{CumulativeSamples, StreamKey, WindowSamples},
 };
@@ -51,6 +51,7 @@ pub(crate) struct Closing<'a> {
     /// How long a value lasts without a newer sample.
     pub(crate) lookback: Millis,
     pub(crate) losses: &'a RecentLosses,
+    pub(crate) failed_scrapes: &'a FailedScrapes,
     /// Whether the partition belongs to one source.
     pub(crate) has_quota: bool,
 }
@@ -121,8 +122,10 @@ impl SenderStreams {
     ) -> SeriesTable<SeriesSummary> {
         samples.join_classic_histograms();
         let exports = self.exports.take(closing.window, closing.oldest_live());
-        self.exports
-            .attribute_end_markers(samples.ended.iter().map(|(key, at)| (key.sender, at.to_millis())));
+        self.exports.attribute_end_markers(
+            samples.ended.iter().map(|(key, at)| (key.sender, at.to_millis())),
+            closing.failed_scrapes,
+        );
         self.add_new_streams(closing, samples, &exports, index);
         let mut summaries = SeriesTable::for_index(index);
         let mut streams = self.streams.iter_mut().peekable();
@@ -139,7 +142,7 @@ impl SenderStreams {
                     lost_until,
                     key,
                     export: exports.get(&key.sender).map(|export| export.at),
-                    failed_scrape: self.exports.failed_scrape(key.sender),
+                    failed_scrape: self.exports.failed_scrape(key.sender, closing.failed_scrapes),
                     is_paired: self
                         .exports
                         .earlier(key.sender)

@@ -472,7 +472,7 @@ fn a_gauge_that_is_slower_than_the_lookback_has_not_ended_between_its_samples() 
 #[test]
 fn a_total_that_stays_slightly_lower_is_counted_from_there() {
     let mut monitor = monitor(100);
-    let increases = [50_000, 47_500, 47_510, 47_520].into_iter().zip(0..).map(|(total, window)| {
+    let increases = [50_000, 47_500, 47_510, 47_520, 50_003].into_iter().zip(0..).map(|(total, window)| {
         send(
             &mut monitor,
             SenderId::UNKNOWN,
@@ -482,7 +482,7 @@ fn a_total_that_stays_slightly_lower_is_counted_from_there() {
         );
         growth(&close(&mut monitor, window)).newest
     });
-    assert_eq!(Vec::from_iter(increases), [0, 0, 0, 10].map(Quantity::from_u64));
+    assert_eq!(Vec::from_iter(increases), [0, 0, 0, 10, 3].map(Quantity::from_u64));
 }
 
 #[test]
@@ -493,6 +493,7 @@ fn a_failed_scrape_is_no_exit_whatever_identity_its_series_have() {
         ("honoured", 13, None),
     ] {
         let mut monitor = monitor(100);
+        monitor.set_named_sources([key("depth").source].into());
         let scraped =
             |region| PointRole::Scraped { labels: SenderId::new(region, false), server: SenderId::UNKNOWN };
         for (sender, role, name, at, measure) in [
@@ -509,7 +510,9 @@ fn a_failed_scrape_is_no_exit_whatever_identity_its_series_have() {
                 time: UnixNanos::from_millis(time(at)),
                 measure,
             };
-            batch.push(&key(name), sample);
+            let source =
+                SourceId::new(if sender == instance { "engine" } else { "gateway" }).expect("a valid name");
+            batch.push(&SeriesKey { source, ..key(name) }, sample);
             monitor.ingest(&batch, time(at));
         }
         close(&mut monitor, 0);
