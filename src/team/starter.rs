@@ -60,7 +60,7 @@ impl Starter {
             format!("  OTEL_EXPORTER_OTLP_ENDPOINT={url}\n  OTEL_EXPORTER_OTLP_PROTOCOL=http/protobuf");
         match self {
             Self::Airflow => format!(
-                "Install opentelemetry-exporter-otlp beside Airflow, and restart its scheduler and DAG processor with:\n  \
+                "Install opentelemetry-exporter-otlp beside Airflow, and restart its scheduler, DAG processor and triggerer with:\n  \
                  AIRFLOW__METRICS__OTEL_ON=True\n  OTEL_SERVICE_NAME=airflow\n{otlp}"
             ),
             Self::Prefect | Self::Dagster => "`quorate up` polls the engine for its metrics.".to_owned(),
