@@ -111,7 +111,7 @@ struct ApplyArguments {
 pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.command {
         PolicyCommand::Check(arguments) => series::run(arguments, output).await.map(|_| ExitCode::Done),
-        PolicyCommand::Enable { name, apply } => enable(&name, apply, output).await,
+        PolicyCommand::Enable { name, apply } => Box::pin(enable(&name, apply, output)).await,
         PolicyCommand::Zones(arguments) => zones::run(&arguments, output),
         PolicyCommand::Show { brief, replicas } => {
             let served = replicas.connect(output).await?.await_policies(|_| true).await?;
@@ -200,6 +200,18 @@ async fn apply(
         .iter()
         .chain(&warnings_under_rules(&wanted.genesis))
         .try_for_each(|warning| output.warn(warning))?;
+    // The warning is only advice, so a failed query must not prevent the change.
+    let proposals = Box::pin(session.replicas.fetch_proposals()).await.unwrap_or_default().proposals;
+    for held in proposals.iter().map(|status| &status.proposal).filter(|proposal| proposal.holds_target()) {
+        let target = &held.change.target;
+        if wanted.genesis.target(target).is_none() && wanted.genesis.covering_pattern(target).is_none() {
+            output.warn(format_args!(
+                "removing {target} ends {}, so nothing will return it to {}; do that in the engine",
+                held.label(),
+                held.change.from
+            ))?;
+        }
+    }
     if let Some(coverage) = wanted.coverage_report() {
         output.human_line(coverage)?;
     }
