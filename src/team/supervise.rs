@@ -1,6 +1,6 @@
 //! Keeps a team's replica, agent and private Postgres running.
 //!
-//! The replica keeps running while the agent or Postgres fails, because it is the replica that pages for that. Invariant: no child
+//! The replica keeps running while the agent or Postgres fails, because it is the replica that reports that. Invariant: no child
 //! outlives this process, because its standard input closes.
 
 use std::{convert::Infallible, env, ffi::OsString, path::PathBuf, process::Stdio, time::Duration};

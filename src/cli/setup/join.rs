@@ -5,6 +5,7 @@
 use std::{
     fmt, fs,
     net::{Ipv4Addr, SocketAddr},
+    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 
@@ -131,7 +132,13 @@ fn update_config(
     output: CliOutput,
 ) -> Result<(), Failure> {
     let mut keys = existing.clone();
-    keys.entry("data_dir").or_insert(Value::from("."));
+    // A replica that joins records the earlier epochs there before it opens its first journal.
+    if let Some(name) = keys.entry("data_dir").or_insert(Value::from(".")).as_str() {
+        let data_dir = path.with_file_name("").join(name);
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&data_dir).map_err(|error| {
+            Failure::operation_error(anyhow::Error::new(error).context(data_dir.display().to_string()))
+        })?;
+    }
     for (key, value) in [
         ("key_file", Value::from("replica.key")),
         ("root_file", Value::from("root.json")),

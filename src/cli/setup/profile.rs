@@ -89,7 +89,8 @@ fn create(
     ) {
         (Some(key), _) if root.operators().find_by_key(key.public().id()).is_none() => {
             output.warn(
-                "this root lists no operator with that key, so the key works only if a later root does",
+                "this root lists no operator with that key, so the key works only if a later root does; prefer the \
+                 newest root, which also finds the replicas if the first ones are lost",
             )?;
         }
         (None, true) => {

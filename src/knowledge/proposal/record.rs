@@ -4,7 +4,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt};
 
-use super::ProposedChange;
+use super::{NEVER_DUE, ProposedChange};
 use crate::windows::observation::IndicatorObservation;
 use quorate_documents::root::Operator;
 use quorate_types::{CycleNumber, Digest, KeyId, UnixMillis, Utc};
@@ -217,6 +217,11 @@ impl Proposal {
             ProposalState::Applied => "was applied".to_owned(),
             ProposalState::Holding { until_ms } => {
                 format!("was applied, and holds the target at {to} until {}", Utc(*until_ms))
+            }
+            ProposalState::Restoring { due_ms: Some(NEVER_DUE), .. } => {
+                format!(
+                    "has ended, but after a recovery only `quorate proposal release` restores the target to {from}"
+                )
             }
             ProposalState::Restoring { .. } => {
                 format!("has ended, and the target is being restored to {from}")
