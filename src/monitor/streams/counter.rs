@@ -3,7 +3,7 @@
 //! 1. A cumulative sample adds its difference from the previous one, in timestamp order. The first sample counts from
 //!    zero only if the counter is known to be new. Otherwise the increase is anything up to its value.
 //! 2. [`CounterDrop`] decides whether a decrease is a reset. If that is unclear, the increase is anything up to the
-//!    new value.
+//!    new value, and so is a large step back towards the earlier total.
 //! 3. A delta covers the period that it states. An export without the delta shows that the counter did not rise.
 //! 4. An increase that covers an unusually long gap may belong to earlier exports, so it is doubtful as the newest one.
 
@@ -18,6 +18,7 @@ use crate::{
     point::{Amount, UnixNanos},
     samples::SampleSet,
     senders::export_spread,
+    series::SERIES_IDLE_TIMEOUT,
     windows::CumulativeSamples,
 };
 use quorate_documents::observation::combined::IncreaseAge;
@@ -25,6 +26,9 @@ use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
 /// How far apart two samples can be and still be out of order: Prometheus' default scrape timeout.
 const MAX_REORDERING: Millis = Millis::from_secs(10);
+
+/// The most steps in which a sender is believed to correct a dip. Smaller steps are new events.
+const MAX_CORRECTION_STEPS: i64 = 10;
 
 /// The increases of a series in one window, by the age of their period's start.
 pub(super) type IncreasesByAge = BTreeMap<IncreaseAge, Quantity>;
@@ -56,8 +60,33 @@ pub(super) struct Counter {
 struct RunningTotal {
     amount: Amount,
     at: UnixMillis,
-    /// The total from before a slight fall. The step back to it is not counted, because the fall may have been an error.
-    before_dip: Option<Box<Amount>>,
+    dip: Option<Box<Dip>>,
+}
+
+/// A fall of a running total that was no clear reset. It may have been an error, which the sender will correct.
+#[derive(Clone, Debug)]
+struct Dip {
+    /// The total before the fall, and the lowest one since.
+    peak: Amount,
+    bottom: Quantity,
+    at: UnixMillis,
+}
+
+impl Dip {
+    /// Returns the dip after a fall from `before` to `after`, which may continue an `earlier` one.
+    fn deepen(earlier: Option<Box<Self>>, before: &Amount, after: Quantity, at: UnixMillis) -> Box<Self> {
+        let mut dip = earlier.unwrap_or_else(|| Box::new(Self { peak: before.clone(), bottom: after, at }));
+        dip.bottom = dip.bottom.min(after);
+        dip.at = at;
+        dip
+    }
+
+    /// Returns the total up to which a step may be a correction, and not new events.
+    fn corrected<'a>(&'a self, before: &Amount, after: &'a Amount) -> Option<&'a Amount> {
+        let regained = if after.value < self.peak.value { after } else { &self.peak };
+        let step = regained.value.minus(before.value);
+        (step.times(MAX_CORRECTION_STEPS) >= self.peak.value.minus(self.bottom)).then_some(regained)
+    }
 }
 
 impl Counter {
@@ -85,7 +114,8 @@ impl Counter {
         let mut samples = totals.samples.values_by_time();
         while let Some((time, total)) = samples.next() {
             let time = time.to_millis();
-            let mut before_dip = None;
+            let mut dip = None;
+            let mut correction = None;
             let known = match &mut self.total {
                 None => None,
                 Some(last) if totals.restarts && total.value < last.amount.value => {
@@ -93,26 +123,27 @@ impl Counter {
                     match CounterDrop::classify(last.amount.value, total.value, comes_back) {
                         CounterDrop::Reset => Some((total.clone(), last.at)),
                         CounterDrop::OutOfOrder if time.since(last.at) <= reordering => continue,
-                        CounterDrop::OutOfOrder => {
-                            before_dip =
-                                last.before_dip.take().or_else(|| Some(Box::new(last.amount.clone())));
+                        CounterDrop::OutOfOrder | CounterDrop::Unclear => {
+                            dip = Some(Dip::deepen(last.dip.take(), &last.amount, total.value, time));
                             None
                         }
-                        CounterDrop::Unclear => None,
                     }
                 }
                 Some(last) => {
-                    before_dip = last.before_dip.take();
-                    let regained = before_dip.take_if(|earlier| earlier.value <= total.value);
-                    Some((total.increase_since(regained.as_deref().unwrap_or(&last.amount)), last.at))
+                    dip = last.dip.take();
+                    let corrected = dip.as_ref().and_then(|dip| dip.corrected(&last.amount, total));
+                    correction = corrected.map(|corrected| corrected.increase_since(&last.amount));
+                    Some((total.increase_since(corrected.unwrap_or(&last.amount)), last.at))
                 }
             };
+            dip.take_if(|dip| total.value >= dip.peak.value || time.since(dip.at) > SERIES_IDLE_TIMEOUT);
             self.was_reset |= totals.restarts && self.total() > Some(total.value);
-            self.total = Some(RunningTotal { amount: total.clone(), at: time, before_dip });
+            self.total = Some(RunningTotal { amount: total.clone(), at: time, dip });
+            if let Some(correction) = correction {
+                self.add_undated(&correction, increases);
+            }
             let Some((increase, since)) = known else {
-                self.add_doubtful(total);
-                self.is_undated |= total.value > Quantity::ZERO;
-                add_increase(increases, IncreaseAge::UNKNOWN, total.value);
+                self.add_undated(total, increases);
                 continue;
             };
             let gap = time.since(since);
@@ -161,6 +192,13 @@ impl Counter {
         let windows =
             closing.window.index().saturating_sub(WindowIndex::from_time(since, closing.length).index());
         add_increase(increases, IncreaseAge::from_windows(windows), increase.value);
+    }
+
+    /// Adds an amount that may consist of events from any time.
+    fn add_undated(&mut self, amount: &Amount, increases: &mut IncreasesByAge) {
+        self.add_doubtful(amount);
+        self.is_undated |= amount.value > Quantity::ZERO;
+        add_increase(increases, IncreaseAge::UNKNOWN, amount.value);
     }
 
     fn add_doubtful(&mut self, amount: &Amount) {

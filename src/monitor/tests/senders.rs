@@ -470,19 +470,29 @@ fn a_gauge_that_is_slower_than_the_lookback_has_not_ended_between_its_samples() 
 }
 
 #[test]
-fn a_total_that_stays_slightly_lower_is_counted_from_there() {
-    let mut monitor = monitor(100);
-    let increases = [50_000, 47_500, 47_510, 47_520, 50_003].into_iter().zip(0..).map(|(total, window)| {
-        send(
-            &mut monitor,
-            SenderId::UNKNOWN,
-            "done",
-            (0, 10 * window + 5),
-            count(Temporality::Restarting, total),
-        );
-        growth(&close(&mut monitor, window)).newest
-    });
-    assert_eq!(Vec::from_iter(increases), [0, 0, 0, 10, 3].map(Quantity::from_u64));
+fn a_large_step_back_after_a_dip_is_only_possible() {
+    let much_later = [[47_500; 365].as_slice(), &[50_010]].concat();
+    for (name, totals, certain, possible) in [
+        ("events after a trim", [47_500, 47_510, 47_520, 47_530].as_slice(), 20, 0),
+        ("a return", &[47_500, 47_500, 50_003], 3, 2_500),
+        ("a return in two steps", &[47_500, 47_500, 49_000, 50_003], 3, 1_000),
+        ("a second dip", &[47_500, 47_500, 45_000, 45_000, 47_500], 0, 2_500),
+        ("a deep dip", &[40_000, 50_003], 3, 10_000),
+        ("a burst after the return", &[40_000, 50_000, 60_000], 10_000, 0),
+        ("a burst after an hour", &much_later, 2_510, 0),
+    ] {
+        let mut monitor = monitor(100);
+        let mut counted = Quantity::ZERO;
+        let mut doubtful = Quantity::ZERO;
+        for (total, window) in [50_000].iter().chain(totals).zip(0..) {
+            let sample = count(Temporality::Restarting, *total);
+            send(&mut monitor, SenderId::UNKNOWN, "done", (0, 10 * window + 5), sample);
+            let report = close(&mut monitor, window);
+            counted = counted.plus(growth(&report).newest);
+            doubtful = growth(&report).doubtful;
+        }
+        assert_eq!([counted, doubtful], [certain, possible].map(Quantity::from_u64), "{name}");
+    }
 }
 
 #[test]
