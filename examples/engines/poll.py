@@ -366,7 +366,7 @@ query ($filter: RunsFilter!, $cursor: String, $limit: Int!) {
 DAGSTER_ASSET = """
 query ($asset: AssetKeyInput!, $partitions: [String!], $limit: Int!) {
   assetOrError(assetKey: $asset) { ... on Asset {
-    assetMaterializations(partitions: $partitions, limit: $limit) { partition runOrError { ... on Run { id status creationTime } } }
+    assetMaterializations(partitions: $partitions, limit: $limit) { partition runOrError { ... on Run { id status creationTime jobName tags { key value } } } }
   } }
 }
 """
@@ -406,6 +406,7 @@ OVERDUE_SECONDS = 600
 DEAD_DAEMON_SECONDS = 180
 # The number of a job's unwritten assets up to which a repair is detected. Each costs a request.
 MAX_REPAIRED_ASSETS = 50
+AUTOMATION_TAGS = {"dagster/schedule_name", "dagster/sensor_name", "dagster/auto_materialize"}
 # Something that has its own count: a job or some of its ops, an asset, a check that runs without its asset, or one partition of any of them.
 DagsterJob = collections.namedtuple("DagsterJob", ["name", "ops", "location", "asset", "check", "partition"], defaults=[None] * 6)
 
@@ -466,6 +467,11 @@ def dagster_resets(run: dict, job: DagsterJob) -> bool:
     return is_in_scope and (includes_it or job._replace(partition=None) in subjects)
 
 
+def is_manual_repair(run: dict, job: str) -> bool:
+    """Returns whether a run belongs to no other job than `job`, and was not started by automation."""
+    return (run["jobName"] == job or run["jobName"].startswith("__ASSET_JOB")) and AUTOMATION_TAGS.isdisjoint(dagster_tags(run))
+
+
 def dagster_failures(api: str, now: float) -> list:
     @functools.cache
     def cached(query: str, variables: str) -> dict:
@@ -518,18 +524,22 @@ def dagster_failures(api: str, now: float) -> list:
         """Returns the time from which successful runs wrote all assets that the job's last failure left out, or `since` if that is later."""
         if not (failed := own_runs(job, "FAILURE", FAILED_JOBS[job].newest_failed_run - 1, 1, MAX_PAGES)):
             return since
-        run = ask(DAGSTER_WRITTEN, run=failed[0]["id"])["runOrError"]
+        return repair_time(job, failed[0], only_manual=False) or since
+
+    def repair_time(job: DagsterJob, failed: dict, only_manual: bool) -> float:
+        """Returns the time from which later successful runs wrote all assets that `failed` left out, or 0."""
+        run = ask(DAGSTER_WRITTEN, run=failed["id"])["runOrError"]
         planned = (run.get("executionPlan") or {}).get("assetKeys", [])
         missing = [asset["path"] for asset in planned if {"assetKey": asset} not in run["assetMaterializations"]]
         if len(missing) > MAX_REPAIRED_ASSETS:
-            return since
+            return 0
         repairs = []
         for path in missing:
-            repairs.append(next((run["creationTime"] for run in writers(path, job.partition) if run.get("status") == "SUCCESS"), since))
-            # An earlier repair does not restart the count, or another job's regular writes would hide this one's failures.
-            if repairs[-1] <= FAILED_JOBS[job].newest_failed_run:
-                return since
-        return min(repairs, default=since)
+            successes = (run for run in writers(path, job.partition) if run.get("status") == "SUCCESS")
+            repairs.append(next((run["creationTime"] for run in successes if not only_manual or is_manual_repair(run, job.name)), 0))
+            if repairs[-1] <= failed["creationTime"]:
+                return 0
+        return min(repairs, default=0)
 
     def last_write(job: DagsterJob) -> float:
         for run in writers(job.asset, job.partition):
@@ -548,7 +558,9 @@ def dagster_failures(api: str, now: float) -> list:
             pages = 1 if job.asset else MAX_PAGES
             return 0 if last_success(job, state.newest_failed_run, pages) > state.newest_failed_run else state.failures
         success = last_success(job, 0, MAX_PAGES)
-        return 0 if success >= state.newest_failed_run else len(own_runs(job, "FAILURE", success, MAX_IN_A_ROW, MAX_PAGES))
+        failed = [] if success >= state.newest_failed_run else own_runs(job, "FAILURE", success, MAX_IN_A_ROW, MAX_PAGES)[:MAX_IN_A_ROW]
+        # Only a person's repair restarts the count, or another job's regular writes would hide this one's failures.
+        return next((newer for newer, run in enumerate(failed) if job.name and repair_time(job, run, only_manual=True)), len(failed))
 
     def labels(job: DagsterJob) -> dict:
         named = {"job": job.name, "asset": "/".join(job.check[0] if job.check else job.asset or []), "partition": job.partition}

@@ -23,7 +23,7 @@ const RUNS_QUERY: &str = "query ($filter: RunsFilter!, $cursor: String, $limit: 
 }";
 const ASSET_QUERY: &str = "query ($asset: AssetKeyInput!, $partitions: [String!], $limit: Int!) {
   assetOrError(assetKey: $asset) { ... on Asset {
-    assetMaterializations(partitions: $partitions, limit: $limit) { partition runOrError { ... on Run { id status creationTime } } }
+    assetMaterializations(partitions: $partitions, limit: $limit) { partition runOrError { ... on Run { id status creationTime jobName tags { key value } } } }
   } }
 }";
 const WRITTEN_QUERY: &str = "query ($run: ID!) {
@@ -33,6 +33,8 @@ const WRITTEN_QUERY: &str = "query ($run: ID!) {
 const MAX_RUN_PAGES: usize = 10;
 /// The number of a job's unwritten assets up to which a repair is detected. Each costs a request.
 const MAX_REPAIRED_ASSETS: usize = 50;
+const AUTOMATION_TAGS: [&str; 3] =
+    ["dagster/schedule_name", "dagster/sensor_name", "dagster/auto_materialize"];
 
 impl MetricsPoller {
     /// Returns the labels and the count of everything that is failing, highest first.
@@ -76,10 +78,17 @@ impl History<'_> {
         let is_own = |run: &Run| run.creation_time > success && run.jobs().contains(job);
         let mut launches = BTreeSet::new();
         let is_new = |run: &Run| is_own(run) && launches.insert(run.launch_id().to_owned());
-        Ok(self
-            .newest_runs(&job.filter("FAILURE", success), MAX_IN_A_ROW, MAX_RUN_PAGES, is_new)
-            .await?
-            .len())
+        let failed =
+            self.newest_runs(&job.filter("FAILURE", success), MAX_IN_A_ROW, MAX_RUN_PAGES, is_new).await?;
+        if let Subject::Job { name, .. } = &job.subject {
+            // Only a person's repair restarts the count, or another job's regular writes would hide this one's failures.
+            for (newer, run) in failed.iter().enumerate().take(MAX_IN_A_ROW) {
+                if self.repair_time(job, run, |writer| is_manual_repair(writer, name)).await?.is_some() {
+                    return Ok(newer);
+                }
+            }
+        }
+        Ok(failed.len())
     }
 
     /// Returns the creation time of the last run that was a success for `job`, or `since` if it finds no later one.
@@ -124,25 +133,36 @@ impl History<'_> {
         let filter = job.filter("FAILURE", state.newest_failed_run - 1.0);
         let failed = self.newest_runs(&filter, 1, MAX_RUN_PAGES, |run| run.jobs().contains(job)).await?;
         let Some(failed) = failed.first() else { return Ok(since) };
+        Ok(self.repair_time(job, failed, |_| true).await?.unwrap_or(since))
+    }
+
+    /// Returns the time from which later successful runs that `keep` accepts wrote all assets that `failed` left out.
+    async fn repair_time(
+        &mut self,
+        job: &DagsterJob,
+        failed: &Run,
+        mut keep: impl FnMut(&Value) -> bool,
+    ) -> Result<Option<f64>, ListError> {
         let run = &self.query(WRITTEN_QUERY, json!({ "run": failed.id })).await?["runOrError"];
         let mut missing = Vec::from_iter(items(&run["executionPlan"]["assetKeys"]).cloned());
         missing.retain(|asset| items(&run["assetMaterializations"]).all(|event| event["assetKey"] != *asset));
         if missing.is_empty() || missing.len() > MAX_REPAIRED_ASSETS {
-            return Ok(since);
+            return Ok(None);
         }
         let mut repaired = f64::INFINITY;
         for asset in missing {
             let path: Vec<String> = deserialize_field(&asset, "/path")?;
             let events = self.writes(&path, job.partition.as_deref()).await?;
-            let success =
-                events.iter().map(|event| &event["runOrError"]).find(|run| run["status"] == "SUCCESS");
-            repaired = repaired.min(success.and_then(|run| run["creationTime"].as_f64()).unwrap_or(since));
-            // An earlier repair does not restart the count, or another job's regular writes would hide this one's failures.
-            if repaired <= state.newest_failed_run {
-                return Ok(since);
+            let success = events
+                .iter()
+                .map(|event| &event["runOrError"])
+                .find(|run| run["status"] == "SUCCESS" && keep(run));
+            repaired = repaired.min(success.and_then(|run| run["creationTime"].as_f64()).unwrap_or_default());
+            if repaired <= failed.creation_time {
+                return Ok(None);
             }
         }
-        Ok(repaired)
+        Ok(Some(repaired))
     }
 
     async fn writes(&mut self, path: &[String], partition: Option<&str>) -> Result<Vec<Value>, ListError> {
@@ -210,6 +230,14 @@ impl History<'_> {
         }
         Ok(&self.responses[&key])
     }
+}
+
+/// Returns whether a run belongs to no other job than `job`, and was not started by automation.
+fn is_manual_repair(run: &Value, job: &str) -> bool {
+    run["jobName"].as_str().is_some_and(|name| name == job || name.starts_with("__ASSET_JOB"))
+        && !items(&run["tags"])
+            .filter_map(|tag| tag["key"].as_str())
+            .any(|key| AUTOMATION_TAGS.contains(&key))
 }
 
 #[cfg(test)]

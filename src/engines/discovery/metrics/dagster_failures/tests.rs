@@ -218,9 +218,13 @@ async fn materializing_all_assets_that_a_job_did_not_write_ends_its_count() {
     for (next, expected) in [
         (run(UNNAMED, &["orders"], "SUCCESS"), json!([[{ "job": "nightly" }, 5]])),
         (run(UNNAMED, &["users"], "SUCCESS"), json!([])),
-        (failure, json!([[{ "job": "nightly" }, 6]])),
+        (failure.clone(), json!([[{ "job": "nightly" }, 1]])),
+        (run("other", &["orders", "users"], "SUCCESS"), json!([])),
+        (tagged(run(UNNAMED, &["orders", "users"], "SUCCESS"), "dagster/sensor_name", "eager"), json!([])),
+        (failure, json!([[{ "job": "nightly" }, 2]])),
     ] {
         history.push(vec![next]);
         assert_eq!(poll(&mut poller, &history).await, expected);
+        assert_eq!(counts(&history).await, expected, "after a restart");
     }
 }
