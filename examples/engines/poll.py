@@ -19,6 +19,7 @@ import http.client
 import itertools
 import json
 import os
+import re
 import sys
 import time
 import urllib.error
@@ -340,8 +341,8 @@ def prefect_pool(api: str, pool: dict, since: float, now: float) -> list:
 
 DAGSTER = """
 query ($since: Float!, $now: Float!) {
-  queued: runsOrError(filter: {statuses: [QUEUED]}, limit: 1000) { ... on Runs { count results { creationTime rootConcurrencyKeys allPools } } }
-  running: runsOrError(filter: {statuses: [STARTING, STARTED, CANCELING]}, limit: 1000) { ... on Runs { results { id updateTime allPools } } }
+  queued: runsOrError(filter: {statuses: [QUEUED]}, limit: 1000) { ... on Runs { count results { creationTime rootConcurrencyKeys allPools tags { key value } } } }
+  running: runsOrError(filter: {statuses: [STARTING, STARTED, CANCELING]}, limit: 1000) { ... on Runs { results { id updateTime allPools tags { key value } } } }
   started: runsOrError(filter: {statuses: [STARTING, STARTED]}) { ... on Runs { count } }
   failed: runsOrError(filter: {statuses: [FAILURE], updatedAfter: $since, updatedBefore: $now}) { ... on Runs { count } }
   instance {
@@ -350,6 +351,7 @@ query ($since: Float!, $now: Float!) {
       pendingSteps { runId enqueuedTimestamp assignedTimestamp }
     }
     poolConfig { poolGranularity }
+    runQueueConfig { tagConcurrencyLimitsYaml }
     daemonHealth { allDaemonStatuses { daemonType required lastHeartbeatTime } }
   }
 }
@@ -634,6 +636,35 @@ def needs_pool(data: dict, run: dict, pool: str) -> bool:
     return pool in (run["allPools" if limits_runs(data) else "rootConcurrencyKeys"] or [])
 
 
+@functools.lru_cache(maxsize=1)
+def parse_tag_limits(text: str) -> list:
+    """Reads the YAML in which Dagster prints its tag limits, as one flat dictionary of strings for each."""
+    rules = [re.findall(r"^ *(\w+): (['\"]?)(.*)\2$", rule, re.M) for rule in re.split(r"^- ", text, flags=re.M)[1:]]
+    return [{name: value.replace("''", "'") for name, _, value in rule} for rule in rules]
+
+
+def tag_limits(data: dict, run: dict) -> dict:
+    """Returns the size of each tag limit that applies to a run, because Dagster does not report why a run waits."""
+    text = (data["instance"].get("runQueueConfig") or {}).get("tagConcurrencyLimitsYaml")
+    limits = {}
+    for index, rule in enumerate(parse_tag_limits(text or "")):
+        value = dagster_tags(run).get(rule.get("key"))
+        if value is not None and rule.get("value", value) == value:
+            limits[index, value if rule.get("applyLimitPerUniqueValue") == "true" else ""] = int(rule["limit"])
+    return limits
+
+
+def count_startable(data: dict, queued: list) -> int:
+    """Counts how many of the `queued` runs the tag limits let start together, beside the runs in progress."""
+    used = collections.Counter(name for run in data.get("running", {}).get("results", []) for name in tag_limits(data, run))
+    startable = 0
+    for limits in (tag_limits(data, run) for run in queued):
+        if all(used[name] < size for name, size in limits.items()):
+            startable += 1
+            used.update(limits.keys())
+    return startable
+
+
 def dagster_pools(api: str, data: dict):
     """Yields the series of all pools. The slots of ended runs are not in use, so their pool does not grow."""
     pools = data["instance"]["concurrencyLimits"]
@@ -650,7 +681,8 @@ def dagster_pools(api: str, data: dict):
         yield level("dagster.steps", pool["pendingStepCount"], pool=name, status="pending")
         yield level("dagster.steps", max(active, len(pool["claimedSlots"])), pool=name, status="active")
         if "results" in data["queued"]:
-            backlog += sum(needs_pool(data, run, name) for run in data["queued"]["results"])
+            # More slots do not help a run that a tag limit holds back.
+            backlog += count_startable(data, [run for run in data["queued"]["results"] if needs_pool(data, run, name)])
             yield level("dagster.pool_backlog", backlog, pool=name)
         if pool["limit"] is not None:
             yield level("dagster.open_slots", max(0, pool["limit"] - active), pool=name)

@@ -7,6 +7,7 @@ mod dagster;
 mod dagster_failures;
 mod dagster_progress;
 mod dagster_stalls;
+mod dagster_tags;
 mod dagster_triggers;
 mod failing_jobs;
 mod prefect;

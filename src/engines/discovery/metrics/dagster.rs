@@ -6,14 +6,15 @@ use std::time::Duration;
 use super::{
     LOG_TARGET, MetricsPoller,
     dagster_stalls::{read_broken_locations, read_ended_runs},
+    dagster_tags::TagLimits,
     gauge, increase, items,
 };
 use crate::discovery::{EngineClient, ListError, deserialize_list};
 use quorate_types::UnixMillis;
 
 const STATE_QUERY: &str = "query ($since: Float!, $now: Float!) {
-  queued: runsOrError(filter: {statuses: [QUEUED]}, limit: 1000) { ... on Runs { count results { creationTime rootConcurrencyKeys allPools } } }
-  running: runsOrError(filter: {statuses: [STARTING, STARTED, CANCELING]}, limit: 1000) { ... on Runs { results { id updateTime allPools } } }
+  queued: runsOrError(filter: {statuses: [QUEUED]}, limit: 1000) { ... on Runs { count results { creationTime rootConcurrencyKeys allPools tags { key value } } } }
+  running: runsOrError(filter: {statuses: [STARTING, STARTED, CANCELING]}, limit: 1000) { ... on Runs { results { id updateTime allPools tags { key value } } } }
   started: runsOrError(filter: {statuses: [STARTING, STARTED]}) { ... on Runs { count } }
   failed: runsOrError(filter: {statuses: [FAILURE], updatedAfter: $since, updatedBefore: $now}) { ... on Runs { count } }
   instance {
@@ -22,6 +23,7 @@ const STATE_QUERY: &str = "query ($since: Float!, $now: Float!) {
       pendingSteps { runId enqueuedTimestamp assignedTimestamp }
     }
     poolConfig { poolGranularity }
+    runQueueConfig { tagConcurrencyLimitsYaml }
     daemonHealth { allDaemonStatuses { daemonType required lastHeartbeatTime } }
   }
 }";
@@ -81,23 +83,29 @@ impl MetricsPoller {
 /// Returns the series of all pools. The slots of `ended` runs are not in use, so their pool does not grow.
 fn pool_samples(data: &Value, ended: &[Value]) -> Vec<Value> {
     let mut samples = Vec::new();
+    let tags = TagLimits::new(data);
     let mut blocking: Vec<&Value> = Vec::new();
     for pool in items(&data["instance"]["concurrencyLimits"]) {
         let name = &pool["concurrencyKey"];
         let labels = json!({ "pool": name });
-        let count_runs = |status: &str| {
+        let own_runs = |status: &str| {
             let runs = data[status]["results"].as_array()?;
-            Some(runs.iter().filter(|run| needs_pool(data, run, name)).count() as u64)
+            Some(Vec::from_iter(runs.iter().filter(|run| needs_pool(data, run, name))))
         };
         let claimed = items(&pool["claimedSlots"]).filter(|slot| !ended.contains(&slot["runId"]));
-        let active = if limits_runs(data) { count_runs("running") } else { Some(claimed.count() as u64) };
+        let active = if limits_runs(data) {
+            own_runs("running").map(|runs| runs.len() as u64)
+        } else {
+            Some(claimed.count() as u64)
+        };
         let Some(active) = active else { continue };
         let Some(pending) = pool["pendingStepCount"].as_u64() else { continue };
         let with_leaks = active.max(items(&pool["claimedSlots"]).count() as u64);
         for (status, count) in [("pending", pending), ("active", with_leaks)] {
             samples.push(gauge("dagster.steps", count, &json!({ "pool": name, "status": status })));
         }
-        let backlog = count_runs("queued").map(|queued| pending + queued);
+        // More slots do not help a run that a tag limit holds back.
+        let backlog = own_runs("queued").map(|runs| pending + tags.count_startable(data, runs.into_iter()));
         samples.extend(backlog.map(|backlog| gauge("dagster.pool_backlog", backlog, &labels)));
         let limit = pool["limit"].as_u64();
         samples.extend(limit.map(|limit| gauge("dagster.open_slots", limit.saturating_sub(active), &labels)));
@@ -152,6 +160,25 @@ mod tests {
                 pool_samples(&json!({ "instance": { "concurrencyLimits": [pool] } }), &[json!("killed")]);
             assert!(samples.contains(&gauge("dagster.open_slots", limit - 1, &json!({ "pool": "db" }))));
             assert!(samples.contains(&gauge("dagster.ended_runs_with_slots", leaks, &json!({}))));
+        }
+    }
+
+    #[test]
+    fn runs_that_a_tag_limit_holds_back_are_no_backlog() {
+        let run =
+            |team: &str| json!({ "rootConcurrencyKeys": ["db"], "tags": [{ "key": "team", "value": team }] });
+        for (value, backlog) in [("null", 0), ("a", 2), ("{applyLimitPerUniqueValue: true}", 1)] {
+            let limits = format!("- key: team\n  limit: 1\n  value: {value}\n");
+            let data = json!({
+                "running": { "results": [run("a")] },
+                "queued": { "results": [run("a"), run("b"), run("b")] },
+                "instance": {
+                    "runQueueConfig": { "tagConcurrencyLimitsYaml": limits },
+                    "concurrencyLimits": [{ "concurrencyKey": "db", "limit": 1, "pendingStepCount": 0 }],
+                },
+            });
+            let expected = gauge("dagster.pool_backlog", backlog, &json!({ "pool": "db" }));
+            assert!(pool_samples(&data, &[]).contains(&expected), "{value}");
         }
     }
 

@@ -1,0 +1,50 @@
+//! Applies the tag concurrency limits of Dagster's run queue, because Dagster does not report why a run waits.
+//!
+//! Invariant: a limit that cannot be read holds no run back.
+
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+use super::items;
+
+pub(super) struct TagLimits {
+    rules: Vec<Value>,
+}
+
+impl TagLimits {
+    pub(super) fn new(data: &Value) -> Self {
+        let text = data["instance"]["runQueueConfig"]["tagConcurrencyLimitsYaml"].as_str();
+        Self {
+            rules: text.and_then(|text| yaml_serde::from_str::<Vec<Value>>(text).ok()).unwrap_or_default(),
+        }
+    }
+
+    /// Returns the name and the size of each limit that applies to a run.
+    pub(super) fn of_run(&self, run: &Value) -> Vec<(String, u64)> {
+        let limits = self.rules.iter().enumerate().filter_map(|(index, rule)| {
+            let value = items(&run["tags"]).find(|tag| tag["key"] == rule["key"])?["value"].as_str()?;
+            let group = if rule["value"]["applyLimitPerUniqueValue"] == true { value } else { "" };
+            let applies = rule["value"].as_str().is_none_or(|wanted| wanted == value);
+            applies.then_some((format!("tag {index} {group}"), rule["limit"].as_u64()?))
+        });
+        limits.collect()
+    }
+
+    /// Counts how many of the `queued` runs could start together, beside the runs in progress.
+    pub(super) fn count_startable<'a>(&self, data: &Value, queued: impl Iterator<Item = &'a Value>) -> u64 {
+        let mut used = BTreeMap::<String, u64>::new();
+        for (name, _) in items(&data["running"]["results"]).flat_map(|run| self.of_run(run)) {
+            *used.entry(name).or_default() += 1;
+        }
+        let mut startable = 0;
+        for limits in queued.map(|run| self.of_run(run)) {
+            if limits.iter().all(|(name, size)| used.get(name).unwrap_or(&0) < size) {
+                startable += 1;
+                for (name, _) in limits {
+                    *used.entry(name).or_default() += 1;
+                }
+            }
+        }
+        startable
+    }
+}
