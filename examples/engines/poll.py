@@ -342,7 +342,7 @@ def prefect_pool(api: str, pool: dict, since: float, now: float) -> list:
 DAGSTER = """
 query ($since: Float!, $now: Float!) {
   queued: runsOrError(filter: {statuses: [QUEUED]}, limit: 1000) { ... on Runs { count results { creationTime rootConcurrencyKeys allPools tags { key value } } } }
-  running: runsOrError(filter: {statuses: [STARTING, STARTED, CANCELING]}, limit: 1000) { ... on Runs { results { id updateTime allPools tags { key value } } } }
+  running: runsOrError(filter: {statuses: [STARTING, STARTED, CANCELING]}, limit: 1000) { ... on Runs { results { id startTime updateTime allPools tags { key value } } } }
   started: runsOrError(filter: {statuses: [STARTING, STARTED]}) { ... on Runs { count } }
   failed: runsOrError(filter: {statuses: [FAILURE], updatedAfter: $since, updatedBefore: $now}) { ... on Runs { count } }
   instance {
@@ -691,8 +691,36 @@ def dagster_pools(api: str, data: dict):
     yield level("dagster.ended_runs_with_slots", len(ended & blocking))
 
 
+def dagster_limits(data: dict) -> tuple:
+    """Returns the runs that occupy each limit with their start times, and the creation times of what waits for it.
+
+    The limit `None` holds back the runs that no full pool or tag limit explains. A limit of zero holds work back on purpose.
+    """
+    pools = {pool["concurrencyKey"]: pool for pool in data["instance"]["concurrencyLimits"]}
+    holders, waits = collections.defaultdict(list), collections.defaultdict(list)
+
+    def pool_limits(run: dict) -> dict:
+        return {name: pool["limit"] for name, pool in pools.items() if pool["limit"] is not None and needs_pool(data, run, name)}
+
+    for name, pool in pools.items():
+        for step in pool["pendingSteps"]:
+            if step["assignedTimestamp"]:
+                holders[name].append((step["runId"], step["assignedTimestamp"]))
+            elif pool["limit"] != 0:
+                waits[name].append(step["enqueuedTimestamp"])
+    for run in data["running"]["results"]:
+        for name in (None, *tag_limits(data, run), *(pool_limits(run) if limits_runs(data) else ())):
+            holders[name].append((run["id"], run.get("startTime") or 0))
+    for run in data["queued"]["results"]:
+        sizes = pool_limits(run) | tag_limits(data, run)
+        if 0 not in sizes.values():
+            for name in [name for name, size in sizes.items() if len(holders.get(name, ())) >= size] or [None]:
+                waits[name].append(run["creationTime"])
+    return holders, waits
+
+
 def dagster_progress(api: str, data: dict, now: float):
-    """Yields for how long work has waited while a run logged nothing, or while no run was in progress."""
+    """Yields for how long work has waited for a limit under which nothing started, and a run logged nothing."""
     pools = data["instance"]["concurrencyLimits"]
     steps = [step for pool in pools for step in pool["pendingSteps"]]
     # A run that only waits for a slot has nothing to log.
@@ -700,24 +728,27 @@ def dagster_progress(api: str, data: dict, now: float):
     known = DAGSTER_STATE.get("logs", {})
     running = [run for run in data["running"]["results"] if run["id"] not in only_waits]
     logs = DAGSTER_STATE["logs"] = {run["id"]: known.get(run["id"], {"time": run["updateTime"], "cursor": None}) for run in running}
-    progress = DAGSTER_STATE["busy_at"] = now if logs else DAGSTER_STATE.get("busy_at", DAGSTER_STATE["started_at"])
-    # A limit of zero holds work back on purpose.
-    closed = [pool["concurrencyKey"] for pool in pools if pool["limit"] == 0]
-    waits = [run["creationTime"] for run in data["queued"]["results"] if not any(needs_pool(data, run, pool) for pool in closed)]
-    waits += [step["enqueuedTimestamp"] for pool in pools if pool["limit"] != 0 for step in pool["pendingSteps"] if not step["assignedTimestamp"]]
-    if waits and logs:
-        # The quietest run counts, because runs in other pools continue while a lost run blocks its own.
-        run, position = min(logs.items(), key=lambda item: item[1]["time"])
+    busy_at = DAGSTER_STATE["busy_at"] = now if logs else DAGSTER_STATE.get("busy_at", DAGSTER_STATE["started_at"])
+    holders, waits = dagster_limits(data)
+    # Each limit has its own clock, because other runs continue while a lost run blocks one. Until the previous poll, the work
+    # of a new clock waited for something else.
+    clocks = {name: max(min(times), DAGSTER_STATE.get("polled_at", 0)) for name, times in waits.items()}
+    # A large backfill pushes waiting runs out of the list.
+    is_truncated = data["queued"]["count"] > len(data["queued"]["results"])
+    clocks |= {name: since for name, since in DAGSTER_STATE.get("clocks", {}).items() if name in waits or (is_truncated and name in holders)}
+    DAGSTER_STATE.update(clocks=clocks, polled_at=now)
+    stalls = []
+    for name in clocks:
+        clocks[name] = max([clocks[name], *(start for _, start in holders[name])])
+        active_at, quietest = min(((logs[run]["time"], run) for run, _ in holders[name] if run in logs), default=(busy_at, ""))
+        stalls.append((max(clocks[name], active_at), quietest))
+    since, run = min(stalls, default=(now, ""))
+    if position := logs.get(run):
         page = graphql(api, DAGSTER_EVENTS, id=run, after=position["cursor"])["runOrError"]["eventConnection"]
         position["cursor"] = page["cursor"]
         position["time"] = max([position["time"], *(float(event.get("timestamp", 0)) / 1000 for event in page["events"])])
-        progress = now if page["hasMore"] else position["time"]
-    # Blocked work stays the oldest, unlike that of a long backfill.
-    oldest = min(waits, default=now)
-    before, since = DAGSTER_STATE.get("oldest", (oldest, oldest))
-    since = since if before == oldest else now
-    DAGSTER_STATE["oldest"] = oldest, since
-    yield level("dagster.stalled_seconds", max(0, int(now - max(progress, since))))
+        since = now if page["hasMore"] else max(since, position["time"])
+    yield level("dagster.stalled_seconds", max(0, int(now - since)))
 
 
 def dagster(api: str, since: float, now: float) -> list:

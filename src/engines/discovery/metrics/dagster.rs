@@ -14,7 +14,7 @@ use quorate_types::UnixMillis;
 
 const STATE_QUERY: &str = "query ($since: Float!, $now: Float!) {
   queued: runsOrError(filter: {statuses: [QUEUED]}, limit: 1000) { ... on Runs { count results { creationTime rootConcurrencyKeys allPools tags { key value } } } }
-  running: runsOrError(filter: {statuses: [STARTING, STARTED, CANCELING]}, limit: 1000) { ... on Runs { results { id updateTime allPools tags { key value } } } }
+  running: runsOrError(filter: {statuses: [STARTING, STARTED, CANCELING]}, limit: 1000) { ... on Runs { results { id startTime updateTime allPools tags { key value } } } }
   started: runsOrError(filter: {statuses: [STARTING, STARTED]}) { ... on Runs { count } }
   failed: runsOrError(filter: {statuses: [FAILURE], updatedAfter: $since, updatedBefore: $now}) { ... on Runs { count } }
   instance {
@@ -125,7 +125,7 @@ pub(super) fn needs_pool(data: &Value, run: &Value, pool: &Value) -> bool {
 }
 
 /// Returns whether pools limit whole runs, which claim no slots.
-fn limits_runs(data: &Value) -> bool {
+pub(super) fn limits_runs(data: &Value) -> bool {
     data["instance"]["poolConfig"]["poolGranularity"] == "run"
 }
 

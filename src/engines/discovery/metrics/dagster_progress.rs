@@ -1,13 +1,14 @@
-//! Measures for how long Dagster's work has waited while a run logged nothing, or while no run was in progress.
+//! Measures for how long Dagster's work has waited for a limit under which nothing started, and a run logged nothing.
 //!
-//! The quietest run counts, because runs in other pools continue while a lost run blocks its own.
+//! Each pool and tag limit has its own clock, because other runs continue while a lost run blocks one of them.
 //! Invariant: a poll reads at most one page of one run's events.
 
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 use super::{
-    dagster::{needs_pool, seconds, seconds_since},
+    dagster::{limits_runs, needs_pool, seconds, seconds_since},
+    dagster_tags::TagLimits,
     items,
 };
 use crate::discovery::{EngineClient, ListError, deserialize_field, deserialize_list};
@@ -24,8 +25,34 @@ pub(super) struct RunProgress {
     logs: BTreeMap<String, LogPosition>,
     /// The last poll at which a run was in progress.
     busy_at: UnixMillis,
-    /// When the oldest waiting work was created, and since when it is the oldest. In a long backfill, that keeps changing.
-    oldest: Option<(f64, f64)>,
+    /// Since when work has waited for each limit without a start. Cancelling a waiting run does not change it.
+    clocks: BTreeMap<LimitName, f64>,
+    /// The previous poll. A new clock starts no earlier, because until then its work waited for something else.
+    polled_at: UnixMillis,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum LimitName {
+    Pool(String),
+    Tag(String),
+    /// Holds back the runs that no full pool or tag limit explains.
+    RunQueue,
+}
+
+#[derive(Default)]
+struct Limit<'a> {
+    /// The IDs of the runs that occupy it.
+    holders: Vec<&'a str>,
+    last_start: f64,
+    /// When each waiting run or step was created.
+    waits: Vec<f64>,
+}
+
+impl<'a> Limit<'a> {
+    fn add_holder(&mut self, run: &'a Value, start: &Value) {
+        self.holders.extend(run.as_str());
+        self.last_start = self.last_start.max(start.as_f64().unwrap_or_default());
+    }
 }
 
 /// The newest event that was read from a run's log.
@@ -37,7 +64,7 @@ struct LogPosition {
 
 impl RunProgress {
     pub(super) const fn new(now: UnixMillis) -> Self {
-        Self { logs: BTreeMap::new(), busy_at: now, oldest: None }
+        Self { logs: BTreeMap::new(), busy_at: now, clocks: BTreeMap::new(), polled_at: UnixMillis::ZERO }
     }
 
     pub(super) async fn stalled_seconds(
@@ -47,13 +74,9 @@ impl RunProgress {
         now: UnixMillis,
     ) -> Result<u64, ListError> {
         self.track_runs(data, now)?;
-        let Some(oldest) = waiting_since(data)? else { return Ok(0) };
-        let (before, since) = self.oldest.unwrap_or((oldest, oldest));
-        let since = if before.total_cmp(&oldest).is_eq() { since } else { seconds(now) };
-        self.oldest = Some((oldest, since));
-        let quietest = self.logs.iter_mut().min_by(|left, right| left.1.time.total_cmp(&right.1.time));
-        let Some((id, position)) = quietest else {
-            return Ok(seconds_since(since.max(seconds(self.busy_at)), now));
+        let Some((since, quietest)) = self.longest_stall(data, now)? else { return Ok(0) };
+        let Some((id, position)) = quietest.and_then(|id| self.logs.get_mut(id).map(|log| (id, log))) else {
+            return Ok(seconds_since(since, now));
         };
         let request = json!({ "query": EVENTS_QUERY, "variables": { "id": id, "after": position.cursor } });
         let answer = api.call("", Some(request)).await?;
@@ -63,6 +86,32 @@ impl RunProgress {
             items(&page["events"]).filter_map(|event| event["timestamp"].as_str()?.parse::<f64>().ok());
         position.time = times_ms.map(|time| time / 1_000.0).fold(position.time, f64::max);
         Ok(if page["hasMore"] == true { 0 } else { seconds_since(since.max(position.time), now) })
+    }
+
+    /// Updates the clocks. Returns the last known progress of the limit where that is oldest, and its quietest run.
+    fn longest_stall<'a>(
+        &mut self,
+        data: &'a Value,
+        now: UnixMillis,
+    ) -> Result<Option<(f64, Option<&'a str>)>, ListError> {
+        let queued: Vec<Value> = deserialize_list(data, "/queued/results")?;
+        // A large backfill pushes waiting runs out of the list.
+        let is_truncated = data["queued"]["count"].as_u64() > Some(queued.len() as u64);
+        let known = std::mem::take(&mut self.clocks);
+        let mut stalls = Vec::new();
+        for (name, limit) in read_limits(data, &queued) {
+            let oldest =
+                limit.waits.iter().copied().reduce(f64::min).map(|time| time.max(seconds(self.polled_at)));
+            let clock = known.get(&name).copied().filter(|_| oldest.is_some() || is_truncated);
+            let Some(since) = clock.or(oldest).map(|time| time.max(limit.last_start)) else { continue };
+            self.clocks.insert(name, since);
+            let logs = limit.holders.into_iter().filter_map(|id| self.logs.get(id).map(|log| (log.time, id)));
+            let quietest = logs.min_by(|left, right| left.0.total_cmp(&right.0));
+            let active_at = quietest.map_or(seconds(self.busy_at), |(time, _)| time);
+            stalls.push((since.max(active_at), quietest.map(|(_, id)| id)));
+        }
+        self.polled_at = now;
+        Ok(stalls.into_iter().min_by(|left, right| left.0.total_cmp(&right.0)))
     }
 
     fn track_runs(&mut self, data: &Value, now: UnixMillis) -> Result<(), ListError> {
@@ -89,18 +138,52 @@ fn pool_steps(data: &Value) -> impl Iterator<Item = &Value> {
     items(&data["instance"]["concurrencyLimits"]).flat_map(|pool| items(&pool["pendingSteps"]))
 }
 
-/// Returns since when the oldest run or step waits. A limit of zero holds work back on purpose.
-fn waiting_since(data: &Value) -> Result<Option<f64>, ListError> {
-    let (closed, open): (Vec<&Value>, Vec<&Value>) =
-        items(&data["instance"]["concurrencyLimits"]).partition(|pool| pool["limit"] == 0);
-    let mut queued: Vec<Value> = deserialize_list(data, "/queued/results")?;
-    queued.retain(|run| !closed.iter().any(|pool| needs_pool(data, run, &pool["concurrencyKey"])));
-    let steps = open
-        .into_iter()
-        .flat_map(|pool| items(&pool["pendingSteps"]))
-        .filter(|step| step["assignedTimestamp"].is_null())
-        .filter_map(|step| step["enqueuedTimestamp"].as_f64());
-    Ok(queued.iter().filter_map(|run| run["creationTime"].as_f64()).chain(steps).reduce(f64::min))
+/// Returns what occupies each limit, and what waits for it. A limit of zero holds work back on purpose.
+fn read_limits<'a>(data: &'a Value, queued: &[Value]) -> BTreeMap<LimitName, Limit<'a>> {
+    let tags = TagLimits::new(data);
+    let mut limits = BTreeMap::<LimitName, Limit<'a>>::new();
+    for pool in items(&data["instance"]["concurrencyLimits"]) {
+        for step in items(&pool["pendingSteps"]) {
+            let limit = limits.entry(pool_name(pool)).or_default();
+            if !step["assignedTimestamp"].is_null() {
+                limit.add_holder(&step["runId"], &step["assignedTimestamp"]);
+            } else if pool["limit"] != 0 {
+                limit.waits.extend(step["enqueuedTimestamp"].as_f64());
+            }
+        }
+    }
+    for run in items(&data["running"]["results"]) {
+        let names = run_limits(data, &tags, run).into_iter().map(|(name, _)| name);
+        let held = names.filter(|name| limits_runs(data) || matches!(name, LimitName::Tag(_)));
+        for name in held.chain([LimitName::RunQueue]) {
+            limits.entry(name).or_default().add_holder(&run["id"], &run["startTime"]);
+        }
+    }
+    for run in queued {
+        let mut full = run_limits(data, &tags, run);
+        if full.iter().any(|(_, size)| *size == 0) {
+            continue;
+        }
+        full.retain(|(name, size)| limits.get(name).is_some_and(|limit| limit.holders.len() as u64 >= *size));
+        let otherwise = full.is_empty().then_some(LimitName::RunQueue);
+        for name in full.into_iter().map(|(name, _)| name).chain(otherwise) {
+            limits.entry(name).or_default().waits.extend(run["creationTime"].as_f64());
+        }
+    }
+    limits
+}
+
+/// Returns the name and the size of each pool and tag limit that can keep a run in the queue.
+fn run_limits(data: &Value, tags: &TagLimits, run: &Value) -> Vec<(LimitName, u64)> {
+    items(&data["instance"]["concurrencyLimits"])
+        .filter(|pool| needs_pool(data, run, &pool["concurrencyKey"]))
+        .filter_map(|pool| pool["limit"].as_u64().map(|size| (pool_name(pool), size)))
+        .chain(tags.of_run(run).into_iter().map(|(name, size)| (LimitName::Tag(name), size)))
+        .collect()
+}
+
+fn pool_name(pool: &Value) -> LimitName {
+    LimitName::Pool(pool["concurrencyKey"].to_string())
 }
 
 #[cfg(test)]
@@ -112,8 +195,7 @@ mod tests {
     use quorate_runtime::http::client::HttpClient;
     use quorate_types::Millis;
 
-    #[tokio::test]
-    async fn waiting_work_is_stalled_since_the_last_event_of_the_quietest_run() {
+    async fn serve_logs() -> EngineClient {
         let router = Router::new().fallback(async move |Json(body): Json<Value>| {
             let time = if body["variables"]["id"] == "lost" { "5000" } else { "19000" };
             let page = json!({ "cursor": "end", "hasMore": false, "events": [{ "timestamp": time }] });
@@ -122,14 +204,19 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let url = format!("http://{}", listener.local_addr().expect("it is bound"));
         tokio::spawn(axum::serve(listener, router).into_future());
-        let api = EngineClient::new(EngineKind::Dagster, HttpClient::new(), &url);
+        EngineClient::new(EngineKind::Dagster, HttpClient::new(), &url)
+    }
+
+    #[tokio::test]
+    async fn waiting_work_is_stalled_since_the_last_event_of_the_quietest_run() {
+        let api = serve_logs().await;
         let now = UnixMillis::ZERO.plus(Millis::from_secs(20));
         for (runs, limit, expected) in
             [("alive lost", 1, 15), ("alive", 1, 1), ("waiting", 1, 18), ("lost", 0, 0)]
         {
             let running = Vec::from_iter(runs.split(' ').map(|id| json!({ "id": id, "updateTime": 1 })));
             let steps = json!([{ "runId": "waiting", "enqueuedTimestamp": 3 }]);
-            let mut data = json!({
+            let data = json!({
                 "running": { "results": running },
                 "queued": { "results": [{ "creationTime": 2, "rootConcurrencyKeys": ["db"] }] },
                 "instance": { "concurrencyLimits": [{ "concurrencyKey": "db", "limit": limit, "pendingSteps": steps }] },
@@ -137,12 +224,47 @@ mod tests {
             let mut progress = RunProgress::new(UnixMillis::ZERO);
             progress.stalled_seconds(&api, &data, now).await.expect("the server answers");
             assert_eq!(progress.stalled_seconds(&api, &data, now).await.ok(), Some(expected), "{runs}");
-            data["queued"]["results"] = json!([]);
-            assert_eq!(
-                progress.stalled_seconds(&api, &data, now).await.ok(),
-                Some(0),
-                "the oldest run has started"
-            );
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_start_under_the_same_limit_restarts_its_clock() {
+        let api = serve_logs().await;
+        for (field, value) in
+            [("allPools", json!(["db"])), ("tags", json!([{ "key": "team", "value": "a" }]))]
+        {
+            let run = |id: &str, time: u64| {
+                let mut run =
+                    json!({ "id": id, "creationTime": time, "startTime": time, "updateTime": time });
+                if id != "backfill" {
+                    run[field] = value.clone();
+                }
+                run
+            };
+            let mut progress = RunProgress::new(UnixMillis::ZERO);
+            for (time, waiting, count, started, expected) in [
+                (100, run("cancelled", 50), 2, 30, 50),
+                (200, run("next", 150), 2, 30, 150),
+                (300, run("backfill", 250), 2_000, 30, 250),
+                (400, run("next", 150), 2, 390, 10),
+                (500, run("backfill", 250), 2, 390, 0),
+            ] {
+                let data = json!({
+                    "running": { "results": [run("lost", 1), run("alive", started), run("backfill", time)] },
+                    "queued": { "count": count, "results": [waiting, run("backfill", time / 100)] },
+                    "instance": {
+                        "poolConfig": { "poolGranularity": "run" },
+                        "runQueueConfig": { "tagConcurrencyLimitsYaml": "- key: team\n  limit: 2\n" },
+                        "concurrencyLimits": [{ "concurrencyKey": "db", "limit": 2 }],
+                    },
+                });
+                let now = UnixMillis::ZERO.plus(Millis::from_secs(time));
+                assert_eq!(
+                    progress.stalled_seconds(&api, &data, now).await.ok(),
+                    Some(expected),
+                    "{field} at {time}"
+                );
+            }
         }
     }
 }
