@@ -525,6 +525,32 @@ class Dagster(PollTest):
             self.poll(times=2)
             self.assertEqual(self.values("dagster.stalled_seconds", 20), {"": age}, runs)
 
+    def test_a_tag_limit_is_no_backlog_and_only_its_own_starts_end_its_stall(self) -> None:
+        def run(name: str, at: int, team: str = "1") -> Json:
+            times = dict.fromkeys(("creationTime", "startTime", "updateTime"), at)
+            tags = [{"key": "team", "value": team}]
+            return {"id": name, "rootConcurrencyKeys": ["größe 1"], "tags": tags, **times}
+
+        self.pool |= {"pendingSteps": [], "pendingStepCount": 0}
+        limits = "- key: team\n  limit: 2\n  value: '1'\n"
+        self.instance["runQueueConfig"] = {"tagConcurrencyLimitsYaml": limits}
+        for at, started in (10, 6), (20, 6), (30, 29):
+            self.faults[at, "data"] = {
+                "running": {"results": [run("lost", 1), run("alive", started), run("backfill", at, "2")]},
+                "queued": {"count": 2, "results": [run("next", at - 3), run("backfill", at // 10, "2")]},
+            }
+        self.poll(times=3)
+        self.assertEqual([self.values("dagster.stalled_seconds", at)[""] for at in (10, 20, 30)], [3, 13, 1])
+        self.assertEqual(self.values("dagster.pool_backlog"), {"größe 1": 1})
+
+    def test_only_a_manual_repair_restarts_the_count(self) -> None:
+        self.fields[4] = {"executionPlan": {"assetKeys": [{"path": ["fixed"]}]}}
+        self.assertEqual(self.failing()["broken"], 2)
+        self.fields[6] = {"jobName": "__ASSET_JOB"}
+        self.assertEqual(self.failing()["broken"], 1)
+        self.tag(6, sensor_name="eager")
+        self.assertEqual(self.failing()["broken"], 2)
+
     def test_a_trigger_without_new_ticks_is_failing_unless_a_daemon_is_dead(self) -> None:
         for heartbeat, expected in (660, [2, 3]), (4, [2, 2]):
             self.daemons[:] = [{"daemonType": "SENSOR", "required": True, "lastHeartbeatTime": heartbeat}]
