@@ -278,8 +278,8 @@ capabilities! {
     caps_pauses since 4;
     /// A policy file keeps added capacity by default, and such a plan halts no template (FOLD-S9).
     keeps_added_capacity since 4;
-    /// A new `cooldown` or `verify_within` does not end a template's halt (FOLD-S10).
-    halts_outlast_new_timing since 4;
+    /// A new `cooldown` or `verify_within` ends no halt, evaluation or rollback (FOLD-S10, FOLD-F4).
+    safeguards_outlast_new_timing since 4;
     /// A calendar's `min` or `max` also binds the target's other policies (PLAN-46).
     calendars_set_bounds since 4;
     /// An approved plan is not replaced until its agent responds or it expires (PLAN-29).

@@ -440,7 +440,8 @@
 //!   stays logged, and agents may still apply it. To prevent that, stop the target.
 //! - **FOLD-F4** The track record, the advice scores and the failed plan of such a policy are cleared,
 //!   because operators have reviewed it. Its plans still count towards the limits of its target, and towards
-//!   those of a policy with the same name (FOLD-P5).
+//!   those of a policy with the same name (FOLD-P5). Under rules 4, an applied plan is still evaluated and rolled back
+//!   if only `cooldown` or `verify_within` has changed.
 //! - **FOLD-F5** A target keeps its index and its shard. New targets are appended, sorted by name. They start
 //!   with an empty record, and can get plans from the next window on.
 //! - **FOLD-F6** When a target's limits change or it enters shadow mode, plans that were decided under the

@@ -26,7 +26,7 @@ use quorate_documents::{
     certified::Certified,
     genesis::{Genesis, MAX_PLANS_PER_HOUR},
     plan::{Plan, PlanReason},
-    policy::{Target, TargetKind},
+    policy::{Policy, Target, TargetKind},
     rules::Rules,
 };
 use quorate_types::{CycleNumber, Digest, Millis, UnixMillis};
@@ -136,7 +136,11 @@ impl TargetRecord {
             let action = genesis.policy(name).and_then(|policy| policy.action.as_ref());
             action.is_some_and(|action| action.target == target.id)
         };
-        let newest = self.newest.as_ref().map(|newest| to_failed_plan(newest.document()));
+        let newest = self.newest.as_ref().zip(self.state.failed.as_ref()).map(|(newest, failed)| {
+            let plan = newest.document();
+            let may_be_retimed = genesis.rules.safeguards_outlast_new_timing();
+            to_failed_plan(plan, if may_be_retimed { failed.policy } else { plan.policy })
+        });
         let remembers_enough = |record: &AdviceRecord| {
             record.standing.as_ref().is_none_or(|advice| advice.seen.len() <= MAX_RECENT_VALUES)
         };
@@ -186,7 +190,7 @@ impl TargetRecord {
     /// Schedules another rollback if the newest plan is a rollback that no agent applied and the target is
     /// unchanged (FOLD-E4). Retries end at the attempt limit, or when an operator resumes the target. Under rules 4,
     /// only the attempts that an agent has answered count.
-    pub(super) fn retry_rollback(&mut self, permit: Option<&TargetControls>, rules: Rules) {
+    pub(super) fn retry_rollback(&mut self, permit: Option<&TargetControls>, policy: &Policy, rules: Rules) {
         let Some(plan) = self.newest.as_ref().map(|newest| newest.document()) else { return };
         let was_applied = self.state.recent_plans.last().is_some_and(|plan| plan.applied);
         let (may_retry, is_attempt) = if rules.derives_modes() {
@@ -200,8 +204,8 @@ impl TargetRecord {
             && may_retry
         {
             self.unapplied_rollbacks += u32::from(is_attempt);
-            self.state.failed =
-                (self.unapplied_rollbacks < MAX_ROLLBACK_ATTEMPTS).then(|| to_failed_plan(plan));
+            self.state.failed = (self.unapplied_rollbacks < MAX_ROLLBACK_ATTEMPTS)
+                .then(|| to_failed_plan(plan, Digest::of_value(policy)));
         }
     }
 
@@ -255,8 +259,9 @@ impl TargetRecord {
             PlanReason::Proposal => return, // FOLD-Q8
         }
         self.state.records.entry(policy.name.clone()).or_default().record_effect(effect);
+        let digest = Digest::of_value(policy);
         match effect {
-            PlanEffect::Worse => self.state.failed = Some(to_failed_plan(newest.document())), // FOLD-E5
+            PlanEffect::Worse => self.state.failed = Some(to_failed_plan(newest.document(), digest)), // FOLD-E5
             PlanEffect::Better | PlanEffect::Inconclusive => {}
         }
     }
@@ -264,8 +269,8 @@ impl TargetRecord {
 
 /// Returns the record of the state change to roll back if `plan` fails. If `plan` is itself a rollback, the
 /// record describes the original change that it was meant to revert (FOLD-E5, FOLD-E4).
-const fn to_failed_plan(plan: &Plan) -> FailedPlan {
-    let policy = plan.policy;
+/// `policy` is the current digest of the plan's policy, whose timing may have changed.
+const fn to_failed_plan(plan: &Plan, policy: Digest) -> FailedPlan {
     match plan.reason {
         PlanReason::Rollback => FailedPlan { policy, made: plan.preconditions.state, back: plan.desired },
         PlanReason::Threshold

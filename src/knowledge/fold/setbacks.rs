@@ -9,8 +9,9 @@ use quorate_documents::{
     genesis::{Genesis, PLAN_HISTORY_RETENTION, Template},
     pattern::split_halt_name,
     policy::Policy,
+    rules::Rules,
 };
-use quorate_types::{Millis, TargetId, UnixMillis};
+use quorate_types::{TargetId, UnixMillis};
 
 /// A policy template halts only if its plans failed or were undone on at least this many targets. One or two
 /// such failures point to a problem with those targets rather than with the template.
@@ -91,18 +92,8 @@ impl TemplateFailures {
     /// Drops the recorded plan failures and halts that concern changed policy templates or removed targets.
     /// `before` holds the declared policies before the change.
     pub(super) fn remove_outdated(&mut self, before: &[Policy], genesis: &Genesis) {
-        let without_timing = |policy: &Policy| {
-            let mut policy = policy.clone();
-            if let Some(action) = policy.action.as_mut().filter(|_| genesis.rules.halts_outlast_new_timing())
-            {
-                action.cooldown = Millis::ZERO;
-                action.verify_within = Millis::ZERO;
-            }
-            policy
-        };
-        let is_unchanged = |new: &Policy| {
-            before.iter().any(|old| old.name == new.name && without_timing(old) == without_timing(new))
-        };
+        let is_unchanged =
+            |new: &Policy| before.iter().any(|old| is_same_but_for_timing(old, new, genesis.rules));
         let stays = |name: &String| {
             genesis.templates().iter().any(|template| {
                 template.policy.name == split_halt_name(name).0 && is_unchanged(&template.policy)
@@ -125,4 +116,17 @@ impl TemplateFailures {
             }
         }
     }
+}
+
+/// Returns whether two policies are equal, or under rules 4 differ only in `cooldown` and `verify_within`.
+pub(super) fn is_same_but_for_timing(old: &Policy, new: &Policy, rules: Rules) -> bool {
+    if old == new || old.name != new.name || !rules.safeguards_outlast_new_timing() {
+        return old == new;
+    }
+    let mut retimed = old.clone();
+    if let Some((action, wanted)) = retimed.action.as_mut().zip(new.action.as_ref()) {
+        action.cooldown = wanted.cooldown;
+        action.verify_within = wanted.verify_within;
+    }
+    retimed == *new
 }

@@ -8,7 +8,7 @@ mod observations;
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
     cell::LazyCell,
-    collections::{BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     io,
     ops::Range,
     sync::{Arc, OnceLock},
@@ -23,7 +23,7 @@ use super::{
     record::{MAX_RECEIPT_DIGESTS, TargetRecord, recent_history::RecentHistory},
     restore_error::RestoreError,
     roster::build_roster,
-    setbacks::TemplateFailures,
+    setbacks::{TemplateFailures, is_same_but_for_timing},
     target_controls::TargetControls,
 };
 use crate::{
@@ -633,8 +633,8 @@ impl TargetTable {
                 self.setbacks.record_failure(&policy.name, &target.id, closed.closed_at, genesis); // FOLD-S9
             }
             record.record_effect(&pending, effect, genesis);
-            if pending.policy.is_some() {
-                record.retry_rollback(permit, genesis.rules); // FOLD-E4
+            if let Some(policy) = pending.policy(genesis) {
+                record.retry_rollback(permit, policy, genesis.rules); // FOLD-E4
             }
             changes.push(build_plan_effect_change(&target.id, &pending, effect));
         }
@@ -665,13 +665,30 @@ impl TargetTable {
             (0..before.len()).filter_map(place_now).map(|index| &genesis.policies[index].name).collect();
         let stays = |name: &String| staying.contains(name);
         let digests: BTreeSet<Digest> = genesis.policies.iter().map(Digest::of_value).collect();
+        let retimed = |index: usize| {
+            let old = before.get(index)?;
+            let index = genesis.policy_index(&old.name)?;
+            is_same_but_for_timing(old, &genesis.policies[index], genesis.rules).then_some(index)
+        };
+        let new_digests: BTreeMap<Digest, Digest> = (0..before.len())
+            .filter(|index| !stays(&before[*index].name))
+            .filter_map(|index| Some((&before[index], &genesis.policies[retimed(index)?])))
+            .map(|(old, new)| (Digest::of_value(old), Digest::of_value(new)))
+            .collect();
         let mut changes = Vec::new();
         for (record, target) in self.records.iter_mut().zip(&genesis.targets) {
+            if let Some(failed) = &mut record.state.failed {
+                failed.policy = new_digests.get(&failed.policy).copied().unwrap_or(failed.policy);
+            }
             if record.state.recent_plans.last().is_some_and(|plan| !stays(&plan.policy)) {
                 changes.extend(record.settle_gain(PlanEffect::Inconclusive, genesis)); // FOLD-F3
             }
             if let Some(pending) = record.pending.take() {
-                match pending.policy.map(place_now) {
+                let outlasts_timing = pending.applied || record.newest_plan_has_reason(PlanReason::Rollback);
+                match pending
+                    .policy
+                    .map(|index| if outlasts_timing { retimed(index) } else { place_now(index) })
+                {
                     None => record.pending = Some(pending),
                     Some(policy @ Some(_)) => {
                         record.pending = Some(PlanAwaitingEvaluation { policy, ..pending });
@@ -813,9 +830,9 @@ impl TargetTable {
     pub(super) fn retry_withdrawn_rollback(&mut self, index: usize, genesis: &Genesis) {
         if let Some(record) = self.records.get_mut(index)
             && record.newest_plan_lacks_receipt()
-            && record.pending.as_ref().is_some_and(|pending| pending.policy.is_some())
+            && let Some(policy) = record.pending.as_ref().and_then(|pending| pending.policy(genesis))
         {
-            record.retry_rollback(None, genesis.rules);
+            record.retry_rollback(None, policy, genesis.rules);
         }
     }
 

@@ -361,3 +361,25 @@ fn stops_and_key_bindings_survive_a_policy_change() {
     let permit = replicas.state.operator_state().target(1).expect("the pool");
     assert!(permit.is_stopped() && permit.bound_agent_keys().count() == 2);
 }
+
+/// Checks rule FOLD-F4.
+#[test]
+fn a_harmful_plan_is_still_rolled_back_after_its_policy_gets_new_timing() {
+    for changed_after in [101, 103] {
+        let mut replicas = FoldHarness::with_agreed_time(4);
+        replicas.close_window_with_all_reports(100, &window_summary(&[("queue", 200)]));
+        let first = plan(&replicas.state, 1, Digest::ZERO, 1012);
+        replicas.log_plan(&first);
+        replicas.submit_receipt(&receipt(&first, 1));
+        let mut wanted = reordered_and_extended_policies();
+        wanted[2].action.as_mut().expect("the policy has an action").cooldown = Millis::from_secs(59);
+        for window in 101..=103 {
+            replicas.close_window_with_all_reports(window, &window_summary(&[("queue", 200)]));
+            if window == changed_after {
+                replicas.change_policies(1, &wanted);
+            }
+        }
+        let failed = replicas.state.target(1).and_then(|pool| pool.failed.as_ref());
+        assert_eq!(failed.map(|failed| failed.policy), Some(Digest::of_value(&wanted[2])), "{changed_after}");
+    }
+}
