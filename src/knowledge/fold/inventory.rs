@@ -23,6 +23,9 @@ pub(super) const MAX_REMEMBERED: usize = 1_024;
 /// How long a retired member is remembered.
 const REMEMBER_FOR: Millis = Millis::from_secs(24 * 3600);
 
+/// The entry that remembers removed rows. No pattern has this name.
+const ROWS: &str = "";
+
 const EMPTY_LIST: &str = "the engine lists no objects at all, so no member is retired";
 
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
@@ -220,9 +223,11 @@ impl Inventory {
         MAX_REMEMBERED.saturating_sub(retired.filter(|member| member.is_binding(now)).count())
     }
 
-    /// Remembers a member that is being removed, in place of the oldest one that restrains nothing (FOLD-M7).
+    /// Remembers a target that is being removed, in place of the oldest one that restrains nothing (FOLD-M7).
     pub(super) fn remember(&mut self, member: &Target, history: RecentHistory, now: UnixMillis) {
-        let Some(known) = member.pattern().and_then(|pattern| self.patterns.get_mut(pattern)) else { return };
+        let kept = if member.pattern().is_some() { Some(history) } else { history.for_row() };
+        let Some(history) = kept else { return };
+        let known = self.patterns.entry(member.pattern().unwrap_or(ROWS).to_owned()).or_default();
         let retired = RetiredMember { at: now, first_state: member.kind.initial_state(), history };
         known.retired.insert(member.id.clone(), retired);
         if known.retired.len() > MAX_REMEMBERED

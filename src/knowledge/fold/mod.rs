@@ -459,7 +459,8 @@
 //!   before. A plan is refused unless its sequence number is higher than the cycle in which the target was
 //!   added (FOLD-O7), so it is higher than that of every earlier plan. Receipts for earlier plans are refused
 //!   (FOLD-A2). A target that gets its previous slot keeps the receipt counters of its keys (FOLD-O12), but
-//!   only the key named in the change is bound.
+//!   only the key named in the change is bound. Under rules 4, a row that a plan had paused is remembered as long as a
+//!   member (FOLD-M7). If it returns paused, it pages as under FOLD-N12.
 //!
 //! # Epochs
 //!

@@ -143,3 +143,20 @@ fn the_end_of_a_timed_resume_gives_the_pause_back_to_its_policy() {
     assert_eq!(fail(&mut fleet, &[]), ["airflow/dag/a running", "airflow/dag/a paused"]);
     assert_eq!(fleet.state().paused_by(0), Some("keeps-failing@airflow/dag/a"));
 }
+
+#[test]
+fn a_row_that_returns_with_a_policys_pause_still_needs_a_person() {
+    let created = genesis(FLEET, "a b c d");
+    let mut fleet = DagFleetFixture::from_genesis(&created);
+    assert_eq!(fail(&mut fleet, &["a", "b"]).len(), 2);
+    fleet.report_dag_state("c", PAUSED);
+    fleet.sign_policy_change(&[0, 1, 2], &genesis(FLEET, "d"));
+    fleet.restart(&created);
+    fleet.sign_policy_change(&[0, 1, 2], &created);
+    fleet.run_idle_windows(1);
+    fleet.report_dag_state("b", RUNNING);
+    for dag in ["a", "b", "c"] {
+        fleet.report_dag_state(dag, PAUSED);
+    }
+    assert_eq!([0, 1, 2].map(|index| fleet.state().has_pause_of_unknown_origin(index)), [true, false, false]);
+}

@@ -14,19 +14,26 @@ use crate::{
 use quorate_documents::{genesis::PLAN_HISTORY_RETENTION, plan::DesiredState, policy::Target};
 use quorate_types::UnixMillis;
 
-#[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
+#[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(in crate::fold) struct RecentHistory {
     plans: Vec<RecentPlan>,
     records: BTreeMap<String, TrackRecord>,
     restraints: TargetBlockers,
     undone: Option<UnixMillis>,
     paused_by: Option<PlanAuthor>,
+    /// Whether a policy or a proposer may have paused the switch.
+    may_have_planned_pause: bool,
     manual_amount: Option<u32>,
     /// The last known size of a pool.
     size: Option<u32>,
 }
 
 impl RecentHistory {
+    /// Returns what a removed row keeps, if anything: only the fact that a plan may have left it paused (FOLD-F9).
+    pub(in crate::fold) fn for_row(&self) -> Option<Self> {
+        self.may_have_planned_pause.then(|| Self { may_have_planned_pause: true, ..Self::default() })
+    }
+
     /// Returns whether forgetting it could allow a plan sooner.
     pub(in crate::fold) fn restrains(&self, now: UnixMillis) -> bool {
         let changes =
@@ -45,6 +52,9 @@ impl TargetRecord {
             restraints: self.tracking.restraints,
             undone: self.tracking.undone,
             paused_by: self.provenance.as_ref().and_then(|provenance| provenance.paused_by.clone()),
+            may_have_planned_pause: self.provenance.as_ref().is_some_and(|provenance| {
+                provenance.may_have_unreported_pause || !provenance.is_pause_by_person()
+            }),
             manual_amount: self.provenance.as_ref().and_then(|provenance| provenance.manual_amount),
             size: self.state.state.numeric_value(),
         }
@@ -70,6 +80,10 @@ impl TargetRecord {
             provenance.manual_amount = history.manual_amount;
             provenance.paused_by =
                 history.paused_by.filter(|_| member.kind.initial_state() == DesiredState::Paused {});
+            // A member's first state is from its agent's list, but a row's is only assumed.
+            let may_be_paused = member.pattern().is_none() || self.state.state == DesiredState::Paused {};
+            provenance.may_have_unreported_pause =
+                history.may_have_planned_pause && may_be_paused && provenance.paused_by.is_none();
         }
     }
 }
