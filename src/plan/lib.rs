@@ -99,6 +99,7 @@
 //!   and from PLAN-31 to PLAN-35.
 //! - **PLAN-31** A contested target gets no plan (FOLD-S5).
 //! - **PLAN-32** A manually paused target (FOLD-S4) is resumed only by a policy with `undo_manual_pause`.
+//!   So is one that a policy with `page` has paused.
 //! - **PLAN-33** A manual change also starts the target's cooldown (FOLD-S3).
 //! - **PLAN-34** A target in backoff gets no plan (FOLD-S8). After the backoff, its policies are tried after
 //!   those of other targets, so it uses only `changing_at_once` capacity that no other target needs.
