@@ -398,12 +398,31 @@ impl ChainWalk<'_> {
                 | HoldReason::SlotsPerHour { .. }
                 | HoldReason::TooManyChanging { .. }
         );
+        is_pace && self.releases_idle_capacity(action)
+    }
+
+    /// Returns whether a proposer's hold that no person has approved keeps the policy from responding to a load or a
+    /// failure. A return to normal can wait for the hold.
+    fn is_held_unattended(&self, action: &PolicyAction) -> bool {
+        let can_wait = self.restores_capacity(action)
+            || self.releases_idle_capacity(action)
+            || matches!(action.change, ActionKind::Resume | ActionKind::ResumeManualPause)
+            || matches!(
+                (&self.policy.condition, action.change),
+                (Condition::Brake { engages: false }, _)
+                    | (Condition::Threshold { side: ThresholdSide::Below, .. }, ActionKind::AddSlots(..=-1))
+            );
+        let holder = self.cycle.state().proposals().holder(&action.target);
+        !can_wait && holder.is_some_and(|hold| hold.is_from_proposer && hold.approved_by.is_empty())
+    }
+
+    fn releases_idle_capacity(&self, action: &PolicyAction) -> bool {
         let amount = self.target_state().and_then(DesiredState::numeric_value);
         let lowers = matches!(action.change, ActionKind::AddSlots(..=-1))
             || matches!(action.change, ActionKind::SetSlots(wanted) if Some(wanted) < amount);
         let is_unjudged_expression = matches!(self.policy.condition, Condition::Expression { .. })
             && action.controls.judged == SuccessCriterion::ByNothing;
-        is_pace && lowers && (self.acts_when_calm(action) || is_unjudged_expression)
+        lowers && (self.acts_when_calm(action) || is_unjudged_expression)
     }
 
     /// Returns whether the policy's condition is the absence of load, which its plans are not meant to end.
@@ -448,7 +467,9 @@ impl ChainWalk<'_> {
         if let Some(obstacle) = self.standing_hold(action).or_else(|| self.pending_approval()) {
             judged(Verdict::Held, obstacle)
         } else if let Some((Verdict::Held, why)) = hold {
-            judged(Verdict::Held, holds::obstacle(why, self.policy, action))
+            let is_unseen = matches!(why, HoldReason::Proposal { .. }) && self.is_held_unattended(action);
+            let verdict = if is_unseen { Verdict::Unanswered } else { Verdict::Held };
+            judged(verdict, holds::obstacle(why, self.policy, action))
         } else if let Some(obstacle) = self.dead_end(action) {
             judged(Verdict::Unanswered, obstacle)
         } else if let Some((_, why)) = hold.filter(|(_, why)| self.paces_release(action, why)) {
