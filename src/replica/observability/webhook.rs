@@ -230,6 +230,9 @@ impl WebhookSender {
                 events.len().saturating_sub(EVENTS_PER_MESSAGE) + dropped.swap(0, Ordering::Relaxed);
             // In a burst, the events that need a person come first.
             events.sort_by_key(|event| event.urgency);
+            // The newest pages describe the current state.
+            let pages = events.partition_point(|event| event.urgency == Urgency::Page);
+            events.drain(..pages.saturating_sub(EVENTS_PER_MESSAGE));
             events.truncate(EVENTS_PER_MESSAGE);
             let lines = Vec::from_iter(events.iter().map(|event| event.text.as_str()));
             let mut text = format!("quorate cluster {:.8}\n{}", cluster.to_string(), lines.join("\n"));
@@ -314,6 +317,9 @@ mod tests {
         queue.push(Urgency::Page, "second page".to_owned());
         let body = bodies.recv().await.expect("the server runs");
         assert!(body.contains(r"first page\nsecond page\nMore events: 1."), "{body}");
+        (0..25).for_each(|number| queue.push(Urgency::Page, format!("page {number}")));
+        let body = bodies.recv().await.expect("the server runs");
+        assert!(body.contains(r"page 24\nMore events: 5."), "{body}");
     }
 
     #[test]
