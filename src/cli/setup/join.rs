@@ -25,6 +25,7 @@ use quorate_config::{
 };
 use quorate_documents::root::VerifiedRoot;
 use quorate_runtime::{durable::replace_file, text_file};
+use quorate_team::TeamDirectory;
 use quorate_types::Digest;
 
 const EXAMPLES: &str = "\
@@ -120,6 +121,7 @@ pub fn run(arguments: &JoinArgs, output: CliOutput) -> Result<ExitCode, Failure>
         replica: index.to_string(),
         cluster: root.committee().cluster(),
         config,
+        team: TeamDirectory::find(Some(&arguments.dir)).ok(),
     })?;
     Ok(ExitCode::Done)
 }
@@ -233,16 +235,19 @@ struct ReplicaJoinedEvent {
     replica: String,
     cluster: Digest,
     config: PathBuf,
+    /// The directory, if it is a team's. `quorate run` would not start its agent and its Postgres.
+    #[serde(skip)]
+    team: Option<TeamDirectory>,
 }
 
 impl fmt::Display for ReplicaJoinedEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { replica, cluster, config } = self;
+        let Self { replica, cluster, config, team } = self;
         let config = config.display();
-        write!(
-            f,
-            "{replica} of cluster {cluster} is configured in {config}\n  next: quorate run --config \
-             {config}"
-        )
+        writeln!(f, "{replica} of cluster {cluster} is configured in {config}")?;
+        match team {
+            Some(team) => write!(f, "  next: quorate up --dir {}", team.path().display()),
+            None => write!(f, "  next: quorate run --config {config}"),
+        }
     }
 }
