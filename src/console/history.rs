@@ -99,7 +99,9 @@ fn history_row(entry: &HistoryEntry, trust: Trust) -> Markup {
         _ => None,
     };
     html! { tr {
-        td.fit.muted { (date(entry.time_ms)) }
+        td.fit.muted {
+            @if entry.time_ms.as_millis() == 0 { "before the first window" } @else { (date(entry.time_ms)) }
+        }
         td.fit { (badge(tone, &<&str>::from(entry.kind).replace('_', " "))) }
         td.wide {
             (entry.who) ": "

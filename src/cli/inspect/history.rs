@@ -92,12 +92,13 @@ impl fmt::Display for Printed<'_, HistoryLine<'_>> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let HistoryEntry { time_ms, kind, who, what, why, diff, .. } = self.0.entry;
         let doubt = if self.0.confirmed { "" } else { "[unconfirmed] " };
-        write!(
-            f,
-            "{}  {:<13}  {doubt}{who}: {what}",
-            format_date(*time_ms),
-            <&str>::from(kind).replace('_', " ")
-        )?;
+        // The replicas have no agreed time before their first reports.
+        let time = if time_ms.as_millis() == 0 {
+            "before the first window".to_owned()
+        } else {
+            format_date(*time_ms)
+        };
+        write!(f, "{time}  {:<13}  {doubt}{who}: {what}", <&str>::from(kind).replace('_', " "))?;
         why.iter().try_for_each(|why| write!(f, " ({why})"))?;
         let mut lines = diff.iter().flat_map(|diff| diff.lines());
         lines.by_ref().take(MAX_DIFF_LINES).try_for_each(|line| write!(f, "\n    | {line}"))?;
