@@ -47,6 +47,13 @@ fn an_approved_hold_survives_a_restart_and_is_restored() {
     run(&cluster, Some(0), &format!("proposal approve {id}"), 4);
     run(&cluster, Some(1), &format!("proposal approve {id}"), 0);
     await_text(&cluster, "proposal list", r#""state":"holding""#);
+    let kept = include_str!("../../examples/policies/airflow.toml");
+    let (_, last_policy) = kept.rsplit_once("[[policy]]").expect("it has policies");
+    for (file, warns) in [(kept.to_owned(), false), (format!("[[policy]]{last_policy}"), true)] {
+        fs::write(cluster.directory().join("wanted.toml"), file).expect("the directory is writable");
+        let output = run(&cluster, None, "policy diff wanted.toml", 0);
+        assert_eq!(output.contains("so nothing will return it to 3 slots"), warns, "{output}");
+    }
 
     cluster.shut_down();
     cluster.resume();

@@ -19,7 +19,7 @@ use crate::{
     output::{CliOutput, Printed},
 };
 use quorate_client::{
-    OperatorSession,
+    ClusterConnection, OperatorSession,
     policy_change::{PolicyChange, PolicyProgress},
 };
 use quorate_config::{
@@ -128,6 +128,7 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
             let replicas = replicas.connect(output).await?;
             let wanted = PolicyChange::from_file(file, &replicas).await?;
             wanted.note_on_kept_relays().map_or(Ok(()), |note| output.human_line(note))?;
+            warn_of_ended_holds(&wanted, &replicas, output).await?;
             output.event(&Printed(&wanted.progress(&replicas.root)))?;
             Ok(ExitCode::Done)
         }
@@ -200,8 +201,25 @@ async fn apply(
         .iter()
         .chain(&warnings_under_rules(&wanted.genesis))
         .try_for_each(|warning| output.warn(warning))?;
+    warn_of_ended_holds(&wanted, &session.replicas, output).await?;
+    if let Some(coverage) = wanted.coverage_report() {
+        output.human_line(coverage)?;
+    }
+    if let Some(warning) = wanted.cut_off_warning().filter(|_| !arguments.force) {
+        return Err(Failure::refusal_error(anyhow::anyhow!("nothing was signed, because {warning}"))
+            .with_hint("keep the [[relay]], or add --force if the telemetry arrives in another way"));
+    }
+    output.event(&Printed(&wanted.sign(session).await?))?;
+    Ok(ExitCode::Done)
+}
+
+async fn warn_of_ended_holds(
+    wanted: &PolicyChange,
+    replicas: &ClusterConnection,
+    output: CliOutput,
+) -> Result<(), Failure> {
     // The warning is only advice, so a failed query must not prevent the change.
-    let proposals = Box::pin(session.replicas.fetch_proposals()).await.unwrap_or_default().proposals;
+    let proposals = Box::pin(replicas.fetch_proposals()).await.unwrap_or_default().proposals;
     for held in proposals.iter().map(|status| &status.proposal).filter(|proposal| proposal.holds_target()) {
         let target = &held.change.target;
         if wanted.genesis.target(target).is_none() && wanted.genesis.covering_pattern(target).is_none() {
@@ -212,15 +230,7 @@ async fn apply(
             ))?;
         }
     }
-    if let Some(coverage) = wanted.coverage_report() {
-        output.human_line(coverage)?;
-    }
-    if let Some(warning) = wanted.cut_off_warning().filter(|_| !arguments.force) {
-        return Err(Failure::refusal_error(anyhow::anyhow!("nothing was signed, because {warning}"))
-            .with_hint("keep the [[relay]], or add --force if the telemetry arrives in another way"));
-    }
-    output.event(&Printed(&wanted.sign(session).await?))?;
-    Ok(ExitCode::Done)
+    Ok(())
 }
 
 impl fmt::Display for Printed<'_, PolicyProgress> {
