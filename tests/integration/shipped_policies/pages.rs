@@ -7,8 +7,14 @@ use super::{
     replica::ScenarioReplica,
     timeline::{START_TIME, ScenarioWindow, WINDOW},
 };
+use quorate_documents::{fixtures::operator_keys, plan::DesiredState};
 use quorate_explain::problems::{ProblemKind, Severity};
-use quorate_types::{Millis, WindowIndex};
+use quorate_knowledge::{
+    log::command::ControlCommand,
+    operator_request::{OperatorAction, OperatorRequest, StopMode, TargetSelection},
+    proposal::{ProposalAction, ProposedChange},
+};
+use quorate_types::{Digest, Epoch, Millis, SecretKey, TargetId, WindowIndex};
 
 const RESOURCE: [(&str, &str); 2] = [("service.name", "engine"), ("service.instance.id", "one")];
 
@@ -45,6 +51,80 @@ fn pages(policy: &str, metrics: impl Fn(ScenarioWindow) -> Vec<Metric>) -> Vec<V
 /// Returns whether anything pages in each window. `backlog` gives a window's sample, if it has one.
 fn paging_windows(backlog: impl Fn(u32) -> Option<u32>) -> Vec<bool> {
     pages(POLICY, |at| gauges(at, backlog(at.window))).iter().map(|pages| !pages.is_empty()).collect()
+}
+
+fn submit_request(
+    replica: &mut ScenarioReplica,
+    at: ScenarioWindow,
+    key: &SecretKey,
+    request: OperatorAction,
+) {
+    let request = OperatorRequest {
+        v: 1,
+        cluster: ScenarioReplica::cluster(),
+        epoch: Epoch::new(1),
+        counter: 1,
+        expires_at: at.time().plus(Millis::from_secs(300)),
+        request,
+    };
+    replica.submit(ControlCommand::OperatorRequest { envelope: request.sign(key).to_json() });
+}
+
+#[test]
+fn a_pause_pages_until_an_operator_stops_its_target() {
+    let policy = format!(
+        "{POLICY}then = {{ target = 'dag', pause = true, risk = 'low', mode = 'act' }}\n\
+         [[target]]\nid = 'dag'\nswitch.initially = 'running'\ncooldown = '1m'\nplans_per_hour = 4"
+    );
+    let mut replica = ScenarioReplica::new("policy.toml", &policy, START_TIME);
+    for at in ScenarioWindow::all_windows([8, 0, 0]) {
+        if at.window == 40 {
+            let targets = TargetSelection::These([TargetId::new("dag").expect("a valid name")].into());
+            submit_request(
+                &mut replica,
+                at,
+                &operator_keys()[0],
+                OperatorAction::Stop { targets, mode: StopMode::Hold },
+            );
+        }
+        let pages = pages_after(&mut replica, at, gauges(at, Some(if at.window < 30 { 80 } else { 0 })));
+        assert!(at.window < 25 || pages.is_empty() == (at.window >= 40), "{}: {pages:?}", at.window);
+    }
+}
+
+#[test]
+fn a_backlog_pages_during_a_proposers_hold_but_not_during_an_operators() {
+    let bot = SecretKey::from_seed(&[199; 32]);
+    let policy = format!(
+        "{}then = {{ target = 'pool', add_slots = 1, risk = 'low', mode = 'act' }}\n\
+         [[target]]\nid = 'pool'\npool = {{ initial = 3, min = 1, max = 9, max_step = 1 }}\ncooldown = '1m'\n\
+         plans_per_hour = 4\n[proposals]\napprovals = 0\n\
+         [[proposer]]\nname = 'bot'\nkey = '{}'\ntargets = ['pool']\nchanges = ['increase', 'hold']\nmax_step = 1\n\
+         per_hour = 5\napprovals = 0\nmode = 'act'",
+        POLICY.replace("page = true", ""),
+        Digest::from_bytes(bot.public().to_bytes())
+    );
+    let operators = operator_keys();
+    for (key, expected) in [(&bot, vec![ProblemKind::Unanswered]), (&operators[0], vec![])] {
+        let mut replica = ScenarioReplica::new("policy.toml", &policy, START_TIME);
+        let mut pages = Vec::new();
+        for at in ScenarioWindow::all_windows([16, 0, 0]) {
+            if at.window == 5 {
+                let change = ProposedChange {
+                    target: TargetId::new("pool").expect("a valid name"),
+                    from: DesiredState::Slots { slots: 3 },
+                    to: DesiredState::Slots { slots: 4 },
+                    reason: "a backfill".to_owned(),
+                    hold: Some(Millis::from_secs(3600)),
+                    finding: None,
+                };
+                let action = ProposalAction::Submit(Box::new(change));
+                submit_request(&mut replica, at, key, OperatorAction::Proposal { action });
+            }
+            pages = pages_after(&mut replica, at, gauges(at, Some(80)));
+        }
+        assert_eq!(pages, expected);
+    }
 }
 
 #[test]

@@ -8,11 +8,11 @@ use quorate_config::{GenesisDefaults, PolicyFile};
 use quorate_consensus::{Block, Command, CommittedBlock, Payload, QuorumCertificate};
 use quorate_cycle::{Cycle, CycleConfig, CycleDriver, DriverOutput, DriverStart};
 use quorate_documents::{
+    fixtures::operators,
     genesis::Genesis,
     observation::{AttributeValue, Attributes, SeriesKey},
     plan::Plan,
     receipt::{RECEIPT_TYPE, Receipt, ReceiptOutcome},
-    root::Operators,
     rules::Rules,
 };
 use quorate_explain::{
@@ -77,7 +77,7 @@ impl ScenarioReplica {
         let config = CycleConfig {
             genesis: genesis.clone(),
             committee,
-            operators: Operators::default(),
+            operators: operators(),
             former: Vec::new(),
             me: ReplicaIndex::new(0),
             key,
