@@ -73,7 +73,7 @@ impl Starter {
             ),
             Self::Kubernetes => format!(
                 "Add this to prometheus.yml:\n  remote_write:\n    - url: {url}/api/v1/write\n      write_relabel_configs:\n        \
-                 - source_labels: [__name__]\n          regex: up|jobs_.*|kube_deployment_status_replicas_unavailable\n          \
+                 - source_labels: [__name__]\n          regex: up|jobs_.*|kube_deployment_status_replicas_.*available\n          \
                  action: keep"
             ),
         }

@@ -264,6 +264,7 @@ pub(super) fn kubernetes_requests(at: ScenarioWindow, unavailable: u32, running:
         counter(at, "jobs_finished_total", labels, 10, if running > 0 { 11 } else { 0 }),
         export.gauge("jobs_waiting", labels, at.value_for_phase(0, at.running_total(0, 20))),
         export.gauge("jobs_running", labels, at.value_for_phase(4, running)),
+        export.gauge("kube_deployment_status_replicas_available", labels, 5 - unavailable),
         export.gauge("kube_deployment_status_replicas_unavailable", labels, unavailable),
     ])
 }

@@ -499,6 +499,17 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         expected: &[("metrics-silent", ExpectedReaction::Finding)],
     },
     PolicyScenario {
+        file: "../starters/kubernetes.toml",
+        incident: "only one pod takes jobs",
+        targets: DEPLOYMENT_TOML,
+        minutes: [3, 11, 1],
+        engine: |at| kubernetes_requests(at, 0, 1),
+        expected: &[
+            ("few-jobs-start@kubernetes/deployment/workers/mail", ExpectedReaction::Finding),
+            ("pods-start@kubernetes/deployment/workers/mail", ExpectedReaction::Witness),
+        ],
+    },
+    PolicyScenario {
         file: "races.toml",
         incident: "two writers in one pool overlap",
         targets: "",
