@@ -8,7 +8,7 @@ use super::{
         AirflowFault, ArgoFault, TemporalFault, airflow_requests, all_symptoms_requests, argo_requests,
         dagster_requests, drop_during_incident, job_queue_requests, kubernetes_requests, poller_requests,
         pool_deadlock_requests, prefect_requests, race_events, rate_limited_requests, service_requests,
-        stuck_pool_requests, temporal_requests,
+        stuck_pool_requests, temporal_requests, worker_slot_requests,
     },
     timeline::ScenarioWindow,
 };
@@ -78,6 +78,15 @@ labels = { deployment = "mail" }
 pool = { initial = 5, min = 5, max = 20, max_step = 5 }
 cooldown = "1m"
 plans_per_hour = 30
+"#;
+
+const TASK_QUEUE_TOML: &str = r#"
+[[target]]
+id = "kubernetes/deployment/temporal-workers/mail"
+labels = { deployment = "mail" }
+pool = { initial = 2, min = 2, max = 4, max_step = 2 }
+cooldown = "2m"
+plans_per_hour = 10
 "#;
 
 const STUCK_POOL_TOML: &str = r#"
@@ -508,6 +517,31 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
             ("few-jobs-start@kubernetes/deployment/workers/mail", ExpectedReaction::Finding),
             ("pods-start@kubernetes/deployment/workers/mail", ExpectedReaction::Witness),
         ],
+    },
+    PolicyScenario {
+        file: "../starters/temporal.toml",
+        incident: "local activities use all their slots",
+        targets: TASK_QUEUE_TOML,
+        minutes: [1, 2, 11],
+        engine: |at| worker_slot_requests(at, "LocalActivityWorker"),
+        expected: &[
+            (
+                "local-activities-busy@kubernetes/deployment/temporal-workers/mail",
+                ExpectedReaction::Plan(Goal::More),
+            ),
+            (
+                "workers-idle@kubernetes/deployment/temporal-workers/mail",
+                ExpectedReaction::Restore(Goal::Fewer),
+            ),
+        ],
+    },
+    PolicyScenario {
+        file: "../starters/temporal.toml",
+        incident: "workflow tasks block a worker",
+        targets: TASK_QUEUE_TOML,
+        minutes: [1, 2, 1],
+        engine: |at| worker_slot_requests(at, "WorkflowWorker"),
+        expected: &[],
     },
     PolicyScenario {
         file: "races.toml",
