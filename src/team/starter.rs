@@ -86,8 +86,12 @@ pub fn prometheus_names(genesis: &Genesis) -> BTreeSet<(String, String)> {
     let names = genesis.indicators().filter_map(|indicator| {
         let source = indicator.selector.source.as_ref()?;
         let metric = &indicator.selector.name;
-        let name = match (source.as_str(), metric.replace('.', "_")) {
-            ("airflow", name) if name.starts_with("airflow_dagrun_duration_") => name + "_milliseconds_count",
+        let name = match (source.as_str(), metric.replace(['.', '-'], "_")) {
+            ("airflow", name)
+                if name.starts_with("airflow_dagrun_duration_") || name.ends_with("_dependency_check") =>
+            {
+                name + "_milliseconds_count"
+            }
             ("airflow", name) if name.ends_with("_heartbeat") => name + "_total",
             ("temporal-core-sdk", name) if name.ends_with("_latency") => name + "_count",
             ("airflow" | "temporal-core-sdk", name) => name,

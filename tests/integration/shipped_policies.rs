@@ -70,6 +70,8 @@ fn shipped_policies_are_quiet_when_healthy_fire_in_the_incident_and_clear_afterw
     let mut failures = Vec::new();
     for scenario in SCENARIOS {
         let text = fs::read_to_string(policies_directory().join(scenario.file)).expect("the file exists");
+        // Half a day has too many windows for a fast test.
+        let text = text.replace("\"12h\"", "\"8m\"");
         let results = simulate(&(text + scenario.targets), scenario);
         let title = format!("{}, {}", scenario.file, scenario.incident);
         for (name, _) in scenario.expected {

@@ -269,6 +269,19 @@ pub(super) fn stuck_pool_requests(at: ScenarioWindow, stuck: &[(&str, u32)]) -> 
     poller_requests(at, "airflow", &samples)
 }
 
+/// Returns the metrics of a DAG that always has an active run until the incident ends. `successes` is the number of runs
+/// that succeed in each window of the incident.
+pub(super) fn active_dag_requests(at: ScenarioWindow, successes: u32) -> Vec<EngineRequest> {
+    let active = u32::from(at.phase() != ScenarioPhase::Recovery);
+    let dag = json!({"dag_id": "nightly_load", "run_type": "scheduled"});
+    let samples = [
+        ("airflow.dagrun.dependency-check", "increase", 10 * active, dag.clone()),
+        ("airflow.dagrun.duration.success", "increase", at.value_for_phase(active, successes), dag),
+        ("airflow.scheduler_heartbeat", "increase", 2, json!({})),
+    ];
+    poller_requests(at, "airflow", &samples)
+}
+
 /// Returns the metrics of a Deployment whose jobs normally need its 5 pods, and queue up during the incident.
 pub(super) fn kubernetes_requests(at: ScenarioWindow, unavailable: u32, running: u32) -> Vec<EngineRequest> {
     let export = ExportTimes::new(at);

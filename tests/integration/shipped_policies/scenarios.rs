@@ -5,10 +5,10 @@ use serde_json::json;
 use super::{
     bodies::EngineRequest,
     engines::{
-        AirflowFault, ArgoFault, TemporalFault, airflow_requests, all_symptoms_requests, argo_requests,
-        dagster_requests, drop_during_incident, job_queue_requests, kubernetes_requests, poller_requests,
-        pool_deadlock_requests, prefect_requests, race_events, rate_limited_requests, service_requests,
-        stuck_pool_requests, temporal_requests, worker_slot_requests,
+        AirflowFault, ArgoFault, TemporalFault, active_dag_requests, airflow_requests, all_symptoms_requests,
+        argo_requests, dagster_requests, drop_during_incident, job_queue_requests, kubernetes_requests,
+        poller_requests, pool_deadlock_requests, prefect_requests, race_events, rate_limited_requests,
+        service_requests, stuck_pool_requests, temporal_requests, worker_slot_requests,
     },
     timeline::ScenarioWindow,
 };
@@ -542,6 +542,26 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         minutes: [1, 2, 1],
         engine: |at| worker_slot_requests(at, "WorkflowWorker"),
         expected: &[],
+    },
+    PolicyScenario {
+        file: "../starters/airflow.toml",
+        incident: "a task hangs",
+        targets: DAG_TARGETS_TOML,
+        minutes: [1, 10, 7],
+        engine: |at| active_dag_requests(at, 0),
+        expected: &[
+            ("runs-stay-active@airflow/dag/nightly_load", ExpectedReaction::Finding),
+            ("runs-succeed@airflow/dag/nightly_load", ExpectedReaction::Witness),
+            ("runs-do-not-finish@airflow/dag/nightly_load", ExpectedReaction::Finding),
+        ],
+    },
+    PolicyScenario {
+        file: "../starters/airflow.toml",
+        incident: "healthy runs overlap",
+        targets: DAG_TARGETS_TOML,
+        minutes: [1, 10, 7],
+        engine: |at| active_dag_requests(at, 1),
+        expected: &[("runs-stay-active@airflow/dag/nightly_load", ExpectedReaction::Finding)],
     },
     PolicyScenario {
         file: "races.toml",
