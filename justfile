@@ -236,10 +236,10 @@ packages:
     packaging/build --older
     packaging/try target/package/quorate_*.deb
 
-# Upgrades one replica at a time under load, rolls back, and finally moves the cluster to rules 4.
+# Upgrades one replica at a time under load, rolls back, and finally moves the cluster to rules 4 with work pending.
 # Test a rolling upgrade from each released version to this one
-upgrade:
-    scripts/upgrade
+upgrade *arguments:
+    PYTHONPATH="{{rig_path}}:tests/upgrade" python3 -B scripts/upgrade {{arguments}}
 
 # Lint the drivers in benches/peers, then benchmark quorate against commonware's simplex and Prometheus
 peers *arguments:
