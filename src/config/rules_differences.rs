@@ -1,11 +1,11 @@
-//! Names the policies that may behave differently once their cluster moves to rules 4.
+//! Names the policies that may behave differently once their cluster moves to newer rules.
 //!
 //! It reads no telemetry, so it cannot tell how many senders a series has. Invariant: a difference is listed only if the
 //! move enables its feature.
 
 use quorate_documents::{
     genesis::Genesis,
-    policy::{Condition, Indicator, Policy, Statistic, expression::ExpressionStep},
+    policy::{ActionKind, Condition, Indicator, Policy, Statistic, expression::ExpressionStep},
     rules::Rules,
 };
 use quorate_types::Millis;
@@ -17,6 +17,48 @@ struct Difference {
 }
 
 const DIFFERENCES: &[Difference] = &[
+    Difference {
+        feature: Rules::has_tunable_detectors,
+        affects: |policy| matches!(policy.condition, Condition::Detection { .. }),
+        text: "the hourly limit on findings applies to each source, and `holt` and `range` mean `outlier`",
+    },
+    Difference {
+        feature: Rules::holds_by_measured_time,
+        affects: |policy| matches!(policy.condition, Condition::Threshold { hold, .. } | Condition::Expression { hold, .. } if hold > Millis::ZERO),
+        text: "`for` is measured only between actual samples",
+    },
+    Difference {
+        feature: Rules::reports_name_unconfirmed_sources,
+        affects: |policy| policy.condition.watches_silence(),
+        text: "a source whose relay is down is unknown, and not silent",
+    },
+    Difference {
+        feature: Rules::partial_values_are_bounds,
+        affects: |policy| {
+            matches!(policy.condition, Condition::Threshold { .. } | Condition::Expression { .. })
+        },
+        text: "partial telemetry is a lower bound, and the whole range of a reading must meet the condition",
+    },
+    Difference {
+        feature: Rules::quantiles_are_intervals,
+        affects: |policy| inputs(policy).any(|input| input.statistic.quantile().is_some()),
+        text: "a quantile is the range of its bucket, so set thresholds to bucket bounds",
+    },
+    Difference {
+        feature: Rules::protects_pauses,
+        affects: |policy| policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause),
+        text: "a pause is rolled back only with `if_worse = \"resume\"`, and the same events cannot cause it twice",
+    },
+    Difference {
+        feature: Rules::halts_templates,
+        affects: |policy| policy.acts_on_each_target(),
+        text: "a template halts if its plans fail on several targets",
+    },
+    Difference {
+        feature: Rules::learns_scaling,
+        affects: |policy| matches!(policy.condition, Condition::Capacity(_)),
+        text: "a capacity model stops growing a pool at a bottleneck, and keeps it from shrinking below its load",
+    },
     Difference {
         feature: Rules::tracks_senders,
         affects: |policy| {
@@ -61,7 +103,8 @@ const DIFFERENCES: &[Difference] = &[
     Difference {
         feature: Rules::caps_pauses,
         affects: |policy| policy.has_pause_cap(Rules::NEWEST),
-        text: "only a share of the targets can be paused at once, so set `max_paused` after the move to allow more",
+        text: "only a share of the targets can be paused at once, and reaching it pages; earlier pauses count, so resume \
+               them, or set `max_paused` after the move",
     },
     Difference {
         feature: Rules::reads_work_in_seconds,
@@ -129,7 +172,7 @@ mod tests {
             Vec::from_iter(lines.iter().filter_map(|line| Some(line.split_once("; affects ")?.1.to_owned())))
         };
         assert_eq!(affected(3, Rules::Four), ["at-once, lasting", "lasting", "counted", "silent", "silent"]);
-        assert!(affected(2, Rules::Three).is_empty());
+        assert_eq!(affected(2, Rules::Three), ["at-once, lasting, counted"]);
         assert!(affected(4, Rules::Four).is_empty());
     }
 }

@@ -89,7 +89,7 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> 
 /// Returns how the next root's rules change the behaviour of the policies in force.
 fn policy_warnings(policies: Option<&Genesis>, in_force: Option<u32>, next: &Root) -> Vec<String> {
     let newer = next.rules.filter(|next| Some(*next) > in_force).and_then(Rules::from_number);
-    match (policies, newer.filter(|rules| rules.tracks_senders())) {
+    match (policies, newer) {
         (Some(policies), Some(next)) => describe_rules_differences(policies, next),
         (None, Some(next)) if in_force.is_some() => vec![format!(
             "policies may behave differently under {next}; to see which, run this command against the replicas, \
