@@ -39,7 +39,7 @@ impl Context {
                 nav aria-label="Sections" { @for (path, name) in SECTIONS.into_iter().filter(|(path, _)| *path == section || self.uses(path)) {
                     a href=(path) aria-current=[(path == section).then_some("page")] {
                         (name)
-                        @if path == "review" { span #waiting { @if waiting > 0 { " (" (waiting) ")" } } }
+                        @if path == "review" && waiting > 0 { " (" (waiting) ")" }
                     }
                 } }
                 span.muted { (self.operator().map_or("read-only", |operator| &operator.name)) }

@@ -4,6 +4,7 @@ const REFRESH_MS = 2000;
 const TIMEOUT_MS = 20000;
 const live = document.querySelector("[data-live]");
 const filters = document.querySelector("form[role=search]");
+const offline = document.getElementById("offline");
 let shown = null;
 let newest = 0;
 
@@ -18,11 +19,13 @@ async function refresh() {
   }
   if (request !== newest) return;
   const content = fresh?.querySelector("[data-live]");
-  document.getElementById("offline").hidden = Boolean(content);
+  offline.hidden = Boolean(content);
   if (!content) return;
   if (!filters && fresh.querySelector("form[role=search]")) return location.reload();
   document.title = fresh.title;
-  document.getElementById("waiting").textContent = fresh.getElementById("waiting").textContent;
+  const sections = document.querySelector("header nav");
+  const freshSections = fresh.querySelector("header nav");
+  if (!sections.isEqualNode(freshSections)) sections.replaceWith(freshSections);
   document.querySelector("footer").textContent = fresh.querySelector("footer").textContent;
   const isSelecting = !getSelection().isCollapsed && live.contains(getSelection().anchorNode);
   if (content.innerHTML === shown || isSelecting || live.matches(":active")) return;
@@ -42,7 +45,7 @@ function replace(content) {
 }
 
 async function poll() {
-  if (!document.hidden) await refresh();
+  if (!document.hidden) await refresh().catch(() => (offline.hidden = false));
   setTimeout(poll, REFRESH_MS);
 }
 

@@ -231,6 +231,12 @@ class Console(unittest.TestCase):
         for url, host in [(without_secret, "localhost"), (self.cluster.console, "other.example")]:
             self.assertEqual(self.page.request.get(url, headers={"host": host}).status, 403)
 
+    def test_a_page_that_lacks_a_section_is_refreshed_and_gains_it(self):
+        self.open()
+        review = self.page.locator("header nav a[href=review]")
+        review.evaluate("link => link.remove()")
+        expect(review).to_be_visible()
+
     def test_no_page_is_wider_than_a_narrow_window(self):
         self.page.set_viewport_size({"width": 380, "height": 700})
         for path in [*PAGES, f"target?name={EXTRACT}", "policy?name=extract-backlog", "confirm?action=stop"]:
