@@ -616,6 +616,22 @@ tests:
               summary: "Template failing has reached its cap of failing or paused targets: look for a common cause"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratepausecap
 
+  - name: A page outlasts an outage of the only replica, and ends if the replica then no longer lists it
+    interval: 1m
+    input_series:
+      - {series: 'quorate_committee_size{instance="r0"}', values: '1+0x4 stale _x9 1+0x9'}
+      - {series: 'quorate_committee_max_faults{instance="r0"}', values: '0+0x4 stale _x9 0+0x9'}
+      - {series: 'quorate_problem{kind="symptom",subject="failing",severity="page",instance="r0"}', values: '1+0x4 stale'}
+    alert_rule_test:
+      - alertname: QuorateSymptom
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: page, policy: failing}
+            exp_annotations:
+              summary: "Policy failing has its symptom and asks for a person: run `quorate why failing`"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratesymptom
+      - {alertname: QuorateSymptom, eval_time: 17m, exp_alerts: []}
+
   - name: A chat webhook that keeps failing at one replica opens a ticket
     interval: 1m
     input_series:

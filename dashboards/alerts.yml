@@ -27,8 +27,15 @@ groups:
       - record: quorate:problem
         expr: count by (kind, subject) (count by (kind, subject, instance) (quorate_problem)) >= scalar(quorate:needed)
 
+      - record: quorate:no_answer
+        expr: absent(quorate_committee_size)
+
+      # An outage is no recovery, so the pages about policies and targets last until a replica has had time to list them again.
       - record: quorate:paging
-        expr: count by (kind, subject) (count by (kind, subject, instance) (quorate_problem{severity="page"})) >= scalar(quorate:needed)
+        expr: |
+          count by (kind, subject) (count by (kind, subject, instance) (quorate_problem{severity="page"})) >= scalar(quorate:needed)
+          or max by (kind, subject) (quorate:paging{kind=~"symptom|unanswered|policy_.*|pause_cap|not_restored"})
+            and on () max_over_time(quorate:no_answer[90s])
 
       # While the loop is stopped, only the cause pages. Its consequences end a few windows after it.
       - record: quorate:stopped
