@@ -283,7 +283,7 @@ impl<'a> ChainWalk<'a> {
         let genesis = self.cycle.state().genesis();
         let target = genesis.target(&action.target);
         let next = if action.controls.mode == PolicyMode::Shadow {
-            "to let it act, run `quorate policy enable` with the policy's name"
+            "to let it act, run `quorate policy enable` with the policy's name and file"
         } else if target.is_some_and(|target| target.mode == PolicyMode::Shadow) {
             "to let it act, set the target's `mode` to \"act\" and run `quorate policy apply`"
         } else if check_witness_independence(self.policy, action, genesis).is_err() {

@@ -231,8 +231,10 @@ impl<'a> States<'a> {
     }
 
     pub(super) fn mode(&self, policy: &Policy) -> &'static str {
-        let Some(action) = &policy.action else { return "only watches" };
         let genesis = self.loaded.genesis;
+        let Some(action) = &policy.action else {
+            return if genesis.governance.asks_for_page(&policy.name) { "pages" } else { "only watches" };
+        };
         let acts = action.controls.mode == PolicyMode::Act
             && genesis.target(&action.target).is_some_and(|target| target.mode == PolicyMode::Act)
             && quorate_plan::check_witness_independence(policy, action, genesis).is_ok();
