@@ -272,8 +272,10 @@ impl Catalog {
             ));
         };
         if !kind.supported_statistics().contains(&indicator.statistic) {
+            let is_bucket = indicator.selector.name.ends_with("_bucket");
+            let advice = if is_bucket { "; select the histogram without `_bucket`" } else { "" };
             return MissingValueDiagnosis::Unusable(format!(
-                "{name} arrives as {}, which has no `{statistic}` statistic",
+                "{name} arrives as {}, which has no `{statistic}` statistic{advice}",
                 kind.describe()
             ));
         }

@@ -25,7 +25,7 @@
 //!   as a level is a gauge, and one that they read only as an increase is a counter. If they read it both
 //!   ways, the name decides. A selector that names a source applies only to that `job`. Under rules 4, a
 //!   counter by the policies stays one despite metadata, which names no job and would make its events vanish.
-//! - **REMOTE-8** If a policy reads a quantile of `x` or `x_bucket`, the series `x_bucket` and `x_sum` become the parts
+//! - **REMOTE-8** If a policy reads a quantile of `x`, the series `x_bucket` and `x_sum` become the parts
 //!   of one histogram with the policy's name (rules version 4). The monitor joins them. For the `mean` or `increase`
 //!   of `x`, the parts are `x_count` and `x_sum`, which summaries have too.
 //! - **REMOTE-9** The sender is `job` and `instance`. Only `up` shows whether its scrape succeeded, and with which
@@ -259,14 +259,10 @@ impl<'a> WriteRequestReader<'_, 'a> {
         let rest = self.labels.read(message, self.context)?;
         let SeriesLabels { name, job, .. } = self.labels;
         let sender = self.begin_sender(job);
-        let mut is_replaced = false;
         for histogram in self.context.hints.histograms_of(job, name) {
-            is_replaced |= histogram == name;
             self.read_histogram_part(histogram, sender, rest)?;
         }
-        if !is_replaced {
-            self.read_number_series(sender, rest)?;
-        }
+        self.read_number_series(sender, rest)?;
         for_each_message(rest, 4, |_, _| {
             self.into.refuse(RefusalReason::UnknownKind, 1); // REMOTE-5
             Ok(())

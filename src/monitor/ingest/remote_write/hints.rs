@@ -98,7 +98,7 @@ impl TypeHints {
 
     /// `counts` is the suffix of the series that have the numbers of values.
     fn add_histogram(&mut self, selector: &Selector, counts: &str) {
-        let family = selector.name.strip_suffix("_bucket").unwrap_or(&selector.name);
+        let family = &selector.name;
         for part in [format!("{family}_{counts}"), format!("{family}_sum")] {
             let readers = self.histograms.entry(part).or_default();
             readers.entry(selector.name.clone()).or_default().insert(selector.source.clone());

@@ -371,6 +371,15 @@ fn under_rules_4_no_metadata_turns_a_policys_counter_into_a_gauge() {
 }
 
 #[test]
+fn a_bucket_stays_a_counter_whatever_other_policies_read() {
+    let context = decode_context_with_policies(
+        vec![policy_for_metric(None, "wait_bucket", Statistic::P90)],
+        Vec::new(),
+    );
+    assert!(is_counter(&context, &[("__name__", "wait_bucket"), ("le", "1")], Vec::new()));
+}
+
+#[test]
 fn the_count_and_the_sum_form_a_histogram_for_its_mean_or_increase() {
     for (statistic, parts) in [(Statistic::Mean, 2), (Statistic::Increase, 2), (Statistic::Last, 0)] {
         let context =
