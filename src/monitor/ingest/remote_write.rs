@@ -25,6 +25,7 @@
 //!   as a level is a gauge, and one that they read only as an increase is a counter. If they read it both
 //!   ways, the name decides. A selector that names a source applies only to that `job`. Under rules 4, a
 //!   counter by the policies stays one despite metadata, which names no job and would make its events vanish.
+//!   The fall of such a declared gauge is no reset, and adds nothing.
 //! - **REMOTE-8** If a policy reads a quantile of `x`, the series `x_bucket` and `x_sum` become the parts
 //!   of one histogram with the policy's name (rules version 4). The monitor joins them. For the `mean` or `increase`
 //!   of `x`, the parts are `x_count` and `x_sum`, which summaries have too.
@@ -271,7 +272,7 @@ impl<'a> WriteRequestReader<'_, 'a> {
 
     /// Returns whether a series is a counter (REMOTE-3, REMOTE-5, REMOTE-7).
     fn is_counter(&self, job: Option<&str>, name: &str, type_label: Option<&str>) -> bool {
-        let DecodeContext { rules, types, hints } = self.context;
+        let DecodeContext { rules, hints, .. } = self.context;
         let policies_decide = rules.policies_decide_metric_types();
         let by_policies = hints.is_read_as_counter(job, name).filter(|_| policies_decide);
         match type_label.filter(|_| policies_decide) {
@@ -283,13 +284,16 @@ impl<'a> WriteRequestReader<'_, 'a> {
             Some(_) | None if by_policies == Some(true) && rules.counters_override_metadata() => {
                 self.labels.value("quantile").is_none()
             }
-            Some(_) | None => self.declared_types.get(name).copied().unwrap_or_else(|| {
-                types.is_counter(
-                    name,
-                    by_policies.is_some_and(|is_counter| is_counter != has_counter_suffix(name)),
-                )
-            }),
+            Some(_) | None => {
+                self.is_counter_by_metadata(name, by_policies.unwrap_or_else(|| has_counter_suffix(name)))
+            }
         }
+    }
+
+    /// Returns whether metadata declares a counter, or `default` if there is none.
+    fn is_counter_by_metadata(&self, name: &str, default: bool) -> bool {
+        let earlier = || self.context.types.is_counter(name, default != has_counter_suffix(name));
+        self.declared_types.get(name).copied().unwrap_or_else(earlier)
     }
 
     /// Makes the job the current resource, and returns the sender of the current series (REMOTE-9).
@@ -332,8 +336,13 @@ impl<'a> WriteRequestReader<'_, 'a> {
     ) -> Result<(), RemoteWriteError> {
         let SeriesLabels { name, job, .. } = self.labels;
         self.begin_series(name, None);
-        let shape = if self.is_counter(job, name, self.labels.value(TYPE_LABEL)) {
-            MetricShape { kind: MetricKind::RisingSum, temporality: Some(Temporality::Restarting) }
+        let type_label = self.labels.value(TYPE_LABEL);
+        let shape = if self.is_counter(job, name, type_label) {
+            let may_be_gauge = self.context.rules.counters_override_metadata()
+                && type_label != Some("counter")
+                && !self.is_counter_by_metadata(name, true);
+            let temporality = if may_be_gauge { Temporality::Cumulative } else { Temporality::Restarting };
+            MetricShape { kind: MetricKind::RisingSum, temporality: Some(temporality) }
         } else {
             MetricShape::GAUGE
         };

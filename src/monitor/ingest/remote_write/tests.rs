@@ -371,6 +371,22 @@ fn under_rules_4_no_metadata_turns_a_policys_counter_into_a_gauge() {
 }
 
 #[test]
+fn a_declared_gauge_that_is_read_as_an_increase_never_resets() {
+    let context =
+        decode_context_with_policies(vec![policy_for_metric(None, "dead", Statistic::Increase)], Vec::new());
+    for (kind, expected) in [(1, Temporality::Restarting), (2, Temporality::Cumulative)] {
+        let request = reference::PrompbWriteRequest {
+            timeseries: vec![time_series(&[("__name__", "dead")], &[(400.0, 1)])],
+            metadata: vec![reference::Metadata { kind, name: "dead".to_owned(), help: String::new() }],
+        };
+        let body = compress_snappy(&request.encode_to_vec());
+        let batch = decode(&body, Some("snappy"), MAX_DECOMPRESSED_BYTES, &context).expect("it is valid");
+        let (_, sample) = collect_points(&batch).remove(0);
+        assert!(matches!(sample.measure, SampleValue::Growth(temporality, _) if temporality == expected));
+    }
+}
+
+#[test]
 fn a_bucket_stays_a_counter_whatever_other_policies_read() {
     let context = decode_context_with_policies(
         vec![policy_for_metric(None, "wait_bucket", Statistic::P90)],
