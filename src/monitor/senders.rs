@@ -19,6 +19,9 @@ const EXPORT_SPREAD_DIVISOR: u64 = 20;
 /// The gauge that Prometheus writes for each scrape: 1 if it succeeded, and 0 if it failed.
 pub const SCRAPE_METRIC: &str = "up";
 
+/// Prometheus' default scrape timeout, by which a value can be newer than its timestamp.
+pub(crate) const SCRAPE_TIMEOUT: Millis = Millis::from_secs(10);
+
 /// The label that names a scraped sender. A series that has it therefore has no other sender.
 pub const INSTANCE_LABEL: &str = "instance";
 
@@ -278,6 +281,10 @@ impl Exports {
     pub(crate) fn record_evicted_counter(&mut self, sender: SenderId) {
         self.closed.entry(sender).and_modify(|earlier| earlier.has_evicted_counter = true);
     }
+}
+
+pub(crate) fn is_failed_scrape(point: &BatchPoint<'_>, role: PointRole) -> bool {
+    missed_scrape(point, role) == Some(MissedScrape::Failed)
 }
 
 /// Interprets `up = 0` and the end marker of `up`, from Prometheus or from the receiver of an OpenTelemetry Collector.

@@ -6,7 +6,7 @@ use crate::{
     point::{ANY_METRIC, Batch, BatchPoint, LostMetric, RefusalExample, SampleValue, Temporality},
     reason::RefusalReason,
     recent_losses::LostPart,
-    senders::PointContext,
+    senders::{PointContext, SCRAPE_TIMEOUT, is_failed_scrape},
     windows::MAX_OPEN_WINDOWS,
 };
 use quorate_documents::observation::SeriesKey;
@@ -187,8 +187,13 @@ impl Monitor {
         let tracks_senders = self.parameters.rules.tracks_senders();
         let is_end = point.sample.measure == SampleValue::Ended;
         let window = WindowIndex::from_time(time, self.parameters.window);
-        // Prometheus dates an end marker back to the scrape that did not happen.
-        let is_late = window < self.oldest_open && !(is_end && tracks_senders);
+        // Prometheus dates an end marker back to the scrape that did not happen, and a timeout to its start.
+        let is_backdated = || {
+            is_end
+                || is_failed_scrape(point, context.role)
+                    && self.oldest_open.start(self.parameters.window).since(time) <= SCRAPE_TIMEOUT
+        };
+        let is_late = window < self.oldest_open && !(tracks_senders && is_backdated());
         let window = window.max(self.oldest_open);
         if !is_late && time > self.latest_accepted_timestamp(now) {
             return Err(RefusalReason::Future);

@@ -17,15 +17,12 @@ use super::{
 use crate::{
     point::{Amount, UnixNanos},
     samples::SampleSet,
-    senders::export_spread,
+    senders::{SCRAPE_TIMEOUT, export_spread},
     series::SERIES_IDLE_TIMEOUT,
     windows::CumulativeSamples,
 };
 use quorate_documents::observation::combined::IncreaseAge;
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
-
-/// How far apart two samples can be and still be out of order: Prometheus' default scrape timeout.
-const MAX_REORDERING: Millis = Millis::from_secs(10);
 
 /// The most steps in which a sender is believed to correct a dip. Smaller steps are new events.
 const MAX_CORRECTION_STEPS: i64 = 10;
@@ -110,7 +107,7 @@ impl Counter {
     ) {
         let closing = window.closing;
         // Each server of a pair may read the total from another cache.
-        let reordering = if window.is_paired { closing.lookback } else { MAX_REORDERING };
+        let reordering = if window.is_paired { closing.lookback } else { SCRAPE_TIMEOUT };
         let mut samples = totals.samples.values_by_time();
         while let Some((time, total)) = samples.next() {
             let time = time.to_millis();

@@ -529,3 +529,18 @@ fn a_failed_scrape_is_no_exit_whatever_identity_its_series_have() {
         assert_eq!(freshness(&close(&mut monitor, 1), "depth"), expected, "{instance}, {ended_at}");
     }
 }
+
+#[test]
+fn a_scrape_that_timed_out_counts_in_the_oldest_open_window() {
+    for (at, value, is_reported) in [(19, 0, true), (19, 1, false), (9, 0, false)] {
+        let mut monitor = monitor(100);
+        close(&mut monitor, 0);
+        close(&mut monitor, 1);
+        send(&mut monitor, SenderId::UNKNOWN, "up", (0, at), SampleValue::Level(Quantity::from_u64(value)));
+        assert_eq!(
+            close(&mut monitor, 2).summary.series.contains_key(&key("up")),
+            is_reported,
+            "{at}, {value}"
+        );
+    }
+}
