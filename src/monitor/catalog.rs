@@ -226,6 +226,16 @@ impl Catalog {
         self.find_metric_for(indicator).is_some()
     }
 
+    /// Returns whether the indicator's metric arrives, but always too late or with a type without its statistic.
+    #[must_use]
+    pub fn is_unreadable(&self, indicator: &Indicator) -> bool {
+        self.find_metric_for(indicator).is_some_and(|metric| {
+            metric.kind.map_or(metric.refused == Some(RefusalReason::Late), |kind| {
+                !kind.supported_statistics().contains(&indicator.statistic)
+            })
+        })
+    }
+
     /// Returns the sources that have sent a metric.
     pub fn senders_of<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a SourceId> {
         self.sources.iter().filter(move |(_, source)| source.metrics.contains_key(name)).map(|(id, _)| id)

@@ -125,7 +125,7 @@ impl LossCause {
             Self::MissingEvents => "lineage events may be missing",
             Self::Late => {
                 "the source's points arrive after their window has closed; check its clock and its \
-                     export delay"
+                     export delay, or the duration of its scrapes"
             }
             Self::Future => "the source's points have timestamps in the future; check its clock",
             Self::InvalidPoint => {

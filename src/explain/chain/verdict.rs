@@ -285,7 +285,10 @@ impl ChainWalk<'_> {
             Loss::Stopped(_) | Loss::SourceSilent(_) | Loss::StoppedWithoutInterval(_) if !would_act() => {
                 Verdict::NoData
             }
-            Loss::Unusable | Loss::Unknown { has_had_data: false } => Verdict::Blind { would_act: false },
+            Loss::Unusable | Loss::Unknown { has_had_data: false } => {
+                let arrives = self.local.catalog.is_some_and(|catalog| catalog.is_unreadable(lost.indicator));
+                Verdict::Blind { would_act: arrives && would_act() }
+            }
             Loss::Stopped(_) | Loss::SourceSilent(_) | Loss::StoppedWithoutInterval(_) => {
                 Verdict::Blind { would_act: true }
             }

@@ -445,3 +445,9 @@ fn a_possible_burst_pages_for_an_expression() {
     });
     assert_eq!(pages[45], [ProblemKind::PolicyBlind]);
 }
+
+#[test]
+fn a_metric_that_arrives_with_the_wrong_type_pages() {
+    let pages = pages(&policy("increase", "above = 3, until = 0, over = '5m'"), |at| gauges(at, Some(80)));
+    assert_eq!(pages[149], [ProblemKind::PolicyBlind]);
+}
