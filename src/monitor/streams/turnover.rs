@@ -1,16 +1,23 @@
 //! Finds the series of a metric that may have replaced others in a deploy.
 //!
 //! It does not pair them, because only a policy's selector decides which series are added up. Invariant: a metric has a
-//! series that is [`Turnover::New`] only if it has one that is silent since before that one began.
+//! series that is [`Turnover::New`] only if it has one that is silent since before that one began, or that is the same
+//! gauge of another release.
 
 use std::collections::BTreeMap;
 
-use crate::series::{SeriesId, SeriesIndex, SeriesTable};
+use crate::{
+    point::MetricKind,
+    series::{SeriesId, SeriesIndex, SeriesTable},
+};
 use quorate_documents::observation::{
     SeriesSummary,
     combined::{Freshness, Turnover},
 };
 use quorate_types::{Millis, UnixMillis};
+
+/// The resource attributes that change with each release of a service.
+const RELEASE_ATTRIBUTES: [&str; 3] = ["service.version", "k8s.replicaset.name", "k8s.replicaset.uid"];
 
 #[derive(Clone, Copy)]
 pub(super) struct Lifetime {
@@ -43,22 +50,20 @@ impl TurnoverFinder {
         spread: Millis,
         summaries: &mut SeriesTable<SeriesSummary>,
     ) {
-        if self.new.is_empty() {
-            return;
-        }
         let metric_of = |series| index.entry(series).map(|entry| (&entry.key.source, &entry.key.name));
         let mut set = |series, turnover| {
             if let Some(SeriesSummary::Combined(combined)) = summaries.slot(series) {
                 combined.turnover = turnover;
             }
         };
+        let copies = self.gauges_of_two_releases(index);
         let mut last_began = BTreeMap::new();
         for (series, began) in &self.new {
             let latest = last_began.entry(metric_of(*series)).or_insert(*began);
             *latest = (*began).max(*latest);
         }
         let mut silent_since = BTreeMap::new();
-        for (series, newest) in self.certain {
+        for (series, newest) in self.certain.into_iter().take_while(|_| !last_began.is_empty()) {
             let newest = newest.plus(spread);
             if last_began.get(&metric_of(series)) > Some(&newest) {
                 set(series, Turnover::MayBeReplaced);
@@ -71,5 +76,29 @@ impl TurnoverFinder {
                 set(series, Turnover::New);
             }
         }
+        for [one, other] in copies {
+            set(one, Turnover::MayBeReplaced);
+            set(other, Turnover::New);
+        }
+    }
+
+    /// Returns the pairs of gauges that differ only in their release. Both may measure the same thing, such as a queue.
+    fn gauges_of_two_releases(&self, index: &SeriesIndex) -> Vec<[SeriesId; 2]> {
+        let is_release = |name: &String| RELEASE_ATTRIBUTES.contains(&name.as_str());
+        let mut groups = BTreeMap::<_, BTreeMap<_, _>>::new();
+        for (series, _) in &self.certain {
+            let gauge = index.entry(*series).filter(|entry| entry.kind == MetricKind::Gauge);
+            if let Some(key) = gauge.map(|entry| &entry.key).filter(|key| key.resource.keys().any(is_release))
+            {
+                let place = Vec::from_iter(key.resource.iter().filter(|(name, _)| !is_release(name)));
+                let releases = groups.entry((&key.name, &key.attributes, &key.source, place)).or_default();
+                releases.insert(&key.resource, *series);
+            }
+        }
+        let pairs = groups.into_values().filter_map(|releases| {
+            let mut series = releases.into_values();
+            Some([series.next()?, series.next()?])
+        });
+        pairs.collect()
     }
 }

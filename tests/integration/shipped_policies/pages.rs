@@ -451,3 +451,19 @@ fn a_metric_that_arrives_with_the_wrong_type_pages() {
     let pages = pages(&policy("increase", "above = 3, until = 0, over = '5m'"), |at| gauges(at, Some(80)));
     assert_eq!(pages[149], [ProblemKind::PolicyBlind]);
 }
+
+#[test]
+fn a_gauge_is_not_doubled_while_two_releases_overlap() {
+    for (attribute, expected) in [("service.version", vec![]), ("region", vec![ProblemKind::Symptom])] {
+        let mut replica = ScenarioReplica::new("policy.toml", POLICY, START_TIME);
+        let mut pages = Vec::new();
+        for at in ScenarioWindow::all_windows([6, 0, 0]) {
+            for value in ["one", "two"] {
+                let resource = [RESOURCE[0], ("service.instance.id", value), (attribute, value)];
+                replica.receive(&EngineRequest::otlp(&resource, "test", gauges(at, Some(15))), at.time());
+            }
+            pages = pages_after(&mut replica, at, Vec::new());
+        }
+        assert_eq!(pages, expected, "{attribute}");
+    }
+}
