@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Problem, ProblemKey, Severity};
+use super::{Problem, ProblemKey, ProblemKind, Severity};
 use crate::text::{format_date, format_time};
 use quorate_types::{Millis, UnixMillis};
 
@@ -116,6 +116,11 @@ fn build_line<'a>(
     let first = causes[0];
     let next = if causes.iter().all(|cause| cause.next == first.next) {
         first.next.clone()
+    } else if let Some(pattern) =
+        causes.iter().find(|cause| cause.kind == ProblemKind::Stopped && cause.subject.name().ends_with('*'))
+    {
+        // `--target` accepts no pattern.
+        pattern.next.clone()
     } else {
         format!("for each of them: {}", first.kind.next_step("NAME"))
     };

@@ -380,6 +380,7 @@
 //!   restrains a member, it is not retired yet.
 //! - **FOLD-M8** A member has the agent keys of its pattern, which requests name by its stand-in. A stop of all targets,
 //!   and the hold after a recovery, also apply to later members, and to later rows that a pattern covers.
+//!   Every new row and pattern inherits a stop of all targets, until its time ends or its operator has no stop left.
 //!   The limits on changing targets (FOLD-P6) and the halts
 //!   of templates (FOLD-S9) apply separately to the listed targets and to each pattern's members.
 //! - **FOLD-M9** After a signed change, each target without a row is a member of the pattern that now covers it, if it

@@ -18,9 +18,9 @@ use super::{
     approvals::PlanApprovals,
     epoch_context::EpochContext,
     policies::{PolicySignature, PolicySignatures, RequestedChange, ValidatedChange, validate_change},
-    removed_stops::{MAX_REMOVED_STOPPED_TARGETS, RemovedStops, RemovedTarget},
+    removed_stops::{MAX_REMOVED_STOPPED_TARGETS, RemovedStops, RemovedTarget, StopsOfAll},
     rights::check_rights,
-    target_controls::{StopDetails, TargetControls},
+    target_controls::{OperatorStop, StopDetails, TargetControls},
 };
 use crate::{
     log::{
@@ -66,6 +66,9 @@ pub struct OperatorState {
     /// It is encoded separately, and only under rules 4.
     #[borsh(skip)]
     pub(super) removed: RemovedStops,
+    /// They are encoded with `removed`.
+    #[borsh(skip)]
+    pub(super) stops_of_all: StopsOfAll,
     /// The agent keys of each pattern, by its name. They are encoded separately, and only under rules 4.
     #[borsh(skip)]
     pub(super) patterns: BTreeMap<String, TargetControls>,
@@ -151,6 +154,7 @@ impl OperatorState {
             resumable: BTreeSet::new(),
             suspended: BTreeSet::new(),
             removed: RemovedStops::default(),
+            stops_of_all: StopsOfAll::default(),
             patterns: initial_pattern_controls(genesis),
             recently_unbound: Vec::new(),
         }
@@ -433,6 +437,11 @@ impl OperatorState {
             if parties.operators.scope_of(by).overlaps(pattern.name()) {
                 self.removed.stop_future_members(pattern, parties.genesis.rules, stop); // FOLD-M8
             }
+        }
+        if matches!(targets, TargetSelection::All(_)) && parties.genesis.rules.has_patterns() {
+            let inherited =
+                OperatorStop { mode: mode.mode(), since: now, counter: request.request().counter };
+            self.stops_of_all.record(by, inherited, details);
         }
         Ok(RequestEffects::for_targets(indices))
     }

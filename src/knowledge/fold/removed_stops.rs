@@ -45,6 +45,31 @@ impl RemovedTarget {
     }
 }
 
+/// Each operator's stop of all targets, which new rows and patterns inherit (FOLD-M8).
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(super) struct StopsOfAll(pub(super) BTreeMap<KeyId, (OperatorStop, StopDetails)>);
+
+impl StopsOfAll {
+    /// Records a stop without weakening the same operator's earlier one.
+    pub(super) fn record(&mut self, by: KeyId, new: OperatorStop, details: &StopDetails) {
+        let (stop, known) = self.0.entry(by).or_insert_with(|| (new, details.clone()));
+        stop.mode = stop.mode.max(new.mode);
+        stop.counter = new.counter;
+        known.until = known.until.zip(details.until).map(|(old, new)| old.max(new));
+    }
+
+    /// Adds the stops of the operators who `may_stop` a target.
+    pub(super) fn add_to(&self, controls: &mut TargetControls, may_stop: impl Fn(KeyId) -> bool) {
+        for (by, (stop, details)) in self.0.iter().filter(|(by, _)| may_stop(**by)) {
+            controls.merge_stop(*by, *stop, details.clone());
+        }
+    }
+
+    pub(super) fn lift_ended(&mut self, now: UnixMillis) {
+        self.0.retain(|_, (_, details)| details.until.is_none_or(|until| now < until));
+    }
+}
+
 impl RemovedStops {
     pub(super) fn is_consistent_with(&self, genesis: &Genesis) -> bool {
         self.0.len() <= MAX_REMOVED_STOPPED_TARGETS + MAX_PATTERNS

@@ -517,3 +517,20 @@ fn a_halt_outlasts_a_new_cooldown() {
     assert_eq!(fleet.current_genesis().declared_policies(), policies);
     assert_eq!(fleet.state().halted_templates().len(), 1);
 }
+
+#[test]
+fn new_rows_and_patterns_inherit_a_stop_of_all_targets_until_it_is_lifted() {
+    let created = genesis(EXAMPLE, "row");
+    let mut fleet = DagFleetFixture::from_genesis(&created);
+    fleet.stop(TargetSelection::All(AllTargets::All));
+    fleet.restart(&created);
+    fleet.sign_policy_change(&[0, 1], &genesis(EXAMPLE, "row new"));
+    let policies = pattern(DAGS, "max_members = 10\nmax_changing = 10") + EXAMPLE;
+    fleet.sign_policy_change(&[0, 1], &genesis(&policies, "row new"));
+    fleet.keep_listing(3, &["a"]);
+    assert_eq!(fleet.fail_dags_until_plan(&["a", "new"], 3), NO_PLANS);
+    fleet.resume_all();
+    assert_eq!(fleet.fail_dags_until_plan(&["a", "new"], 3).len(), 2);
+    fleet.sign_policy_change(&[0, 1], &genesis(&policies, "row new later"));
+    assert_eq!(fleet.fail_dags_until_plan(&["later"], 3), expected_pause_plan("later"));
+}

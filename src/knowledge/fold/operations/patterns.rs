@@ -3,7 +3,7 @@
 //!
 //! Invariant: a member has exactly the bound keys of its pattern.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::{OperatorState, initial_pattern_controls};
 use crate::{fold::target_controls::TargetControls, log::refusal::OperatorRefusal};
@@ -36,8 +36,8 @@ impl OperatorState {
     }
 
     /// Adds the keys of new patterns, and drops those of removed ones. A new pattern gets the stops of the present
-    /// and removed patterns from which it takes over names.
-    pub(in crate::fold) fn update_patterns(&mut self, genesis: &Genesis) {
+    /// and removed patterns from which it takes over names, and the stops of all targets.
+    pub(in crate::fold) fn update_patterns(&mut self, genesis: &Genesis, operators: &Operators) {
         let mut known = std::mem::replace(&mut self.patterns, initial_pattern_controls(genesis));
         let stopped = self.removed.0.iter().filter(|(id, _)| is_stand_in(id));
         for (name, stops) in Vec::from_iter(stopped.map(|(id, stops)| (display_name(id), stops.clone()))) {
@@ -48,6 +48,11 @@ impl OperatorState {
                 self.removed
                     .stop_future_members(pattern, genesis.rules, |controls| stops.add_to(controls, |_| true));
             }
+        }
+        for pattern in genesis.patterns().iter().filter(|pattern| !known.contains_key(pattern.name())) {
+            self.removed.stop_future_members(pattern, genesis.rules, |controls| {
+                self.stops_of_all.add_to(controls, |by| operators.scope_of(by).overlaps(pattern.name()));
+            });
         }
         known.retain(|name, _| genesis.pattern(name).is_some());
         self.patterns.extend(known);
@@ -69,6 +74,10 @@ impl OperatorState {
             stops.add_to(controls, |by| operators.scope_of(by).covers(&target.id));
         }
         let Some(pattern) = target.pattern().and_then(|name| genesis.pattern(name)) else {
+            if let Some(controls) = self.targets.get_mut(index).filter(|_| former.is_none()) {
+                self.stops_of_all
+                    .add_to(Arc::make_mut(controls), |by| operators.scope_of(by).covers(&target.id));
+            }
             let has_own_key = |controls: &&mut TargetControls| !controls.is_bound(target.agent.id());
             if former.and_then(Target::pattern).is_some()
                 && let Some(controls) = self.target_mut(index).filter(has_own_key)

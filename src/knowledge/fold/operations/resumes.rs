@@ -115,6 +115,11 @@ impl OperatorState {
                 indexes.insert(index);
             }
         }
+        // FOLD-M8: a stop of all targets ends with the last stop that `status` can show for its operator.
+        self.stops_of_all.0.retain(|by, _| {
+            self.targets.iter().any(|target| target.stops.contains_key(by))
+                || self.removed.0.values().any(|target| target.stops.contains_key(by))
+        });
         indexes
     }
 }

@@ -73,7 +73,7 @@ impl BorshSerialize for ReplicatedState {
         }
         if self.genesis.rules.derives_modes() {
             self.targets.write_provenance(writer)?;
-            (&self.operations.removed, &self.waiting).serialize(writer)?;
+            (&self.operations.removed, &self.operations.stops_of_all, &self.waiting).serialize(writer)?;
         }
         if self.genesis.rules.has_patterns() {
             (&self.operations.patterns, &self.operations.recently_unbound, &self.inventory)
@@ -219,6 +219,7 @@ fn decode_authority(
     }
     targets.read_provenance(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))?;
     operations.removed = decode_value(bytes)?;
+    operations.stops_of_all = decode_value(bytes)?;
     decode_value(bytes)
 }
 

@@ -138,7 +138,7 @@ impl ReplicatedState {
             return returned;
         }
         let now = self.agreed.now().unwrap_or_default();
-        self.operations.update_patterns(&self.genesis);
+        self.operations.update_patterns(&self.genesis, &self.operators);
         for (index, target) in self.genesis.targets.iter().enumerate() {
             let former = before.get(index).filter(|former| former.kind != TargetKind::Removed);
             if former == Some(target) {

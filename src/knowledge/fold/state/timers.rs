@@ -44,6 +44,7 @@ impl ReplicatedState {
                 shards.insert(index / SHARD_TARGETS);
             }
         }
+        self.operations.stops_of_all.lift_ended(now);
         for (target, key) in self.operations.removed.lift_ended(now) {
             changes.push(FoldChange::Target { target, fact: Box::new(self.stop_ended(key)) });
         }
