@@ -24,7 +24,7 @@ use crate::{
 use quorate_documents::{
     finding::{Certainty, Finding, Interval, Symptom},
     genesis::Genesis,
-    policy::{Condition, Fallback, Policy, Statistic, ThresholdSide},
+    policy::{ActionKind, Condition, Fallback, Policy, Statistic, ThresholdSide},
     reading::IndicatorReading,
     rules::Rules,
 };
@@ -39,6 +39,15 @@ pub struct Analyzer {
     window: Millis,
     policies: Vec<PolicyAnalyzer>,
     budgets: FindingBudgets,
+    /// The newest proven finding of each policy that notifies, by its name (ANA-W6).
+    notifying: BTreeMap<String, Option<Finding>>,
+}
+
+fn notifying_policies(genesis: &Genesis) -> impl Iterator<Item = &Policy> {
+    genesis.policies.iter().filter(|policy| {
+        genesis.rules.remembers_notifications()
+            && policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Notify)
+    })
 }
 
 /// Encodes the analyzer with its rules version first, in the same way as a genesis. Version 1 is omitted, and
@@ -47,6 +56,9 @@ pub struct Analyzer {
 impl BorshSerialize for Analyzer {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         (self.rules, self.window, &self.policies).serialize(writer)?;
+        if self.rules.remembers_notifications() {
+            self.notifying.serialize(writer)?;
+        }
         self.budgets.write(self.rules, writer)
     }
 }
@@ -55,8 +67,13 @@ impl BorshDeserialize for Analyzer {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let (rules, mut reader) = Rules::read(reader)?;
         let (window, policies) = <(Millis, Vec<PolicyAnalyzer>)>::deserialize_reader(&mut reader)?;
+        let notifying = if rules.remembers_notifications() {
+            BTreeMap::deserialize_reader(&mut reader)?
+        } else {
+            BTreeMap::new()
+        };
         let budgets = FindingBudgets::read(rules, policies.len(), &mut reader)?;
-        Ok(Self { rules, window, policies, budgets })
+        Ok(Self { rules, window, policies, budgets, notifying })
     }
 }
 
@@ -210,6 +227,7 @@ impl Analyzer {
                 .map(|policy| PolicyAnalyzer::new(genesis.rules, policy))
                 .collect(),
             budgets: FindingBudgets::new(genesis.rules, &genesis.policies),
+            notifying: notifying_policies(genesis).map(|policy| (policy.name.clone(), None)).collect(),
         }
     }
 
@@ -254,6 +272,14 @@ impl Analyzer {
             PolicyAnalyzer { blindness, detector: new.detector.with_state_of(&old.detector), ..old.clone() }
         };
         self.policies = genesis.policies.iter().map(watch).collect();
+        let kept = |policy: &Policy| {
+            let is_unchanged = indices.get(&policy.name).is_some_and(|index| before[*index] == *policy);
+            (
+                policy.name.clone(),
+                self.notifying.get(&policy.name).filter(|_| is_unchanged).cloned().flatten(),
+            )
+        };
+        self.notifying = notifying_policies(genesis).map(kept).collect();
         self.budgets.change_policies(genesis.rules, &genesis.policies);
     }
 
@@ -263,14 +289,17 @@ impl Analyzer {
         let mut fresh = self.clone();
         fresh.policies.iter_mut().for_each(PolicyAnalyzer::reset);
         fresh.budgets.reset();
+        fresh.notifying.values_mut().for_each(|newest| *newest = None);
         fresh == Self::new(genesis)
             && self.budgets.is_valid()
             && self.policies.iter().all(PolicyAnalyzer::is_valid)
     }
 
-    /// Returns the newest finding of each policy that counts events, in policy order (ANA-W6).
+    /// Returns the newest finding of each policy that counts events or notifies, in policy order (ANA-W6).
     pub fn remembered_findings(&self) -> impl Iterator<Item = &Finding> {
-        self.policies.iter().filter_map(PolicyAnalyzer::remembered_finding)
+        self.policies.iter().filter_map(|watch| {
+            self.notifying.get(&watch.policy).map_or_else(|| watch.remembered_finding(), Option::as_ref)
+        })
     }
 
     /// Returns the policies whose detectors cannot produce findings yet, each with the reason.
@@ -408,6 +437,11 @@ impl Analyzer {
                 brake = scaler
                     .brake_change()
                     .filter(|_| finding.as_ref().is_some_and(|it| it.symptom == Symptom::Capacity));
+            }
+            if finding.as_ref().is_some_and(|it| it.symptom.certainty() == Certainty::Proven)
+                && let Some(newest) = self.notifying.get_mut(&watch.policy)
+            {
+                newest.clone_from(&finding);
             }
             found.extend(finding.map(|finding| (watch.policy.clone(), finding)));
         }

@@ -32,6 +32,7 @@
 //!   reached it stays active.
 //! - **ANA-W6** If a policy's indicator counts events (an increase), the analyzer remembers the newest
 //!   `Threshold` finding that came from new samples, because past events still matter after they stop.
+//!   Under rules 4, it remembers the newest proven finding of every policy that notifies.
 //!   Planning decides whether that finding is still relevant.
 //! - **ANA-W7** When the policies change, a policy's detector keeps its state if the name, indicator and
 //!   condition are unchanged, even if the policy moved in the list. Otherwise the detector is reset. A

@@ -282,6 +282,8 @@ capabilities! {
     safeguards_outlast_new_timing since 4;
     /// A calendar's `min` or `max` also binds the target's other policies (PLAN-46).
     calendars_set_bounds since 4;
+    /// A notification that had to wait is sent even if its symptom has ended (ANA-W6, PLAN-10).
+    remembers_notifications since 4;
     /// An approved plan is not replaced until its agent responds or it expires (PLAN-29).
     keeps_approved_plans since 3;
     /// Roots can list API addresses and limit operators, relays have keys, an operator's key can be suspended,

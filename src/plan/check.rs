@@ -687,6 +687,11 @@ fn has_supporting_finding(plan: &Plan, policy: &Policy, facts: &CheckContext<'_>
         match (plan.reason, plan.desired) {
             (PlanReason::Fallback, _) => is_new && finding.symptom == Symptom::Blind,
             (_, DesiredState::Retried { .. }) => is_proven_symptom(finding.symptom),
+            (_, DesiredState::Told { since, .. }) if !is_new => {
+                facts.snapshot.genesis.rules.remembers_notifications()
+                    && since == finding.since
+                    && is_proven_symptom(finding.symptom)
+            }
             (_, _) => is_new && is_proven_symptom(finding.symptom),
         }
     })

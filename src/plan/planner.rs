@@ -14,7 +14,7 @@ use crate::{
     bundle::{EvidenceBundle, MAX_BUNDLE_BYTES},
     calendars::Calendars,
     check::{CheckContext, PlanViolation, check_with_context},
-    cooldown::check_cooldowns,
+    cooldown::{HOUR, check_cooldowns},
     desired::{ChangeContext, desired_state, fallback_state},
     report::{
         HoldReason, PlanningReport, PolicyDecision, PolicyReport, Precedence, QuietReason, ShadowReason,
@@ -59,7 +59,7 @@ pub struct PlanningResult {
 ///
 /// `findings` must contain all findings from the snapshot's window, plus those that analysis remembers from
 /// earlier windows. Each plan's evidence includes the current findings, and the earlier ones that still need
-/// a retry (PLAN-10).
+/// a retry or a notification (PLAN-10).
 #[must_use]
 pub fn plan(snapshot: &Snapshot<'_>, findings: &[Finding]) -> PlanningResult {
     plan_from_partial_snapshot(snapshot, &|| snapshot, findings)
@@ -80,7 +80,9 @@ pub fn plan_from_partial_snapshot<'a>(
     let counts = |finding: &&Finding| {
         let policy = || policies.get(finding.policy.as_deref()?);
         finding.window == snapshot.window
-            || policy().is_some_and(|policy| needs_retry(finding, policy, snapshot))
+            || policy().is_some_and(|policy| {
+                needs_retry(finding, policy, snapshot) || needs_notification(finding, policy, snapshot)
+            })
     };
     let findings: Vec<Finding> = findings.iter().filter(counts).cloned().collect();
     // The closure shortens the lifetime to that of the findings.
@@ -662,6 +664,27 @@ fn needs_retry(finding: &Finding, policy: &Policy, snapshot: &Snapshot<'_>) -> b
     let is_earlier = finding.window < snapshot.window;
     let can_act = finding.symptom == Symptom::Threshold;
     is_earlier && can_act && close > until && snapshot.now.since(close) < *within
+}
+
+/// Returns whether the finding reports a symptom of the last hour whose notification is still unsent (PLAN-10).
+fn needs_notification(finding: &Finding, policy: &Policy, snapshot: &Snapshot<'_>) -> bool {
+    let genesis = snapshot.genesis;
+    let Some(action) = policy.action.as_ref().filter(|action| action.change == ActionKind::Notify) else {
+        return false;
+    };
+    // Each of these can suppress a notification on purpose.
+    let is_conditional = !action.witnesses.is_empty()
+        || action.controls.approvals.needed > 0
+        || action.controls.mode == PolicyMode::Shadow
+        || genesis.target(&action.target).is_none_or(|target| target.mode == PolicyMode::Shadow)
+        || genesis.governance.schedule_for(&policy.name).is_some()
+        || policy.calendar_condition().is_some();
+    let sent = snapshot.targets.get(&action.target).and_then(|state| state.records.get(&policy.name)?.told);
+    genesis.rules.remembers_notifications()
+        && !is_conditional
+        && finding.symptom.certainty() == Certainty::Proven
+        && sent != Some(finding.since)
+        && snapshot.now.since(finding.window.end_time(genesis.parameters.window)) < HOUR
 }
 
 fn build_plan_verification(

@@ -309,3 +309,17 @@ fn when_all_dags_fail_only_the_fraction_that_the_template_allows_is_paused() {
     assert_eq!(fleet.run_window_with_failures(&all), ["airflow/dag/a1 paused", "airflow/dag/a2 paused"]);
     assert_eq!(fleet.run_window_with_failures(&all), NO_PLANS);
 }
+
+#[test]
+fn short_symptoms_that_share_a_notice_are_each_notified_once() {
+    let tell = "[[policy]]\nname = 'tell'\nfor_each.target = 'airflow/dag/*'\nwhen.expr = \"found('keeps-failing')\"\n\
+        then = { target = 'people', notify = true, cooldown = '0s', risk = 'low', mode = 'act' }\n\
+        [[target]]\nid = 'people'\nnotice = true\ncooldown = '2m'\nplans_per_hour = 20";
+    let created = genesis(&(EXAMPLE.replace("\"30m\"", "\"1m\"") + tell), "a b c");
+    let mut fleet = DagFleetFixture::from_genesis(&created);
+    let mut plans = fleet.run_window_with_failures(&[("a", 3), ("b", 3), ("c", 3)]);
+    plans.extend((0..10).flat_map(|_| fleet.run_window_with_failures(&[])));
+    fleet.restart(&created);
+    plans.extend((0..40).flat_map(|_| fleet.run_window_with_failures(&[])));
+    assert_eq!(plans.iter().filter(|plan| plan.contains("tell:")).count(), 3, "{plans:?}");
+}
