@@ -21,6 +21,8 @@ pub(super) struct PlanAuthor {
     pub(super) name: String,
     /// Whether an operator proposed the plan.
     pub(super) is_operator: bool,
+    /// Whether it is a policy that pauses because of a symptom, unlike a calendar.
+    pub(super) pauses_for_symptom: bool,
 }
 
 /// The change that a logged plan asks for.

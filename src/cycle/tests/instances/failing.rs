@@ -183,3 +183,14 @@ fn only_a_policy_that_opts_in_undoes_a_pause_that_pages() {
         assert_eq!(plans.filter(|plan| plan.ends_with("running")).count(), expected);
     }
 }
+
+#[test]
+fn a_renamed_template_keeps_its_pauses_and_gains_no_manual_one() {
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(FLEET, "a b c d e f"));
+    assert_eq!(fail(&mut fleet, &["a", "b", "c"]).len(), 3);
+    fleet.report_dag_state("f", PAUSED);
+    fleet.sign_policy_change(&[0, 1, 2], &genesis(&FLEET.replace("keeps-failing", "renamed"), "a b c d e f"));
+    assert_eq!(fail(&mut fleet, &["d", "e"]), NO_PLANS);
+    assert_eq!(fleet.state().pause_quotas()["renamed"].held, 3);
+    assert_eq!(fleet.state().paused_by(0), Some("renamed@airflow/dag/a"));
+}

@@ -349,10 +349,12 @@ impl ReplicatedState {
         Some(FoldChange::Target { target: plan.target.clone(), fact: Box::new(update) })
     }
 
-    /// Returns the policy or the proposal that paused the target at this index, if one did (FOLD-U5).
+    /// Returns the policy or the proposal that paused the target at this index, if one did (FOLD-U5). A template
+    /// that covers the target takes the place of a policy that no longer exists.
     #[must_use]
     pub fn paused_by(&self, index: usize) -> Option<&str> {
-        Some(&self.targets.provenance(index)?.paused_by.as_ref()?.name)
+        let author = self.targets.provenance(index)?.paused_by.as_ref()?;
+        Some(self.heir_of_pause(index).map_or(author.name.as_str(), |heir| heir.name.as_str()))
     }
 
     /// Returns the author of a plan that is being logged, or that is a target's newest.
@@ -362,6 +364,7 @@ impl ReplicatedState {
         PlanAuthor {
             // An author that is no longer known may have been an operator.
             is_operator: policy.is_none() && proposal.is_none_or(|proposal| !proposal.is_from_proposer),
+            pauses_for_symptom: policy.as_ref().is_some_and(|name| self.pauses_for_symptom(name)),
             name: policy.or(proposal.map(Proposal::label)).unwrap_or_else(|| "an earlier plan".to_owned()),
         }
     }

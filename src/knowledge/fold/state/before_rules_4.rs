@@ -148,6 +148,10 @@ impl ReplicatedState {
 
     /// Returns the policy with the name that a plan was logged under. Any other author may have been an operator.
     fn author_by_name(&self, logged: &RecentPlan) -> PlanAuthor {
-        PlanAuthor { name: logged.policy.clone(), is_operator: self.genesis.policy(&logged.policy).is_none() }
+        PlanAuthor {
+            name: logged.policy.clone(),
+            is_operator: self.genesis.policy(&logged.policy).is_none(),
+            pauses_for_symptom: self.pauses_for_symptom(&logged.policy),
+        }
     }
 }

@@ -12,7 +12,7 @@ use crate::{
 use quorate_documents::{
     genesis::Template,
     plan::{DesiredState, Plan, PlanReason},
-    policy::{Policy, Target},
+    policy::{ActionKind, Policy, PolicyMode, Target},
 };
 
 impl ReplicatedState {
@@ -77,6 +77,37 @@ impl ReplicatedState {
         groups
     }
 
+    pub(super) fn pauses_for_symptom(&self, policy: &str) -> bool {
+        self.genesis.policy(policy).is_some_and(|policy| {
+            policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause)
+                && policy.calendar_condition().is_none()
+        })
+    }
+
+    /// Returns whether the policy that paused the target for a symptom was renamed or removed. Any template that covers
+    /// the target may be its successor, so the pause counts for each.
+    fn has_orphaned_pause(&self, index: usize) -> bool {
+        let author = self.targets.provenance(index).and_then(|known| known.paused_by.as_ref());
+        author.is_some_and(|author| author.pauses_for_symptom && self.genesis.policy(&author.name).is_none())
+    }
+
+    /// Returns the instance that takes over an orphaned pause, preferring one that pages.
+    pub(super) fn heir_of_pause(&self, index: usize) -> Option<&Policy> {
+        if !self.has_orphaned_pause(index) {
+            return None;
+        }
+        let templates = self.genesis.templates().iter();
+        let capped = templates.filter(|template| template.policy.has_pause_cap(self.genesis.rules));
+        let instances = capped.filter_map(|template| {
+            let position = template.targets.iter().position(|target| *target == index)?;
+            self.genesis.policies.get(template.places.start + position)
+        });
+        instances.max_by_key(|instance| {
+            self.genesis.governance.asks_for_page(&instance.name)
+                && instance.action.as_ref().is_some_and(|action| action.controls.mode == PolicyMode::Act)
+        })
+    }
+
     fn holds_paused(&self, instance: &Policy, index: usize) -> bool {
         let is_pausing = || {
             let plan = self.targets.plan_without_receipt(index)?.document();
@@ -84,6 +115,8 @@ impl ReplicatedState {
             let is_valid = matches!(self.apply_obstacle(index), None | Some(ApplyObstacle::Unapproved));
             Some(plan.desired == DesiredState::Paused {} && author.name == instance.name && is_valid)
         };
-        self.paused_by(index) == Some(&instance.name) || is_pausing() == Some(true)
+        self.has_orphaned_pause(index)
+            || self.paused_by(index) == Some(&instance.name)
+            || is_pausing() == Some(true)
     }
 }
