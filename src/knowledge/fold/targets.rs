@@ -143,6 +143,9 @@ impl TargetTable {
     pub(super) fn reset(&mut self, index: usize, target: &Target, rules: Rules) {
         if let Some(record) = self.records.get_mut(index) {
             *record = TargetRecord::for_new_target(target, rules);
+            // A member's first size is from its agent's list, so any other size is a manual change (PLAN-47).
+            record.tracking.is_observed =
+                target.pattern().is_some() && record.state.state.numeric_value().is_some();
         }
     }
 

@@ -11,11 +11,13 @@ use quorate_documents::{
     pattern::stand_in_for,
     plan::DesiredState,
     policy::TargetKind,
+    receipt::{ReceiptOutcome, Refusal},
 };
 use quorate_knowledge::{
     fold::{ApplyObstacle, Withdrawal},
     log::{change::FoldChange, command::ControlCommand},
     operator_request::{AllTargets, OperatorAction, StopMode, TargetSelection},
+    proposal::{ProposalAction, ProposedChange},
 };
 use quorate_types::{Digest, Millis, SecretKey, TargetId};
 
@@ -124,6 +126,15 @@ impl DagFleetFixture {
 
     fn stop(&mut self, targets: TargetSelection) {
         self.commit_operator_request(&[0], OperatorAction::Stop { targets, mode: StopMode::Hold });
+    }
+
+    /// Proposes a change with a hold of one minute, and waits for its plan.
+    fn hold(&mut self, target: TargetId, from: DesiredState, to: DesiredState) {
+        let hold = Some(Millis::from_secs(60));
+        let change = ProposedChange { target, from, to, reason: "backfill".to_owned(), hold, finding: None };
+        let action = ProposalAction::Submit(Box::new(change));
+        self.commit_operator_request(&[0], OperatorAction::Proposal { action });
+        assert_eq!(self.fail_dags_until_plan(&[], 3).len(), 1);
     }
 
     fn resume_all(&mut self) {
@@ -360,7 +371,7 @@ fn a_pool_that_a_person_has_enlarged_gets_the_min_for_that_size() {
     let list = fleet.list_of(POOLS, &[("a", DesiredState::Slots { slots: 2 })]);
     fleet.commit_list(&list, &agent_key());
     let pool = TargetId::new("airflow/pool/a").expect("a valid name");
-    for (slots, min) in [(2, 0), (5, 5), (3, 3), (2, 0)] {
+    for (slots, min) in [(4, 4), (2, 0), (5, 5), (3, 3), (2, 0)] {
         fleet.report_state(&pool, DesiredState::Slots { slots });
         assert_eq!(fleet.state().size_bounds(&pool).min, min);
     }
@@ -533,4 +544,24 @@ fn new_rows_and_patterns_inherit_a_stop_of_all_targets_until_it_is_lifted() {
     assert_eq!(fleet.fail_dags_until_plan(&["a", "new"], 3).len(), 2);
     fleet.sign_policy_change(&[0, 1], &genesis(&policies, "row new later"));
     assert_eq!(fleet.fail_dags_until_plan(&["later"], 3), expected_pause_plan("later"));
+}
+
+#[test]
+fn a_resize_that_arrives_after_its_request_failed_raises_no_min() {
+    let keys =
+        "max_members = 9\nmax_changing = 1\npool = { min = 'initial', max = 8, max_step = 4, ceiling = 20 }";
+    let text = pattern(POOLS, keys) + "[proposals]\napprovals = 0\n" + EXAMPLE;
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(&text, "row"));
+    let [from, to] = [2, 4].map(|slots| DesiredState::Slots { slots });
+    let list = fleet.list_of(POOLS, &[("a", from)]);
+    fleet.commit_list(&list, &agent_key());
+    let pool = TargetId::new("airflow/pool/a").expect("a valid name");
+    fleet.is_agent_down = true;
+    fleet.hold(pool.clone(), from, to);
+    let plan = fleet.state().newest_plan(&pool).expect("it was logged").document().clone();
+    fleet.commit_receipt(&plan, ReceiptOutcome::Refused { why: Refusal::TargetFailed });
+    for (slots, min) in [(4, 0), (5, 5), (4, 4)] {
+        fleet.report_state(&pool, DesiredState::Slots { slots });
+        assert_eq!(fleet.state().size_bounds(&pool).min, min);
+    }
 }

@@ -91,7 +91,8 @@ impl DagFleetFixture {
         self.counter += 1;
         let cluster = self.cluster.committee.cluster();
         let at = self.now();
-        let seen = TargetObservation { seq: CycleNumber::ZERO, at, found: TargetReadResult::State(state) };
+        let seq = self.state().newest_seq(target).unwrap_or(CycleNumber::ZERO);
+        let seen = TargetObservation { seq, at, found: TargetReadResult::State(state) };
         let report = StateReport { v: 1, cluster, at, targets: [(target.clone(), seen)].into() };
         self.commit_command(ControlCommand::StateReport { envelope: report.sign(&agent_key()).to_json() });
     }

@@ -215,18 +215,20 @@ impl TargetRecord {
         self.tracking.restraints.changed_by_hand = Some(when.later_of_agreed_and_agent_time());
         self.state.failed = None;
         // An engine may commit a write after its request has timed out.
-        let may_be_late_pause = to == DesiredState::Paused {}
-            && self.newest_plan_requests(to)
+        let follows_failed_plan = self.newest_plan_requests(to)
             && self.tracking.restraints.unapplied > 0
             && self.newest.as_ref().is_some_and(|plan| when.agreed <= plan.document().expires_at);
         let is_answered = !self.newest_plan_lacks_receipt();
         if let Some(provenance) = &mut self.provenance {
-            provenance.may_have_unreported_pause = may_be_late_pause && provenance.obsolete.is_none(); // FOLD-U5
+            let may_be_late_write = follows_failed_plan && provenance.obsolete.is_none();
+            provenance.may_have_unreported_pause = may_be_late_write && to == DesiredState::Paused {}; // FOLD-U5
             if is_answered {
                 // Only one agent's state shows that the plan is done, so another would apply it again (FOLD-U1).
                 provenance.obsolete = Some(Withdrawal::Overruled);
             }
-            provenance.manual_amount = to.numeric_value(); // PLAN-47
+            if !may_be_late_write {
+                provenance.manual_amount = to.numeric_value(); // PLAN-47
+            }
         }
         let applied = self.state.recent_plans.iter().rfind(|plan| plan.applied);
         let undone = applied.filter(|plan| {
