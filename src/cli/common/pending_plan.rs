@@ -28,7 +28,8 @@ impl fmt::Display for Printed<'_, PendingPlanEvent> {
         writeln!(f, "  digest     {digest}")?;
         match context {
             Some(PlanContext { policy, indicator, reading, condition, finding }) => {
-                writeln!(f, "  policy     {policy}\n  reading    {reading} ({indicator})")?;
+                let read_at = format_date(plan.issued_at);
+                writeln!(f, "  policy     {policy}\n  reading    {reading} ({indicator}), as of {read_at}")?;
                 writeln!(f, "  condition  {condition}\n  found      {finding}")?;
             }
             None => writeln!(

@@ -33,7 +33,7 @@ pub enum Withdrawal {
     Leaving,
     #[error("someone changed the target afterwards")]
     Overruled,
-    #[error("its target is no longer failing")]
+    #[error("its symptom has ended")]
     Recovered,
 }
 

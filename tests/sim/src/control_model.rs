@@ -26,7 +26,7 @@ use quorate_documents::{
 };
 use quorate_knowledge::{
     conduct::{ConductFact, ConductResponse, Motion},
-    log::change::{FoldChange, ReceiptOrder},
+    log::change::{FoldChange, ReceiptOrder, TargetUpdate},
     operator_request::{OperatorAction, OperatorRequest, TargetSelection},
 };
 use quorate_types::{Digest, Envelope, KeyId, ReplicaIndex, TargetId, UnixMillis};
@@ -453,6 +453,14 @@ impl ControlModel {
     }
 
     fn record_plan_failure(&mut self, change: &FoldChange) {
+        // The authority model checks the reasons for withdrawals.
+        if let FoldChange::Target { target, fact } = change
+            && matches!(**fact, TargetUpdate::PlanWithdrawn(_))
+            && let Some(question) = self.targets.get_mut(target).and_then(|book| book.approval.as_mut())
+            && question.answer == ExpectedApproval::Open
+        {
+            question.answer = ExpectedApproval::No;
+        }
         let failed = ReceiptOutcome::Refused { why: Refusal::TargetFailed };
         let target = if let FoldChange::Target { target, .. } = change {
             Some(target)

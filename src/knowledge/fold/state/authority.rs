@@ -20,7 +20,7 @@ use crate::{
 use quorate_documents::{
     head::{Mode, SHARD_TARGETS},
     plan::{DesiredState, Limits, Plan, PlanReason},
-    policy::{Condition, PolicyMode, Target, TargetKind},
+    policy::{Condition, PolicyMode, Statistic, Target, TargetKind, ThresholdSide},
     root::RequestKind,
 };
 use quorate_types::{CycleNumber, KeyId, Quantity, TargetId, UnixMillis};
@@ -234,15 +234,36 @@ impl ReplicatedState {
         recovered
     }
 
-    /// Returns whether the count of failures behind a plan without a receipt is certainly below its threshold. Other
-    /// conditions also end when events are merely rare, so they prove no recovery.
+    /// Returns whether the count of failures behind a plan without a receipt, or the gauge behind one without its
+    /// approvals, has certainly cleared. Other conditions also end when events are merely rare, so they prove no recovery.
     fn has_recovered(&self, index: usize, closed: &MergedWindow) -> Option<bool> {
         let plan = self.targets.plan_without_receipt(index)?.document();
-        let policy = *self.policies.get(&plan.policy).filter(|_| plan.reason != PlanReason::Rollback)?;
-        let Condition::Failing(failing) = &self.genesis.policies[policy].condition else { return None };
-        let count =
-            closed.readings.get(policy)?.value().filter(|_| closed.finality == Finality::Confirmed)?;
-        Some(count.high < Quantity::from_u64(failing.times.into()))
+        let position = *self.policies.get(&plan.policy).filter(|_| plan.reason != PlanReason::Rollback)?;
+        let policy = &self.genesis.policies[position];
+        let value =
+            closed.readings.get(position)?.value().filter(|_| closed.finality == Finality::Confirmed)?;
+        if let Condition::Failing(failing) = &policy.condition {
+            let is_owed = matches!(plan.desired, DesiredState::Told { .. });
+            return Some(!is_owed && value.high < Quantity::from_u64(failing.times.into()));
+        }
+        let Condition::Threshold { side, enter, leave, .. } = policy.condition else { return None };
+        let is_gauge = matches!(
+            policy.indicator.statistic,
+            Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean
+        ) && policy.calendar_condition().is_none();
+        let has_cleared = match side {
+            ThresholdSide::Above => value.high <= leave && value.high < enter,
+            ThresholdSide::Below => value.low >= leave && value.low > enter,
+        };
+        // A plan with its approvals may itself have cleared the gauge, before its receipt arrives.
+        let waits = self.operations.target(index)?.lacks_approvals();
+        Some(
+            is_gauge
+                && has_cleared
+                && waits
+                && plan.desired.is_persistent()
+                && plan.reason == PlanReason::Threshold,
+        )
     }
 
     /// Decides again for the targets at these indexes, and starts new heads.

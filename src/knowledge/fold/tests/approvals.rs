@@ -306,3 +306,14 @@ fn an_unapproved_plan_is_inconclusive_and_not_a_failure() {
     assert_eq!((record.inconclusive, record.failures_in_a_row), (1, 0));
     assert_eq!(pool.and_then(|pool| pool.failed), None);
 }
+
+/// Checks rule FOLD-U1.
+#[test]
+fn a_plan_cannot_be_approved_once_its_gauge_has_cleared() {
+    for (queue, refusal) in [(51, None), (50, Some(ApprovalRefusal::Outdated))] {
+        let (mut replicas, plan) = plan_needing_approvals(1, OwnersApproval::Optional);
+        replicas.close_window_with_all_reports(101, &window_summary(&[("queue", queue)]));
+        let applied = replicas.submit_request(OPERATOR_ANA, 1, approve(&plan));
+        assert_eq!(approval_refusal_reason(operator_refusal(&applied)), refusal);
+    }
+}

@@ -76,6 +76,8 @@ pub(super) enum Event {
     /// A window closed at this second.
     Window(u64),
     Time(u64),
+    /// A confirmed window shows that the pool has no backlog.
+    BacklogCleared,
     Decided {
         by: Person,
         request: Request,
@@ -225,6 +227,13 @@ impl Model {
     pub(super) fn observe(&mut self, event: &Event) -> Check {
         match event {
             Event::Time(now) => self.now = *now,
+            Event::BacklogCleared => {
+                if let Some(newest) =
+                    self.targets.get_mut(&Target::Pool).and_then(|pool| pool.plans.last_mut())
+                {
+                    newest.is_withdrawn |= !newest.is_approved();
+                }
+            }
             Event::Window(now) => {
                 self.stops.retain(|_, until| until.is_none_or(|until| until > *now));
                 self.check_due_undos()?;

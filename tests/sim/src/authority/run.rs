@@ -21,9 +21,10 @@ use quorate_knowledge::{
         command::ControlCommand,
     },
     operator_request::{OperatorAction, OperatorRequest, REQUEST_LIFETIME},
+    windows::snapshot::Finality,
 };
 use quorate_plan::{HoldReason, PolicyDecision};
-use quorate_types::{Digest, Millis, TargetId, UnixMillis};
+use quorate_types::{Digest, Millis, Quantity, TargetId, UnixMillis};
 
 /// The second at which a run starts. The grace period of a window has just ended.
 const START: u64 = 1_800_000_002;
@@ -351,7 +352,16 @@ impl<'a> Run<'a> {
     fn observe_change(&mut self, change: &FoldChange) -> Check {
         let event = match change {
             FoldChange::TimeMoved(now) => Event::Time(second_of(*now)),
-            FoldChange::WindowClosed(closed) => Event::Window(second_of(closed.closed_at)),
+            FoldChange::WindowClosed(closed) => {
+                // The pool's policy is the last one.
+                if let Some(reading) =
+                    closed.readings.last().filter(|_| closed.finality == Finality::Confirmed)
+                    && reading.value().is_some_and(|backlog| backlog.high == Quantity::ZERO)
+                {
+                    self.model.observe(&Event::BacklogCleared)?;
+                }
+                Event::Window(second_of(closed.closed_at))
+            }
             FoldChange::PlanLogged(plan) => {
                 Event::Logged(target_of(&plan.document().target), self.describe_plan(plan.document()))
             }
