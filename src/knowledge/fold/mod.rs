@@ -371,7 +371,7 @@
 //!   and for every template that covers it, and the pattern is not full. Otherwise the reason is kept with the list.
 //! - **FOLD-M5** A member is retired when each live agent's lists have missed it for five minutes without a break. A list
 //!   with an error, or from an engine without any objects, misses nothing. A member stays while a halt names it or a
-//!   proposal holds it. From the first such lists on, its policies' plans are withdrawn, and they make no others.
+//!   hold has time left. From the first such lists on, its policies' plans are withdrawn, and they make no others.
 //!   While no live agent can list the engine, the newest complete list decides this.
 //! - **FOLD-M6** Members change in batches, after an object list or before a report. Batches are at least 30 s apart, and
 //!   at least a quarter of `deadline` plus `window`. A batch takes effect like a change of targets (FOLD-F1 to FOLD-F9).

@@ -565,3 +565,30 @@ fn a_resize_that_arrives_after_its_request_failed_raises_no_min() {
         assert_eq!(fleet.state().size_bounds(&pool).min, min);
     }
 }
+
+#[test]
+fn the_end_of_a_hold_waits_while_its_target_is_in_shadow_mode() {
+    let text = format!("[proposals]\napprovals = 0\n{EXAMPLE}");
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(&text, "a"));
+    fleet.hold(dag_target_id("a"), DesiredState::Running {}, DesiredState::Paused {});
+    fleet.sign_policy_change(&[0, 1], &genesis(&text, "a?"));
+    fleet.run_idle_windows(9);
+    assert!(fleet.state().proposals().iter().any(|it| fleet.state().has_outlasted_its_hold(it)));
+    fleet.sign_policy_change(&[0, 1], &genesis(&text, "a"));
+    assert_eq!(fleet.fail_dags_until_plan(&[], 3), ["airflow/dag/a running"]);
+}
+
+#[test]
+fn a_member_that_is_deleted_during_a_hold_retires_after_it() {
+    let keys = "max_members = 10\nmax_changing = 10\n[proposals]\napprovals = 0";
+    let mut fleet = DagFleetFixture::from_genesis(&with_pattern(keys, ""));
+    fleet.keep_listing(3, &["a", "b"]);
+    fleet.hold(dag_target_id("a"), DesiredState::Running {}, DesiredState::Paused {});
+    fleet.is_agent_down = true;
+    for _ in 0..RETIREMENT_WINDOWS {
+        fleet.list_dags(&["b"], &agent_key());
+        fleet.run_window_with_failures(&[]);
+    }
+    assert_eq!(fleet.members(), ["b"]);
+    assert!(fleet.state().proposals().holder(&dag_target_id("a")).is_none());
+}

@@ -34,6 +34,11 @@ impl RecentHistory {
         self.may_have_planned_pause.then(|| Self { may_have_planned_pause: true, ..Self::default() })
     }
 
+    /// Makes a pause page if the member returns with it, because its proposal will no longer end it.
+    pub(in crate::fold) fn disown_pause(&mut self) {
+        self.may_have_planned_pause |= self.paused_by.take().is_some();
+    }
+
     /// Returns whether forgetting it could allow a plan sooner.
     pub(in crate::fold) fn restrains(&self, now: UnixMillis) -> bool {
         let changes =

@@ -116,7 +116,7 @@ impl ReplicatedState {
         due.retain(|id| {
             let Some(index) = self.genesis.target_index(id) else { return false };
             let is_needed = self.halted_templates().values().any(|halt| halt.targets.contains(id))
-                || self.proposals.holder(id).is_some();
+                || self.proposals.holder(id).is_some_and(|holder| !self.has_outlasted_its_hold(holder));
             let stops = usize::from(self.operations.target(index).is_some_and(TargetControls::is_stopped));
             let histories =
                 usize::from(self.targets.recent_history(index).is_some_and(|history| history.restrains(now)));
@@ -145,7 +145,10 @@ impl ReplicatedState {
                 continue;
             }
             if target.kind == TargetKind::Removed {
-                if let Some((former, history)) = former.zip(self.targets.recent_history(index)) {
+                if let Some((former, mut history)) = former.zip(self.targets.recent_history(index)) {
+                    if former.pattern().is_some() && self.proposals.holder(&former.id).is_some() {
+                        history.disown_pause();
+                    }
                     self.inventory.remember(former, history, now);
                 }
                 continue;

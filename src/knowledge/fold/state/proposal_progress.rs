@@ -30,7 +30,9 @@ impl ReplicatedState {
     pub(super) fn proposal_inputs(&self, now: UnixMillis) -> ProposalInputs {
         let mut inputs = ProposalInputs::default();
         for proposal in self.proposals.iter() {
-            if is_due(proposal, now) {
+            if is_due(proposal, now)
+                && self.restore_obstacle(proposal).is_none_or(|it| it == UndoObstacle::Stopped)
+            {
                 inputs.due.push(proposal.clone());
             }
             if proposal.holds_target() {
@@ -315,17 +317,22 @@ impl ReplicatedState {
         Some(self.recheck_rights(proposal, &TargetFacts { state: &state, blockers, ..facts }).err()?.why)
     }
 
-    /// Returns why the state from before a proposal can never be restored, if that is so (FOLD-U2).
+    /// Returns why a proposal's due rollback has to wait (FOLD-U2).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn restore_obstacle(&self, proposal: &Proposal) -> Option<UndoObstacle> {
+        let change = &proposal.change;
+        let is_restoring = self.genesis.rules.restores_every_hold()
+            && matches!(proposal.state, ProposalState::Restoring { .. });
+        let index = self.genesis.target_index(&change.target).filter(|_| is_restoring)?;
+        self.way_back_obstacle(index, None, change.to, change.from)
+    }
+
+    /// Returns why rules 3 give up restoring the state from before a proposal, if they do.
     fn reason_not_to_restore(&self, proposal: &Proposal, facts: &TargetFacts<'_>) -> Option<String> {
         let change = &proposal.change;
-        if self.genesis.rules.derives_modes() {
-            let obstacle = self.way_back_obstacle(
-                self.genesis.target_index(&change.target)?,
-                None,
-                change.to,
-                change.from,
-            )?;
-            return (obstacle != UndoObstacle::Stopped).then(|| obstacle.to_string());
+        if self.genesis.rules.restores_every_hold() {
+            return None;
         }
         let outside = facts.check_bounds((change.to, change.from), None).err().map(|refusal| refusal.why);
         outside.or_else(|| {

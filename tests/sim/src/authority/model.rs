@@ -471,9 +471,13 @@ impl Model {
         if self.membership.is_member {
             return Ok(());
         }
+        let now = self.now;
         // A retired member has no plan, but its stops and its used budget stay.
         let retired = self.target(Target::DagB);
-        require(retired.undo.is_none(), "a member was retired while a proposal held it")?;
+        require(
+            retired.undo.take().is_none_or(|undo| undo.at <= now),
+            "a member was retired while a proposal held it",
+        )?;
         retired.plans.clear();
         retired.unanswered_since = None;
         Ok(())
@@ -545,7 +549,7 @@ impl Model {
                 self.targets[&target].undo.is_some_and(|undo| !self.has_way_back(target, &undo.plan));
             let model = self.target(target);
             model.plans.last_mut().into_iter().for_each(|newest| newest.is_withdrawn |= is_forbidden);
-            model.undo.take_if(|_| lacks_way_back);
+            model.undo.take_if(|undo| lacks_way_back && undo.plan.author == Author::Grow);
         }
     }
 
@@ -629,7 +633,9 @@ impl Model {
         for target in Vec::from_iter(self.targets.keys().copied()) {
             let is_in_flight =
                 self.newest(target).is_some_and(|newest| newest.plan.is_rollback) && self.may_apply(target);
-            let is_excused = is_in_flight || self.is_stopped(target);
+            let is_excused = is_in_flight
+                || self.is_stopped(target)
+                || self.targets[&target].undo.is_some_and(|undo| !self.has_way_back(target, &undo.plan));
             let now = self.now;
             if let Some(undo) = self.target(target).undo.as_mut().filter(|undo| now >= undo.at) {
                 undo.windows_waited = if is_excused { 0 } else { undo.windows_waited + 1 };
