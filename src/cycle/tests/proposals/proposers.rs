@@ -65,6 +65,8 @@ fn disabling_a_proposer_withdraws_its_plan_until_the_same_operator_enables_it() 
     assert!(!pool.may_apply());
     pool.assert_state(id, "bob has disabled");
     pool.run(6, CALM);
+    pool.reconfigure("");
+    pool.reconfigure(&proposer("mode = 'act'\napprovals = 0"));
     pool.assert_refused(BOT, change(3, 4, None), "disabled", None);
     let enable = ProposalAction::Enable { proposer: "bot".to_owned() };
     assert!(pool.act(BOT, enable.clone()).is_err() && pool.act(ANA, enable.clone()).is_err());

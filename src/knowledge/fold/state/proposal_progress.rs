@@ -95,7 +95,10 @@ impl ReplicatedState {
             book.drop_old(|proposal| {
                 self.plan_lacks_receipt(proposal) || self.end_of_late_change(proposal).is_some()
             });
-            book.proposers.retain(|key, _| self.genesis.governance.proposer_by_key(*key).is_some());
+            book.proposers.retain(|key, record| {
+                self.genesis.governance.proposer_by_key(*key).is_some()
+                    || self.genesis.rules.guards_proposal_requests() && !record.disabled_by.is_empty()
+            });
             self.proposals = book;
         }
     }
