@@ -20,7 +20,7 @@ use quorate_documents::{
     reading::IndicatorReading,
 };
 use quorate_plan::{HoldReason, PolicyDecision, calendar_hold, referenced_policies};
-use quorate_types::{KeyId, Millis, Quantity, TargetId, UnixMillis};
+use quorate_types::{Millis, Quantity, TargetId, UnixMillis};
 
 /// The state of a policy that has a symptom or lacks data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -232,9 +232,7 @@ impl ChainWalk<'_> {
         if since.is_none() && !has_paused && !may_have_paused || !self.would_page() {
             return None;
         }
-        // A stop shows that a person has taken over the paused target, unless a recovery has set it.
-        let controls = target.and_then(|index| state.operator_state().target(index));
-        if (has_paused || may_have_paused) && controls?.stops().any(|(key, _)| key != KeyId::ZERO) {
+        if (has_paused || may_have_paused) && state.is_taken_over(target?) {
             return None;
         }
         let symptom = self.symptom().map(|finding| describe_symptom(self.policy, finding));

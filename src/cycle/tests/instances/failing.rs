@@ -10,7 +10,7 @@ use quorate_documents::{
 };
 use quorate_knowledge::{
     fold::{ApplyObstacle, Withdrawal},
-    operator_request::OperatorAction,
+    operator_request::{OperatorAction, StopMode, TargetSelection},
     proposal::{ProposalAction, ProposedChange},
 };
 use quorate_types::Millis;
@@ -193,4 +193,13 @@ fn a_renamed_template_keeps_its_pauses_and_gains_no_manual_one() {
     assert_eq!(fail(&mut fleet, &["d", "e"]), NO_PLANS);
     assert_eq!(fleet.state().pause_quotas()["renamed"].held, 3);
     assert_eq!(fleet.state().paused_by(0), Some("renamed@airflow/dag/a"));
+}
+
+#[test]
+fn a_paused_target_that_an_operator_has_stopped_frees_its_share_of_the_cap() {
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(FLEET, "a b c d e f"));
+    assert_eq!(fail(&mut fleet, &["a", "b", "c"]).len(), 3);
+    let targets = TargetSelection::These([fleet.state().genesis().targets[0].id.clone()].into());
+    fleet.commit_operator_request(&[0], OperatorAction::Stop { targets, mode: StopMode::Hold });
+    assert_eq!(fail(&mut fleet, &["d", "e"]).len(), 1);
 }

@@ -14,6 +14,7 @@ use quorate_documents::{
     plan::{DesiredState, Plan, PlanReason},
     policy::{ActionKind, Policy, PolicyMode, Target},
 };
+use quorate_types::KeyId;
 
 impl ReplicatedState {
     /// Returns the quota of each template that pauses, separately for the listed targets and each pattern's members.
@@ -35,6 +36,14 @@ impl ReplicatedState {
             .provenance(index)
             .is_some_and(|known| known.may_have_unreported_pause && known.paused_by.is_none())
             && self.target(index).is_some_and(|target| target.state == DesiredState::Paused {})
+    }
+
+    /// Returns whether an operator has stopped the target at this index. The hold after a recovery is nobody's decision.
+    #[must_use]
+    pub fn is_taken_over(&self, index: usize) -> bool {
+        self.operations
+            .target(index)
+            .is_some_and(|controls| controls.stops().any(|(key, _)| key != KeyId::ZERO))
     }
 
     /// Protects each pause that pages like a manual one, because a policy's resume would end the page unseen (PLAN-32).
@@ -69,7 +78,7 @@ impl ReplicatedState {
             let target = &self.genesis.targets[*index];
             let (_, quota) = groups.entry(target.pattern()).or_insert((target, PauseQuota::default()));
             quota.targets += 1;
-            quota.held += usize::from(self.holds_paused(instance, *index));
+            quota.held += usize::from(self.holds_paused(instance, *index) && !self.is_taken_over(*index));
         }
         for (_, quota) in groups.values_mut() {
             quota.cap = self.genesis.governance.pause_cap(&template.policy.name, quota.targets);
