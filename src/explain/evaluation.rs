@@ -5,6 +5,7 @@ use std::{
     ops::Range,
 };
 
+use crate::worst_series::WorstSeries;
 use quorate_cycle::{Cycle, CycleResult};
 use quorate_documents::{finding::Finding, genesis::Genesis, policy::Condition, reading::IndicatorReading};
 use quorate_knowledge::log::change::MergedWindow;
@@ -26,6 +27,7 @@ pub(crate) struct Evaluation {
     unready: BTreeMap<usize, String>,
     /// The policies whose events a plan or a manual change has already responded to.
     answered: BTreeSet<String>,
+    pub(crate) worst_series: WorstSeries,
 }
 
 impl Evaluation {
@@ -35,7 +37,7 @@ impl Evaluation {
         window: &MergedWindow,
         result: &CycleResult,
         (cycle, genesis): (&Cycle, &Genesis),
-        before: Option<Self>,
+        mut before: Option<Self>,
     ) -> Self {
         let decisions =
             result.report.policies.iter().enumerate().filter(|(_, line)| line.decision != NO_SYMPTOM);
@@ -50,7 +52,9 @@ impl Evaluation {
             .filter_map(|(policy, _, why)| Some((genesis.policy_index(policy)?, why)));
         let has_holds =
             result.report.policies.iter().any(|line| matches!(line.decision, PolicyDecision::Held { .. }));
+        let worst_series = before.as_mut().map(|before| std::mem::take(&mut before.worst_series));
         let mut this = Self {
+            worst_series: worst_series.unwrap_or_default().after(window, genesis),
             window: window.without_series(),
             extra_readings: extra_reading_ranges(genesis),
             decisions: decisions
@@ -76,6 +80,11 @@ impl Evaluation {
             }
         }
         this
+    }
+
+    /// Drops what [`Self::new`] would carry over by policy index.
+    pub(crate) fn without_decisions(self) -> Self {
+        Self { decisions: BTreeMap::new(), ..self }
     }
 
     /// Returns this evaluation for the policies of `after`, which differ only in the members of patterns.

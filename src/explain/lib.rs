@@ -14,6 +14,7 @@ pub mod problems;
 mod recorder;
 pub mod text;
 mod thresholds;
+mod worst_series;
 
 pub use chain::LocalFacts;
 pub use explanation::{Explanation, Link, Step, StepState};

@@ -223,8 +223,7 @@ impl DecisionRecorder {
                 && (is_one_batch || last_change < Some(position))
             {
                 let evaluation = match before_batch.as_ref().filter(|_| Some(position) < last_change) {
-                    Some(before) => Evaluation::new(window, result, (cycle, before), None)
-                        .for_other_members(&self.genesis, &earlier_indexes(before, &self.genesis)),
+                    Some(before) => self.evaluate_before_batch(window, result, cycle, before),
                     None => {
                         thresholds = thresholds.or_else(|| self.unrecorded_thresholds(window));
                         Evaluation::new(window, result, (cycle, &self.genesis), self.evaluation.take())
@@ -269,6 +268,19 @@ impl DecisionRecorder {
                 touched.into_iter().filter_map(|index| self.reason_if_changed(cycle, index)).collect();
         }
         record
+    }
+
+    /// Evaluates a window that closed under `before`, for the members that are in force now.
+    fn evaluate_before_batch(
+        &mut self,
+        window: &MergedWindow,
+        result: &CycleResult,
+        cycle: &Cycle,
+        before: &Genesis,
+    ) -> Evaluation {
+        let previous = self.evaluation.take().map(Evaluation::without_decisions);
+        Evaluation::new(window, result, (cycle, before), previous)
+            .for_other_members(&self.genesis, &earlier_indexes(before, &self.genesis))
     }
 
     /// Moves to the configuration in force. What is known about a policy survives a change of members, which can come

@@ -5,6 +5,7 @@
 //! policies on recorded traffic.
 
 mod bodies;
+mod causes;
 mod engines;
 mod pages;
 mod replay;

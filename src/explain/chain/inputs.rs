@@ -13,7 +13,7 @@ use crate::{
 };
 use quorate_cycle::{LearnedScaling, straddles_threshold};
 use quorate_documents::{
-    finding::Symptom,
+    finding::{Finding, Symptom},
     governance::Schedule,
     policy::{Condition, ThresholdSide},
     reading::IndicatorReading,
@@ -80,7 +80,7 @@ impl ChainWalk<'_> {
             }
             (PolicyDecision::Quiet { .. }, _) => Err(self.explain_no_finding()),
             (_, Some(finding)) => {
-                let mut detail = describe_symptom(self.policy, finding);
+                let mut detail = self.describe_finding(finding);
                 if !matches!(finding.symptom, Symptom::Capacity | Symptom::Absence | Symptom::Blind) {
                     detail += &format!(" since {}", format_time(finding.since));
                 }
@@ -92,6 +92,12 @@ impl ChainWalk<'_> {
                 Ok(())
             }
         }
+    }
+
+    /// Describes a finding with the series that cause it, if those are known.
+    pub(super) fn describe_finding(&self, finding: &Finding) -> String {
+        let series = self.evaluation.worst_series.describe(self.policy).unwrap_or_default();
+        format!("{}{series}", describe_symptom(self.policy, finding))
     }
 
     /// Adds what a model has learned, and the loss of a series that it can do without.

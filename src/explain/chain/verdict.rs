@@ -235,7 +235,7 @@ impl ChainWalk<'_> {
         if (has_paused || may_have_paused) && state.is_taken_over(target?) {
             return None;
         }
-        let symptom = self.symptom().map(|finding| describe_symptom(self.policy, finding));
+        let symptom = self.symptom().map(|finding| self.describe_finding(finding));
         let cause = match (has_paused, symptom) {
             _ if may_have_paused => {
                 "found paused, perhaps by a failed or lost plan; resume it in the engine".to_owned()

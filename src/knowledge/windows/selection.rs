@@ -59,10 +59,7 @@ impl<'a, V> SeriesLookup<'a, V> {
     }
 
     /// Returns the matching series like [`Self::matching_values`], together with their keys.
-    pub(crate) fn entries(
-        &self,
-        selector: &Selector,
-    ) -> impl Iterator<Item = (&'a SeriesKey, &'a V)> + Clone {
+    pub fn entries(&self, selector: &Selector) -> impl Iterator<Item = (&'a SeriesKey, &'a V)> + Clone {
         let candidates = self.index.candidates(selector).iter().map(|(_, index)| self.series[*index]);
         candidates.filter(move |(key, _)| selector_matches(self.rules, selector, key))
     }

@@ -16,7 +16,7 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_explain::{
-    DecisionRecorder, LocalFacts,
+    DecisionRecorder, Explanation, LocalFacts,
     problems::{DEFAULT_PAGE_AFTER, Moment, Problem, ProblemWatch},
 };
 use quorate_ingest::body::MAX_BODY_BYTES;
@@ -107,6 +107,10 @@ impl ScenarioReplica {
 
     pub(super) fn state(&self) -> &ReplicatedState {
         self.driver.cycle().state()
+    }
+
+    pub(super) fn explain(&self, policy: usize) -> Explanation {
+        self.recorder.explain(self.driver.cycle(), policy, LocalFacts::default())
     }
 
     pub(super) fn cluster() -> Digest {

@@ -1,0 +1,130 @@
+//! Names the series that hold a paging policy's maximum or minimum past its threshold.
+//!
+//! A window has only the series that were sampled in it, so they are kept between exports. Invariant: the names depend
+//! only on the logged windows of the last `longest_hold`, so replicas agree on them, also soon after a restart.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::text::escape_line;
+use quorate_documents::{
+    genesis::Genesis,
+    observation::SeriesKey,
+    policy::{Condition, Policy, Selector, SeriesAggregation, ThresholdSide},
+};
+use quorate_knowledge::{log::change::MergedWindow, windows::selection::SeriesLookup};
+use quorate_types::{Quantity, UnixMillis};
+
+/// The limits that keep a page short, whatever a sender puts into its attributes.
+const MAX_NAMED_SERIES: usize = 3;
+const MAX_NAME_CHARS: usize = 120;
+
+/// The series that have not recovered, by policy name, each with its severity and the end of its newest window.
+#[derive(Debug, Default)]
+pub(crate) struct WorstSeries(BTreeMap<String, BTreeMap<SeriesKey, (Quantity, UnixMillis)>>);
+
+impl WorstSeries {
+    /// Adds a window that closed under `genesis`.
+    pub(crate) fn after(mut self, window: &MergedWindow, genesis: &Genesis) -> Self {
+        let firing = genesis.policies.iter().zip(&window.readings).filter_map(|(policy, reading)| {
+            let threshold = Threshold::of(policy)?;
+            let worst = threshold.severity(reading.value()?.median);
+            (threshold.is_unrecovered(worst) && genesis.governance.asks_for_page(&policy.name))
+                .then_some((policy, threshold, worst))
+        });
+        let firing: Vec<_> = firing.collect();
+        let mut next = Self::default();
+        if firing.is_empty() {
+            return next;
+        }
+        let metrics: BTreeSet<&str> =
+            firing.iter().map(|(policy, ..)| policy.indicator.selector.name.as_str()).collect();
+        let sampled = window.series.iter().filter(|(key, _)| metrics.contains(key.name.as_str()));
+        let lookup = SeriesLookup::new(genesis.rules, sampled);
+        let now = window.window.end_time(genesis.parameters.window);
+        for (policy, threshold, worst) in firing {
+            let mut series = self.0.remove(&policy.name).unwrap_or_default();
+            // A series that is worse than the reading is no longer part of it.
+            series.retain(|_, (severity, seen)| {
+                *severity <= worst && now.since(*seen) <= genesis.parameters.longest_hold
+            });
+            for (key, statistics) in lookup.entries(&policy.indicator.selector) {
+                let Some(value) = statistics.get(&policy.indicator.statistic) else { continue };
+                let severity = threshold.severity(value.median);
+                if threshold.is_unrecovered(severity) {
+                    series.insert(key.clone(), (severity, now));
+                } else {
+                    series.remove(key);
+                }
+            }
+            next.0.insert(policy.name.clone(), series);
+        }
+        next
+    }
+
+    /// Returns a text to follow the symptom, such as ` in {job=a}, {job=b}, {job=c} and 2 more`, with the worst first.
+    /// It has no values, so that replicas which are a window apart usually give the same text.
+    pub(crate) fn describe(&self, policy: &Policy) -> Option<String> {
+        let threshold = Threshold::of(policy)?;
+        let series = self.0.get(&policy.name)?.iter();
+        let mut series: Vec<_> = series.map(|(key, (severity, _))| (key, *severity)).collect();
+        series.sort_by_key(|(_, severity)| std::cmp::Reverse(*severity));
+        let enter = threshold.severity(threshold.enter);
+        if series.first()?.1 >= enter {
+            series.retain(|(_, severity)| *severity >= enter);
+        }
+        let named = series.iter().take(MAX_NAMED_SERIES);
+        let names: Vec<String> =
+            named.filter_map(|(key, _)| describe_series(key, &policy.indicator.selector)).collect();
+        let more = match series.len() - names.len() {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        (!names.is_empty()).then(|| format!(" in {}{more}", names.join(", ")))
+    }
+}
+
+/// A threshold that one sample of one series can pass.
+#[derive(Clone, Copy)]
+struct Threshold {
+    side: ThresholdSide,
+    enter: Quantity,
+    leave: Quantity,
+}
+
+impl Threshold {
+    fn of(policy: &Policy) -> Option<Self> {
+        let Condition::Threshold { side, enter, leave, .. } = policy.condition else { return None };
+        let worst = match side {
+            ThresholdSide::Above => SeriesAggregation::Max,
+            ThresholdSide::Below => SeriesAggregation::Min,
+        };
+        (policy.indicator.combine == worst && policy.over.is_none()).then_some(Self { side, enter, leave })
+    }
+
+    /// Orients a value so that larger is worse.
+    fn severity(self, value: Quantity) -> Quantity {
+        match self.side {
+            ThresholdSide::Above => value,
+            ThresholdSide::Below => Quantity::ZERO.minus(value),
+        }
+    }
+
+    fn is_unrecovered(self, severity: Quantity) -> bool {
+        severity > self.severity(self.leave) || severity >= self.severity(self.enter)
+    }
+}
+
+/// Lists the attributes that the selector leaves open. A series without its own is named by those of its resource.
+fn describe_series(key: &SeriesKey, selector: &Selector) -> Option<String> {
+    let attributes = if key.attributes.is_empty() { &key.resource } else { &key.attributes };
+    let open = attributes.iter().filter(|(name, _)| {
+        !name.starts_with("telemetry.") && !selector.attributes.contains_key(name.as_str())
+    });
+    let pairs: Vec<String> = open.map(|(name, value)| format!("{name}={value}")).collect();
+    // A closing brace would let the rest of a value read as part of the page.
+    let mut text = escape_line(&pairs.join(",").replace('{', "(").replace('}', ")")).into_owned();
+    if let Some((end, _)) = text.char_indices().nth(MAX_NAME_CHARS) {
+        text.replace_range(end.., "...");
+    }
+    (!text.is_empty()).then(|| format!("{{{text}}}"))
+}

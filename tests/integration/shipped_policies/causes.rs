@@ -1,0 +1,61 @@
+//! Tests that pages and `why` name what a person must look at.
+
+use opentelemetry_proto::tonic::metrics::v1::Metric;
+
+use super::{
+    bodies::{EngineRequest, ExportTimes},
+    replica::ScenarioReplica,
+    timeline::{START_TIME, ScenarioWindow, WINDOW},
+};
+use quorate_explain::problems::ProblemKind;
+use quorate_types::WindowIndex;
+
+const RESOURCE: [(&str, &str); 2] = [("service.name", "engine"), ("service.instance.id", "one")];
+
+const POLICY: &str = "
+[[policy]]
+name = 'runs'
+series = { source = 'engine', name = 'runs' }
+statistic = 'last'
+page = true
+";
+
+/// Sends one export, unless it is empty, and returns the cause of the policy's page after its window.
+fn cause_after(replica: &mut ScenarioReplica, at: ScenarioWindow, metrics: Vec<Metric>) -> String {
+    if !metrics.is_empty() {
+        assert_eq!(replica.receive(&EngineRequest::otlp(&RESOURCE, "test", metrics), at.time()), None);
+    }
+    replica.close_window(WindowIndex::from_time(at.time(), WINDOW));
+    let mut problems = replica.problems(at.time().plus(WINDOW)).into_iter();
+    problems.find(|problem| problem.kind == ProblemKind::Symptom).map(|page| page.cause).unwrap_or_default()
+}
+
+fn assert_why_contains(replica: &ScenarioReplica, text: &str) {
+    let why = replica.explain(0);
+    assert!(why.steps.iter().any(|step| step.detail.contains(text)), "{why:?}");
+}
+
+#[test]
+fn a_page_names_its_worst_series_between_exports_and_until_they_recover() {
+    let long = format!("}}\u{202e}{}", "x".repeat(115));
+    let cut = format!("0 <= 1 in {{job=)\\u{{202e}}{}...}}", "x".repeat(107));
+    let max = "combine = 'max'\nwhen = { above = 5, until = 2 }";
+    for (condition, later, expected) in [
+        (max, [6, 9, 7, 5, 3], "9 >= 5 in {job=b}, {job=c}, {job=a} and 1 more"),
+        (max, [0, 0, 3, 0, 0], "3 > 2 after reaching 5 in {job=c}"),
+        ("combine = 'min'\nwhen = { below = 1, until = 2 }", [6, 6, 6, 6, 0], cut.as_str()),
+    ] {
+        let mut replica = ScenarioReplica::new("policy.toml", &format!("{POLICY}{condition}"), START_TIME);
+        for at in ScenarioWindow::all_windows([4, 0, 0]) {
+            let values = if at.window < 15 { [6; 5] } else { later };
+            let jobs = ["a", "b", "c", "d", long.as_str()].into_iter().zip(values);
+            let gauges = jobs.map(|(job, value)| ExportTimes::new(at).gauge("runs", &[("job", job)], value));
+            let metrics = if at.window.is_multiple_of(3) { gauges.collect() } else { Vec::new() };
+            let cause = cause_after(&mut replica, at, metrics);
+            if at.window >= 18 {
+                assert_eq!(cause, expected);
+                assert_why_contains(&replica, expected);
+            }
+        }
+    }
+}
