@@ -145,6 +145,17 @@ impl ChainWalk<'_> {
         self.evaluation.readings(self.index).next().unwrap_or(IndicatorReading::Unknown)
     }
 
+    /// Describes each input of an expression by name, or the main reading of another condition.
+    fn describe_inputs(&self) -> String {
+        let Condition::Expression { expression, .. } = &self.policy.condition else {
+            return describe_reading(&self.reading());
+        };
+        let inputs = expression.names().iter().zip(self.evaluation.readings(self.index));
+        let inputs: Vec<String> =
+            inputs.map(|(name, reading)| format!("{name} = {}", describe_reading(&reading))).collect();
+        if inputs.is_empty() { "what other policies found".to_owned() } else { inputs.join(", ") }
+    }
+
     fn reporters(&self) -> String {
         let replicas = self.cycle.state().committee().size().replicas();
         format!("{} of {replicas} replicas", self.evaluation.window.reporters.len())
@@ -181,7 +192,7 @@ impl ChainWalk<'_> {
         }
         let detail = format!(
             "{} is not precise enough to decide: {}",
-            describe_reading(&self.reading()),
+            self.describe_inputs(),
             describe_condition(self.policy)
         );
         let is_bounded = self.reading().value().is_some_and(|count| !count.is_unbounded());
@@ -241,7 +252,7 @@ impl ChainWalk<'_> {
             .until(Some(started.plus(hold)));
         }
         let detail =
-            format!("reads {}; fires when: {}", describe_reading(&reading), describe_condition(self.policy));
+            format!("reads {}; fires when: {}", self.describe_inputs(), describe_condition(self.policy));
         Obstacle::new((Link::Condition, StepState::Quiet), "no_symptom", "its condition is not met", detail)
     }
 }

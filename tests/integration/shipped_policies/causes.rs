@@ -59,3 +59,16 @@ fn a_page_names_its_worst_series_between_exports_and_until_they_recover() {
         }
     }
 }
+
+#[test]
+fn why_shows_each_input_of_an_expression() {
+    let policy = "[[policy]]\nname = 'slow'\nwhen = { expr = 'all - fast > 20' }\n[policy.inputs]\n\
+        all = { source = 'engine', name = 'all', statistic = 'last' }\n\
+        fast = { source = 'engine', name = 'fast', statistic = 'last' }";
+    let mut replica = ScenarioReplica::new("policy.toml", policy, START_TIME);
+    for at in ScenarioWindow::all_windows([2, 0, 0]) {
+        let gauge = |name, value| ExportTimes::new(at).gauge(name, &[], value);
+        cause_after(&mut replica, at, vec![gauge("all", 60), gauge("fast", 55)]);
+    }
+    assert_why_contains(&replica, "reads all = 60, fast = 55; fires when");
+}
