@@ -27,7 +27,7 @@ use quorate_cycle::Cycle;
 use quorate_documents::{
     engine_errors::EngineError,
     observation::SeriesKey,
-    policy::{Policy, PolicyAction, PolicyMode},
+    policy::{ActionKind, Policy, PolicyAction, PolicyMode},
 };
 use quorate_knowledge::fold::TargetControls;
 use quorate_monitor::Catalog;
@@ -96,6 +96,7 @@ pub(crate) fn explain(
         (None, Some(evaluation)) => {
             let mut walk = ChainWalk::new(cycle, evaluation, index, local);
             let mut obstacle = walk.first_obstacle();
+            obstacle = walk.with_unknown_pause(obstacle);
             obstacle.step.detail.extend(walk.undo_note());
             if walk.has_paused_its_target() && walk.would_page() {
                 obstacle.step.detail +=
@@ -203,6 +204,28 @@ impl<'a> ChainWalk<'a> {
         // A plan in flight matters even if its symptom has ended.
         let walked = self.check_plan_in_flight().and(inputs).and_then(|()| self.check_decision());
         walked.err().unwrap_or_else(|| awaits_cycle("the state has changed since the last control cycle"))
+    }
+
+    /// Adds that the policy pages for a pause of unknown origin. That is its reason, unless it has a more urgent one.
+    fn with_unknown_pause(&self, mut obstacle: Box<Obstacle>) -> Box<Obstacle> {
+        let state = self.cycle.state();
+        let pause = self.policy.action.as_ref().filter(|action| action.change == ActionKind::Pause);
+        let target = pause.and_then(|action| state.genesis().target_index(&action.target));
+        let is_unknown = target.is_some_and(|index| state.has_pause_of_unknown_origin(index));
+        if !is_unknown || self.requested_page().is_none() {
+            return obstacle;
+        }
+        let detail = "the target was found paused, perhaps by a failed or lost plan, so this policy pages";
+        let next = "check its latest runs, then resume the target in the engine; to keep it paused, `quorate stop` \
+                    for that target ends the page";
+        if obstacle.step.state == StepState::Quiet {
+            let summary = "its target was found paused";
+            return Obstacle::new((Link::Target, StepState::Blocked), "found_paused", summary, detail)
+                .next(next);
+        }
+        obstacle.step.detail += &format!("; {detail}");
+        obstacle.next.get_or_insert_with(|| next.to_owned());
+        obstacle
     }
 
     /// Checks the links between a finding and a plan. Returns `Ok` if the last cycle's reason no longer holds.

@@ -449,7 +449,9 @@ impl DecisionRecorder {
             && reading.value().is_none_or(|value| value.low == value.high)
             && evaluation.unready_reason(index).is_none()
             && cycle.pending_symptom(index).is_none()
-            && target.is_none_or(|target| state.plan_without_receipt(target).is_none());
+            && target.is_none_or(|target| {
+                state.plan_without_receipt(target).is_none() && !state.has_pause_of_unknown_origin(target)
+            });
         let never_seen = matches!(reading, IndicatorReading::NoSamples { since: None, .. });
         is_idle.then_some(IdleInputs::Quiet { reading: discriminant(&reading), never_seen, is_stopped })
     }

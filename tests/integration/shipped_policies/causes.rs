@@ -7,8 +7,14 @@ use super::{
     replica::ScenarioReplica,
     timeline::{START_TIME, ScenarioWindow, WINDOW},
 };
+use quorate_documents::{
+    plan::DesiredState,
+    receipt::Refusal,
+    state_report::{StateReport, TargetObservation, TargetReadResult},
+};
 use quorate_explain::problems::ProblemKind;
-use quorate_types::WindowIndex;
+use quorate_knowledge::log::command::ControlCommand;
+use quorate_types::{CycleNumber, TargetId, WindowIndex};
 
 const RESOURCE: [(&str, &str); 2] = [("service.name", "engine"), ("service.instance.id", "one")];
 
@@ -71,4 +77,34 @@ fn why_shows_each_input_of_an_expression() {
         cause_after(&mut replica, at, vec![gauge("all", 60), gauge("fast", 55)]);
     }
     assert_why_contains(&replica, "reads all = 60, fast = 55; fires when");
+}
+
+#[test]
+fn why_explains_the_page_for_a_pause_of_unknown_origin() {
+    let policy = format!(
+        "{POLICY}when = {{ above = 5, until = 2 }}\n\
+         then = {{ target = 'dag', pause = true, risk = 'low', mode = 'act' }}\n\
+         [[target]]\nid = 'dag'\nswitch.initially = 'running'\ncooldown = '1m'\nplans_per_hour = 4"
+    );
+    let mut replica = ScenarioReplica::new("policy.toml", &policy, START_TIME);
+    replica.refusal = Some(Refusal::TargetFailed);
+    let mut cause = String::new();
+    for window in ScenarioWindow::all_windows([4, 0, 0]) {
+        let seq = replica.state().target(0).expect("the file has a target").newest_seq;
+        let has_planned = seq != CycleNumber::ZERO;
+        if has_planned {
+            let at = window.time().plus(WINDOW);
+            let seen = TargetObservation { seq, at, found: TargetReadResult::State(DesiredState::Paused {}) };
+            let targets = [(TargetId::new("dag").expect("a valid name"), seen)].into();
+            let report = StateReport { v: 1, cluster: ScenarioReplica::cluster(), at, targets };
+            let envelope = report.sign(&replica.agent).to_json();
+            replica.submit(ControlCommand::StateReport { envelope });
+        }
+        let runs = ExportTimes::new(window).gauge("runs", &[], if has_planned { 0 } else { 9 });
+        cause = cause_after(&mut replica, window, vec![runs]);
+    }
+    assert!(cause.starts_with("found paused"), "{cause}");
+    let why = replica.explain(0);
+    assert_eq!(why.reason, "found_paused");
+    assert!(why.next.is_some_and(|next| next.contains("resume the target in the engine")));
 }

@@ -12,7 +12,7 @@ use quorate_documents::{
     genesis::Genesis,
     observation::{AttributeValue, Attributes, SeriesKey},
     plan::Plan,
-    receipt::{RECEIPT_TYPE, Receipt, ReceiptOutcome},
+    receipt::{RECEIPT_TYPE, Receipt, ReceiptOutcome, Refusal},
     rules::Rules,
 };
 use quorate_explain::{
@@ -49,6 +49,8 @@ pub(super) struct ScenarioReplica {
     tip: QuorumCertificate,
     submitted: Vec<EncodedCommand>,
     pub(super) agent: SecretKey,
+    /// Why the agent refuses every plan, if it does.
+    pub(super) refusal: Option<Refusal>,
     receipts: u64,
     outcome: WindowOutcome,
 }
@@ -100,6 +102,7 @@ impl ScenarioReplica {
             tip,
             submitted: Vec::new(),
             agent,
+            refusal: None,
             receipts: 0,
             outcome: WindowOutcome::default(),
         }
@@ -255,9 +258,9 @@ impl ScenarioReplica {
             target: plan.target.clone(),
             seq: plan.seq,
             plan: Digest::of(&plan.to_bytes()),
-            outcome: ReceiptOutcome::Applied {},
+            outcome: self.refusal.map_or(ReceiptOutcome::Applied {}, |why| ReceiptOutcome::Refused { why }),
             before: plan.preconditions.state,
-            after: plan.desired,
+            after: if self.refusal.is_some() { plan.preconditions.state } else { plan.desired },
             at: now,
             counter: self.receipts,
             refused_documents: 0,
