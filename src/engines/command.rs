@@ -1,18 +1,24 @@
 //! Runs an actuator's command or a kubeconfig's exec plugin.
 //!
-//! Invariant: on a timeout, the command's whole process group is killed.
+//! Invariant: on a timeout, the command's whole process group is killed. A command that exits in time keeps its
+//! background processes.
 
 use std::{process::Stdio, time::Duration};
 
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
     process::{Child, Command},
+    time::Instant,
 };
 
 use crate::ActuatorError;
 
 /// The maximum number of bytes kept from standard error for the error message.
 const MAX_STDERR_BYTES: u64 = 4 * 1024;
+
+/// How long output is awaited after the command has exited. A filter such as `tee` may still be writing, but a background
+/// worker never closes the pipes.
+const OUTPUT_GRACE: Duration = Duration::from_secs(1);
 
 /// Runs a command, which is called `name` in errors, and returns its output. That may have up to `max_output` bytes, or is
 /// discarded if there is no such limit.
@@ -28,12 +34,15 @@ pub async fn run_command(
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.process_group(0).kill_on_drop(true).spawn().map_err(failed)?;
     let group = child.id();
-    let Ok(ended) = tokio::time::timeout(timeout, write_input_and_wait(&mut child, input, keep)).await else {
+    let started = Instant::now();
+    let (output, complaint) = communicate(&mut child, input, keep, timeout).await.map_err(failed)?;
+    let Ok(status) = tokio::time::timeout(timeout.saturating_sub(started.elapsed()), child.wait()).await
+    else {
         kill_process_group(group);
         child.wait().await.map_err(failed)?;
         return Err(ActuatorError::Timeout { command: name.to_owned(), seconds: timeout.as_secs() });
     };
-    let (status, output, complaint) = ended.map_err(failed)?;
+    let status = status.map_err(failed)?;
     if !status.success() {
         let complaint = String::from_utf8_lossy(&complaint).trim().to_owned();
         return Err(ActuatorError::Failed { command: name.to_owned(), status, complaint });
@@ -47,13 +56,16 @@ pub async fn run_command(
     }
 }
 
-/// Writes the input, reads both outputs and waits for the process to exit. These run concurrently so that a
-/// full pipe cannot block.
-async fn write_input_and_wait(
+/// Writes the input and reads both outputs, until the pipes close, the process exits or `timeout` passes. These run
+/// concurrently so that a full pipe cannot block.
+async fn communicate(
     child: &mut Child,
     input: &[u8],
     max_output: u64,
-) -> std::io::Result<(std::process::ExitStatus, Vec<u8>, Vec<u8>)> {
+    timeout: Duration,
+) -> std::io::Result<(Vec<u8>, Vec<u8>)> {
+    let mut stdout = child.stdout.take().expect("it is piped");
+    let mut stderr = child.stderr.take().expect("it is piped");
     let stdin = child.stdin.take();
     let write = async {
         if let Some(mut stdin) = stdin {
@@ -61,23 +73,45 @@ async fn write_input_and_wait(
             let _ = stdin.write_all(input).await;
         }
     };
-    let ((), output, complaint, status) = tokio::join!(
-        write,
-        read_truncated(child.stdout.take(), max_output),
-        read_truncated(child.stderr.take(), MAX_STDERR_BYTES),
-        child.wait()
-    );
-    Ok((status?, output?, complaint?))
+    let mut output = Vec::new();
+    let mut complaint = Vec::new();
+    let transfer = async {
+        let ((), read_output, read_complaint) = tokio::join!(
+            write,
+            read_truncated(&mut stdout, max_output, &mut output),
+            read_truncated(&mut stderr, MAX_STDERR_BYTES, &mut complaint)
+        );
+        read_output.and(read_complaint)
+    };
+    let exit = async {
+        if tokio::time::timeout(timeout, child.wait()).await.is_ok() {
+            tokio::time::sleep(OUTPUT_GRACE).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        result = transfer => result?,
+        () = exit => {}
+    }
+    // A background process that wrote to a closed pipe would die of SIGPIPE.
+    tokio::spawn(discard(stdout));
+    tokio::spawn(discard(stderr));
+    Ok((output, complaint))
 }
 
-/// Reads the pipe to the end and returns the first `keep` bytes.
-async fn read_truncated(pipe: Option<impl AsyncRead + Unpin>, keep: u64) -> std::io::Result<Vec<u8>> {
-    let mut kept = Vec::new();
-    if let Some(mut pipe) = pipe {
-        (&mut pipe).take(keep).read_to_end(&mut kept).await?;
-        tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await?;
-    }
-    Ok(kept)
+/// Reads the pipe to the end and appends the first `keep` bytes to `kept`.
+async fn read_truncated(
+    mut pipe: impl AsyncRead + Unpin,
+    keep: u64,
+    kept: &mut Vec<u8>,
+) -> std::io::Result<()> {
+    (&mut pipe).take(keep).read_to_end(kept).await?;
+    discard(pipe).await
+}
+
+async fn discard(mut pipe: impl AsyncRead + Unpin) -> std::io::Result<()> {
+    tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await?;
+    Ok(())
 }
 
 fn kill_process_group(group: Option<u32>) {
@@ -85,5 +119,32 @@ fn kill_process_group(group: Option<u32>) {
     if let Some(pid) = pid {
         // This fails only if the whole group has already exited, which is the goal.
         let _ = rustix::process::kill_process_group(pid, rustix::process::Signal::KILL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Command, Duration, run_command};
+
+    #[tokio::test]
+    async fn a_background_worker_outlives_its_command_and_can_still_write() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let hold = directory.path().join("hold");
+        std::fs::write(&hold, "").expect("it is writable");
+        let script =
+            "(while [ -e hold ]; do sleep 0.05; done; echo a && echo b >&2 && touch alive) & echo started";
+        let mut command = Command::new("sh");
+        command.args(["-c", script]).current_dir(directory.path());
+        let timeout = Duration::from_secs(30);
+        let output = run_command(command, "start", b"", timeout, Some(64)).await;
+        assert_eq!(output.expect("it succeeds"), b"started\n");
+
+        std::fs::remove_file(hold).expect("it exists");
+        let alive = async {
+            while !directory.path().join("alive").exists() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(timeout, alive).await.expect("the worker survives its writes");
     }
 }
