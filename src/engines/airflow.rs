@@ -152,10 +152,26 @@ impl AirflowApi {
     }
 }
 
-/// The error for a server that has only the API of Airflow 2.
+/// The error for a server whose version is too old.
 #[derive(Debug, thiserror::Error)]
-#[error("the server is Airflow {0}, but quorate needs Airflow 3")]
-pub struct OldAirflow(String);
+#[error("the server is Airflow {version}, but {requirement}")]
+pub struct OldAirflow {
+    version: String,
+    requirement: &'static str,
+}
+
+/// Refuses a version that exports timings as gauges, from which runs cannot be counted. An unknown version passes.
+pub(crate) fn check_counts_runs(version: &str) -> Result<(), OldAirflow> {
+    let mut numbers = version.split('.').map(str::parse::<u32>);
+    match (numbers.next(), numbers.next()) {
+        (Some(Ok(major)), Some(Ok(minor))) if (major, minor) < (3, 3) => Err(OldAirflow {
+            version: format!("{major}.{minor}"),
+            requirement: "the starter policy needs the run counts that Airflow exports since 3.3; upgrade Airflow, \
+                          and run this command again",
+        }),
+        _ => Ok(()),
+    }
+}
 
 /// Asks for the server's version if `answer` is a refusal that is not in JSON, as Airflow 2 gives for a route of Airflow 3.
 pub(crate) async fn check_version(
@@ -174,7 +190,10 @@ pub(crate) async fn check_version(
     let body: Value =
         response.ok().and_then(|response| serde_json::from_slice(&response.body).ok()).unwrap_or_default();
     match body["version"].as_str().filter(|version| version.starts_with("2.")) {
-        Some(version) => Err(OldAirflow(redacted_excerpt(version.to_owned(), []))),
+        Some(version) => Err(OldAirflow {
+            version: redacted_excerpt(version.to_owned(), []),
+            requirement: "quorate needs Airflow 3",
+        }),
         None => Ok(()),
     }
 }
@@ -225,5 +244,15 @@ mod tests {
         let api = AirflowApi::new(HttpClient::new(), url, token, Duration::from_secs(60));
         let read = api.call::<Value>("list pools", Method::GET, POOL_LIST, None).await;
         assert!(read.is_err_and(|error| error.to_string().ends_with(expected)));
+    }
+
+    #[test]
+    fn only_a_version_known_to_be_below_3_3_cannot_count_runs() {
+        for version in ["3.0.6", "3.1.8+astro.1", "3.2.2"] {
+            assert!(check_counts_runs(version).is_err(), "{version}");
+        }
+        for version in ["3.3.0rc1", "3.10.0", "4.0.0", "3", "main", ""] {
+            assert!(check_counts_runs(version).is_ok(), "{version}");
+        }
     }
 }

@@ -23,7 +23,7 @@ use std::{collections::BTreeMap, time::Duration};
 use self::kubernetes::KubernetesSearch;
 use crate::{
     Secret,
-    airflow::{DAG_LIST, OldAirflow, POOL_LIST, check_version, page_path},
+    airflow::{DAG_LIST, OldAirflow, POOL_LIST, check_counts_runs, check_version, page_path},
     http::message_excerpt,
     kubernetes::{KubeconfigError, KubernetesApi},
     sensitive_header,
@@ -211,6 +211,12 @@ impl EngineClient {
             });
         }
         Ok(listings)
+    }
+
+    /// Fails if Airflow reports a version whose metrics do not count runs. A proxy may hide the version, which is no error.
+    pub async fn check_airflow_counts_runs(&self) -> Result<(), ListError> {
+        let answer = self.call("/api/v2/version", None).await.unwrap_or_default();
+        Ok(check_counts_runs(answer["version"].as_str().unwrap_or_default())?)
     }
 
     async fn list_airflow_dags(&self) -> Result<DiscoveredItems, ListError> {

@@ -13,6 +13,7 @@ use crate::{
     directory::{
         AGENT_CONFIG, DATABASE_URL, OWNER_KEY, PROFILE, REPLICA_CONFIG, REPLICA_DATA, REQUESTS, Staging,
     },
+    engine::check_version,
     error::at,
     list_members,
 };
@@ -62,6 +63,7 @@ pub async fn create(destination: &TeamDirectory, settings: &TeamSettings) -> Res
     write_replica(directory, settings).await?;
     write_agent(directory, settings)?;
     let genesis = list_members(directory, &genesis).await?;
+    check_version(directory).await?;
     staging.publish(directory.path())?;
     Ok(genesis)
 }

@@ -58,6 +58,17 @@ pub async fn list_members(directory: &TeamDirectory, genesis: &Genesis) -> Resul
     Ok(genesis.with_targets(targets).unwrap_or_else(|_| genesis.clone()))
 }
 
+/// Refuses an engine that is known to be too old for its starter policy.
+pub(crate) async fn check_version(directory: &TeamDirectory) -> Result<(), TeamError> {
+    for lister in listers(directory)? {
+        if lister.engine() == EngineKind::Airflow {
+            let client = lister.connect().await?;
+            client.check_airflow_counts_runs().await.map_err(ListingError::from)?;
+        }
+    }
+    Ok(())
+}
+
 fn is_polled(lister: &EngineLister) -> bool {
     matches!(lister.engine(), EngineKind::Prefect | EngineKind::Dagster)
 }

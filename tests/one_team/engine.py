@@ -56,7 +56,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if url.path == "/auth/token":
             return (201, {"access_token": "token"}) if body["password"] == PASSWORD else (401, {})
         if url.path == "/api/v2/version":
-            return 200, {"version": "3.1.0"}
+            return 200, {"version": "3.3.2"}
         if self.headers["Authorization"] != "Bearer token":
             return 401, {}
         match url.path.removeprefix("/api/v2/").split("/"):
