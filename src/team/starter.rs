@@ -19,6 +19,12 @@ pub enum Starter {
 
 const PATTERN_HEADER: &str = "\n[[pattern]]";
 
+/// Keeps the scheduler's export for 1,000 DAGs within the limits of a request. The blocked metrics have a series per task.
+const AIRFLOW_SIZE_SETTINGS: &str = "
+  AIRFLOW__METRICS__LEGACY_NAMES_ON=False
+  AIRFLOW__METRICS__METRICS_BLOCK_LIST=^task[.],^ti.scheduled,^ti.queued,^ti.running,^ti.deferred
+  OTEL_EXPORTER_OTLP_COMPRESSION=gzip";
+
 const LONE_OPERATOR: &str = "
 # There is one operator, so a proposal needs no approval. Set this to 1 once there is a second one.
 [proposals]
@@ -61,7 +67,7 @@ impl Starter {
         match self {
             Self::Airflow => format!(
                 "Install opentelemetry-exporter-otlp beside Airflow, and restart its scheduler, DAG processor and triggerer with:\n  \
-                 AIRFLOW__METRICS__OTEL_ON=True\n  OTEL_SERVICE_NAME=airflow\n{otlp}"
+                 AIRFLOW__METRICS__OTEL_ON=True\n  OTEL_SERVICE_NAME=airflow\n{otlp}{AIRFLOW_SIZE_SETTINGS}"
             ),
             Self::Prefect | Self::Dagster => "`quorate up` polls the engine for its metrics.".to_owned(),
             Self::Temporal => format!(
@@ -120,6 +126,18 @@ mod tests {
             let text = starter.policy_text("team", agent.public());
             let file = PolicyFile::parse("policy.toml", &text).expect("it is valid");
             assert!(file.genesis(&defaults).is_ok(), "{starter:?}");
+        }
+    }
+
+    #[test]
+    fn airflows_settings_block_no_metric_of_the_starter() {
+        let settings = Starter::Airflow.metrics_settings("URL");
+        let (_, blocked) =
+            settings.lines().find_map(|line| line.split_once("BLOCK_LIST=")).expect("it is set");
+        let policy = include_str!("../../examples/starters/airflow.toml");
+        for pattern in blocked.split(',') {
+            let prefix = pattern.strip_prefix('^').expect("it is anchored").replace("[.]", ".");
+            assert!(!policy.contains(&format!("airflow.{prefix}")), "{pattern}");
         }
     }
 }
