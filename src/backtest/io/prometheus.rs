@@ -15,12 +15,12 @@ use crate::replays::Replays;
 use quorate_backtest::recorded::prometheus::{
     MappingError, MetricQuery, NameMapping, RangeSeries, SamplePage, plan_queries, to_classic_name,
 };
-use quorate_documents::policy::Policy;
+use quorate_documents::policy::{Policy, Statistic};
 use quorate_explain::text::{escape_line, format_count, format_date};
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_runtime::{
     causes::error_chain,
-    config_file::{ConfigError, closest_name, suggestion_suffix},
+    config_file::{ConfigError, suggestion_suffix},
     http::client::{HttpClient, HttpError, HttpResponse, ResponseLimits, is_confidential},
     secret_file::open_secret,
 };
@@ -308,16 +308,12 @@ impl PrometheusReader {
         let response =
             self.get::<Response<Option<Vec<String>>>>("/api/v1/label/__name__/values", "", replays).await;
         let names = response.ok().and_then(|response| response.data).unwrap_or_default();
-        let names = || names.iter().map(String::as_str);
         let suggest = |query: &MetricQuery| {
             let metric = &query.metric;
             let asked = &query.selectors[0];
-            let classic = to_classic_name(metric);
-            let closest = names()
-                .find(|name| *name == classic)
-                .or_else(|| names().find(|name| name.starts_with(&classic)))
-                .or_else(|| closest_name(&classic, names()));
-            match closest {
+            let indicators = replays.file.indicators().filter(|indicator| indicator.selector.name == *metric);
+            let statistics: Vec<_> = indicators.map(|indicator| indicator.statistic).collect();
+            match find_exported_name(metric, &statistics, &names) {
                 Some(name) if asked.contains(&format!("\"{name}\"")) => format!(
                     "nothing matches {asked}, but the server has {metric} with other labels or at other times; check \
                      --since, --until, --map and --map-label",
@@ -329,6 +325,24 @@ impl PrometheusReader {
         };
         missing.into_iter().map(suggest).collect()
     }
+}
+
+/// Finds the name that an exporter gives `metric`, with a suffix that fits how it is read. A similar name is another metric.
+fn find_exported_name<'a>(metric: &str, statistics: &[Statistic], names: &'a [String]) -> Option<&'a str> {
+    const UNITS: [&str; 5] = ["", "_seconds", "_milliseconds", "_bytes", "_ratio"];
+    let suffixes: &[&str] = if statistics.iter().any(|statistic| statistic.quantile().is_some()) {
+        &["_bucket"]
+    } else if statistics.contains(&Statistic::Mean) {
+        &["_bucket", ""]
+    } else if statistics.contains(&Statistic::Increase) {
+        &["_total", "_count", ""]
+    } else {
+        &[""]
+    };
+    let classic = to_classic_name(metric);
+    let mut candidates =
+        suffixes.iter().flat_map(|suffix| UNITS.map(|unit| format!("{classic}{unit}{suffix}")));
+    candidates.find_map(|candidate| names.iter().find(|name| **name == candidate)).map(String::as_str)
 }
 
 fn classify_refusal(shown: &str, response: &HttpResponse) -> (RequestFailure, String) {
@@ -396,7 +410,7 @@ fn read_headers(path: &Path) -> Result<HeaderMap, PrometheusError> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Matrix, Response};
+    use super::{Matrix, Response, Statistic, find_exported_name};
 
     #[test]
     fn null_is_an_empty_list() {
@@ -408,5 +422,18 @@ mod tests {
         assert_eq!(series(r#"{"result": null}"#), Some(0));
         assert_eq!(series(r#"{"result": [{"metric": null, "values": null, "histograms": null}]}"#), Some(1));
         assert_eq!(series("{}"), None, "a missing list is unknown");
+    }
+
+    #[test]
+    fn only_the_same_metric_with_a_fitting_suffix_is_suggested() {
+        let names =
+            ["run_milliseconds_bucket", "run_milliseconds_count", "pool_open_slots"].map(str::to_owned);
+        let find = |metric: &str, statistic| find_exported_name(metric, &[statistic], &names);
+        assert_eq!(find("run", Statistic::Increase), Some("run_milliseconds_count"));
+        assert_eq!(find("run", Statistic::Mean), Some("run_milliseconds_bucket"));
+        assert_eq!(find("pool.open_slots", Statistic::Last), Some("pool_open_slots"));
+        for metric in ["run", "pool.open", "pool.running_slots"] {
+            assert_eq!(find(metric, Statistic::Last), None, "{metric}");
+        }
     }
 }
