@@ -98,6 +98,7 @@ pub(super) async fn run(
 ) -> Result<ExitCode, Failure> {
     let team = path.is_none().then(|| TeamDirectory::find(None)).transpose();
     let team = team.map_err(|error| Failure::from(error).with_hint("or name a policy file with --policy"))?;
+    let team = team.or_else(|| path.and_then(team_of_policy));
     let own = team.as_ref().map(TeamDirectory::policy).unwrap_or_default();
     let path = path.unwrap_or(&own);
     let requested = requested_period(flags, output)?;
@@ -154,6 +155,13 @@ pub(super) async fn run(
         output.human_line("  next: `quorate up`, and then `quorate policy enable NAME`")
     })?;
     Ok(ExitCode::Done)
+}
+
+/// Returns the team whose own policy file is `path`.
+fn team_of_policy(path: &Path) -> Option<TeamDirectory> {
+    let path = std::path::absolute(path).ok()?;
+    let team = TeamDirectory::find(Some(path.parent()?)).ok()?;
+    (team.policy() == path).then_some(team)
 }
 
 /// Starts the patterns' switches as running. A member's initial state is the one in which it joined, and Airflow
@@ -268,4 +276,19 @@ fn build_genesis(file: &PolicyFile, in_force: Option<&Genesis>) -> Result<Genesi
     }
     genesis.check().map_err(Failure::config_error)?;
     Ok(genesis)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{TeamDirectory, team_of_policy};
+
+    #[test]
+    fn naming_a_teams_policy_file_selects_that_team() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let team = TeamDirectory::locate(Some(directory.path()));
+        assert!(team_of_policy(&team.policy()).is_none());
+        std::fs::write(team.profile(), "").expect("it is writable");
+        assert!(team_of_policy(&team.policy()).is_some());
+        assert!(team_of_policy(&team.path().join("other.toml")).is_none());
+    }
 }
