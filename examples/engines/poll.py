@@ -142,19 +142,22 @@ def failure_levels(engine: str, read_counts) -> list:
 
 
 def prefect_failures(api: str, now: float) -> list:
-    def runs(states: list, limit: int, **flow_runs) -> list:
-        # A run that crashes before it starts has no end time.
-        asked = {"flow_runs": {"state": {"type": {"any_": states}}, **flow_runs}, "sort": "EXPECTED_START_TIME_DESC", "limit": limit}
+    def runs(states: list, key: str, limit: int, **flow_runs) -> list:
+        asked = {"flow_runs": {"state": {"type": {"any_": states}}, **flow_runs}, "sort": f"{key.upper()}_DESC", "limit": limit}
         return post(f"{api}/flow_runs/filter", asked)
 
     def count(deployment: str, _: JobState) -> int:
-        ended = runs(["COMPLETED", "FAILED", "CRASHED"], MAX_IN_A_ROW, deployment_id={"any_": [deployment]})
+        ended = []
+        # A run that crashes before it starts may have no end time, and Prefect cannot sort by the time of the state.
+        for key, is_null in ("end_time", False), ("expected_start_time", True):
+            ended += runs(["COMPLETED", "FAILED", "CRASHED"], key, MAX_IN_A_ROW, deployment_id={"any_": [deployment]}, end_time={"is_null_": is_null})
+        ended.sort(key=lambda run: -parse_time(run["state"]["timestamp"]))
         return sum(itertools.takewhile(bool, (run["state_type"] != "COMPLETED" for run in ended)))
 
     # A run may fail long after it was due.
     recent = {"after_": utc(now - FAILURE_SECONDS)}
-    due, ended = (runs(["FAILED", "CRASHED"], PAGE, deployment_id={"is_null_": False}, **{key: recent}) for key in ("expected_start_time", "end_time"))
-    counts = count_failures_in_a_row([(run["deployment_id"], run["id"]) for run in due + ended], max(len(due), len(ended)) >= PAGE, now, count)
+    due, ended = (runs(["FAILED", "CRASHED"], key, PAGE, deployment_id={"is_null_": False}, **{key: recent}) for key in ("expected_start_time", "end_time"))
+    counts = count_failures_in_a_row([(run["deployment_id"], run["id"]) for run in ended + due], max(len(due), len(ended)) >= PAGE, now, count)
     deployments = post(f"{api}/deployments/filter", {"deployments": {"id": {"any_": list(counts)[:PAGE]}}}) if counts else []
     names = {deployment["id"]: deployment["name"] for deployment in deployments if not deployment["paused"]}
     return [({"deployment": names[deployment]}, failures) for deployment, failures in counts.items() if deployment in names]

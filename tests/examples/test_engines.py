@@ -138,14 +138,23 @@ class Prefect(PollTest):
                 return 4 if "name" in body["flow_runs"]["state"] else 2
             case ["work_pools", name, "workers", "filter"] if urllib.parse.unquote(name) in self.pools:
                 return [{"status": status} for status in self.workers][body.get("offset", 0) :][:PAGE]
-            case ["flow_runs", "filter"] if self.old_time in body["flow_runs"] or "deployments" in body:
+            case ["flow_runs", "filter"] if "deployment_id" not in body["flow_runs"]:
+                return []
+            case ["flow_runs", "filter"] if "after_" in body["flow_runs"].get(self.old_time, {}):
                 return []
             case ["flow_runs", "filter"]:
                 asked = body["flow_runs"]
                 return [
-                    {"id": number, "deployment_id": job, "state_type": state}
+                    {
+                        "id": number,
+                        "deployment_id": job,
+                        "state_type": state,
+                        "created": f"1970-01-01T00:00:0{number}Z",
+                        "state": {"timestamp": f"1970-01-01T00:00:0{number}Z"},
+                    }
                     for number, job, has_failed in RUNS
                     if (state := "CRASHED" if has_failed else "COMPLETED") in asked["state"]["type"]["any_"]
+                    and asked.get("end_time", {}).get("is_null_", has_failed) == has_failed
                     and job in asked["deployment_id"].get("any_", [job])
                 ]
             case ["deployments", "filter"]:

@@ -4,7 +4,7 @@ mod stalls;
 
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use super::{
     LOG_TARGET, MetricsPoller, RUNS_PER_PAGE,
@@ -74,25 +74,23 @@ impl MetricsPoller {
     ) -> Result<Vec<(Value, u64)>, ListError> {
         let mut failed = Vec::new();
         let mut is_truncated = false;
-        // A run that crashes before it starts has no end time, and one may fail long after it was due.
-        for time in ["expected_start_time", "end_time"] {
+        // A run that crashes before it starts may have no end time, and one may fail long after it was due.
+        for (time, sort) in
+            [("end_time", "END_TIME_DESC"), ("expected_start_time", "EXPECTED_START_TIME_DESC")]
+        {
             let recent = json!({
                 "state": { "type": { "any_": FAILED } },
                 time: { "after_": format_time(now.minus(FAILURE_AGE)) },
                 "deployment_id": { "is_null_": false },
             });
-            let runs = newest_runs(api, recent, RUNS_PER_PAGE).await?;
+            let runs = list_runs(api, &json!({}), &recent, sort, RUNS_PER_PAGE).await?;
             is_truncated |= runs.len() >= RUNS_PER_PAGE;
             failed.extend(runs);
         }
         let ids = |run| Ok((deserialize_field(run, "/deployment_id")?, deserialize_field(run, "/id")?));
         let failed = failed.iter().map(ids).collect::<Result<_, ListError>>()?;
         for (deployment, _) in self.prefect_deployments.due(failed, is_truncated, now) {
-            let ended = json!({
-                "state": { "type": { "any_": ["COMPLETED", FAILED[0], FAILED[1]] } },
-                "deployment_id": { "any_": [deployment] },
-            });
-            let runs = newest_runs(api, ended, MAX_IN_A_ROW).await?;
+            let runs = last_ended_runs(api, &deployment).await?;
             let failures = runs.iter().take_while(|run| run["state_type"] != "COMPLETED").count();
             self.prefect_deployments.record(&deployment, failures, now);
         }
@@ -111,6 +109,21 @@ impl MetricsPoller {
         });
         Ok(labelled.collect())
     }
+}
+
+/// Returns a deployment's runs by the time of their final state, newest first. Prefect cannot sort by that time.
+async fn last_ended_runs(api: &EngineClient, deployment: &str) -> Result<Vec<Value>, ListError> {
+    let mut runs = Vec::new();
+    for (is_null, sort) in [(false, "END_TIME_DESC"), (true, "EXPECTED_START_TIME_DESC")] {
+        let ended = json!({
+            "state": { "type": { "any_": ["COMPLETED", FAILED[0], FAILED[1]] } },
+            "deployment_id": { "any_": [deployment] },
+            "end_time": { "is_null_": is_null },
+        });
+        runs.extend(list_runs(api, &json!({}), &ended, sort, MAX_IN_A_ROW).await?);
+    }
+    runs.sort_by_key(|run| Reverse(parse_time(&run["state"]["timestamp"])));
+    Ok(runs)
 }
 
 async fn read_pool(
@@ -183,9 +196,23 @@ async fn count_runs(api: &EngineClient, pool: &str, runs: Value) -> Result<u64, 
     deserialize_field(&api.call("/flow_runs/count", Some(filter)).await?, "")
 }
 
-async fn newest_runs(api: &EngineClient, runs: Value, limit: usize) -> Result<Vec<Value>, ListError> {
-    let filter = json!({ "flow_runs": runs, "sort": "EXPECTED_START_TIME_DESC", "limit": limit });
+async fn list_runs(
+    api: &EngineClient,
+    scope: &Value,
+    runs: &Value,
+    sort: &str,
+    limit: usize,
+) -> Result<Vec<Value>, ListError> {
+    let mut filter = scope.clone();
+    filter["flow_runs"] = runs.clone();
+    filter["sort"] = json!(sort);
+    filter["limit"] = json!(limit);
     deserialize_list(&api.call("/flow_runs/filter", Some(filter)).await?, "")
+}
+
+fn parse_time(text: &Value) -> Option<UnixMillis> {
+    let time: jiff::Timestamp = text.as_str()?.parse().ok()?;
+    u64::try_from(time.as_millisecond()).ok().map(UnixMillis::new)
 }
 
 fn format_time(time: UnixMillis) -> String {

@@ -10,7 +10,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use super::{CONCURRENT_POOLS, count_queue_runs, format_time};
+use super::{CONCURRENT_POOLS, count_queue_runs, format_time, list_runs, parse_time};
 use crate::discovery::{
     EngineClient, ListError, deserialize_field, deserialize_list,
     metrics::{MAX_REPORTED_JOBS, RUNS_PER_PAGE, gauge},
@@ -212,23 +212,4 @@ async fn last_heartbeat(
     // Heartbeats can be turned off.
     let assumed = (parse_time(&newest["start_time"]) > Some(cutoff)).then_some(now);
     Ok(parse_time(&answer["events"][0]["occurred"]).or(assumed))
-}
-
-async fn list_runs(
-    api: &EngineClient,
-    scope: &Value,
-    runs: &Value,
-    sort: &str,
-    limit: usize,
-) -> Result<Vec<Value>, ListError> {
-    let mut filter = scope.clone();
-    filter["flow_runs"] = runs.clone();
-    filter["sort"] = json!(sort);
-    filter["limit"] = json!(limit);
-    deserialize_list(&api.call("/flow_runs/filter", Some(filter)).await?, "")
-}
-
-fn parse_time(text: &Value) -> Option<UnixMillis> {
-    let time: jiff::Timestamp = text.as_str()?.parse().ok()?;
-    u64::try_from(time.as_millisecond()).ok().map(UnixMillis::new)
 }

@@ -24,11 +24,26 @@ fn respond(case: &Value, path: &str, body: &Value) -> Value {
             "empirical_policy": { "retry_type": queue.map(|_| &case["retry"]) },
         })
     };
+    let ended = |state: &str, age: u64| {
+        json!({
+            "id": "run", "deployment_id": "job", "state_type": state,
+            "created": ago(age), "state": { "timestamp": ago(age) },
+        })
+    };
     let is_first_page = body["deployments"]["id"]["not_any_"] == json!([]);
     match (path, body["sort"].as_str().unwrap_or("")) {
         ("/api/work_pools/filter", _) if body["offset"] == 0 => {
             json!([{ "name": "etl", "concurrency_limit": case["limit"], "is_paused": case["paused"] == "pool" }])
         }
+        (_, "END_TIME_DESC") if body["flow_runs"]["deployment_id"]["any_"].is_array() => {
+            json!([ended("COMPLETED", case["succeeded"].as_u64().unwrap_or(900))])
+        }
+        (_, "EXPECTED_START_TIME_DESC") if body["flow_runs"]["deployment_id"].is_object() => {
+            json!([ended("CRASHED", 300), ended("CRASHED", 100), ended("CRASHED", 200)])
+        }
+        ("/api/deployments/filter", _) => json!([{
+            "id": "job", "name": "job", "paused": time("shelved").is_some(), "updated": time("shelved"),
+        }]),
         ("/api/work_pools/etl/workers/filter", _) if body["offset"] == 0 => {
             json!([{ "status": "ONLINE" }, { "status": "OFFLINE" }])
         }
@@ -126,5 +141,13 @@ async fn overdue_runs_are_stalled_since_their_last_progress() {
             [{ "pool_kind": "none", "deployment": "served" }, served],
         ]);
         assert_eq!(poll(case, "prefect.stalled_seconds").await, expected, "{situation}");
+    }
+}
+
+#[tokio::test]
+async fn failures_count_in_the_order_in_which_runs_ended() {
+    for (case, failures) in [(json!({}), 3), (json!({ "succeeded": 250 }), 2)] {
+        let counts = poll(case.clone(), "prefect.failures_in_a_row").await;
+        assert_eq!(counts[1], json!([{ "deployment": "job" }, failures]), "{case}");
     }
 }
