@@ -141,6 +141,23 @@ def failure_levels(engine: str, read_counts) -> list:
         return []
 
 
+def prefect_deployments(api: str, ids: list) -> dict:
+    found = post(f"{api}/deployments/filter", {"deployments": {"id": {"any_": ids}}}) if ids else []
+    return {deployment["id"]: deployment for deployment in found}
+
+
+def prefect_is_ignored(run: dict, due: float, deployments: dict) -> bool:
+    """Returns whether the pause of its deployment covers a run.
+
+    A pause stops only the schedules, so runs that are requested later still count. Prefect does not store the time of a pause, but sets `updated`.
+    """
+    deployment = deployments.get(run["deployment_id"])
+    if not deployment or not deployment["paused"]:
+        return False
+    is_automatic = run.get("auto_scheduled") and run["state_name"] != "AwaitingRetry"
+    return is_automatic or max(parse_time(run.get("created")), due) <= parse_time(deployment["updated"])
+
+
 def prefect_failures(api: str, now: float) -> list:
     def runs(states: list, key: str, limit: int, **flow_runs) -> list:
         asked = {"flow_runs": {"state": {"type": {"any_": states}}, **flow_runs}, "sort": f"{key.upper()}_DESC", "limit": limit}
@@ -152,14 +169,14 @@ def prefect_failures(api: str, now: float) -> list:
         for key, is_null in ("end_time", False), ("expected_start_time", True):
             ended += runs(["COMPLETED", "FAILED", "CRASHED"], key, MAX_IN_A_ROW, deployment_id={"any_": [deployment]}, end_time={"is_null_": is_null})
         ended.sort(key=lambda run: -parse_time(run["state"]["timestamp"]))
-        return sum(itertools.takewhile(bool, (run["state_type"] != "COMPLETED" for run in ended)))
+        own = prefect_deployments(api, [deployment])
+        return sum(not prefect_is_ignored(run, 0, own) for run in itertools.takewhile(lambda run: run["state_type"] != "COMPLETED", ended))
 
     # A run may fail long after it was due.
     recent = {"after_": utc(now - FAILURE_SECONDS)}
     due, ended = (runs(["FAILED", "CRASHED"], key, PAGE, deployment_id={"is_null_": False}, **{key: recent}) for key in ("expected_start_time", "end_time"))
     counts = count_failures_in_a_row([(run["deployment_id"], run["id"]) for run in ended + due], max(len(due), len(ended)) >= PAGE, now, count)
-    deployments = post(f"{api}/deployments/filter", {"deployments": {"id": {"any_": list(counts)[:PAGE]}}}) if counts else []
-    names = {deployment["id"]: deployment["name"] for deployment in deployments if not deployment["paused"]}
+    names = {key: deployment["name"] for key, deployment in prefect_deployments(api, list(counts)[:PAGE]).items()}
     return [({"deployment": names[deployment]}, failures) for deployment, failures in counts.items() if deployment in names]
 
 
@@ -172,14 +189,17 @@ def is_switched_off(pool_or_queue: dict) -> bool:
     return pool_or_queue["is_paused"] or pool_or_queue["concurrency_limit"] == 0
 
 
-def prefect_waits(api: str, now: float) -> dict:
+def prefect_waits(api: str, now: float, is_paused: bool) -> dict:
     """Returns since when runs have waited, by state type, path of their work queue or deployment, and deployment that refuses them a slot."""
+    # The runs from before a pause must not hide later ones.
+    sort = "EXPECTED_START_TIME_DESC" if is_paused else "EXPECTED_START_TIME_ASC"
     waits, seen = {}, set()
     overdue = {"state": {"type": {"any_": ["SCHEDULED", "PENDING"]}}, "expected_start_time": {"before_": utc(now - USUAL_WAIT_SECONDS)}}
     for _ in range(MAX_PAGES):
         # Each page leaves out the deployments of earlier ones, so that a long backlog does not hide the others.
-        deployments = {"paused": {"eq_": False}, "id": {"not_any_": sorted(seen)}}
-        runs = post(f"{api}/flow_runs/filter", {"flow_runs": overdue, "deployments": deployments, "sort": "EXPECTED_START_TIME_ASC", "limit": PAGE})
+        deployments = {"paused": {"eq_": is_paused}, "id": {"not_any_": sorted(seen)}}
+        runs = post(f"{api}/flow_runs/filter", {"flow_runs": overdue, "deployments": deployments, "sort": sort, "limit": PAGE})
+        paused = prefect_deployments(api, sorted({run["deployment_id"] for run in runs})) if is_paused else {}
         for run in runs:
             seen.add(run["deployment_id"])
             # No worker starts a run that retries in its own process.
@@ -191,6 +211,8 @@ def prefect_waits(api: str, now: float) -> dict:
             is_refused = run["state_name"] == "AwaitingConcurrencySlot" and since > now - USUAL_WAIT_SECONDS
             if is_refused:
                 since = parse_time(run["expected_start_time"]) or now
+            if prefect_is_ignored(run, since, paused):
+                continue
             wait = run["state_type"], path, run["deployment_id"] if is_refused else None
             waits[wait] = min(since, waits.get(wait, now))
         if len(runs) < PAGE:
@@ -260,7 +282,7 @@ def prefect_stalls(api: str, pools: dict, now: float) -> list:
 
     try:
         by_pool, by_deployment = collections.Counter(), collections.Counter()
-        for pool, name, seconds in POOL_READERS.map(read, prefect_waits(api, now).items()):
+        for pool, name, seconds in POOL_READERS.map(read, [*prefect_waits(api, now, False).items(), *prefect_waits(api, now, True).items()]):
             longest = by_pool if pool else by_deployment
             longest[pool or name] = max(longest[pool or name], seconds)
         stalled = functools.partial(level, "prefect.stalled_seconds")

@@ -118,6 +118,7 @@ class Prefect(PollTest):
     engine, path = "prefect", "/api"
     # The field by which no run is recent.
     old_time = "end_time"
+    paused_at = "1970-01-01T00:00:09Z"
 
     def setUp(self) -> None:
         super().setUp()
@@ -159,7 +160,8 @@ class Prefect(PollTest):
                 ]
             case ["deployments", "filter"]:
                 jobs = body["deployments"]["id"]["any_"]
-                return [{"id": job, "name": job, "paused": job == "experiment"} for job in jobs]
+                updated = {"updated": self.paused_at}
+                return [{"id": job, "name": job, "paused": job == "experiment"} | updated for job in jobs]
             case ["flow_runs", "count"]:
                 [name], runs = body["work_pools"]["name"]["any_"], body["flow_runs"]
                 if (self.now, name) in self.faults:
@@ -198,6 +200,11 @@ class Prefect(PollTest):
     def test_counts_the_failures_of_each_deployment_that_is_not_paused(self) -> None:
         self.poll(times=2)
         self.assertEqual(self.values("prefect.failures_in_a_row", 20), {"": 0, "broken": 2})
+
+    def test_counts_the_failures_of_runs_that_were_created_after_a_pause(self) -> None:
+        self.paused_at = "1970-01-01T00:00:01Z"
+        self.poll()
+        self.assertEqual(self.values("prefect.failures_in_a_row")["experiment"], 1)
 
     def test_counts_fresh_failures_of_runs_that_were_due_long_ago(self) -> None:
         self.old_time = "expected_start_time"
@@ -314,6 +321,10 @@ class PrefectStalls(PollTest):
                 return case.get("holders", 0) if "deployments" in body else 2
             case "/api/events/filter", _:
                 return {"events": run_with("occurred")}
+            case "/api/deployments/filter", _:
+                return [{"id": "job", "paused": True, "updated": ago(case.get("shelved"))}]
+            case _, str() if "shelved" in case and "paused" in body.get("deployments", {}):
+                return [overdue("job", "queue") if "DESC" in body["sort"] else overdue("served", None)]
             case _, "EXPECTED_START_TIME_ASC":
                 is_first_page = not body["deployments"]["id"]["not_any_"]
                 return [overdue("job", "queue")] * PAGE if is_first_page else [overdue("served", None)]
@@ -341,6 +352,8 @@ class PrefectStalls(PollTest):
             ("a lost run has the slot", {"refused": 5, "start_time": 2000, "occurred": 600}, 600, 600),
             ("a paused run has the slot", {"refused": 5, "holders": 1}, 0, 0),
             ("the refusals have stopped", {"refused": 500, "polled": 5, "end_time": 20}, 20, 5),
+            ("the deployment was paused later", {"shelved": 100}, 0, 900),
+            ("the deployment was paused earlier", {"shelved": 2000}, 900, 900),
             ("the pool is paused", {"paused": "pool"}, 0, 900),
             ("the queue is paused", {"paused": "queue"}, 0, 900),
             ("the limit is zero", {"limit": 0}, 0, 900),

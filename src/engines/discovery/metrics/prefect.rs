@@ -89,26 +89,53 @@ impl MetricsPoller {
         }
         let ids = |run| Ok((deserialize_field(run, "/deployment_id")?, deserialize_field(run, "/id")?));
         let failed = failed.iter().map(ids).collect::<Result<_, ListError>>()?;
-        for (deployment, _) in self.prefect_deployments.due(failed, is_truncated, now) {
-            let runs = last_ended_runs(api, &deployment).await?;
-            let failures = runs.iter().take_while(|run| run["state_type"] != "COMPLETED").count();
-            self.prefect_deployments.record(&deployment, failures, now);
+        let due = self.prefect_deployments.due(failed, is_truncated, now);
+        let ids = Vec::from_iter(due.iter().map(|(id, _)| id));
+        let deployments = find_deployments(api, &ids).await?;
+        for (id, _) in due {
+            let runs = last_ended_runs(api, &id).await?;
+            let failures = runs
+                .iter()
+                .take_while(|run| run["state_type"] != "COMPLETED")
+                .filter(|run| !is_ignored(run, &run["created"], &deployments))
+                .count();
+            self.prefect_deployments.record(&id, failures, now);
         }
         let mut counts = self.prefect_deployments.counts();
         counts.truncate(RUNS_PER_PAGE);
-        if counts.is_empty() {
-            return Ok(Vec::new());
-        }
-        let ids = Vec::from_iter(counts.iter().map(|(id, _)| id));
-        let filter = json!({ "deployments": { "id": { "any_": ids } } });
-        let deployments: Vec<Value> =
-            deserialize_list(&api.call("/deployments/filter", Some(filter)).await?, "")?;
+        let ids = Vec::from_iter(counts.iter().map(|(id, _)| *id));
+        let deployments = find_deployments(api, &ids).await?;
         let labelled = counts.into_iter().filter_map(|(id, count)| {
             let deployment = deployments.iter().find(|deployment| deployment["id"] == **id)?;
-            (deployment["paused"] != true).then(|| (json!({ "deployment": deployment["name"] }), count))
+            Some((json!({ "deployment": deployment["name"] }), count))
         });
         Ok(labelled.collect())
     }
+}
+
+/// Returns whether the pause of its deployment covers a run that became due at `due`.
+///
+/// A pause stops only the schedules, so runs that are requested later still count. Prefect does not store the time of a
+/// pause, but sets `updated`.
+fn is_ignored(run: &Value, due: &Value, deployments: &[Value]) -> bool {
+    let requested = parse_time(&run["created"]).max(parse_time(due));
+    let is_automatic = run["auto_scheduled"] == true && run["state_name"] != "AwaitingRetry";
+    deployments.iter().any(|deployment| {
+        deployment["id"] == run["deployment_id"]
+            && deployment["paused"] == true
+            && (is_automatic || requested <= parse_time(&deployment["updated"]))
+    })
+}
+
+async fn find_deployments(api: &EngineClient, ids: &[&String]) -> Result<Vec<Value>, ListError> {
+    if ids.is_empty() {
+        return Ok(Vec::new());
+    }
+    list_deployments(api, json!({ "deployments": { "id": { "any_": ids } } })).await
+}
+
+async fn list_deployments(api: &EngineClient, filter: Value) -> Result<Vec<Value>, ListError> {
+    deserialize_list(&api.call("/deployments/filter", Some(filter)).await?, "")
 }
 
 /// Returns a deployment's runs by the time of their final state, newest first. Prefect cannot sort by that time.

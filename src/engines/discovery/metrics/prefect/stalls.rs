@@ -1,7 +1,7 @@
 //! Measures for how long Prefect's overdue runs have made no progress.
 //!
 //! It does not measure how late they are. Invariant: a run is not stalled while something polls for it and the runs that
-//! hold the slots end or send heartbeats, or while its pool, queue or deployment is paused.
+//! hold the slots end or send heartbeats, or while its pool or queue is paused, or its deployment was paused after it.
 
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
@@ -10,9 +10,11 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use super::{CONCURRENT_POOLS, count_queue_runs, format_time, list_runs, parse_time};
+use super::{
+    CONCURRENT_POOLS, count_queue_runs, find_deployments, format_time, is_ignored, list_runs, parse_time,
+};
 use crate::discovery::{
-    EngineClient, ListError, deserialize_field, deserialize_list,
+    EngineClient, ListError, deserialize_field,
     metrics::{MAX_REPORTED_JOBS, RUNS_PER_PAGE, gauge},
 };
 use quorate_types::{Millis, UnixMillis};
@@ -22,7 +24,7 @@ const METRIC: &str = "prefect.stalled_seconds";
 const USUAL_WAIT: Millis = Millis::from_secs(60);
 /// A run that sends no heartbeats counts as alive for this long.
 const HEARTBEAT_AGE: Millis = Millis::from_secs(26 * 3_600);
-/// The pages of overdue runs that one poll reads, oldest first.
+/// The pages of overdue runs that one poll reads.
 const MAX_PAGES: usize = 10;
 
 /// The overdue runs that wait for the same thing.
@@ -77,43 +79,66 @@ pub(super) async fn read_stalls(
     Ok(samples)
 }
 
-/// Returns the time at which each wait began.
-async fn read_waits(api: &EngineClient, now: UnixMillis) -> Result<BTreeMap<Wait, UnixMillis>, ListError> {
-    let mut waits: BTreeMap<Wait, UnixMillis> = BTreeMap::new();
-    let mut seen: BTreeSet<String> = BTreeSet::new();
+/// Lists some overdue runs of each deployment, and the paused deployments among those.
+async fn list_overdue(api: &EngineClient, now: UnixMillis) -> Result<(Vec<Value>, Vec<Value>), ListError> {
     let overdue = json!({
         "state": { "type": { "any_": ["SCHEDULED", "PENDING"] } },
         "expected_start_time": { "before_": format_time(now.minus(USUAL_WAIT)) },
     });
-    for _ in 0..MAX_PAGES {
-        // Each page leaves out the deployments of earlier ones, so that a long backlog does not hide the others.
-        let scope = json!({ "deployments": { "paused": { "eq_": false }, "id": { "not_any_": seen } } });
-        let runs = list_runs(api, &scope, &overdue, "EXPECTED_START_TIME_ASC", RUNS_PER_PAGE).await?;
-        for run in &runs {
-            let deployment: String = deserialize_field(run, "/deployment_id")?;
-            let path = match run["work_queue_id"].as_str() {
-                Some(queue) => format!("/work_queues/{queue}"),
-                None => format!("/deployments/{deployment}"),
-            };
-            seen.insert(deployment.clone());
-            let is_pending = run["state_type"] == "PENDING";
-            // No worker starts a run that retries in its own process.
-            if !is_pending && run["empirical_policy"]["retry_type"] == "in_process" {
-                continue;
+    let mut runs = Vec::new();
+    let mut paused = Vec::new();
+    // The runs from before a pause must not hide later ones.
+    for (is_paused, sort) in [(false, "EXPECTED_START_TIME_ASC"), (true, "EXPECTED_START_TIME_DESC")] {
+        let mut seen: BTreeSet<String> = BTreeSet::new();
+        for _ in 0..MAX_PAGES {
+            // Each page leaves out the deployments of earlier ones, so that a long backlog does not hide the others.
+            let scope =
+                json!({ "deployments": { "paused": { "eq_": is_paused }, "id": { "not_any_": seen } } });
+            let page = list_runs(api, &scope, &overdue, sort, RUNS_PER_PAGE).await?;
+            let mut ids: BTreeSet<String> = BTreeSet::new();
+            for run in &page {
+                ids.insert(deserialize_field(run, "/deployment_id")?);
             }
-            let since =
-                if is_pending { &run["state"]["timestamp"] } else { &run["next_scheduled_start_time"] };
-            // Each refusal reschedules the run. Without a recent one, it waits for its pool or a worker instead.
-            let is_refused = run["state_name"] == "AwaitingConcurrencySlot"
-                && parse_time(since).unwrap_or(now) > now.minus(USUAL_WAIT);
-            let since = if is_refused { &run["expected_start_time"] } else { since };
-            let refused_by = is_refused.then_some(deployment);
-            let oldest = waits.entry(Wait { is_pending, path, refused_by }).or_insert(now);
-            *oldest = parse_time(since).unwrap_or(now).min(*oldest);
+            if is_paused {
+                paused.extend(find_deployments(api, &Vec::from_iter(&ids)).await?);
+            }
+            seen.extend(ids);
+            let is_last = page.len() < RUNS_PER_PAGE;
+            runs.extend(page);
+            if is_last {
+                break;
+            }
         }
-        if runs.len() < RUNS_PER_PAGE {
-            break;
+    }
+    Ok((runs, paused))
+}
+
+/// Returns the time at which each wait began.
+async fn read_waits(api: &EngineClient, now: UnixMillis) -> Result<BTreeMap<Wait, UnixMillis>, ListError> {
+    let mut waits: BTreeMap<Wait, UnixMillis> = BTreeMap::new();
+    let (runs, paused) = list_overdue(api, now).await?;
+    for run in &runs {
+        let deployment: String = deserialize_field(run, "/deployment_id")?;
+        let path = match run["work_queue_id"].as_str() {
+            Some(queue) => format!("/work_queues/{queue}"),
+            None => format!("/deployments/{deployment}"),
+        };
+        let is_pending = run["state_type"] == "PENDING";
+        // No worker starts a run that retries in its own process.
+        if !is_pending && run["empirical_policy"]["retry_type"] == "in_process" {
+            continue;
         }
+        let since = if is_pending { &run["state"]["timestamp"] } else { &run["next_scheduled_start_time"] };
+        // Each refusal reschedules the run. Without a recent one, it waits for its pool or a worker instead.
+        let is_refused = run["state_name"] == "AwaitingConcurrencySlot"
+            && parse_time(since).unwrap_or(now) > now.minus(USUAL_WAIT);
+        let since = if is_refused { &run["expected_start_time"] } else { since };
+        if is_ignored(run, since, &paused) {
+            continue;
+        }
+        let refused_by = is_refused.then_some(deployment);
+        let oldest = waits.entry(Wait { is_pending, path, refused_by }).or_insert(now);
+        *oldest = parse_time(since).unwrap_or(now).min(*oldest);
     }
     Ok(waits)
 }

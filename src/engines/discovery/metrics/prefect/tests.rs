@@ -62,7 +62,8 @@ fn respond(case: &Value, path: &str, body: &Value) -> Value {
         }
         ("/api/flow_runs/count", _) => json!(2),
         ("/api/events/filter", _) => json!({ "events": run_with("occurred") }),
-        (_, "EXPECTED_START_TIME_ASC") if is_first_page => {
+        (_, "EXPECTED_START_TIME_DESC") if case["shelved"].is_u64() => json!([overdue("job", Some("queue"))]),
+        (_, "EXPECTED_START_TIME_ASC") if is_first_page && case["shelved"].is_null() => {
             json!(vec![overdue("job", Some("queue")); RUNS_PER_PAGE])
         }
         (_, "EXPECTED_START_TIME_ASC") => json!([overdue("served", None)]),
@@ -129,6 +130,8 @@ async fn overdue_runs_are_stalled_since_their_last_progress() {
         ("a lost run has the slot", json!({ "refused": 5, "start_time": 2000, "occurred": 600 }), 600, 600),
         ("a paused run has the slot", json!({ "refused": 5, "holders": 1 }), 0, 0),
         ("the refusals have stopped", json!({ "refused": 500, "polled": 5, "end_time": 20 }), 20, 5),
+        ("the deployment was paused later", json!({ "shelved": 100 }), 0, 900),
+        ("the deployment was paused earlier", json!({ "shelved": 2000 }), 900, 900),
         ("the pool is paused", json!({ "paused": "pool" }), 0, 900),
         ("the queue is paused", json!({ "paused": "queue" }), 0, 900),
         ("the limit is zero", json!({ "limit": 0 }), 0, 900),
@@ -146,7 +149,8 @@ async fn overdue_runs_are_stalled_since_their_last_progress() {
 
 #[tokio::test]
 async fn failures_count_in_the_order_in_which_runs_ended() {
-    for (case, failures) in [(json!({}), 3), (json!({ "succeeded": 250 }), 2)] {
+    for (case, failures) in [(json!({}), 3), (json!({ "succeeded": 250 }), 2), (json!({ "shelved": 150 }), 1)]
+    {
         let counts = poll(case.clone(), "prefect.failures_in_a_row").await;
         assert_eq!(counts[1], json!([{ "deployment": "job" }, failures]), "{case}");
     }
