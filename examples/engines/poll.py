@@ -39,6 +39,8 @@ MAX_IN_A_ROW = 10
 # The pages of runs in which one search looks for runs.
 MAX_PAGES = 10
 PAGE = 200
+# Prefect's default for the state `Late`, which it never gives to a retried or resumed run.
+LATE_SECONDS = 15
 # Most Prefect runs start within this time, so those cost no requests.
 USUAL_WAIT_SECONDS = 60
 # A Prefect run that sends no heartbeats counts as alive for this long.
@@ -189,6 +191,11 @@ def is_switched_off(pool_or_queue: dict) -> bool:
     return pool_or_queue["is_paused"] or pool_or_queue["concurrency_limit"] == 0
 
 
+def prefect_retries_in_process(run: dict) -> bool:
+    """Returns whether a run is scheduled without waiting for a worker or a slot."""
+    return run["state_type"] != "PENDING" and run.get("empirical_policy", {}).get("retry_type") == "in_process"
+
+
 def prefect_waits(api: str, now: float, is_paused: bool) -> dict:
     """Returns since when runs have waited, by state type, path of their work queue or deployment, and deployment that refuses them a slot."""
     # The runs from before a pause must not hide later ones.
@@ -202,8 +209,7 @@ def prefect_waits(api: str, now: float, is_paused: bool) -> dict:
         paused = prefect_deployments(api, sorted({run["deployment_id"] for run in runs})) if is_paused else {}
         for run in runs:
             seen.add(run["deployment_id"])
-            # No worker starts a run that retries in its own process.
-            if run["state_type"] != "PENDING" and run.get("empirical_policy", {}).get("retry_type") == "in_process":
+            if prefect_retries_in_process(run):
                 continue
             path = f"/work_queues/{run['work_queue_id']}" if run["work_queue_id"] else f"/deployments/{run['deployment_id']}"
             since = parse_time(run["state"]["timestamp"] if run["state_type"] == "PENDING" else run["next_scheduled_start_time"]) or now
@@ -320,19 +326,43 @@ def prefect(api: str, since: float, now: float) -> list:
     return samples + prefect_stalls(api, pools, now) + failure_levels("prefect", lambda: prefect_failures(api, now))
 
 
-def prefect_held_runs(api: str, queue: dict, late: dict) -> int:
+def prefect_count_within_limits(api: str, scope: dict, late: dict, deployments: list) -> int:
+    """Counts late runs, but no more of a deployment than it has free slots."""
+    runs = int(post(f"{api}/flow_runs/count", {**scope, "flow_runs": late}))
+    for deployment in deployments:
+        slots = deployment.get("global_concurrency_limit")
+        if runs > 0 and slots and slots["active"]:
+            own = post(f"{api}/flow_runs/count", {**scope, "flow_runs": {**late, "deployment_id": {"any_": [deployment["id"]]}}})
+            free = max(0, slots["limit"] - slots["active_slots"])
+            runs -= max(0, own - free)
+    return max(0, runs)
+
+
+def prefect_late_runs(api: str, pool: str, now: float) -> int:
+    """Counts a pool's late runs, except those that their queue or deployment holds back, which more slots would not start."""
+    scope = {"work_pools": {"name": {"any_": [pool]}}}
+    late = {"state": {"type": {"any_": ["SCHEDULED"]}}, "next_scheduled_start_time": {"before_": utc(now - LATE_SECONDS)}}
+    if not post(f"{api}/flow_runs/count", {**scope, "flow_runs": late}):
+        return 0
+    retried = {**late, "state": {**late["state"], "name": {"any_": ["AwaitingRetry"]}}}
+    retries = post(f"{api}/flow_runs/filter", {**scope, "flow_runs": retried, "sort": "NEXT_SCHEDULED_START_TIME_ASC", "limit": PAGE})
+    late["id"] = {"not_any_": [run["id"] for run in retries if prefect_retries_in_process(run)]}
+    deployments = post(f"{api}/deployments/filter", {**scope, "flow_runs": late})
+    runs = prefect_count_within_limits(api, scope, late, deployments)
+    queues = pages(f"{api}/work_pools/{urllib.parse.quote(pool, safe='')}/queues/filter")
+    return max(0, runs - sum(prefect_held_runs(api, queue, late, deployments) for queue in queues))
+
+
+def prefect_held_runs(api: str, queue: dict, late: dict, deployments: list) -> int:
     """Counts the late runs that exceed a queue's free slots. A paused queue has no slots."""
-
-    def count(flow_runs: dict) -> int:
-        return int(post(f"{api}/flow_runs/count", {"work_pool_queues": {"id": {"any_": [queue["id"]]}}, "flow_runs": flow_runs}))
-
+    scope = {"work_pool_queues": {"id": {"any_": [queue["id"]]}}}
     limit = 0 if queue["is_paused"] else queue["concurrency_limit"]
     if limit is None:
         return 0
-    waiting = count(late)
+    waiting = prefect_count_within_limits(api, scope, late, deployments)
     if not waiting or not limit:
         return waiting
-    free = max(0, limit - count({"state": {"type": {"any_": ["PENDING", "RUNNING"]}}}))
+    free = max(0, limit - post(f"{api}/flow_runs/count", {**scope, "flow_runs": {"state": {"type": {"any_": ["PENDING", "RUNNING"]}}}}))
     return max(0, waiting - free)
 
 
@@ -347,11 +377,7 @@ def prefect_pool(api: str, pool: dict, since: float, now: float) -> list:
     failed = count(state={"type": {"any_": ["FAILED", "CRASHED"]}}, end_time=ended)
     # A type has several names. For example, a run that a worker cannot launch stays `Submitting`.
     runs = {state: count(state={"type": {"any_": [state.upper()]}}) for state in ("Pending", "Running")}
-    # Neither slots nor workers would start the runs of a paused pool, or those that their queue holds back.
-    late = {"state": {"name": {"any_": ["Late"]}}}
-    runs["Late"] = 0 if pool.get("is_paused") else count(**late)
-    queues = pages(f"{api}/work_pools/{urllib.parse.quote(name, safe='')}/queues/filter") if runs["Late"] else []
-    runs["Late"] = max(0, runs["Late"] - sum(prefect_held_runs(api, queue, late) for queue in queues))
+    runs["Late"] = 0 if pool.get("is_paused") else prefect_late_runs(api, name, now)
     # The sum of the two counts above would include a run twice if it starts between them.
     open_slots = [] if limit is None else [max(0, limit - count(state={"type": {"any_": ["PENDING", "RUNNING"]}}))]
     workers = pages(f"{api}/work_pools/{urllib.parse.quote(name, safe='')}/workers/filter")

@@ -136,7 +136,7 @@ class Prefect(PollTest):
                 queue = {"id": name, "is_paused": name == "paused-queue", "concurrency_limit": limit}
                 return [queue][body.get("offset", 0) :]
             case ["flow_runs", "count"] if "work_pool_queues" in body:
-                return 4 if "name" in body["flow_runs"]["state"] else 2
+                return 4 if "next_scheduled_start_time" in body["flow_runs"] else 2
             case ["work_pools", name, "workers", "filter"] if urllib.parse.unquote(name) in self.pools:
                 return [{"status": status} for status in self.workers][body.get("offset", 0) :][:PAGE]
             case ["flow_runs", "filter"] if "deployment_id" not in body["flow_runs"]:
@@ -158,6 +158,9 @@ class Prefect(PollTest):
                     and asked.get("end_time", {}).get("is_null_", has_failed) == has_failed
                     and job in asked["deployment_id"].get("any_", [job])
                 ]
+            case ["deployments", "filter"] if "work_pools" in body:
+                slots = {"active": self.pools == ["limited"], "limit": 3, "active_slots": 2}
+                return [{"id": "job", "global_concurrency_limit": slots}]
             case ["deployments", "filter"]:
                 jobs = body["deployments"]["id"]["any_"]
                 updated = {"updated": self.paused_at}
@@ -168,9 +171,8 @@ class Prefect(PollTest):
                     return self.faults[self.now, name]
                 if ended := runs.get("end_time"):
                     return int(ended["before_"][17:19]) - int(ended["after_"][17:19])
-                if "type" in runs["state"]:
-                    return sum({"PENDING": 2, "RUNNING": 3}[kind] for kind in runs["state"]["type"]["any_"])
-                return 7 if runs["state"]["name"]["any_"] == ["Late"] else 0
+                counts = {"PENDING": 2, "RUNNING": 3, "SCHEDULED": 7}
+                return sum(counts[kind] for kind in runs["state"]["type"]["any_"])
         return ERROR
 
     def test_posts_every_series_of_a_pool(self) -> None:
@@ -189,6 +191,11 @@ class Prefect(PollTest):
         self.poll()
         runs = self.values("prefect.flow_runs")
         self.assertEqual((runs["paused/Late"], runs["paused-queue/Late"]), (0, 3))
+
+    def test_a_deployment_adds_no_more_late_runs_than_it_has_free_slots(self) -> None:
+        self.pools = ["limited"]
+        self.poll()
+        self.assertEqual(self.values("prefect.flow_runs")["limited/Late"], 1)
 
     def test_a_queue_adds_no_more_late_runs_than_it_has_free_slots(self) -> None:
         # A pool is named after its queue's limit. The queue has 2 active runs, and 4 of the 7 late runs.

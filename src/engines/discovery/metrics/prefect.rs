@@ -15,13 +15,15 @@ use crate::{
     discovery::{EngineClient, ListError, deserialize_field, deserialize_list},
     percent_encode_value,
 };
-use quorate_types::UnixMillis;
+use quorate_types::{Millis, UnixMillis};
 
 /// After this many pools in a row without a response, the server counts as down.
 const MAX_UNANSWERED: u32 = 3;
 /// A pool takes seven requests or more. One pool at a time, a poll of a busy server takes longer than a minute, and that
 /// gap restarts the policies' periods. By default, the server has 15 database connections.
 const CONCURRENT_POOLS: usize = 8;
+/// Prefect's default for the state `Late`, which it never gives to a retried or resumed run.
+const LATE_AFTER: Millis = Millis::from_secs(15);
 const FAILED: [&str; 2] = ["FAILED", "CRASHED"];
 
 impl MetricsPoller {
@@ -167,7 +169,7 @@ async fn read_pool(
     // A type has several names. For example, a run that a worker cannot launch stays `Submitting`.
     let pending = count_runs(api, name, json!({ "state": { "type": { "any_": ["PENDING"] } } })).await?;
     let running = count_runs(api, name, json!({ "state": { "type": { "any_": ["RUNNING"] } } })).await?;
-    let late = if pool["is_paused"] == true { 0 } else { count_late_runs(api, name).await? };
+    let late = if pool["is_paused"] == true { 0 } else { count_late_runs(api, name, now).await? };
     for (state, runs) in [("Pending", pending), ("Running", running), ("Late", late)] {
         samples.push(gauge("prefect.flow_runs", runs, &json!({ "work_pool": name, "state": state })));
     }
@@ -184,33 +186,77 @@ async fn read_pool(
     Ok(samples)
 }
 
-/// Counts a pool's late runs, except those that their queue holds back, which neither slots nor workers would start.
-async fn count_late_runs(api: &EngineClient, pool: &str) -> Result<u64, ListError> {
-    let late = json!({ "state": { "name": { "any_": ["Late"] } } });
-    let all = count_runs(api, pool, late.clone()).await?;
-    if all == 0 {
+/// Returns whether a run is scheduled without waiting for a worker or a slot.
+fn retries_in_process(run: &Value) -> bool {
+    run["state_type"] != "PENDING" && run["empirical_policy"]["retry_type"] == "in_process"
+}
+
+/// Counts a pool's late runs, except those that their queue or deployment holds back, which more slots would not start.
+async fn count_late_runs(api: &EngineClient, pool: &str, now: UnixMillis) -> Result<u64, ListError> {
+    let mut late = json!({
+        "state": { "type": { "any_": ["SCHEDULED"] } },
+        "next_scheduled_start_time": { "before_": format_time(now.minus(LATE_AFTER)) },
+    });
+    if count_runs(api, pool, late.clone()).await? == 0 {
         return Ok(0);
     }
+    let mut filter = json!({ "work_pools": { "name": { "any_": [pool] } } });
+    let mut retried = late.clone();
+    retried["state"]["name"] = json!({ "any_": ["AwaitingRetry"] });
+    let retries = list_runs(api, &filter, &retried, "NEXT_SCHEDULED_START_TIME_ASC", RUNS_PER_PAGE).await?;
+    let in_process =
+        Vec::from_iter(retries.iter().filter(|run| retries_in_process(run)).map(|run| &run["id"]));
+    late["id"] = json!({ "not_any_": in_process });
+    filter["flow_runs"] = late.clone();
+    let deployments = list_deployments(api, filter.clone()).await?;
+    let all = count_within_limits(api, filter, &deployments).await?;
     let queues =
         api.list_prefect_items(&format!("/work_pools/{}/queues/filter", percent_encode_value(pool))).await?;
     let mut held = 0;
     for queue in &queues {
-        held += count_held_runs(api, queue, &late).await?;
+        held += count_held_runs(api, queue, &late, &deployments).await?;
     }
     Ok(all.saturating_sub(held))
 }
 
 /// Counts the late runs that exceed a queue's free slots. A paused queue has no slots.
-async fn count_held_runs(api: &EngineClient, queue: &Value, late: &Value) -> Result<u64, ListError> {
+async fn count_held_runs(
+    api: &EngineClient,
+    queue: &Value,
+    late: &Value,
+    deployments: &[Value],
+) -> Result<u64, ListError> {
     let limit = if queue["is_paused"] == true { Some(0) } else { queue["concurrency_limit"].as_u64() };
     let Some(limit) = limit else { return Ok(0) };
-    let waiting = count_queue_runs(api, queue, late).await?;
+    let filter = json!({ "work_pool_queues": { "id": { "any_": [queue["id"]] } }, "flow_runs": late });
+    let waiting = count_within_limits(api, filter, deployments).await?;
     if waiting == 0 || limit == 0 {
         return Ok(waiting);
     }
     let active = json!({ "state": { "type": { "any_": ["PENDING", "RUNNING"] } } });
     let free = limit.saturating_sub(count_queue_runs(api, queue, &active).await?);
     Ok(waiting.saturating_sub(free))
+}
+
+/// Counts the runs that match `filter`, but no more of a deployment than it has free slots.
+async fn count_within_limits(
+    api: &EngineClient,
+    mut filter: Value,
+    deployments: &[Value],
+) -> Result<u64, ListError> {
+    let mut runs: u64 = deserialize_field(&api.call("/flow_runs/count", Some(filter.clone())).await?, "")?;
+    for deployment in deployments {
+        let slots = &deployment["global_concurrency_limit"];
+        if runs == 0 || slots["active"] != true {
+            continue;
+        }
+        let limit: u64 = deserialize_field(slots, "/limit")?;
+        let free = limit.saturating_sub(deserialize_field(slots, "/active_slots")?);
+        filter["flow_runs"]["deployment_id"] = json!({ "any_": [deployment["id"]] });
+        let own: u64 = deserialize_field(&api.call("/flow_runs/count", Some(filter.clone())).await?, "")?;
+        runs = runs.saturating_sub(own.saturating_sub(free));
+    }
+    Ok(runs)
 }
 
 async fn count_queue_runs(api: &EngineClient, queue: &Value, runs: &Value) -> Result<u64, ListError> {

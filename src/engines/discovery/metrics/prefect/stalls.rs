@@ -12,6 +12,7 @@ use std::{
 
 use super::{
     CONCURRENT_POOLS, count_queue_runs, find_deployments, format_time, is_ignored, list_runs, parse_time,
+    retries_in_process,
 };
 use crate::discovery::{
     EngineClient, ListError, deserialize_field,
@@ -124,8 +125,7 @@ async fn read_waits(api: &EngineClient, now: UnixMillis) -> Result<BTreeMap<Wait
             None => format!("/deployments/{deployment}"),
         };
         let is_pending = run["state_type"] == "PENDING";
-        // No worker starts a run that retries in its own process.
-        if !is_pending && run["empirical_policy"]["retry_type"] == "in_process" {
+        if retries_in_process(run) {
             continue;
         }
         let since = if is_pending { &run["state"]["timestamp"] } else { &run["next_scheduled_start_time"] };

@@ -43,6 +43,7 @@ fn respond(case: &Value, path: &str, body: &Value) -> Value {
         }
         ("/api/deployments/filter", _) => json!([{
             "id": "job", "name": "job", "paused": time("shelved").is_some(), "updated": time("shelved"),
+            "global_concurrency_limit": { "active": case["slots"].is_u64(), "limit": case["slots"], "active_slots": 2 },
         }]),
         ("/api/work_pools/etl/workers/filter", _) if body["offset"] == 0 => {
             json!([{ "status": "ONLINE" }, { "status": "OFFLINE" }])
@@ -50,9 +51,11 @@ fn respond(case: &Value, path: &str, body: &Value) -> Value {
         ("/api/work_pools/etl/queues/filter", _) if body["offset"] == 0 => {
             json!([{ "id": "id", "is_paused": case["paused"] == "queue", "concurrency_limit": case["queue_limit"] }])
         }
-        ("/api/flow_runs/count", _) if body["flow_runs"]["state"]["name"]["any_"][0] == "Late" => {
-            json!(if body["work_pools"].is_object() { 7 } else { 4 })
+        ("/api/flow_runs/count", _) if body["flow_runs"]["state"]["type"]["any_"][0] == "SCHEDULED" => {
+            let late: usize = if body["work_pools"].is_object() { 7 } else { 4 };
+            json!(late - body["flow_runs"]["id"]["not_any_"].as_array().map_or(0, Vec::len))
         }
+        (_, "NEXT_SCHEDULED_START_TIME_ASC") => json!([overdue("job", Some("queue"))]),
         ("/api/work_queues/queue" | "/api/deployments/served", _) => json!({
             "id": "id", "name": "served", "work_pool_name": "etl", "last_polled": time("polled"),
             "is_paused": case["paused"] == "queue", "concurrency_limit": case["queue_limit"],
@@ -97,10 +100,14 @@ async fn a_pool_reports_its_open_slots_and_online_workers() {
 }
 
 #[tokio::test]
-async fn a_queue_adds_no_more_late_runs_than_it_has_free_slots() {
+async fn only_runs_that_a_slot_of_the_pool_would_start_are_late() {
     // The queue has 2 active runs, and 4 of the pool's 7 late runs.
     for (case, late) in [
         (json!({}), 7),
+        (json!({ "retry": "reschedule" }), 7),
+        (json!({ "retry": "in_process" }), 6),
+        (json!({ "slots": 2 }), 0),
+        (json!({ "slots": 5 }), 3),
         (json!({ "queue_limit": 0 }), 3),
         (json!({ "queue_limit": 1 }), 3),
         (json!({ "queue_limit": 3 }), 4),
