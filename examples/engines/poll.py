@@ -251,8 +251,10 @@ def prefect_last_heartbeat(api: str, scope: dict, now: float) -> float:
 def prefect_last_slot_use(api: str, deployment: str, now: float) -> float:
     scope = {"deployments": {"id": {"any_": [deployment]}}}
     # These runs can hold a slot without running. One that stays pending is a stall of its own.
-    holding = {"operator": "or_", "type": {"any_": ["PENDING"]}, "name": {"any_": ["Paused", "AwaitingRetry"]}}
-    if post(f"{api}/flow_runs/count", {**scope, "flow_runs": {"state": holding}}):
+    idle = {"state": {"operator": "or_", "type": {"any_": ["PENDING"]}, "name": {"any_": ["Paused"]}}}
+    # A retry that is overdue has lost its process, or waits for a slot itself.
+    retrying = {"state": {"name": {"any_": ["AwaitingRetry"]}}, "next_scheduled_start_time": {"after_": utc(now - USUAL_WAIT_SECONDS)}}
+    if any(post(f"{api}/flow_runs/count", {**scope, "flow_runs": runs}) for runs in (idle, retrying)):
         return now
     return max(prefect_last_end(api, scope, now), prefect_last_heartbeat(api, scope, now))
 

@@ -324,6 +324,9 @@ class PrefectStalls(PollTest):
                     "is_paused": case.get("paused") == "queue",
                     "concurrency_limit": case.get("queue_limit"),
                 }
+            case "/api/flow_runs/count", _ if "AwaitingRetry" in str(body):
+                after = body["flow_runs"]["next_scheduled_start_time"]["after_"]
+                return int((ago(case.get("retry_due")) or "") > after)
             case "/api/flow_runs/count", _:
                 return case.get("holders", 0) if "deployments" in body else 2
             case "/api/events/filter", _:
@@ -361,6 +364,8 @@ class PrefectStalls(PollTest):
             ("the refusals have stopped", {"refused": 500, "polled": 5, "end_time": 20}, 20, 5),
             ("the deployment was paused later", {"shelved": 100}, 0, 900),
             ("the deployment was paused earlier", {"shelved": 2000}, 900, 900),
+            ("a retry has the slot", {"refused": 5, "retry_due": 5}, 0, 0),
+            ("a lost retry has the slot", {"refused": 5, "retry_due": 600}, 950, 950),
             ("the pool is paused", {"paused": "pool"}, 0, 900),
             ("the queue is paused", {"paused": "queue"}, 0, 900),
             ("the limit is zero", {"limit": 0}, 0, 900),

@@ -195,12 +195,18 @@ async fn last_slot_use(
     let scope = json!({ "deployments": { "id": { "any_": [deployment] } } });
     let mut filter = scope.clone();
     // These runs can hold a slot without running. One that stays pending is a stall of its own.
-    filter["flow_runs"] = json!({ "state": {
-        "operator": "or_", "type": { "any_": ["PENDING"] }, "name": { "any_": ["Paused", "AwaitingRetry"] },
-    } });
-    let holders: u64 = deserialize_field(&api.call("/flow_runs/count", Some(filter)).await?, "")?;
-    if holders > 0 {
-        return Ok(Some(now));
+    let idle = json!({ "state": { "operator": "or_", "type": { "any_": ["PENDING"] }, "name": { "any_": ["Paused"] } } });
+    // A retry that is overdue has lost its process, or waits for a slot itself.
+    let retrying = json!({
+        "state": { "name": { "any_": ["AwaitingRetry"] } },
+        "next_scheduled_start_time": { "after_": format_time(now.minus(USUAL_WAIT)) },
+    });
+    for runs in [idle, retrying] {
+        filter["flow_runs"] = runs;
+        let holders: u64 = deserialize_field(&api.call("/flow_runs/count", Some(filter.clone())).await?, "")?;
+        if holders > 0 {
+            return Ok(Some(now));
+        }
     }
     let ended = last_end(api, &scope, now).await?;
     Ok(ended.max(last_heartbeat(api, &scope, now).await?))

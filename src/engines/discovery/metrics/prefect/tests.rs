@@ -60,6 +60,10 @@ fn respond(case: &Value, path: &str, body: &Value) -> Value {
             "id": "id", "name": "served", "work_pool_name": "etl", "last_polled": time("polled"),
             "is_paused": case["paused"] == "queue", "concurrency_limit": case["queue_limit"],
         }),
+        ("/api/flow_runs/count", _) if body.to_string().contains("AwaitingRetry") => {
+            let after = body["flow_runs"]["next_scheduled_start_time"]["after_"].as_str();
+            json!(u8::from(time("retry_due").as_deref() > after))
+        }
         ("/api/flow_runs/count", _) if body["deployments"].is_object() => {
             json!(case["holders"].as_u64().unwrap_or(0))
         }
@@ -139,6 +143,8 @@ async fn overdue_runs_are_stalled_since_their_last_progress() {
         ("the refusals have stopped", json!({ "refused": 500, "polled": 5, "end_time": 20 }), 20, 5),
         ("the deployment was paused later", json!({ "shelved": 100 }), 0, 900),
         ("the deployment was paused earlier", json!({ "shelved": 2000 }), 900, 900),
+        ("a retry has the slot", json!({ "refused": 5, "retry_due": 5 }), 0, 0),
+        ("a lost retry has the slot", json!({ "refused": 5, "retry_due": 600 }), 950, 950),
         ("the pool is paused", json!({ "paused": "pool" }), 0, 900),
         ("the queue is paused", json!({ "paused": "queue" }), 0, 900),
         ("the limit is zero", json!({ "limit": 0 }), 0, 900),
