@@ -43,6 +43,8 @@ PAGE = 200
 LATE_SECONDS = 15
 # Most Prefect runs start within this time, so those cost no requests.
 USUAL_WAIT_SECONDS = 60
+# Prefect's heartbeats are 180 s apart by default, so healthy runs get no series.
+USUAL_SILENCE_SECONDS = 240
 # A Prefect run that sends no heartbeats counts as alive for this long.
 HEARTBEAT_SECONDS = 26 * 3_600
 # The number of jobs whose runs one poll reads, and of those that get a series.
@@ -306,6 +308,30 @@ def prefect_stalls(api: str, pools: dict, now: float) -> list:
         return []
 
 
+def prefect_silences(api: str, now: float) -> list:
+    """Returns for how long running runs have sent no heartbeat, if they ever sent one. An error affects only these series."""
+    name, cutoff = "prefect.run_silent_seconds", now - USUAL_SILENCE_SECONDS
+    running = {"state": {"type": {"any_": ["RUNNING"]}}, "start_time": {"before_": utc(cutoff)}, "deployment_id": {"is_null_": False}}
+    by_name = collections.Counter()
+    try:
+        for page in range(MAX_PAGES):
+            runs = post(f"{api}/flow_runs/filter", {"flow_runs": running, "sort": "START_TIME_DESC", "limit": PAGE, "offset": page * PAGE})
+            by_resource = {f"prefect.flow-run.{run['id']}": run for run in runs}
+            heartbeats = {"event": {"name": ["prefect.flow-run.heartbeat"]}, "resource": {"id": list(by_resource)}}
+            for count in post(f"{api}/events/count-by/resource", {"filter": heartbeats}) if runs else []:
+                run = by_resource[count["value"]]
+                # The heartbeat may be from before a retry or a pause.
+                alive = max(parse_time(count["end_time"]), parse_time(run["state"]["timestamp"]))
+                if alive < cutoff:
+                    by_name[run["name"]] = max(by_name[run["name"]], int(now - alive))
+            if len(runs) < PAGE:
+                break
+    except ERRORS as error:
+        print(f"poll: {name}: {error}", file=sys.stderr, flush=True)
+        return []
+    return [level(name, 0), *(level(name, seconds, flow_run=run) for run, seconds in by_name.most_common(MAX_FAILING_JOBS))]
+
+
 def prefect(api: str, since: float, now: float) -> list:
     """For each work pool: runs by state, free slots, runs that failed, and workers that are there."""
     samples, timeouts = [], 0
@@ -325,7 +351,7 @@ def prefect(api: str, since: float, now: float) -> list:
                 concurrent.futures.wait(reads.values())
                 raise
             print(f"poll: work pool {name!r}: {error}", file=sys.stderr, flush=True)
-    return samples + prefect_stalls(api, pools, now) + failure_levels("prefect", lambda: prefect_failures(api, now))
+    return samples + prefect_stalls(api, pools, now) + prefect_silences(api, now) + failure_levels("prefect", lambda: prefect_failures(api, now))
 
 
 def prefect_count_within_limits(api: str, scope: dict, late: dict, deployments: list) -> int:

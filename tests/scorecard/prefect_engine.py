@@ -193,9 +193,10 @@ def stalls(prefect: Prefect) -> list[Situation]:
         expect_page(trial)
 
     prefix, shared = prefect.pool_prefix, ["unlimited-runs-do-not-start"]
+    lost = [prefix + "lost", "runs-lost"]
     return [
         Situation("no worker polls one queue", forgotten_queue, STALL_PAGE, [prefix + "queues"], True),
-        Situation("a lost run holds a pool's only slot", lost_run, STALL_PAGE, [prefix + "lost"], True),
+        Situation("a lost run holds a pool's only slot", lost_run, STALL_PAGE, lost, True),
         Situation("a pool without a limit has no workers", unlimited, {"page": 360}, shared, True),
         Situation("runs stay pending in a pool without a limit", pending, STALL_PAGE, shared, True),
         Situation("a served flow's process dies", served, STALL_PAGE, ["served-runs-do-not-start"], True),

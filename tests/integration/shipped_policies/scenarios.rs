@@ -392,6 +392,17 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         expected: &[("no-triggerer", ExpectedReaction::Finding)],
     },
     PolicyScenario {
+        file: "../starters/prefect.toml",
+        incident: "a run is lost in a pool with free slots",
+        targets: "",
+        minutes: [1, 5, 1],
+        engine: |at| {
+            let silent = ("prefect.run_silent_seconds", "gauge", at.value_for_phase(0, 400), json!({}));
+            poller_requests(at, "prefect", &[("prefect.stalled_seconds", "gauge", 0, json!({})), silent])
+        },
+        expected: &[("runs-lost", ExpectedReaction::Finding)],
+    },
+    PolicyScenario {
         file: "../starters/dagster.toml",
         incident: "a lost run blocks its pool",
         targets: "",

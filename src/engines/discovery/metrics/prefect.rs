@@ -1,5 +1,6 @@
 //! Reads the runs and the workers of each Prefect work pool, and the failures of each deployment.
 
+mod heartbeats;
 mod stalls;
 
 use futures_util::{StreamExt as _, stream};
@@ -64,6 +65,10 @@ impl MetricsPoller {
         match stalls::read_stalls(api, &pools, now).await {
             Ok(stalled) => samples.extend(stalled),
             Err(error) => tracing::warn!(target: LOG_TARGET, "cannot read Prefect's overdue runs: {error}"),
+        }
+        match heartbeats::read_silences(api, now).await {
+            Ok(silent) => samples.extend(silent),
+            Err(error) => tracing::warn!(target: LOG_TARGET, "cannot read Prefect's heartbeats: {error}"),
         }
         Ok(samples)
     }

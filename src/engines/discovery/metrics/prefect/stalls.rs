@@ -25,8 +25,8 @@ const METRIC: &str = "prefect.stalled_seconds";
 const USUAL_WAIT: Millis = Millis::from_secs(60);
 /// A run that sends no heartbeats counts as alive for this long.
 const HEARTBEAT_AGE: Millis = Millis::from_secs(26 * 3_600);
-/// The pages of overdue runs that one poll reads.
-const MAX_PAGES: usize = 10;
+/// The pages of runs that one search reads.
+pub(super) const MAX_PAGES: usize = 10;
 
 /// The overdue runs that wait for the same thing.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

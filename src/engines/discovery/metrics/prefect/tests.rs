@@ -10,9 +10,29 @@ use quorate_types::Millis;
 
 const NOW: UnixMillis = UnixMillis::new(1_000_000_000);
 
+fn ago(seconds: u64) -> String {
+    format_time(NOW.minus(Millis::from_secs(seconds)))
+}
+
+fn ended(state: &str, age: u64) -> Value {
+    json!({
+        "id": "run", "deployment_id": "job", "state_type": state,
+        "created": ago(age), "state": { "timestamp": ago(age) },
+    })
+}
+
+fn respond_about_silence(case: &Value, path: &str, body: &Value) -> Option<Value> {
+    let state = json!({ "timestamp": ago(case["running"].as_u64()?) });
+    if path == "/api/events/count-by/resource" {
+        return Some(
+            json!([{ "value": "prefect.flow-run.run", "end_time": ago(case["occurred"].as_u64()?) }]),
+        );
+    }
+    (body["sort"] == "START_TIME_DESC").then(|| json!([{ "id": "run", "name": "owl", "state": state }]))
+}
+
 /// Responds for a pool with a backlog that is 900 s old. `case` has what differs from that, with ages in seconds.
 fn respond(case: &Value, path: &str, body: &Value) -> Value {
-    let ago = |seconds: u64| format_time(NOW.minus(Millis::from_secs(seconds)));
     let time = |key: &str| case[key].as_u64().map(ago);
     let run_with = |key: &str| json!(Vec::from_iter(time(key).map(|at| json!({ "id": "run", key: at }))));
     let overdue = |deployment: &str, queue: Option<&str>| {
@@ -22,12 +42,6 @@ fn respond(case: &Value, path: &str, body: &Value) -> Value {
             "next_scheduled_start_time": ago(case["refused"].as_u64().unwrap_or(900)),
             "expected_start_time": ago(950), "state": { "timestamp": ago(800) },
             "empirical_policy": { "retry_type": queue.map(|_| &case["retry"]) },
-        })
-    };
-    let ended = |state: &str, age: u64| {
-        json!({
-            "id": "run", "deployment_id": "job", "state_type": state,
-            "created": ago(age), "state": { "timestamp": ago(age) },
         })
     };
     let is_first_page = body["deployments"]["id"]["not_any_"] == json!([]);
@@ -85,7 +99,10 @@ fn respond(case: &Value, path: &str, body: &Value) -> Value {
 async fn poll(case: Value, metric: &str) -> Value {
     let router = Router::new().fallback(async move |uri: Uri, body: Bytes| {
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
-        Json(respond(&case, uri.path(), &body))
+        Json(
+            respond_about_silence(&case, uri.path(), &body)
+                .unwrap_or_else(|| respond(&case, uri.path(), &body)),
+        )
     });
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
@@ -166,5 +183,19 @@ async fn failures_count_in_the_order_in_which_runs_ended() {
     {
         let counts = poll(case.clone(), "prefect.failures_in_a_row").await;
         assert_eq!(counts[1], json!([{ "deployment": "job" }, failures]), "{case}");
+    }
+}
+
+#[tokio::test]
+async fn a_run_is_silent_only_if_its_heartbeats_have_stopped() {
+    for (case, silent) in [
+        (json!({ "running": 2000, "occurred": 600 }), json!([{ "flow_run": "owl" }, 600])),
+        (json!({ "running": 2000, "occurred": 170 }), Value::Null),
+        (json!({ "running": 5, "occurred": 600 }), Value::Null),
+        (json!({ "running": 2000 }), Value::Null),
+    ] {
+        let series = poll(case.clone(), "prefect.run_silent_seconds").await;
+        assert_eq!(series[0][1], 0, "{case}");
+        assert_eq!(series[1], silent, "{case}");
     }
 }

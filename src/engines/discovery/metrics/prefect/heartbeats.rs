@@ -1,0 +1,73 @@
+//! Measures for how long the running runs of Prefect's deployments have sent no heartbeat.
+//!
+//! A lost run keeps its slot, but causes no stall while another slot is free. Invariant: a run that has never sent a
+//! heartbeat is not silent, because heartbeats can be turned off.
+
+use serde_json::{Value, json};
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use super::{format_time, list_runs, parse_time, stalls::MAX_PAGES};
+use crate::discovery::{
+    EngineClient, ListError, deserialize_field, deserialize_list,
+    metrics::{MAX_REPORTED_JOBS, RUNS_PER_PAGE, gauge},
+};
+use quorate_types::{Millis, UnixMillis};
+
+const METRIC: &str = "prefect.run_silent_seconds";
+/// Heartbeats are 180 s apart by default, so healthy runs get no series.
+const USUAL_SILENCE: Millis = Millis::from_secs(240);
+
+pub(super) async fn read_silences(api: &EngineClient, now: UnixMillis) -> Result<Vec<Value>, ListError> {
+    let cutoff = now.minus(USUAL_SILENCE);
+    let running = json!({
+        "state": { "type": { "any_": ["RUNNING"] } },
+        "start_time": { "before_": format_time(cutoff) },
+        "deployment_id": { "is_null_": false },
+    });
+    let mut by_name: BTreeMap<String, u64> = BTreeMap::new();
+    for page in 0..MAX_PAGES {
+        let offset = json!({ "offset": page * RUNS_PER_PAGE });
+        let runs = list_runs(api, &offset, &running, "START_TIME_DESC", RUNS_PER_PAGE).await?;
+        for (name, alive) in last_heartbeats(api, &runs).await? {
+            if alive < cutoff {
+                let longest = by_name.entry(name).or_default();
+                *longest = (now.since(alive).as_millis() / 1000).max(*longest);
+            }
+        }
+        if runs.len() < RUNS_PER_PAGE {
+            break;
+        }
+    }
+    let mut silences = Vec::from_iter(by_name);
+    silences.sort_by_key(|(_, seconds)| Reverse(*seconds));
+    let mut samples = vec![gauge(METRIC, 0, &json!({}))];
+    for (name, seconds) in silences.into_iter().take(MAX_REPORTED_JOBS) {
+        samples.push(gauge(METRIC, seconds, &json!({ "flow_run": name })));
+    }
+    Ok(samples)
+}
+
+/// Returns the name of each run that has sent a heartbeat, and when it was last alive.
+async fn last_heartbeats(api: &EngineClient, runs: &[Value]) -> Result<Vec<(String, UnixMillis)>, ListError> {
+    let mut by_resource: BTreeMap<String, &Value> = BTreeMap::new();
+    for run in runs {
+        let id: String = deserialize_field(run, "/id")?;
+        by_resource.insert(format!("prefect.flow-run.{id}"), run);
+    }
+    if by_resource.is_empty() {
+        return Ok(Vec::new());
+    }
+    let heartbeats = json!({ "filter": {
+        "event": { "name": ["prefect.flow-run.heartbeat"] },
+        "resource": { "id": Vec::from_iter(by_resource.keys()) },
+    } });
+    let counts: Vec<Value> =
+        deserialize_list(&api.call("/events/count-by/resource", Some(heartbeats)).await?, "")?;
+    let times = counts.iter().filter_map(|count| {
+        let run = *by_resource.get(count["value"].as_str()?)?;
+        // The heartbeat may be from before a retry or a pause.
+        let alive = parse_time(&count["end_time"]).max(parse_time(&run["state"]["timestamp"]))?;
+        Some((run["name"].as_str()?.to_owned(), alive))
+    });
+    Ok(times.collect())
+}
