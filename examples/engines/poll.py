@@ -300,6 +300,7 @@ def prefect_stalls(api: str, pools: dict, now: float) -> list:
         return [
             stalled(0, pool_kind="none"),
             stalled(0, pool_kind="unlimited"),
+            stalled(0, pool_kind="limited"),
             *(stalled(by_pool[name], pool_kind=kind, work_pool=name) for name, kind in kinds.items()),
             *(stalled(seconds, pool_kind="none", deployment=name) for name, seconds in by_deployment.most_common(MAX_FAILING_JOBS)),
         ]

@@ -374,7 +374,7 @@ class PrefectStalls(PollTest):
                 self.case, self.now = case, 999_990
                 self.poll(times=100_000)
                 pool = "limited/etl" if "limit" in case else "unlimited/etl"
-                expected = {"none": 0, "unlimited": 0, pool: in_pool, "none/served": served}
+                expected = {"none": 0, "unlimited": 0, "limited": 0, pool: in_pool, "none/served": served}
                 self.assertEqual(self.values("prefect.stalled_seconds", 1_000_000), expected)
 
 

@@ -193,7 +193,7 @@ def stalls(prefect: Prefect) -> list[Situation]:
         expect_page(trial)
 
     prefix, shared = prefect.pool_prefix, ["unlimited-runs-do-not-start"]
-    lost = [prefix + "lost", "runs-lost"]
+    lost = [prefix + "lost", "runs-lost", "runs-stay-stalled"]
     return [
         Situation("no worker polls one queue", forgotten_queue, STALL_PAGE, [prefix + "queues"], True),
         Situation("a lost run holds a pool's only slot", lost_run, STALL_PAGE, lost, True),

@@ -403,6 +403,21 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         expected: &[("runs-lost", ExpectedReaction::Finding)],
     },
     PolicyScenario {
+        file: "../starters/prefect.toml",
+        incident: "a pool that is no target stalls",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| {
+            let pool = json!({"pool_kind": "limited", "work_pool": "etl"});
+            poller_requests(
+                at,
+                "prefect",
+                &[("prefect.stalled_seconds", "gauge", at.value_for_phase(0, 1_300), pool)],
+            )
+        },
+        expected: &[("runs-stay-stalled", ExpectedReaction::Finding)],
+    },
+    PolicyScenario {
         file: "../starters/dagster.toml",
         incident: "a lost run blocks its pool",
         targets: "",

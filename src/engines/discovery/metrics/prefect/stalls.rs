@@ -65,8 +65,9 @@ pub(super) async fn read_stalls(
         };
         *longest = stall.seconds.max(*longest);
     }
-    let mut samples =
-        Vec::from(["none", "unlimited"].map(|kind| gauge(METRIC, 0, &json!({ "pool_kind": kind }))));
+    let mut samples = Vec::from(
+        ["none", "unlimited", "limited"].map(|kind| gauge(METRIC, 0, &json!({ "pool_kind": kind }))),
+    );
     for (name, pool) in pools {
         let kind = if pool["concurrency_limit"].is_null() { "unlimited" } else { "limited" };
         let seconds = by_pool.get(name).copied().unwrap_or(0);

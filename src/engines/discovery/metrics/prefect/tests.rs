@@ -170,6 +170,7 @@ async fn overdue_runs_are_stalled_since_their_last_progress() {
         let expected = json!([
             [{ "pool_kind": "none" }, 0],
             [{ "pool_kind": "unlimited" }, 0],
+            [{ "pool_kind": "limited" }, 0],
             [{ "pool_kind": kind, "work_pool": "etl" }, in_pool],
             [{ "pool_kind": "none", "deployment": "served" }, served],
         ]);
