@@ -214,9 +214,9 @@ def harmless_waits(prefect: Prefect) -> list[Situation]:
         prefect.create_pool("shelved", 2)
         prefect.deploy("in-paused-queue", "shelved", "paused")
         prefect.call("PATCH", "work_pools/shelved/queues/paused", {"is_paused": True})
-        prefect.call("POST", f"deployments/{prefect.deployments['shelved']}/pause_deployment")
         for deployment in ("shelved", "in-paused-queue"):
             prefect.submit_overdue(deployment)
+        prefect.call("POST", f"deployments/{prefect.deployments['shelved']}/pause_deployment")
         trial.linger(600)
 
     def worker_restart(trial: Trial) -> None:
