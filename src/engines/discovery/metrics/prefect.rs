@@ -129,9 +129,18 @@ fn is_ignored(run: &Value, due: &Value, deployments: &[Value]) -> bool {
     let is_automatic = run["auto_scheduled"] == true && run["state_name"] != "AwaitingRetry";
     deployments.iter().any(|deployment| {
         deployment["id"] == run["deployment_id"]
-            && deployment["paused"] == true
-            && (is_automatic || requested <= parse_time(&deployment["updated"]))
+            && paused_at(deployment).is_some_and(|paused| is_automatic || requested <= Some(paused))
     })
+}
+
+/// Returns when a deployment was paused. Prefect's command line pauses it by making each schedule inactive.
+fn paused_at(deployment: &Value) -> Option<UnixMillis> {
+    if deployment["paused"] == true {
+        return parse_time(&deployment["updated"]);
+    }
+    let schedules = deployment["schedules"].as_array()?;
+    let updated = schedules.iter().filter_map(|schedule| parse_time(&schedule["updated"])).max();
+    updated.filter(|_| schedules.iter().all(|schedule| schedule["active"] == false))
 }
 
 async fn find_deployments(api: &EngineClient, ids: &[&String]) -> Result<Vec<Value>, ListError> {

@@ -200,3 +200,13 @@ async fn a_run_is_silent_only_if_its_heartbeats_have_stopped() {
         assert_eq!(series[1], silent, "{case}");
     }
 }
+
+#[test]
+fn a_deployment_is_paused_once_all_of_its_schedules_are_inactive() {
+    for (active, is_paused) in [([false, false].as_slice(), true), (&[false, true], false), (&[], false)] {
+        let schedules =
+            active.iter().map(|active| json!({ "active": active, "updated": "2026-01-01T00:00:00Z" }));
+        let deployment = json!({ "paused": false, "schedules": Vec::from_iter(schedules) });
+        assert_eq!(super::paused_at(&deployment).is_some(), is_paused, "{active:?}");
+    }
+}
