@@ -368,14 +368,8 @@ impl<'a> ChainWalk<'a> {
         let mut obstacle = holds::obstacle(why, self.policy, action);
         let state = self.cycle.state();
         let paused_by = state.genesis().target_index(&action.target).and_then(|index| state.paused_by(index));
-        if let Some(author) = paused_by.filter(|_| *why == HoldReason::PausedByHand) {
-            if state.genesis().governance.asks_for_page(author) {
-                obstacle.summary = format!("{author} has paused the target for a person to check");
-                obstacle.step.detail =
-                    format!("{}; this policy does not set `undo_manual_pause = true`", obstacle.summary);
-            } else {
-                obstacle.step.detail += &format!("; {author} paused it");
-            }
+        if let Some(proposal) = paused_by.filter(|_| *why == HoldReason::PausedByHand) {
+            obstacle.step.detail += &format!("; {proposal} paused it");
         }
         // The planner checks its limits first, but their end leads to no plan if nothing is left to do.
         let is_limit = holds::LIMIT_CHECKS.iter().any(|(link, _)| *link == obstacle.step.link);

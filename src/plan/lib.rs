@@ -100,7 +100,6 @@
 //!   and from PLAN-31 to PLAN-35.
 //! - **PLAN-31** A contested target gets no plan (FOLD-S5).
 //! - **PLAN-32** A manually paused target (FOLD-S4) is resumed only by a policy with `undo_manual_pause`.
-//!   So is one that a policy with `page` has paused.
 //! - **PLAN-33** A manual change also starts the target's cooldown (FOLD-S3).
 //! - **PLAN-34** A target in backoff gets no plan (FOLD-S8). After the backoff, its policies are tried after
 //!   those of other targets, so it uses only `changing_at_once` capacity that no other target needs.
@@ -126,7 +125,7 @@
 //!   policy in shadow mode applies to proposals, but not to other policies.
 //! - **PLAN-45** Under rules 4, a template that pauses because of a symptom holds at most a share of its targets paused:
 //!   its `max_paused`, or else a tenth but at least three. Plans that may still be applied count. Fallbacks are exempt.
-//!   The pauses of renamed or removed policies count too, except those of calendars. A target that an operator has stopped does not.
+//!   The pauses of renamed or removed policies count too, except those of calendars. A target that an operator has stopped does not count.
 //! - **PLAN-46** Under rules 4, a policy with a calendar and `min` or `max` moves its target into that bound. Meanwhile,
 //!   no other policy moves the target out of it or further from it. A `max` overrides a `min` and PLAN-41. Rollbacks and
 //!   proposals are exempt.

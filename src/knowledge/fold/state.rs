@@ -359,7 +359,6 @@ impl ReplicatedState {
         blockers.proposals = self.proposal_inputs(now);
         blockers.pauses = self.pause_quotas();
         blockers.minimums = self.manual_minimums();
-        self.protect_paging_pauses(&mut blockers);
         self.block_leaving_members(&mut blockers, now);
         blockers
     }

@@ -162,29 +162,6 @@ fn a_row_that_returns_with_a_policys_pause_still_needs_a_person() {
 }
 
 #[test]
-fn only_a_policy_that_opts_in_undoes_a_pause_that_pages() {
-    let resume = "
-        [[policy]]
-        name = 'resume'
-        series = { source = 'airflow', name = 'airflow.dagrun.duration.other' }
-        statistic = 'increase'
-        when = { above = 1, until = 0 }
-        [policy.then]
-        target = 'airflow/dag/a'
-        resume = true
-        risk = 'low'
-        mode = 'act'
-        judged = false
-    ";
-    for (keys, expected) in [("", 0), ("undo_manual_pause = true", 1)] {
-        let mut fleet = DagFleetFixture::from_genesis(&genesis(&format!("{FLEET}{resume}{keys}"), "a"));
-        assert_eq!(fail(&mut fleet, &["a"]), expected_pause_plan("a"));
-        let plans = (0..12).flat_map(|_| fleet.run_window_with_runs("other", &[("a", 5)]));
-        assert_eq!(plans.filter(|plan| plan.ends_with("running")).count(), expected);
-    }
-}
-
-#[test]
 fn a_renamed_template_keeps_its_pauses_and_gains_no_manual_one() {
     let mut fleet = DagFleetFixture::from_genesis(&genesis(FLEET, "a b c d e f"));
     assert_eq!(fail(&mut fleet, &["a", "b", "c"]).len(), 3);

@@ -5,10 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::ReplicatedState;
-use crate::{
-    fold::authority::ApplyObstacle,
-    windows::restraints::{PauseQuota, PlanningBlockers},
-};
+use crate::{fold::authority::ApplyObstacle, windows::restraints::PauseQuota};
 use quorate_documents::{
     genesis::Template,
     plan::{DesiredState, Plan, PlanReason},
@@ -38,24 +35,12 @@ impl ReplicatedState {
             && self.target(index).is_some_and(|target| target.state == DesiredState::Paused {})
     }
 
-    /// Returns whether an operator has stopped the target at this index. The hold after a recovery is nobody's decision.
+    /// Returns whether an operator has stopped the target at this index. The hold after a recovery does not count.
     #[must_use]
     pub fn is_taken_over(&self, index: usize) -> bool {
         self.operations
             .target(index)
             .is_some_and(|controls| controls.stops().any(|(key, _)| key != KeyId::ZERO))
-    }
-
-    /// Protects each pause that pages like a manual one, because a policy's resume would end the page unseen (PLAN-32).
-    /// A proposal may still resume the target.
-    pub(super) fn protect_paging_pauses(&self, blockers: &mut PlanningBlockers) {
-        for (index, target) in self.genesis.present_targets() {
-            if self.paused_by(index).is_some_and(|policy| self.genesis.governance.asks_for_page(policy))
-                && !blockers.proposals.due.iter().any(|proposal| proposal.change.target == target.id)
-            {
-                blockers.targets.entry(target.id.clone()).or_default().is_paused_by_hand = true;
-            }
-        }
     }
 
     /// Returns whether a new plan of `policy` for the target at this index would exceed its template's cap.
