@@ -23,6 +23,8 @@ pub(super) struct PlanAuthor {
     pub(super) is_operator: bool,
     /// Whether it is a policy that pauses because of a symptom, unlike a calendar.
     pub(super) pauses_for_symptom: bool,
+    /// Whether it is a policy with `page`.
+    pub(super) pages: bool,
 }
 
 /// The change that a logged plan asks for.

@@ -386,6 +386,7 @@ impl ReplicatedState {
             // An author that is no longer known may have been an operator.
             is_operator: policy.is_none() && proposal.is_none_or(|proposal| !proposal.is_from_proposer),
             pauses_for_symptom: policy.as_ref().is_some_and(|name| self.pauses_for_symptom(name)),
+            pages: policy.as_ref().is_some_and(|name| self.genesis.governance.asks_for_page(name)),
             name: policy.or(proposal.map(Proposal::label)).unwrap_or_else(|| "an earlier plan".to_owned()),
         }
     }

@@ -152,6 +152,7 @@ impl ReplicatedState {
             name: logged.policy.clone(),
             is_operator: self.genesis.policy(&logged.policy).is_none(),
             pauses_for_symptom: self.pauses_for_symptom(&logged.policy),
+            pages: false,
         }
     }
 }

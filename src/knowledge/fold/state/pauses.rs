@@ -85,7 +85,7 @@ impl ReplicatedState {
         author.is_some_and(|author| author.pauses_for_symptom && self.genesis.policy(&author.name).is_none())
     }
 
-    /// Returns the instance that takes over an orphaned pause, preferring one that pages.
+    /// Returns the instance that takes over an orphaned pause, preferring one that pages if its author did.
     pub(super) fn heir_of_pause(&self, index: usize) -> Option<&Policy> {
         if !self.has_orphaned_pause(index) {
             return None;
@@ -96,8 +96,9 @@ impl ReplicatedState {
             let position = template.targets.iter().position(|target| *target == index)?;
             self.genesis.policies.get(template.places.start + position)
         });
+        let author = self.targets.provenance(index)?.paused_by.as_ref()?;
         instances.max_by_key(|instance| {
-            self.genesis.governance.asks_for_page(&instance.name)
+            self.genesis.governance.asks_for_page(&instance.name) == author.pages
                 && instance.action.as_ref().is_some_and(|action| action.controls.mode == PolicyMode::Act)
         })
     }
