@@ -115,12 +115,16 @@ impl OperatorState {
                 indexes.insert(index);
             }
         }
-        // FOLD-M8: a stop of all targets ends with the last stop that `status` can show for its operator.
+        self.end_unused_stops_of_all();
+        indexes
+    }
+
+    /// Ends a stop of all targets with the last stop that `status` can show for its operator (FOLD-M8).
+    pub(in crate::fold) fn end_unused_stops_of_all(&mut self) {
         self.stops_of_all.0.retain(|by, _| {
             self.targets.iter().any(|target| target.stops.contains_key(by))
                 || self.removed.0.values().any(|target| target.stops.contains_key(by))
         });
-        indexes
     }
 }
 

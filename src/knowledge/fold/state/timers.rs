@@ -48,6 +48,9 @@ impl ReplicatedState {
         for (target, key) in self.operations.removed.lift_ended(now) {
             changes.push(FoldChange::Target { target, fact: Box::new(self.stop_ended(key)) });
         }
+        if !shards.is_empty() {
+            self.operations.end_unused_stops_of_all();
+        }
         for shard in shards {
             self.renew_head(shard, changes);
         }
