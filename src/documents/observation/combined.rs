@@ -30,6 +30,8 @@ pub enum Turnover {
     New,
     /// The series has had no sample since another series of its metric began.
     MayBeReplaced,
+    /// Two other releases send the same gauge, and are marked as `MayBeReplaced` and `New`.
+    FurtherRelease,
 }
 
 /// The running totals of some counters. Comparing two of them shows what happened in a gap between them.

@@ -234,8 +234,10 @@ fn doubled_part(series: &[&CombinedSeries], statistic: Statistic, query: Query) 
         values.sort_unstable_by_key(|value| Reverse(*value));
         values
     };
-    let pairs = largest_first(Turnover::New).into_iter().zip(largest_first(Turnover::MayBeReplaced));
-    pairs.map(|(new, old)| new.min(old).max(Quantity::ZERO)).fold(Quantity::ZERO, Quantity::plus)
+    let old = largest_first(Turnover::MayBeReplaced);
+    let pairs = largest_first(Turnover::New).into_iter().zip(&old).map(|(new, old)| new.min(*old));
+    let further = largest_first(Turnover::FurtherRelease).into_iter().filter(|_| !old.is_empty());
+    pairs.chain(further).map(|value| value.max(Quantity::ZERO)).fold(Quantity::ZERO, Quantity::plus)
 }
 
 /// Widens `main` so that it contains `other`, and keeps its median.

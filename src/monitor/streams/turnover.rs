@@ -4,7 +4,7 @@
 //! series that is [`Turnover::New`] only if it has one that is silent since before that one began, or that is the same
 //! gauge of another release.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, iter::repeat};
 
 use crate::{
     point::MetricKind,
@@ -56,7 +56,7 @@ impl TurnoverFinder {
                 combined.turnover = turnover;
             }
         };
-        let copies = self.gauges_of_two_releases(index);
+        let copies = self.gauges_of_several_releases(index);
         let mut last_began = BTreeMap::new();
         for (series, began) in &self.new {
             let latest = last_began.entry(metric_of(*series)).or_insert(*began);
@@ -76,14 +76,13 @@ impl TurnoverFinder {
                 set(series, Turnover::New);
             }
         }
-        for [one, other] in copies {
-            set(one, Turnover::MayBeReplaced);
-            set(other, Turnover::New);
+        for (series, turnover) in copies {
+            set(series, turnover);
         }
     }
 
-    /// Returns the pairs of gauges that differ only in their release. Both may measure the same thing, such as a queue.
-    fn gauges_of_two_releases(&self, index: &SeriesIndex) -> Vec<[SeriesId; 2]> {
+    /// Returns the gauges that differ only in their release. They may all measure the same thing, such as a queue.
+    fn gauges_of_several_releases(&self, index: &SeriesIndex) -> Vec<(SeriesId, Turnover)> {
         let is_release = |name: &String| RELEASE_ATTRIBUTES.contains(&name.as_str());
         let mut groups = BTreeMap::<_, BTreeMap<_, _>>::new();
         for (series, _) in &self.certain {
@@ -95,10 +94,9 @@ impl TurnoverFinder {
                 releases.insert(&key.resource, *series);
             }
         }
-        let pairs = groups.into_values().filter_map(|releases| {
-            let mut series = releases.into_values();
-            Some([series.next()?, series.next()?])
-        });
-        pairs.collect()
+        let marks =
+            [Turnover::MayBeReplaced, Turnover::New].into_iter().chain(repeat(Turnover::FurtherRelease));
+        let shared = groups.into_values().filter(|releases| releases.len() > 1);
+        shared.flat_map(|releases| releases.into_values().zip(marks.clone())).collect()
     }
 }

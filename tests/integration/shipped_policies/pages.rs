@@ -453,12 +453,12 @@ fn a_metric_that_arrives_with_the_wrong_type_pages() {
 }
 
 #[test]
-fn a_gauge_is_not_doubled_while_two_releases_overlap() {
+fn a_gauge_is_not_doubled_while_releases_overlap() {
     for (attribute, expected) in [("service.version", vec![]), ("region", vec![ProblemKind::Symptom])] {
         let mut replica = ScenarioReplica::new("policy.toml", POLICY, START_TIME);
         let mut pages = Vec::new();
         for at in ScenarioWindow::all_windows([6, 0, 0]) {
-            for value in ["one", "two"] {
+            for value in ["one", "two", "three"] {
                 let resource = [RESOURCE[0], ("service.instance.id", value), (attribute, value)];
                 replica.receive(&EngineRequest::otlp(&resource, "test", gauges(at, Some(15))), at.time());
             }
