@@ -103,7 +103,7 @@ const DIFFERENCES: &[Difference] = &[
     Difference {
         feature: Rules::caps_pauses,
         affects: |policy| policy.has_pause_cap(Rules::NEWEST),
-        text: "only a share of the targets can be paused at once, and reaching it pages; earlier pauses count, so resume \
+        text: "a template pauses only a share of its targets, and pages at that cap; earlier pauses count, so resume \
                them, or set `max_paused` after the move",
     },
     Difference {

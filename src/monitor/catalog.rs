@@ -226,7 +226,7 @@ impl Catalog {
         self.find_metric_for(indicator).is_some()
     }
 
-    /// Returns whether the indicator's metric arrives, but always too late or with a type without its statistic.
+    /// Returns whether the indicator's metric arrives, but always too late or as a type that lacks its statistic.
     #[must_use]
     pub fn is_unreadable(&self, indicator: &Indicator) -> bool {
         self.find_metric_for(indicator).is_some_and(|metric| {

@@ -33,7 +33,7 @@
 //!   window is within the target's retry horizon. Failed tasks stay failed until they are retried, whether or
 //!   not more tasks fail. So the first permitted plan retries a failure that happened during a cooldown or a
 //!   stop, or whose plan was not applied. Under rules 4, a policy's newest unsent notification likewise stays due for
-//!   an hour, unless it depends on a witness, an approval or a calendar.
+//!   an hour, unless it is in shadow mode or depends on a witness, an approval or a calendar.
 //! - **PLAN-11** A scaling policy clamps the target's current slots to the interval that its capacity model
 //!   computed. It therefore makes only the change that every value in the input intervals calls for.
 //! - **PLAN-12** A policy in shadow mode is derived and checked like any other, but the report shows the

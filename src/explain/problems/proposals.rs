@@ -16,7 +16,7 @@ pub(super) fn overdue_rollbacks(state: &ReplicatedState) -> impl Iterator<Item =
         let cause = if matches!(proposal.state, ProposalState::Restoring { due_ms: Some(NEVER_DUE), .. }) {
             format!("{label} may have been undone before a recovery, so this pause may be a person's; resume it in the engine if it is not")
         } else if let Some(obstacle) = state.restore_obstacle(proposal) {
-            format!("{label} cannot be undone: {obstacle}; change that setting, or change the target in the engine")
+            format!("{label} cannot be rolled back yet: {obstacle}; change that setting, or change the target in the engine")
         } else if matches!(proposal.state, ProposalState::Restoring { .. }) {
             format!("{label} has not returned it to {}", proposal.change.from)
         } else {
