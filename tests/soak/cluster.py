@@ -7,7 +7,8 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from record import SPEED, TARGETS
+from fleet import AGENT_ENGINE
+from record import PAGE_AFTER_SECONDS, SPEED, TARGETS, Service
 from rig import ALLOCATOR, REPLICAS, Cluster, RigError, fetch, replica_arguments
 
 AGENT_CONFIG = """
@@ -24,6 +25,10 @@ reads_per_second = {reads_per_second}
 [[engine.target]]
 id = "pool/{{pool}}"
 http_file = "actuator.toml"
+
+[[engine.target]]
+id = "service/{{pool}}"
+http_file = "actuator.toml"
 """
 ACTUATOR_CONFIG = """
 read = { method = "GET", url = "ENGINE/{target.pool}" }
@@ -33,17 +38,20 @@ set = { method = "PUT", url = "ENGINE/{target.pool}", body = '{"slots": {slots},
 
 
 class SoakCluster(Cluster):
-    def create(self, engine_url: str) -> None:
-        pools = ", ".join(f'{{ name = "{pool}" }}' for pool in range(TARGETS))
+    def create(self, engine_url: str, airflow_url: str) -> None:
         policies = Path(__file__).with_name("policies.toml").read_text()
+        for marker, pools in (('"POOLS"', range(TARGETS)), ('"SERVICES"', Service)):
+            policies = policies.replace(marker, ", ".join(f'{{ name = "{pool}" }}' for pool in pools))
         (self.directory / "actuator.toml").write_text(ACTUATOR_CONFIG.replace("ENGINE", engine_url))
         agent = AGENT_CONFIG.format(
             replicas=json.dumps(self.replicas),
             address=self.addresses["agent"],
             reads_per_second=20 * SPEED,
         )
-        (self.directory / "agent.toml").write_text(agent)
-        self.start_dev("--no-agents", f"--speed={SPEED}", policies=f"{policies}each = [{pools}]\n")
+        (self.directory / "agent.toml").write_text(agent + AGENT_ENGINE.replace("AIRFLOW", airflow_url))
+        (self.directory / "token").touch(0o600)
+        (self.directory / "token").write_text("unused")
+        self.start_dev("--no-agents", f"--speed={SPEED}", policies=policies)
         # `quorate dev` cannot restart a process, so the soak replaces its replicas and relay with its own.
         pids = list(self.info["processes"].values())
         for pid in pids:
@@ -59,7 +67,7 @@ class SoakCluster(Cluster):
             return ["relay", f"--listen={self.addresses[name]}", "--queue=data/relay", *replicas]
         if name == "agent":
             return ["agent", "run", "--config=agent.toml"]
-        return replica_arguments(name)
+        return [*replica_arguments(name), f"--page-after={PAGE_AFTER_SECONDS}s"]
 
     def launch(self, name: str) -> None:
         self.start(name, "--output=jsonl", *self.arguments(name), **ALLOCATOR)

@@ -27,7 +27,7 @@ FROM merged_windows LEFT JOIN (
 ) AS stored USING (start_at) ORDER BY start_at
 """
 PLANS = """
-SELECT encode(digest, 'hex') AS digest, state,
+SELECT encode(digest, 'hex') AS digest, target, state,
        EXISTS (SELECT FROM evidence_bundles b WHERE b.digest = p.evidence) AS has_bundle,
        (SELECT max((state_after ->> 'slots')::int) FROM receipts r
         WHERE r.plan = p.digest AND outcome = 'applied') AS receipt_slots

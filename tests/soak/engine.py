@@ -9,7 +9,9 @@ import json
 import random
 import threading
 import time
+from collections import defaultdict
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
 
 from record import TARGETS, WINDOW_SECONDS, Change, Incident, Truth
 from rig import HTTP_ERRORS, post_json
@@ -23,11 +25,16 @@ BURST_WINDOWS, BURST_INCIDENTS = 10, 20
 NORMAL_BACKLOG, INCIDENT_BACKLOG = range(1000), range(5000, 6000)
 
 
+def gauge(name: str, value: int, at: float, **attributes: str) -> dict[str, Any]:
+    at_ms = round(at * 1000)
+    return {"name": name, "kind": "gauge", "value": int(value), "at_ms": at_ms, "attributes": attributes}
+
+
 class Engine:
     def __init__(self, truth: Truth) -> None:
         self.truth = truth
         self.lock = threading.Lock()
-        self.slots = [1] * TARGETS
+        self.slots = defaultdict[int, int](lambda: 1)
         self.open_incidents: dict[int, Incident] = {}
         self.rotation = itertools.cycle(random.Random(0).sample(range(1, TARGETS), TARGETS - 1))
         self.has_bursts = False
@@ -79,8 +86,8 @@ class Engine:
 
     def post(self, relay_url: str, window: int, backlogs: list[int]) -> bool:
         """Retries until the window ends. Returns whether the relay acknowledged the points by then."""
-        gauge = {"name": "pool.queued", "kind": "gauge", "at_ms": round(window * WINDOW_SECONDS * 1000)}
-        samples = [gauge | {"value": v, "attributes": {"pool": str(pool)}} for pool, v in enumerate(backlogs)]
+        start = window * WINDOW_SECONDS
+        samples = [gauge("pool.queued", value, start, pool=str(pool)) for pool, value in enumerate(backlogs)]
         batch = {"source": "engine", "samples": samples}
         end = (window + 1) * WINDOW_SECONDS
         while time.time() < end:

@@ -99,11 +99,13 @@ def check_receipts(record: Record) -> Verdict:
         elif plan["state"] != "applied" or plan["receipt_slots"] != change["after"]:
             problems.append(f"plan {digest} set {change['after']} slots, but is stored as {plan}")
     for digest, plan in plans.items():
-        if plan["state"] == "applied" and digest not in changes:
+        # Airflow does not receive a plan's digest, so `fleet.py` matches those plans by their target.
+        if plan["state"] == "applied" and digest not in changes and not plan["target"].startswith("airflow/"):
             problems.append(f"plan {digest} is stored as applied, but changed nothing")
         if not plan["has_bundle"]:
             problems.append(f"plan {digest} has no evidence bundle")
-    summary = f"{len(changes):,} changes have both; {len(plans) - len(changes)} more plans were not applied"
+    unapplied = sum(plan["state"] != "applied" for plan in plans.values())
+    summary = f"{len(changes):,} changes have both; {unapplied} more plans were not applied"
     return judge("plans and receipts", problems, summary)
 
 
@@ -132,7 +134,7 @@ def check_policies(record: Record) -> Verdict:
         since, added = started.get(change["plan"], change["at"]), change["after"] - change["before"]
         periods = zip(steps, ends, strict=True)
         allowed = {step["slots"] for step, end in periods if step["requested"] < change["at"] and since < end}
-        if added not in allowed:
+        if change["pool"] < TARGETS and added not in allowed:
             problems.append(f"plan {change['plan']} added {added} slots instead of {allowed}")
     return judge("policy changes", problems, f"plans followed all {len(steps) - 1} changes")
 

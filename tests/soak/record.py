@@ -1,15 +1,26 @@
 """The size of the load, and the types of everything that a run records. The checks read only this record."""
 
+from enum import IntEnum, auto
 from typing import Literal, NamedTuple, TypedDict
 
 TARGETS = 1000
 SPEED = 10
 WINDOW_SECONDS = 10 / SPEED
+PAGE_AFTER_SECONDS = 600 // SPEED
 FULL_RUN_SECONDS = 120 * 60
 # A restart would hide a leak, so this replica runs from start to end.
 STEADY_REPLICA = "r0"
 # Only this replica is down for long enough to need a state transfer, which leaves a gap in its database.
 ABSENT_REPLICA = "r3"
+
+
+class Service(IntEnum):
+    """The further pools, which are named `service/NUMBER` and grow when their senders count many errors."""
+
+    HEALTHY = TARGETS
+    BURST_AT_START = auto()
+    BURST_AT_EXIT = auto()
+    BURST_BEFORE_KILL = auto()
 
 
 class Verdict(NamedTuple):
@@ -53,7 +64,7 @@ class Batch(TypedDict):
 
 
 class Incident(TypedDict):
-    """A backlog in one pool. `plan` is the digest of the plan that ended it. Times are Unix times."""
+    """A backlog or an error burst. `plan` is the digest of the plan that ended it. Times are Unix times."""
 
     pool: int
     started: float
@@ -94,6 +105,33 @@ class Outage(TypedDict):
     until: float
 
 
+class Dag(TypedDict):
+    """The times of a DAG's life, and each `is_paused` that the agent wrote, the first at `written`."""
+
+    created: float
+    stuck: float
+    deleted: float
+    written: float
+    writes: list[bool]
+
+
+class Cause(TypedDict):
+    """A fault that must page if it lasts. Its repair started at `until`, and was complete at `recovered`."""
+
+    page: str
+    since: float
+    until: float
+    recovered: float
+
+
+class View(TypedDict):
+    """Each page with the reason that each replica gave, and the steady replica's members if it responded."""
+
+    at: float
+    pages: dict[str, dict[str, str]]
+    members: list[str] | None
+
+
 class Truth(TypedDict):
     """What the script did, and what the cluster acknowledged."""
 
@@ -105,6 +143,9 @@ class Truth(TypedDict):
     stops: list[Stop]
     requests: list[str]
     outages: list[Outage]
+    dags: dict[str, Dag]
+    sender_exits: dict[str, int]
+    causes: list[Cause]
     epoch: int
 
 
@@ -118,6 +159,7 @@ class StoredWindow(TypedDict):
 
 class StoredPlan(TypedDict):
     digest: str
+    target: str
     state: str
     has_bundle: bool
     receipt_slots: int | None
@@ -158,6 +200,7 @@ class Stored(TypedDict):
 class Record(TypedDict):
     seconds: float
     samples: list[Sample]
+    views: list[View]
     sizes: list[TableSizes]
     truth: Truth
     stored: Stored

@@ -12,8 +12,9 @@ from typing import Any, NamedTuple
 
 from cluster import SoakCluster
 from engine import STOPPED_POOL, Engine
-from record import ABSENT_REPLICA, STEADY_REPLICA, WINDOW_SECONDS, Outage, Step, Stop
+from record import ABSENT_REPLICA, STEADY_REPLICA, WINDOW_SECONDS, Cause, Outage, Step, Stop
 from rig import REPLICAS, RigError
+from senders import Senders
 
 STORM_INCIDENTS = 100
 ROUND_SECONDS, MIN_ROUNDS = 300, 3
@@ -36,16 +37,21 @@ class Event(NamedTuple):
 class Actions:
     """Injects faults and acts as the operators and owners. Records whatever the cluster acknowledges."""
 
-    def __init__(self, cluster: SoakCluster, engine: Engine) -> None:
+    def __init__(self, cluster: SoakCluster, engine: Engine, senders: Senders) -> None:
         self.cluster, self.engine, self.truth = cluster, engine, engine.truth
+        self.senders = senders
 
     def restart(self, name: str, how: signal.Signals, down_seconds: float = 0) -> None:
         since = time.time()
         self.cluster.stop(name, how)
         time.sleep(down_seconds)
+        launched = time.time()
         self.cluster.launch(name)
         self.cluster.wait_for_readyz(name)
         self.truth["outages"].append(Outage(process=name, since=since, until=time.time()))
+        if name in REPLICAS:
+            cause = Cause(page=f"replica_down {name}", since=since, until=launched, recovered=time.time())
+            self.truth["causes"].append(cause)
         self.recover()
 
     def recover(self) -> None:
@@ -60,6 +66,11 @@ class Actions:
             lambda: len(self.truth["changes"]) >= changes + STORM_INCIDENTS // 10, "the plans of a storm"
         )
         self.restart(name, how)
+
+    def start_bursts(self) -> None:
+        """Waits for the exports, because a process's last one is lost for good if the relay is down."""
+        self.senders.is_burst_due = True
+        time.sleep(3 * WINDOW_SECONDS)
 
     def crash_postgres(self) -> None:
         """Kills the checkpointer. Postgres then closes all connections and runs crash recovery."""
@@ -99,7 +110,7 @@ class Actions:
         """Switches the policy between adding one slot and adding two."""
         slots, requested = 3 - self.truth["steps"][-1]["slots"], time.time()
         current = self.cluster.run("policy", "show", *self.cluster.replica_flags())
-        changed = re.sub(r"add_slots = \d+", f"add_slots = {slots}", current)
+        changed = re.sub(r"add_slots = [12]\b", f"add_slots = {slots}", current)
         if changed == current:
             raise RigError(f"the policies already have add_slots = {slots}, so the last change was lost")
         (self.cluster.directory / "changed.toml").write_text(changed)
@@ -156,6 +167,7 @@ def build_schedule(actions: Actions, seconds: float) -> list[Event]:
         restart = partial(actions.restart_in_storm, name, how)
         events += [
             Event((index + 0.3) / rounds, "change the policy", actions.change_policy),
+            Event((index + 0.5) / rounds, "start bursts of errors", actions.start_bursts),
             Event((index + 0.5) / rounds, f"{verb} {name} in a storm", restart),
             Event((index + 0.7) / rounds, "stop and resume a pool", actions.stop_and_resume),
         ]

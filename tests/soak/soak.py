@@ -1,4 +1,4 @@
-"""Runs a real cluster at ten times normal speed under faults, and checks for leaks and losses.
+"""Runs a real cluster at ten times normal speed under faults, and checks for leaks, losses and wrong pages.
 
 QUORATE_PROGRAM is the path of the binary. tests/soak/README.md describes the method.
 """
@@ -14,17 +14,22 @@ import sys
 import threading
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
+from http.server import ThreadingHTTPServer
 from pathlib import Path
 
 from cluster import SoakCluster
 from databases import describe_growth, read_number, read_sizes, read_stored
 from engine import Engine, PoolServer
+from fleet import AirflowHandler, Fleet, check_membership, check_pauses
 from levels import MB, STEADY_PROCESSES, check_levels
 from losses import check_losses
-from record import FULL_RUN_SECONDS, WINDOW_SECONDS, Record, Sample, TableSizes, Truth
-from rig import REPLICAS, RigError, make_directory
+from pages import VIEW_SECONDS, PagingIncidents, check_missing_pages, check_needless_pages, take_view
+from record import FULL_RUN_SECONDS, WINDOW_SECONDS, Record, Sample, TableSizes, Truth, View
+from rig import HTTP_ERRORS, REPLICAS, RigError, make_directory, post_json
 from sampling import take_sample
 from schedule import Actions, Event, build_schedule
+from senders import Senders, check_senders
 
 MIN_MINUTES = 2
 MAX_SAMPLES, PROGRESS_LINES = 1440, 24
@@ -46,9 +51,15 @@ class Soak:
             stops=[],
             requests=[],
             outages=[],
+            dags={},
+            sender_exits={"clean": 0, "killed": 0},
+            causes=[],
             epoch=1,
         )
         self.engine = Engine(self.truth)
+        self.fleet = Fleet(self.truth)
+        self.senders = Senders(self.engine)
+        self.views: list[View] = []
         self.samples: list[Sample] = []
         self.sizes: list[TableSizes] = []
         self.tasks: list[Future[None]] = []
@@ -65,24 +76,35 @@ class Soak:
     def run(self) -> Record:
         with contextlib.ExitStack() as cleanup:
             cleanup.callback(self.save_truth)
-            server = cleanup.enter_context(PoolServer(self.engine, self.engine_port))
-            threads = cleanup.enter_context(ThreadPoolExecutor())
-            self.tasks.append(threads.submit(server.serve_forever))
-            cleanup.callback(server.shutdown)
+            pools = cleanup.enter_context(PoolServer(self.engine, self.engine_port))
+            handler = partial(AirflowHandler, self.fleet)
+            airflow = cleanup.enter_context(ThreadingHTTPServer(("127.0.0.1", self.engine_port + 1), handler))
+            threads = cleanup.enter_context(ThreadPoolExecutor(max_workers=8))
+            for server in (pools, airflow):
+                self.tasks.append(threads.submit(server.serve_forever))
+                cleanup.callback(server.shutdown)
             cleanup.callback(self.cluster.close)
             cleanup.callback(self.ended.set)
-            self.cluster.create(f"http://127.0.0.1:{self.engine_port}")
+            self.cluster.create(
+                f"http://127.0.0.1:{pools.server_port}", f"http://127.0.0.1:{airflow.server_port}"
+            )
             # The replicas' first reports are incomplete.
             time.sleep(4 * WINDOW_SECONDS)
             self.started = time.monotonic()
             exporter = threads.submit(self.engine.export, self.cluster.url("relay"), self.ended)
-            self.tasks += [exporter, threads.submit(self.sample_until_ended)]
+            loops = (self.export_until_ended, self.sample_until_ended, self.view_until_ended)
+            self.tasks += [exporter, *map(threads.submit, loops)]
             self.follow_schedule()
             self.drain(exporter)
             self.log("reading the databases")
             stored = read_stored(self.cluster)
         return Record(
-            seconds=self.seconds, samples=self.samples, sizes=self.sizes, truth=self.truth, stored=stored
+            seconds=self.seconds,
+            samples=self.samples,
+            views=self.views,
+            sizes=self.sizes,
+            truth=self.truth,
+            stored=stored,
         )
 
     def save_truth(self) -> None:
@@ -90,7 +112,7 @@ class Soak:
         (self.cluster.directory / "truth.json").write_text(json.dumps(self.truth))
 
     def follow_schedule(self) -> None:
-        events = build_schedule(Actions(self.cluster, self.engine), self.seconds)
+        events = build_schedule(Actions(self.cluster, self.engine, self.senders), self.seconds)
         events += [Event(fraction, "measure the database", self.measure_database) for fraction in (0.5, 1)]
         self.engine.has_bursts = True
         for event in sorted(events, key=lambda event: event.fraction):
@@ -131,6 +153,22 @@ class Soak:
         for name in ("agent", "relay", *REPLICAS):
             self.cluster.stop(name)
 
+    def export_until_ended(self) -> None:
+        """Posts the telemetry of DAGs, senders and paging incidents. The next export replaces a lost one."""
+        incidents = PagingIncidents(self.truth)
+        while not self.ended.wait(WINDOW_SECONDS - time.time() % WINDOW_SECONDS):
+            now = time.time()
+            gauges = [self.fleet.advance(now), *incidents.advance(now, self.elapsed())]
+            for path, body in [("metrics", self.senders.advance(now)), *(("samples", it) for it in gauges)]:
+                with contextlib.suppress(*HTTP_ERRORS):
+                    post_json(f"{self.cluster.url('relay')}/v1/{path}", body, WINDOW_SECONDS)
+
+    def view_until_ended(self) -> None:
+        with open(self.cluster.directory / "views.jsonl", "w", buffering=1) as file:
+            while not self.ended.wait(VIEW_SECONDS):
+                self.views.append(take_view(self.cluster))
+                print(json.dumps(self.views[-1]), file=file)
+
     def sample_until_ended(self) -> None:
         interval, next_line = max(WINDOW_SECONDS / 2, self.seconds / MAX_SAMPLES), 0.0
         # The interval is not a multiple of a window, so that samples fall into every phase of a window.
@@ -157,7 +195,8 @@ class Soak:
 
 def report(record: Record) -> bool:
     """Prints the verdicts and the database's growth. Returns whether the run succeeded."""
-    verdicts = [*check_levels(record), *check_losses(record)]
+    checks = (check_membership, check_pauses, check_senders, check_missing_pages, check_needless_pages)
+    verdicts = [*check_levels(record), *check_losses(record), *(check(record) for check in checks)]
     for verdict in verdicts:
         print(f"{verdict.outcome:10}  {verdict.check}: {verdict.detail}")
     print(*describe_growth(*record["sizes"]), sep="\n")
@@ -182,7 +221,7 @@ def interrupt(*_: object) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--minutes", type=float, default=FULL_RUN_SECONDS / 60, help="default: %(default)s")
-    parser.add_argument("--base-port", type=int, default=27000, help="first of 11; default: %(default)s")
+    parser.add_argument("--base-port", type=int, default=27000, help="first of 12; default: %(default)s")
     parser.add_argument("--parent", type=Path, help="default: $TMPDIR, or else /var/tmp")
     parser.add_argument(
         "--judge", type=Path, metavar="RECORD", help="only check an earlier run's record.json"
