@@ -422,7 +422,7 @@ def prefect_pool(api: str, pool: dict, since: float, now: float) -> list:
 DAGSTER = """
 query ($since: Float!, $now: Float!) {
   queued: runsOrError(filter: {statuses: [QUEUED]}, limit: 1000) { ... on Runs { count results { creationTime rootConcurrencyKeys allPools tags { key value } } } }
-  running: runsOrError(filter: {statuses: [STARTING, STARTED, CANCELING]}, limit: 1000) { ... on Runs { results { id startTime updateTime allPools tags { key value } } } }
+  running: runsOrError(filter: {statuses: [STARTING, STARTED, CANCELING]}, limit: 1000) { ... on Runs { results { id startTime updateTime rootConcurrencyKeys allPools tags { key value } } } }
   started: runsOrError(filter: {statuses: [STARTING, STARTED]}) { ... on Runs { count } }
   failed: runsOrError(filter: {statuses: [FAILURE], updatedAfter: $since, updatedBefore: $now}) { ... on Runs { count } }
   instance {
@@ -789,7 +789,9 @@ def dagster_limits(data: dict) -> tuple:
             elif pool["limit"] != 0:
                 waits[name].append(step["enqueuedTimestamp"])
     for run in data["running"]["results"]:
-        for name in (None, *tag_limits(data, run), *(pool_limits(run) if limits_runs(data) else ())):
+        # A run that is still starting has no steps, but Dagster reserves slots for its first ones.
+        holds_pools = limits_runs(data) or run.get("startTime") is None
+        for name in (None, *tag_limits(data, run), *(pool_limits(run) if holds_pools else ())):
             holders[name].append((run["id"], run.get("startTime") or 0))
     for run in data["queued"]["results"]:
         sizes = pool_limits(run) | tag_limits(data, run)

@@ -553,11 +553,21 @@ class Dagster(PollTest):
         self.pool["pendingSteps"] = [{"runId": "waiting", "enqueuedTimestamp": 3, "assignedTimestamp": None}]
         queued = {"count": 1, "results": [{"creationTime": 2, "rootConcurrencyKeys": ["größe 1"]}]}
         for runs, limit, age in ("alive lost", 1, 15), ("alive", 1, 1), ("waiting", 1, 18), ("lost", 0, 0):
-            running = {"results": [{"id": run, "updateTime": 1} for run in runs.split()]}
+            running = {"results": [{"id": run, "startTime": 1, "updateTime": 1} for run in runs.split()]}
             self.faults = {(at, "data"): {"queued": queued, "running": running} for at in (10, 20)}
             self.now, self.pool["limit"] = 0, limit
             self.poll(times=2)
             self.assertEqual(self.values("dagster.stalled_seconds", 20), {"": age}, runs)
+
+    def test_other_starts_do_not_hide_a_run_that_stays_starting(self) -> None:
+        self.pool |= {"pendingSteps": [], "limit": 1}
+        run = {"creationTime": 2, "updateTime": 2, "startTime": None, "rootConcurrencyKeys": ["größe 1"]}
+        self.faults[10, "data"] = {
+            "running": {"results": [{"id": "lost", **run}, {"id": "other", "startTime": 9, "updateTime": 9}]},
+            "queued": {"count": 1, "results": [run]},
+        }
+        self.poll()
+        self.assertEqual(self.values("dagster.stalled_seconds"), {"": 5})
 
     def test_a_tag_limit_is_no_backlog_and_only_its_own_starts_end_its_stall(self) -> None:
         def run(name: str, at: int, team: str = "1") -> Json:

@@ -154,7 +154,9 @@ fn read_limits<'a>(data: &'a Value, queued: &[Value]) -> BTreeMap<LimitName, Lim
     }
     for run in items(&data["running"]["results"]) {
         let names = run_limits(data, &tags, run).into_iter().map(|(name, _)| name);
-        let held = names.filter(|name| limits_runs(data) || matches!(name, LimitName::Tag(_)));
+        // A run that is still starting has no steps, but Dagster reserves slots for its first ones.
+        let holds_pools = limits_runs(data) || run["startTime"].is_null();
+        let held = names.filter(|name| holds_pools || matches!(name, LimitName::Tag(_)));
         for name in held.chain([LimitName::RunQueue]) {
             limits.entry(name).or_default().add_holder(&run["id"], &run["startTime"]);
         }
@@ -224,6 +226,19 @@ mod tests {
             let mut progress = RunProgress::new(UnixMillis::ZERO);
             progress.stalled_seconds(&api, &data, now).await.expect("the server answers");
             assert_eq!(progress.stalled_seconds(&api, &data, now).await.ok(), Some(expected), "{runs}");
+        }
+    }
+
+    #[test]
+    fn a_run_reserves_its_first_slots_until_it_has_started() {
+        let pool = json!({ "concurrencyKey": "db", "limit": 1 });
+        let queued = [json!({ "creationTime": 2, "rootConcurrencyKeys": ["db"] })];
+        for (start, name) in [(Value::Null, pool_name(&pool)), (json!(1), LimitName::RunQueue)] {
+            let data = json!({
+                "running": { "results": [{ "id": "lost", "startTime": start, "rootConcurrencyKeys": ["db"] }] },
+                "instance": { "concurrencyLimits": [pool] },
+            });
+            assert_eq!(read_limits(&data, &queued)[&name].waits.len(), 1, "{name:?}");
         }
     }
 
