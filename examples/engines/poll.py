@@ -150,16 +150,26 @@ def prefect_deployments(api: str, ids: list) -> dict:
     return {deployment["id"]: deployment for deployment in found}
 
 
+def prefect_paused_at(deployment: dict) -> "float | None":
+    """Returns when a deployment was paused. Prefect's command line pauses it by making each schedule inactive."""
+    if deployment.get("paused"):
+        return parse_time(deployment["updated"])
+    schedules = deployment.get("schedules") or []
+    if any(schedule["active"] for schedule in schedules):
+        return None
+    return max((parse_time(schedule["updated"]) for schedule in schedules), default=None)
+
+
 def prefect_is_ignored(run: dict, due: float, deployments: dict) -> bool:
     """Returns whether the pause of its deployment covers a run.
 
     A pause stops only the schedules, so runs that are requested later still count. Prefect does not store the time of a pause, but sets `updated`.
     """
-    deployment = deployments.get(run["deployment_id"])
-    if not deployment or not deployment["paused"]:
+    paused_at = prefect_paused_at(deployments.get(run["deployment_id"], {}))
+    if paused_at is None:
         return False
     is_automatic = run.get("auto_scheduled") and run["state_name"] != "AwaitingRetry"
-    return is_automatic or max(parse_time(run.get("created")), due) <= parse_time(deployment["updated"])
+    return is_automatic or max(parse_time(run.get("created")), due) <= paused_at
 
 
 def prefect_failures(api: str, now: float) -> list:
@@ -208,7 +218,7 @@ def prefect_waits(api: str, now: float, is_paused: bool) -> dict:
         # Each page leaves out the deployments of earlier ones, so that a long backlog does not hide the others.
         deployments = {"paused": {"eq_": is_paused}, "id": {"not_any_": sorted(seen)}}
         runs = post(f"{api}/flow_runs/filter", {"flow_runs": overdue, "deployments": deployments, "sort": sort, "limit": PAGE})
-        paused = prefect_deployments(api, sorted({run["deployment_id"] for run in runs})) if is_paused else {}
+        found = prefect_deployments(api, sorted({run["deployment_id"] for run in runs}))
         for run in runs:
             seen.add(run["deployment_id"])
             if prefect_retries_in_process(run):
@@ -219,7 +229,7 @@ def prefect_waits(api: str, now: float, is_paused: bool) -> dict:
             is_refused = run["state_name"] == "AwaitingConcurrencySlot" and since > now - USUAL_WAIT_SECONDS
             if is_refused:
                 since = parse_time(run["expected_start_time"]) or now
-            if prefect_is_ignored(run, since, paused):
+            if prefect_is_ignored(run, since, found):
                 continue
             wait = run["state_type"], path, run["deployment_id"] if is_refused else None
             waits[wait] = min(since, waits.get(wait, now))

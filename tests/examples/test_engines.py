@@ -331,8 +331,10 @@ class PrefectStalls(PollTest):
                 return case.get("holders", 0) if "deployments" in body else 2
             case "/api/events/filter", _:
                 return {"events": run_with("occurred")}
+            case "/api/deployments/filter", _ if "inactive" in case:
+                return [{"id": "job", "schedules": [{"active": False, "updated": ago(case["inactive"])}]}]
             case "/api/deployments/filter", _:
-                return [{"id": "job", "paused": True, "updated": ago(case.get("shelved"))}]
+                return [{"id": "job", "paused": "shelved" in case, "updated": ago(case.get("shelved"))}]
             case _, str() if "shelved" in case and "paused" in body.get("deployments", {}):
                 return [overdue("job", "queue") if "DESC" in body["sort"] else overdue("served", None)]
             case _, "EXPECTED_START_TIME_ASC":
@@ -364,6 +366,7 @@ class PrefectStalls(PollTest):
             ("the refusals have stopped", {"refused": 500, "polled": 5, "end_time": 20}, 20, 5),
             ("the deployment was paused later", {"shelved": 100}, 0, 900),
             ("the deployment was paused earlier", {"shelved": 2000}, 900, 900),
+            ("its schedules are inactive", {"inactive": 100}, 0, 900),
             ("a retry has the slot", {"refused": 5, "retry_due": 5}, 0, 0),
             ("a lost retry has the slot", {"refused": 5, "retry_due": 600}, 950, 950),
             ("the pool is paused", {"paused": "pool"}, 0, 900),

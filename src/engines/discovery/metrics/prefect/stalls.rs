@@ -81,14 +81,14 @@ pub(super) async fn read_stalls(
     Ok(samples)
 }
 
-/// Lists some overdue runs of each deployment, and the paused deployments among those.
+/// Lists some overdue runs of each deployment, and those deployments.
 async fn list_overdue(api: &EngineClient, now: UnixMillis) -> Result<(Vec<Value>, Vec<Value>), ListError> {
     let overdue = json!({
         "state": { "type": { "any_": ["SCHEDULED", "PENDING"] } },
         "expected_start_time": { "before_": format_time(now.minus(USUAL_WAIT)) },
     });
     let mut runs = Vec::new();
-    let mut paused = Vec::new();
+    let mut deployments = Vec::new();
     // The runs from before a pause must not hide later ones.
     for (is_paused, sort) in [(false, "EXPECTED_START_TIME_ASC"), (true, "EXPECTED_START_TIME_DESC")] {
         let mut seen: BTreeSet<String> = BTreeSet::new();
@@ -101,9 +101,8 @@ async fn list_overdue(api: &EngineClient, now: UnixMillis) -> Result<(Vec<Value>
             for run in &page {
                 ids.insert(deserialize_field(run, "/deployment_id")?);
             }
-            if is_paused {
-                paused.extend(find_deployments(api, &Vec::from_iter(&ids)).await?);
-            }
+            // Inactive schedules pause a deployment without setting `paused`.
+            deployments.extend(find_deployments(api, &Vec::from_iter(&ids)).await?);
             seen.extend(ids);
             let is_last = page.len() < RUNS_PER_PAGE;
             runs.extend(page);
@@ -112,13 +111,13 @@ async fn list_overdue(api: &EngineClient, now: UnixMillis) -> Result<(Vec<Value>
             }
         }
     }
-    Ok((runs, paused))
+    Ok((runs, deployments))
 }
 
 /// Returns the time at which each wait began.
 async fn read_waits(api: &EngineClient, now: UnixMillis) -> Result<BTreeMap<Wait, UnixMillis>, ListError> {
     let mut waits: BTreeMap<Wait, UnixMillis> = BTreeMap::new();
-    let (runs, paused) = list_overdue(api, now).await?;
+    let (runs, deployments) = list_overdue(api, now).await?;
     for run in &runs {
         let deployment: String = deserialize_field(run, "/deployment_id")?;
         let path = match run["work_queue_id"].as_str() {
@@ -134,7 +133,7 @@ async fn read_waits(api: &EngineClient, now: UnixMillis) -> Result<BTreeMap<Wait
         let is_refused = run["state_name"] == "AwaitingConcurrencySlot"
             && parse_time(since).unwrap_or(now) > now.minus(USUAL_WAIT);
         let since = if is_refused { &run["expected_start_time"] } else { since };
-        if is_ignored(run, since, &paused) {
+        if is_ignored(run, since, &deployments) {
             continue;
         }
         let refused_by = is_refused.then_some(deployment);

@@ -57,6 +57,7 @@ fn respond(case: &Value, path: &str, body: &Value) -> Value {
         }
         ("/api/deployments/filter", _) => json!([{
             "id": "job", "name": "job", "paused": time("shelved").is_some(), "updated": time("shelved"),
+            "schedules": [{ "active": time("inactive").is_none(), "updated": time("inactive") }],
             "global_concurrency_limit": { "active": case["slots"].is_u64(), "limit": case["slots"], "active_slots": 2 },
         }]),
         ("/api/work_pools/etl/workers/filter", _) if body["offset"] == 0 => {
@@ -160,6 +161,7 @@ async fn overdue_runs_are_stalled_since_their_last_progress() {
         ("the refusals have stopped", json!({ "refused": 500, "polled": 5, "end_time": 20 }), 20, 5),
         ("the deployment was paused later", json!({ "shelved": 100 }), 0, 900),
         ("the deployment was paused earlier", json!({ "shelved": 2000 }), 900, 900),
+        ("its schedules are inactive", json!({ "inactive": 100 }), 0, 900),
         ("a retry has the slot", json!({ "refused": 5, "retry_due": 5 }), 0, 0),
         ("a lost retry has the slot", json!({ "refused": 5, "retry_due": 600 }), 950, 950),
         ("the pool is paused", json!({ "paused": "pool" }), 0, 900),
