@@ -100,6 +100,8 @@ class JobState:
     has_unread_failure: bool = False
     read_at: float = 0
     failures: int = 0
+    # Whether a pause hides failures, which count again after a resume.
+    has_ignored_failure: bool = False
 
 
 def count_failures_in_a_row(failed: list, is_truncated: bool, now: float, count) -> dict:
@@ -118,7 +120,7 @@ def count_failures_in_a_row(failed: list, is_truncated: bool, now: float, count)
         if (state.newest_failed_run, state.failed_runs) != (run, totals[job]):
             state.newest_failed_run, state.failed_runs = run, totals[job]
             state.noticed_at, state.has_unread_failure = now, True
-    due = [(job, state) for job, state in FAILED_JOBS.items() if state.has_unread_failure or state.failures]
+    due = [(job, state) for job, state in FAILED_JOBS.items() if state.has_unread_failure or state.has_ignored_failure or state.failures]
     # Of the jobs that have failed again, those closest to a page are first.
     due.sort(key=lambda item: (-item[1].failures if item[1].has_unread_failure else 0, item[1].read_at))
     for job, state in due[:MAX_FAILING_JOBS]:
@@ -177,14 +179,16 @@ def prefect_failures(api: str, now: float) -> list:
         asked = {"flow_runs": {"state": {"type": {"any_": states}}, **flow_runs}, "sort": f"{key.upper()}_DESC", "limit": limit}
         return post(f"{api}/flow_runs/filter", asked)
 
-    def count(deployment: str, _: JobState) -> int:
+    def count(deployment: str, state: JobState) -> int:
         ended = []
         # A run that crashes before it starts may have no end time, and Prefect cannot sort by the time of the state.
         for key, is_null in ("end_time", False), ("expected_start_time", True):
             ended += runs(["COMPLETED", "FAILED", "CRASHED"], key, MAX_IN_A_ROW, deployment_id={"any_": [deployment]}, end_time={"is_null_": is_null})
         ended.sort(key=lambda run: -parse_time(run["state"]["timestamp"]))
         own = prefect_deployments(api, [deployment])
-        return sum(not prefect_is_ignored(run, 0, own) for run in itertools.takewhile(lambda run: run["state_type"] != "COMPLETED", ended))
+        ignored = [prefect_is_ignored(run, 0, own) for run in itertools.takewhile(lambda run: run["state_type"] != "COMPLETED", ended)]
+        state.has_ignored_failure = any(ignored)
+        return ignored.count(False)
 
     # A run may fail long after it was due.
     recent = {"after_": utc(now - FAILURE_SECONDS)}

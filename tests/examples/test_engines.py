@@ -213,6 +213,19 @@ class Prefect(PollTest):
         self.poll()
         self.assertEqual(self.values("prefect.failures_in_a_row")["experiment"], 1)
 
+    def test_failures_count_again_after_a_resume(self) -> None:
+        respond = self.respond_as_engine
+
+        def resume(path: str, body: Json) -> Any:
+            answer = respond(path, body)
+            is_resumed = self.now > 10 and path == "/api/deployments/filter"
+            return [each | {"paused": False} for each in answer] if is_resumed else answer
+
+        with mock.patch.object(self, "respond_as_engine", resume):
+            self.poll(times=2)
+        counts = [self.values("prefect.failures_in_a_row", at).get("experiment") for at in (10, 20)]
+        self.assertEqual(counts, [None, 1])
+
     def test_counts_fresh_failures_of_runs_that_were_due_long_ago(self) -> None:
         self.old_time = "expected_start_time"
         self.poll(times=2)

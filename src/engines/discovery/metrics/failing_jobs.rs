@@ -22,6 +22,8 @@ pub(super) struct JobState<Run> {
     pub(super) newest_failed_run: Run,
     pub(super) has_unread_failure: bool,
     pub(super) failures: usize,
+    /// Whether a pause hides failures, which count again after a resume.
+    has_ignored_failure: bool,
     /// Runs overlap, so a new failure need not be that of the newest run.
     failed_runs: usize,
     noticed_at: UnixMillis,
@@ -58,6 +60,7 @@ impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
                     newest_failed_run: run,
                     has_unread_failure: true,
                     failures,
+                    has_ignored_failure: false,
                     failed_runs,
                     noticed_at: now,
                     read_at,
@@ -65,9 +68,9 @@ impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
                 self.jobs.insert(job, state);
             }
         }
-        let mut due = Vec::from_iter(
-            self.jobs.iter().filter(|(_, state)| state.has_unread_failure || state.failures > 0),
-        );
+        let mut due = Vec::from_iter(self.jobs.iter().filter(|(_, state)| {
+            state.has_unread_failure || state.has_ignored_failure || state.failures > 0
+        }));
         // Of the jobs that have failed again, those closest to a page are first.
         due.sort_by_key(|(_, state)| {
             (Reverse(if state.has_unread_failure { state.failures } else { 0 }), state.read_at)
@@ -79,8 +82,16 @@ impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
     pub(super) fn record(&mut self, job: &Job, failures: usize, now: UnixMillis) {
         if let Some(state) = self.jobs.get_mut(job) {
             state.has_unread_failure = false;
+            state.has_ignored_failure = false;
             state.read_at = now;
             state.failures = failures.min(MAX_IN_A_ROW);
+        }
+    }
+
+    /// Keeps a job due, because its recorded count leaves out failures that a pause covers.
+    pub(super) fn record_ignored_failure(&mut self, job: &Job) {
+        if let Some(state) = self.jobs.get_mut(job) {
+            state.has_ignored_failure = true;
         }
     }
 
@@ -118,6 +129,17 @@ mod tests {
         assert_eq!(due(&mut jobs, [(7, 2)], 30), [7]);
         jobs.record(&7, 0, at(30));
         assert_eq!(due(&mut jobs, [(7, 2), (7, 0)], 40), [7], "an older run has failed later");
+    }
+
+    #[test]
+    fn a_paused_job_is_read_until_it_recovers() {
+        let mut jobs = FailingJobs::new();
+        due(&mut jobs, [(7, 1)], 10);
+        jobs.record(&7, 0, at(10));
+        jobs.record_ignored_failure(&7);
+        assert_eq!(due(&mut jobs, [(7, 1)], 20), [7]);
+        jobs.record(&7, 0, at(20));
+        assert!(due(&mut jobs, [(7, 1)], 30).is_empty());
     }
 
     #[test]

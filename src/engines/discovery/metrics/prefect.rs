@@ -101,12 +101,14 @@ impl MetricsPoller {
         let deployments = find_deployments(api, &ids).await?;
         for (id, _) in due {
             let runs = last_ended_runs(api, &id).await?;
-            let failures = runs
+            let (ignored, failures): (Vec<&Value>, Vec<&Value>) = runs
                 .iter()
                 .take_while(|run| run["state_type"] != "COMPLETED")
-                .filter(|run| !is_ignored(run, &run["created"], &deployments))
-                .count();
-            self.prefect_deployments.record(&id, failures, now);
+                .partition(|run| is_ignored(run, &run["created"], &deployments));
+            self.prefect_deployments.record(&id, failures.len(), now);
+            if !ignored.is_empty() {
+                self.prefect_deployments.record_ignored_failure(&id);
+            }
         }
         let mut counts = self.prefect_deployments.counts();
         counts.truncate(RUNS_PER_PAGE);
