@@ -326,10 +326,11 @@ impl fmt::Display for IdleReason {
             }
             Self::ClockOff { by, ahead } => {
                 let way = if *ahead { "ahead of" } else { "behind" };
+                let or_lag = if *ahead { ", or an overloaded cluster catches up" } else { "" };
                 return write!(
                     f,
                     "this machine's clock is {} s {way} the quorum's: no new plan is applied until you \
-                         correct this machine's clock",
+                         correct this machine's clock{or_lag}",
                     seconds(by)
                 );
             }
