@@ -107,3 +107,13 @@ fn the_signature_threshold_follows_the_number_of_owners_unless_the_draft_root_se
     edit_file(&home.join("next.toml"), |draft| format!("owners_needed = 3\n{draft}"));
     assert!(run_in(home, &[], propose).contains("warning: 3 of 5 owners would have to sign roots"));
 }
+
+#[test]
+fn a_draft_warns_if_the_rules_in_force_are_unknown() {
+    let home = create_cluster("localhost");
+    let replica = home.path().join("c/replicas/r1");
+    let warning = "rules version is unknown";
+    assert!(!run_in(&replica, &[], "cluster propose next.toml --after root.json").contains(warning));
+    fs::remove_file(replica.join("genesis.toml")).expect("the directory is writable");
+    assert!(run_in(&replica, &[], "cluster propose other.toml --after root.json").contains(warning));
+}

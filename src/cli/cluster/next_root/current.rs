@@ -61,8 +61,8 @@ async fn fetch_current_epoch(
             .ok();
         let file = served.and_then(|served| PolicyFile::parse("the policies in force", &served.text).ok());
         policies = file.and_then(|file| file.genesis(&GenesisDefaults::default()).ok());
-        rules =
-            rules.or(policies.as_ref().map(|genesis| genesis.rules.number())).or(root.root().known_rules());
+        let found = rules.or(policies.as_ref().map(|genesis| genesis.rules.number()));
+        rules = rules_or_lower_bound(found, wanted, &root, output)?;
     }
     let needs_upgrade = |number| Rules::from_number(number).is_some_and(Rules::requires_upgraded_agents);
     let outdated = match wanted.filter(|wanted| needs_upgrade(*wanted) && rules < Some(*wanted)) {
@@ -96,7 +96,7 @@ pub(super) fn load_current_epoch(
             .ok()?;
         (genesis.digest() == root.root().genesis).then(|| genesis.rules.number())
     };
-    let rules = root.root().rules.or_else(beside).or(root.root().known_rules());
+    let rules = rules_or_lower_bound(root.root().rules.or_else(beside), wanted, &root, output)?;
     Ok(CurrentEpoch {
         root,
         around: ClusterTopology { addresses, unheard: Vec::new() },
@@ -104,6 +104,23 @@ pub(super) fn load_current_epoch(
         outdated: None,
         policies: None,
     })
+}
+
+/// Returns the rules version that was `found`, or else the oldest that the root allows. Warns if the draft would
+/// get that guess, because replicas refuse older rules only after the owners have signed.
+fn rules_or_lower_bound(
+    found: Option<u32>,
+    wanted: Option<u32>,
+    root: &VerifiedRoot,
+    output: CliOutput,
+) -> Result<Option<u32>, Failure> {
+    if found.or(wanted).is_none() {
+        output.warn(
+            "the cluster's rules version is unknown, so the replicas may refuse this draft; before anyone signs, \
+             set its `rules` to the value in a replica's genesis.toml, and run `quorate cluster propose`",
+)?;
+    }
+    Ok(found.or(root.root().known_rules()))
 }
 
 /// Reads the replica addresses from a configuration file that `init` or `join` wrote next to the root file. A
