@@ -72,7 +72,7 @@ struct Entry<'a> {
 }
 
 /// Returns the key for a new target or pattern, for which the file has the key `written`. Returns `None` if there are
-/// siblings but no key is bound to all of them.
+/// siblings but no key is bound to all of them, or if several could succeed their first key: one may be a standby's.
 fn current_key(
     written: Option<PublicKey>,
     siblings: &[&Sibling],
@@ -82,11 +82,20 @@ fn current_key(
     if keys.is_empty() || written.is_some_and(|key| keys.iter().any(|keys| keys.contains(&key))) {
         return written;
     }
-    let mut candidates = std::iter::once(&siblings[0].agent).chain(keys[0]);
-    candidates.find(|key| keys.iter().all(|keys| keys.contains(key))).copied()
+    let common =
+        Vec::from_iter(keys[0].iter().copied().filter(|key| keys.iter().all(|keys| keys.contains(key))));
+    if let [only] = common[..] {
+        return Some(only);
+    }
+    common.into_iter().find(|key| *key == siblings[0].agent)
 }
 
 impl Entry<'_> {
+    /// Returns whether the entry is new, or the file gives it a key other than its first.
+    fn needs_bound_keys(&self) -> bool {
+        self.known.as_ref().is_none_or(|known| self.agent.is_some_and(|key| key != known.agent))
+    }
+
     /// Returns the siblings whose bound keys decide a new entry's key. `all` are all targets and patterns in force.
     fn key_sources<'a>(&'a self, all: &'a [Sibling]) -> Vec<&'a Sibling> {
         match *self.agent {
@@ -147,7 +156,7 @@ impl PolicyFile {
         let mut own = self.clone();
         let entries = own.entries(known);
         let mut seen = BTreeSet::new();
-        let new = entries.iter().filter(|entry| entry.known.is_none() && seen.insert(entry.group()));
+        let new = entries.iter().filter(|entry| entry.needs_bound_keys() && seen.insert(entry.group()));
         new.flat_map(|entry| entry.key_sources(&all)).map(|sibling| sibling.id.clone()).collect()
     }
 
@@ -164,11 +173,16 @@ impl PolicyFile {
         let all = all_siblings(known);
         let mut keys = BTreeMap::new();
         let mut entries = self.entries(known);
-        for entry in entries.iter_mut().filter(|entry| entry.known.is_none() && !bound.is_empty()) {
+        for entry in entries.iter_mut().filter(|entry| entry.needs_bound_keys() && !bound.is_empty()) {
             let key = *keys
                 .entry(entry.group())
                 .or_insert_with(|| current_key(*entry.agent, &entry.key_sources(&all), bound));
-            *entry.agent = Some(key.ok_or_else(|| IncompleteTarget::Agent(entry.id.clone()))?);
+            if entry.known.is_none() {
+                *entry.agent = Some(key.ok_or_else(|| IncompleteTarget::Agent(entry.id.clone()))?);
+            } else if key != *entry.agent {
+                // The file has a replaced key, so the entry got its successor when it was added.
+                *entry.agent = None;
+            }
         }
         Ok(self)
     }

@@ -171,3 +171,18 @@ fn members_may_share_only_a_notice() {
     let refused = shared("switch = { initially = 'running' }", "pause = true");
     assert!(refused.is_err_and(|why| why.contains("outside the pattern")));
 }
+
+#[test]
+fn a_new_table_with_a_replaced_key_applies_twice_and_never_gets_a_guessed_key() {
+    let old = format!("agent = '{}'", hex(test_public_key()));
+    let known = complete(&rows(&old, &["a"]));
+    let file = parse(&(rows(&old, &["a"]) + &rows(&old, &["b"])));
+    let apply = |known: &Genesis, keys: &[_]| {
+        let bound = file.key_sources(known).into_iter().map(|id| (id, keys.to_vec())).collect();
+        file.clone().with_bound_keys(known, &bound).and_then(|file| file.genesis_with_defaults_from(known))
+    };
+    let after = apply(&known, &[key(1)]).expect("one key is bound");
+    assert_eq!(after.targets[1].agent, key(1));
+    assert_eq!(apply(&after, &[key(1)]).as_ref(), Ok(&after));
+    assert!(apply(&known, &[key(1), key(2)]).is_err());
+}
