@@ -72,6 +72,7 @@ impl CoverageReport {
             });
         }
         coverage.warnings.extend(overlap_warnings(genesis));
+        coverage.warnings.extend(uncarried_sources_warning(genesis));
         for pattern in
             genesis.patterns().iter().filter(|pattern| genesis.templates_for(pattern).next().is_none())
         {
@@ -94,6 +95,24 @@ impl CoverageReport {
     pub const fn is_empty(&self) -> bool {
         self.templates.is_empty() && self.warnings.is_empty()
     }
+}
+
+/// Returns a warning if the cluster has relays, and policies name sources that none of them carries.
+#[must_use]
+pub fn uncarried_sources_warning(genesis: &Genesis) -> Option<String> {
+    let uncarried: BTreeSet<&SourceId> = genesis
+        .declarations()
+        .flat_map(|(policy, _)| policy.selectors())
+        .chain(genesis.targets.iter().flat_map(|target| &target.seen))
+        .filter_map(|selector| selector.source.as_ref())
+        .filter(|source| !genesis.relays.iter().any(|relay| relay.sources.contains(*source)))
+        .collect();
+    (!genesis.relays.is_empty() && !uncarried.is_empty()).then(|| {
+format!(
+            "policies read sources that no relay carries: {}; add them to a relay's `sources`, unless they are \
+             sent directly to the replicas",
+format_truncated_names(uncarried))
+})
 }
 
 /// Returns the sources that the policies of `after` may read, and that only the relays of `before` carry.

@@ -16,6 +16,7 @@ use crate::{ExitCode, Failure, common::roots::expiry_warning, output::CliOutput}
 use quorate_config::{
     GenesisDefaults, IncompleteTarget, PolicyFile,
     bootstrap::check_parameters,
+    coverage::uncarried_sources_warning,
     draft::{Draft, DraftError, DraftMember, KeyRole, ROOT_LIFETIME},
     key_file::{read_public_key, read_secret_key},
     signer::Signer,
@@ -124,6 +125,9 @@ pub fn run(arguments: &DraftArgs, output: CliOutput) -> Result<ExitCode, Failure
         draft.add_relay(party, RegisteredRelay { name, ed25519, sources }).map_err(draft_failure)?;
     }
     draft.write(&arguments.file).map_err(draft_failure)?;
+    if let Some(warning) = draft.parse_genesis().ok().as_ref().and_then(uncarried_sources_warning) {
+        output.warn(warning)?;
+    }
     output.event(&DraftWrittenEvent::from_draft(&arguments.file, &draft))?;
     Ok(ExitCode::Done)
 }

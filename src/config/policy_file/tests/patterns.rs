@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::{genesis_defaults_for, test_public_key};
-use crate::{GenesisDefaults, PolicyFile, coverage::cut_off_sources, policy_text};
+use crate::{
+    GenesisDefaults, PolicyFile,
+    coverage::{cut_off_sources, uncarried_sources_warning},
+    policy_text,
+};
 use quorate_documents::{genesis::Genesis, pattern::stand_in_for, plan::DesiredState};
 use quorate_types::{Digest, PublicKey, SecretKey, TargetId};
 
@@ -185,4 +189,16 @@ fn a_new_table_with_a_replaced_key_applies_twice_and_never_gets_a_guessed_key() 
     assert_eq!(after.targets[1].agent, key(1));
     assert_eq!(apply(&after, &[key(1)]).as_ref(), Ok(&after));
     assert!(apply(&known, &[key(1), key(2)]).is_err());
+}
+
+#[test]
+fn a_source_that_policies_read_and_no_relay_carries_causes_a_warning() {
+    let warning = |name: &str| {
+        let source = format!("[[source]]\nname = '{name}'\nowner = 'owner-0'\n");
+        let relay = format!("[[relay]]\nname = 'r'\nkey = '{}'\nsources = ['{name}']\n", hex(key(3)));
+        uncarried_sources_warning(&complete(&format!("{EXAMPLE}{source}{relay}")))
+    };
+    assert!(warning("dbt").is_some_and(|text| text.contains("carries: airflow;")));
+    assert_eq!(warning("airflow"), None);
+    assert_eq!(uncarried_sources_warning(&complete(EXAMPLE)), None);
 }
