@@ -4,7 +4,7 @@
 //! Invariant: only public keys are sent over the network.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
 };
 
@@ -17,7 +17,10 @@ use quorate_agent::config::TargetPattern;
 use quorate_client::served_genesis;
 use quorate_config::key_file::{parse_raw_public_key, read_public_key};
 use quorate_documents::{
+    genesis::{Genesis, format_truncated_names},
     pattern::{display_name, is_stand_in, stand_in_for},
+    plan::OnStale,
+    policy::ActionKind,
     rules::Rules,
 };
 use quorate_knowledge::operator_request::OperatorAction;
@@ -98,11 +101,46 @@ pub(super) async fn run(arguments: AgentEnrollArgs, output: CliOutput) -> Result
     if requests.is_empty() {
         output.human_line("nothing to do: these targets already have the requested keys")?;
     }
+    let adds_key = keys.unbind.is_none() && !requests.is_empty();
     for request in requests {
         submit_and_report(&session, request, output).await?;
         session.advance_counter();
     }
+    // The key is bound by now, so a failed query must not fail the command.
+    if adds_key
+        && let Ok(served) = session.replicas.await_policies(|_| true).await
+        && let Ok(in_force) = served_genesis(&served)
+        && let Some(warning) = second_agent_warning(&in_force, &targets)
+    {
+        output.warn(warning)?;
+    }
     Ok(ExitCode::Done)
+}
+
+/// Returns a warning if two agents for these targets would repeat or undo each other's work.
+fn second_agent_warning(genesis: &Genesis, targets: &[TargetPattern]) -> Option<String> {
+    let listed = genesis
+        .policies
+        .iter()
+        .filter_map(|policy| policy.action.as_ref())
+        .map(|action| (action.target.clone(), action));
+    let of_patterns = genesis.patterns().iter().flat_map(|pattern| {
+        genesis
+            .templates_for(pattern)
+            .filter_map(move |template| Some((pattern.stand_in_id(), template.action.as_ref()?)))
+    });
+    let affected: BTreeSet<TargetId> = listed
+        .chain(of_patterns)
+        .filter(|(_, action)| action.change == ActionKind::Notify || action.on_stale == OnStale::Rollback)
+        .map(|(target, _)| target)
+        .filter(|target| targets.iter().any(|pattern| pattern.matches(target)))
+        .collect();
+    (!affected.is_empty()).then(|| {
+format!(
+            "run only one agent at a time for {}: each agent sends every notice, and with `on_stale = \"rollback\"` \
+             an agent that is cut off undoes the other's plan",
+format_truncated_names(affected.iter().map(display_name)))
+})
 }
 
 /// The raw public key to bind and the ID of the key to unbind.
@@ -202,8 +240,30 @@ fn looks_like_secret_key_file(path: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{AgentKeyChange, Digest, Rules, TargetId};
+    use super::{AgentKeyChange, Digest, Rules, TargetId, second_agent_warning};
+    use quorate_config::PolicyFile;
     use quorate_types::MAX_DOCUMENT_BYTES;
+
+    #[test]
+    fn a_second_key_causes_a_warning_only_where_two_agents_interfere() {
+        let switch = "switch.initially = 'running'";
+        for (kind, action, enrolled, warns) in [
+            ("notice = true", "notify = true", "a", true),
+            ("notice = true", "notify = true", "b", false),
+            (switch, "pause = true, on_stale = 'rollback'", "*", true),
+            (switch, "pause = true", "*", false),
+        ] {
+            let text = format!(
+                "[[target]]\nid = 'a'\n{kind}\ncooldown = '1m'\nplans_per_hour = 4\n\
+                 [[policy]]\nname = 'p'\nseries = {{ source = 's', name = 'n' }}\nstatistic = 'max'\n\
+                 when = {{ above = 2, until = 0, for = '0s' }}\nthen = {{ target = 'a', risk = 'low', {action} }}"
+            );
+            let file = PolicyFile::parse("policy.toml", &text).expect("it is valid");
+            let warning =
+                second_agent_warning(file.placeholder_genesis(), &[enrolled.parse().expect(enrolled)]);
+            assert_eq!(warning.is_some(), warns, "{action}");
+        }
+    }
 
     #[test]
     fn targets_are_batched_and_already_enrolled_targets_are_skipped() {
