@@ -368,6 +368,8 @@ capabilities! {
     checks_goals since 4;
     /// The `work` of a goal or a capacity model is converted to seconds, and that of a histogram is its sum (READ-5).
     reads_work_in_seconds since 4;
+    /// A race that depends on an unread SQL comparison is only possible (RACE-7).
+    doubts_unread_comparisons since 4;
     /// A window does not wait for a replica that has been silent for the deadline plus one window (FOLD-W6,
     /// FOLD-W11).
     skips_down_replicas since 3;

@@ -320,6 +320,7 @@ impl Decoder {
                 &names,
                 &mut self.sql_left,
             )
+            .under_rules(version)
         });
         Ok((mentions, script))
     }
@@ -436,7 +437,9 @@ fn decode_dataset_mentions(
     let subset = own.field("subset").field(condition);
     let rows = match rules {
         RulesVersion::Two => subset::partition_rows(subset),
-        RulesVersion::Three => rows.intersection(subset::condition_rows(subset, &dataset)),
+        RulesVersion::Three | RulesVersion::Four => {
+            rows.intersection(subset::condition_rows(subset, &dataset))
+        }
     };
     // A stream would add a version with every event.
     let version =

@@ -211,7 +211,7 @@ impl Tracker {
     /// Sets the rules version used from now on.
     pub fn set_rules_version(&mut self, version: RulesVersion) {
         // Open runs keep their old data set names, so races between them and new runs may be missed.
-        if self.runs.1.version < version && self.has_events {
+        if self.runs.1.version < version.min(RulesVersion::Three) && self.has_events {
             self.record_missed_events(self.now);
         }
         self.runs.1.version = version;

@@ -121,7 +121,7 @@ pub(crate) fn canonicalize_name(namespace: &str, name: &str, version: RulesVersi
     let Some((written, host, mut path)) = address else {
         return match version {
             RulesVersion::Two => whole(namespace.to_owned(), name.replace(QUOTE_CHARACTERS, "")),
-            RulesVersion::Three => {
+            RulesVersion::Three | RulesVersion::Four => {
                 normalize_name(namespace.strip_suffix(':').unwrap_or(namespace).to_owned(), name)
             }
         };

@@ -13,7 +13,8 @@
 //! - **RACE-6** Two writers that started from the same version and completed are a proven lost update,
 //!   regardless of their timestamps.
 //! - **RACE-7** A race is only reported as possible if the overlap is inferred, if a run that writes in one
-//!   step failed, or if a dbt model has not yet reported how it writes.
+//!   step failed, or if a dbt model has not yet reported how it writes. Under rules 4, the same holds if an unread
+//!   comparison could keep the rows apart, unless both runs have the same condition without parameters.
 //!
 //! Invariant: the work per access is bounded, and skipped comparisons are counted.
 
@@ -233,7 +234,13 @@ impl<'a> Race<'a> {
         let follows = |a: &DatasetAccess<'_>, b: &DatasetAccess<'_>| {
             a.written_version.is_some() && a.written_version == b.read_version
         };
-        let is_doubtful = sides.iter().any(is_doubtful) || (follows(one, other) != follows(other, one));
+        let [rows, other_rows] = sides.map(|side| {
+            let effect = side.table_effect();
+            effect.write.as_ref().map(|(_, rows)| rows).or(effect.read.as_ref())
+        });
+        let may_be_disjoint = rows.zip(other_rows).is_some_and(|(a, b)| a.may_be_disjoint(b));
+        let is_doubtful =
+            may_be_disjoint || sides.iter().any(is_doubtful) || (follows(one, other) != follows(other, one));
         Some(Self { kind, confidence: if is_doubtful { Possible } else { confidence }, sides })
     }
 

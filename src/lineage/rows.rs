@@ -46,6 +46,9 @@ enum ConstantType {
     Instant,
     /// Text, which is treated as unordered because its order depends on the collation.
     Text,
+    /// Marks rows that an unread comparison narrows further. The values are the hashes of those conditions that
+    /// have no parameters.
+    Unread,
 }
 
 /// Maps a constant to its type and an integer. Ordered values map to even integers, so that odd integers can
@@ -81,6 +84,10 @@ struct Column {
 }
 
 impl Column {
+    fn is_unread(&self) -> bool {
+        self.scale == ConstantType::Unread
+    }
+
     fn has_same_name_and_type(&self, other: &Self) -> bool {
         (self.name, self.scale) == (other.name, other.scale)
     }
@@ -101,6 +108,36 @@ impl Column {
 }
 
 impl RowSet {
+    /// Returns the rows of a comparison that cannot be evaluated.
+    pub(crate) fn unread() -> Self {
+        Self(vec![Column { name: NameHash(0), scale: ConstantType::Unread, ranges: Vec::new() }])
+    }
+
+    fn unread_marker(&self) -> Option<&Column> {
+        self.0.iter().find(|column| column.is_unread())
+    }
+
+    /// Records the hash of the condition that selected these rows, if part of it is unread.
+    pub(crate) fn with_condition(mut self, condition: Option<NameHash>) -> Self {
+        if let Some(marker) = self.0.iter_mut().find(|column| column.is_unread()) {
+            marker.ranges.extend(condition.map(|hash| (hash.0, hash.0)));
+        }
+        self
+    }
+
+    pub(crate) fn remove_unread_marker(&mut self) {
+        self.0.retain(|column| !column.is_unread());
+    }
+
+    /// Returns whether an unread comparison could keep the two sets apart.
+    pub(crate) fn may_be_disjoint(&self, other: &Self) -> bool {
+        match (self.unread_marker(), other.unread_marker()) {
+            (None, None) => false,
+            (Some(own), Some(theirs)) => own.intersect_ranges(theirs).next().is_none(),
+            (Some(_), None) | (None, Some(_)) => !self.is_all_rows() && !other.is_all_rows(),
+        }
+    }
+
     pub(crate) fn rows_equal_to(name: NameHash, constant: &str) -> Self {
         let column =
             encode_constant(constant).map(|(scale, at)| Column { name, scale, ranges: vec![(at, at)] });
@@ -138,14 +175,23 @@ impl RowSet {
         for column in other.0 {
             if let Some(own) = self.0.iter_mut().find(|own| own.has_same_name_and_type(&column)) {
                 own.set_ranges(own.intersect_ranges(&column).collect());
-            } else if self.0.len() < MAX_COLUMNS {
+            } else if column.is_unread() || self.0.iter().filter(|own| !own.is_unread()).count() < MAX_COLUMNS
+            {
                 self.0.push(column);
             }
         }
         self
     }
 
-    pub(crate) fn union(mut self, other: Self) -> Self {
+    pub(crate) fn union(mut self, mut other: Self) -> Self {
+        if self.may_be_disjoint(&other) {
+            // Only what both sides have is kept, and the union still depends on the unread comparison.
+            for rows in [&mut self, &mut other] {
+                if rows.unread_marker().is_none() {
+                    rows.0.extend(Self::unread().0);
+                }
+            }
+        }
         self.0.retain(|own| other.0.iter().any(|column| own.has_same_name_and_type(column)));
         self.with_reinserted_rows(other)
     }
@@ -174,6 +220,6 @@ impl RowSet {
                 .iter()
                 .any(|it| own.has_same_name_and_type(it) && own.intersect_ranges(it).next().is_none())
         };
-        self.0.iter().any(parts)
+        self.0.iter().filter(|own| !own.is_unread()).any(parts)
     }
 }

@@ -25,7 +25,10 @@ use self::{
     },
     tokens::keyword,
 };
-use crate::rows::{NameHash, RowSet};
+use crate::{
+    RulesVersion,
+    rows::{NameHash, RowSet},
+};
 
 /// The maximum size of SQL that is parsed. Its tokens take about 100 times as much memory.
 const MAX_SQL_BYTES: usize = 256 * 1024;
@@ -115,6 +118,17 @@ impl SqlEffects {
         own.or_else(|| read_as(&GenericDialect)).unwrap_or_default()
     }
 
+    /// Makes unread comparisons match all rows before rules 4.
+    pub(crate) fn under_rules(mut self, version: RulesVersion) -> Self {
+        if version < RulesVersion::Four {
+            for (_, effect) in &mut self.tables {
+                let written = effect.write.as_mut().map(|(_, rows)| rows);
+                effect.read.iter_mut().chain(written).for_each(RowSet::remove_unread_marker);
+            }
+        }
+        self
+    }
+
     fn parse_with_dialect(
         sql: &str,
         dialect: &dyn Dialect,
@@ -194,6 +208,8 @@ struct StatementAnalyzer {
     transactions: usize,
     /// Whether the open transaction is serializable or holds an advisory lock.
     is_serial: bool,
+    /// The hash of the current statement's condition, unless it has parameters.
+    condition: Option<NameHash>,
 }
 
 struct TableState {
@@ -228,6 +244,7 @@ impl StatementAnalyzer {
             .with_tokens(tokens::simplify_for_parser(tokens)?);
         let statement =
             parser.parse_statement().ok().filter(|_| parser.peek_token_ref().token == Token::EOF)?;
+        self.condition = tokens::hash_condition(tokens);
         self.is_serial |= tokens.iter().any(|token| {
             matches!(token, Token::Word(word)
                 if word.keyword == K::SERIALIZABLE || word.value.eq_ignore_ascii_case("pg_advisory_xact_lock"))
@@ -360,12 +377,14 @@ impl StatementAnalyzer {
     }
 
     fn record_table_read(&mut self, name: Vec<NameHash>, rows: RowSet, locks: bool) -> Option<()> {
+        let rows = rows.with_condition(self.condition);
         let table = self.table_state_mut(name, locks)?;
         table.read = table.read.take().into_iter().chain([rows]).reduce(RowSet::union);
         Some(())
     }
 
     fn record_table_write(&mut self, how: WriteKind, (name, rows): (Vec<NameHash>, RowSet)) -> Option<()> {
+        let rows = rows.with_condition(self.condition);
         let transaction = self.transaction;
         let table = self.table_state_mut(name, false)?;
         table.effect.read.clone_from(&table.read);

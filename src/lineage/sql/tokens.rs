@@ -76,6 +76,30 @@ pub(super) fn from_clause_names(statement: &[Token]) -> Vec<Vec<NameHash>> {
     names
 }
 
+/// Hashes a statement's `WHERE` clause, or all of it if it has none or is a `MERGE`. Returns `None` if that text
+/// has parameters, whose values may differ between runs.
+pub(super) fn hash_condition(statement: &[Token]) -> Option<NameHash> {
+    use Keyword as K;
+    let is_merge = keyword(statement.first()?) == K::MERGE;
+    let mut clause = 0..statement.len();
+    let mut depth = 0_i32;
+    for (index, token) in statement.iter().enumerate() {
+        depth += i32::from(*token == Token::LParen) - i32::from(*token == Token::RParen);
+        let word = if depth == 0 && !is_merge { keyword(token) } else { K::NoKeyword };
+        if clause.start == 0 && word == K::WHERE {
+            clause.start = index;
+        } else if clause.start > 0 && [K::GROUP, K::ORDER, K::RETURNING].contains(&word) {
+            clause.end = index;
+            break;
+        }
+    }
+    let condition = &statement[clause];
+    let text = Vec::from_iter(condition.iter().map(ToString::to_string)).join(" ");
+    let has_parameters = text.contains("{{")
+        || condition.iter().any(|token| matches!(token, Token::Placeholder(_) | Token::Colon));
+    (!has_parameters).then(|| NameHash::hash_case_insensitive(&text))
+}
+
 fn parse_leading_name(tokens: &[Token]) -> Vec<NameHash> {
     let mut name = Vec::new();
     // Server, database, schema and table.

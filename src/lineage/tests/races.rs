@@ -6,6 +6,7 @@ use super::{
     APPEND_SQL, Edit as _, READ_SQL, READ_THEN_UPDATE_SQL, REBUILD_SQL, analyze_events, complete_event,
     hazard_summary, run_event, start_event,
 };
+use crate::{RulesVersion, sql::SqlEffects};
 
 const TWO_WRITERS_HAZARD: &str = "observed two_writers";
 const LOST_UPDATE_HAZARD: &str = "observed lost_update";
@@ -107,7 +108,14 @@ fn writes_that_replace_rows_race_unless_their_rows_are_certainly_disjoint() {
         ("k = 1 OR j = 1", "k = 2", TWO_WRITERS_HAZARD),
         ("k = 1", "j = 2", TWO_WRITERS_HAZARD),
         ("k = 1", "NOT k = 2", TWO_WRITERS_HAZARD),
-        ("k = %s", "k = 2", TWO_WRITERS_HAZARD),
+        ("k = %s", "k = 2", "possible two_writers"),
+        ("d = %(ds)s", "d = %(ds)s", "possible two_writers"),
+        ("ts::date = '2026-03-01'", "ts::date = '2026-03-02'", "possible two_writers"),
+        ("ts::date = '2026-03-01'", "ts::date = '2026-03-01'", TWO_WRITERS_HAZARD),
+        ("k >= 1 AND k < 1 + 1", "k >= 2 AND k < 2 + 1", "possible two_writers"),
+        ("k = 1 OR k = abs(3)", "k = 2", "possible two_writers"),
+        ("k = 1 AND j = %s", "k = 2 AND j = %s", ""),
+        ("k = %s", "1 = 1", TWO_WRITERS_HAZARD),
         ("land = 'DE'", "land = 'de'", TWO_WRITERS_HAZARD),
     ];
     for (a, b, expected) in rows {
@@ -214,4 +222,11 @@ fn two_writes_from_one_version_are_a_proven_lost_update() {
     for (b, expected) in rows {
         assert_eq!(hazard_summary(&[run("a", 0, 1, "COMPLETE", 2), b.clone()].concat()), expected, "{b:?}");
     }
+}
+
+#[test]
+fn an_unread_comparison_matches_all_rows_under_rules_3() {
+    let [unread, all] = ["DELETE FROM t WHERE abs(k) = 1", "DELETE FROM t"]
+        .map(|sql| SqlEffects::parse_sql(sql, "", &[], &mut 1_000).under_rules(RulesVersion::Three));
+    assert_eq!(unread, all);
 }

@@ -52,7 +52,13 @@ pub fn lineage_source_id() -> SourceId {
 }
 
 const fn lineage_rules_version(rules: Rules) -> RulesVersion {
-    if rules.joins_lineage_names_and_runs() { RulesVersion::Three } else { RulesVersion::Two }
+    if rules.doubts_unread_comparisons() {
+        RulesVersion::Four
+    } else if rules.joins_lineage_names_and_runs() {
+        RulesVersion::Three
+    } else {
+        RulesVersion::Two
+    }
 }
 
 /// Decodes the lineage events in a body that is at most `most` bytes after decompression.
