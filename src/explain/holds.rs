@@ -251,6 +251,16 @@ pub(crate) fn at_maximum(detail: String) -> Box<Obstacle> {
         .next("find the source of the load, or raise `max` with `quorate policy apply`")
 }
 
+pub(crate) fn at_set_size(detail: String) -> Box<Obstacle> {
+    Obstacle::new(
+        (Link::Change, Blocked),
+        "at_set_size",
+        "the size that it sets has not ended the symptom",
+        detail,
+    )
+    .next("find the source of the load, or set `judged = false` if the symptom is expected to last")
+}
+
 pub(crate) fn contradictory_series(contradiction: quorate_cycle::Contradiction) -> Box<Obstacle> {
     let summary = "its series contradict each other";
     Obstacle::new((Link::Learned, Blocked), "contradictory_series", summary, contradiction.to_string())

@@ -546,7 +546,12 @@ impl ChainWalk<'_> {
                 band => format!("; its dead band forbids a step of less than {band}"),
             };
             let symptom = describe_symptom(self.policy, finding);
-            holds::at_maximum(format!(
+            let obstacle = if matches!(action.change, ActionKind::SetSlots(_)) {
+                holds::at_set_size
+            } else {
+                holds::at_maximum
+            };
+            obstacle(format!(
                 "{symptom}, with {}{state}{band}{}",
                 action.target,
                 self.lowered_max_note(action)
@@ -620,7 +625,7 @@ impl ChainWalk<'_> {
 
     fn demand_on_amount(&self, action: &PolicyAction, finding: &Finding) -> Option<Demand> {
         let amount = i64::from(self.target_state()?.numeric_value()?);
-        let (TargetKind::Pool { min, max, .. } | TargetKind::Number { min, max, .. }) =
+        let (TargetKind::Pool { initial, min, max, .. } | TargetKind::Number { initial, min, max, .. }) =
             self.cycle.state().genesis().target(&action.target)?.kind
         else {
             return None;
@@ -649,7 +654,10 @@ impl ChainWalk<'_> {
                     Some(CalendarBound::Max(_)) => can_fall_to(wanted.into()),
                     None => can_rise_to(wanted.into()) || can_fall_to(wanted.into()),
                 };
-                change_if(is_possible, Demand::Met)
+                let answers_load = wanted > initial
+                    && action.controls.judged != SuccessCriterion::ByNothing
+                    && !self.restores_capacity(action);
+                change_if(is_possible, if answers_load { Demand::BeyondLimit } else { Demand::Met })
             }
             ActionKind::Scale => {
                 let size = finding.observed?;

@@ -467,3 +467,16 @@ fn a_gauge_is_not_doubled_while_releases_overlap() {
         assert_eq!(pages, expected, "{attribute}");
     }
 }
+
+#[test]
+fn a_backlog_that_outlasts_the_size_that_its_policy_sets_pages() {
+    for (keys, expected) in [("", vec![ProblemKind::Unanswered]), (", judged = false", vec![])] {
+        let policy = format!(
+            "{}then = {{ target = 'pool', set_slots = 6, risk = 'low', mode = 'act'{keys} }}\n\
+             [[target]]\nid = 'pool'\npool = {{ initial = 3, min = 1, max = 9, max_step = 6 }}\n\
+             cooldown = '1m'\nplans_per_hour = 4",
+            POLICY.replace("page = true", "")
+        );
+        assert_eq!(pages(&policy, |at| gauges(at, Some(80)))[149], expected, "{keys}");
+    }
+}
