@@ -12,7 +12,6 @@ use quorate_client::{
     health::{Health, firing_policies, median_status},
     status::ReplicaStatusResult,
 };
-use quorate_documents::head::Mode;
 use quorate_runtime::{clock::wall_clock, http::client::HttpClient};
 
 /// The number of lines that the problems may take.
@@ -80,8 +79,8 @@ impl fmt::Display for StatusSummary<'_> {
         let asked = self.lines.len();
         let StatusSnapshot { quorum, replicas, targets, .. } = median;
         write(format!("replicas  {ready} of {asked} ready; the quorum is {quorum} of {replicas}"))?;
-        let active = targets.iter().filter(|target| target.mode == Mode::Act).count();
-        write(format!("targets   {}, of which {active} neither stopped nor waiting", targets.len()))?;
+        let stopped = targets.iter().filter(|target| !target.stopped_by.is_empty()).count();
+        write(format!("targets   {}, of which {stopped} stopped", targets.len()))?;
         write(format!(
             "policies  {}, of which {} firing",
             median.policies.count,
