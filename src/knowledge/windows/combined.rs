@@ -234,10 +234,18 @@ fn doubled_part(series: &[&CombinedSeries], statistic: Statistic, query: Query) 
         values.sort_unstable_by_key(|value| Reverse(*value));
         values
     };
-    let old = largest_first(Turnover::MayBeReplaced);
-    let pairs = largest_first(Turnover::New).into_iter().zip(&old).map(|(new, old)| new.min(*old));
-    let further = largest_first(Turnover::FurtherRelease).into_iter().filter(|_| !old.is_empty());
-    pairs.chain(further).map(|value| value.max(Quantity::ZERO)).fold(Quantity::ZERO, Quantity::plus)
+    let mut kept = largest_first(Turnover::MayBeReplaced);
+    let count = kept.len();
+    let new = largest_first(Turnover::New).into_iter().zip(0..count);
+    // It is unknown which gauge a further release repeats, so it is compared with the largest.
+    let further =
+        largest_first(Turnover::FurtherRelease).into_iter().filter(|_| count > 0).map(|value| (value, 0));
+    let mut doubled = Quantity::ZERO;
+    for (value, index) in new.chain(further) {
+        doubled = doubled.plus(value.min(kept[index]).max(Quantity::ZERO));
+        kept[index] = kept[index].max(value);
+    }
+    doubled
 }
 
 /// Widens `main` so that it contains `other`, and keeps its median.

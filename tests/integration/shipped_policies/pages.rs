@@ -454,13 +454,18 @@ fn a_metric_that_arrives_with_the_wrong_type_pages() {
 
 #[test]
 fn a_gauge_is_not_doubled_while_releases_overlap() {
-    for (attribute, expected) in [("service.version", vec![]), ("region", vec![ProblemKind::Symptom])] {
+    for (attribute, last, expected) in [
+        ("service.version", 15, vec![]),
+        ("service.version", 50, vec![ProblemKind::Symptom]),
+        ("region", 15, vec![ProblemKind::Symptom]),
+    ] {
         let mut replica = ScenarioReplica::new("policy.toml", POLICY, START_TIME);
         let mut pages = Vec::new();
         for at in ScenarioWindow::all_windows([6, 0, 0]) {
-            for value in ["one", "two", "three"] {
+            for (value, backlog) in [("1", 15), ("2", 15), ("3", last)] {
                 let resource = [RESOURCE[0], ("service.instance.id", value), (attribute, value)];
-                replica.receive(&EngineRequest::otlp(&resource, "test", gauges(at, Some(15))), at.time());
+                replica
+                    .receive(&EngineRequest::otlp(&resource, "test", gauges(at, Some(backlog))), at.time());
             }
             pages = pages_after(&mut replica, at, Vec::new());
         }
