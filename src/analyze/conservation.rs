@@ -67,7 +67,9 @@ impl ConservationDetector {
             if flows.iter().chain([&stock]).any(Option::is_some) {
                 self.reset(); // ANA-B3
             }
-            return None; // ANA-B2
+            let age = moment.window_end().since(self.windows.last()?.window.end_time(moment.length));
+            let is_current = moment.rules.tracks_senders() && age < self.settings.over;
+            return if is_current { self.check_balance(moment) } else { None }; // ANA-B2
         };
         let series = [inflow.series, outflow.series, stock.series];
         if self.windows.last().is_some_and(|last| last.series != series) {

@@ -82,7 +82,7 @@
 //!   flows use the increase, and the stock uses the last value. A sum or difference of intervals contains the
 //!   results for all their points.
 //! - **ANA-B2** A window in which no term has a series is skipped. Its flows appear in the next window that
-//!   has series.
+//!   has series. Under rules 4, the finding stays meanwhile, for up to `over`.
 //! - **ANA-B3** The detector is reset whenever it may have missed a flow: after a window in which only some
 //!   terms have series or the number of series changed, after a window that it cannot learn from (ANA-W3,
 //!   ANA-W4), and after a gap.

@@ -485,3 +485,26 @@ fn a_backlog_that_outlasts_the_size_that_its_policy_sets_pages() {
         assert_eq!(pages(&policy, |at| gauges(at, Some(80)))[149], expected, "{keys}");
     }
 }
+
+#[test]
+fn a_conservation_check_finds_a_leak_between_exports_too() {
+    let check = "[[conservation]]\nname = 'adds-up'\nsource = 'engine'\ninflow.name = 'in'\noutflow.name = 'out'\n\
+                 stock.name = 'held'\ntolerance = 5\nover = '5m'";
+    for (started, leaks) in [(10, false), (5, true)] {
+        let mut replica = ScenarioReplica::new("policy.toml", check, START_TIME);
+        for at in ScenarioWindow::all_windows([8, 0, 0]) {
+            let times = ExportTimes::new(at);
+            let export = vec![
+                times.counter("in", &[], 10 * at.window),
+                times.counter("out", &[], started * at.window),
+                times.gauge("held", &[], 3),
+            ];
+            if at.window % 6 == 0 {
+                replica.receive(&EngineRequest::otlp(&RESOURCE, "test", export), at.time());
+            }
+            let decisions = replica.close_window(WindowIndex::from_time(at.time(), WINDOW)).decisions;
+            let is_found = decisions == [quorate_plan::PolicyDecision::Found];
+            assert!(at.window < 36 || is_found == leaks, "{}: {decisions:?}", at.window);
+        }
+    }
+}

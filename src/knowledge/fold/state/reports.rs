@@ -21,6 +21,7 @@ use crate::{
     },
     windows::{
         merge::{CountedReports, PerReportValues, has_source, readings::MergedIndicator},
+        selection::selector_matches,
         snapshot::Finality,
         uneven_telemetry,
     },
@@ -115,8 +116,15 @@ impl ReplicatedState {
             let is_partial = |selector: &Selector| {
                 is_selector_too_new(selector, &trusted, &self.selections, size) || is_incomplete(selector)
             };
+            let rules = self.genesis.rules;
+            // A window between two exports lacks nothing (ANA-B2).
+            let is_due = |selector| {
+                !rules.tracks_senders()
+                    || closed.series.keys().any(|key| selector_matches(rules, selector, key))
+            };
             for (policy, reading) in self.genesis.policies.iter().zip(&mut closed.readings) {
                 if let Condition::Conservation { outflow, stock, .. } = &policy.condition
+                    && [&policy.indicator.selector, outflow, stock].into_iter().any(is_due)
                     && (is_partial(outflow) || is_partial(stock) || is_incomplete(&policy.indicator.selector))
                 {
                     *reading = IndicatorReading::Unknown; // MERGE-12
