@@ -17,7 +17,7 @@ use quorate_documents::{
     finding::Interval,
     genesis::{Genesis, Parameters},
     observation::{combined::longest_export_interval, time_unit::TimeUnit},
-    policy::{Condition, JobSeries, Policy, Statistic},
+    policy::{Condition, JobSeries, Policy, SeriesAggregation, Statistic},
     reading::IndicatorReading,
     rules::Rules,
 };
@@ -90,6 +90,12 @@ pub(super) fn indicator_usages(genesis: &Genesis) -> impl Iterator<Item = Indica
 fn increase_mode(policy: &Policy, rules: Rules) -> IncreaseMode {
     match policy.condition {
         Condition::Threshold { .. } | Condition::Expression { .. } if policy.over.is_none() => {
+            IncreaseMode::Newest
+        }
+        // The series that has stopped rising may be sampled in other windows than the rest.
+        Condition::Inactivity { .. }
+            if rules.tracks_senders() && policy.indicator.combine == SeriesAggregation::Min =>
+        {
             IncreaseMode::Newest
         }
         // Only the detectors that compare two series add up their increases.

@@ -508,3 +508,20 @@ fn a_conservation_check_finds_a_leak_between_exports_too() {
         }
     }
 }
+
+#[test]
+fn the_least_active_worker_is_found_whenever_the_workers_export() {
+    let policy = policy("increase", "inactive = '2m'") + "combine = 'min'";
+    for (stops_at, expected) in [(30, vec![ProblemKind::Symptom]), (u32::MAX, vec![])] {
+        let pages = pages(&policy, |at| {
+            let counter =
+                |worker, total| vec![ExportTimes::new(at).counter("backlog", &[("worker", worker)], total)];
+            match at.window % 6 {
+                0 => counter("a", at.window),
+                3 => counter("b", at.window.min(stops_at)),
+                _ => Vec::new(),
+            }
+        });
+        assert!(pages[70..].iter().all(|pages| *pages == expected), "{pages:?}");
+    }
+}
