@@ -211,7 +211,7 @@ kinds! {
     Unanswered(Full, Lasting, Policies)
         "the symptom of NAME has been unanswered" / "symptoms are unanswered", lacks "an answer to NAME",
         next "`quorate why NAME`";
-    /// A policy cannot tell whether its symptom is present. It pages if the policy would act, and has had data.
+    /// A policy cannot tell whether its symptom is present. It pages if the policy would act, and its series has arrived.
     PolicyBlind(Degraded, Lasting, Policies)
         "policy NAME has been blind" / "policies are blind", lacks "a usable reading for NAME",
         next "`quorate why NAME`";
