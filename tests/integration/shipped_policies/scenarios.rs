@@ -361,6 +361,20 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
     },
     PolicyScenario {
         file: "../starters/airflow.toml",
+        incident: "deferred tasks fill a pool",
+        targets: STUCK_POOL_TOML,
+        minutes: [1, 11, 1],
+        engine: |at| {
+            stuck_pool_requests(at, &[("scheduled", 12), ("deferred", 8), ("running", 0), ("open", 0)])
+        },
+        expected: &[
+            ("few-tasks-start@airflow/pool/etl", ExpectedReaction::Finding),
+            ("no-triggerer", ExpectedReaction::Finding),
+            ("pool-is-the-limit@airflow/pool/etl", ExpectedReaction::Witness),
+        ],
+    },
+    PolicyScenario {
+        file: "../starters/airflow.toml",
         incident: "most workers are lost",
         targets: STUCK_POOL_TOML,
         minutes: [1, 11, 1],
