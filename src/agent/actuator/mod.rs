@@ -58,7 +58,7 @@ pub trait Actuator: Send + Sync {
     }
 
     /// Returns whether a change either sets exactly the requested state or does nothing. Any other state is then
-    /// someone else's change, which the agent does not revert.
+    /// someone else's change, and not a failure of the target.
     fn is_atomic(&self) -> bool {
         false
     }

@@ -452,24 +452,7 @@ async fn an_external_change_is_reported_and_not_undone() {
 }
 
 #[tokio::test]
-async fn a_target_in_an_unexpected_state_gets_the_certified_rollback() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = MockReplicaCluster::start().await;
-    let target = ScriptedTarget::new(slots_state(3), |wanted, aim| match aim {
-        ApplyGoal::Desired => Some(slots_state(5)),
-        ApplyGoal::Rollback | ApplyGoal::Revert => Some(wanted),
-    });
-    let plan = just_issued_plan();
-    cluster.publish(&plan, &just_issued_head(8, Mode::Act, &plan));
-    let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
-    let receipt = cluster.next_receipt().await;
-    assert_eq!(receipt.outcome, ReceiptOutcome::Reverted {});
-    assert_eq!((receipt.before, receipt.after), (slots_state(3), slots_state(3)));
-    agent.stop().await;
-}
-
-#[tokio::test]
-async fn receipts_show_the_actual_state_when_a_change_or_rollback_fails() {
+async fn a_failed_change_reports_the_state_found_and_leaves_it_alone() {
     let stubborn = ScriptedTarget::new(slots_state(3), |_, _| None);
     let broken = ScriptedTarget::new(slots_state(3), |_, _| Some(slots_state(5)));
     for (target, after) in [(stubborn, slots_state(3)), (broken, slots_state(5))] {
@@ -481,6 +464,7 @@ async fn receipts_show_the_actual_state_when_a_change_or_rollback_fails() {
         let receipt = cluster.next_receipt().await;
         assert_eq!(receipt.outcome, ReceiptOutcome::Refused { why: Refusal::TargetFailed });
         assert_eq!((receipt.before, receipt.after), (after.min(slots_state(3)), after));
+        assert_eq!(target.changes.lock().expect("the lock is not poisoned").len(), 1);
         agent.stop().await;
     }
 }

@@ -127,15 +127,15 @@ impl<A: Actuator> TargetWorker<A> {
             (ReadBackResult::Unchanged, ApplyGoal::Desired | ApplyGoal::Rollback) => {
                 self.handle_unchanged_target(plan, aim, when, after).await
             }
-            (ReadBackResult::Elsewhere, ApplyGoal::Desired) => match when {
-                ChangeTiming::JustNow | ChangeTiming::JustNowPartially => {
-                    Box::pin(self.apply(plan, before, ApplyGoal::Revert)).await
-                }
-                // The change came from elsewhere, or may have since this agent was killed. Do not undo it.
-                ChangeTiming::Atomic | ChangeTiming::Earlier => {
-                    self.finish_as_refused(plan, Refusal::Precondition, before, after).await
-                }
-            },
+            // A person may have set this state during the write, so it is never undone.
+            (ReadBackResult::Elsewhere, ApplyGoal::Desired) => {
+                let why = match when {
+                    // The write itself may have gone wrong, so the target must back off.
+                    ChangeTiming::JustNow | ChangeTiming::JustNowPartially => Refusal::TargetFailed,
+                    ChangeTiming::Atomic | ChangeTiming::Earlier => Refusal::Precondition,
+                };
+                self.finish_as_refused(plan, why, before, after).await
+            }
             (ReadBackResult::Elsewhere, ApplyGoal::Rollback) if matches!(when, ChangeTiming::Atomic) => {
                 self.finish_as_refused(plan, Refusal::Precondition, before, after).await
             }

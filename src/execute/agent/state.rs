@@ -66,6 +66,7 @@ pub enum ApplyGoal {
     /// The plan's rollback state, because the agent has stopped receiving new heads.
     Rollback,
     /// The plan's rollback state, because applying the plan left the target in an unexpected state.
+    /// The agent never starts such a change, but an older state file may contain one.
     Revert,
 }
 
