@@ -137,15 +137,20 @@ impl EngineLimiter {
         EnginePermit { _slot: slot, _permits: (permit, low) }
     }
 
-    /// Halves the concurrency after a timeout. Call this only for a target that was healthy until now,
-    /// because repeated timeouts of one target do not indicate that the engine is overloaded.
-    pub(crate) fn back_off_if_timeout(&self, error: &ActuatorError) {
-        if matches!(
+    /// Returns whether the request timed out, in which case the engine may still execute it.
+    pub(crate) const fn is_timeout(error: &ActuatorError) -> bool {
+        matches!(
             error,
             ActuatorError::EngineRefused { status: StatusCode::GATEWAY_TIMEOUT, .. }
                 | ActuatorError::Timeout { .. }
                 | ActuatorError::NoAnswer { source: HttpError::Timeout { .. }, .. }
-        ) {
+        )
+    }
+
+    /// Halves the concurrency after a timeout. Call this only for a target that was healthy until now,
+    /// because repeated timeouts of one target do not indicate that the engine is overloaded.
+    pub(crate) fn back_off_if_timeout(&self, error: &ActuatorError) {
+        if Self::is_timeout(error) {
             self.window.shrink();
         }
     }

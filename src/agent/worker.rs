@@ -158,7 +158,7 @@ impl<A: Actuator> TargetWorker<A> {
     /// worker and its steps are boxed so that an idle target uses little memory.
     pub(crate) async fn run(mut self: Box<Self>) -> Result<TargetId, AgentError> {
         while !self.context.halt.borrow().is_halted() {
-            Box::pin(self.read_back_and_finish(ChangeTiming::Earlier)).await?;
+            Box::pin(self.read_back_and_finish(ChangeTiming::Earlier, std::time::Duration::ZERO)).await?;
             self.permit = None;
             let retry_at = self.retry_at.take();
             tokio::select! {

@@ -452,6 +452,41 @@ async fn an_external_change_is_reported_and_not_undone() {
 }
 
 #[tokio::test]
+async fn a_write_that_shows_late_is_reported_as_applied() {
+    /// Returns the previous state once after a write.
+    struct Lagging(ScriptedTarget, Mutex<Option<DesiredState>>);
+    impl Actuator for Lagging {
+        async fn read(&self, plan: &Plan) -> Result<DesiredState, ActuatorError> {
+            let current = self.0.read(plan).await?;
+            let stale = self.1.lock().expect("the lock is not poisoned").take();
+            Ok(stale.unwrap_or(current))
+        }
+
+        async fn set(
+            &self,
+            plan: &Certified<Plan>,
+            aim: ApplyGoal,
+            attempt: PlanAttempt,
+        ) -> Result<(), ActuatorError> {
+            *self.1.lock().expect("the lock is not poisoned") = Some(slots_state(3));
+            self.0.set(plan, aim, attempt).await
+        }
+    }
+
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let mut cluster = MockReplicaCluster::start().await;
+    let target = ScriptedTarget::new(slots_state(3), |wanted, _| Some(wanted));
+    let plan = just_issued_plan();
+    cluster.publish(&plan, &just_issued_head(8, Mode::Act, &plan));
+    let settings = settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER);
+    let agent = start_with_actuator(settings, |_| Lagging(target.clone(), Mutex::new(None)));
+    let receipt = cluster.next_receipt().await;
+    assert_eq!((receipt.outcome, receipt.after), (ReceiptOutcome::Applied {}, plan.desired));
+    assert_eq!(target.changes.lock().expect("the lock is not poisoned").len(), 1);
+    agent.stop().await;
+}
+
+#[tokio::test]
 async fn a_failed_change_reports_the_state_found_and_leaves_it_alone() {
     let stubborn = ScriptedTarget::new(slots_state(3), |_, _| None);
     let broken = ScriptedTarget::new(slots_state(3), |_, _| Some(slots_state(5)));

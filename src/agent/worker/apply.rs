@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::TargetWorker;
 use crate::{
     actuator::{Actuator, ActuatorError},
-    engine::Priority,
+    engine::{EngineLimiter, Priority},
     error::AgentError,
     event::{AgentEvent, RollbackReason},
     reporter::FailedStep,
@@ -23,6 +23,11 @@ use quorate_documents::{
 };
 use quorate_execute::agent::{ApplyGoal, PlanAttempt, PlanProgress, ReadBackResult, ReceiptDetails};
 use quorate_runtime::{causes::error_chain, clock::wall_clock};
+
+/// How long an engine may take to show a write before the write counts as failed.
+const READ_BACK_PERIOD: Duration = Duration::from_secs(5);
+/// The delay before the second read-back. It doubles with each further one.
+const FIRST_READ_BACK_DELAY: Duration = Duration::from_millis(100);
 
 /// Whether the target was set just now, or in an earlier round or run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +81,8 @@ impl<A: Actuator> TargetWorker<A> {
             self.emit_plan_verified(&plan).await?;
         }
         let mut when = if self.actuator.is_atomic() { ChangeTiming::Atomic } else { ChangeTiming::JustNow };
+        let may_show_late =
+            before.is_persistent() && set.as_ref().err().is_none_or(EngineLimiter::is_timeout);
         match set {
             Ok(()) => {
                 self.last_emitted.notice = Some(plan.digest());
@@ -98,11 +105,16 @@ impl<A: Actuator> TargetWorker<A> {
                 self.emit(AgentEvent::TargetFailed { seq, error: text }).await?;
             }
         }
-        self.read_back_and_finish(when).await
+        self.read_back_and_finish(when, if may_show_late { READ_BACK_PERIOD } else { Duration::ZERO }).await
     }
 
-    /// Reads the target back after a pending change, and records the outcome.
-    pub(super) async fn read_back_and_finish(&mut self, when: ChangeTiming) -> Result<(), AgentError> {
+    /// Reads the target back after a pending change, and records the outcome. While the target shows its
+    /// previous state, the read is repeated for up to `period`.
+    pub(super) async fn read_back_and_finish(
+        &mut self,
+        when: ChangeTiming,
+        period: Duration,
+    ) -> Result<(), AgentError> {
         let Some(mark) = self.state.plan() else { return Ok(()) };
         let PlanProgress::Applying { before, aim } = mark.progress else { return Ok(()) };
         let plan = mark.plan.clone();
@@ -112,9 +124,23 @@ impl<A: Actuator> TargetWorker<A> {
             Ok(false) => return Ok(()),
             Err(error) => return self.handle_read_error(seq, &error).await,
         }
-        let Some(after) = self.read_target_state(&plan, Priority::Normal).await? else { return Ok(()) };
+        let wanted = aim.target_state_for(plan.document());
+        let (deadline, mut delay) = (Instant::now() + period, FIRST_READ_BACK_DELAY);
+        let after = loop {
+            let Some(after) = self.read_target_state(&plan, Priority::Normal).await? else { return Ok(()) };
+            if after == wanted || after != before || Instant::now() >= deadline {
+                break after;
+            }
+            tokio::select! {
+                biased;
+                // The change stays pending in the state file, so the next run reads it back.
+                () = self.context.wait_for_halt(|halt| halt.is_shutting_down) => return Ok(()),
+                () = tokio::time::sleep_until(deadline.min(Instant::now() + delay)) => {}
+            }
+            delay = delay.saturating_mul(2);
+        };
         self.emit(AgentEvent::ReadBack { seq, state: after }).await?;
-        match (ReadBackResult::classify(before, aim.target_state_for(plan.document()), after), aim) {
+        match (ReadBackResult::classify(before, wanted, after), aim) {
             (ReadBackResult::Reached, ApplyGoal::Desired) => {
                 self.finish_plan(plan, ReceiptOutcome::Applied {}, before, after).await
             }
