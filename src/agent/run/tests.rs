@@ -498,7 +498,7 @@ async fn a_failed_change_reports_the_state_found_and_leaves_it_alone() {
         let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
         let receipt = cluster.next_receipt().await;
         assert_eq!(receipt.outcome, ReceiptOutcome::Refused { why: Refusal::TargetFailed });
-        assert_eq!((receipt.before, receipt.after), (after.min(slots_state(3)), after));
+        assert_eq!((receipt.before, receipt.after), (after, after));
         assert_eq!(target.changes.lock().expect("the lock is not poisoned").len(), 1);
         agent.stop().await;
     }
@@ -527,7 +527,8 @@ async fn an_agent_killed_while_applying_recovers_by_reading_the_target() {
         cluster.publish(&plan, &just_issued_head(8, Mode::Act, &plan));
         let receipt = cluster.next_receipt().await;
         assert_eq!((receipt.outcome, receipt.after), (outcome, after), "found {found:?}");
-        assert_eq!((receipt.before, receipt.counter), (slots_state(3), 1));
+        let before = if after == plan.desired { slots_state(3) } else { found };
+        assert_eq!((receipt.before, receipt.counter), (before, 1));
         agent.stop().await;
     }
 }

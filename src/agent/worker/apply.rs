@@ -160,7 +160,8 @@ impl<A: Actuator> TargetWorker<A> {
                     ChangeTiming::JustNow | ChangeTiming::JustNowPartially => Refusal::TargetFailed,
                     ChangeTiming::Atomic | ChangeTiming::Earlier => Refusal::Precondition,
                 };
-                self.finish_as_refused(plan, why, before, after).await
+                // Equal states make the replicas record a manual change.
+                self.finish_as_refused(plan, why, after, after).await
             }
             (ReadBackResult::Elsewhere, ApplyGoal::Rollback) if matches!(when, ChangeTiming::Atomic) => {
                 self.finish_as_refused(plan, Refusal::Precondition, before, after).await
