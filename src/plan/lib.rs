@@ -126,6 +126,7 @@
 //! - **PLAN-45** Under rules 4, a template that pauses because of a symptom holds at most a share of its targets paused:
 //!   its `max_paused`, or else a tenth but at least three. Plans that may still be applied count. Fallbacks are exempt.
 //!   The pauses of renamed or removed policies count too, except those of calendars. A target that an operator has stopped does not count.
+//!   A failed pause counts for up to two minutes of its backoff, and afterwards if the target was found paused (FOLD-U5).
 //! - **PLAN-46** Under rules 4, a policy with a calendar and `min` or `max` moves its target into that bound. Meanwhile,
 //!   no other policy moves the target out of it or further from it. A `max` overrides a `min` and PLAN-41. Rollbacks and
 //!   proposals are exempt.

@@ -180,3 +180,16 @@ fn a_paused_target_that_an_operator_has_stopped_frees_its_share_of_the_cap() {
     fleet.commit_operator_request(&[0], OperatorAction::Stop { targets, mode: StopMode::Hold });
     assert_eq!(fail(&mut fleet, &["d", "e"]).len(), 1);
 }
+
+#[test]
+fn a_failed_pause_counts_towards_the_cap_briefly_unless_the_engine_commits_it() {
+    for (found, held) in [(RUNNING, 0), (PAUSED, 1)] {
+        let mut fleet = with_unanswered_pause();
+        fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Refused { why: Refusal::TargetFailed });
+        assert_eq!(fleet.state().pause_quotas()["keeps-failing"].held, 1);
+        fleet.report_dag_state("a", found);
+        fleet.run_window_with_runs("success", &[("a", 1)]);
+        fleet.run_idle_windows(13);
+        assert_eq!(fleet.state().pause_quotas()["keeps-failing"].held, held);
+    }
+}

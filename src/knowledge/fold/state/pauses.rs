@@ -11,7 +11,10 @@ use quorate_documents::{
     plan::{DesiredState, Plan, PlanReason},
     policy::{ActionKind, Policy, PolicyMode, Target},
 };
-use quorate_types::KeyId;
+use quorate_types::{KeyId, Millis};
+
+/// The longest time for which a failed pause counts, so that targets that cannot be paused do not use up the cap.
+const LATE_WRITE_PERIOD: Millis = Millis::from_secs(120);
 
 impl ReplicatedState {
     /// Returns the quota of each template that pauses, separately for the listed targets and each pattern's members.
@@ -103,6 +106,21 @@ impl ReplicatedState {
         })
     }
 
+    /// Returns whether the engine has committed the instance's pause after its request failed, or still may.
+    fn may_have_paused_late(&self, instance: &Policy, index: usize) -> Option<bool> {
+        let newest = self.targets.provenance(index)?.changes().last()?;
+        let author = &newest.author;
+        if newest.is_applied || !author.pauses_for_symptom || newest.made != (DesiredState::Paused {}) {
+            return None;
+        }
+        let (view, now) = (self.targets.belief(index)?, self.now()?);
+        let has_just_failed = self.targets.plan_without_receipt(index).is_none()
+            && view.restraints.backoff_until.is_some_and(|until| now < until)
+            && now < view.as_of.plus(LATE_WRITE_PERIOD);
+        let is_own = author.name == instance.name || self.genesis.policy(&author.name).is_none();
+        Some(is_own && (has_just_failed || self.has_pause_of_unknown_origin(index)))
+    }
+
     fn holds_paused(&self, instance: &Policy, index: usize) -> bool {
         let is_pausing = || {
             let plan = self.targets.plan_without_receipt(index)?.document();
@@ -113,5 +131,6 @@ impl ReplicatedState {
         self.has_orphaned_pause(index)
             || self.paused_by(index) == Some(&instance.name)
             || is_pausing() == Some(true)
+            || self.may_have_paused_late(instance, index) == Some(true)
     }
 }
