@@ -55,6 +55,7 @@
 //!   always allowed. Under rules 4, the limits of the target's other acting policies apply too, and for a proposal
 //!   also those in shadow mode. The members of each pattern are counted separately, and stay within its
 //!   `max_changing`. A template's pause also stays within its cap on paused targets, unless it is a fallback.
+//!   A template's plans that wait for approvals count towards its own limit.
 //! - **I26** A plan that is marked as a fallback comes from a policy with a fallback, and moves the target to
 //!   or towards the fallback state. No fallback plan of that policy has reached that state in the last 60
 //!   minutes.
@@ -887,6 +888,23 @@ fn count_changing_targets_per_template<'a>(snapshot: &Snapshot<'a>) -> BTreeMap<
     sets
 }
 
+/// Counts the targets in the plan's group that are not changing yet, and for which a plan of the same template waits.
+fn count_waiting_siblings(plan: &Plan, policy: &Policy, snapshot: &Snapshot<'_>) -> u64 {
+    let is_counted = snapshot.genesis.rules.limits_belong_to_targets()
+        && policy.action.as_ref().is_some_and(|action| action.controls.approvals.needed > 0);
+    let Some((template, _)) = policy.name.split_once('@').filter(|_| is_counted) else { return 0 };
+    let mut count = 0;
+    for target in snapshot.awaiting.keys().filter(|target| **target != plan.target) {
+        let state = snapshot.targets.get(target).filter(|state| state.changing_until.is_none());
+        let author = state.and_then(|state| state.recent_plans.last()?.policy.split_once('@'));
+        count += u64::from(
+            author.is_some_and(|(name, _)| name == template)
+                && pattern_of(snapshot, target) == pattern_of(snapshot, &plan.target),
+        );
+    }
+    count
+}
+
 fn is_within_blast_radius(
     plan: &Plan,
     policy: Option<&Policy>,
@@ -910,8 +928,9 @@ fn is_within_blast_radius(
         policy.is_none()
             || other.action.as_ref().is_some_and(|action| action.controls.mode == PolicyMode::Act)
     });
-    let is_within_limit_of = |policy: &Policy| {
-        let counts = facts.template_counts.get(policy.name.as_str()).copied().unwrap_or(all);
+    let is_within_limit_of = |policy: &Policy, waiting: u64| {
+        let counts = facts.template_counts.get(policy.name.as_str());
+        let counts = counts.map_or(all, |&(changing, targets)| (changing + waiting, targets));
         policy
             .action
             .as_ref()
@@ -927,8 +946,9 @@ fn is_within_blast_radius(
     is_within_pattern
         && quota.is_none_or(|quota| quota.held < quota.cap || quota.held >= quota.targets)
         && fits(all, snapshot.genesis.parameters.changing_milli)
-        && policy.is_none_or(is_within_limit_of)
-        && others.all(is_within_limit_of)
+        && policy
+            .is_none_or(|policy| is_within_limit_of(policy, count_waiting_siblings(plan, policy, snapshot)))
+        && others.all(|other| is_within_limit_of(other, 0))
 }
 
 fn may_fall_back(plan: &Plan, policy: &Policy, state: &TargetState, snapshot: &Snapshot<'_>) -> bool {

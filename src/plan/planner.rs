@@ -3,6 +3,7 @@
 //! It does not make the final decision on whether a plan is allowed: the checker verifies every limit again
 //! from the plan's own fields. Invariant: there is at most one plan per target.
 
+mod approval_limit;
 mod proposals;
 
 use std::{
@@ -10,6 +11,7 @@ use std::{
     collections::BTreeMap,
 };
 
+use self::approval_limit::ApprovalGroup;
 use crate::{
     bundle::{EvidenceBundle, MAX_BUNDLE_BYTES},
     calendars::Calendars,
@@ -135,6 +137,8 @@ struct CyclePlanner<'a> {
     facts: OnceCell<CheckContext<'a>>,
     /// The targets that have a change in progress, including those with a plan in this cycle (PLAN-22).
     changing: ChangingTargets,
+    /// The groups of the templates that need approvals, by [`Target::halt_name`] (PLAN-44).
+    approval_groups: OnceCell<BTreeMap<String, ApprovalGroup>>,
     /// The few targets on which a plan has made things worse. Every policy looks for its own in every cycle.
     with_failures: BTreeMap<&'a TargetId, &'a TargetState>,
     /// The targets that have a plan in this cycle, each with the policy that made it.
@@ -174,6 +178,7 @@ impl<'a> CyclePlanner<'a> {
             by_policy,
             evidence: OnceCell::new(),
             facts: OnceCell::new(),
+            approval_groups: OnceCell::new(),
             changing: ChangingTargets::new(
                 snapshot.genesis,
                 changing.filter_map(|(target, _)| snapshot.genesis.target_index(target)),
@@ -425,6 +430,19 @@ impl<'a> CyclePlanner<'a> {
         }
     }
 
+    /// Returns the number of other busy targets and the template's own limit, if its waiting plans use that up (PLAN-44).
+    fn exceeded_approval_limit(&self, policy: &Policy, action: &PolicyAction) -> Option<(usize, usize)> {
+        let genesis = self.snapshot.genesis;
+        if action.controls.approvals.needed == 0 || !genesis.rules.limits_belong_to_targets() {
+            return None;
+        }
+        let milli = action.controls.changing_milli?;
+        let name =
+            genesis.target(&action.target)?.halt_name(&genesis.template_for_policy(policy)?.policy.name);
+        let groups = self.approval_groups.get_or_init(|| ApprovalGroup::find_all((self.complete)()));
+        groups.get(&name)?.exceeded_limit(milli, &action.target, self.claimed_targets.keys())
+    }
+
     /// Checks that a plan would not leave too many targets changing at once (PLAN-22).
     fn check_blast_radius(&self, policy: &Policy, action: &PolicyAction) -> Result<(), HoldReason> {
         if self.snapshot.targets.get(&action.target).is_some_and(is_notification_target) {
@@ -433,7 +451,8 @@ impl<'a> CyclePlanner<'a> {
         let genesis = self.snapshot.genesis;
         let too_many = genesis
             .target_index(&action.target)
-            .and_then(|index| self.changing.exceeded_concurrency_limit(genesis, policy, index));
+            .and_then(|index| self.changing.exceeded_concurrency_limit(genesis, policy, index))
+            .or_else(|| self.exceeded_approval_limit(policy, action));
         too_many.map_or(Ok(()), |(others, most)| Err(HoldReason::TooManyChanging { others, most }))
     }
 

@@ -323,3 +323,14 @@ fn short_symptoms_that_share_a_notice_are_each_notified_once() {
     plans.extend((0..40).flat_map(|_| fleet.run_window_with_failures(&[])));
     assert_eq!(plans.iter().filter(|plan| plan.contains("tell:")).count(), 3, "{plans:?}");
 }
+
+#[test]
+fn plans_that_wait_for_approvals_use_up_only_their_own_templates_limit() {
+    let careful = format!("{EXAMPLE}changing_at_once = 0.25\napprovals.needed = 1\n");
+    let other = EXAMPLE.replace("keeps-failing", "other").replace("dag/*", "dag/d*");
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(&[careful, other].concat(), "a b c d1"));
+    fleet.is_agent_down = true;
+    assert_eq!(fleet.run_window_with_failures(&[("a", 3), ("b", 3)]), ["airflow/dag/a paused"]);
+    fleet.run_idle_windows(2);
+    assert_eq!(fleet.run_window_with_failures(&[("d1", 3)]), ["airflow/dag/d1 paused"]);
+}

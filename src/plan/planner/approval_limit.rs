@@ -1,0 +1,54 @@
+//! Counts a template's plans that wait for approvals towards its own `changing_at_once` (rule PLAN-44), because
+//! operators may approve them all at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_knowledge::windows::snapshot::Snapshot;
+use quorate_types::TargetId;
+
+/// A template's listed targets, or its targets among the members of one pattern.
+#[derive(Debug, Default)]
+pub(super) struct ApprovalGroup {
+    /// The targets that are changing, or for which a plan of the template waits.
+    busy: BTreeSet<TargetId>,
+    idle: BTreeSet<TargetId>,
+}
+
+impl ApprovalGroup {
+    /// Returns the groups of all templates that need approvals. The snapshot must be complete.
+    pub(super) fn find_all(snapshot: &Snapshot<'_>) -> BTreeMap<String, Self> {
+        let genesis = snapshot.genesis;
+        let mut groups: BTreeMap<String, Self> = BTreeMap::new();
+        let templates = genesis.templates().iter().filter(|template| {
+            template.policy.acts_on_each_target()
+                && template.policy.action.as_ref().is_some_and(|action| action.controls.approvals.needed > 0)
+        });
+        for template in templates {
+            for (instance, index) in genesis.policies[template.places.clone()].iter().zip(&template.targets) {
+                let target = &genesis.targets[*index];
+                let is_busy = snapshot.targets.get(&target.id).is_some_and(|state| {
+                    let is_own = state.recent_plans.last().is_some_and(|plan| plan.policy == instance.name);
+                    state.changing_until.is_some() || is_own && snapshot.awaiting.contains_key(&target.id)
+                });
+                let group = groups.entry(target.halt_name(&template.policy.name)).or_default();
+                let set = if is_busy { &mut group.busy } else { &mut group.idle };
+                set.insert(target.id.clone());
+            }
+        }
+        groups
+    }
+
+    /// Returns the number of other busy targets and the limit, if `target` must wait. `planned` lists the targets that
+    /// have a plan in this cycle.
+    pub(super) fn exceeded_limit<'a>(
+        &self,
+        milli: u32,
+        target: &TargetId,
+        planned: impl Iterator<Item = &'a TargetId>,
+    ) -> Option<(usize, usize)> {
+        let most = ((self.busy.len() + self.idle.len()) * milli as usize / 1000).max(1);
+        let added = planned.filter(|other| *other != target && self.idle.contains(*other)).count();
+        let others = self.busy.len() - usize::from(self.busy.contains(target)) + added;
+        (others >= most).then_some((others, most))
+    }
+}
