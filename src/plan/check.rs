@@ -25,6 +25,7 @@
 //!   back. This cooldown and the one in I15 are extended by `cooldown * b / 1024`, rounded down to whole
 //!   windows, and capped at one hour. `b` is the first byte of the SHA-256 of the target's name and the
 //!   sequence number and digest of its newest plan.
+//!   Under rules 4, a calendar's policy is exempt after the rollback of a proposal.
 //! - **I11** Including this plan, the target gets at most its configured number of plans per 60 minutes of
 //!   agreed time, unless this plan rolls back the last one. Under rules 4, this and every other budget leaves out
 //!   the plans that changed nothing.
@@ -102,9 +103,12 @@ use quorate_documents::{
         PolicyControls, PolicyMode, Risk, Target, TargetKind, notification_name,
     },
 };
-use quorate_knowledge::windows::{
-    restraints::PlanningBlockers,
-    snapshot::{Finality, RecentPlan, Snapshot, TargetState},
+use quorate_knowledge::{
+    proposal::Proposal,
+    windows::{
+        restraints::PlanningBlockers,
+        snapshot::{Finality, RecentPlan, Snapshot, TargetState},
+    },
 };
 use quorate_types::{Digest, MAX_DOCUMENT_BYTES, Millis, TargetId};
 
@@ -347,10 +351,7 @@ pub fn check_with_context(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), V
         ),
         (PlanViolation::Step, step_is_allowed(plan, target)),
         (PlanViolation::Rollback, plan.rollback == plan.preconditions.state),
-        (
-            PlanViolation::Cooldown,
-            takes_back || cooldown_has_passed(&target.id, state, target.cooldown, None, snapshot),
-        ),
+        (PlanViolation::Cooldown, takes_back || is_target_rested(target, state, named, snapshot)),
         (
             PlanViolation::PlansPerHour,
             takes_back || count_plans_in_last_hour(state, None, snapshot) < u64::from(target.plans_per_hour),
@@ -522,6 +523,20 @@ fn is_new_notification(plan: &Plan, named: &Policy, state: &TargetState) -> bool
     Some(policy) == notification_name(&named.name)
         && since <= plan.issued_at
         && last.is_none_or(|last| last != since)
+}
+
+/// Returns whether the target's cooldown has passed, or a calendar's policy follows the rollback of a proposal.
+fn is_target_rested(
+    target: &Target,
+    state: &TargetState,
+    policy: Option<&Policy>,
+    snapshot: &Snapshot<'_>,
+) -> bool {
+    let rollback = state.recent_plans.last().filter(|last| last.reason == PlanReason::Rollback);
+    let is_exempt = snapshot.genesis.rules.restores_every_hold()
+        && policy.is_some_and(|policy| policy.calendar_condition().is_some())
+        && rollback.is_some_and(|last| Proposal::is_label(&last.policy));
+    is_exempt || cooldown_has_passed(&target.id, state, target.cooldown, None, snapshot)
 }
 
 /// Returns whether `cooldown` plus jitter has passed since the target's last plan. If `policy` is given, only

@@ -5,8 +5,14 @@
 //! Invariant: only logged plans are counted.
 
 use crate::report::HoldReason;
-use quorate_documents::policy::{Policy, PolicyAction, Target};
-use quorate_knowledge::windows::snapshot::{Snapshot, TargetState};
+use quorate_documents::{
+    plan::PlanReason,
+    policy::{Policy, PolicyAction, Target},
+};
+use quorate_knowledge::{
+    proposal::Proposal,
+    windows::snapshot::{Snapshot, TargetState},
+};
 use quorate_types::{Millis, UnixMillis};
 
 pub(crate) const HOUR: Millis = Millis::from_secs(60 * 60);
@@ -42,9 +48,18 @@ pub(crate) fn check_cooldowns(
     if let Some(judging) = state.judging.as_ref().filter(|judging| judging.policy == policy.name) {
         return Err(HoldReason::Judging { by: judging.by });
     }
+    // PLAN-4: the end of a hold must not leave the target in a state that a calendar rules out.
+    let takes_over = snapshot.genesis.rules.restores_every_hold()
+        && policy.calendar_condition().is_some()
+        && state
+            .recent_plans
+            .last()
+            .is_some_and(|plan| plan.reason == PlanReason::Rollback && Proposal::is_label(&plan.policy));
     let of_any = || state.recent_plans.iter().map(|plan| plan.at);
     let cooldown = state.cooldown_with_jitter(target.cooldown, window, &target.id);
-    if let Some(until) = of_any().max().map(|at| at.plus(cooldown)).filter(|until| now < *until) {
+    if let Some(until) =
+        of_any().max().map(|at| at.plus(cooldown)).filter(|until| now < *until && !takes_over)
+    {
         return Err(HoldReason::TargetCooldown { until });
     }
     let charged = || state.charged_plans(snapshot.genesis.rules);

@@ -19,6 +19,7 @@
 //!   for it. A target also gets a limited number of plans per 60 minutes of agreed time. Only logged plans
 //!   count. A condition that persists after the cooldown is acted on in the next confirmed window: symptoms
 //!   are found again in every window in which they last (ANA-W2), and PLAN-10 covers failures.
+//!   Under rules 4, a calendar's policy skips the target's cooldown after the rollback of a proposal.
 //! - **PLAN-5** The desired state is absolute and is computed from the current state. Slots change by at most
 //!   the target's maximum step and stay within its bounds. A target that is already outside its bounds is
 //!   left to operators, because the rollback of any plan for it would violate those bounds.

@@ -125,3 +125,12 @@ fn a_plan_that_is_not_applied_yet_is_withdrawn_when_a_bound_starts_or_its_condit
         assert_eq!(pool.may_apply(), stays, "{policies}");
     }
 }
+
+#[test]
+fn a_calendar_takes_over_right_after_a_hold() {
+    let mut pool = PoolFixture::new(&bound("min = 6"));
+    pool.approved(change(3, 6, Some(80)));
+    let [_, rollback, next] = &pool.run(14, CALM)[..] else { panic!("three plans") };
+    assert_eq!((rollback.reason, next.reason), (PlanReason::Rollback, PlanReason::Threshold));
+    assert!(next.issued_at.since(rollback.issued_at).as_millis() < 30_000, "the cooldown does not apply");
+}
