@@ -485,3 +485,17 @@ fn a_timed_pause_that_ends_during_a_recovery_is_left_to_a_person() {
     }
     assert_eq!(pool.proposal(id).state, ProposalState::Restoring { due_ms: Some(NEVER_DUE), failures: 0 });
 }
+
+#[test]
+fn an_overdue_plan_ends_with_its_symptom_and_a_late_receipt_still_counts() {
+    let mut pool = PoolFixture::new(&SCALES.replace("'20s'", "'20m'"));
+    pool.outcome = None;
+    let plan = pool.run(1, BACKLOG).remove(0);
+    pool.run(3, CALM);
+    assert!(pool.may_apply(), "the plan itself may have cleared the gauge");
+    pool.run(4, CALM);
+    assert!(!pool.may_apply());
+    pool.cluster.commit_receipt(&plan, pool.counter, ReceiptOutcome::Applied {});
+    let known = pool.cluster.cycles[0].state().target(0).expect("it exists");
+    assert_eq!((known.state, known.recent_plans[0].applied), (slots(4), true));
+}

@@ -346,6 +346,7 @@
 //!   approver may no longer approve it, or its proposal needs more approvals or may no longer be proposed. A rollback
 //!   needs no way back, calendar, approver or author. A plan is also withdrawn by a manual change after its receipt, and
 //!   before its receipt if its policy's count of failures (FOLD-R11) falls below the threshold.
+//!   A gauge that has cleared withdraws a plan that lacks approvals, or has had no receipt for a minute.
 //! - **FOLD-U2** A change may be undone unless its target is stopped, the target or the policy is in shadow mode, or
 //!   the way back is outside the target's limits. A stop delays a rollback, and the other two cancel it.
 //! - **FOLD-U3** The mode of a stopped target is that of its strongest stop. Otherwise it is act if the newest plan may

@@ -23,7 +23,10 @@ use quorate_documents::{
     policy::{Condition, PolicyMode, Statistic, Target, TargetKind, ThresholdSide},
     root::RequestKind,
 };
-use quorate_types::{CycleNumber, KeyId, Quantity, TargetId, UnixMillis};
+use quorate_types::{CycleNumber, KeyId, Millis, Quantity, TargetId, UnixMillis};
+
+/// The time within which an agent that is up normally applies a plan and sends its receipt.
+const RECEIPT_PATIENCE: Millis = Millis::from_secs(60);
 
 impl ReplicatedState {
     /// Returns why agents may not apply the newest plan of the target at this index (FOLD-U1). Returns `None` if they
@@ -234,8 +237,8 @@ impl ReplicatedState {
         recovered
     }
 
-    /// Returns whether the count of failures behind a plan without a receipt, or the gauge behind one without its
-    /// approvals, has certainly cleared. Other conditions also end when events are merely rare, so they prove no recovery.
+    /// Returns whether the count of failures behind a plan without a receipt, or the gauge behind one that is unapproved or
+    /// overdue, has certainly cleared. Other conditions also end when events are merely rare, so they prove no recovery.
     fn has_recovered(&self, index: usize, closed: &MergedWindow) -> Option<bool> {
         let plan = self.targets.plan_without_receipt(index)?.document();
         let position = *self.policies.get(&plan.policy).filter(|_| plan.reason != PlanReason::Rollback)?;
@@ -256,7 +259,8 @@ impl ReplicatedState {
             ThresholdSide::Below => value.low >= leave && value.low > enter,
         };
         // A plan with its approvals may itself have cleared the gauge, before its receipt arrives.
-        let waits = self.operations.target(index)?.lacks_approvals();
+        let waits = self.operations.target(index)?.lacks_approvals()
+            || closed.closed_at >= plan.issued_at.plus(RECEIPT_PATIENCE);
         Some(
             is_gauge
                 && has_cleared

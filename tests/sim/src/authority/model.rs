@@ -19,6 +19,9 @@ pub(super) const REQUEST_LIFETIME: u64 = 300;
 /// The number of windows in which a due rollback must be logged. An expired one is repeated after three.
 const WINDOWS_TO_UNDO: u32 = 6;
 
+/// The seconds after which a plan without a receipt ends with its symptom.
+const RECEIPT_PATIENCE: u64 = 60;
+
 /// A pool's size, or one of the two states of a switch.
 pub(super) type State = u32;
 pub(super) const RUNNING: State = 0;
@@ -76,8 +79,8 @@ pub(super) enum Event {
     /// A window closed at this second.
     Window(u64),
     Time(u64),
-    /// A confirmed window shows that the pool has no backlog.
-    BacklogCleared,
+    /// A confirmed window that closed at this second shows that the policy's gauge has cleared.
+    Cleared(Author, u64),
     Decided {
         by: Person,
         request: Request,
@@ -227,11 +230,12 @@ impl Model {
     pub(super) fn observe(&mut self, event: &Event) -> Check {
         match event {
             Event::Time(now) => self.now = *now,
-            Event::BacklogCleared => {
-                if let Some(newest) =
-                    self.targets.get_mut(&Target::Pool).and_then(|pool| pool.plans.last_mut())
-                {
-                    newest.is_withdrawn |= !newest.is_approved();
+            Event::Cleared(author, now) => {
+                for newest in self.targets.values_mut().filter_map(|model| model.plans.last_mut()) {
+                    let is_overdue =
+                        newest.answer.is_none() && *now >= newest.plan.issued_at + RECEIPT_PATIENCE;
+                    let is_own = newest.plan.author == *author && !newest.plan.is_rollback;
+                    newest.is_withdrawn |= is_own && (is_overdue || !newest.is_approved());
                 }
             }
             Event::Window(now) => {

@@ -353,12 +353,16 @@ impl<'a> Run<'a> {
         let event = match change {
             FoldChange::TimeMoved(now) => Event::Time(second_of(*now)),
             FoldChange::WindowClosed(closed) => {
-                // The pool's policy is the last one.
-                if let Some(reading) =
-                    closed.readings.last().filter(|_| closed.finality == Finality::Confirmed)
-                    && reading.value().is_some_and(|backlog| backlog.high == Quantity::ZERO)
-                {
-                    self.model.observe(&Event::BacklogCleared)?;
+                // Each template has one instance per DAG, and the pool's policy is the last one.
+                let dags = closed.readings.len() / 2;
+                let authors =
+                    [vec![Author::Pause; dags], vec![Author::Heal; dags], vec![Author::Grow]].concat();
+                for (reading, author) in closed.readings.iter().zip(authors) {
+                    if closed.finality == Finality::Confirmed
+                        && reading.value().is_some_and(|gauge| gauge.high == Quantity::ZERO)
+                    {
+                        self.model.observe(&Event::Cleared(author, second_of(closed.closed_at)))?;
+                    }
                 }
                 Event::Window(second_of(closed.closed_at))
             }
