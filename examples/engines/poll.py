@@ -601,11 +601,11 @@ def dagster_failures(api: str, now: float) -> list:
 
         return newest_runs(wanted, pages, is_new, statuses=[status], pipelineName=job.name, tags=tags, createdAfter=since)
 
-    def wrote_its_selection(run_id: str) -> bool:
-        """A run materializes every asset that it selected before a check fails."""
+    def unwritten_assets(run_id: str) -> list:
+        """Returns the assets that a run was to materialize and did not. There are none if only a check failed."""
         run = ask(DAGSTER_WRITTEN, run=run_id)["runOrError"]
-        written = [event["assetKey"] for event in run["assetMaterializations"]]
-        return run["assetSelection"] is not None and all(asset in written for asset in run["assetSelection"])
+        planned = run["assetSelection"] or (run.get("executionPlan") or {}).get("assetKeys", [])
+        return [asset["path"] for asset in planned if {"assetKey": asset} not in run["assetMaterializations"]]
 
     def materializations(path: tuple, partition) -> list:
         asset = ask(DAGSTER_ASSET, asset={"path": path}, partitions=partition and [partition], limit=MAX_IN_A_ROW)["assetOrError"]
@@ -624,9 +624,7 @@ def dagster_failures(api: str, now: float) -> list:
 
     def repair_time(job: DagsterJob, failed: dict, only_manual: bool) -> float:
         """Returns the time from which later successful runs wrote all assets that `failed` left out, or 0."""
-        run = ask(DAGSTER_WRITTEN, run=failed["id"])["runOrError"]
-        planned = (run.get("executionPlan") or {}).get("assetKeys", [])
-        missing = [asset["path"] for asset in planned if {"assetKey": asset} not in run["assetMaterializations"]]
+        missing = unwritten_assets(failed["id"])
         if len(missing) > MAX_REPAIRED_ASSETS:
             return 0
         repairs = []
@@ -639,7 +637,7 @@ def dagster_failures(api: str, now: float) -> list:
 
     def last_write(job: DagsterJob) -> float:
         for run in writers(job.asset, job.partition):
-            if run.get("status") == "SUCCESS" or (run.get("status") == "FAILURE" and not wrote_its_selection(run["id"])):
+            if run.get("status") == "SUCCESS" or (run.get("status") == "FAILURE" and unwritten_assets(run["id"])):
                 return run["creationTime"]
         return 0
 

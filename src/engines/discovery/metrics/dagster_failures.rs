@@ -115,7 +115,7 @@ impl History<'_> {
         let events = self.writes(path, partition).await?;
         for run in events.iter().map(|event| &event["runOrError"]) {
             if run["status"] == "SUCCESS"
-                || (run["status"] == "FAILURE" && !self.wrote_its_selection(&run["id"]).await?)
+                || (run["status"] == "FAILURE" && !self.unwritten_assets(&run["id"]).await?.is_empty())
             {
                 return deserialize_field(run, "/creationTime");
             }
@@ -143,9 +143,7 @@ impl History<'_> {
         failed: &Run,
         mut keep: impl FnMut(&Value) -> bool,
     ) -> Result<Option<f64>, ListError> {
-        let run = &self.query(WRITTEN_QUERY, json!({ "run": failed.id })).await?["runOrError"];
-        let mut missing = Vec::from_iter(items(&run["executionPlan"]["assetKeys"]).cloned());
-        missing.retain(|asset| items(&run["assetMaterializations"]).all(|event| event["assetKey"] != *asset));
+        let missing = self.unwritten_assets(&json!(failed.id)).await?;
         if missing.is_empty() || missing.len() > MAX_REPAIRED_ASSETS {
             return Ok(None);
         }
@@ -186,15 +184,17 @@ impl History<'_> {
         Ok(asset["assetMaterializations"].as_array().cloned().unwrap_or_default())
     }
 
-    /// Returns whether a run has materialized every asset that it selected, as it does before a check fails.
-    async fn wrote_its_selection(&mut self, run: &Value) -> Result<bool, ListError> {
+    /// Returns the assets that a run was to materialize and did not. There are none if only a check failed.
+    async fn unwritten_assets(&mut self, run: &Value) -> Result<Vec<Value>, ListError> {
         let run = &self.query(WRITTEN_QUERY, json!({ "run": run })).await?["runOrError"];
-        let written = Vec::from_iter(
-            run["assetMaterializations"].as_array().into_iter().flatten().map(|event| &event["assetKey"]),
-        );
-        Ok(run["assetSelection"]
-            .as_array()
-            .is_some_and(|selected| selected.iter().all(|asset| written.contains(&asset))))
+        let planned = if run["assetSelection"].is_null() {
+            &run["executionPlan"]["assetKeys"]
+        } else {
+            &run["assetSelection"]
+        };
+        let mut missing = Vec::from_iter(items(planned).cloned());
+        missing.retain(|asset| items(&run["assetMaterializations"]).all(|event| event["assetKey"] != *asset));
+        Ok(missing)
     }
 
     /// Returns the newest runs that `keep` accepts. It reads up to `pages` pages, until it has `wanted` runs.

@@ -228,3 +228,17 @@ async fn materializing_all_assets_that_a_job_did_not_write_ends_its_count() {
         assert_eq!(counts(&history).await, expected, "after a restart");
     }
 }
+
+fn whole_job(assets: &[&str], status: &str) -> Value {
+    let mut run = run("named", assets, status);
+    let planned = run["assetSelection"].take();
+    run["executionPlan"] = json!({ "assetKeys": planned });
+    run
+}
+
+#[tokio::test]
+async fn a_first_attempt_that_fails_its_check_is_no_success() {
+    let first = tagged(whole_job(&["orders"], "FAILURE"), "dagster/will_retry", "true");
+    let history = vec![vec![first, run("named", &["orders"], "FAILURE")]; 3];
+    assert_eq!(counts(&history).await, json!([[{ "asset": "orders" }, 3]]));
+}
