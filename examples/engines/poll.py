@@ -502,9 +502,13 @@ OVERDUE_SECONDS = 600
 DEAD_DAEMON_SECONDS = 180
 # The number of a job's unwritten assets up to which a repair is detected. Each costs a request.
 MAX_REPAIRED_ASSETS = 50
+# The number of repaired failures after which a count ends. Each costs requests.
+MAX_REPAIRED_RUNS = 100
+# How long failures are counted anew after a backfill's success, so that every job gets its turn.
+RECOUNT_SECONDS = 900
 AUTOMATION_TAGS = {"dagster/schedule_name", "dagster/sensor_name", "dagster/auto_materialize"}
-# Something that has its own count: a job or some of its ops, an asset, a check that runs without its asset, or one partition of any of them.
-DagsterJob = collections.namedtuple("DagsterJob", ["name", "ops", "location", "asset", "check", "partition"], defaults=[None] * 6)
+# Something that has its own count: a job or some of its ops, an asset, a check that runs without its asset, or one partition or dimension of any of them.
+DagsterJob = collections.namedtuple("DagsterJob", ["name", "ops", "location", "asset", "check", "partition", "dimension"], defaults=[None] * 7)
 
 
 def graphql(api: str, query: str, timeout: float = SECONDS, **variables) -> dict:
@@ -541,11 +545,33 @@ def dagster_jobs(run: dict) -> list:
     tags = dagster_tags(run)
     if is_dagster_backfill(tags) or tags.get("dagster/will_retry") == "true":
         return []
-    return [subject._replace(partition=partition) for subject in dagster_subjects(run) for partition in {None, tags.get("dagster/partition")}]
+    scopes = [{"partition": partition} for partition in {None, tags.get("dagster/partition")}]
+    scopes += [{"dimension": tag} for tag in dagster_dimensions(tags, dates=False)]
+    return [subject._replace(**scope) for subject in dagster_subjects(run) for scope in scopes]
+
+
+def dagster_dimensions(tags: dict, dates: bool) -> list:
+    """By default, the key of a time window starts with its year."""
+    return [(key, value) for key, value in tags.items() if key.startswith("dagster/partition/") and bool(re.match("[0-9]{4}-", value)) == dates]
+
+
+def dagster_occasions(run: dict, job: DagsterJob) -> set:
+    """Returns a run's launch and its date. Runs that share either count once, because one outage fails them all."""
+    tags = dagster_tags(run)
+    dates = [] if job.partition else dagster_dimensions(tags, dates=True)
+    return {tags.get("dagster/backfill") or tags.get("dagster/tick") or run["id"], *dates}
+
+
+def dagster_covers(run: dict, job: DagsterJob) -> bool:
+    """Returns whether a run speaks for all partitions of `job`. A backfill speaks only for its own."""
+    tags = dagster_tags(run)
+    if job.partition:
+        return tags.get("dagster/partition") == job.partition
+    return not is_dagster_backfill(tags) and (not job.dimension or job.dimension in tags.items())
 
 
 def dagster_resets(run: dict, job: DagsterJob) -> bool:
-    """Returns whether a run's success ends the failures of `job`. A backfill repairs only its partition."""
+    """Returns whether a run's success ends the failures of `job`."""
     tags, subjects = dagster_tags(run), dagster_subjects(run)
     is_asset_retry = tags.get("dagster/is_asset_resume_retry") == "true"
     if job.asset:
@@ -553,14 +579,13 @@ def dagster_resets(run: dict, job: DagsterJob) -> bool:
         includes_it = is_asset_retry and any(subject.check[0] == job.asset for subject in dagster_checks(run))
     elif not job.check:
         completes_its_job = subjects == [dagster_job(run, ())] or is_asset_retry
-        includes_it = completes_its_job and dagster_job(run, job.ops) == job._replace(partition=None)
+        includes_it = completes_its_job and dagster_job(run, job.ops) == job._replace(partition=None, dimension=None)
     elif run["assetCheckSelection"] is None:
         # Without a selection of checks, a run has all checks of its assets.
         includes_it = DagsterJob(asset=job.check[0]) in subjects
     else:
         includes_it = DagsterJob(check=job.check) in dagster_checks(run)
-    is_in_scope = tags.get("dagster/partition") == job.partition if job.partition else not is_dagster_backfill(tags)
-    return is_in_scope and (includes_it or job._replace(partition=None) in subjects)
+    return dagster_covers(run, job) and (includes_it or job._replace(partition=None, dimension=None) in subjects)
 
 
 def is_manual_repair(run: dict, job: str) -> bool:
@@ -588,18 +613,25 @@ def dagster_failures(api: str, now: float) -> list:
         return found
 
     def own_runs(job: DagsterJob, status: str, since: float, wanted: int, pages: int) -> list:
-        tags = job.partition and [{"key": "dagster/partition", "value": job.partition}]
+        scope = ("dagster/partition", job.partition) if job.partition else job.dimension
+        tags = scope and [{"key": scope[0], "value": scope[1]}]
 
         def is_own(run: dict) -> bool:
             return run["creationTime"] > since and (dagster_resets(run, job) if status == "SUCCESS" else job in dagster_jobs(run))
 
-        # One outage fails all the partitions that automation starts together, so they count once.
-        launches = {}
+        found, seen = [], set()
 
         def is_new(run: dict) -> bool:
-            return is_own(run) and launches.setdefault(dagster_tags(run).get("dagster/backfill", run["id"]), run) is run
+            if not is_own(run):
+                return False
+            found.append(run)
+            occasions = dagster_occasions(run, job)
+            is_first = seen.isdisjoint(occasions)
+            seen.update(occasions)
+            return is_first
 
-        return newest_runs(wanted, pages, is_new, statuses=[status], pipelineName=job.name, tags=tags, createdAfter=since)
+        newest_runs(wanted, pages, is_new, statuses=[status], pipelineName=job.name, tags=tags, createdAfter=since)
+        return found
 
     def unwritten_assets(run_id: str) -> list:
         """Returns the assets that a run was to materialize and did not. There are none if only a check failed."""
@@ -611,14 +643,14 @@ def dagster_failures(api: str, now: float) -> list:
         asset = ask(DAGSTER_ASSET, asset={"path": path}, partitions=partition and [partition], limit=MAX_IN_A_ROW)["assetOrError"]
         return asset.get("assetMaterializations", [])
 
-    def writers(path: tuple, partition) -> list:
+    def writers(job: DagsterJob, path: tuple, partition) -> list:
         # A run of a partition can include an asset that has none.
         events = materializations(path, partition) or [event for event in materializations(path, None) if not event["partition"]]
-        return [event["runOrError"] for event in events]
+        return [run for event in events if (run := event["runOrError"]) and (job.partition or not event.get("partition") or dagster_covers(run, job))]
 
     def last_repair(job: DagsterJob, since: float) -> float:
         """Returns the time from which successful runs wrote all assets that the job's last failure left out, or `since` if that is later."""
-        if not (failed := own_runs(job, "FAILURE", FAILED_JOBS[job].newest_failed_run - 1, 1, MAX_PAGES)):
+        if not job.name or not (failed := own_runs(job, "FAILURE", FAILED_JOBS[job].newest_failed_run - 1, 1, MAX_PAGES)):
             return since
         return repair_time(job, failed[0], only_manual=False) or since
 
@@ -629,35 +661,57 @@ def dagster_failures(api: str, now: float) -> list:
             return 0
         repairs = []
         for path in missing:
-            successes = (run for run in writers(path, job.partition) if run.get("status") == "SUCCESS")
+            successes = (run for run in writers(job, path, dagster_tags(failed).get("dagster/partition")) if run.get("status") == "SUCCESS")
             repairs.append(next((run["creationTime"] for run in successes if not only_manual or is_manual_repair(run, job.name)), 0))
             if repairs[-1] <= failed["creationTime"]:
                 return 0
         return min(repairs, default=0)
 
     def last_write(job: DagsterJob) -> float:
-        for run in writers(job.asset, job.partition):
+        for run in writers(job, job.asset, job.partition):
             if run.get("status") == "SUCCESS" or (run.get("status") == "FAILURE" and unwritten_assets(run["id"])):
                 return run["creationTime"]
         return 0
 
     def last_success(job: DagsterJob, since: float, pages: int) -> float:
-        written = last_repair(job, since) if job.name else max(since, last_write(job) if job.asset else 0)
+        written = max(since, last_write(job) if job.asset else 0)
         # A run can succeed without writing its asset, so the runs are read for an asset too.
         return max((run["creationTime"] for run in own_runs(job, "SUCCESS", written, 1, pages)), default=written)
 
+    def is_repaired_manually(job: DagsterJob, failed: dict) -> bool:
+        """Only a person's repair restarts a count, or another job's regular writes would hide this one's failures."""
+        return bool(job.name and repair_time(job, failed, only_manual=True))
+
+    def is_partition_repaired(job: DagsterJob, failed: dict) -> bool:
+        own = job._replace(partition=dagster_tags(failed).get("dagster/partition"), dimension=None)
+        return own != job and (is_repaired_manually(own, failed) or last_success(own, failed["creationTime"], 1) > failed["creationTime"])
+
+    def has_recent_backfill() -> bool:
+        return bool(newest_runs(1, 1, lambda run: is_dagster_backfill(dagster_tags(run)), statuses=["SUCCESS"], updatedAfter=now - RECOUNT_SECONDS))
+
     def count(job: DagsterJob, state: JobState) -> int:
-        if not state.has_unread_failure:
+        if not state.has_unread_failure and not has_recent_backfill():
             # This runs at every poll, and Dagster cannot filter runs by asset.
             pages = 1 if job.asset else MAX_PAGES
-            return 0 if last_success(job, state.newest_failed_run, pages) > state.newest_failed_run else state.failures
-        success = last_success(job, 0, MAX_PAGES)
-        failed = [] if success >= state.newest_failed_run else own_runs(job, "FAILURE", success, MAX_IN_A_ROW, MAX_PAGES)[:MAX_IN_A_ROW]
-        # Only a person's repair restarts the count, or another job's regular writes would hide this one's failures.
-        return next((newer for newer, run in enumerate(failed) if job.name and repair_time(job, run, only_manual=True)), len(failed))
+            return 0 if last_success(job, last_repair(job, state.newest_failed_run), pages) > state.newest_failed_run else state.failures
+        success = last_success(job, last_repair(job, 0), MAX_PAGES)
+        failed = [] if success >= state.newest_failed_run else own_runs(job, "FAILURE", success, MAX_IN_A_ROW, MAX_PAGES)
+        counted, failures, repaired = set(), 0, 0
+        for run in failed:
+            occasions = dagster_occasions(run, job)
+            if occasions & counted:
+                continue
+            if failures == MAX_IN_A_ROW or repaired == MAX_REPAIRED_RUNS or is_repaired_manually(job, run):
+                break
+            if is_partition_repaired(job, run):
+                repaired += 1
+            else:
+                failures += 1
+                counted |= occasions
+        return failures
 
     def labels(job: DagsterJob) -> dict:
-        named = {"job": job.name, "asset": "/".join(job.check[0] if job.check else job.asset or []), "partition": job.partition}
+        named = {"job": job.name, "asset": "/".join(job.check[0] if job.check else job.asset or []), "partition": job.dimension[1] if job.dimension else job.partition}
         return {label: value[:200] for label, value in named.items() if value}
 
     failed = newest_runs(PAGE, MAX_PAGES, dagster_jobs, statuses=["FAILURE"], updatedAfter=now - FAILURE_SECONDS)

@@ -541,6 +541,18 @@ class Dagster(PollTest):
             self.tag(number, backfill="abc", auto_materialize="true")
         self.assertEqual(self.failing(), {"broken": 1})
 
+    def test_the_runs_of_one_tick_or_date_count_once(self) -> None:
+        for tags in {"tick": "1"}, {"partition/date": "2026-01-01"}:
+            for number in 4, 7:
+                self.tag(number, **tags)
+            self.assertEqual(self.failing(), {"broken": 1})
+
+    def test_a_backfill_cancels_only_the_failures_of_its_partition(self) -> None:
+        self.tag(3, partition="monday")
+        for partition, count in ("sunday", 1), ("monday", None):
+            self.tag(6, partition=partition, backfill="abc")
+            self.assertEqual(self.failing().get("fixed"), count)
+
     def test_a_partition_has_its_own_count(self) -> None:
         self.tag(3, partition="eu")
         self.tag(6, partition="us")

@@ -2,6 +2,7 @@
 
 mod run;
 
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,7 @@ use super::{
     items,
 };
 use crate::discovery::{EngineClient, ListError, deserialize_field, deserialize_list};
-use quorate_types::UnixMillis;
+use quorate_types::{Millis, UnixMillis};
 pub(super) use run::DagsterJob;
 use run::{Run, Subject};
 
@@ -33,6 +34,10 @@ const WRITTEN_QUERY: &str = "query ($run: ID!) {
 const MAX_RUN_PAGES: usize = 10;
 /// The number of a job's unwritten assets up to which a repair is detected. Each costs a request.
 const MAX_REPAIRED_ASSETS: usize = 50;
+/// The number of repaired failures after which a count ends. Each costs requests.
+const MAX_REPAIRED_RUNS: usize = 100;
+/// How long failures are counted anew after a backfill's success, so that every job gets its turn.
+const RECOUNT_TIME: Millis = Millis::from_secs(900);
 const AUTOMATION_TAGS: [&str; 3] =
     ["dagster/schedule_name", "dagster/sensor_name", "dagster/auto_materialize"];
 
@@ -50,7 +55,7 @@ impl MetricsPoller {
         let is_truncated = failed.len() >= RUNS_PER_PAGE;
         let failed = failed.iter().flat_map(|run| run.jobs().into_iter().map(|job| (job, run.creation_time)));
         for (job, state) in self.dagster_jobs.due(failed.collect(), is_truncated, now) {
-            self.dagster_jobs.record(&job, history.count_failures(&job, &state).await?, now);
+            self.dagster_jobs.record(&job, history.count_failures(&job, &state, now).await?, now);
         }
         Ok(self.dagster_jobs.counts().into_iter().map(|(job, count)| (job.labels(), count)).collect())
     }
@@ -63,46 +68,83 @@ struct History<'a> {
 }
 
 impl History<'_> {
-    async fn count_failures(&mut self, job: &DagsterJob, state: &JobState<f64>) -> Result<usize, ListError> {
-        if !state.has_unread_failure {
-            // This runs at every poll, and Dagster cannot filter runs by asset.
-            let pages = if matches!(job.subject, Subject::Asset(_)) { 1 } else { MAX_RUN_PAGES };
-            let has_recovered = self.last_success(job, state, state.newest_failed_run, pages).await?
-                > state.newest_failed_run;
-            return Ok(if has_recovered { 0 } else { state.failures });
-        }
-        let success = self.last_success(job, state, 0.0, MAX_RUN_PAGES).await?;
-        if success >= state.newest_failed_run {
-            return Ok(0);
-        }
-        let is_own = |run: &Run| run.creation_time > success && run.jobs().contains(job);
-        let mut launches = BTreeSet::new();
-        let is_new = |run: &Run| is_own(run) && launches.insert(run.launch_id().to_owned());
-        let failed =
-            self.newest_runs(&job.filter("FAILURE", success), MAX_IN_A_ROW, MAX_RUN_PAGES, is_new).await?;
-        if let Subject::Job { name, .. } = &job.subject {
-            // Only a person's repair restarts the count, or another job's regular writes would hide this one's failures.
-            for (newer, run) in failed.iter().enumerate().take(MAX_IN_A_ROW) {
-                if self.repair_time(job, run, |writer| is_manual_repair(writer, name)).await?.is_some() {
-                    return Ok(newer);
-                }
-            }
-        }
-        Ok(failed.len())
-    }
-
-    /// Returns the creation time of the last run that was a success for `job`, or `since` if it finds no later one.
-    async fn last_success(
+    async fn count_failures(
         &mut self,
         job: &DagsterJob,
         state: &JobState<f64>,
-        since: f64,
-        pages: usize,
-    ) -> Result<f64, ListError> {
+        now: UnixMillis,
+    ) -> Result<usize, ListError> {
+        let recent = json!({ "statuses": ["SUCCESS"], "updatedAfter": seconds(now.minus(RECOUNT_TIME)) });
+        if !state.has_unread_failure && self.newest_runs(&recent, 1, 1, Run::is_backfill).await?.is_empty() {
+            // This runs at every poll, and Dagster cannot filter runs by asset.
+            let pages = if matches!(job.subject, Subject::Asset(_)) { 1 } else { MAX_RUN_PAGES };
+            let repair = self.last_repair(job, state, state.newest_failed_run).await?;
+            let has_recovered = self.last_success(job, repair, pages).await? > state.newest_failed_run;
+            return Ok(if has_recovered { 0 } else { state.failures });
+        }
+        let repair = self.last_repair(job, state, 0.0).await?;
+        let success = self.last_success(job, repair, MAX_RUN_PAGES).await?;
+        if success >= state.newest_failed_run {
+            return Ok(0);
+        }
+        let mut counted = BTreeSet::new();
+        let mut failures = 0;
+        let mut repaired = 0;
+        for run in self.failures_since(job, success).await? {
+            if failures == MAX_IN_A_ROW || repaired == MAX_REPAIRED_RUNS {
+                break;
+            }
+            let occasions = run.occasions(job);
+            if !occasions.is_disjoint(&counted) {
+                continue;
+            }
+            if self.is_repaired_manually(job, &run).await? {
+                break;
+            }
+            if self.is_partition_repaired(job, &run).await? {
+                repaired += 1;
+            } else {
+                failures += 1;
+                counted.extend(occasions);
+            }
+        }
+        Ok(failures)
+    }
+
+    /// Returns the newest failed runs of `job`, from enough occasions for a full count.
+    async fn failures_since(&mut self, job: &DagsterJob, since: f64) -> Result<Vec<Run>, ListError> {
+        let mut failed = Vec::new();
+        let mut seen = BTreeSet::new();
+        let is_new = |run: &Run| {
+            let is_own = run.creation_time > since && run.jobs().contains(job);
+            if is_own {
+                failed.push(run.clone());
+            }
+            is_own && run.occasions(job).into_iter().all(|occasion| seen.insert(occasion))
+        };
+        self.newest_runs(&job.filter("FAILURE", since), MAX_IN_A_ROW, MAX_RUN_PAGES, is_new).await?;
+        Ok(failed)
+    }
+
+    /// Only a person's repair restarts a count, or another job's regular writes would hide this one's failures.
+    async fn is_repaired_manually(&mut self, job: &DagsterJob, failed: &Run) -> Result<bool, ListError> {
+        let Subject::Job { name, .. } = &job.subject else { return Ok(false) };
+        Ok(self.repair_time(job, failed, |writer| is_manual_repair(writer, name)).await?.is_some())
+    }
+
+    /// Returns whether the count of the run's own partition has restarted since it failed.
+    async fn is_partition_repaired(&mut self, job: &DagsterJob, failed: &Run) -> Result<bool, ListError> {
+        let Some(name) = failed.partition().filter(|_| job.partition().is_none()) else { return Ok(false) };
+        let own = job.with_partition(name);
+        Ok(self.is_repaired_manually(&own, failed).await?
+            || self.last_success(&own, failed.creation_time, 1).await? > failed.creation_time)
+    }
+
+    /// Returns the creation time of the last run that was a success for `job`, or `since` if it finds no later one.
+    async fn last_success(&mut self, job: &DagsterJob, since: f64, pages: usize) -> Result<f64, ListError> {
         let written = match &job.subject {
-            Subject::Job { .. } => self.last_repair(job, state, since).await?,
-            Subject::Check { .. } => since,
-            Subject::Asset(path) => self.last_write(path, job.partition.as_deref()).await?.max(since),
+            Subject::Job { .. } | Subject::Check { .. } => since,
+            Subject::Asset(path) => self.last_write(job, path).await?.max(since),
         };
         // A run can succeed without writing its asset, so the runs are read for an asset too.
         let succeeded =
@@ -111,8 +153,8 @@ impl History<'_> {
     }
 
     /// Returns the creation time of the last run that materialized an asset, and then succeeded or failed for another asset.
-    async fn last_write(&mut self, path: &[String], partition: Option<&str>) -> Result<f64, ListError> {
-        let events = self.writes(path, partition).await?;
+    async fn last_write(&mut self, job: &DagsterJob, path: &[String]) -> Result<f64, ListError> {
+        let events = self.writes(job, path, job.partition()).await?;
         for run in events.iter().map(|event| &event["runOrError"]) {
             if run["status"] == "SUCCESS"
                 || (run["status"] == "FAILURE" && !self.unwritten_assets(&run["id"]).await?.is_empty())
@@ -130,6 +172,9 @@ impl History<'_> {
         state: &JobState<f64>,
         since: f64,
     ) -> Result<f64, ListError> {
+        if !matches!(job.subject, Subject::Job { .. }) {
+            return Ok(since);
+        }
         let filter = job.filter("FAILURE", state.newest_failed_run - 1.0);
         let failed = self.newest_runs(&filter, 1, MAX_RUN_PAGES, |run| run.jobs().contains(job)).await?;
         let Some(failed) = failed.first() else { return Ok(since) };
@@ -150,7 +195,7 @@ impl History<'_> {
         let mut repaired = f64::INFINITY;
         for asset in missing {
             let path: Vec<String> = deserialize_field(&asset, "/path")?;
-            let events = self.writes(&path, job.partition.as_deref()).await?;
+            let events = self.writes(job, &path, failed.partition()).await?;
             let success = events
                 .iter()
                 .map(|event| &event["runOrError"])
@@ -163,12 +208,23 @@ impl History<'_> {
         Ok(Some(repaired))
     }
 
-    async fn writes(&mut self, path: &[String], partition: Option<&str>) -> Result<Vec<Value>, ListError> {
+    async fn writes(
+        &mut self,
+        job: &DagsterJob,
+        path: &[String],
+        partition: Option<&str>,
+    ) -> Result<Vec<Value>, ListError> {
         let mut events = self.materializations(path, partition).await?;
         if events.is_empty() && partition.is_some() {
             // A run of a partition can include an asset that has none.
             events = self.materializations(path, None).await?;
             events.retain(|event| event["partition"].is_null());
+        }
+        if job.partition().is_none() {
+            events.retain(|event| {
+                event["partition"].is_null()
+                    || Run::deserialize(&event["runOrError"]).is_ok_and(|run| run.covers(job))
+            });
         }
         Ok(events)
     }

@@ -1,19 +1,24 @@
 //! Decides what a Dagster run counts for.
 //!
 //! A run that selects assets, or only checks, counts for each of them, and any other run counts for its job. A run of a partition also
-//! counts for that partition. Invariant: a run resets only the counts of what it selected.
+//! counts for that partition, and for each of its dimensions that is not a date.
+//!
+//! Invariant: a run resets only the counts of what it selected.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 const PARTITION_TAG: &str = "dagster/partition";
+const DIMENSION_PREFIX: &str = "dagster/partition/";
 const MAX_LABEL_CHARS: usize = 200;
 
 /// Something that has its own count.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct DagsterJob {
     pub(super) subject: Subject,
-    pub(super) partition: Option<String>,
+    /// The tag of one partition, or of one value of a dimension.
+    scope: Option<Tag>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,7 +37,7 @@ pub(super) enum Subject {
     },
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Run {
     pub(super) id: String,
@@ -44,19 +49,19 @@ pub(super) struct Run {
     tags: Option<Vec<Tag>>,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 struct AssetKey {
     path: Vec<String>,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct AssetCheck {
     name: String,
     asset_key: AssetKey,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
 struct Tag {
     key: String,
     value: String,
@@ -69,7 +74,7 @@ impl Run {
 
     /// Returns whether the run is part of a person's backfill. Declarative automation starts its regular runs as a
     /// backfill too, whenever several partitions are due.
-    fn is_backfill(&self) -> bool {
+    pub(super) fn is_backfill(&self) -> bool {
         self.tag("dagster/backfill").is_some() && self.tag("dagster/auto_materialize") != Some("true")
     }
 
@@ -87,9 +92,25 @@ impl Run {
         self.tag("dagster/is_asset_resume_retry") == Some("true")
     }
 
-    /// Returns an ID that is shared by the partitions that automation starts together. One outage fails them all.
-    pub(super) fn launch_id(&self) -> &str {
-        self.tag("dagster/backfill").unwrap_or(&self.id)
+    pub(super) fn partition(&self) -> Option<&str> {
+        self.tag(PARTITION_TAG)
+    }
+
+    /// Returns the run's launch and its date. Runs that share either count once, because one outage fails them all.
+    pub(super) fn occasions(&self, job: &DagsterJob) -> BTreeSet<String> {
+        let launch = self.tag("dagster/backfill").or_else(|| self.tag("dagster/tick")).unwrap_or(&self.id);
+        let dates = self.dimensions().filter(|tag| job.partition().is_none() && is_date(&tag.value));
+        dates.map(|tag| tag.value.clone()).chain([launch.to_owned()]).collect()
+    }
+
+    fn dimensions(&self) -> impl Iterator<Item = &Tag> {
+        self.tags.iter().flatten().filter(|tag| tag.key.starts_with(DIMENSION_PREFIX))
+    }
+
+    /// Returns whether the run speaks for all partitions of `job`. A backfill speaks only for its own.
+    pub(super) fn covers(&self, job: &DagsterJob) -> bool {
+        (job.partition().is_some() || !self.is_backfill())
+            && job.scope.as_ref().is_none_or(|tag| self.tag(&tag.key) == Some(tag.value.as_str()))
     }
 
     fn checks(&self) -> impl Iterator<Item = Subject> {
@@ -109,7 +130,7 @@ impl Run {
         subjects
     }
 
-    /// Returns whether the run's success ends the failures of `job`. A backfill repairs only its partition.
+    /// Returns whether the run's success ends the failures of `job`.
     pub(super) fn resets(&self, job: &DagsterJob) -> bool {
         let subjects = self.subjects();
         let includes_it = match &job.subject {
@@ -127,11 +148,7 @@ impl Run {
                     && self.asset_check_selection.iter().flatten().any(|check| check.asset_key.path == *path)
             }
         };
-        let is_in_scope = job
-            .partition
-            .as_deref()
-            .map_or(!self.is_backfill(), |name| self.tag(PARTITION_TAG) == Some(name));
-        is_in_scope && (includes_it || subjects.contains(&job.subject))
+        self.covers(job) && (includes_it || subjects.contains(&job.subject))
     }
 
     /// Returns what the run's failure counts for. That is nothing if it is part of a backfill, or if Dagster retries it.
@@ -141,15 +158,27 @@ impl Run {
         }
         let mut jobs = Vec::new();
         for subject in self.subjects() {
-            let partition = self.tag(PARTITION_TAG).map(|name| Some(name.to_owned()));
-            jobs.extend(partition.map(|partition| DagsterJob { subject: subject.clone(), partition }));
-            jobs.push(DagsterJob { subject, partition: None });
+            let whole = DagsterJob { subject, scope: None };
+            jobs.extend(self.partition().map(|name| whole.with_partition(name)));
+            for tag in self.dimensions().filter(|tag| !is_date(&tag.value)) {
+                jobs.push(DagsterJob { subject: whole.subject.clone(), scope: Some(tag.clone()) });
+            }
+            jobs.push(whole);
         }
         jobs
     }
 }
 
 impl DagsterJob {
+    pub(super) fn partition(&self) -> Option<&str> {
+        self.scope.as_ref().filter(|tag| tag.key == PARTITION_TAG).map(|tag| tag.value.as_str())
+    }
+
+    pub(super) fn with_partition(&self, name: &str) -> Self {
+        let tag = Tag { key: PARTITION_TAG.to_owned(), value: name.to_owned() };
+        Self { subject: self.subject.clone(), scope: Some(tag) }
+    }
+
     pub(super) fn labels(&self) -> Value {
         let shorten = |text: &str| String::from_iter(text.chars().take(MAX_LABEL_CHARS));
         let mut labels = match &self.subject {
@@ -158,8 +187,8 @@ impl DagsterJob {
                 json!({ "asset": shorten(&path.join("/")) })
             }
         };
-        if let Some(partition) = &self.partition {
-            labels["partition"] = json!(shorten(partition));
+        if let Some(tag) = &self.scope {
+            labels["partition"] = json!(shorten(&tag.value));
         }
         labels
     }
@@ -167,7 +196,13 @@ impl DagsterJob {
     /// Returns a filter for the runs that may be its own.
     pub(super) fn filter(&self, status: &str, created_after: f64) -> Value {
         let name = if let Subject::Job { name, .. } = &self.subject { Some(name) } else { None };
-        let tags = self.partition.as_ref().map(|name| json!([{ "key": PARTITION_TAG, "value": name }]));
+        let tags = self.scope.as_ref().map(|tag| json!([{ "key": tag.key, "value": tag.value }]));
         json!({ "statuses": [status], "pipelineName": name, "tags": tags, "createdAfter": created_after })
     }
+}
+
+/// Returns whether a key starts with a year, as Dagster's time windows do by default.
+fn is_date(key: &str) -> bool {
+    key.split_once('-')
+        .is_some_and(|(year, _)| year.len() == 4 && year.bytes().all(|byte| byte.is_ascii_digit()))
 }

@@ -49,7 +49,7 @@ fn respond(runs: &[Value], variables: &Value) -> Value {
     let matching = runs[start..].iter().filter(|run| {
         contains(&filter["statuses"], &run["status"])
             && allows(&filter["pipelineName"], &run["jobName"])
-            && allows(&filter["tags"][0], &run["tags"][0])
+            && (filter["tags"].is_null() || contains(&run["tags"], &filter["tags"][0]))
             && run["creationTime"].as_f64() > filter["createdAfter"].as_f64()
     });
     json!({ "runsOrError": { "results": Vec::from_iter(matching.take(limit)) } })
@@ -144,7 +144,7 @@ async fn a_backfill_repairs_its_partition_and_an_asset_without_partitions_is_not
         of_day(UNNAMED, &["unpartitioned", "!sales"], "FAILURE"),
         of_day(UNNAMED, &["sales"], "SUCCESS"),
     ];
-    assert_eq!(counts(&[history]).await, json!([[{ "job": "named" }, 1]]));
+    assert_eq!(counts(&[history]).await, json!([]));
 }
 
 #[tokio::test]
@@ -241,4 +241,45 @@ async fn a_first_attempt_that_fails_its_check_is_no_success() {
     let first = tagged(whole_job(&["orders"], "FAILURE"), "dagster/will_retry", "true");
     let history = vec![vec![first, run("named", &["orders"], "FAILURE")]; 3];
     assert_eq!(counts(&history).await, json!([[{ "asset": "orders" }, 3]]));
+}
+
+#[tokio::test]
+async fn a_backfill_cancels_exactly_the_failures_of_its_partition() {
+    let write = run(UNNAMED, &["sales"], "SUCCESS");
+    for (failure, success) in [
+        (run("named", &[], "FAILURE"), run("named", &[], "SUCCESS")),
+        (whole_job(&["!sales"], "FAILURE"), write.clone()),
+        (run(UNNAMED, &["!sales"], "FAILURE"), write),
+    ] {
+        let mut poller = MetricsPoller::new(UnixMillis::ZERO);
+        let mut history =
+            Vec::from(["a", "b", "c"].map(|day| vec![tagged(failure.clone(), "dagster/partition", day)]));
+        for (day, expected) in [("old", Some(3)), ("a", Some(2)), ("c", Some(1)), ("b", None)] {
+            history.push(vec![tagged(
+                tagged(success.clone(), "dagster/partition", day),
+                "dagster/backfill",
+                day,
+            )]);
+            assert_eq!(poll(&mut poller, &history).await[0][1].as_u64(), expected, "{day}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_region_has_its_own_count_and_a_bad_day_counts_once() {
+    let cell = |day: &str, region: &str, status: &str| {
+        let run = tagged(run("named", &[], status), "dagster/partition", &format!("{day}|{region}"));
+        tagged(tagged(run, "dagster/partition/date", day), "dagster/partition/region", region)
+    };
+    let days =
+        ["2026-01-01", "2026-01-02"].map(|day| vec![cell(day, "eu", "FAILURE"), cell(day, "us", "SUCCESS")]);
+    assert_eq!(counts(&days).await[0], json!([{ "job": "named", "partition": "eu" }, 2]));
+    let regions = ["eu", "us"].map(|region| vec![cell("2026-01-01", region, "FAILURE")]);
+    assert_eq!(counts(&regions).await[0][1], 1);
+}
+
+#[tokio::test]
+async fn the_runs_of_one_tick_count_once() {
+    let history = ["1", "2"].map(|tick| vec![tagged(run("named", &[], "FAILURE"), "dagster/tick", tick); 5]);
+    assert_eq!(counts(&history).await, json!([[{ "job": "named" }, 2]]));
 }
