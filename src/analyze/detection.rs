@@ -98,9 +98,10 @@ impl AnomalyDetector {
             return self.symptom_to_report(moment, moment.last_measured_at(own), budget);
         }
         if self.defer_errors(own, beside) {
-            return self.symptom_to_report(moment, moment.window_end(), budget);
+            let measured = if moment.rules.learns_from_quiet_periods() { beside } else { own };
+            return self.symptom_to_report(moment, moment.last_measured_at(measured), budget);
         }
-        let own = self.effective_event_count(own, beside);
+        let own = self.effective_event_count(moment.rules, own, beside);
         match own {
             IndicatorReading::Fresh(value) => match self.pick_test_points(value, beside) {
                 Some(choices) => self.evaluate(moment, value, choices),
@@ -189,7 +190,12 @@ impl AnomalyDetector {
     /// If the counter `own` has stopped sending while the second series `beside` has a new value, the count
     /// is zero. An engine may send an error counter only when there is an error, and may send completions
     /// less often than the backlog.
-    fn effective_event_count(&mut self, own: IndicatorReading, beside: IndicatorReading) -> IndicatorReading {
+    fn effective_event_count(
+        &mut self,
+        rules: Rules,
+        own: IndicatorReading,
+        beside: IndicatorReading,
+    ) -> IndicatorReading {
         match (&self.detector, own, beside) {
             (SeriesDetector::BurnRate(_), IndicatorReading::Fresh(errors), IndicatorReading::Fresh(_)) => {
                 IndicatorReading::Fresh(
@@ -206,6 +212,24 @@ impl AnomalyDetector {
                 IndicatorReading::NoSamples { since: Some(_), .. },
                 IndicatorReading::Fresh(_),
             ) => IndicatorReading::Fresh(ZERO_EVENT_COUNT),
+            (
+                SeriesDetector::BurnRate(_),
+                IndicatorReading::NoSamples { since: None, .. },
+                IndicatorReading::Fresh(_),
+            ) if rules.learns_from_quiet_periods() => IndicatorReading::Fresh(ZERO_EVENT_COUNT),
+            // The second series caused the last verdict, which therefore lasts as long as its value.
+            (
+                SeriesDetector::BurnRate(_),
+                IndicatorReading::Held { .. } | IndicatorReading::NoSamples { .. },
+                IndicatorReading::Held { since, .. },
+            )
+            | (
+                SeriesDetector::Stall(_),
+                IndicatorReading::NoSamples { .. },
+                IndicatorReading::Held { since, .. },
+            ) if rules.learns_from_quiet_periods() => {
+                IndicatorReading::Held { value: ZERO_EVENT_COUNT, since }
+            }
             (_, own, _) => own,
         }
     }
@@ -282,7 +306,7 @@ impl AnomalyDetector {
         let [least, middle, most] = choices;
         let is_point = least == middle && middle == most;
         let before = (!is_point).then(|| self.detector.clone());
-        let at_median = run_detector(&mut self.detector, at, middle);
+        let at_median = self.learn(moment, middle);
         let found = match before {
             None => [at_median; 3],
             Some(before) => [
@@ -308,6 +332,31 @@ impl AnomalyDetector {
         });
     }
 
+    /// Updates the detector with the medians, and returns its finding for them.
+    fn learn(&mut self, moment: WindowContext, medians: DetectorTestPoint) -> Option<Explanation> {
+        let at = moment.window_end();
+        let (SeriesDetector::Stall(stall) | SeriesDetector::Frozen(stall), true) =
+            (&self.detector, moment.rules.learns_from_quiet_periods())
+        else {
+            return run_detector(&mut self.detector, at, medians);
+        };
+        let earlier = stall.clone();
+        let found = if let SeriesDetector::Stall(stall) = &mut self.detector
+            && medians.primary > Quantity::ZERO
+        {
+            stall.learn_completion(at, backlog_state(medians.secondary));
+            None
+        } else {
+            run_detector(&mut self.detector, at, medians)
+        };
+        if let SeriesDetector::Stall(stall) | SeriesDetector::Frozen(stall) = &mut self.detector
+            && self.current.is_some_and(|shown| shown.raised)
+        {
+            stall.restore_usual_interval(&earlier);
+        }
+        found
+    }
+
     /// Returns the symptom to report for this window, after applying the hold time (ANA-U4) and the hourly
     /// limit on findings (ANA-U7). `measured` is the event time at which the newest value was measured.
     fn symptom_to_report(
@@ -316,7 +365,11 @@ impl AnomalyDetector {
         measured: UnixMillis,
         budget: &mut FindingBudget,
     ) -> Option<DetectedSymptom> {
-        let shown = self.current.as_mut().filter(|shown| measured.since(shown.symptom.since) >= self.hold)?;
+        // `measured` can move back when a silent counter gives way to an older value of the second series.
+        let stays_raised = moment.rules.learns_from_quiet_periods() && self.counts_events();
+        let shown = self.current.as_mut().filter(|shown| {
+            (stays_raised && shown.raised) || measured.since(shown.symptom.since) >= self.hold
+        })?;
         let sighting = shown.symptom;
         if sighting.symptom == Symptom::Disputed {
             return Some(sighting);
@@ -339,6 +392,10 @@ impl AnomalyDetector {
     }
 }
 
+fn backlog_state(backlog: Quantity) -> BacklogState {
+    if backlog > Quantity::ZERO { BacklogState::Waiting } else { BacklogState::Empty }
+}
+
 fn run_detector(
     detector: &mut SeriesDetector,
     at: UnixMillis,
@@ -350,9 +407,7 @@ fn run_detector(
         SeriesDetector::Stall(stall) => {
             let completed =
                 if primary > Quantity::ZERO { CompletionState::Some } else { CompletionState::Nothing };
-            let backlog =
-                if secondary > Quantity::ZERO { BacklogState::Waiting } else { BacklogState::Empty };
-            stall.observe_completion(at, completed, backlog)
+            stall.observe_completion(at, completed, backlog_state(secondary))
         }
         SeriesDetector::Novelty(_)
         | SeriesDetector::Holt(_)

@@ -217,7 +217,8 @@
 //!   zero events when the event series had samples before but has none now. For an error rate, this also
 //!   applies when the error series merely has no new samples. Errors that arrive while the total number of
 //!   events is held are counted with the next total, because two engines may send the two series at different
-//!   times.
+//!   times. Under rules 4, an error series that never had samples counts as zero too, and a finding lasts
+//!   while the second series is held.
 //! - **ANA-U9** Under rules 3, no detector learns from a value that is unbounded on one side. `auto`, `outlier`
 //!   and `novelty` test a lower bound and report it if it is unusually high. The other detectors treat it as
 //!   unknown (ANA-U5).

@@ -5,7 +5,7 @@
 
 use quorate_documents::{
     genesis::Genesis,
-    policy::{ActionKind, Condition, Indicator, Policy, Statistic, expression::ExpressionStep},
+    policy::{ActionKind, Condition, DetectorSpec, Indicator, Policy, Statistic, expression::ExpressionStep},
     rules::Rules,
 };
 use quorate_types::Millis;
@@ -99,6 +99,17 @@ const DIFFERENCES: &[Difference] = &[
             expression.steps().iter().any(|step| matches!(step, ExpressionStep::Found(_)))
         },
         text: "`found` is unknown for a silent `last`, `min` or `max`, and false for the policy itself during `for`",
+    },
+    Difference {
+        feature: Rules::learns_from_quiet_periods,
+        affects: |policy| {
+            let Condition::Detection { detection, .. } = &policy.condition else { return false };
+            matches!(
+                **detection,
+                DetectorSpec::BurnRate { .. } | DetectorSpec::Stall { .. } | DetectorSpec::Frozen
+            )
+        },
+        text: "detectors warm up without a backlog or errors, and a reported stall does not become normal",
     },
     Difference {
         feature: Rules::caps_pauses,

@@ -220,6 +220,9 @@ capabilities! {
     /// Policies may use the `outlier` and `frozen` detectors and the `sensitivity` setting. `novelty`, `holt`
     /// and `range` are implemented by detectors that support `sensitivity`.
     has_tunable_detectors since 2;
+    /// Detectors learn from empty queues and unsent error counters, but not from a reported stall, and keep a
+    /// finding between samples (STALL-5, STALL-6, ANA-U8).
+    learns_from_quiet_periods since 4;
     /// The hourly limit on detector findings of each kind applies separately to each source, and to each
     /// target of a detector policy with `for_each`. Under earlier rules, all policies share one limit.
     budgets_findings_per_source since 2;

@@ -404,6 +404,92 @@ fn a_value_that_normally_changes_is_reported_when_it_freezes() {
     assert_eq!(seen.observe_symptom(exact_reading(50_002)), None, "the value changes again");
 }
 
+fn fixture_under(rules: Rules, detection: DetectorSpec, hold_secs: u64) -> AnalyzerFixture {
+    let genesis = Genesis { rules, ..genesis(vec![policy("p".to_owned(), detection, hold_secs)]) };
+    AnalyzerFixture { analyzer: Analyzer::new(&genesis), next: FIRST_WINDOW }
+}
+
+/// Feeds the same readings repeatedly, and returns the number of windows with a finding.
+fn count_findings(
+    seen: &mut AnalyzerFixture,
+    windows: usize,
+    own: IndicatorReading,
+    beside: IndicatorReading,
+) -> usize {
+    (0..windows).filter_map(|_| seen.observe(own, beside)).count()
+}
+
+#[test]
+fn a_normally_empty_queue_can_stall_but_may_wait_for_a_slow_job() {
+    let (zero, one) = (exact_reading(0), exact_reading(1_000));
+    for (rules, fires) in [(Rules::Three, false), (Rules::Four, true)] {
+        let mut seen = fixture_under(rules, stall_spec(), 0);
+        for idle in std::iter::repeat_n(29, 25).chain([1_000]) {
+            assert_eq!(count_findings(&mut seen, idle, zero, zero), 0);
+            assert_eq!(seen.observe(one, zero), None);
+        }
+        assert_eq!(count_findings(&mut seen, 60, zero, one), 0, "two usual intervals");
+        assert_eq!(count_findings(&mut seen, 40, zero, one) > 0, fires, "{rules}");
+    }
+}
+
+#[test]
+fn a_reported_stall_does_not_hide_the_next_one() {
+    let (zero, one) = (exact_reading(0), exact_reading(1_000));
+    for detection in [stall_spec(), DetectorSpec::Frozen] {
+        // A pause that is shorter than `for` is healthy, so it is learned.
+        for (rules, hold_secs, expected) in [
+            (Rules::Three, 0, [true, false]),
+            (Rules::Four, 0, [true, true]),
+            (Rules::Four, 1_200, [false, false]),
+        ] {
+            let mut seen = fixture_under(rules, detection.clone(), hold_secs);
+            let fired = [100, 150].map(|windows| {
+                for value in 1..30 {
+                    assert_eq!(seen.observe(exact_reading(value), one), None);
+                }
+                count_findings(&mut seen, windows, zero, one) > 0
+            });
+            assert_eq!(fired, expected, "{rules}: {detection:?}");
+        }
+    }
+}
+
+#[test]
+fn a_finding_lasts_between_the_samples_of_the_second_series() {
+    let one = exact_reading(1_000);
+    for detection in [stall_spec(), burn_rate_spec()] {
+        for (rules, expected) in [(Rules::Three, 0), (Rules::Four, 5)] {
+            let mut seen = fixture_under(rules, detection.clone(), 60);
+            count_findings(&mut seen, 400, one, one);
+            let silent = IndicatorReading::NoSamples {
+                since: Some(last_window_close_time(&seen)),
+                learned_interval_ms: 10_000,
+            };
+            assert!(count_findings(&mut seen, 10, silent, one) > 0);
+            let held = IndicatorReading::Held {
+                value: Interval::point(Quantity::ONE),
+                since: last_window_close_time(&seen),
+            };
+            assert_eq!(count_findings(&mut seen, 5, silent, held), expected, "{rules}: {detection:?}");
+            count_findings(&mut seen, 60, silent, exact_reading(0));
+            assert_eq!(seen.observe(silent, held), None, "an idle service is healthy");
+        }
+    }
+}
+
+#[test]
+fn the_burn_rate_warms_up_before_the_error_counter_exists() {
+    let unsent = IndicatorReading::NoSamples { since: None, learned_interval_ms: 0 };
+    let all = exact_reading(100_000);
+    for (rules, fires) in [(Rules::Three, false), (Rules::Four, true)] {
+        let mut seen = fixture_under(rules, burn_rate_spec(), 0);
+        assert_eq!(count_findings(&mut seen, 400, unsent, all), 0);
+        assert_eq!(seen.observe(exact_reading(1_000), all), None, "one error is within the budget");
+        assert_eq!(count_findings(&mut seen, 30, all, all) > 0, fires, "{rules}");
+    }
+}
+
 #[test]
 fn findings_over_the_hourly_limit_are_withheld_without_affecting_other_kinds() {
     let names = (0..MAX_FINDINGS_PER_PERIOD + 3).map(|index| format!("novelty-{index:02}"));

@@ -8,6 +8,9 @@
 //! - **STALL-3** The strength is the time since the last completion, or since work started waiting, divided
 //!   by [`STALL_THRESHOLD_FACTOR`] times the usual interval. `since` is the start of that time.
 //! - **STALL-4** The first [`WARM_UP_COMPLETIONS`] completions only train the detector.
+//! - **STALL-5** Under rules 4, completions without a backlog count too. Their interval may include idle time,
+//!   so it raises the usual interval by at most 1%, or by [`WARM_UP_GROWTH`] during the warm-up.
+//! - **STALL-6** Under rules 4, an interval that raised a finding does not change the usual interval.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -21,6 +24,8 @@ use quorate_types::{Quantity, UnixMillis};
 const STALL_THRESHOLD_FACTOR: f64 = 3.0;
 /// The factor by which the usual interval decays with each completion.
 const INTERVAL_DECAY: f64 = 0.99;
+/// The largest factor by which an interval with idle time raises the usual interval during the warm-up.
+const WARM_UP_GROWTH: f64 = 2.0;
 /// The number of initial completions that train the detector without producing findings.
 pub(super) const WARM_UP_COMPLETIONS: u64 = 20;
 
@@ -44,6 +49,8 @@ pub enum CompletionState {
 /// The stall detector and its state.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct Stall {
+    /// A value that changes with each completion: the counter in `observe`, or the completion's Unix time in
+    /// seconds in `learn_completion`. A detector uses only one of them, and the encoding is released.
     completed: Option<Quantity>,
     completions: u64,
     /// The time since which work has been waiting for the next completion.
@@ -116,6 +123,25 @@ impl Stall {
             silent / (STALL_THRESHOLD_FACTOR * self.usual_interval_s),
             Explanation { seen, since },
         )
+    }
+
+    /// Learns from a completion, whether or not work is waiting (STALL-5).
+    pub(crate) fn learn_completion(&mut self, at: UnixMillis, backlog: BacklogState) {
+        let now = Quantity::from_nanos(i128::from(at.as_millis()) * 1_000_000);
+        let interval = self.completed.replace(now).map_or(0.0, |before| now.to_f64() - before.to_f64());
+        let waited = self.waiting_since.map_or(0.0, |since| duration_to_seconds(at.since(since)));
+        let usual = self.usual_interval_s;
+        let growth =
+            if self.completions < WARM_UP_COMPLETIONS { WARM_UP_GROWTH } else { 1.0 / INTERVAL_DECAY };
+        let capped = if usual > 0.0 { interval.min(usual * growth) } else { interval };
+        self.usual_interval_s = (usual * INTERVAL_DECAY).max(waited).max(capped);
+        self.completions = self.completions.saturating_add(1);
+        self.waiting_since = (backlog == BacklogState::Waiting).then_some(at);
+    }
+
+    /// Restores the usual interval of an earlier state (STALL-6).
+    pub(crate) const fn restore_usual_interval(&mut self, earlier: &Self) {
+        self.usual_interval_s = earlier.usual_interval_s;
     }
 
     /// Restarts the waiting time, because work may have completed during the missed samples.
