@@ -217,7 +217,7 @@ impl AnomalyDetector {
                 IndicatorReading::NoSamples { since: None, .. },
                 IndicatorReading::Fresh(_),
             ) if rules.learns_from_quiet_periods() => IndicatorReading::Fresh(ZERO_EVENT_COUNT),
-            // The second series caused the last verdict, which therefore lasts as long as its value.
+            // Keep the last finding while the second series is held.
             (
                 SeriesDetector::BurnRate(_),
                 IndicatorReading::Held { .. } | IndicatorReading::NoSamples { .. },
@@ -352,7 +352,7 @@ impl AnomalyDetector {
         if let SeriesDetector::Stall(stall) | SeriesDetector::Frozen(stall) = &mut self.detector
             && self.current.is_some_and(|shown| shown.raised)
         {
-            stall.restore_usual_interval(&earlier);
+            stall.limit_usual_interval(&earlier);
         }
         found
     }

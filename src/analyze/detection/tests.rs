@@ -456,6 +456,22 @@ fn a_reported_stall_does_not_hide_the_next_one() {
 }
 
 #[test]
+fn a_first_quiet_night_is_not_learned_but_a_lasting_slower_pace_is() {
+    let zero = exact_reading(0);
+    let one = exact_reading(1_000);
+    let mut seen = fixture_under(Rules::Four, stall_spec(), 0);
+    count_findings(&mut seen, 1, one, zero);
+    count_findings(&mut seen, 4_000, zero, zero);
+    count_findings(&mut seen, 25, one, zero);
+    let fired = [30; 8].map(|windows| {
+        let findings = count_findings(&mut seen, windows, zero, one);
+        count_findings(&mut seen, 1, one, one);
+        findings > 0
+    });
+    assert!(fired[0] && !fired[7], "{fired:?}");
+}
+
+#[test]
 fn a_finding_lasts_between_the_samples_of_the_second_series() {
     let one = exact_reading(1_000);
     for detection in [stall_spec(), burn_rate_spec()] {

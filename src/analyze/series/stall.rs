@@ -10,7 +10,8 @@
 //! - **STALL-4** The first [`WARM_UP_COMPLETIONS`] completions only train the detector.
 //! - **STALL-5** Under rules 4, completions without a backlog count too. Their interval may include idle time,
 //!   so it raises the usual interval by at most 1%, or by [`WARM_UP_GROWTH`] during the warm-up.
-//! - **STALL-6** Under rules 4, an interval that raised a finding does not change the usual interval.
+//! - **STALL-6** Under rules 4, an interval that raised a finding at most doubles the usual interval. One outage
+//!   then cannot hide the next, but a lasting slower pace is learned.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -26,6 +27,8 @@ const STALL_THRESHOLD_FACTOR: f64 = 3.0;
 const INTERVAL_DECAY: f64 = 0.99;
 /// The largest factor by which an interval with idle time raises the usual interval during the warm-up.
 const WARM_UP_GROWTH: f64 = 2.0;
+/// The most that the first interval with idle time counts for, because it may span a quiet night.
+const MAX_FIRST_INTERVAL_S: f64 = 10.0;
 /// The number of initial completions that train the detector without producing findings.
 pub(super) const WARM_UP_COMPLETIONS: u64 = 20;
 
@@ -133,15 +136,15 @@ impl Stall {
         let usual = self.usual_interval_s;
         let growth =
             if self.completions < WARM_UP_COMPLETIONS { WARM_UP_GROWTH } else { 1.0 / INTERVAL_DECAY };
-        let capped = if usual > 0.0 { interval.min(usual * growth) } else { interval };
+        let capped = interval.min(if usual > 0.0 { usual * growth } else { MAX_FIRST_INTERVAL_S });
         self.usual_interval_s = (usual * INTERVAL_DECAY).max(waited).max(capped);
         self.completions = self.completions.saturating_add(1);
         self.waiting_since = (backlog == BacklogState::Waiting).then_some(at);
     }
 
-    /// Restores the usual interval of an earlier state (STALL-6).
-    pub(crate) const fn restore_usual_interval(&mut self, earlier: &Self) {
-        self.usual_interval_s = earlier.usual_interval_s;
+    /// Limits the usual interval to twice that of an earlier state (STALL-6).
+    pub(crate) fn limit_usual_interval(&mut self, earlier: &Self) {
+        self.usual_interval_s = self.usual_interval_s.min(earlier.usual_interval_s * 2.0);
     }
 
     /// Restarts the waiting time, because work may have completed during the missed samples.
