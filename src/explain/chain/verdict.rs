@@ -654,7 +654,12 @@ impl ChainWalk<'_> {
                     Some(CalendarBound::Max(_)) => can_fall_to(wanted.into()),
                     None => can_rise_to(wanted.into()) || can_fall_to(wanted.into()),
                 };
-                let answers_load = wanted > initial
+                // A condition with `below` or an expression may describe an idle pool, which is no fault.
+                let answers_load = wanted >= initial
+                    && matches!(
+                        self.policy.condition,
+                        Condition::Threshold { side: ThresholdSide::Above, .. }
+                    )
                     && action.controls.judged != SuccessCriterion::ByNothing
                     && !self.restores_capacity(action);
                 change_if(is_possible, if answers_load { Demand::BeyondLimit } else { Demand::Met })
