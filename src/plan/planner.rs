@@ -68,7 +68,8 @@ pub fn plan(snapshot: &Snapshot<'_>, findings: &[Finding]) -> PlanningResult {
 }
 
 /// Like [`plan`], but `snapshot` may lack the targets that have no finding, proposal, failure or change in progress.
-/// Only the checker and the evidence need all of them, so `complete` is called only if a plan is built.
+/// Only the checker and the evidence need all of them, so `complete` is called only if a plan is built or
+/// a template's unapproved plans are counted.
 #[doc(hidden)]
 #[must_use]
 pub fn plan_from_partial_snapshot<'a>(

@@ -220,7 +220,8 @@ impl TargetRecord {
             && self.newest.as_ref().is_some_and(|plan| when.agreed <= plan.document().expires_at);
         let is_answered = !self.newest_plan_lacks_receipt();
         if let Some(provenance) = &mut self.provenance {
-            let may_be_late_write = follows_failed_plan && provenance.obsolete.is_none();
+            let may_be_late_write =
+                follows_failed_plan && matches!(provenance.obsolete, None | Some(Withdrawal::Recovered));
             provenance.may_have_unreported_pause = may_be_late_write && to == DesiredState::Paused {}; // FOLD-U5
             if is_answered {
                 // Only one agent's state shows that the plan is done, so another would apply it again (FOLD-U1).

@@ -26,7 +26,7 @@ use quorate_documents::{
 use quorate_types::{CycleNumber, KeyId, Millis, Quantity, TargetId, UnixMillis};
 
 /// The time within which an agent that is up normally applies a plan and sends its receipt.
-const RECEIPT_PATIENCE: Millis = Millis::from_secs(60);
+const RECEIPT_GRACE_PERIOD: Millis = Millis::from_secs(60);
 
 impl ReplicatedState {
     /// Returns why agents may not apply the newest plan of the target at this index (FOLD-U1). Returns `None` if they
@@ -260,7 +260,7 @@ impl ReplicatedState {
         };
         // A plan with its approvals may itself have cleared the gauge, before its receipt arrives.
         let waits = self.operations.target(index)?.lacks_approvals()
-            || closed.closed_at >= plan.issued_at.plus(RECEIPT_PATIENCE);
+            || closed.closed_at >= plan.issued_at.plus(RECEIPT_GRACE_PERIOD);
         Some(
             is_gauge
                 && has_cleared

@@ -20,7 +20,7 @@ pub(super) const REQUEST_LIFETIME: u64 = 300;
 const WINDOWS_TO_UNDO: u32 = 6;
 
 /// The seconds after which a plan without a receipt ends with its symptom.
-const RECEIPT_PATIENCE: u64 = 60;
+const RECEIPT_GRACE_PERIOD: u64 = 60;
 
 /// A pool's size, or one of the two states of a switch.
 pub(super) type State = u32;
@@ -233,7 +233,7 @@ impl Model {
             Event::Cleared(author, now) => {
                 for newest in self.targets.values_mut().filter_map(|model| model.plans.last_mut()) {
                     let is_overdue =
-                        newest.answer.is_none() && *now >= newest.plan.issued_at + RECEIPT_PATIENCE;
+                        newest.answer.is_none() && *now >= newest.plan.issued_at + RECEIPT_GRACE_PERIOD;
                     let is_own = newest.plan.author == *author && !newest.plan.is_rollback;
                     newest.is_withdrawn |= is_own && (is_overdue || !newest.is_approved());
                 }
