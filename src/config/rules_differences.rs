@@ -139,6 +139,17 @@ const DIFFERENCES: &[Difference] = &[
         affects: |policy| policy.calendar_bound().is_some(),
         text: "other policies can no longer undo the size that the calendar sets",
     },
+    Difference {
+        feature: Rules::doubts_unread_comparisons,
+        affects: |policy| {
+            policy
+                .selectors()
+                .into_iter()
+                .filter_map(|selector| selector.source.as_ref())
+                .any(|source| source.as_str() == "lineage")
+        },
+        text: "a race that depends on SQL parameters or differing expressions is only possible, and triggers no policy",
+    },
 ];
 
 fn inputs(policy: &Policy) -> impl Iterator<Item = &Indicator> {

@@ -62,9 +62,9 @@ pub use offline::{RecordingAnalysis, analyze_recording};
 pub enum RulesVersion {
     /// Rules version 2.
     Two,
-    /// Rules version 3.
-    Three,
-    /// Rules version 4. Offline analysis of recordings uses this version.
+    /// Rules version 3. Offline analysis of recordings uses this version.
     #[default]
+    Three,
+    /// Rules version 4.
     Four,
 }

@@ -38,8 +38,12 @@ fn analyze_events(events: &[Value]) -> RecordingAnalysis {
 }
 
 fn hazard_summary(events: &[Value]) -> String {
-    let hazards = analyze_events(events).hazards;
-    hazards
+    summarize_hazards(&analyze_events(events))
+}
+
+fn summarize_hazards(analysis: &RecordingAnalysis) -> String {
+    analysis
+        .hazards
         .iter()
         .map(|it| format!("{} {}", <&str>::from(it.confidence), <&str>::from(it.kind)))
         .collect::<Vec<_>>()

@@ -4,9 +4,9 @@ use serde_json::{Value, json};
 
 use super::{
     APPEND_SQL, Edit as _, READ_SQL, READ_THEN_UPDATE_SQL, REBUILD_SQL, analyze_events, complete_event,
-    hazard_summary, run_event, start_event,
+    hazard_summary, run_event, start_event, summarize_hazards,
 };
-use crate::{RulesVersion, sql::SqlEffects};
+use crate::{Confidence, RulesVersion, analyze_recording, decode_with_version, sql::SqlEffects};
 
 const TWO_WRITERS_HAZARD: &str = "observed two_writers";
 const LOST_UPDATE_HAZARD: &str = "observed lost_update";
@@ -120,7 +120,13 @@ fn writes_that_replace_rows_race_unless_their_rows_are_certainly_disjoint() {
     ];
     for (a, b, expected) in rows {
         let [one, other] = [a, b].map(|rows| format!("DELETE FROM t WHERE {rows}; {APPEND_SQL}"));
-        assert_eq!(hazard_summary(&overlapping_runs(&one, &other)), expected, "{a} beside {b}");
+        let events = overlapping_runs(&one, &other);
+        assert_eq!(hazard_summary(&events), expected.replace("possible", "observed"), "{a} beside {b}");
+        let events = decode_with_version(json!(events).to_string().as_bytes(), RulesVersion::Four)
+            .expect("it is a list");
+        let analysis =
+            analyze_recording(events.into_iter().flatten().flatten().collect(), Confidence::Possible);
+        assert_eq!(summarize_hazards(&analysis), expected, "{a} beside {b} under rules 4");
     }
     let partition = |event: Value, day| {
         event.with(
