@@ -1,7 +1,7 @@
 //! Derives row sets from `WHERE`, `VALUES` and `PARTITION` clauses, without a schema.
 //!
 //! Invariant: any condition other than a comparison of the table's own column with a constant matches all
-//! rows. Other comparisons, except joins, are also marked as unread.
+//! rows. Comparisons with a parameter, a template or an expression are also marked as unread.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "the parser's enums have hundreds of variants")]
 
@@ -121,11 +121,11 @@ impl ColumnResolver {
 
     fn comparison_rows(&self, left: &Expr, operator: &BinaryOperator, right: &Expr) -> RowSet {
         let rows = self.constant_comparison_rows(left, operator, right);
-        let sides = [left, right];
-        let is_join =
-            sides.iter().all(|side| matches!(side, Expr::Identifier(_) | Expr::CompoundIdentifier(_)));
-        let is_constant = sides.iter().all(|side| constant_text(side).is_some());
-        if rows.is_all_rows() && !is_join && !is_constant { RowSet::unread() } else { rows }
+        let is_plain = [left, right].into_iter().all(|side| {
+            matches!(side, Expr::Identifier(_) | Expr::CompoundIdentifier(_))
+                || constant_text(side).is_some_and(|text| !text.contains("{{"))
+        });
+        if rows.is_all_rows() && !is_plain { RowSet::unread() } else { rows }
     }
 
     fn constant_comparison_rows(&self, left: &Expr, operator: &BinaryOperator, right: &Expr) -> RowSet {
