@@ -188,7 +188,9 @@ impl RowSet {
             // Only what both sides have is kept, and the union still depends on the unread comparison.
             for rows in [&mut self, &mut other] {
                 if rows.unread_marker().is_none() {
-                    rows.0.extend(Self::unread().0);
+                    // Two runs that share this fully read side overlap, whatever the other side selects.
+                    let hash = NameHash::hash_value(&rows.0);
+                    rows.0.extend(Self::unread().with_condition(Some(hash)).0);
                 }
             }
         }

@@ -116,6 +116,8 @@ fn writes_that_replace_rows_race_unless_their_rows_are_certainly_disjoint() {
         ("k = 1 OR k = abs(3)", "k = 2", "possible two_writers"),
         ("k = 1 AND j = %s", "k = 2 AND j = %s", ""),
         ("k = %s", "1 = 1", TWO_WRITERS_HAZARD),
+        ("k = 1 OR k < %s", "k = 1 OR k < %s", TWO_WRITERS_HAZARD),
+        ("k = 1 OR k < %s", "k = 2 OR k < %s", "possible two_writers"),
         ("k = 1 AND status <> 'void'", "k = 1 AND amount > 0.5", TWO_WRITERS_HAZARD),
         ("k = 1 AND c.country = 'DE'", "k = 1", TWO_WRITERS_HAZARD),
         ("land = 'DE'", "land = 'de'", TWO_WRITERS_HAZARD),
