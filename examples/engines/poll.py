@@ -504,7 +504,7 @@ DEAD_DAEMON_SECONDS = 180
 MAX_REPAIRED_ASSETS = 50
 # The number of repaired failures after which a count ends. Each costs requests.
 MAX_REPAIRED_RUNS = 100
-# How long failures are counted anew after a backfill's success, so that every job gets its turn.
+# How long failures are counted again after a backfill's success, so that every job gets its turn.
 RECOUNT_SECONDS = 900
 AUTOMATION_TAGS = {"dagster/schedule_name", "dagster/sensor_name", "dagster/auto_materialize"}
 # Something that has its own count: a job or some of its ops, an asset, a check that runs without its asset, or one partition or dimension of any of them.
@@ -684,6 +684,9 @@ def dagster_failures(api: str, now: float) -> list:
 
     def is_partition_repaired(job: DagsterJob, failed: dict) -> bool:
         own = job._replace(partition=dagster_tags(failed).get("dagster/partition"), dimension=None)
+        # The run may have written this asset itself, and failed for another.
+        if own != job and own.asset and last_write(own) >= failed["creationTime"]:
+            return True
         return own != job and (is_repaired_manually(own, failed) or last_success(own, failed["creationTime"], 1) > failed["creationTime"])
 
     def has_recent_backfill() -> bool:

@@ -36,7 +36,7 @@ const MAX_RUN_PAGES: usize = 10;
 const MAX_REPAIRED_ASSETS: usize = 50;
 /// The number of repaired failures after which a count ends. Each costs requests.
 const MAX_REPAIRED_RUNS: usize = 100;
-/// How long failures are counted anew after a backfill's success, so that every job gets its turn.
+/// How long failures are counted again after a backfill's success, so that every job gets its turn.
 const RECOUNT_TIME: Millis = Millis::from_secs(900);
 const AUTOMATION_TAGS: [&str; 3] =
     ["dagster/schedule_name", "dagster/sensor_name", "dagster/auto_materialize"];
@@ -136,6 +136,12 @@ impl History<'_> {
     async fn is_partition_repaired(&mut self, job: &DagsterJob, failed: &Run) -> Result<bool, ListError> {
         let Some(name) = failed.partition().filter(|_| job.partition().is_none()) else { return Ok(false) };
         let own = job.with_partition(name);
+        // The run may have written this asset itself, and failed for another.
+        if let Subject::Asset(path) = &own.subject
+            && self.last_write(&own, path).await? >= failed.creation_time
+        {
+            return Ok(true);
+        }
         Ok(self.is_repaired_manually(&own, failed).await?
             || self.last_success(&own, failed.creation_time, 1).await? > failed.creation_time)
     }
