@@ -91,6 +91,13 @@ impl CoverageReport {
         coverage
     }
 
+    /// Removes and returns the warning that a valid setup can also cause, so that `--strict` accepts it.
+    pub fn take_note(&mut self, genesis: &Genesis) -> Option<String> {
+        let note = uncarried_sources_warning(genesis)?;
+        self.warnings.retain(|warning| *warning != note);
+        Some(note)
+    }
+
     /// Returns whether there is nothing to show.
     pub const fn is_empty(&self) -> bool {
         self.templates.is_empty() && self.warnings.is_empty()
@@ -108,11 +115,12 @@ pub fn uncarried_sources_warning(genesis: &Genesis) -> Option<String> {
         .filter(|source| !genesis.relays.iter().any(|relay| relay.sources.contains(*source)))
         .collect();
     (!genesis.relays.is_empty() && !uncarried.is_empty()).then(|| {
-format!(
+        format!(
             "policies read sources that no relay carries: {}; add them to a relay's `sources`, unless they are \
              sent directly to the replicas",
-format_truncated_names(uncarried))
-})
+            format_truncated_names(uncarried)
+        )
+    })
 }
 
 /// Returns the sources that the policies of `after` may read, and that only the relays of `before` carry.

@@ -127,7 +127,10 @@ fn check_config_file(path: &Path) -> Result<ConfigCheckReport, Failure> {
     };
     let targets = policy.targets().count();
     let policies = policy.placeholder_genesis().declarations().count();
-    let mut warnings = CoverageReport::from_genesis(policy.placeholder_genesis(), None).warnings;
+    let mut coverage = CoverageReport::from_genesis(policy.placeholder_genesis(), None);
+    let mut notes = policy.advisory_notes();
+    notes.extend(coverage.take_note(policy.placeholder_genesis()));
+    let mut warnings = coverage.warnings;
     warnings.extend(policy.conflict_warnings());
     if targets == 0 && policies == 0 {
         warnings.push(
@@ -135,11 +138,7 @@ fn check_config_file(path: &Path) -> Result<ConfigCheckReport, Failure> {
                 .to_owned(),
         );
     }
-    Ok(ConfigCheckReport {
-        targets,
-        policies,
-        ..ConfigCheckReport::new(path, "policy", policy.advisory_notes(), warnings)
-    })
+    Ok(ConfigCheckReport { targets, policies, ..ConfigCheckReport::new(path, "policy", notes, warnings) })
 }
 
 fn check_agent_config(path: &Path) -> Result<ConfigCheckReport, Failure> {

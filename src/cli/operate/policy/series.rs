@@ -100,9 +100,10 @@ pub(crate) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
         warnings.extend(unmatched_state_selector_warnings(&file, &known));
         series = Some(posted.len());
     }
-    let coverage = CoverageReport::from_genesis(genesis, in_force.as_ref());
+    let mut coverage = CoverageReport::from_genesis(genesis, in_force.as_ref());
     let under_rules = warnings_under_rules(genesis);
     let mut notes = file.advisory_notes();
+    notes.extend(coverage.take_note(genesis));
     notes.retain(|note| !under_rules.contains(note));
     let report = PolicyCheckReport {
         file: arguments.file.display().to_string(),
