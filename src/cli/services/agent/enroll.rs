@@ -136,11 +136,12 @@ fn second_agent_warning(genesis: &Genesis, targets: &[TargetPattern]) -> Option<
         .filter(|target| targets.iter().any(|pattern| pattern.matches(target)))
         .collect();
     (!affected.is_empty()).then(|| {
-format!(
-            "run only one agent at a time for {}: each agent sends every notice, and with `on_stale = \"rollback\"` \
-             an agent that is cut off undoes the other's plan",
-format_truncated_names(affected.iter().map(display_name)))
-})
+        format!(
+            "if you have several agents for {}, run only one at a time: each sends every notice, and with \
+             `on_stale = \"rollback\"` an agent that is cut off undoes the other's plan",
+            format_truncated_names(affected.iter().map(display_name))
+        )
+    })
 }
 
 /// The raw public key to bind and the ID of the key to unbind.
