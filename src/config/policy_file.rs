@@ -72,7 +72,7 @@ struct MentionedTables {
 /// The reason why a target cannot be included in a genesis.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IncompleteTarget {
-    #[error("target {} has no agent: its `agent` key is missing from the policy file, or was replaced", display_name(.0))]
+    #[error("target {} has no agent: its key is missing or was replaced; set `agent` in the policy file to the current public key", display_name(.0))]
     Agent(TargetId),
     #[error("target {} has no owner: set `owner` to the name of one of the root's owners", display_name(.0))]
     Owner(TargetId),
