@@ -152,7 +152,13 @@ fn an_imbalance_is_reported_in_every_window_while_it_lasts() {
         (
             "ANA-B2 windows without samples are skipped and do not reset the detector",
             vec![exact_window(0, 0, 7), none.clone(), exact_window(9, 0, 7), none, exact_window(0, 0, 7)],
-            vec![None, None, missing(threshold, 102, 9, 9), None, missing(threshold, 102, 9, 9)],
+            vec![
+                None,
+                None,
+                missing(threshold, 102, 9, 9),
+                missing(threshold, 102, 9, 9),
+                missing(threshold, 102, 9, 9),
+            ],
         ),
         (
             "ANA-B3 a term is missing",

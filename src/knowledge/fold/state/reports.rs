@@ -120,6 +120,7 @@ impl ReplicatedState {
             // A window between two exports lacks nothing (ANA-B2).
             let is_due = |selector| {
                 !rules.tracks_senders()
+                    || is_selector_too_new(selector, &trusted, &self.selections, size)
                     || closed.series.keys().any(|key| selector_matches(rules, selector, key))
             };
             for (policy, reading) in self.genesis.policies.iter().zip(&mut closed.readings) {
