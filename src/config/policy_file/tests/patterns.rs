@@ -178,7 +178,7 @@ fn members_may_share_only_a_notice() {
 
 #[test]
 fn a_new_table_with_a_replaced_key_applies_twice_and_never_gets_a_guessed_key() {
-    let old = format!("agent = '{}'", hex(test_public_key()));
+    let old = format!("owner = 'owner-0'\nagent = '{}'", hex(test_public_key()));
     let known = complete(&rows(&old, &["a"]));
     let file = parse(&(rows(&old, &["a"]) + &rows(&old, &["b"])));
     let apply = |known: &Genesis, keys: &[_]| {
