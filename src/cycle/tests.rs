@@ -697,9 +697,10 @@ fn replica_memory_does_not_grow_with_the_number_of_windows() {
     // The last replica acts like the store's follower: it derives everything and endorses nothing.
     cluster.cycles[3].set_withheld_endorsements(super::WithheldEndorsements::Everything);
     let mut kept = Vec::new();
-    for window in 0..96 {
+    // Each backlog causes one plan. The first measurement follows more plans than a target keeps signing records for.
+    for window in 0..192 {
         cluster.commit_reports(FIRST_WINDOW + window, |_| {
-            summary_with_backlog(if window % 12 < 6 { 40 } else { 2 })
+            summary_with_backlog(if window % 8 < 4 { 40 } else { 2 })
         });
         cluster.deliver_endorsements(&[0, 1, 2]);
         let now = UnixMillis::new((FIRST_WINDOW + window + 1) * WINDOW.as_millis() + 4_000);
@@ -709,7 +710,7 @@ fn replica_memory_does_not_grow_with_the_number_of_windows() {
             cluster.outputs[index].signing_records.clear();
         }
         cluster.commit_submitted_commands();
-        if window == 47 || window == 95 {
+        if window == 143 || window == 191 {
             let of = |cycle: &Cycle| (cycle.signing_records().len(), cycle.collector.memory_bytes());
             kept.push(cluster.cycles.iter().map(of).collect::<Vec<_>>());
         }
