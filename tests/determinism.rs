@@ -307,14 +307,19 @@ fn a_recorded_incident_leads_to_the_same_bytes_on_every_machine() {
         (Rules::One, "7bc3b9e16af893c8a16622f"),
         (Rules::Two, "7620ca4a79930a7d916dda5"),
         (Rules::Three, "ab815b4fb13906cd6700627"),
-        (Rules::Four, "6f53e590097e7e22b43baba"),
+        (Rules::Four, "69d615796696d71fbabf9b3"),
     ];
     for (rules, expected) in pinned {
         let (totals, digest) =
             check_backtest("airflow", rules, airflow_genesis(), ReplayPlant::from_csv(AIRFLOW_CSV, 12), 4);
         // Under rules 4, some readings are unknown during the first lookback.
         let unknown = if rules.tracks_senders() { ", 16 unconfirmed" } else { "" };
-        assert_eq!(totals, format!("18 plans; 48 absence, 271 burn-rate, 264 threshold{unknown}"), "{rules}");
+        let burns = if rules.learns_from_quiet_periods() { 280 } else { 271 };
+        assert_eq!(
+            totals,
+            format!("18 plans; 48 absence, {burns} burn-rate, 264 threshold{unknown}"),
+            "{rules}"
+        );
         assert_eq!(digest, expected, "{rules}");
     }
 }
@@ -325,7 +330,7 @@ fn learning_detectors_lead_to_the_same_bytes_on_every_machine() {
         (Rules::One, "8 plans; 2 holt, 2 level-shift, 6 novelty, 3 range", "28a42eb8e3effc6db150c29"),
         (Rules::Two, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "0255d4dfa0c00f839ab4f6b"),
         (Rules::Three, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "23eec488fc105b88717877e"),
-        (Rules::Four, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "17da162b29e9306b7295bb5"),
+        (Rules::Four, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "9a1a95f11bda3eb5dfa7f55"),
     ];
     for (rules, totals, digest) in pinned {
         let found = check_backtest("latency", rules, latency_genesis(), generated_latency(), 1);
