@@ -293,7 +293,7 @@ impl PolicyWithTarget {
             .expect("the expression is valid")
     }
 
-    fn policy(&self) -> Policy {
+    fn policy(&self, rules: Rules) -> Policy {
         let is_template = self.kind == PolicyKind::Failures;
         let own_target = || TargetId::new(ForEach::OWN_TARGET).expect("a valid name");
         let change = if self.kind.sizes_a_pool() { ActionKind::Scale } else { ActionKind::AddSlots(1) };
@@ -316,7 +316,7 @@ impl PolicyWithTarget {
                 // them back.
                 judged: if is_judged { SuccessCriterion::BySymptom } else { SuccessCriterion::ByNothing },
                 changing_milli: is_limited.then_some(100),
-                if_worse: if self.pauses_dags() && !self.expects_resumes() {
+                if_worse: if self.pauses_dags() && !self.expects_resumes() && rules >= Rules::Three {
                     IfWorse::Resume
                 } else {
                     IfWorse::Rollback
@@ -362,7 +362,7 @@ pub(super) fn scheduled_policies(scenario: &LoopScenario, rules: Rules, now: Sec
         !matches!(watch.kind, PolicyKind::Inactive | PolicyKind::Goal) || rules >= Rules::Three
     };
     let wanted = scenario.watches.iter().filter(|watch| watch.wanted.contains(&now)).filter(is_allowed);
-    let mut policies: Vec<Policy> = wanted.map(PolicyWithTarget::policy).collect();
+    let mut policies: Vec<Policy> = wanted.map(|watch| watch.policy(rules)).collect();
     policies.dedup();
     let surplus = scenario.faults.iter().find(|fault| fault.kind.needs_surplus_policy());
     policies.extend(surplus.map(|fault| Policy {
