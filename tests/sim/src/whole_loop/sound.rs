@@ -278,12 +278,14 @@ impl ReasonCheck<'_> {
             measured.latencies.iter().filter(|latency| **latency >= watch.latency).count() as u64
         };
         let jobs = |window: &[Sample]| total(window, |measured| measured.completed);
+        // Each sender's jobs count in proportion to their rate.
+        let excess_rate = |window: &[Sample]| {
+            let period: Seconds = window.iter().map(|sample| sample.period).sum();
+            1_000_000 * (10 * total(window, slow) - jobs(window)) / period.max(WINDOW).cast_signed()
+        };
         let is_slow = |end| {
             self.truth.sum_of_newest(end, |window| total(window, slow)).may_reach(1)
-                && self
-                    .truth
-                    .sum_of_newest(end, |window| 10 * total(window, slow) - jobs(window))
-                    .may_reach(0)
+                && self.truth.sum_of_newest(end, excess_rate).may_reach(0)
         };
         is_slow(end)
             || self.truth.sum_of_newest(end, jobs).may_be_at_most(0)
