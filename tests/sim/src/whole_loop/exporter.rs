@@ -122,6 +122,8 @@ pub(super) struct WorkerExporter {
     start: UnixMillis,
     instruments: Vec<Instrument>,
     has_filled_quota: bool,
+    /// Whether the second server of a pair made the last scrape.
+    is_second_server: bool,
 }
 
 impl WorkerExporter {
@@ -162,6 +164,7 @@ impl WorkerExporter {
             transport: settings.transport,
             start,
             has_filled_quota: false,
+            is_second_server: false,
         }
     }
 
@@ -209,11 +212,12 @@ impl WorkerExporter {
     }
 
     /// Adds a point that no policy reads and that every export has, and makes the process the sender of later points.
-    fn begin_export(&self, batch: &mut Batch, time: UnixMillis) {
+    fn begin_export(&mut self, batch: &mut Batch, time: UnixMillis) {
         let sender = self.sender;
         let is_scraped = self.transport.is_scraped();
+        self.is_second_server ^= self.transport == Transport::ScrapedByPair;
         let role = if is_scraped {
-            PointRole::Scraped { labels: sender, server: sender }
+            PointRole::Scraped { labels: sender, server: SenderId::new(self.is_second_server, true) }
         } else {
             PointRole::Exported
         };

@@ -307,10 +307,12 @@ impl PolicyContext<'_> {
     fn apparent_interval(&self) -> Seconds {
         let Self { scenario, ledger, watch, now, .. } = *self;
         let processes = 0..ledger.processes[watch.engine].len();
-        processes
-            .map(|process| ledger.apparent_interval(scenario, watch.engine, process, now))
-            .max()
-            .unwrap_or(0)
+        let intervals =
+            processes.map(|process| ledger.apparent_interval(scenario, watch.engine, process, now));
+        let longest = intervals.max().unwrap_or(0);
+        // One server of a pair may restart.
+        let is_paired = scenario.engines[watch.engine].transport == Transport::ScrapedByPair;
+        if is_paired { longest.max((2 * longest).min(LOOKBACK * 2 / 3)) } else { longest }
     }
 
     /// Returns the longest time between two exports with completed jobs. The stall detector defines a stall
