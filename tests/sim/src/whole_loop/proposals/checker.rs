@@ -71,6 +71,8 @@ pub(super) struct ProposalChecker<'a> {
     last_stop: Seconds,
     /// Whether each request that the cluster has decided was accepted.
     verdicts: BTreeMap<Digest, bool>,
+    /// The requests that were refused because a later one of the same key took effect first.
+    overtaken: Vec<Digest>,
     pub(super) counts: BTreeMap<CoverageEvent, u64>,
 }
 
@@ -87,6 +89,7 @@ impl<'a> ProposalChecker<'a> {
             last_fault: 0,
             last_stop: 0,
             verdicts: BTreeMap::new(),
+            overtaken: Vec::new(),
             counts: BTreeMap::new(),
         }
     }
@@ -128,8 +131,11 @@ impl<'a> ProposalChecker<'a> {
         let scenario = self.scenario;
         if let FoldChange::OperatorRequestLogged { request, .. } = change {
             self.verdicts.insert(request.digest(), true);
-        } else if let FoldChange::OperatorRequestRefused { request: Some((id, _)), .. } = change {
-            self.verdicts.entry(*id).or_default();
+        } else if let FoldChange::OperatorRequestRefused { request: Some((id, _)), why } = change {
+            let was_accepted = *self.verdicts.entry(*id).or_default();
+            if !was_accepted && matches!(why, OperatorRefusal::OldCounter { .. }) {
+                self.overtaken.push(*id);
+            }
         }
         let find = |id| log.iter().rfind(|request| request.id == id);
         if let FoldChange::OperatorRequestLogged { request, .. } = change
@@ -229,7 +235,8 @@ impl<'a> ProposalChecker<'a> {
             if cluster.has_pending(hold.applied) {
                 hold.reported = now + 1;
             }
-            let ended = requests_to_end(log, hold.proposal).filter(|request| request.signed >= hold.applied);
+            let ended = requests_to_end(log, hold.proposal)
+                .filter(|request| request.signed >= hold.applied && !self.overtaken.contains(&request.id));
             let end =
                 ended.filter_map(|request| request.committed).fold(hold.reported + hold.lasts, Seconds::min);
             let blocked = self.last_fault.max(if *index == stopped { self.last_stop } else { 0 });
