@@ -164,6 +164,8 @@ pub(super) struct Model {
     proposals: BTreeMap<ProposalId, Proposal>,
     targets: BTreeMap<Target, TargetModel>,
     membership: Membership,
+    /// The changes of the second DAG before its pattern was removed, which may still use its budget (FOLD-M7).
+    changes_of_former_member: u32,
 }
 
 type Check = Result<(), String>;
@@ -272,8 +274,9 @@ impl Model {
                 }
             }
             Event::HeldByBudget(target) => {
+                let earlier = if *target == Target::DagB { self.changes_of_former_member } else { 0 };
                 require(
-                    self.target(*target).changes >= PLANS_PER_HOUR,
+                    earlier + self.target(*target).changes >= PLANS_PER_HOUR,
                     "plans that changed nothing have used the budget",
                 )?;
             }
@@ -501,6 +504,9 @@ impl Model {
             };
             settings.iter().any(|setting| old.has(*setting) != new.has(*setting))
         };
+        if old.has_pattern && !new.has_pattern {
+            self.changes_of_former_member += self.targets.get(&Target::DagB).map_or(0, |model| model.changes);
+        }
         self.targets
             .retain(|target, _| new.targets.contains(target) || new.has_pattern && *target == Target::DagB);
         for target in self.targets.values_mut() {
