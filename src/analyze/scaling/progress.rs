@@ -54,7 +54,7 @@ pub(super) struct Progress {
 
 impl Progress {
     /// Records how many jobs have finished since the last call. `demand` must already include this window.
-    pub(super) fn observe(&mut self, now: f64, finished: f64, demand: &Demand) {
+    pub(super) fn observe(&mut self, now: f64, finished: f64, demand: &Demand, has_backlog: bool) {
         if finished > 0.0 {
             self.overdue = 0.0;
             self.expected_duration = demand.has_duration().then(|| demand.duration() * demand.cost_share());
@@ -68,7 +68,7 @@ impl Progress {
         if let Some(duration) = self.expected_duration.filter(|_| finished <= 0.0) {
             self.overdue += work / duration;
         }
-        if self.is_stalled() && demand.backlog > 0.0 {
+        if self.is_stalled() && has_backlog {
             let jobs = self.unfinished.map_or(demand.running + demand.backlog, |(_, jobs)| jobs);
             self.unfinished = Some((now, jobs));
         }
