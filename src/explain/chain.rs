@@ -144,8 +144,10 @@ pub(crate) fn is_undecided_by(
     evaluation: &Evaluation,
     index: usize,
     series: &SeriesKey,
+    catalog: Option<&Catalog>,
 ) -> bool {
-    ChainWalk::new(cycle, evaluation, index, LocalFacts::default()).is_undecided_by(series)
+    ChainWalk::new(cycle, evaluation, index, LocalFacts { catalog, ..LocalFacts::default() })
+        .is_undecided_by(series)
 }
 
 pub(crate) fn would_respond(cycle: &Cycle, evaluation: &Evaluation, index: usize) -> bool {

@@ -27,6 +27,7 @@ use quorate_knowledge::{
     log::change::{FoldChange, MergedWindow},
     windows::snapshot::Finality,
 };
+use quorate_monitor::Catalog;
 use quorate_plan::PolicyDecision;
 use quorate_types::{CycleNumber, Quantity, TargetId, UnixMillis};
 
@@ -135,11 +136,16 @@ impl DecisionRecorder {
     }
 
     /// Returns the policies that count the events of `series`, and cannot decide whether there are too many.
-    pub(crate) fn policies_undecided_by(&self, cycle: &Cycle, series: &SeriesKey) -> Vec<&str> {
+    pub(crate) fn policies_undecided_by(
+        &self,
+        cycle: &Cycle,
+        series: &SeriesKey,
+        catalog: Option<&Catalog>,
+    ) -> Vec<&str> {
         let Some(evaluation) = &self.evaluation else { return Vec::new() };
         let policies = self.genesis.policies.iter().enumerate();
         let undecided =
-            policies.filter(|(index, _)| chain::is_undecided_by(cycle, evaluation, *index, series));
+            policies.filter(|(index, _)| chain::is_undecided_by(cycle, evaluation, *index, series, catalog));
         undecided.map(|(_, policy)| policy.name.as_str()).collect()
     }
 

@@ -53,8 +53,8 @@ struct CatalogSource {
     bytes: usize,
     /// Whether the source has a series that is exported even if nothing happens.
     is_periodic: bool,
-    /// The counters whose first value may be a burst or an old total, each with the end of its window.
-    large_first_values: Vec<(SeriesKey, UnixMillis)>,
+    /// The counters whose first value may be a burst or an old total, each with that value and the end of its window.
+    large_first_values: Vec<(SeriesKey, Quantity, UnixMillis)>,
 }
 
 /// The metrics that arrived since the replica started, by source and name.
@@ -141,19 +141,19 @@ impl Catalog {
     /// Adds the large first values of the window that ends at `now`, and removes old ones.
     pub(crate) fn record_large_first_values(
         &mut self,
-        keys: impl Iterator<Item = SeriesKey>,
+        values: impl Iterator<Item = (SeriesKey, Quantity)>,
         now: UnixMillis,
     ) {
         for source in self.sources.values_mut() {
             let count = source.large_first_values.len();
-            source.large_first_values.retain(|(_, at)| now.since(*at) <= LARGE_FIRST_VALUE_LIFETIME);
+            source.large_first_values.retain(|(.., at)| now.since(*at) <= LARGE_FIRST_VALUE_LIFETIME);
             self.version += u64::from(source.large_first_values.len() < count);
         }
-        for key in keys {
+        for (key, value) in values {
             if let Some(source) = self.sources.get_mut(&key.source)
                 && source.large_first_values.len() < MAX_LARGE_FIRST_VALUES
             {
-                source.large_first_values.push((key, now));
+                source.large_first_values.push((key, value, now));
                 self.version += 1;
             }
         }
@@ -161,8 +161,14 @@ impl Catalog {
 
     /// Returns the counters that a running process recently began to export with a value too large to be certainly new.
     #[doc(hidden)]
-    pub fn large_first_values(&self) -> impl Iterator<Item = &(SeriesKey, UnixMillis)> {
+    pub fn large_first_values(&self) -> impl Iterator<Item = &(SeriesKey, Quantity, UnixMillis)> {
         self.sources.values().flat_map(|source| &source.large_first_values)
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lists_all_first_values(&self) -> bool {
+        self.sources.values().all(|source| source.large_first_values.len() < MAX_LARGE_FIRST_VALUES)
     }
 
     /// Returns how often the slowest sender of a series' metric exports, if a policy reads it. Several senders fill

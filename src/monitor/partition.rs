@@ -22,7 +22,7 @@ use quorate_documents::{
     observation::{SeriesKey, SeriesSummary},
     rules::Rules,
 };
-use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
+use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
 /// The maximum number of heartbeat series per source. Series whose metric name ends in `heartbeat` are stored
 /// even if no policy selects them, so this limit keeps them from exhausting the source's quota.
@@ -190,7 +190,7 @@ impl SourcePartition {
     }
 
     /// Removes and returns the counters whose first value may be either a burst or an old total.
-    pub(crate) fn take_large_first_values(&mut self) -> Vec<SeriesKey> {
+    pub(crate) fn take_large_first_values(&mut self) -> Vec<(SeriesKey, Quantity)> {
         std::mem::take(&mut self.senders.large_first_values)
     }
 

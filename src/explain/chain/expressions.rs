@@ -6,7 +6,7 @@ use super::ChainWalk;
 use quorate_documents::{
     finding::Interval,
     policy::{
-        Condition, Statistic,
+        Condition, Indicator, Statistic,
         expression::{ExpressionStep, StepValue, Truth, ValueRange},
     },
     reading::IndicatorReading,
@@ -19,17 +19,19 @@ const ZERO: Interval = Interval::point(Quantity::ZERO);
 impl ChainWalk<'_> {
     /// Returns whether the expression would hold if its counters without samples had no events.
     pub(super) fn holds_without_events(&self) -> bool {
-        self.steps(|events| events).last() == Some(&StepValue::Condition(Truth::Every))
+        self.steps(|_, events| events).last() == Some(&StepValue::Condition(Truth::Every))
     }
 
     pub(super) fn holds_with_all_possible_events(&self) -> bool {
-        self.steps(|events| Interval::point(events.high)).last() == Some(&StepValue::Condition(Truth::Every))
+        self.steps(|indicator, events| Interval::point(self.bound_by_first_values(indicator, events).high))
+            .last()
+            == Some(&StepValue::Condition(Truth::Every))
     }
 
     /// Returns whether the expression's values are too wide for it, or make it divide by zero. An idle 0 / 0 is harmless.
     pub(super) fn has_undecidable_values(&self) -> bool {
         let Condition::Expression { expression, .. } = &self.policy.condition else { return false };
-        let values = self.steps(|events| events);
+        let values = self.steps(|_, events| events);
         // Each operand has its value, and whether it has none only because nothing is happening.
         let mut operands: Vec<(StepValue, bool)> = Vec::new();
         for (step, value) in expression.steps().iter().zip(values) {
@@ -58,11 +60,12 @@ impl ChainWalk<'_> {
 
     /// Returns the value of each step of the expression, or nothing if the condition is no expression. A counter
     /// without samples counts as zero, and `assume` narrows the increase of any other.
-    fn steps(&self, assume: impl Fn(Interval) -> Interval) -> Vec<StepValue> {
+    fn steps(&self, assume: impl Fn(&Indicator, Interval) -> Interval) -> Vec<StepValue> {
         let Condition::Expression { expression, .. } = &self.policy.condition else { return Vec::new() };
         let values = Vec::from_iter(self.inputs().map(|(indicator, reading)| {
             let is_counter = indicator.statistic == Statistic::Increase;
-            let value = reading.value().map(|value| if is_counter { assume(value) } else { value });
+            let value =
+                reading.value().map(|value| if is_counter { assume(indicator, value) } else { value });
             let lacks_events = is_counter && matches!(reading, IndicatorReading::NoSamples { .. });
             value.or(lacks_events.then_some(ZERO)).map(ValueRange::from)
         }));

@@ -11,7 +11,7 @@ use crate::{
 };
 use quorate_cycle::{straddles_threshold, undecided_reason};
 use quorate_documents::{
-    finding::Certainty,
+    finding::{Certainty, Interval},
     observation::SeriesKey,
     policy::{Condition, Indicator, JobSeries, Statistic, ThresholdSide},
     reading::IndicatorReading,
@@ -102,7 +102,22 @@ impl<'a> ChainWalk<'a> {
         };
         may_fire
             && counts(&self.policy.indicator)
-            && self.reading().value().is_some_and(|value| straddles_threshold(self.policy, value))
+            && self.reading().value().is_some_and(|value| {
+                straddles_threshold(self.policy, self.bound_by_first_values(&self.policy.indicator, value))
+            })
+    }
+
+    /// Gives a lower bound the upper bound that the first values account for. Its other doubts have their own pages.
+    pub(super) fn bound_by_first_values(&self, indicator: &Indicator, reading: Interval) -> Interval {
+        let catalog =
+            self.local.catalog.filter(|catalog| reading.is_unbounded() && catalog.lists_all_first_values());
+        let Some(catalog) = catalog else { return reading };
+        let rules = self.cycle.state().genesis().rules;
+        let counted = catalog
+            .large_first_values()
+            .filter(|(series, ..)| selector_matches(rules, &indicator.selector, series));
+        let high = counted.fold(reading.median, |sum, (_, value, _)| sum.plus(*value));
+        Interval { high, ..reading }
     }
 
     /// Returns whether some input has only an earlier value, or none.

@@ -38,8 +38,8 @@ impl PossibleBursts {
         review: Review<'_>,
     ) {
         let genesis = cycle.state().genesis();
-        for (series, at) in catalog.into_iter().flat_map(Catalog::large_first_values) {
-            for policy in recorder.policies_undecided_by(cycle, series) {
+        for (series, _, at) in catalog.into_iter().flat_map(Catalog::large_first_values) {
+            for policy in recorder.policies_undecided_by(cycle, series, catalog) {
                 if self.by_policy.get(policy).is_some_and(|known| known.fault.is_some() || known.at >= *at) {
                     continue;
                 }

@@ -79,7 +79,7 @@ pub(crate) struct SenderStreams {
     /// The sources that have lost a sender since the last report.
     pub(crate) cut_off: BTreeSet<SourceId>,
     /// The counters that have appeared since the last report with a value that may be a burst or an old total.
-    pub(crate) large_first_values: Vec<SeriesKey>,
+    pub(crate) large_first_values: Vec<(SeriesKey, Quantity)>,
     /// Since when some sender has exported in every lookback.
     exporting_since: Option<UnixMillis>,
     limit: usize,
@@ -222,7 +222,7 @@ impl SenderStreams {
                     {
                         let may_be_coincidence = first.value < UNMISTAKABLE_TOTAL;
                         self.large_first_values
-                            .extend(may_be_coincidence.then(|| SeriesKey::clone(&entry.key)));
+                            .extend(may_be_coincidence.then(|| (SeriesKey::clone(&entry.key), first.value)));
                         return None;
                     }
                     self.time_of_zero(closing, (key, totals), exports.get(&key.sender), entry, index)
@@ -279,14 +279,14 @@ impl SenderStreams {
             && key.start == UnixNanos::ZERO
             && self.exporting_since.is_some_and(|since| since < closing.oldest_live());
         if has_joined && first.value > Quantity::ZERO && is_complete() && !may_be_old() {
-            self.large_first_values.push(SeriesKey::clone(&entry.key));
+            self.large_first_values.push((SeriesKey::clone(&entry.key), first.value));
         }
         let own =
             own.filter(|own| !own.has_evicted_counter && !may_be_old() && is_same_target(own.export))?;
         let period = time.to_millis().since(own.export.at).max(closing.length);
         let most = Quantity::from_u64(period.as_millis().div_ceil(1_000).saturating_mul(MAX_FIRST_RATE));
         if first.value > most {
-            self.large_first_values.push(SeriesKey::clone(&entry.key));
+            self.large_first_values.push((SeriesKey::clone(&entry.key), first.value));
             return None;
         }
         Some(own.export.at)
