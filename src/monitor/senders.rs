@@ -55,12 +55,14 @@ pub struct PointContext {
     pub role: PointRole,
     /// The metric's unit, if it is one of time.
     pub unit: Option<TimeUnit>,
+    /// A hash of the name of the point's OTLP instrumentation scope.
+    pub scope: SenderId,
 }
 
 impl PointContext {
     #[must_use]
     pub const fn new(sender: SenderId, role: PointRole) -> Self {
-        Self { sender, role, unit: None }
+        Self { sender, role, unit: None, scope: SenderId::UNKNOWN }
     }
 }
 

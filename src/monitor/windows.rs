@@ -57,6 +57,8 @@ pub(crate) struct StreamKey {
     pub(crate) series: SeriesId,
     /// Always unknown under rules 1 to 3.
     pub(crate) sender: SenderId,
+    /// Tells apart the meters of one process. Always unknown under rules 1 to 3.
+    pub(crate) scope: SenderId,
     /// The start time of a cumulative stream, which tells processes apart even if they share an identity.
     pub(crate) start: UnixNanos,
 }
@@ -65,14 +67,16 @@ impl StreamKey {
     /// The start time of all delta streams, whose points each have their own.
     pub(crate) const DELTA_START: UnixNanos = UnixNanos::new(u64::MAX);
 
-    fn new(rules: Rules, series: SeriesId, sender: SenderId, sample: &MetricSample) -> Self {
+    fn new(rules: Rules, series: SeriesId, context: PointContext, sample: &MetricSample) -> Self {
         let start = match sample.measure {
             SampleValue::Growth(Temporality::Delta, _) => Self::DELTA_START,
             SampleValue::Growth(Temporality::Cumulative | Temporality::Restarting, _) => sample.start,
             SampleValue::Level(_) if sample.kind == MetricKind::Sum && rules.tracks_senders() => sample.start,
             SampleValue::Level(_) | SampleValue::Ended => UnixNanos::ZERO,
         };
-        Self { series, sender: if rules.tracks_senders() { sender } else { SenderId::UNKNOWN }, start }
+        let PointContext { sender, scope, .. } =
+            if rules.tracks_senders() { context } else { PointContext::default() };
+        Self { series, sender, scope, start }
     }
 
     /// Returns the key of the stream's end marker, which ends all of a sender's streams of the series.
@@ -81,8 +85,9 @@ impl StreamKey {
     }
 
     pub(crate) const fn all_of(series: SeriesId) -> RangeInclusive<Self> {
-        let first = Self { series, sender: SenderId::UNKNOWN, start: UnixNanos::ZERO };
-        first..=Self { series, sender: SenderId::LAST, start: Self::DELTA_START }
+        let first =
+            Self { series, sender: SenderId::UNKNOWN, scope: SenderId::UNKNOWN, start: UnixNanos::ZERO };
+        first..=Self { series, sender: SenderId::LAST, scope: SenderId::LAST, start: Self::DELTA_START }
     }
 }
 
@@ -200,7 +205,7 @@ impl PartitionWindows {
         let rules = self.rules;
         let window = self.open.entry(window).or_default();
         let streams = window.stream_count(rules);
-        let key = StreamKey::new(rules, series, context.sender, point.sample);
+        let key = StreamKey::new(rules, series, context, point.sample);
         // More streams could not be stored, and each one costs CPU time when the window closes.
         if streams + taken.streams >= self.limits.streams && window.needs_new_stream(rules, key, point.sample)
         {

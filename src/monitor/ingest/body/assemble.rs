@@ -255,6 +255,11 @@ impl<'a> BatchAssembler<'a> {
         }
     }
 
+    /// Starts an instrumentation scope of the current resource.
+    pub(crate) fn begin_scope(&mut self, name: &str) {
+        self.batch.set_scope(name);
+    }
+
     /// Starts a metric. The points that follow belong to it.
     pub(crate) fn begin_metric(&mut self, name: &'a str) {
         let is_name = (1..=MAX_NAME_BYTES).contains(&name.len()) && self.was_valid_utf8(name);

@@ -90,7 +90,14 @@ struct JsonResource {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct ScopeMetrics {
+    scope: Option<JsonScope>,
     metrics: NullableList<JsonMetric>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct JsonScope {
+    name: Option<String>,
 }
 
 #[derive(Debug, Default)]
@@ -202,6 +209,9 @@ impl ExportRequest {
             }
             into.end_resource();
             for scope in group.scope_metrics.iter().flatten() {
+                into.begin_scope(
+                    scope.scope.as_ref().and_then(|scope| scope.name.as_deref()).unwrap_or_default(),
+                );
                 scope.metrics.iter().flatten().for_each(|metric| metric.add_to_batch(into));
             }
         }
