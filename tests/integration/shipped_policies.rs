@@ -7,6 +7,7 @@
 mod bodies;
 mod causes;
 mod engines;
+mod instruments;
 mod pages;
 mod replay;
 mod replica;

@@ -7,6 +7,9 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use super::{buckets::Buckets, time_unit::TimeUnit};
 use quorate_types::{Millis, Quantity};
 
+/// The attribute that distinguishes a summary's quantiles, named as in other metrics systems.
+pub const QUANTILE_ATTRIBUTE: &str = "quantile";
+
 /// The period to which [`CombinedGrowth::hourly_rate`] refers. Common export intervals divide it exactly.
 const RATE_PERIOD_MS: i64 = 3_600_000;
 

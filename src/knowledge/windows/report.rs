@@ -17,7 +17,7 @@ use quorate_documents::{
     observation::{
         IncompleteSeries, PendingSeries, SeriesKey, SeriesSummary, UnconfirmedSources, WindowSummary,
         buckets::Buckets,
-        combined::{Freshness, Totals},
+        combined::{Freshness, QUANTILE_ATTRIBUTE, Totals},
     },
     policy::{Indicator, LabelFilter, Selector, SeriesAggregation, Statistic},
     rules::Rules,
@@ -160,11 +160,18 @@ impl<'a> IndexedReport<'a> {
     /// Reads an indicator under rules 4.
     pub(super) fn read(&self, indicator: &Indicator, query: Query) -> ReportReading {
         let selector = &indicator.selector;
-        let matching =
-            self.series.matching_values(selector).chain(self.awaited.series.matching_values(selector));
+        let matching = self.series.entries(selector).chain(self.awaited.series.entries(selector));
         let is_small = matching.size_hint().1.is_some_and(|candidates| candidates < CACHE_THRESHOLD_SERIES);
         let compute = || {
-            let matching: Vec<_> = matching.filter_map(combined::to_combined).collect();
+            let mut matching = Vec::from_iter(matching);
+            // A summary's quantiles are gauges with its name, but they are not among its values.
+            let is_quantile = |key: &SeriesKey| key.attributes.contains_key(QUANTILE_ATTRIBUTE);
+            if indicator.statistic == Statistic::Mean && !matching.iter().all(|(key, _)| is_quantile(key)) {
+                matching.retain(|(key, _)| !is_quantile(key));
+            }
+            let matching = Vec::from_iter(
+                matching.into_iter().filter_map(|(_, summary)| combined::to_combined(summary)),
+            );
             combined::read(indicator, query, &matching, self.proves_no_samples(selector))
         };
         if is_small {

@@ -13,7 +13,7 @@
 //!   cumulative counter with an unknown start time. Any other series is a gauge. A classic histogram
 //!   therefore becomes one counter per bucket bound.
 //! - **REMOTE-4** A sample with the staleness marker, a specific NaN, ends its series. Any other non-finite
-//!   value rejects only that sample.
+//!   value rejects only that sample. Under rules 4, the NaN quantiles of an idle summary are skipped, as in OTLP.
 //! - **REMOTE-5** Metadata that declares a counter or a gauge overrides the name (rules version 2).
 //!   Prometheus sends metadata once a minute. Vector sends it in every body, after the samples that it
 //!   describes. Exemplars are skipped. Native histograms are not part of 1.0 and are rejected individually.
@@ -52,7 +52,9 @@ use crate::body::{
     decompress_snappy,
     wire::{Field, FieldReader, ProtobufError},
 };
-use quorate_documents::{governance::STANDARD_HA_LABELS, rules::Rules};
+use quorate_documents::{
+    governance::STANDARD_HA_LABELS, observation::combined::QUANTILE_ATTRIBUTE, rules::Rules,
+};
 use quorate_monitor::{
     Batch, INSTANCE_LABEL, MetricKind, PointContext, PointRole, RefusalReason, SCRAPE_METRIC, SenderId,
     Temporality,
@@ -282,7 +284,7 @@ impl<'a> WriteRequestReader<'_, 'a> {
             Some("histogram" | "summary") => has_counter_suffix(name),
             // A summary's quantiles have the name under which its count is read.
             Some(_) | None if by_policies == Some(true) && rules.counters_override_metadata() => {
-                self.labels.value("quantile").is_none()
+                self.labels.value(QUANTILE_ATTRIBUTE).is_none()
             }
             Some(_) | None => {
                 self.is_counter_by_metadata(name, by_policies.unwrap_or_else(|| has_counter_suffix(name)))
@@ -349,6 +351,9 @@ impl<'a> WriteRequestReader<'_, 'a> {
         for_each_message(samples, 2, |sample, byte| {
             let (head, value) = read_sample(sample, byte)?;
             if self.context.rules.tracks_senders() {
+                if value.is_nan() && head.flags == 0 && self.labels.value(QUANTILE_ATTRIBUTE).is_some() {
+                    return Ok(()); // REMOTE-4
+                }
                 let scraped = || PointRole::Scraped {
                     labels: SenderId::new(&self.labels.attributes, false),
                     server: SenderId::new(self.labels.server, false),

@@ -16,9 +16,9 @@ use quorate_knowledge::{
 };
 use quorate_types::{Digest, Epoch, Millis, SecretKey, TargetId, WindowIndex};
 
-const RESOURCE: [(&str, &str); 2] = [("service.name", "engine"), ("service.instance.id", "one")];
+pub(super) const RESOURCE: [(&str, &str); 2] = [("service.name", "engine"), ("service.instance.id", "one")];
 
-const POLICY: &str = "
+pub(super) const POLICY: &str = "
 [[policy]]
 name = 'backlog'
 series = { source = 'engine', name = 'backlog' }
@@ -28,7 +28,11 @@ page = true
 ";
 
 /// Sends one export, unless it is empty, and returns the kinds of the problems that page after its window.
-fn pages_after(replica: &mut ScenarioReplica, at: ScenarioWindow, metrics: Vec<Metric>) -> Vec<ProblemKind> {
+pub(super) fn pages_after(
+    replica: &mut ScenarioReplica,
+    at: ScenarioWindow,
+    metrics: Vec<Metric>,
+) -> Vec<ProblemKind> {
     if !metrics.is_empty() {
         assert_eq!(replica.receive(&EngineRequest::otlp(&RESOURCE, "test", metrics), at.time()), None);
     }
@@ -37,13 +41,13 @@ fn pages_after(replica: &mut ScenarioReplica, at: ScenarioWindow, metrics: Vec<M
     problems.filter(|problem| problem.severity == Severity::Page).map(|problem| problem.kind).collect()
 }
 
-fn gauges(at: ScenarioWindow, backlog: Option<u32>) -> Vec<Metric> {
+pub(super) fn gauges(at: ScenarioWindow, backlog: Option<u32>) -> Vec<Metric> {
     let gauge = |name, value| ExportTimes::new(at).gauge(name, &[], value);
     backlog.map(|value| gauge("backlog", value)).into_iter().chain([gauge("other", 1)]).collect()
 }
 
 /// Returns the pages in each window of 25 minutes.
-fn pages(policy: &str, metrics: impl Fn(ScenarioWindow) -> Vec<Metric>) -> Vec<Vec<ProblemKind>> {
+pub(super) fn pages(policy: &str, metrics: impl Fn(ScenarioWindow) -> Vec<Metric>) -> Vec<Vec<ProblemKind>> {
     let mut replica = ScenarioReplica::new("policy.toml", policy, START_TIME);
     ScenarioWindow::all_windows([25, 0, 0]).map(|at| pages_after(&mut replica, at, metrics(at))).collect()
 }

@@ -9,6 +9,7 @@ use std::{ops::Range, sync::Arc};
 use super::nested;
 use quorate_documents::observation::{
     buckets::{Buckets, BucketsError},
+    combined::QUANTILE_ATTRIBUTE,
     time_unit::TimeUnit,
 };
 use quorate_monitor::{
@@ -35,8 +36,6 @@ pub(crate) const SERVICE_NAME_ATTRIBUTE: &str = "service.name";
 const INSTANCE_ATTRIBUTES: [&str; 3] = ["service.instance.id", "process.pid", "faas.instance"];
 /// OpenTelemetry's default name for a service that does not set `service.name`.
 pub(crate) const DEFAULT_SERVICE_NAME: &str = "unknown_service";
-/// The attribute that distinguishes a summary's quantiles, named as in other metrics systems.
-const QUANTILE_ATTRIBUTE: &str = "quantile";
 /// The OTLP data point flag that marks the end of a series.
 pub(crate) const NO_RECORDED_VALUE_FLAG: u64 = 1;
 

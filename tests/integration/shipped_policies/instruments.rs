@@ -1,0 +1,42 @@
+//! Tests instruments whose points do not mean what they seem to: summaries, equal names, and overflows.
+
+use super::{
+    bodies::{EngineRequest, ExportTimes},
+    pages::{POLICY, RESOURCE, gauges, pages, pages_after},
+    replica::ScenarioReplica,
+    timeline::{START_TIME, ScenarioWindow},
+};
+use quorate_explain::problems::ProblemKind;
+
+#[test]
+fn two_meters_with_the_same_counter_add_up_but_a_retry_does_not() {
+    for (scopes, expected) in [(["one", "two"], vec![ProblemKind::Symptom]), (["one", "one"], vec![])] {
+        let mut replica =
+            ScenarioReplica::new("policy.toml", &POLICY.replace("'last'", "'increase'"), START_TIME);
+        let mut pages = Vec::new();
+        for at in ScenarioWindow::all_windows([5, 0, 0]) {
+            for scope in scopes {
+                let counter = ExportTimes::new(at).counter("backlog", &[], 15 * at.window);
+                replica.receive(&EngineRequest::otlp(&RESOURCE, scope, vec![counter]), at.time());
+            }
+            pages = pages_after(&mut replica, at, gauges(at, None));
+        }
+        assert_eq!(pages, expected, "{scopes:?}");
+    }
+}
+
+#[test]
+fn the_mean_of_a_summary_leaves_out_its_quantiles() {
+    let named = "name = 'backlog', attributes.quantile = '0.99' }";
+    let policy = POLICY.replace("'last'", "'mean'");
+    for (policy, does_page) in [(policy.replace("name = 'backlog' }", named), true), (policy, false)] {
+        let pages = pages(&policy, |at| {
+            let times = ExportTimes::new(at);
+            vec![
+                times.histogram("backlog", "", &[], &[], &[(1.0, at.window)]),
+                times.gauge("backlog", &[("quantile", "0.99")], 900_000_000),
+            ]
+        });
+        assert_eq!(!pages.concat().is_empty(), does_page);
+    }
+}
