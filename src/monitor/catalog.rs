@@ -38,6 +38,8 @@ struct CatalogMetric {
     kind: Option<MetricKind>,
     /// A histogram's explicit bounds.
     bounds: Vec<f64>,
+    /// Whether a histogram has arrived with a finite bucket bound, even if `bounds` lacks it.
+    has_buckets: bool,
     /// The reason why the metric's points were refused. Set only until a point is accepted.
     refused: Option<RefusalReason>,
     is_read: bool,
@@ -45,6 +47,12 @@ struct CatalogMetric {
     is_periodic: bool,
     /// The longest export interval of the metric's senders, in whole windows, or zero if it is unknown.
     export_interval: Millis,
+}
+
+impl CatalogMetric {
+    fn lacks_buckets_for(&self, statistic: Statistic) -> bool {
+        statistic.quantile().is_some() && self.kind == Some(MetricKind::Histogram) && !self.has_buckets
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -201,7 +209,14 @@ impl Catalog {
         self.update(source, name, is_read, |metric| metric.refused = metric.kind.is_none().then_some(reason));
     }
 
+    pub(crate) fn mark_buckets(&mut self, source: &str, name: &str) {
+        if let Some(metric) = self.sources.get_mut(source).and_then(|source| source.metrics.get_mut(name)) {
+            self.version += u64::from(!std::mem::replace(&mut metric.has_buckets, true));
+        }
+    }
+
     pub(crate) fn set_bounds(&mut self, source: &str, name: &str, bounds: &[f64]) {
+        self.mark_buckets(source, name);
         let Some(CatalogSource { metrics, bytes, .. }) = self.sources.get_mut(source) else { return };
         let Some(metric) = metrics.get_mut(name) else { return };
         let bounds = &bounds[..bounds.len().min(MAX_BUCKET_BOUNDS)];
@@ -238,6 +253,7 @@ impl Catalog {
         self.find_metric_for(indicator).is_some_and(|metric| {
             metric.kind.map_or(metric.refused == Some(RefusalReason::Late), |kind| {
                 !kind.supported_statistics().contains(&indicator.statistic)
+                    || metric.lacks_buckets_for(indicator.statistic)
             })
         })
     }
@@ -295,13 +311,10 @@ impl Catalog {
                 kind.describe()
             ));
         }
-        if indicator.statistic.quantile().is_some()
-            && kind == MetricKind::Histogram
-            && metric.bounds.is_empty()
-        {
+        if metric.lacks_buckets_for(indicator.statistic) {
             return MissingValueDiagnosis::Unusable(format!(
                 "{name} arrives without buckets, so it has no `{statistic}`; enable histogram buckets \
-                     in the exporter"
+                     in the exporter, or read `last` of a summary's `quantile`"
             ));
         }
         let lacks = if indicator.selector.attributes.is_empty() {

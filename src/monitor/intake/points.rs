@@ -6,7 +6,7 @@ use crate::{
     point::{ANY_METRIC, Batch, BatchPoint, LostMetric, RefusalExample, SampleValue, Temporality},
     reason::RefusalReason,
     recent_losses::LostPart,
-    senders::{PointContext, SCRAPE_TIMEOUT, is_failed_scrape},
+    senders::{PointContext, PointRole, SCRAPE_TIMEOUT, is_failed_scrape},
     windows::MAX_OPEN_WINDOWS,
 };
 use quorate_documents::observation::SeriesKey;
@@ -228,6 +228,9 @@ impl Monitor {
             &mut self.selecting,
             catalog,
         );
+        if matches!(context.role, PointRole::Bucket(bound) if bound.is_finite()) {
+            self.catalog.mark_buckets(source, point.name());
+        }
         if taken.is_ok() && self.selecting.has_selection() {
             self.alive.record(window, source, || has_quota);
         }

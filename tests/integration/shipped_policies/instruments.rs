@@ -1,5 +1,7 @@
 //! Tests instruments whose points do not mean what they seem to: summaries, equal names, and overflows.
 
+use opentelemetry_proto::tonic::metrics::v1::metric::Data;
+
 use super::{
     bodies::{EngineRequest, ExportTimes},
     pages::{POLICY, RESOURCE, gauges, pages, pages_after},
@@ -38,5 +40,25 @@ fn the_mean_of_a_summary_leaves_out_its_quantiles() {
             ]
         });
         assert_eq!(!pages.concat().is_empty(), does_page);
+    }
+}
+
+#[test]
+fn a_quantile_pages_if_its_histogram_has_no_buckets_but_not_if_it_is_idle() {
+    for (bounds, per_window, expected) in
+        [(&[][..], 1, vec![ProblemKind::PolicyBlind]), (&[5.0, 20.0], 0, vec![])]
+    {
+        let pages = pages(&POLICY.replace("'last'", "'p90'"), |at| {
+            let mut metric =
+                ExportTimes::new(at).histogram("backlog", "", &[], bounds, &[(50.0, per_window * at.window)]);
+            if let Some(Data::Histogram(histogram)) = metric.data.as_mut().filter(|_| bounds.is_empty()) {
+                let point = &mut histogram.data_points[0];
+                point.bucket_counts.clear();
+                point.min = None;
+                point.max = None;
+            }
+            vec![metric]
+        });
+        assert_eq!(pages.last(), Some(&expected), "{bounds:?}");
     }
 }
