@@ -29,6 +29,7 @@ mod intake;
 mod liveness;
 mod loss;
 mod origins;
+mod overflow;
 mod partition;
 mod point;
 mod quota;
@@ -54,6 +55,7 @@ pub use intake::{
 };
 pub use loss::LossCause;
 pub use origins::{Origins, RequestOrigin};
+pub use overflow::OVERFLOW_ATTRIBUTES;
 pub use point::{
     Amount, Batch, BatchPoint, LINEAGE_SOURCE, MAX_BATCH_BYTES, MAX_POINTS, MetricKind, MetricSample,
     RefusalCounts, RefusalExample, RefusalExamples, RefusedBySource, SampleValue, Temporality, UnixNanos,

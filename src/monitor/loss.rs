@@ -138,7 +138,10 @@ impl LossCause {
                 "the source's series do not fit into the report; select fewer series or raise \
                  `series_limit`"
             }
-            Self::SeriesQuota => "the source has more series than its quota allows; select fewer series",
+            Self::SeriesQuota => {
+                "the source has more series than its quota allows; select fewer series, or if it sends \
+                 `otel.metric.overflow`, raise its SDK's cardinality limit"
+            }
             Self::MemoryQuota => "the source sends more samples than its quota allows; export less often",
             Self::Overloaded => "this replica cannot keep up with the source's requests",
             Self::RelayUnconfirmed => {

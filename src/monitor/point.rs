@@ -304,6 +304,9 @@ pub struct Batch {
     /// The metrics whose type the request declares, each with whether it is monotonic.
     #[doc(hidden)]
     pub metric_types: Vec<(String, bool)>,
+    /// Whether a point may belong to an SDK's overflow series.
+    #[doc(hidden)]
+    pub may_have_overflow: bool,
     /// The events of a lineage request. Such a request has no points.
     #[cfg(feature = "lineage")]
     #[doc(hidden)]

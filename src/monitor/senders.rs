@@ -26,7 +26,7 @@ pub(crate) const SCRAPE_TIMEOUT: Millis = Millis::from_secs(10);
 pub const INSTANCE_LABEL: &str = "instance";
 
 /// A hash of what identifies a sender. No result depends on its order.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SenderId(u64);
 
 impl SenderId {

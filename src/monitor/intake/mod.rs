@@ -22,6 +22,7 @@ use crate::{
     liveness::ActiveSources,
     loss::LossCause,
     origins::Origins,
+    overflow::Overflows,
     partition::SourcePartition,
     quota::{QuotaLossesBySource, Quotas},
     recent_losses::RecentLosses,
@@ -111,6 +112,7 @@ pub struct Monitor {
     /// How long a value lasts without a newer sample (since rules 4).
     lookback: Millis,
     recent_losses: RecentLosses,
+    overflows: Overflows,
     rounds: ExportTracker,
     /// The series whose reported values will be marked as lower bounds, not exact values, in the next window
     /// that closes.
@@ -139,6 +141,7 @@ impl Monitor {
             coverage: CoverageTracker::new(parameters.rules, parameters.window, started_at),
             lookback: parameters.window.times(DEFAULT_LOOKBACK_WINDOWS),
             recent_losses: RecentLosses::new(started_at),
+            overflows: Overflows::new(),
             rounds: ExportTracker::new(started_at),
             lower_bounds: Vec::new(),
             catalog: Catalog::new(),

@@ -25,6 +25,9 @@ impl Monitor {
             }
         }
         self.record_refused_metrics(batch, now);
+        if batch.may_have_overflow && self.parameters.rules.tracks_senders() {
+            self.record_overflows(batch, now);
+        }
         let mut points = batch.points_in_context().peekable();
         // Most requests contain a single source, so look it up only once.
         let mut source = "";
@@ -68,6 +71,24 @@ impl Monitor {
             self.tally.record_example(source.as_ref(), *reason, text);
         }
         ingested
+    }
+
+    /// Records a loss for each selected metric whose sender has dropped the attributes of some events.
+    fn record_overflows(&mut self, batch: &Batch, now: UnixMillis) {
+        let period = (now.minus(self.parameters.window), now);
+        for (point, context) in batch.points_in_context() {
+            if let Ok(source) = SourceId::new(point.source())
+                && self.selecting.is_metric_selected(&source, point.name())
+                && self.overflows.record(&point, context)
+            {
+                self.record_lost_point(
+                    &source,
+                    LostPart::Metric(point.name()),
+                    LossCause::SeriesQuota,
+                    period,
+                );
+            }
+        }
     }
 
     /// Records the points that the decoder refused. Their timestamps are unknown, so the loss is recorded in

@@ -62,3 +62,20 @@ fn a_quantile_pages_if_its_histogram_has_no_buckets_but_not_if_it_is_idle() {
         assert_eq!(pages.last(), Some(&expected), "{bounds:?}");
     }
 }
+
+#[test]
+fn a_counter_is_not_low_while_its_sdk_moves_events_to_an_overflow_series() {
+    let policy = POLICY
+        .replace("name = 'backlog' }", "name = 'backlog', attributes.job = 'a' }")
+        .replace("'last'", "'increase'")
+        .replace("above = 20", "below = 0");
+    let pages = pages(&policy, |at| {
+        let times = ExportTimes::new(at);
+        let overflow =
+            times.counter("backlog", &[("otel.metric.overflow", "true")], 1 + at.window.clamp(20, 100));
+        vec![times.counter("backlog", &[("job", "a")], 9 * at.window.min(20)), overflow]
+    });
+    assert!(!pages[..100].concat().contains(&ProblemKind::Symptom));
+    assert!(pages[99].contains(&ProblemKind::PolicyBlind));
+    assert_eq!(pages[149], [ProblemKind::Symptom], "the overflow has ended");
+}

@@ -13,8 +13,8 @@ use quorate_documents::observation::{
     time_unit::TimeUnit,
 };
 use quorate_monitor::{
-    Amount, Batch, MAX_IDENTITY_BYTES, MetricKind, MetricSample, PointContext, PointRole, RefusalReason,
-    SampleValue, SenderId, Temporality, UnixNanos, is_process_attribute,
+    Amount, Batch, MAX_IDENTITY_BYTES, MetricKind, MetricSample, OVERFLOW_ATTRIBUTES, PointContext,
+    PointRole, RefusalReason, SampleValue, SenderId, Temporality, UnixNanos, is_process_attribute,
 };
 use quorate_types::{Quantity, QuantityError, SourceId};
 
@@ -178,6 +178,7 @@ impl<'a> BatchAssembler<'a> {
             DecodedAttribute::Bool(_) | DecodedAttribute::Integer(_) => "",
         };
         self.has_invalid_attribute |= !self.was_valid_utf8(key) || !self.was_valid_utf8(text);
+        self.batch.may_have_overflow |= OVERFLOW_ATTRIBUTES.contains(&key);
         let start = self.values.len();
         // The tags match the canonical encoding of `AttributeValue`.
         match value {

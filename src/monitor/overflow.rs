@@ -1,0 +1,53 @@
+//! Detects that an OpenTelemetry SDK has reached its cardinality limit. It then counts events in one overflow series
+//! without their attributes, so the metric's other series are incomplete.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    point::{BatchPoint, MetricKind, SampleValue, Temporality},
+    senders::{PointContext, PointRole, SenderId},
+};
+use quorate_types::Quantity;
+
+/// The attribute of an overflow series, in OTLP and as Prometheus spells it.
+pub const OVERFLOW_ATTRIBUTES: [&str; 2] = ["otel.metric.overflow", "otel_metric_overflow"];
+
+/// The number of totals after which all are forgotten. Each stream's next export then counts as an overflow.
+const MAX_TOTALS: usize = 16_384;
+
+/// The last running total of each overflow series, by a hash of its stream.
+#[derive(Clone, Debug)]
+pub(crate) struct Overflows(BTreeMap<SenderId, Quantity>);
+
+impl Overflows {
+    pub(crate) const fn new() -> Self {
+        Self(BTreeMap::new())
+    }
+
+    /// Records a point, and returns whether it shows a new overflow.
+    pub(crate) fn record(&mut self, point: &BatchPoint<'_>, context: PointContext) -> bool {
+        let attributes = point.series_key().attributes;
+        if !OVERFLOW_ATTRIBUTES.iter().any(|name| attributes.contains_key(name)) {
+            return false;
+        }
+        let total = match (&point.sample.measure, context.role) {
+            (SampleValue::Level(count), PointRole::Bucket(bound)) if bound.is_infinite() => *count,
+            (SampleValue::Ended, _) | (_, PointRole::Bucket(_) | PointRole::BucketSum) => return false,
+            (SampleValue::Level(level), _) => {
+                return point.sample.kind != MetricKind::Sum || *level != Quantity::ZERO;
+            }
+            (SampleValue::Growth(Temporality::Delta, amount), _) => return amount.value > Quantity::ZERO,
+            (SampleValue::Growth(Temporality::Cumulative | Temporality::Restarting, amount), _) => {
+                amount.value
+            }
+        };
+        if self.0.len() >= MAX_TOTALS {
+            self.0.clear();
+        }
+        let stream = SenderId::new(
+            (point.identity, context.sender, context.scope, point.sample.start.as_nanos()),
+            false,
+        );
+        self.0.insert(stream, total) != Some(total)
+    }
+}
