@@ -34,7 +34,8 @@ class Telemetry(page.PageTest):
         self.finish()
 
     def keep_posting(self, seconds_behind=0):
-        script = self.block("/v1/samples").text.replace("$(date +%s)", f"$(($(date +%s) - {seconds_behind}))")
+        now = "$(date +%s%3N)"
+        script = self.block("/v1/samples").text.replace(now, f"$(({now} - {1000 * seconds_behind}))")
         return self.start(f"set +e; while sleep 1; do\n{script}done", "script.log")
 
     def check_formats(self):
