@@ -319,6 +319,8 @@ capabilities! {
     guards_proposal_requests since 4;
     /// The rollback at the end of a hold is repeated until it succeeds, and any agent's receipt starts a hold (FOLD-Q7).
     restores_every_hold since 4;
+    /// A proposal can name a goal or a capacity model only while it asks for more workers (FOLD-Q8).
+    proposals_need_a_shortage since 4;
     /// A replica writes batches to its journal when they arrive (EARLY-1).
     writes_batches_on_arrival since 4;
 

@@ -411,7 +411,8 @@
 //!   agent reports that it made it.
 //! - **FOLD-Q8** A proposal that names a finding is evaluated by that policy's symptom (FOLD-E3, FOLD-E8), and the
 //!   result counts for its proposer, not for the policy. If the symptom is no better, the change is rolled back,
-//!   unless it is a pause.
+//!   unless it is a pause or, under rules 4, added capacity. Under rules 4, a goal or a capacity model counts as
+//!   having a finding only while it recommends a larger pool.
 //! - **FOLD-Q9** Any operator who may stop targets can disable a proposer. Only that operator can enable it again,
 //!   or any other once that operator's key is suspended, has left the root or may not resume targets.
 //! - **FOLD-Q10** Each author has at most 64 unfinished proposals, and its newest 16 finished ones are kept.

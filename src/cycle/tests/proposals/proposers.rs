@@ -121,3 +121,21 @@ fn a_proposer_acts_alone_only_if_its_targets_owners_sign_for_it() {
     assert_eq!(owners("owner = 'owner-1'\nmode = 'act'"), ["owner-1"]);
     assert_eq!(owners("owner = 'owner-1'\nmode = 'act'\napprovals = 0"), ["owner-0", "owner-1"]);
 }
+
+#[test]
+fn a_goal_admits_a_proposer_only_while_it_lacks_workers() {
+    let goal = "[[policy]]\nname = 'size'\n\
+                when.goal = { wait = '1m', backlog.name = 'backlog', running.name = 'running' }\n\
+                then = { target = 'extract_pool', scale = true, risk = 'low' }\n";
+    for (backlog, is_admitted) in [(0, false), (BACKLOG, true)] {
+        let mut pool = PoolFixture::new(&format!("{goal}{}", proposer("only_when = 'size'")));
+        let mut summary = super::summary_with_backlog(backlog);
+        let (mut key, value) = summary.series.clone().into_iter().next().expect("it has the backlog");
+        key.name = "running".to_owned();
+        summary.series.insert(key, value);
+        for _ in 0..3 {
+            pool.run_window(&summary);
+        }
+        assert_eq!(pool.propose(BOT, change(3, 5, None)).is_ok(), is_admitted, "{backlog}");
+    }
+}

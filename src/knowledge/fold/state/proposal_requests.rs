@@ -11,13 +11,13 @@ use crate::{
     },
 };
 use quorate_documents::{
-    finding::{Certainty, Finding},
+    finding::{Certainty, Finding, Symptom},
     genesis::{ChangingTargets, PLAN_HISTORY_RETENTION},
     governance::Proposer,
     policy::{PolicyMode, Target, instance_name, split_instance_name},
     root::RequestKind,
 };
-use quorate_types::{Digest, KeyId, TargetId, UnixMillis};
+use quorate_types::{Digest, KeyId, Quantity, TargetId, UnixMillis};
 
 pub(super) type Verdict<T = ()> = Result<T, ProposalRefusal>;
 
@@ -35,8 +35,19 @@ impl ReplicatedState {
     pub fn record_findings(&mut self, findings: &[Finding]) {
         if self.genesis.rules.accepts_proposals() {
             let proven = findings.iter().filter(|finding| finding.symptom.certainty() == Certainty::Proven);
-            self.proposals.findings = proven.filter_map(|finding| finding.policy.clone()).collect();
+            let symptoms = proven.filter(|finding| {
+                finding.symptom != Symptom::Capacity
+                    || !self.genesis.rules.proposals_need_a_shortage()
+                    || self.recommends_growth(finding) == Some(true)
+            });
+            self.proposals.findings = symptoms.filter_map(|finding| finding.policy.clone()).collect();
         }
+    }
+
+    fn recommends_growth(&self, finding: &Finding) -> Option<bool> {
+        let action = self.genesis.policy(finding.policy.as_ref()?)?.action.as_ref()?;
+        let size = self.target(self.genesis.target_index(&action.target)?)?.state.numeric_value()?;
+        Some(finding.observed?.low > Quantity::from_u64(size.into()))
     }
 
     /// Returns the record that a proposal by the key `author` would start with, without changing anything.
