@@ -693,6 +693,16 @@ impl Policy {
         rules.caps_pauses() && self.action.as_ref().is_some_and(pauses)
     }
 
+    /// Returns whether raising a target adds capacity against this policy's symptom. A number may also be a rate limit,
+    /// whose rise can cause the errors that the policy reads.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn regards_as_capacity(&self, kind: &TargetKind) -> bool {
+        let is_load = matches!(self.condition, Condition::Threshold { side: ThresholdSide::Above, .. })
+            && self.indicator.statistic != Statistic::Increase;
+        is_load || !matches!(kind, TargetKind::Number { .. })
+    }
+
     /// Like [`Self::evaluates_plan_effects`], for a cluster with these rules.
     #[doc(hidden)]
     #[must_use]

@@ -9,7 +9,7 @@ use quorate_documents::{
     genesis::Genesis,
     policy::{
         ActionKind, Condition, DirectionState, IfWorse, Indicator, Policy, PolicyAction, PolicyMode,
-        Statistic, TargetKind, ThresholdSide,
+        TargetKind,
     },
 };
 use quorate_types::TargetId;
@@ -194,12 +194,8 @@ fn never_acts_note(name: &str, action: &PolicyAction) -> Option<String> {
 /// Returns whether a policy's plans add capacity for a load, and would be evaluated by that load. `kind` is that of its
 /// target, or of one of a template's.
 pub(super) fn adds_capacity(policy: &Policy, kind: Option<&TargetKind>) -> bool {
-    let is_load = matches!(policy.condition, Condition::Threshold { side: ThresholdSide::Above, .. })
-        && policy.indicator.statistic != Statistic::Increase;
     let adds = match (policy.action.as_ref().map(|action| action.change), kind) {
-        // A number may also be a rate limit, whose rise can cause the errors that the policy reads.
-        (Some(ActionKind::AddSlots(1..)), Some(TargetKind::Number { .. })) => is_load,
-        (Some(ActionKind::AddSlots(1..)), _) => true,
+        (Some(ActionKind::AddSlots(1..)), _) => kind.is_none_or(|kind| policy.regards_as_capacity(kind)),
         (Some(ActionKind::SetSlots(slots)), Some(TargetKind::Pool { initial, .. })) => slots > *initial,
         (_, _) => false,
     };

@@ -76,17 +76,19 @@ fn disabling_a_proposer_withdraws_its_plan_until_the_same_operator_enables_it() 
 
 #[test]
 fn a_proposal_that_names_a_finding_is_judged_and_rolled_back_if_it_does_not_help() {
-    for (mode, afterwards, moves, effect) in [
-        ("act", CALM, &[][..], "better"),
-        ("act", 90, &[(PlanReason::Rollback, 3)], "worse"),
-        ("shadow", CALM, &[], "needless"),
-        ("shadow", 90, &[], "regretted"),
+    for (mode, to, afterwards, moves, effect) in [
+        ("act", 5, CALM, &[][..], "better"),
+        ("act", 2, 90, &[(PlanReason::Rollback, 3)], "worse"),
+        // Added capacity stays.
+        ("act", 5, 90, &[], "worse"),
+        ("shadow", 5, CALM, &[], "needless"),
+        ("shadow", 5, 90, &[], "regretted"),
     ] {
-        let mut pool =
-            PoolFixture::new(&proposer(&format!("mode = '{mode}'\napprovals = 0\nonly_when = 'backlog'")));
-        pool.assert_refused(BOT, change(3, 5, None), "finding", None);
+        let grant = proposer(&format!("mode = '{mode}'\napprovals = 0\nonly_when = 'backlog'"));
+        let mut pool = PoolFixture::new(&grant.replace("'increase'", "'increase', 'decrease'"));
+        pool.assert_refused(BOT, change(3, to, None), "finding", None);
         pool.run(1, BACKLOG);
-        pool.propose(BOT, change(3, 5, None)).expect("the policy has a finding");
+        pool.propose(BOT, change(3, to, None)).expect("the policy has a finding");
         assert_eq!(pool.moves(1, BACKLOG).len(), usize::from(mode == "act"));
         assert_eq!(pool.moves(7, afterwards), moves, "{effect}");
         assert_eq!(track_record(&pool), [(effect, 1)]);

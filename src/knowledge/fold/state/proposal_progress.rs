@@ -7,11 +7,12 @@ use super::{ReplicatedState, proposal_requests::proposal_change};
 use crate::{
     fold::{authority::UndoObstacle, effect::compare_symptom, target_controls::TargetControls},
     log::change::{AdviceOutcome, FoldChange, MergedWindow, PlanEffect},
-    proposal::{NEVER_DUE, Proposal, ProposalRefusal, ProposalState, TargetFacts},
+    proposal::{NEVER_DUE, Proposal, ProposalRefusal, ProposalState, ProposedChange, TargetFacts},
     windows::{restraints::ProposalInputs, snapshot::TargetState},
 };
 use quorate_documents::{
     certified::Certified,
+    genesis::Genesis,
     governance::Proposer,
     head::SHARD_TARGETS,
     plan::{DesiredState, Plan, PlanReason},
@@ -409,8 +410,7 @@ impl ReplicatedState {
             .filter(|it| it.plan.is_some_and(|(_, digest)| digest == plan) && it.change.finding.is_some());
         let Some(proposal) = own.next() else { return };
         let is_in_force = matches!(proposal.state, ProposalState::Applied | ProposalState::Holding { .. });
-        // As with policies, a pause stays, because resuming could repeat the harm.
-        if effect == PlanEffect::Worse && is_in_force && proposal.change.to != (DesiredState::Paused {}) {
+        if effect == PlanEffect::Worse && is_in_force && !stays_if_worse(&proposal.change, &self.genesis) {
             proposal.state = ProposalState::Restoring { due_ms: now, failures: 0 };
             changes.push(proposal_change(proposal));
         }
@@ -450,6 +450,16 @@ impl ReplicatedState {
             self.set_proposal_effect(&target, id, outcome.as_str());
         }
     }
+}
+
+/// Returns whether a change is a pause or adds capacity. As with policies, undoing those would add to the harm.
+fn stays_if_worse(change: &ProposedChange, genesis: &Genesis) -> bool {
+    let policy = change.finding.as_ref().and_then(|name| genesis.policy(name));
+    let adds_capacity = change.to.numeric_value() > change.from.numeric_value()
+        && policy
+            .zip(genesis.target(&change.target))
+            .is_some_and(|(policy, target)| policy.regards_as_capacity(&target.kind));
+    change.to == DesiredState::Paused {} || adds_capacity && genesis.rules.keeps_added_capacity()
 }
 
 /// Returns whether the planner should derive a plan from the proposal.
