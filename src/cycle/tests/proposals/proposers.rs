@@ -141,3 +141,17 @@ fn a_goal_admits_a_proposer_only_while_it_lacks_workers() {
         assert_eq!(pool.propose(BOT, change(3, 5, None)).is_ok(), is_admitted, "{backlog}");
     }
 }
+
+#[test]
+fn an_unanswered_plan_is_withdrawn_once_the_finding_of_its_proposal_has_cleared() {
+    for (backlog, stays) in [(BACKLOG, true), (CALM, false)] {
+        let grant = proposer("mode = 'act'\napprovals = 0\nonly_when = 'backlog'");
+        let mut pool = PoolFixture::new(&grant.replace("'30s'", "'5m'"));
+        pool.outcome = None;
+        pool.run(1, BACKLOG);
+        pool.propose(BOT, change(3, 5, None)).expect("the policy has a finding");
+        assert_eq!(pool.moves(1, BACKLOG), [(PlanReason::Proposal, 5)]);
+        pool.run(8, backlog);
+        assert_eq!(pool.may_apply(), stays, "{backlog}");
+    }
+}

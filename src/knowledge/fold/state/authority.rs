@@ -241,7 +241,16 @@ impl ReplicatedState {
     /// overdue, has certainly cleared. Other conditions also end when events are merely rare, so they prove no recovery.
     fn has_recovered(&self, index: usize, closed: &MergedWindow) -> Option<bool> {
         let plan = self.targets.plan_without_receipt(index)?.document();
-        let position = *self.policies.get(&plan.policy).filter(|_| plan.reason != PlanReason::Rollback)?;
+        let of_proposal = || {
+            self.genesis
+                .policy_index(self.proposals.find(&plan.target, plan.policy)?.change.finding.as_ref()?)
+        };
+        let position = self
+            .policies
+            .get(&plan.policy)
+            .copied()
+            .or_else(of_proposal)
+            .filter(|_| plan.reason != PlanReason::Rollback)?;
         let policy = &self.genesis.policies[position];
         let value =
             closed.readings.get(position)?.value().filter(|_| closed.finality == Finality::Confirmed)?;
@@ -266,7 +275,7 @@ impl ReplicatedState {
                 && has_cleared
                 && waits
                 && plan.desired.is_persistent()
-                && plan.reason == PlanReason::Threshold,
+                && matches!(plan.reason, PlanReason::Threshold | PlanReason::Proposal),
         )
     }
 
