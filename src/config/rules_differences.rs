@@ -118,6 +118,11 @@ const DIFFERENCES: &[Difference] = &[
                them, or set `max_paused` after the move",
     },
     Difference {
+        feature: Rules::caps_pauses,
+        affects: |policy| policy.resumes() && policy.evaluates_plan_effects(),
+        text: "a resume is not evaluated, so it is never rolled back as worse",
+    },
+    Difference {
         feature: Rules::reads_work_in_seconds,
         affects: |policy| !policy.job_series().is_empty(),
         text: "`work` is converted to seconds, and a histogram gives its sum instead of its count",

@@ -707,7 +707,22 @@ impl Policy {
     #[doc(hidden)]
     #[must_use]
     pub fn is_evaluated_under(&self, rules: Rules) -> bool {
-        self.evaluates_plan_effects() && !self.pauses_until_resumed(rules)
+        self.evaluates_plan_effects() && !self.switches_without_evaluation(rules)
+    }
+
+    /// Returns whether the policy pauses until a resume, or resumes. Neither is meant to end its condition (FOLD-E14).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn switches_without_evaluation(&self, rules: Rules) -> bool {
+        self.pauses_until_resumed(rules) || rules.caps_pauses() && self.resumes()
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn resumes(&self) -> bool {
+        self.action
+            .as_ref()
+            .is_some_and(|action| matches!(action.change, ActionKind::Resume | ActionKind::ResumeManualPause))
     }
 
     /// Returns whether the policy's plans are evaluated by checking that its symptom ends.

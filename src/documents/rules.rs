@@ -276,7 +276,7 @@ capabilities! {
     /// If a policy that counts events pauses a target, that plan is never evaluated as having made things
     /// worse. A plan that pauses a target is rolled back only if its policy opts in (FOLD-E11, PLAN-15).
     protects_pauses since 3;
-    /// A pause is not evaluated, and a resume does not undo it. A template holds only a share of its targets paused
+    /// Pauses and resumes are not evaluated, and a resume undoes no pause. A template holds only a share of its targets paused
     /// (FOLD-E14, PLAN-45).
     caps_pauses since 4;
     /// A policy file keeps added capacity by default, and such a plan halts no template (FOLD-S9).

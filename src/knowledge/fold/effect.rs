@@ -97,7 +97,7 @@ impl PlanAwaitingEvaluation {
             policy.indicator.statistic == Statistic::Increase && pauses
         });
         if !is_proposed
-            && self.policy(genesis).is_some_and(|policy| policy.pauses_until_resumed(genesis.rules))
+            && self.policy(genesis).is_some_and(|policy| policy.switches_without_evaluation(genesis.rules))
         {
             return PlanEffect::Inconclusive; // FOLD-E14
         }

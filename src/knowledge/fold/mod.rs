@@ -592,6 +592,7 @@
 //!   plan, less one window, and the plan is not evaluated as worse in that time.
 //! - **FOLD-E14** Under rules 4, a policy's pause is inconclusive, and a resume neither undoes it (FOLD-S5) nor is a
 //!   setback, unless the policy has `if_worse = "resume"`. Nor is a worse result a setback if added capacity is kept.
+//!   A policy's resume is always inconclusive.
 //!
 //! # Evidence
 //!

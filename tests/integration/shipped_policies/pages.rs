@@ -529,3 +529,24 @@ fn the_least_active_worker_is_found_whenever_the_workers_export() {
         assert!(pages[70..].iter().all(|pages| *pages == expected), "{pages:?}");
     }
 }
+
+#[test]
+fn a_resume_is_not_rolled_back_because_its_target_stays_healthy() {
+    let pause =
+        POLICY.replace("page = true", "then = { target = 'dag', pause = true, risk = 'low', mode = 'act' }");
+    let resume = pause
+        .replace("\nname = 'backlog'", "\nname = 'calm'")
+        .replace("above = 20", "below = 2")
+        .replace("pause", "resume");
+    let policy = format!(
+        "{pause}{resume}[[target]]\nid = 'dag'\nswitch.initially = 'running'\ncooldown = '1m'\nplans_per_hour = 9"
+    );
+    let mut replica = ScenarioReplica::new("policy.toml", &policy, START_TIME);
+    let mut states = Vec::new();
+    for at in ScenarioWindow::all_windows([20, 0, 0]) {
+        pages_after(&mut replica, at, gauges(at, Some(if at.window < 30 { 80 } else { 0 })));
+        states.extend(replica.state().target(0).map(|target| target.state));
+    }
+    states.dedup();
+    assert_eq!(states, [DesiredState::Running {}, DesiredState::Paused {}, DesiredState::Running {}]);
+}
