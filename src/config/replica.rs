@@ -265,6 +265,7 @@ impl ReplicaConfig {
         source: ConfigText<'_>,
     ) -> Result<Self, ConfigError> {
         let file_name = source.file;
+        check_journal_is_kept(&flags, &file, directory, file_name)?;
         let in_directory =
             |path: Option<PathBuf>| path.map(|path| PathBuf::from_iter(directory.join(path).components()));
         let missing = |key: &str| {
@@ -327,6 +328,46 @@ impl ReplicaConfig {
             log: flags.log.or(file.log).unwrap_or_default(),
         })
     }
+}
+
+/// Refuses a `--data-dir` with which the replica would start from nothing, although its file names its journal.
+fn check_journal_is_kept(
+    flags: &ReplicaFlags,
+    file: &ReplicaFileText,
+    directory: &Path,
+    file_name: &str,
+) -> Result<(), ConfigError> {
+    let (Some(chosen), Some(own)) = (&flags.data_dir, &file.data_dir) else { return Ok(()) };
+    let own = PathBuf::from_iter(directory.join(own).components());
+    let own_key = file.key_file.as_ref().map(|key| directory.join(key));
+    if has_journal(chosen) != Some(false)
+        || has_journal(&own) != Some(true)
+        || are_different_keys(flags.key_file.as_deref(), own_key.as_deref())
+    {
+        return Ok(());
+    }
+    let message = format!(
+        "this replica's journal is in {}, but --data-dir is {}; stop the replica, and move `journal*`, `ended-*` \
+         and the other files without an extension there, owned by the replica's user; then set `data_dir` to it",
+        own.display(),
+        chosen.display()
+    );
+    Err(ConfigError::for_whole_file(file_name, message))
+}
+
+/// Returns `None` if the directory cannot be read.
+fn has_journal(data_dir: &Path) -> Option<bool> {
+    if !data_dir.try_exists().ok()? {
+        return Some(false);
+    }
+    let mut names = data_dir.read_dir().ok()?.flatten().map(|entry| entry.file_name());
+    Some(names.any(|name| name == "journal" || name.as_encoded_bytes().starts_with(b"journal-")))
+}
+
+/// Returns whether two key files are known to belong to different replicas, which may share a replica file.
+fn are_different_keys(one: Option<&Path>, other: Option<&Path>) -> bool {
+    let read = |path: Option<&Path>| quorate_runtime::text_file::read(path?).ok();
+    read(one).zip(read(other)).is_some_and(|(one, other)| one.trim() != other.trim())
 }
 
 /// Returns the HTTP listen address, if the TLS and token settings allow serving on it. An error about an

@@ -206,3 +206,29 @@ fn the_delay_of_pages_is_read_from_the_file_and_must_be_in_range() {
     let error = read("page_after = '0s'").expect_err("it would page for every symptom").to_string();
     assert!(error.contains("page_after"), "{error}");
 }
+
+#[test]
+fn a_flag_does_not_leave_the_replicas_journal_behind() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let path = |name: &str| directory.path().join(name);
+    let text = "data_dir = '.'\nkey_file = 'one.key'\nroot_file = 'r'\ngenesis_file = 'g'\n\
+                listen = '127.0.0.1:1'\nhttp = '127.0.0.1:2'\npeers = ['a:1']";
+    for (name, content) in [("replica.toml", text), ("one.key", "1"), ("copy.key", "1"), ("other.key", "2")] {
+        fs::write(path(name), content).expect("the directory is writable");
+    }
+    let is_accepted = |key| {
+        let config = Some(path("replica.toml"));
+        ReplicaConfig::resolve(ReplicaFlags {
+            config,
+            data_dir: Some(path("new")),
+            key_file: Some(path(key)),
+            ..ReplicaFlags::default()
+        })
+        .is_ok()
+    };
+    assert!(is_accepted("copy.key"));
+    fs::create_dir(path("journal")).expect("the directory is writable");
+    assert_eq!(["copy.key", "other.key"].map(is_accepted), [false, true]);
+    fs::create_dir_all(path("new/journal")).expect("the directory is writable");
+    assert!(is_accepted("copy.key"));
+}
