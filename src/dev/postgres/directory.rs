@@ -68,6 +68,11 @@ impl PostgresDirectory {
             set_owner_and_mode(data_dir, user, 0o711)?;
         }
         let data_dir = data_dir.canonicalize().map_err(io_error("resolve", data_dir))?;
+        // Another user must create nothing here, or the owner's next start would fail.
+        let cluster = data_dir.join("cluster");
+        if cluster.metadata().is_ok_and(|metadata| metadata.uid() != user.uid()) {
+            return Err(PostgresError::ForeignFolder { folder: cluster, uid: user.uid() });
+        }
         for directory in data_dir.ancestors() {
             let metadata = directory.metadata().map_err(io_error("read the metadata of", directory))?;
             if !user.has_search_permission(&metadata) {
@@ -76,7 +81,7 @@ impl PostgresDirectory {
         }
         let socket = socket_directory(&data_dir);
         ensure_private_directory(&socket, user)?;
-        Ok(Self { cluster: data_dir.join("cluster"), data_dir, socket, user })
+        Ok(Self { cluster, data_dir, socket, user })
     }
 
     /// Locks the Postgres data directory. Fails if a running process holds the lock. If the previous holder

@@ -29,7 +29,9 @@ pub enum PostgresError {
     #[error("another process is already running a Postgres server in the directory {0}")]
     InUse(PathBuf),
     /// One of the server's directories belongs to another user.
-    #[error("{folder} does not belong to the user that Postgres runs as (uid {uid})")]
+    #[error(
+        "{folder} does not belong to the user that Postgres runs as (uid {uid}); run this command as its owner"
+    )]
     ForeignFolder {
         /// The directory with the wrong owner.
         folder: PathBuf,
