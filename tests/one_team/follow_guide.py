@@ -83,6 +83,9 @@ class Team:
         self.cluster.wait_until(lambda: paging_dags() == paused, f"pages for the lost pauses {paused}")
 
     def check_stopped(self) -> None:
+        self.cluster.wait_until(
+            lambda: "--recovery-only" in self.cluster.attempt("status").stdout, "the safe next step"
+        )
         for change in ("airflow/dag/spare_4 --pause", "airflow/pool/extract --slots=5"):
             self.refused("has stopped the target", "propose", *change.split(), "--dry-run")
 

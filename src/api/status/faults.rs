@@ -25,7 +25,7 @@ use quorate_explain::{
     text::{describe_stop_details, format_count, format_date},
 };
 use quorate_knowledge::conduct::{ThreatLevel, comma_separated};
-use quorate_types::{Millis, SourceId, TargetId, UnixMillis};
+use quorate_types::{KeyId, Millis, SourceId, TargetId, UnixMillis};
 
 /// How long before a certificate, a token or the root expires that becomes a problem. It leaves time to get a new one.
 const EXPIRY_WARNING: Millis = Millis::from_secs(21 * 86_400);
@@ -147,11 +147,7 @@ fn component_faults(status: &StatusSnapshot, context: &FaultContext<'_>) -> Vec<
         } else {
             "; the stop is kept while the target is removed"
         };
-        let fault = |stop| {
-            let fault = stop_fault(target, stop, note);
-            if is_stand_in(target) { fault.next("`quorate resume --all` lifts the stop") } else { fault }
-        };
-        faults.extend(stops.iter().map(fault));
+        faults.extend(stops.iter().map(|stop| stop_fault(target, stop, note)));
     }
     faults.extend(status.hindered.iter().filter(|blocked| blocked.by == "keeps_failing").map(|blocked| {
         let subject = Subject::Policy(blocked.policy.clone());
@@ -353,7 +349,15 @@ fn add_target_faults(row: &TargetStatus, context: &FaultContext<'_>, faults: &mu
 fn stop_fault(target: &TargetId, stop: &StopStatus, note: &str) -> Fault {
     let details = describe_stop_details(stop.until_ms, stop.reason.as_deref());
     let cause = format!("by {}{details}{note}", stop.operator);
-    Fault::new(ProblemKind::Stopped, Subject::Target(display_name(target)), cause).since(stop.since_ms)
+    let fault =
+        Fault::new(ProblemKind::Stopped, Subject::Target(display_name(target)), cause).since(stop.since_ms);
+    if stop.keyid == KeyId::ZERO {
+        fault.next("check the targets in the engine, then run `quorate resume --all --recovery-only`")
+    } else if is_stand_in(target) {
+        fault.next("`quorate resume --all` lifts the stop, and the stops of single targets too")
+    } else {
+        fault
+    }
 }
 
 fn review_fault(status: &StatusSnapshot) -> Option<Fault> {
