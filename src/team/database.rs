@@ -3,6 +3,7 @@
 //! Invariant: no password appears on a command line, where other users could read it.
 
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use sqlx::AssertSqlSafe;
 use std::{env, fs::File, path::Path, process::Stdio};
 use tokio::process::Command;
 use url::Url;
@@ -44,11 +45,36 @@ pub(crate) async fn dump(url: &str, file: &Path) -> Result<(), TeamError> {
     run("pg_dump", &["--format=custom"], url, Stdio::null(), output.into()).await
 }
 
-/// Loads a dump completely or not at all.
+/// Loads the replica's schema completely or not at all. Its role may be unable to create the dump's other objects, such
+/// as an administrator's extensions.
 pub(crate) async fn load(url: &str, file: &Path) -> Result<(), TeamError> {
+    let Some(schema) = find_schema(file).await? else { return Ok(()) };
+    let mut connection = DatabaseAddress::parse(url).map_err(TeamError::DatabaseUrl)?.connect().await?;
+    let query = "SELECT format('CREATE SCHEMA %I', $1::text) WHERE to_regnamespace(quote_ident($1)) IS NULL";
+    let create: Option<String> =
+        sqlx::query_scalar(query).bind(&schema).fetch_optional(&mut connection).await?;
+    if let Some(create) = create {
+        sqlx::query(AssertSqlSafe(create)).execute(&mut connection).await?;
+    }
     let input = File::open(file).map_err(at(file))?;
-    let flags = ["--single-transaction", "--no-owner", "--no-privileges"];
+    let flags =
+        ["--single-transaction", "--no-owner", "--no-privileges", "--strict-names", "--schema", &schema];
     run("pg_restore", &flags, url, input.into(), Stdio::null()).await
+}
+
+/// Returns the schema of the replica's tables in a dump, or `None` if it had not created them yet.
+async fn find_schema(dump: &Path) -> Result<Option<String>, TeamError> {
+    let name = "pg_restore";
+    let program = program_path(name);
+    let mut command = Command::new(&program);
+    let child = command.arg("--list").arg(dump).stdout(Stdio::piped()).spawn().map_err(at(&program))?;
+    let listed = child.wait_with_output().await.map_err(at(&program))?;
+    if !listed.status.success() {
+        return Err(TeamError::Exited { name, status: listed.status });
+    }
+    let schema =
+        |line: &str| Some(line.split_once(" TABLE DATA ")?.1.split_once(" replica_meta ")?.0.to_owned());
+    Ok(String::from_utf8_lossy(&listed.stdout).lines().find_map(schema))
 }
 
 async fn run(
@@ -105,7 +131,32 @@ fn split_password(text: &str) -> (String, Option<String>) {
 
 #[cfg(test)]
 mod tests {
-    use super::{split_password, with_system_authorities};
+    use sqlx::{Connection as _, PgConnection};
+    use std::{fs, os::unix::fs::PermissionsExt as _};
+
+    use super::{PrivatePostgres, dump, load, split_password, with_system_authorities};
+
+    #[tokio::test]
+    async fn only_the_replicas_schema_is_loaded() -> Result<(), Box<dyn std::error::Error>> {
+        let directory = tempfile::tempdir()?;
+        // The server may run as another user.
+        fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755))?;
+        let server = PrivatePostgres::start(&directory.path().join("postgres")).await?;
+        server.ensure_database("restored").await?;
+        let tables =
+            "CREATE SCHEMA own; CREATE TABLE own.replica_meta AS SELECT 7 AS n; CREATE TABLE other ()";
+        sqlx::raw_sql(tables).execute(&mut PgConnection::connect(&server.url("postgres")).await?).await?;
+
+        let file = directory.path().join("dump");
+        dump(&server.url("postgres"), &file).await?;
+        load(&server.url("restored"), &file).await?;
+
+        let query = sqlx::query_as("SELECT n, to_regclass('other') IS NULL FROM own.replica_meta");
+        let found: (i32, bool) =
+            query.fetch_one(&mut PgConnection::connect(&server.url("restored")).await?).await?;
+        assert_eq!(found, (7, true));
+        Ok(server.stop().await?)
+    }
 
     #[test]
     fn libpq_gets_the_systems_authorities_only_where_the_replica_uses_them() {
