@@ -438,7 +438,7 @@ impl Analyzer {
                     .brake_change()
                     .filter(|_| finding.as_ref().is_some_and(|it| it.symptom == Symptom::Capacity));
             }
-            if finding.as_ref().is_some_and(|it| it.symptom.certainty() == Certainty::Proven)
+            if finding.as_ref().is_some_and(|finding| finding.symptom.certainty() == Certainty::Proven)
                 && let Some(newest) = self.notifying.get_mut(&watch.policy)
             {
                 newest.clone_from(&finding);

@@ -125,7 +125,8 @@ impl<A: Actuator> TargetWorker<A> {
             Err(error) => return self.handle_read_error(seq, &error).await,
         }
         let wanted = aim.target_state_for(plan.document());
-        let (deadline, mut delay) = (Instant::now() + period, FIRST_READ_BACK_DELAY);
+        let deadline = Instant::now() + period;
+        let mut delay = FIRST_READ_BACK_DELAY;
         let after = loop {
             let Some(after) = self.read_target_state(&plan, Priority::Normal).await? else { return Ok(()) };
             if after == wanted || after != before || Instant::now() >= deadline {

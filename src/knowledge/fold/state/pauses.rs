@@ -113,7 +113,8 @@ impl ReplicatedState {
         if newest.is_applied || !author.pauses_for_symptom || newest.made != (DesiredState::Paused {}) {
             return None;
         }
-        let (view, now) = (self.targets.belief(index)?, self.now()?);
+        let view = self.targets.belief(index)?;
+        let now = self.now()?;
         let has_just_failed = self.targets.plan_without_receipt(index).is_none()
             && view.restraints.backoff_until.is_some_and(|until| now < until)
             && now < view.as_of.plus(LATE_WRITE_PERIOD);

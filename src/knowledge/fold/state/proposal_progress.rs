@@ -32,7 +32,7 @@ impl ReplicatedState {
         let mut inputs = ProposalInputs::default();
         for proposal in self.proposals.iter() {
             if is_due(proposal, now)
-                && self.restore_obstacle(proposal).is_none_or(|it| it == UndoObstacle::Stopped)
+                && self.restore_obstacle(proposal).is_none_or(|obstacle| obstacle == UndoObstacle::Stopped)
             {
                 inputs.due.push(proposal.clone());
             }
