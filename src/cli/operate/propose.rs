@@ -54,7 +54,7 @@ pub(crate) struct ProposeArgs {
     /// Refuse unless the target is now at this number or choice [default: whatever it is now]
     #[arg(long, value_name = "STATE", conflicts_with_all = ["pause", "resume"])]
     from: Option<String>,
-    /// The policy whose finding the change should end; the change is rolled back if it does not help
+    /// The policy whose finding the change should end; if it does not help, it is rolled back, unless it pauses or adds capacity
     #[arg(long, value_name = "POLICY")]
     finding: Option<String>,
     /// Only show what would happen

@@ -129,16 +129,22 @@ fn a_goal_admits_a_proposer_only_while_it_lacks_workers() {
     let goal = "[[policy]]\nname = 'size'\n\
                 when.goal = { wait = '1m', backlog.name = 'backlog', running.name = 'running' }\n\
                 then = { target = 'extract_pool', scale = true, risk = 'low' }\n";
-    for (backlog, is_admitted) in [(0, false), (BACKLOG, true)] {
-        let mut pool = PoolFixture::new(&format!("{goal}{}", proposer("only_when = 'size'")));
+    let run = |pool: &mut PoolFixture, backlog| {
         let mut summary = super::summary_with_backlog(backlog);
         let (mut key, value) = summary.series.clone().into_iter().next().expect("it has the backlog");
         key.name = "running".to_owned();
         summary.series.insert(key, value);
-        for _ in 0..3 {
-            pool.run_window(&summary);
-        }
-        assert_eq!(pool.propose(BOT, change(3, 5, None)).is_ok(), is_admitted, "{backlog}");
+        (0..3).filter_map(|_| pool.run_window(&summary)).count()
+    };
+    for (backlog_at_approval, plans) in [(0, 0), (BACKLOG, 1)] {
+        let mut pool = PoolFixture::new(&format!("{goal}{}", proposer("mode = 'act'\nonly_when = 'size'")));
+        run(&mut pool, 0);
+        pool.assert_refused(BOT, change(3, 5, None), "finding", None);
+        run(&mut pool, BACKLOG);
+        let id = pool.propose(BOT, change(3, 5, None)).expect("the goal lacks workers");
+        run(&mut pool, backlog_at_approval);
+        pool.approve(ANA, id).expect("it counts");
+        assert_eq!(run(&mut pool, backlog_at_approval), plans);
     }
 }
 

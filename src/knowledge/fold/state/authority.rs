@@ -239,6 +239,7 @@ impl ReplicatedState {
 
     /// Returns whether the count of failures behind a plan without a receipt, or the gauge behind one that is unapproved or
     /// overdue, has certainly cleared. Other conditions also end when events are merely rare, so they prove no recovery.
+    /// An overdue proposal needs its finding, of whatever kind.
     fn has_recovered(&self, index: usize, closed: &MergedWindow) -> Option<bool> {
         let plan = self.targets.plan_without_receipt(index)?.document();
         let of_proposal = || {
@@ -252,6 +253,12 @@ impl ReplicatedState {
             .or_else(of_proposal)
             .filter(|_| plan.reason != PlanReason::Rollback)?;
         let policy = &self.genesis.policies[position];
+        // A plan with its approvals may itself have cleared the symptom, before its receipt arrives.
+        let waits = self.operations.target(index)?.lacks_approvals()
+            || closed.closed_at >= plan.issued_at.plus(RECEIPT_GRACE_PERIOD);
+        if plan.reason == PlanReason::Proposal && waits && !self.proposals.findings.contains(&policy.name) {
+            return Some(true);
+        }
         let value =
             closed.readings.get(position)?.value().filter(|_| closed.finality == Finality::Confirmed)?;
         if let Condition::Failing(failing) = &policy.condition {
@@ -267,15 +274,12 @@ impl ReplicatedState {
             ThresholdSide::Above => value.high <= leave && value.high < enter,
             ThresholdSide::Below => value.low >= leave && value.low > enter,
         };
-        // A plan with its approvals may itself have cleared the gauge, before its receipt arrives.
-        let waits = self.operations.target(index)?.lacks_approvals()
-            || closed.closed_at >= plan.issued_at.plus(RECEIPT_GRACE_PERIOD);
         Some(
             is_gauge
                 && has_cleared
                 && waits
                 && plan.desired.is_persistent()
-                && matches!(plan.reason, PlanReason::Threshold | PlanReason::Proposal),
+                && plan.reason == PlanReason::Threshold,
         )
     }
 

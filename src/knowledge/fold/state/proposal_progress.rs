@@ -31,7 +31,15 @@ impl ReplicatedState {
     pub(super) fn proposal_inputs(&self, now: UnixMillis) -> ProposalInputs {
         let mut inputs = ProposalInputs::default();
         for proposal in self.proposals.iter() {
+            let lacks_finding = self.genesis.rules.proposals_need_a_shortage()
+                && proposal.is_open()
+                && proposal
+                    .change
+                    .finding
+                    .as_ref()
+                    .is_some_and(|policy| !self.proposals.findings.contains(policy));
             if is_due(proposal, now)
+                && !lacks_finding
                 && self.restore_obstacle(proposal).is_none_or(|obstacle| obstacle == UndoObstacle::Stopped)
             {
                 inputs.due.push(proposal.clone());

@@ -14,7 +14,7 @@ use quorate_documents::{
     finding::{Certainty, Finding, Symptom},
     genesis::{ChangingTargets, PLAN_HISTORY_RETENTION},
     governance::Proposer,
-    policy::{PolicyMode, Target, instance_name, split_instance_name},
+    policy::{ActionKind, PolicyMode, Target, instance_name, split_instance_name},
     root::RequestKind,
 };
 use quorate_types::{Digest, KeyId, Quantity, TargetId, UnixMillis};
@@ -38,15 +38,18 @@ impl ReplicatedState {
             let symptoms = proven.filter(|finding| {
                 finding.symptom != Symptom::Capacity
                     || !self.genesis.rules.proposals_need_a_shortage()
-                    || self.recommends_growth(finding) == Some(true)
+                    || self.recommends_growth(finding) != Some(false)
             });
             self.proposals.findings = symptoms.filter_map(|finding| finding.policy.clone()).collect();
         }
     }
 
+    /// Returns `None` if the finding is not about a size, such as that of a brake.
     fn recommends_growth(&self, finding: &Finding) -> Option<bool> {
         let action = self.genesis.policy(finding.policy.as_ref()?)?.action.as_ref()?;
-        let size = self.target(self.genesis.target_index(&action.target)?)?.state.numeric_value()?;
+        let index =
+            self.genesis.target_index(&action.target).filter(|_| action.change == ActionKind::Scale)?;
+        let size = self.target(index)?.state.numeric_value()?;
         Some(finding.observed?.low > Quantity::from_u64(size.into()))
     }
 
