@@ -177,6 +177,10 @@ impl ReasonCheck<'_> {
         let waiting = 1_000 * self.truth.level(end, |measured| measured.queue).high;
         let needed = if !is_goal {
             rate * 5 / 4 + waiting / AGGREGATION_PERIOD.cast_signed()
+        } else if self.has_recently_hung() {
+            // Every running or waiting job gets a worker (ANA-G9).
+            let running = self.claim.slots.map_or(0, |(before, _)| 1_000 * i64::from(before));
+            rate * 3 / 2 + running + waiting
         } else if self.windows().any(|end| self.is_complete(end)) {
             // A goal keeps spare workers, and a margin for the variance of the arrivals. New workers get half of their
             // start-up time for the jobs that are late.
@@ -186,6 +190,13 @@ impl ReasonCheck<'_> {
             rate * 3 / 2 + waiting + 1_000
         };
         1_000 * i64::from(slots) <= needed + 1_000
+    }
+
+    /// Returns whether the engine hung during a period that the newest exports cover.
+    fn has_recently_hung(&self) -> bool {
+        let StatedPlanReason { scenario, history, watch, end, .. } = self.claim;
+        let start = end.saturating_sub(2 * scenario.engines[watch.engine].longest_gap());
+        (start..=end).any(|time| EngineSnapshot::before(history, time).is_hung)
     }
 
     /// Returns whether this many slots can serve the newest rate of jobs, or its recent average.
