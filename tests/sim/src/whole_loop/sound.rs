@@ -265,6 +265,8 @@ impl ReasonCheck<'_> {
                 since = None;
                 has_lasted = false;
             }
+            // Earlier rules may have misread the senders, and their symptom lasts until it is shown to have ended.
+            has_lasted |= Some(end) <= self.claim.ledger.upgraded;
         }
         has_lasted && is_present
     }
