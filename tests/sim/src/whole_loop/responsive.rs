@@ -4,6 +4,8 @@
 //! The status counts as an explanation only if the obstacle is real. Otherwise a replica could satisfy the
 //! invariant by reporting every source as unknown.
 
+use std::collections::BTreeSet;
+
 use super::{
     contained::MAX_UNDONE_PLANS,
     engine::{DAG_COUNT, EngineSnapshot, INITIAL_SLOTS, MAX_QUEUE, MIN_SLOTS, Measurement},
@@ -33,6 +35,9 @@ pub(super) const PIPELINE_LATENCY: Seconds = 3 * WINDOW;
 
 /// The number of windows with completions and waiting jobs that the stall detector needs to warm up.
 const STALL_WARM_UP: usize = 20;
+
+/// The longest export interval that replicas assume without having seen it: two thirds of the lookback.
+const LONGEST_ASSUMED_INTERVAL: Seconds = 60;
 
 /// The timestamps from which the simulator computes the deadline for one policy to produce a plan.
 #[derive(Clone, Debug, Default)]
@@ -312,7 +317,19 @@ impl PolicyContext<'_> {
         let longest = intervals.max().unwrap_or(0);
         // One server of a pair may restart.
         let is_paired = scenario.engines[watch.engine].transport == Transport::ScrapedByPair;
-        if is_paired { longest.max((2 * longest).min(LOOKBACK * 2 / 3)) } else { longest }
+        // A new process is assumed to be slow until it has had four gaps (FOLD-R10).
+        let is_untried = ledger.processes[watch.engine].iter().any(|process| {
+            let exports = process.exports.iter().filter(|at| **at <= now);
+            let windows = BTreeSet::from_iter(exports.map(|at| window_end(*at)));
+            !process.predates_run() && (1..=4).contains(&windows.len())
+        });
+        if is_untried {
+            longest.max(LONGEST_ASSUMED_INTERVAL)
+        } else if is_paired {
+            longest.max((2 * longest).min(LONGEST_ASSUMED_INTERVAL))
+        } else {
+            longest
+        }
     }
 
     /// Returns the longest time between two exports with completed jobs. The stall detector defines a stall
