@@ -314,7 +314,7 @@ impl Catalog {
         if metric.lacks_buckets_for(indicator.statistic) {
             return MissingValueDiagnosis::Unusable(format!(
                 "{name} arrives without buckets, so it has no `{statistic}`; enable histogram buckets \
-                     in the exporter, or read `last` of a summary's `quantile`"
+                     in the exporter, or read its `mean`"
             ));
         }
         let lacks = if indicator.selector.attributes.is_empty() {

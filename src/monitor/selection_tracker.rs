@@ -61,6 +61,10 @@ impl SelectionTracker {
         self.any_selection_matches(|selection| selection.is_read_by_selector(key))
     }
 
+    pub(crate) fn is_read_by_attribute(&self, key: &SeriesKey, attribute: &str) -> bool {
+        self.any_selection_matches(|selection| selection.is_read_by_attribute(key, attribute))
+    }
+
     /// Returns whether a policy or target reads this metric in some open window.
     pub(crate) fn is_metric_selected(&self, source: &SourceId, name: &str) -> bool {
         self.any_selection_matches(|selection| selection.selects_metric(source, name))

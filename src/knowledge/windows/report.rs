@@ -70,7 +70,9 @@ impl<'a> AwaitedSeries<'a> {
     /// Returns whether the replica may have missed samples for the selector within the last lookback.
     fn may_lack_senders(&self, selector: &Selector) -> bool {
         self.incomplete.as_ref().is_some_and(|(list, series)| {
-            list.covers(selector) || series.matching_values(selector).next().is_some()
+            let is_read =
+                |key: &SeriesKey| !is_quantile(key) || selector.attributes.contains_key(QUANTILE_ATTRIBUTE);
+            list.covers(selector) || series.entries(selector).any(|(key, ())| is_read(key))
         })
     }
 
@@ -95,6 +97,10 @@ impl<'a> AwaitedSeries<'a> {
                 .next()
                 .is_some()
     }
+}
+
+fn is_quantile(key: &SeriesKey) -> bool {
+    key.attributes.contains_key(QUANTILE_ATTRIBUTE)
 }
 
 /// One distinct report, indexed for evaluating indicators.
@@ -165,7 +171,6 @@ impl<'a> IndexedReport<'a> {
         let compute = || {
             let mut matching = Vec::from_iter(matching);
             // A summary's quantiles are gauges with its name, but they are not among its values.
-            let is_quantile = |key: &SeriesKey| key.attributes.contains_key(QUANTILE_ATTRIBUTE);
             if indicator.statistic == Statistic::Mean && !matching.iter().all(|(key, _)| is_quantile(key)) {
                 matching.retain(|(key, _)| !is_quantile(key));
             }

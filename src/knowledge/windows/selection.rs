@@ -132,6 +132,15 @@ impl SeriesSelection {
         self.has_selector_for_metric(None, name)
     }
 
+    /// Returns whether a selector that names `attribute` reads this series.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_read_by_attribute(&self, key: &SeriesKey, attribute: &str) -> bool {
+        self.matches_with_selector_filter(key, |index| {
+            self.selectors[index].attributes.contains_key(attribute)
+        })
+    }
+
     fn has_selector_for_metric(&self, source: Option<&SourceId>, name: &str) -> bool {
         let order =
             |selector: &Selector| (selector.source.as_ref(), selector.name.as_str()).cmp(&(source, name));

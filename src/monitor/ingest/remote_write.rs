@@ -13,7 +13,7 @@
 //!   cumulative counter with an unknown start time. Any other series is a gauge. A classic histogram
 //!   therefore becomes one counter per bucket bound.
 //! - **REMOTE-4** A sample with the staleness marker, a specific NaN, ends its series. Any other non-finite
-//!   value rejects only that sample. Under rules 4, the NaN quantiles of an idle summary are skipped, as in OTLP.
+//!   value rejects only that sample.
 //! - **REMOTE-5** Metadata that declares a counter or a gauge overrides the name (rules version 2).
 //!   Prometheus sends metadata once a minute. Vector sends it in every body, after the samples that it
 //!   describes. Exemplars are skipped. Native histograms are not part of 1.0 and are rejected individually.
@@ -351,9 +351,6 @@ impl<'a> WriteRequestReader<'_, 'a> {
         for_each_message(samples, 2, |sample, byte| {
             let (head, value) = read_sample(sample, byte)?;
             if self.context.rules.tracks_senders() {
-                if value.is_nan() && head.flags == 0 && self.labels.value(QUANTILE_ATTRIBUTE).is_some() {
-                    return Ok(()); // REMOTE-4
-                }
                 let scraped = || PointRole::Scraped {
                     labels: SenderId::new(&self.labels.attributes, false),
                     server: SenderId::new(self.labels.server, false),

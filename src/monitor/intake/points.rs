@@ -9,7 +9,7 @@ use crate::{
     senders::{PointContext, PointRole, SCRAPE_TIMEOUT, is_failed_scrape},
     windows::MAX_OPEN_WINDOWS,
 };
-use quorate_documents::observation::SeriesKey;
+use quorate_documents::observation::{SeriesKey, combined::QUANTILE_ATTRIBUTE};
 use quorate_knowledge::windows::selection::is_heartbeat;
 use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 
@@ -97,7 +97,13 @@ impl Monitor {
         let period = (now.minus(self.parameters.window), now);
         let tracks_senders = self.parameters.rules.tracks_senders();
         for key in batch.not_finite_series().take_while(|_| tracks_senders) {
-            if self.selecting.is_read_by_selector(&key) {
+            // An idle summary's quantiles are NaN, which takes nothing from its count or its mean.
+            let is_read = if key.attributes.contains_key(QUANTILE_ATTRIBUTE) {
+                self.selecting.is_read_by_attribute(&key, QUANTILE_ATTRIBUTE)
+            } else {
+                self.selecting.is_read_by_selector(&key)
+            };
+            if is_read {
                 self.record_lost_point(
                     &key.source,
                     LostPart::NotFinite(&key),

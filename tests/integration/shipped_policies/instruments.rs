@@ -1,6 +1,6 @@
 //! Tests instruments whose points do not mean what they seem to: summaries, equal names, and overflows.
 
-use opentelemetry_proto::tonic::metrics::v1::metric::Data;
+use opentelemetry_proto::tonic::metrics::v1::{metric::Data, number_data_point::Value};
 
 use super::{
     bodies::{EngineRequest, ExportTimes},
@@ -78,4 +78,25 @@ fn a_counter_is_not_low_while_its_sdk_moves_events_to_an_overflow_series() {
     assert!(!pages[..100].concat().contains(&ProblemKind::Symptom));
     assert!(pages[99].contains(&ProblemKind::PolicyBlind));
     assert_eq!(pages[149], [ProblemKind::Symptom], "the overflow has ended");
+}
+
+#[test]
+fn a_quantile_that_is_not_a_number_does_not_hide_the_mean() {
+    let policy = POLICY.replace("'last'", "'mean'");
+    let mut replica = ScenarioReplica::new("policy.toml", &policy, START_TIME);
+    let mut pages = Vec::new();
+    for at in ScenarioWindow::all_windows([6, 0, 0]) {
+        let times = ExportTimes::new(at);
+        let mut idle = times.gauge("backlog", &[("quantile", "0.9")], 0);
+        if let Some(Data::Gauge(gauge)) = &mut idle.data {
+            gauge.data_points[0].value = Some(Value::AsDouble(f64::NAN));
+        }
+        assert!(replica.receive(&EngineRequest::otlp(&RESOURCE, "test", vec![idle]), at.time()).is_some());
+        pages = pages_after(
+            &mut replica,
+            at,
+            vec![times.histogram("backlog", "", &[], &[], &[(50.0, at.window)])],
+        );
+    }
+    assert_eq!(pages, [ProblemKind::Symptom]);
 }

@@ -782,15 +782,3 @@ proptest! {
         }
     }
 }
-
-#[test]
-fn the_nan_quantile_of_an_idle_summary_is_no_loss() {
-    for (label, is_refused) in [("quantile", false), ("queue", true)] {
-        let body = encode_write_request(vec![time_series(
-            &[("__name__", "wait"), (label, "0.9")],
-            &[(f64::NAN, 1)],
-        )]);
-        let batch = decode_uncompressed(&body).expect("the body is valid");
-        assert_eq!(!batch.refused_by_source().is_empty(), is_refused, "{label}");
-    }
-}
