@@ -41,6 +41,13 @@ pub struct SeriesKey {
     pub resource: Attributes,
 }
 
+/// Returns whether an SDK counts the events beyond its cardinality limit in this series.
+#[doc(hidden)]
+#[must_use]
+pub fn is_overflow(key: &SeriesKey) -> bool {
+    combined::OVERFLOW_ATTRIBUTES.iter().any(|name| key.attributes.contains_key(name))
+}
+
 /// One replica's summary of one series in one window.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum SeriesSummary {

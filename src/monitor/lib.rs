@@ -55,7 +55,6 @@ pub use intake::{
 };
 pub use loss::LossCause;
 pub use origins::{Origins, RequestOrigin};
-pub use overflow::OVERFLOW_ATTRIBUTES;
 pub use point::{
     Amount, Batch, BatchPoint, LINEAGE_SOURCE, MAX_BATCH_BYTES, MAX_POINTS, MetricKind, MetricSample,
     RefusalCounts, RefusalExample, RefusalExamples, RefusedBySource, SampleValue, Temporality, UnixNanos,

@@ -9,9 +9,6 @@ use crate::{
 };
 use quorate_types::Quantity;
 
-/// The attribute of an overflow series, in OTLP and as Prometheus spells it.
-pub const OVERFLOW_ATTRIBUTES: [&str; 2] = ["otel.metric.overflow", "otel_metric_overflow"];
-
 /// The number of totals after which all are forgotten. Each stream's next export then counts as an overflow.
 const MAX_TOTALS: usize = 16_384;
 
@@ -24,12 +21,8 @@ impl Overflows {
         Self(BTreeMap::new())
     }
 
-    /// Records a point, and returns whether it shows a new overflow.
+    /// Records a point of an overflow series, and returns whether it shows a new overflow.
     pub(crate) fn record(&mut self, point: &BatchPoint<'_>, context: PointContext) -> bool {
-        let attributes = point.series_key().attributes;
-        if !OVERFLOW_ATTRIBUTES.iter().any(|name| attributes.contains_key(name)) {
-            return false;
-        }
         let total = match (&point.sample.measure, context.role) {
             (SampleValue::Level(count), PointRole::Bucket(bound)) if bound.is_infinite() => *count,
             (SampleValue::Ended, _) | (_, PointRole::Bucket(_) | PointRole::BucketSum) => return false,

@@ -21,8 +21,8 @@ const MAX_LIST_BYTES: usize = 256 * 1_024;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum LostPart<'a> {
     Series(&'a SeriesKey),
-    /// A series for which a sender exported NaN or an infinity. The other senders' samples have all arrived.
-    NotFinite(&'a SeriesKey),
+    /// A series for which a sender exported NaN, an infinity or an overflow. The other senders' samples have all arrived.
+    Value(&'a SeriesKey),
     Metric(&'a str),
     Source,
 }
@@ -33,7 +33,7 @@ struct SourceLosses {
     all: Option<UnixMillis>,
     metrics: BTreeMap<String, UnixMillis>,
     series: BTreeMap<SeriesKey, UnixMillis>,
-    not_finite: BTreeMap<SeriesKey, UnixMillis>,
+    values: BTreeMap<SeriesKey, UnixMillis>,
 }
 
 #[derive(Clone, Debug)]
@@ -93,12 +93,12 @@ impl RecentLosses {
             {
                 losses.series.entry(key.clone()).or_insert(until)
             }
-            LostPart::NotFinite(key)
-                if losses.not_finite.len() < MAX_PARTS_PER_SOURCE || losses.not_finite.contains_key(key) =>
+            LostPart::Value(key)
+                if losses.values.len() < MAX_PARTS_PER_SOURCE || losses.values.contains_key(key) =>
             {
-                losses.not_finite.entry(key.clone()).or_insert(until)
+                losses.values.entry(key.clone()).or_insert(until)
             }
-            LostPart::Series(key) | LostPart::NotFinite(key) => {
+            LostPart::Series(key) | LostPart::Value(key) => {
                 return self.record(source, has_quota, LostPart::Metric(&key.name), until);
             }
             LostPart::Metric(name)
@@ -140,8 +140,8 @@ impl RecentLosses {
             losses.all = losses.all.filter(is_recent);
             losses.metrics.retain(|_, until| is_recent(until));
             losses.series.retain(|_, until| is_recent(until));
-            losses.not_finite.retain(|_, until| is_recent(until));
-            losses.all.is_some() || losses.metrics.len() + losses.series.len() + losses.not_finite.len() > 0
+            losses.values.retain(|_, until| is_recent(until));
+            losses.all.is_some() || losses.metrics.len() + losses.series.len() + losses.values.len() > 0
         });
     }
 
@@ -156,7 +156,7 @@ impl RecentLosses {
     /// Returns whether the replica has received every sample of the series for a whole lookback.
     pub(crate) fn is_complete(&self, key: &SeriesKey, has_quota: bool) -> bool {
         self.lost_until(key, has_quota).is_none()
-            && self.sources.get(&key.source).is_none_or(|losses| !losses.not_finite.contains_key(key))
+            && self.sources.get(&key.source).is_none_or(|losses| !losses.values.contains_key(key))
             && !self.added.iter().any(|(_, added)| added.is_read_by_selector(key))
     }
 
@@ -180,7 +180,7 @@ impl RecentLosses {
                 list.sources.insert(source.clone());
                 continue;
             }
-            list.series.extend(losses.series.keys().chain(losses.not_finite.keys()).cloned());
+            list.series.extend(losses.series.keys().chain(losses.values.keys()).cloned());
             for metric in losses.metrics.keys() {
                 list.metrics.entry(metric.clone()).or_default().insert(Some(source.clone()));
             }

@@ -10,6 +10,9 @@ use quorate_types::{Millis, Quantity};
 /// The attribute that distinguishes a summary's quantiles, named as in other metrics systems.
 pub const QUANTILE_ATTRIBUTE: &str = "quantile";
 
+/// The attribute of an overflow series, in OTLP and as Prometheus spells it.
+pub const OVERFLOW_ATTRIBUTES: [&str; 2] = ["otel.metric.overflow", "otel_metric_overflow"];
+
 /// The period to which [`CombinedGrowth::hourly_rate`] refers. Common export intervals divide it exactly.
 const RATE_PERIOD_MS: i64 = 3_600_000;
 

@@ -10,14 +10,16 @@ pub(crate) use super::query::IncreaseMode;
 use super::{
     combined::{self, Continuity, ReportReading},
     query::{Query, to_one_sided_interval},
-    selection::SeriesLookup,
+    selection::{SeriesLookup, selector_matches},
 };
 use quorate_documents::{
     finding::Interval,
     observation::{
-        IncompleteSeries, PendingSeries, SeriesKey, SeriesSummary, UnconfirmedSources, WindowSummary,
+        Attributes, IncompleteSeries, PendingSeries, SeriesKey, SeriesSummary, UnconfirmedSources,
+        WindowSummary,
         buckets::Buckets,
         combined::{Freshness, QUANTILE_ATTRIBUTE, Totals},
+        is_overflow,
     },
     policy::{Indicator, LabelFilter, Selector, SeriesAggregation, Statistic},
     rules::Rules,
@@ -38,6 +40,8 @@ pub(crate) struct AwaitedSeries<'a> {
     incomplete: Option<(&'a IncompleteSeries, SeriesLookup<'a, ()>)>,
     /// The series that have samples, which do not determine their value (rules 4).
     inexact: SeriesLookup<'a, SeriesSummary>,
+    /// The overflow series that have recently taken events from the other series of their metrics (rules 4).
+    overflows: SeriesLookup<'a, ()>,
 }
 
 impl<'a> AwaitedSeries<'a> {
@@ -50,8 +54,15 @@ impl<'a> AwaitedSeries<'a> {
             unseen.entry(key.name.as_str()).or_default().insert(&key.source);
         }
         let index = |list: &'a IncompleteSeries| {
-            (list, SeriesLookup::new(rules, list.series.iter().map(|key| (key, &()))))
+            (
+                list,
+                SeriesLookup::new(
+                    rules,
+                    list.series.iter().filter(|key| !is_overflow(key)).map(|key| (key, &())),
+                ),
+            )
         };
+        let listed = summary.incomplete_series().into_iter().flat_map(|list| &list.series);
         let is_inexact = |summary: &SeriesSummary| {
             !summary.is_awaiting_sample()
                 && matches!(summary, SeriesSummary::Combined(series) if !series.is_exact())
@@ -59,6 +70,7 @@ impl<'a> AwaitedSeries<'a> {
         Self {
             series: SeriesLookup::new(rules, awaited()),
             unseen,
+            overflows: SeriesLookup::new(rules, listed.filter(|key| is_overflow(key)).map(|key| (key, &()))),
             incomplete: summary.incomplete_series().map(index),
             inexact: SeriesLookup::new(
                 rules,
@@ -72,8 +84,21 @@ impl<'a> AwaitedSeries<'a> {
         self.incomplete.as_ref().is_some_and(|(list, series)| {
             let is_read =
                 |key: &SeriesKey| !is_quantile(key) || selector.attributes.contains_key(QUANTILE_ATTRIBUTE);
-            list.covers(selector) || series.entries(selector).any(|(key, ())| is_read(key))
+            list.covers(selector)
+                || series.entries(selector).any(|(key, ())| is_read(key))
+                || self.has_overflow(selector, |key| {
+                    !selector_matches(Rules::OLDEST_WITH_SELECTION, selector, key)
+                })
         })
+    }
+
+    /// Returns whether the selector's metric has a recent overflow series that `matters`.
+    fn has_overflow(&self, selector: &Selector, matters: impl Fn(&SeriesKey) -> bool) -> bool {
+        if self.incomplete.is_none() {
+            return false;
+        }
+        let metric = Selector { attributes: Attributes::new(), ..selector.clone() };
+        self.overflows.entries(&metric).any(|(key, ())| matters(key))
     }
 
     fn may_have_unreceived_series(&self, selector: &Selector) -> bool {
@@ -174,10 +199,16 @@ impl<'a> IndexedReport<'a> {
             if indicator.statistic == Statistic::Mean && !matching.iter().all(|(key, _)| is_quantile(key)) {
                 matching.retain(|(key, _)| !is_quantile(key));
             }
+            let mut is_complete = self.proves_no_samples(selector);
+            // An overflow series stands for many others, so only a total can include it.
+            if indicator.combine != SeriesAggregation::Sum {
+                matching.retain(|(key, _)| !is_overflow(key));
+                is_complete &= !self.awaited.has_overflow(selector, |_| true);
+            }
             let matching = Vec::from_iter(
                 matching.into_iter().filter_map(|(_, summary)| combined::to_combined(summary)),
             );
-            combined::read(indicator, query, &matching, self.proves_no_samples(selector))
+            combined::read(indicator, query, &matching, is_complete)
         };
         if is_small {
             return compute();
@@ -196,7 +227,8 @@ impl<'a> IndexedReport<'a> {
         let matching = self.series.entries(selector).chain(self.awaited.series.entries(selector));
         let allowed = matching.filter(|(key, _)| filter.allows(key));
         let series = Vec::from_iter(allowed.filter_map(|(_, summary)| combined::to_combined(summary)));
-        let is_complete = self.proves_no_samples(selector);
+        let is_complete = self.proves_no_samples(selector)
+            && !self.awaited.has_overflow(selector, |key| !filter.allows(key));
         let list = self.awaited.incomplete.as_ref();
         let reachable = series.iter().filter(|series| series.freshness > Freshness::Unreachable);
         let continuity = Continuity {

@@ -9,7 +9,7 @@ use crate::{
     senders::{PointContext, PointRole, SCRAPE_TIMEOUT, is_failed_scrape},
     windows::MAX_OPEN_WINDOWS,
 };
-use quorate_documents::observation::{SeriesKey, combined::QUANTILE_ATTRIBUTE};
+use quorate_documents::observation::{SeriesKey, combined::QUANTILE_ATTRIBUTE, is_overflow};
 use quorate_knowledge::windows::selection::is_heartbeat;
 use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 
@@ -73,20 +73,16 @@ impl Monitor {
         ingested
     }
 
-    /// Records a loss for each selected metric whose sender has dropped the attributes of some events.
+    /// Lists the rising overflow series of selected metrics as lost, which tells readers that the others are incomplete.
     fn record_overflows(&mut self, batch: &Batch, now: UnixMillis) {
         let period = (now.minus(self.parameters.window), now);
         for (point, context) in batch.points_in_context() {
-            if let Ok(source) = SourceId::new(point.source())
-                && self.selecting.is_metric_selected(&source, point.name())
+            let key = point.series_key();
+            if is_overflow(&key)
+                && self.selecting.is_metric_selected(&key.source, &key.name)
                 && self.overflows.record(&point, context)
             {
-                self.record_lost_point(
-                    &source,
-                    LostPart::Metric(point.name()),
-                    LossCause::SeriesQuota,
-                    period,
-                );
+                self.record_lost_point(&key.source, LostPart::Value(&key), LossCause::SeriesQuota, period);
             }
         }
     }
@@ -104,12 +100,7 @@ impl Monitor {
                 self.selecting.is_read_by_selector(&key)
             };
             if is_read {
-                self.record_lost_point(
-                    &key.source,
-                    LostPart::NotFinite(&key),
-                    LossCause::InvalidPoint,
-                    period,
-                );
+                self.record_lost_point(&key.source, LostPart::Value(&key), LossCause::InvalidPoint, period);
             }
         }
         for (source, metrics) in &batch.lost {

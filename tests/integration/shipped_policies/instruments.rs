@@ -100,3 +100,17 @@ fn a_quantile_that_is_not_a_number_does_not_hide_the_mean() {
     }
     assert_eq!(pages, [ProblemKind::Symptom]);
 }
+
+#[test]
+fn only_a_total_includes_the_overflow_series() {
+    for (combine, expected) in [("sum", ProblemKind::Symptom), ("max", ProblemKind::PolicyBlind)] {
+        let policy = POLICY
+            .replace("'last'", &format!("'increase'\ncombine = '{combine}'"))
+            .replace("above = 20", "below = 4");
+        let pages = pages(&policy, |at| {
+            let counter = |label| ExportTimes::new(at).counter("backlog", &[label], at.window);
+            vec![counter(("job", "a")), counter(("otel.metric.overflow", "true"))]
+        });
+        assert!(pages[149].contains(&expected), "{combine}: {:?}", pages[149]);
+    }
+}

@@ -9,12 +9,12 @@ use std::{ops::Range, sync::Arc};
 use super::nested;
 use quorate_documents::observation::{
     buckets::{Buckets, BucketsError},
-    combined::QUANTILE_ATTRIBUTE,
+    combined::{OVERFLOW_ATTRIBUTES, QUANTILE_ATTRIBUTE},
     time_unit::TimeUnit,
 };
 use quorate_monitor::{
-    Amount, Batch, MAX_IDENTITY_BYTES, MetricKind, MetricSample, OVERFLOW_ATTRIBUTES, PointContext,
-    PointRole, RefusalReason, SampleValue, SenderId, Temporality, UnixNanos, is_process_attribute,
+    Amount, Batch, MAX_IDENTITY_BYTES, MetricKind, MetricSample, PointContext, PointRole, RefusalReason,
+    SampleValue, SenderId, Temporality, UnixNanos, is_process_attribute,
 };
 use quorate_types::{Quantity, QuantityError, SourceId};
 
