@@ -55,7 +55,7 @@ pub struct PointContext {
     pub role: PointRole,
     /// The metric's unit, if it is one of time.
     pub unit: Option<TimeUnit>,
-    /// A hash of the name of the point's OTLP instrumentation scope.
+    /// A hash of the name and version of the point's OTLP instrumentation scope.
     pub scope: SenderId,
 }
 

@@ -256,8 +256,8 @@ impl<'a> BatchAssembler<'a> {
     }
 
     /// Starts an instrumentation scope of the current resource.
-    pub(crate) fn begin_scope(&mut self, name: &str) {
-        self.batch.set_scope(name);
+    pub(crate) fn begin_scope(&mut self, name: Option<&str>, version: Option<&str>) {
+        self.batch.set_scope(name.unwrap_or_default(), version.unwrap_or_default());
     }
 
     /// Starts a metric. The points that follow belong to it.

@@ -97,6 +97,7 @@ struct ScopeMetrics {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct JsonScope {
+    version: Option<String>,
     name: Option<String>,
 }
 
@@ -209,8 +210,10 @@ impl ExportRequest {
             }
             into.end_resource();
             for scope in group.scope_metrics.iter().flatten() {
+                let meter = scope.scope.as_ref();
                 into.begin_scope(
-                    scope.scope.as_ref().and_then(|scope| scope.name.as_deref()).unwrap_or_default(),
+                    meter.and_then(|meter| meter.name.as_deref()),
+                    meter.and_then(|meter| meter.version.as_deref()),
                 );
                 scope.metrics.iter().flatten().for_each(|metric| metric.add_to_batch(into));
             }

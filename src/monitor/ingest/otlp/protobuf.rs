@@ -52,7 +52,7 @@ fn read_resource_metrics<'a>(
     while let Some(field) = fields.next()? {
         if field.number == 2 {
             let mut scope = field.as_message()?;
-            into.begin_scope(scope_name(scope).unwrap_or_default());
+            into.begin_scope(scope_field(scope, 1), scope_field(scope, 2));
             while let Some(field) = scope.next()? {
                 if field.number == 2 {
                     read_metric(field.as_message()?, into)?;
@@ -63,11 +63,11 @@ fn read_resource_metrics<'a>(
     Ok(())
 }
 
-/// Returns the name of the scope of a `ScopeMetrics` message. A malformed scope does not invalidate its points.
-fn scope_name(mut scope_metrics: FieldReader<'_>) -> Option<&str> {
+/// Returns a text field of the scope of a `ScopeMetrics` message. A malformed scope does not invalidate its points.
+fn scope_field(mut scope_metrics: FieldReader<'_>, number: u32) -> Option<&str> {
     let scope = std::iter::from_fn(|| scope_metrics.next().ok()?).find(|field| field.number == 1)?;
     let mut fields = scope.as_message().ok()?;
-    std::iter::from_fn(|| fields.next().ok()?).find(|field| field.number == 1)?.as_str().ok()
+    std::iter::from_fn(|| fields.next().ok()?).find(|field| field.number == number)?.as_str().ok()
 }
 
 fn read_metric<'a>(message: FieldReader<'a>, into: &mut BatchAssembler<'a>) -> Result<(), ProtobufError> {
