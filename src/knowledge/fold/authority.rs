@@ -33,7 +33,7 @@ pub enum Withdrawal {
     Leaving,
     #[error("someone changed the target afterwards")]
     Overruled,
-    #[error("its symptom has ended")]
+    #[error("its symptom is no longer observed")]
     Recovered,
 }
 
