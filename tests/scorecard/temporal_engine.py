@@ -23,8 +23,10 @@ from situation import Situation, Trial
 SLOTS = 2
 OWN_POOLS = {"short": 1, "steady": 1, "unstaffed": 1, "failing": 1, "off": 1}
 OWN_POOLS |= {"hanging": 1, "buggy": 1, "brief": 1, "blocked": 1, "stopped": 1, "long": 1, "flows": 1}
-# The queues whose workers do not run both workflows and activities.
+OWN_POOLS |= {"cutoff": 1, "split": 1, "redeployed": 1, "throttled": 1, "doomed": 1, "local": 1, "tail": 1}
+# The queues whose workers start with another role than `both`.
 ROLES = {"stopped": "activities", "long": "activities", "flows": "workflows"}
+ROLES |= {"cutoff": "proxied", "split": "split", "throttled": "throttled"}
 # By this time, the other situations no longer need the server.
 OUTAGE_START_SECONDS = 540
 
@@ -43,6 +45,7 @@ class Temporal(Engine):
         self.workers: dict[str, list[Process]] = {}
         # The Deployments whose pods cannot start.
         self.broken: set[str] = set()
+        self.roles = dict(ROLES)
         self.numbers = itertools.count()
         self.lock = threading.RLock()
 
@@ -93,7 +96,7 @@ class Temporal(Engine):
             workers = self.workers.setdefault(name, [])
             while len(workers) < count:
                 arguments = [f"127.0.0.1:{self.port}", self.cluster.url("relay"), name, str(SLOTS)]
-                arguments.append(ROLES.get(name, "both"))
+                arguments.append(self.roles.get(name, "both"))
                 command = [self.python, "-B", WORKLOADS / "temporal_worker.py", *arguments]
                 workers.append(self.cluster.start_other(f"{name}-{next(self.numbers)}", *map(str, command)))
             while len(workers) > count:
@@ -113,7 +116,7 @@ class Temporal(Engine):
 
     def start_batch(self, name: str, activities: int, seconds: float, failures: int = 0) -> None:
         """Runs activities in parallel, each of which fails this many attempts."""
-        queue = "flows" if ROLES.get(name) == "activities" else name
+        queue = "flows" if self.roles.get(name) == "activities" else name
         self.start_workflow(queue, "Batch", name, activities, seconds, failures)
 
     def start_workflow(self, queue: str, kind: str, *arguments: object, timeout_seconds: int = 0) -> None:
@@ -159,8 +162,32 @@ def stall_situations(run: Run, temporal: Temporal) -> list[Situation]:
         for _ in range(100):
             temporal.start_batch("blocked", 0, 0)
 
-    def shut_down_worker() -> None:
-        temporal.workers["stopped"][0].send_signal(signal.SIGUSR1)
+    def break_worker(name: str) -> Callable[[], None]:
+        return lambda: temporal.workers[name][0].send_signal(signal.SIGUSR1)
+
+    def deploy_without_activities() -> None:
+        temporal.roles["redeployed"] = "workflows"
+        temporal.run_workers("redeployed", 0)
+
+    def fail_local_activity() -> None:
+        temporal.start_workflow("local", "FailingLocally")
+
+    def failing_workflows(trial: Trial) -> None:
+        trial.allow("page")
+        for _ in range(80):
+            temporal.start_workflow("doomed", "Doomed")
+            time.sleep(5)
+        trial.wait_for("page")
+
+    def throttled(trial: Trial) -> None:
+        temporal.start_batch("throttled", 20, 0)
+        trial.linger()
+
+    def long_tail(trial: Trial) -> None:
+        temporal.start_batch("tail", 1, 3_600)
+        temporal.start_batch("tail", 2, 150)
+        trial.allow_resize("grow", 1)
+        trial.linger()
 
     def kill_server() -> None:
         time.sleep(OUTAGE_START_SECONDS)
@@ -181,7 +208,14 @@ def stall_situations(run: Run, temporal: Temporal) -> list[Situation]:
         incident("every attempt times out", hang, 780, pool("hanging")),
         incident("a workflow task keeps failing", fail_workflow_task, 660, pool("buggy")),
         incident("an activity blocks the event loop", block_event_loop, 360, pool("blocked")),
-        incident("a worker shuts down, but its process stays", shut_down_worker, 360, pool("stopped")),
+        incident("a worker shuts down, but its process stays", break_worker("stopped"), 360, pool("stopped")),
+        incident("one queue's workers lose the server", break_worker("cutoff"), 480, pool("cutoff")),
+        incident("only the activity worker shuts down", break_worker("split"), 600, pool("split")),
+        incident("a deploy registers no activities", deploy_without_activities, 600, pool("redeployed")),
+        incident("every local activity fails", fail_local_activity, 480, pool("local")),
+        Situation("every workflow fails", failing_workflows, {"page": 480}, pool("doomed")),
+        Situation("a worker limits its rate of activities", throttled, {}, pool("throttled"), True),
+        Situation("a long activity outlasts a surge", long_tail, {"grow": 180}, pool("tail")),
         incident("the server dies", kill_server, 300, ["server-unreachable"]),
         Situation("failures and timeouts end after two minutes", brief_faults, {}, pool("brief"), True),
         Situation("long activities fill an activity worker", long_activities, GROW_AND_SHRINK, pool("long")),

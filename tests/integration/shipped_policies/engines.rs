@@ -189,7 +189,7 @@ pub(super) fn temporal_requests(at: ScenarioWindow, fault: TemporalFault) -> Vec
 /// Returns the slots of a Temporal worker. Those of the type `full` are all in use during the incident.
 pub(super) fn worker_slot_requests(at: ScenarioWindow, full: &str) -> Vec<EngineRequest> {
     let samples = ["ActivityWorker", "LocalActivityWorker", "WorkflowWorker"].map(|worker_type| {
-        let used = if worker_type == full { at.value_for_phase(1, 10) } else { 1 };
+        let used = if worker_type == full { at.value_for_phase(1, 10) } else { 0 };
         let labels = json!({"task_queue": "mail", "worker_type": worker_type});
         [
             ("temporal_worker_task_slots_available", "gauge", 10 - used, labels.clone()),
