@@ -81,12 +81,11 @@ def check_name_from_chat(world):
     assert "its series has stopped" in world.run("why", "late@dag/etl")
 
 
-def reject_plan(world):
-    plan = next(row["plan"] for row in status_of(world, "r0")["targets"] if row["target"] == "pool/approved")
+def clear_before_approval(world):
     wait_for_text(lambda: fetch(f"{world.console}review"), "2 -&gt; 4 slots")
     world.depths = {}
     wait_for_text(lambda: world.run("history", "--policy=approved"), "symptom no longer found")
-    world.operate("plan", "reject", plan)
+    wait_for_text(lambda: world.run("history", "--target=pool/approved"), "no longer observed")
 
 
 def check_engine_error(world):
@@ -221,7 +220,10 @@ SITUATIONS = [
         arrange=lambda world: world.operate("resume", "--target=pool/stopped"),
     ),
     Situation(
-        "a plan waits for approval", ["note awaiting_review "], depths={"approved": 900}, then=reject_plan
+        "a plan waits for approval",
+        ["note awaiting_review "],
+        depths={"approved": 900},
+        then=clear_before_approval,
     ),
     unanswered("budget", "the budget is spent"),
     blind("limited", "limited", "an acting policy loses its series"),

@@ -152,9 +152,9 @@ def run_situations(title, policies, situations, size, base_port):
         if situations is FLEET_SITUATIONS:
             world.kill("r0")
             assert world.attempt("status").returncode == 1
-            assert eventually(lambda: world.alert_names(PAGES) == {"QuorateQuorumLost"}, 200), (
-                "nobody is paged"
-            )
+            # Earlier pages stay open, because nothing shows that they have ended.
+            expected = {"QuorateQuorumLost", *before.alerts}
+            assert eventually(lambda: world.alert_names(PAGES) == expected, 200), world.alert_names(PAGES)
 
 
 def series_cluster(rules):
