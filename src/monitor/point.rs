@@ -386,7 +386,10 @@ impl Batch {
     #[doc(hidden)]
     pub fn set_scope(&mut self, name: &str, version: &str) {
         let current = self.contexts.last().map(|(_, context)| *context).unwrap_or_default();
-        self.set_context(PointContext { scope: crate::SenderId::new((name, version), false), ..current });
+        self.set_context(PointContext {
+            scope: crate::SenderId::new((name, version), false).shortened(),
+            ..current
+        });
     }
 
     /// Adds a point whose series is given as canonical bytes. The caller must ensure that the bytes are a

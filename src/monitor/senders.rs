@@ -42,6 +42,11 @@ impl SenderId {
         Self(hasher.finish() << 1 | u64::from(is_one_process))
     }
 
+    /// Returns a shorter hash, which suffices to tell a few things apart.
+    pub(crate) const fn shortened(self) -> u32 {
+        (self.0 >> 32) as u32
+    }
+
     /// Returns whether each export has all of the sender's series.
     pub(crate) const fn is_one_process(self) -> bool {
         self.0 & 1 == 1
@@ -56,13 +61,13 @@ pub struct PointContext {
     /// The metric's unit, if it is one of time.
     pub unit: Option<TimeUnit>,
     /// A hash of the name and version of the point's OTLP instrumentation scope.
-    pub scope: SenderId,
+    pub scope: u32,
 }
 
 impl PointContext {
     #[must_use]
     pub const fn new(sender: SenderId, role: PointRole) -> Self {
-        Self { sender, role, unit: None, scope: SenderId::UNKNOWN }
+        Self { sender, role, unit: None, scope: 0 }
     }
 }
 

@@ -57,8 +57,8 @@ pub(crate) struct StreamKey {
     pub(crate) series: SeriesId,
     /// Always unknown under rules 1 to 3.
     pub(crate) sender: SenderId,
-    /// Tells apart the meters of one process. Always unknown under rules 1 to 3.
-    pub(crate) scope: SenderId,
+    /// Tells apart the meters of one process. Always zero under rules 1 to 3.
+    pub(crate) scope: u32,
     /// The start time of a cumulative stream, which tells processes apart even if they share an identity.
     pub(crate) start: UnixNanos,
 }
@@ -85,9 +85,8 @@ impl StreamKey {
     }
 
     pub(crate) const fn all_of(series: SeriesId) -> RangeInclusive<Self> {
-        let first =
-            Self { series, sender: SenderId::UNKNOWN, scope: SenderId::UNKNOWN, start: UnixNanos::ZERO };
-        first..=Self { series, sender: SenderId::LAST, scope: SenderId::LAST, start: Self::DELTA_START }
+        let first = Self { series, sender: SenderId::UNKNOWN, scope: 0, start: UnixNanos::ZERO };
+        first..=Self { series, sender: SenderId::LAST, scope: u32::MAX, start: Self::DELTA_START }
     }
 }
 
