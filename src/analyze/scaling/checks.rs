@@ -101,7 +101,6 @@ impl Checks {
                 (jobs - samples.backlog).min(setting.pool.ready() * setting.concurrency).max(0.0);
         }
         let has_new_backlog = matches!(backlog, IndicatorReading::Fresh(_));
-        let has_backlog = backlog.value().is_some_and(|waiting| waiting.low > Quantity::ZERO);
         let has_work = work.value().is_some_and(|seconds| seconds.low > Quantity::ZERO);
         match completions {
             _ if self.is_count_frozen() => self.progress.interrupt(),
@@ -109,12 +108,12 @@ impl Checks {
             _ if !samples.has_running_work && has_work && !has_risen(completions) => {}
             IndicatorReading::Held { .. } => {}
             IndicatorReading::Fresh(jobs) if !jobs.is_unbounded() => {
-                self.progress.observe(now, to_float(jobs.median), demand, has_backlog);
+                self.progress.observe(now, to_float(jobs.median), demand);
             }
             // Many engines export a counter only while it rises.
             IndicatorReading::NoSamples { since: Some(_), .. } => {
                 if has_new_backlog {
-                    self.progress.observe(now, 0.0, demand, has_backlog);
+                    self.progress.observe(now, 0.0, demand);
                 }
             }
             IndicatorReading::Fresh(_) | IndicatorReading::NoSamples { .. } | IndicatorReading::Unknown => {
@@ -127,11 +126,11 @@ impl Checks {
         let estimate = self.estimate_running(samples, demand, setting);
         let is_counted = samples.running.or(unfinished).is_some();
         let mut pace = self.progress.pace(if is_counted { demand.running } else { estimate });
-        if samples.running.is_none() && !has_backlog {
+        if samples.running.is_none() && !self.progress.has_lasting_backlog() {
             // Jobs that are only believed to run are no reason to add workers.
             pace.busy_duration = 0.0;
         }
-        if !is_counted && samples.backlog <= 0.0 {
+        if !is_counted && demand.backlog <= 0.0 {
             // While jobs waited, workers that had not started yet may have been counted as busy.
             demand.running = demand.running.min(estimate.max(2.0 * demand.fast_rate * demand.duration()));
         }

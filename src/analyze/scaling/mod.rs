@@ -410,7 +410,15 @@ fn learn_demand(
     let is_count_frozen = checks.as_deref_mut().is_some_and(|checks| checks.watch_count(work, completions));
     // The work of jobs that are not counted would only inflate the duration.
     let finished = samples.finished.filter(|_| !is_count_frozen);
-    demand.observe(Samples { finished, ..samples }, setting.wait, setting.pool.ready() * setting.concurrency);
+    // A backlog that may be empty does not show that the workers are busy.
+    let may_be_empty =
+        rules.checks_goals() && backlog.value().is_some_and(|waiting| waiting.low <= Quantity::ZERO);
+    let waiting = if may_be_empty { 0.0 } else { samples.backlog };
+    demand.observe(
+        Samples { finished, backlog: waiting, ..samples },
+        setting.wait,
+        setting.pool.ready() * setting.concurrency,
+    );
     setting.pace =
         checks.map(|checks| checks.observe(samples, [work, completions, backlog], demand, *setting));
     // A lower bound gives no duration, but it shows that the running jobs are not the first ones (ANA-G2).

@@ -54,7 +54,7 @@ pub(super) struct Progress {
 
 impl Progress {
     /// Records how many jobs have finished since the last call. `demand` must already include this window.
-    pub(super) fn observe(&mut self, now: f64, finished: f64, demand: &Demand, has_backlog: bool) {
+    pub(super) fn observe(&mut self, now: f64, finished: f64, demand: &Demand) {
         if finished > 0.0 {
             self.overdue = 0.0;
             self.expected_duration = demand.has_duration().then(|| demand.duration() * demand.cost_share());
@@ -68,7 +68,7 @@ impl Progress {
         if let Some(duration) = self.expected_duration.filter(|_| finished <= 0.0) {
             self.overdue += work / duration;
         }
-        if self.is_stalled() && has_backlog {
+        if self.is_stalled() && demand.backlog > 0.0 {
             let jobs = self.unfinished.map_or(demand.running + demand.backlog, |(_, jobs)| jobs);
             self.unfinished = Some((now, jobs));
         }
@@ -85,6 +85,11 @@ impl Progress {
     /// Drops the measurements, because jobs may have finished without being counted.
     pub(super) fn interrupt(&mut self) {
         *self = Self { expected_duration: self.expected_duration, ..Self::default() };
+    }
+
+    /// Returns whether jobs were waiting at both of the last two counts.
+    pub(super) fn has_lasting_backlog(&self) -> bool {
+        self.backlog_age > self.periods[0].seconds
     }
 
     pub(super) fn is_stalled(&self) -> bool {
