@@ -64,6 +64,10 @@ impl Checks {
         was_frozen || self.is_count_frozen()
     }
 
+    pub(super) fn watched_for(&self, now: f64) -> f64 {
+        now - self.first_sampled.unwrap_or(now)
+    }
+
     const fn is_count_frozen(&self) -> bool {
         self.uncounted_windows > SKEWED_WINDOWS
     }

@@ -188,6 +188,14 @@ impl Demand {
         self.backlog = backlog;
     }
 
+    /// Corrects the first guess of the rate, if its arrivals may cover a `period` with an outage.
+    pub(super) fn limit_first_rate(&mut self, samples: Samples, period: f64) {
+        if let Some(jobs) = samples.arrivals.filter(|_| period > FIRST_INTERVAL) {
+            self.slow_rate = self.slow_rate.min(jobs / period);
+            self.fast_rate = self.slow_rate;
+        }
+    }
+
     /// Lowers an estimate of the running jobs, which removes the error that lost samples would leave in it.
     pub(super) fn decay_running(&self, running: f64, passed: f64, wait: f64) -> f64 {
         running / (1.0 + passed / (8.0 * self.duration().max(wait)))

@@ -419,6 +419,9 @@ fn learn_demand(
         setting.wait,
         setting.pool.ready() * setting.concurrency,
     );
+    if let Some(checks) = checks.as_deref().filter(|_| demand.measured == 0.0) {
+        demand.limit_first_rate(samples, checks.watched_for(samples.now));
+    }
     setting.pace =
         checks.map(|checks| checks.observe(samples, [work, completions, backlog], demand, *setting));
     // A lower bound gives no duration, but it shows that the running jobs are not the first ones (ANA-G2).
