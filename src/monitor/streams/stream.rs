@@ -181,8 +181,9 @@ impl Stream {
     pub(super) fn established_interval(&self, window: &StreamWindow<'_>) -> Option<Millis> {
         let closing = window.closing;
         // A task that exports once more as it exits has one short gap, which is no interval.
-        let has_lasted =
-            self.first <= closing.oldest_live() && self.newest.since(self.first).times(2) >= closing.lookback;
+        let outages = self.gaps.iter().filter(|gap| *gap > closing.lookback).fold(Millis::ZERO, Millis::plus);
+        let watched = self.newest.since(self.first.plus(outages));
+        let has_lasted = self.first <= closing.oldest_live() && watched.times(2) >= closing.lookback;
         let is_established = self.gaps.iter().count() == RECENT_GAPS || has_lasted;
         self.gaps
             .interval(closing.lookback)
