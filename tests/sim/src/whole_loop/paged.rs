@@ -4,7 +4,7 @@
 //! Only the merged list counts, as for `quorate status` and the alerts.
 
 use super::{
-    engine::{EngineIncident, IncidentKind},
+    engine::{DAG_COUNT, EngineIncident, IncidentKind},
     exporter::LATENCY_BUCKETS_MS,
     fault::LoopFaultKind,
     ledger::Ledger,
@@ -56,6 +56,21 @@ pub(super) fn is_healthy(scenario: &LoopScenario, now: Seconds) -> bool {
         })
 }
 
+/// Returns whether a page is for one of three broken DAGs, the last of which waits too long for its turn.
+pub(super) fn is_for_waiting_dag(scenario: &LoopScenario, page: &Problem) -> bool {
+    let is_broken = |engine, dag| {
+        scenario
+            .incidents
+            .iter()
+            .any(|incident| incident.engine == engine && incident.kind == IncidentKind::Broken(dag))
+    };
+    let waits = |watch: &PolicyWithTarget| {
+        watch.setup.is_limited && (0..DAG_COUNT).all(|dag| is_broken(watch.engine, dag))
+    };
+    page.kind == ProblemKind::Unanswered
+        && scenario.watches.iter().any(|watch| watch.is_subject(&page.subject) && waits(watch))
+}
+
 /// Returns whether a page is for a policy that really is blind although nothing has failed.
 pub(super) fn is_for_imprecise_reading(
     scenario: &LoopScenario,
@@ -77,10 +92,11 @@ pub(super) fn is_for_imprecise_reading(
         } else {
             scenario.engines[watch.engine].longest_gap()
         };
+        let gap = scenario.engines[watch.engine].longest_gap();
         let is_new = now < watch.wanted.start + LOOKBACK + delay + PIPELINE_LATENCY;
-        let may_have_few_jobs = |span: Seconds| {
+        let may_have_few_jobs = |span: Seconds, baseline: Seconds| {
             let end = now.saturating_sub(PIPELINE_LATENCY) / WINDOW * WINDOW;
-            let counted = end.saturating_sub(watch.wanted.start + LOOKBACK).min(span);
+            let counted = end.saturating_sub(watch.wanted.start + LOOKBACK + baseline).min(span);
             let truth = EngineTruth::new(scenario, ledger, watch.engine, None);
             truth
                 .exported_events(end, counted, |measured| measured.completed)
@@ -88,16 +104,19 @@ pub(super) fn is_for_imprecise_reading(
         };
         let counts = watch.kind.sizes_a_pool()
             || watch.kind == PolicyKind::Stall
-            || watch.kind == PolicyKind::FewJobs && may_have_few_jobs(watch.setup.span);
+            || watch.kind == PolicyKind::FewJobs && may_have_few_jobs(watch.setup.span, gap);
         // Each new sender makes a sum of up-down counters a range, so a long deploy does so throughout.
         let is_deploying = scenario.engines[watch.engine].has_up_down_counters
             && watch.kind.metrics()[0].is_level()
-            && ledger.has_changed_senders(watch.engine, now.saturating_sub(LOOKBACK + PIPELINE_LATENCY)..now);
+            && ledger.has_changed_senders(
+                watch.engine,
+                now.saturating_sub(LOOKBACK + watch.hold.next_multiple_of(gap) + PIPELINE_LATENCY)..now,
+            );
         // The oldest export in `over` is only possible.
         let certain = watch.setup.span.saturating_sub(scenario.engines[watch.engine].longest_gap());
         let is_too_short = watch.kind == PolicyKind::FewJobs
             && now >= watch.wanted.start + LOOKBACK + watch.setup.span
-            && may_have_few_jobs(certain);
+            && may_have_few_jobs(certain, 0);
         watch.kind == PolicyKind::Latency && is_in_bucket || is_too_short || counts && is_new || is_deploying
     };
     page.kind == ProblemKind::PolicyBlind
