@@ -146,11 +146,22 @@ pub struct NewestValues {
     pub sum: Quantity,
     pub doubtful_count: u64,
     pub doubtful_sum: Quantity,
+    /// For each of [`Self::QUANTILES`], the highest of any sender's doubtful values, if all of their buckets are known.
+    pub doubtful_quantiles: Option<[Quantity; 3]>,
     /// The distribution of the values in `count`, or empty if it is unknown.
     pub buckets: Buckets,
 }
 
 impl NewestValues {
+    /// The quantiles that policies can read, in thousandths.
+    pub const QUANTILES: [u64; 3] = [500, 900, 990];
+
+    /// Returns a bound beyond which the doubtful values cannot raise a quantile.
+    #[must_use]
+    pub fn doubtful_quantile(&self, thousandths: u64) -> Option<Quantity> {
+        Some(self.doubtful_quantiles?[Self::QUANTILES.iter().position(|known| *known == thousandths)?])
+    }
+
     /// Returns the sum of `count` values like these.
     #[must_use]
     pub fn sum_of(&self, count: Quantity) -> Quantity {

@@ -351,6 +351,7 @@ fn pool<'a>(
     let mut buckets = Buckets::default();
     let mut overdue_sum = Quantity::ZERO;
     let mut overdue_count = 0_u64;
+    let mut doubtful_high = (doubtful == 0).then_some(Quantity::ZERO);
     for series in series {
         if is_mean && let CombinedValue::Level(level) = &series.value {
             sum = sum.plus(with_doubt(level.sum, level, level.samples));
@@ -365,7 +366,12 @@ fn pool<'a>(
         sum = sum.plus(Interval { high, ..Interval::point(values.sum) });
         count = count.saturating_add(values.count);
         doubtful = doubtful.saturating_add(values.doubtful_count);
-        if !is_mean {
+        if let Some(thousandths) = statistic.quantile() {
+            if values.doubtful_count > 0 {
+                doubtful_high = doubtful_high
+                    .zip(values.doubtful_quantile(thousandths))
+                    .map(|(one, other)| one.max(other));
+            }
             buckets = buckets.merge(&values.buckets);
         }
     }
@@ -375,7 +381,11 @@ fn pool<'a>(
     let all = count.saturating_add(doubtful);
     match statistic.quantile() {
         Some(thousandths) => {
-            buckets.quantile_range(thousandths, all).map(|(low, high)| Interval::from_bounds(low, high))
+            let (low, high) = buckets.quantile_range(thousandths, all)?;
+            // The quantile of a union is at most the highest of its parts.
+            let of_parts = doubtful_high.zip(buckets.quantile_range(thousandths, count));
+            let limit = of_parts.map_or(high, |(doubtful, (_, certain))| doubtful.max(certain));
+            Some(Interval::from_bounds(low, high.min(limit).max(low)))
         }
         // OTLP allows a sum only for values that are not negative, so doubtful values at most dilute the mean.
         None => {

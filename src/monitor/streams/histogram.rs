@@ -3,7 +3,7 @@
 use super::counter::Counter;
 use crate::point::Amount;
 use quorate_documents::observation::{buckets::MAX_REPORTED_BUCKETS, combined::NewestValues};
-use quorate_types::Millis;
+use quorate_types::{Millis, Quantity};
 
 /// The period to which all values are scaled. It is long, so that a whole-numbered weight is precise.
 const COMMON_PERIOD: Millis = Millis::from_secs(86_400);
@@ -29,6 +29,15 @@ impl PooledValues {
                     if values.buckets.is_empty() { buckets } else { values.buckets.merge(&buckets) };
             }
         }
+        if counter.doubtful.value > Quantity::ZERO {
+            values.doubtful_quantiles = None;
+        } else if !is_certain && counter.newest.value > Quantity::ZERO {
+            let own = upper_quantiles(&counter.newest);
+            let earlier = if values.doubtful_count == 0 { own } else { values.doubtful_quantiles };
+            values.doubtful_quantiles = own
+                .zip(earlier)
+                .map(|(own, earlier)| std::array::from_fn(|index| own[index].max(earlier[index])));
+        }
         for (count, sum) in
             (!is_certain).then_some(&counter.newest).into_iter().chain([&counter.doubtful]).map(scaled)
         {
@@ -40,4 +49,12 @@ impl PooledValues {
     pub(super) fn finish(self) -> NewestValues {
         NewestValues { buckets: self.0.buckets.limit_buckets(MAX_REPORTED_BUCKETS), ..self.0 }
     }
+}
+
+fn upper_quantiles(amount: &Amount) -> Option<[Quantity; 3]> {
+    let count = u64::try_from(amount.value.to_i64()?).ok()?;
+    let buckets = amount.buckets.as_ref()?;
+    let [p50, p90, p99] = NewestValues::QUANTILES
+        .map(|thousandths| buckets.quantile_range(thousandths, count).map(|(_, high)| high));
+    Some([p50?, p90?, p99?])
 }
