@@ -82,10 +82,8 @@ impl<'a> AwaitedSeries<'a> {
     /// Returns whether the replica may have missed samples for the selector within the last lookback.
     fn may_lack_senders(&self, selector: &Selector) -> bool {
         self.incomplete.as_ref().is_some_and(|(list, series)| {
-            let is_read =
-                |key: &SeriesKey| !is_quantile(key) || selector.attributes.contains_key(QUANTILE_ATTRIBUTE);
             list.covers(selector)
-                || series.entries(selector).any(|(key, ())| is_read(key))
+                || series.matching_values(selector).next().is_some()
                 || self.has_overflow(selector, |key| {
                     !selector_matches(Rules::OLDEST_WITH_SELECTION, selector, key)
                 })
