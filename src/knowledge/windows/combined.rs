@@ -35,6 +35,8 @@ const ZERO: Interval = Interval::point(Quantity::ZERO);
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReportReading {
     pub(super) value: Option<Interval>,
+    /// Whether the replica has every sample, so that a missing value proves silence.
+    pub(super) is_complete: bool,
     pub(super) is_sampled: bool,
     pub(super) is_level: bool,
     /// The longest export interval of the matching series, or `None` if there are none.
@@ -111,14 +113,14 @@ pub(super) fn read(
         Some(Freshness::Sampled) => true,
     };
     if !is_usable {
-        return ReportReading { interval, ..ReportReading::default() };
+        return ReportReading { is_complete, interval, ..ReportReading::default() };
     }
     series.retain(|series| series.freshness > Freshness::LongUnreachable || !is_pooled(indicator));
     let count = series.len();
     if matches!(query.increases, IncreaseMode::Rate | IncreaseMode::Seconds { .. }) {
         series.retain(|series| series.freshness > Freshness::Unreachable);
     }
-    let is_complete = is_complete && series.len() == count;
+    let is_exact = is_complete && series.len() == count;
     let mut increases = BTreeMap::new();
     if counts_once && query.increases == IncreaseMode::InWindow {
         series.retain(|series| {
@@ -131,9 +133,17 @@ pub(super) fn read(
         }
     }
     let value = combine(indicator, query, &series);
-    let value = if is_complete { value } else { value.and_then(|value| to_bound(value, indicator, &series)) };
+    let value = if is_exact { value } else { value.and_then(|value| to_bound(value, indicator, &series)) };
     let is_level = series.iter().any(|series| matches!(series.value, CombinedValue::Level(_)));
-    ReportReading { value, is_sampled, is_level, interval, increases, continuity: Continuity::default() }
+    ReportReading {
+        value,
+        is_complete,
+        is_sampled,
+        is_level,
+        interval,
+        increases,
+        continuity: Continuity::default(),
+    }
 }
 
 /// Returns whether the indicator is a mean or a quantile of the values of all its series together.

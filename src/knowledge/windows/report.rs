@@ -197,16 +197,7 @@ impl<'a> IndexedReport<'a> {
             if indicator.statistic == Statistic::Mean && !matching.iter().all(|(key, _)| is_quantile(key)) {
                 matching.retain(|(key, _)| !is_quantile(key));
             }
-            let mut is_complete = self.proves_no_samples(selector);
-            // An overflow series stands for many others, so only a total can include it.
-            if indicator.combine != SeriesAggregation::Sum {
-                matching.retain(|(key, _)| !is_overflow(key));
-                is_complete &= !self.awaited.has_overflow(selector, |_| true);
-            }
-            let matching = Vec::from_iter(
-                matching.into_iter().filter_map(|(_, summary)| combined::to_combined(summary)),
-            );
-            combined::read(indicator, query, &matching, is_complete)
+            self.read_series(indicator, query, matching, indicator.combine == SeriesAggregation::Sum)
         };
         if is_small {
             return compute();
@@ -223,17 +214,34 @@ impl<'a> IndexedReport<'a> {
     ) -> ReportReading {
         let selector = &indicator.selector;
         let matching = self.series.entries(selector).chain(self.awaited.series.entries(selector));
-        let allowed = matching.filter(|(key, _)| filter.allows(key));
-        let series = Vec::from_iter(allowed.filter_map(|(_, summary)| combined::to_combined(summary)));
-        let is_complete = self.proves_no_samples(selector)
-            && !self.awaited.has_overflow(selector, |key| !filter.allows(key));
+        let allowed = Vec::from_iter(matching.filter(|(key, _)| filter.allows(key)));
+        let series = allowed.iter().filter_map(|(_, summary)| combined::to_combined(summary));
+        let reachable = series.filter(|series| series.freshness > Freshness::Unreachable);
+        let totals = Totals::sum(reachable.map(|series| series.totals));
+        let reading = self.read_series(indicator, query, allowed, *filter == LabelFilter::default());
         let list = self.awaited.incomplete.as_ref();
-        let reachable = series.iter().filter(|series| series.freshness > Freshness::Unreachable);
         let continuity = Continuity {
-            totals: Totals::sum(reachable.map(|series| series.totals)).filter(|_| is_complete),
+            totals: totals.filter(|_| reading.is_complete && !self.awaited.has_overflow(selector, |_| true)),
             has_cut_off_sender: list.is_some_and(|(list, _)| list.has_cut_off_sender(selector)),
         };
-        ReportReading { continuity, ..combined::read(indicator, query, &series, is_complete) }
+        ReportReading { continuity, ..reading }
+    }
+
+    /// Reads an indicator from these series. An overflow series stands for many others, so only a total includes it.
+    fn read_series(
+        &self,
+        indicator: &Indicator,
+        query: Query,
+        mut series: Vec<(&SeriesKey, &SeriesSummary)>,
+        is_total: bool,
+    ) -> ReportReading {
+        let selector = &indicator.selector;
+        series.retain(|(key, _)| is_total || !is_overflow(key));
+        let is_complete =
+            self.proves_no_samples(selector) && (is_total || !self.awaited.has_overflow(selector, |_| true));
+        let series =
+            Vec::from_iter(series.into_iter().filter_map(|(_, summary)| combined::to_combined(summary)));
+        combined::read(indicator, query, &series, is_complete)
     }
 
     /// Returns an indicator's value, or `None` if the report has no samples for it.

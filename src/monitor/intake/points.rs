@@ -3,7 +3,9 @@
 use super::{IngestOutcome, Monitor, MonitorParameters};
 use crate::{
     loss::LossCause,
-    point::{ANY_METRIC, Batch, BatchPoint, LostMetric, RefusalExample, SampleValue, Temporality},
+    point::{
+        ANY_METRIC, Batch, BatchPoint, LostMetric, MetricKind, RefusalExample, SampleValue, Temporality,
+    },
     reason::RefusalReason,
     recent_losses::LostPart,
     senders::{PointContext, PointRole, SCRAPE_TIMEOUT, is_failed_scrape},
@@ -82,7 +84,13 @@ impl Monitor {
                 && self.selecting.is_metric_selected(&key.source, &key.name)
                 && self.overflows.record(&point, context)
             {
-                self.record_lost_point(&key.source, LostPart::Value(&key), LossCause::SeriesQuota, period);
+                // An overflow gauge keeps only one of its values, so not even a total is known.
+                let part = if point.sample.kind == MetricKind::Gauge {
+                    LostPart::Metric(&key.name)
+                } else {
+                    LostPart::Value(&key)
+                };
+                self.record_lost_point(&key.source, part, LossCause::SeriesQuota, period);
             }
         }
     }
@@ -143,7 +151,8 @@ impl Monitor {
         if let Some(loss) = LossCause::from_refusal(reason).filter(|_| is_read) {
             let is_open = !matches!(loss, LossCause::Late | LossCause::Future);
             let period = if is_open { (time, time) } else { (now.minus(self.parameters.window), now) };
-            self.record_lost_point(&key.source, LostPart::Series(key), loss, period);
+            let part = if is_overflow(key) { LostPart::Metric(&key.name) } else { LostPart::Series(key) };
+            self.record_lost_point(&key.source, part, loss, period);
         }
     }
 

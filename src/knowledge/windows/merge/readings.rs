@@ -47,7 +47,7 @@ impl CountedReports<'_> {
                     Some(filter) => indexed.read_filtered(indicator, filter, query),
                     None => indexed.read(indicator, query),
                 };
-                if reading.value.is_none() && indexed.proves_no_samples(selector) {
+                if reading.value.is_none() && reading.is_complete {
                     silent += group.reports;
                 }
                 readings.push((reading, group.reports));
