@@ -314,9 +314,12 @@ impl<'a> SeriesCombiner<'a> {
             let is_paced = elapsed > Millis::ZERO && (elapsed <= closing.lookback || counter.is_catching_up);
             // A worker's first increase covers its export interval, and would be a burst if it counted in one window.
             let is_worker = self.has_regular_sender || part.stream.has_periodic_sender;
-            if !is_paced && is_worker && counter.period > closing.length {
+            // The deltas of processes that share an identity overlap.
+            let covered =
+                if counter.has_total() || part.is_one_process { counter.covered() } else { counter.period };
+            if !is_paced && is_worker && covered > closing.length {
                 if !is_overdue(closing.end().since(part.stream.newest), counter.period) {
-                    growth.add_rate(increase, counter.period);
+                    growth.add_rate(increase, covered);
                 }
             } else if is_paced && part.freshness > Freshness::Overdue {
                 let (increase, period) = counter.pace();

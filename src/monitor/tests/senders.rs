@@ -100,6 +100,32 @@ fn the_first_increase_of_a_replaced_worker_is_a_rate_and_not_a_burst() {
     }
 }
 
+/// Returns the events per window in the last window, if each process counts one a second. A process is its start,
+/// followed by the times of its exports.
+fn last_rate(processes: &[&[u64]]) -> Quantity {
+    let mut monitor = monitor(100);
+    let last = processes.iter().copied().flatten().max().expect("a process exports");
+    let mut rate = Quantity::ZERO;
+    for window in 0..=last / 10 {
+        for (index, times) in processes.iter().enumerate() {
+            for at in times[1..].iter().filter(|at| *at / 10 == window) {
+                let total = count(Temporality::Cumulative, at - times[0]);
+                send(&mut monitor, SenderId::new(index, true), "done", (times[0], *at), total);
+            }
+        }
+        let closed = close(&mut monitor, window);
+        if window == last / 10 {
+            rate = growth(&closed).increase_at_rate(WINDOW);
+        }
+    }
+    rate
+}
+
+#[test]
+fn two_first_exports_in_one_window_cover_both_of_their_periods() {
+    assert_eq!(last_rate(&[&[5, 15, 25, 35, 45], &[29, 40, 49]]), Quantity::from_u64(20));
+}
+
 #[test]
 fn tasks_that_export_once_reach_no_quota_and_leave_the_rate_exact() {
     let mut monitor = monitor(40);
