@@ -1,6 +1,8 @@
 //! Combines the streams of one series into its entry in a report, as the OpenTelemetry data model prescribes: the
 //! newest sample of a gauge wins, and sums add up.
 
+use std::collections::BTreeSet;
+
 use super::{
     Closing,
     counter::{Counter, IncreasesByAge},
@@ -278,6 +280,18 @@ impl<'a> SeriesCombiner<'a> {
         gaps.filter(|gap| *gap <= lookback).max().unwrap_or(Millis::ZERO)
     }
 
+    /// Returns the positions of the counters whose rate a new sender has taken over. Each new sender replaces the
+    /// oldest one that seems to have ended, but is not overdue yet.
+    fn replaced_counters(&self, closing: &Closing<'_>) -> BTreeSet<usize> {
+        let new = self.parts.iter().filter(|part| part.is_new_counter(closing));
+        let Some(appeared) = new.clone().map(|part| part.stream.first).max() else { return BTreeSet::new() };
+        let mut ended = Vec::from_iter(
+            (0..self.parts.len()).filter(|index| self.parts[*index].seems_ended_before(appeared, closing)),
+        );
+        ended.sort_by_key(|index| self.parts[*index].stream.newest);
+        ended.into_iter().take(new.count()).collect()
+    }
+
     fn growth(&self, closing: &Closing<'_>, freshness: Freshness, has_values: bool) -> CombinedValue {
         let newest = self.parts.iter().map(|part| part.stream.newest).max().unwrap_or_default();
         let newest_window = WindowIndex::from_time(newest, closing.length).start(closing.length);
@@ -286,7 +300,8 @@ impl<'a> SeriesCombiner<'a> {
         let mut growth = CombinedGrowth::default();
         let mut values = has_values.then(PooledValues::default);
         let slowest = self.parts.iter().filter_map(|part| part.stream.gaps.interval(closing.lookback)).max();
-        for part in &self.parts {
+        let replaced = self.replaced_counters(closing);
+        for (index, part) in self.parts.iter().enumerate() {
             let StreamValue::Counter(counter) = &part.stream.value else { continue };
             // A task that has exported once looks like a new worker until its second export is overdue. Without a
             // start time, it is unknown when that is.
@@ -321,7 +336,7 @@ impl<'a> SeriesCombiner<'a> {
                 if !is_overdue(closing.end().since(part.stream.newest), counter.period) {
                     growth.add_rate(increase, covered);
                 }
-            } else if is_paced && part.freshness > Freshness::Overdue {
+            } else if is_paced && part.freshness > Freshness::Overdue && !replaced.contains(&index) {
                 let (increase, period) = counter.pace();
                 growth.add_rate(increase, period);
             } else if part.freshness == Freshness::Sampled {
@@ -338,6 +353,24 @@ impl<'a> SeriesCombiner<'a> {
 }
 
 impl Part<'_> {
+    /// Returns whether this counter's first rate is so recent that its predecessor may not be overdue yet.
+    fn is_new_counter(&self, closing: &Closing<'_>) -> bool {
+        let StreamValue::Counter(counter) = &self.stream.value else { return false };
+        let age = closing.end().since(self.stream.first);
+        counter.period > Millis::ZERO
+            && !self.stream.has_periodic_sender
+            && (age <= closing.length || age.times(2) <= counter.period)
+    }
+
+    /// Returns whether the newest sample precedes `time`, and was a final export or should have had a successor.
+    fn seems_ended_before(&self, time: UnixMillis, closing: &Closing<'_>) -> bool {
+        let age = closing.end().since(self.stream.newest);
+        let is_due = self.stream.gaps.interval(closing.lookback).is_some_and(|interval| age > interval);
+        self.freshness == Freshness::Carried
+            && self.stream.newest < time
+            && (is_due || self.stream.is_early == Some(true))
+    }
+
     /// Returns the period that a histogram's newest values stand for. `slowest` is the longest interval in its series.
     fn period_of_values(&self, counter: &Counter, slowest: Option<Millis>) -> Millis {
         let (_, elapsed) = counter.newest_pace();

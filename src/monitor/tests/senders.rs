@@ -127,6 +127,19 @@ fn two_first_exports_in_one_window_cover_both_of_their_periods() {
 }
 
 #[test]
+fn a_new_worker_takes_over_the_rate_of_one_that_has_ended() {
+    let flushed: &[u64] = &[5, 65, 125, 185, 205];
+    for (name, processes, rate) in [
+        ("a rolling deploy", [flushed, &[195, 255]].as_slice(), 10),
+        ("a killed worker", &[&[5, 65, 125, 185], &[195, 255]], 10),
+        ("an added worker", &[&[5, 65, 125, 185, 245], &[195, 255]], 20),
+        ("a second successor that has not exported", &[flushed, &[6, 66, 126, 186, 225], &[195, 255]], 20),
+    ] {
+        assert_eq!(last_rate(processes), Quantity::from_u64(rate), "{name}");
+    }
+}
+
+#[test]
 fn tasks_that_export_once_reach_no_quota_and_leave_the_rate_exact() {
     let mut monitor = monitor(40);
     for window in 0..100 {
