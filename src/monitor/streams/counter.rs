@@ -126,6 +126,11 @@ impl Counter {
                         }
                     }
                 }
+                // The start time is unchanged, so the sender has not restarted.
+                Some(last) if total.value < last.amount.value => {
+                    dip = Some(Dip::deepen(last.dip.take(), &last.amount, total.value, time));
+                    Some((total.increase_since(&last.amount), last.at))
+                }
                 Some(last) => {
                     dip = last.dip.take();
                     let corrected = dip.as_ref().and_then(|dip| dip.corrected(&last.amount, total));

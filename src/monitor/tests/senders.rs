@@ -520,17 +520,23 @@ fn a_large_step_back_after_a_dip_is_only_possible() {
         ("a burst after the return", &[40_000, 50_000, 60_000], 10_000, 0),
         ("a burst after an hour", &much_later, 2_510, 0),
     ] {
-        let mut monitor = monitor(100);
-        let mut counted = Quantity::ZERO;
-        let mut doubtful = Quantity::ZERO;
-        for (total, window) in [50_000].iter().chain(totals).zip(0..) {
-            let sample = count(Temporality::Restarting, *total);
-            send(&mut monitor, SenderId::UNKNOWN, "done", (0, 10 * window + 5), sample);
-            let report = close(&mut monitor, window);
-            counted = counted.plus(growth(&report).newest);
-            doubtful = growth(&report).doubtful;
+        for temporality in [Temporality::Restarting, Temporality::Cumulative] {
+            let mut monitor = monitor(100);
+            let mut counted = Quantity::ZERO;
+            let mut doubtful = Quantity::ZERO;
+            for (total, window) in [50_000].iter().chain(totals).zip(0..) {
+                let sample = count(temporality, *total);
+                send(&mut monitor, SenderId::UNKNOWN, "done", (0, 10 * window + 5), sample);
+                let report = close(&mut monitor, window);
+                counted = counted.plus(growth(&report).newest);
+                doubtful = growth(&report).doubtful;
+            }
+            assert_eq!(
+                [counted, doubtful],
+                [certain, possible].map(Quantity::from_u64),
+                "{name}, {temporality:?}"
+            );
         }
-        assert_eq!([counted, doubtful], [certain, possible].map(Quantity::from_u64), "{name}");
     }
 }
 
