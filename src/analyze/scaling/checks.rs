@@ -133,6 +133,7 @@ impl Checks {
         if samples.running.is_none() && !self.progress.has_lasting_backlog() {
             // Jobs that are only believed to run are no reason to add workers.
             pace.busy_duration = 0.0;
+            pace.is_stalled = false;
         }
         if !is_counted && demand.backlog <= 0.0 {
             // While jobs waited, workers that had not started yet may have been counted as busy.
