@@ -932,9 +932,11 @@ fn is_within_blast_radius(
     let snapshot = facts.snapshot;
     let pattern = pattern_of(snapshot, &plan.target);
     let all = facts.group_counts.get(&pattern).copied().unwrap_or_default();
-    let is_within_pattern = pattern.and_then(|name| snapshot.genesis.pattern(name)).is_none_or(|pattern| {
-        all.0 + u64::from(state.changing_until.is_none()) <= u64::from(pattern.max_changing)
-    });
+    let is_within_pattern = |changing: u64| {
+        pattern.and_then(|name| snapshot.genesis.pattern(name)).is_none_or(|pattern| {
+            changing + u64::from(state.changing_until.is_none()) <= u64::from(pattern.max_changing)
+        })
+    };
     let fits = |(changing, targets): (u64, u64), share: u32| {
         let changing = changing + u64::from(state.changing_until.is_none());
         changing == 1 || changing * 1000 <= u64::from(share) * targets
@@ -946,11 +948,8 @@ fn is_within_blast_radius(
     let is_within_limit_of = |policy: &Policy, waiting: u64| {
         let counts = facts.template_counts.get(policy.name.as_str());
         let counts = counts.map_or(all, |&(changing, targets)| (changing + waiting, targets));
-        policy
-            .action
-            .as_ref()
-            .and_then(|action| action.controls.changing_milli)
-            .is_none_or(|share| fits(counts, share))
+        let share = policy.action.as_ref().and_then(|action| action.controls.changing_milli);
+        is_within_pattern(counts.0) && share.is_none_or(|share| fits(counts, share))
     };
     let pauses = plan.desired == DesiredState::Paused {} && plan.reason != PlanReason::Fallback;
     let quota =
@@ -958,7 +957,7 @@ fn is_within_blast_radius(
             let key = pattern.map_or_else(|| template.to_owned(), |pattern| format!("{template}@{pattern}"));
             snapshot.restraints.pauses.get(&key)
         });
-    is_within_pattern
+    is_within_pattern(all.0)
         && quota.is_none_or(|quota| quota.held < quota.cap || quota.held >= quota.targets)
         && fits(all, snapshot.genesis.parameters.changing_milli)
         && policy

@@ -124,7 +124,7 @@
 //!   can meet its precondition. Retries always count.
 //! - **PLAN-44** Under rules 4, a policy's limit in PLAN-22 applies to every plan for its targets. The limit of a
 //!   policy in shadow mode applies to proposals, but not to other policies.
-//!   A template's plans that wait for approvals count towards its own limit, for its own plans only.
+//!   A template's plans that wait for approvals count towards its own limit and its pattern's, for its own plans only.
 //! - **PLAN-45** Under rules 4, a template that pauses because of a symptom holds at most a share of its targets paused:
 //!   its `max_paused`, or else a tenth but at least three. Plans that may still be applied count. Fallbacks are exempt.
 //!   The pauses of renamed or removed policies count too, except those of calendars. A target that an operator has stopped does not count.

@@ -431,13 +431,13 @@ impl<'a> CyclePlanner<'a> {
         }
     }
 
-    /// Returns the number of other busy targets and the template's own limit, if its waiting plans use that up (PLAN-44).
+    /// Returns the number of other busy targets and the limit, if the template's waiting plans use that up (PLAN-44).
     fn exceeded_approval_limit(&self, policy: &Policy, action: &PolicyAction) -> Option<(usize, usize)> {
         let genesis = self.snapshot.genesis;
         if action.controls.approvals.needed == 0 || !genesis.rules.limits_belong_to_targets() {
             return None;
         }
-        let milli = action.controls.changing_milli?;
+        let milli = action.controls.changing_milli;
         let name =
             genesis.target(&action.target)?.halt_name(&genesis.template_for_policy(policy)?.policy.name);
         let groups = self.approval_groups.get_or_init(|| ApprovalGroup::find_all((self.complete)()));

@@ -1,5 +1,5 @@
-//! Counts a template's plans that wait for approvals towards its own `changing_at_once` (rule PLAN-44), because
-//! operators may approve them all at once.
+//! Counts a template's plans that wait for approvals towards its own `changing_at_once` and its pattern's
+//! `max_changing` (rule PLAN-44), because operators may approve them all at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +12,7 @@ pub(super) struct ApprovalGroup {
     /// The targets that are changing, or for which a plan of the template waits.
     busy: BTreeSet<TargetId>,
     idle: BTreeSet<TargetId>,
+    max_changing: Option<usize>,
 }
 
 impl ApprovalGroup {
@@ -31,6 +32,8 @@ impl ApprovalGroup {
                     state.changing_until.is_some() || is_own && snapshot.awaiting.contains_key(&target.id)
                 });
                 let group = groups.entry(target.halt_name(&template.policy.name)).or_default();
+                let pattern = target.pattern().and_then(|name| genesis.pattern(name));
+                group.max_changing = pattern.map(|pattern| pattern.max_changing as usize);
                 let set = if is_busy { &mut group.busy } else { &mut group.idle };
                 set.insert(target.id.clone());
             }
@@ -42,11 +45,12 @@ impl ApprovalGroup {
     /// have a plan in this cycle.
     pub(super) fn exceeded_limit<'a>(
         &self,
-        milli: u32,
+        milli: Option<u32>,
         target: &TargetId,
         planned: impl Iterator<Item = &'a TargetId>,
     ) -> Option<(usize, usize)> {
-        let most = ((self.busy.len() + self.idle.len()) * milli as usize / 1000).max(1);
+        let share = milli.map(|milli| ((self.busy.len() + self.idle.len()) * milli as usize / 1000).max(1));
+        let most = share.into_iter().chain(self.max_changing).min()?;
         let added = planned.filter(|other| *other != target && self.idle.contains(*other)).count();
         let others = self.busy.len() - usize::from(self.busy.contains(target)) + added;
         (others >= most).then_some((others, most))

@@ -592,3 +592,13 @@ fn a_member_that_is_deleted_during_a_hold_retires_after_it() {
     assert_eq!(fleet.members(), ["b"]);
     assert!(fleet.state().proposals().holder(&dag_target_id("a")).is_none());
 }
+
+#[test]
+fn no_more_plans_of_a_template_wait_for_approvals_than_its_pattern_may_change_at_once() {
+    let genesis = with_pattern("max_members = 10\nmax_changing = 1", "approvals.needed = 1");
+    let mut fleet = DagFleetFixture::from_genesis(&genesis);
+    fleet.keep_listing(3, &["a", "b"]);
+    fleet.is_agent_down = true;
+    assert_eq!(fleet.fail_dags_until_plan(&["a", "b"], 3), expected_pause_plan("a"));
+    assert_eq!(fleet.fail_dags_until_plan(&["a", "b"], 3), NO_PLANS);
+}
