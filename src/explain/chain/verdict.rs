@@ -654,12 +654,10 @@ impl ChainWalk<'_> {
                     Some(CalendarBound::Max(_)) => can_fall_to(wanted.into()),
                     None => can_rise_to(wanted.into()) || can_fall_to(wanted.into()),
                 };
-                // A condition with `below` or an expression may describe an idle pool, which is no fault.
-                let answers_load = wanted >= initial
-                    && matches!(
-                        self.policy.condition,
-                        Condition::Threshold { side: ThresholdSide::Above, .. }
-                    )
+                // With any other condition, a return to the initial size may be for an idle pool, which is no fault.
+                let is_above =
+                    matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Above, .. });
+                let answers_load = (wanted > initial || wanted == initial && is_above)
                     && action.controls.judged != SuccessCriterion::ByNothing
                     && !self.restores_capacity(action);
                 change_if(is_possible, if answers_load { Demand::BeyondLimit } else { Demand::Met })

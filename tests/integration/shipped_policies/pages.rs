@@ -479,14 +479,23 @@ fn a_gauge_is_not_doubled_while_releases_overlap() {
 
 #[test]
 fn a_backlog_that_outlasts_the_size_that_its_policy_sets_pages() {
-    for (keys, expected) in [("", vec![ProblemKind::Unanswered]), (", judged = false", vec![])] {
+    let expression = "
+        [[policy]]
+        name = 'backlog'
+        inputs.backlog = { source = 'engine', name = 'backlog', statistic = 'last' }
+        when = { expr = 'backlog > 20' }\n";
+    for (condition, keys, expected) in [
+        (POLICY, "", vec![ProblemKind::Unanswered]),
+        (expression, "", vec![ProblemKind::Unanswered]),
+        (POLICY, ", judged = false", vec![]),
+    ] {
         let policy = format!(
             "{}then = {{ target = 'pool', set_slots = 6, risk = 'low', mode = 'act'{keys} }}\n\
              [[target]]\nid = 'pool'\npool = {{ initial = 3, min = 1, max = 9, max_step = 6 }}\n\
              cooldown = '1m'\nplans_per_hour = 4",
-            POLICY.replace("page = true", "")
+            condition.replace("page = true", "")
         );
-        assert_eq!(pages(&policy, |at| gauges(at, Some(80)))[149], expected, "{keys}");
+        assert_eq!(pages(&policy, |at| gauges(at, Some(80)))[149], expected, "{policy}");
     }
 }
 
