@@ -38,6 +38,9 @@ use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 /// An exporter can also begin to show an old total at any time, for example once it has reached its database.
 const MAX_FIRST_RATE: u64 = 10;
 
+/// The shortest period to which that rate applies. Frequent scrapes do not make a burst less likely.
+const MIN_FIRST_PERIOD: Millis = Millis::from_secs(10);
+
 /// The smallest total that a new process is unlikely to reach by coincidence in its first export.
 const MIN_STORED_TOTAL: Quantity = Quantity::from_i64(10);
 /// The total from which such a coincidence is too unlikely for a page.
@@ -283,7 +286,7 @@ impl SenderStreams {
         }
         let own =
             own.filter(|own| !own.has_evicted_counter && !may_be_old() && is_same_target(own.export))?;
-        let period = time.to_millis().since(own.export.at).max(closing.length);
+        let period = time.to_millis().since(own.export.at).max(closing.length).max(MIN_FIRST_PERIOD);
         let most = Quantity::from_u64(period.as_millis().div_ceil(1_000).saturating_mul(MAX_FIRST_RATE));
         if first.value > most {
             self.large_first_values.push((SeriesKey::clone(&entry.key), first.value));

@@ -200,6 +200,22 @@ fn a_new_counter_starts_from_zero_only_after_an_export_of_the_same_process() {
 }
 
 #[test]
+fn short_windows_do_not_lower_the_first_value_that_counts() {
+    let window = Millis::from_secs(1);
+    let parameters = MonitorParameters::from_cluster_parameters(Rules::Four, &Parameters::for_window(window));
+    let mut monitor = Monitor::new(parameters, time(0).minus(WINDOW.times(10)));
+    let close_at = |monitor: &mut Monitor, second| {
+        monitor.close(WindowIndex::from_time(time(second), window)).expect("the window is open")
+    };
+    let sender = SenderId::new("engine", true);
+    close_at(&mut monitor, 0);
+    send(&mut monitor, sender, "up", (0, 1), SampleValue::Level(Quantity::ONE));
+    close_at(&mut monitor, 1);
+    send(&mut monitor, sender, "done", (0, 2), count(Temporality::Restarting, 40));
+    assert_eq!(growth(&close_at(&mut monitor, 2)).newest, Quantity::from_u64(40));
+}
+
+#[test]
 fn a_target_whose_labels_changed_has_old_totals_in_new_series() {
     for (labels, certain) in [("before", 40), ("after", 0)] {
         let mut monitor = monitor(100);
