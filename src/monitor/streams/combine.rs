@@ -280,16 +280,32 @@ impl<'a> SeriesCombiner<'a> {
         gaps.filter(|gap| *gap <= lookback).max().unwrap_or(Millis::ZERO)
     }
 
-    /// Returns the positions of the counters whose rate a new sender has taken over. Each new sender replaces the
-    /// oldest one that seems to have ended, but is not overdue yet.
+    /// Returns the positions of the counters whose rate a new worker has taken over. Of the counters that seem to have
+    /// ended, each new worker replaces the one that did so nearest to its start.
     fn replaced_counters(&self, closing: &Closing<'_>) -> BTreeSet<usize> {
-        let new = self.parts.iter().filter(|part| part.is_new_counter(closing));
-        let Some(appeared) = new.clone().map(|part| part.stream.first).max() else { return BTreeSet::new() };
-        let mut ended = Vec::from_iter(
-            (0..self.parts.len()).filter(|index| self.parts[*index].seems_ended_before(appeared, closing)),
-        );
-        ended.sort_by_key(|index| self.parts[*index].stream.newest);
-        ended.into_iter().take(new.count()).collect()
+        let mut replaced = BTreeSet::new();
+        if !self.parts.iter().any(|part| part.freshness == Freshness::Carried && part.seems_ended(closing)) {
+            return replaced;
+        }
+        let live = self.parts.iter().enumerate().filter(|(_, part)| part.seems_ended(closing));
+        let expired = self.recent_times.iter().copied().filter(|newest| *newest < closing.oldest_live());
+        let mut ended = BTreeSet::from_iter(expired.zip(self.parts.len()..));
+        ended.extend(live.map(|(index, part)| (part.stream.newest, index)));
+        let fastest = self.parts.iter().filter_map(|part| part.stream.gaps.interval(closing.lookback)).min();
+        let mut new =
+            Vec::from_iter(self.parts.iter().filter_map(|part| part.first_period(fastest?, closing)));
+        new.sort_unstable();
+        for (start, first) in new {
+            let before = ended.range(..(start, 0)).next_back();
+            let after = ended.range((start, 0)..(first, 0)).next();
+            let nearest =
+                before.into_iter().chain(after).min_by_key(|(at, _)| at.since(start).max(start.since(*at)));
+            if let Some(&(at, index)) = nearest {
+                ended.remove(&(at, index));
+                replaced.insert(index);
+            }
+        }
+        replaced
     }
 
     fn growth(&self, closing: &Closing<'_>, freshness: Freshness, has_values: bool) -> CombinedValue {
@@ -332,11 +348,12 @@ impl<'a> SeriesCombiner<'a> {
             // The deltas of processes that share an identity overlap.
             let covered =
                 if counter.has_total() || part.is_one_process { counter.covered() } else { counter.period };
+            let is_replaced = part.freshness == Freshness::Carried && replaced.contains(&index);
             if !is_paced && is_worker && covered > closing.length {
                 if !is_overdue(closing.end().since(part.stream.newest), counter.period) {
                     growth.add_rate(increase, covered);
                 }
-            } else if is_paced && part.freshness > Freshness::Overdue && !replaced.contains(&index) {
+            } else if is_paced && part.freshness > Freshness::Overdue && !is_replaced {
                 let (increase, period) = counter.pace();
                 growth.add_rate(increase, period);
             } else if part.freshness == Freshness::Sampled {
@@ -353,22 +370,21 @@ impl<'a> SeriesCombiner<'a> {
 }
 
 impl Part<'_> {
-    /// Returns whether this counter's first rate is so recent that its predecessor may not be overdue yet.
-    fn is_new_counter(&self, closing: &Closing<'_>) -> bool {
-        let StreamValue::Counter(counter) = &self.stream.value else { return false };
-        let age = closing.end().since(self.stream.first);
-        counter.period > Millis::ZERO
-            && !self.stream.has_periodic_sender
-            && (age <= closing.length || age.times(2) <= counter.period)
+    /// Returns about when a new worker started, and when it first exported. A process whose export covers much less
+    /// than the `interval` of the others is a task.
+    fn first_period(&self, interval: Millis, closing: &Closing<'_>) -> Option<(UnixMillis, UnixMillis)> {
+        let StreamValue::Counter(counter) = &self.stream.value else { return None };
+        let first = self.stream.first;
+        let is_worker = counter.period.times(2) >= interval && !self.stream.has_periodic_sender;
+        let is_new = !is_overdue(closing.end().since(first), counter.period);
+        (is_worker && is_new).then(|| (first.minus(counter.period), first))
     }
 
-    /// Returns whether the newest sample precedes `time`, and was a final export or should have had a successor.
-    fn seems_ended_before(&self, time: UnixMillis, closing: &Closing<'_>) -> bool {
+    /// Returns whether the newest sample was a final export, or the next one is due.
+    fn seems_ended(&self, closing: &Closing<'_>) -> bool {
         let age = closing.end().since(self.stream.newest);
         let is_due = self.stream.gaps.interval(closing.lookback).is_some_and(|interval| age > interval);
-        self.freshness == Freshness::Carried
-            && self.stream.newest < time
-            && (is_due || self.stream.is_early == Some(true))
+        is_due || self.stream.is_early == Some(true)
     }
 
     /// Returns the period that a histogram's newest values stand for. `slowest` is the longest interval in its series.
