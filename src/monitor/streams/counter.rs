@@ -67,22 +67,42 @@ struct Dip {
     peak: Amount,
     bottom: Quantity,
     at: UnixMillis,
+    /// The most steps in which the sender is believed to correct it.
+    steps: i64,
 }
 
 impl Dip {
     /// Returns the dip after a fall from `before` to `after`, which may continue an `earlier` one.
     fn deepen(earlier: Option<Box<Self>>, before: &Amount, after: Quantity, at: UnixMillis) -> Box<Self> {
-        let mut dip = earlier.unwrap_or_else(|| Box::new(Self { peak: before.clone(), bottom: after, at }));
+        let mut dip = earlier.unwrap_or_else(|| {
+            Box::new(Self { peak: before.clone(), bottom: after, at, steps: MAX_CORRECTION_STEPS })
+        });
         dip.bottom = dip.bottom.min(after);
         dip.at = at;
         dip
+    }
+
+    /// Like [`Self::deepen`], for a sender that has kept running. The system that it observes may have been reset, so
+    /// after a deep fall only a return in one step is a correction.
+    fn without_restart(
+        earlier: Option<Box<Self>>,
+        before: &Amount,
+        after: Quantity,
+        at: UnixMillis,
+    ) -> Box<Self> {
+        match CounterDrop::classify(before.value, after, || false) {
+            CounterDrop::Reset => Box::new(Self { peak: before.clone(), bottom: after, at, steps: 1 }),
+            CounterDrop::OutOfOrder | CounterDrop::Unclear => {
+                Self::deepen(earlier.filter(|dip| dip.steps > 1), before, after, at)
+            }
+        }
     }
 
     /// Returns the total up to which a step may be a correction, and not new events.
     fn corrected<'a>(&'a self, before: &Amount, after: &'a Amount) -> Option<&'a Amount> {
         let regained = if after.value < self.peak.value { after } else { &self.peak };
         let step = regained.value.minus(before.value);
-        (step.times(MAX_CORRECTION_STEPS) >= self.peak.value.minus(self.bottom)).then_some(regained)
+        (step.times(self.steps) >= self.peak.value.minus(self.bottom)).then_some(regained)
     }
 }
 
@@ -127,8 +147,8 @@ impl Counter {
                     }
                 }
                 // The start time is unchanged, so the sender has not restarted.
-                Some(last) if total.value < last.amount.value => {
-                    dip = Some(Dip::deepen(last.dip.take(), &last.amount, total.value, time));
+                Some(last) if total.value < last.amount.value && window.key.start > UnixNanos::ZERO => {
+                    dip = Some(Dip::without_restart(last.dip.take(), &last.amount, total.value, time));
                     Some((total.increase_since(&last.amount), last.at))
                 }
                 Some(last) => {

@@ -539,23 +539,30 @@ fn a_large_step_back_after_a_dip_is_only_possible() {
         ("a burst after an hour", &much_later, 2_510, 0),
     ] {
         for temporality in [Temporality::Restarting, Temporality::Cumulative] {
-            let mut monitor = monitor(100);
-            let mut counted = Quantity::ZERO;
-            let mut doubtful = Quantity::ZERO;
-            for (total, window) in [50_000].iter().chain(totals).zip(0..) {
-                let sample = count(temporality, *total);
-                send(&mut monitor, SenderId::UNKNOWN, "done", (0, 10 * window + 5), sample);
-                let report = close(&mut monitor, window);
-                counted = counted.plus(growth(&report).newest);
-                doubtful = growth(&report).doubtful;
-            }
-            assert_eq!(
-                [counted, doubtful],
-                [certain, possible].map(Quantity::from_u64),
-                "{name}, {temporality:?}"
-            );
+            let expected = [certain, possible].map(Quantity::from_u64);
+            assert_eq!(events_after_50_000(temporality, totals), expected, "{name}, {temporality:?}");
         }
     }
+}
+
+#[test]
+fn after_a_fall_to_zero_without_a_restart_only_a_return_in_one_step_is_doubtful() {
+    for (totals, expected) in [([0, 0, 50_003], [3, 50_000]), ([0, 10_000, 20_000], [20_000, 0])] {
+        assert_eq!(events_after_50_000(Temporality::Cumulative, &totals), expected.map(Quantity::from_u64));
+    }
+}
+
+/// Returns the certain events in all of these totals, and the possible ones in the last.
+fn events_after_50_000(temporality: Temporality, totals: &[u64]) -> [Quantity; 2] {
+    let mut monitor = monitor(100);
+    let start = u64::from(temporality == Temporality::Cumulative);
+    let mut export = |window: u64, total: u64| {
+        send(&mut monitor, SenderId::UNKNOWN, "done", (start, 10 * window + 5), count(temporality, total));
+        growth(&close(&mut monitor, window))
+    };
+    export(0, 50_000);
+    let reports = (1..).zip(totals).map(|(window, total)| export(window, *total));
+    reports.fold([Quantity::ZERO; 2], |[certain, _], growth| [certain.plus(growth.newest), growth.doubtful])
 }
 
 #[test]
