@@ -623,6 +623,13 @@ impl ChainWalk<'_> {
         is_planned && newest.is_none_or(|plan| plan.applied)
     }
 
+    /// Returns whether the target's newest plan raises its size.
+    fn was_raised(&self) -> bool {
+        self.newest_plan().is_some_and(|plan| {
+            plan.document.desired.numeric_value() > plan.document.preconditions.state.numeric_value()
+        })
+    }
+
     fn demand_on_amount(&self, action: &PolicyAction, finding: &Finding) -> Option<Demand> {
         let amount = i64::from(self.target_state()?.numeric_value()?);
         let (TargetKind::Pool { initial, min, max, .. } | TargetKind::Number { initial, min, max, .. }) =
@@ -654,10 +661,10 @@ impl ChainWalk<'_> {
                     Some(CalendarBound::Max(_)) => can_fall_to(wanted.into()),
                     None => can_rise_to(wanted.into()) || can_fall_to(wanted.into()),
                 };
-                // With any other condition, a return to the initial size may be for an idle pool, which is no fault.
+                // Any other condition may describe an idle pool, which is no fault.
                 let is_above =
                     matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Above, .. });
-                let answers_load = (wanted > initial || wanted == initial && is_above)
+                let answers_load = (wanted >= initial && is_above || wanted > initial && self.was_raised())
                     && action.controls.judged != SuccessCriterion::ByNothing
                     && !self.restores_capacity(action);
                 change_if(is_possible, if answers_load { Demand::BeyondLimit } else { Demand::Met })
