@@ -181,6 +181,13 @@ pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Bo
                 .until(*until)
                 .next(change("`up_per_hour` or `down_per_hour`"))
         }
+        Hold::TooManyChanging { .. } if action.controls.approvals.needed > 0 => new(
+            Link::BlastRadius,
+            Waiting,
+            "blast_radius",
+            "too many targets are changing or wait for approval",
+        )
+        .next("see `quorate review`"),
         Hold::TooManyChanging { .. } => {
             new(Link::BlastRadius, Waiting, "blast_radius", "too many targets are changing")
                 .next(format!("wait for those changes to be evaluated, or {}", change("`changing_at_once`")))

@@ -390,8 +390,11 @@ impl ChainWalk<'_> {
         self.policy.calendar_condition().is_some() || self.acts_when_calm(action)
     }
 
-    /// Returns whether a hold only limits the pace at which the policy gives up idle capacity, which is deliberate.
-    fn paces_release(&self, action: &PolicyAction, why: &HoldReason) -> bool {
+    /// Returns whether a hold only limits the pace at which the policy gives up idle capacity or asks for approvals.
+    fn is_deliberate_pace(&self, action: &PolicyAction, why: &HoldReason) -> bool {
+        if matches!(why, HoldReason::TooManyChanging { .. }) && action.controls.approvals.needed > 0 {
+            return true;
+        }
         let is_pace = matches!(
             why,
             HoldReason::PlansPerHour { .. }
@@ -473,7 +476,7 @@ impl ChainWalk<'_> {
             judged(verdict, holds::obstacle(why, self.policy, action))
         } else if let Some(obstacle) = self.dead_end(action) {
             judged(Verdict::Unanswered, obstacle)
-        } else if let Some((_, why)) = hold.filter(|(_, why)| self.paces_release(action, why)) {
+        } else if let Some((_, why)) = hold.filter(|(_, why)| self.is_deliberate_pace(action, why)) {
             judged(Verdict::Held, holds::obstacle(why, self.policy, action))
         } else if let Some((verdict, why)) = hold {
             judged(verdict, holds::obstacle(why, self.policy, action))
