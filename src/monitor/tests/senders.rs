@@ -133,6 +133,7 @@ fn a_new_worker_takes_over_the_rate_of_one_that_has_ended() {
         ("a rolling deploy", [flushed, &[195, 255]].as_slice(), 10),
         ("a long overlap", &[&[5, 65, 125, 185, 240], &[195, 255, 315]], 10),
         ("a task after a flush", &[flushed, &[212, 215]], 13),
+        ("a deploy after an outage", &[&[5, 65, 185], &[195, 255]], 10),
         ("a killed worker", &[&[5, 65, 125, 185], &[195, 255]], 10),
         ("an added worker", &[&[5, 65, 125, 185, 245], &[195, 255]], 20),
         ("a second successor that has not exported", &[flushed, &[6, 66, 126, 186, 225], &[195, 255]], 20),
