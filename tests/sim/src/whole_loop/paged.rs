@@ -57,17 +57,19 @@ pub(super) fn is_healthy(scenario: &LoopScenario, now: Seconds) -> bool {
 }
 
 /// Returns whether a page is for one of three broken DAGs, the last of which waits too long for its turn.
-pub(super) fn is_for_waiting_dag(scenario: &LoopScenario, page: &Problem) -> bool {
+pub(super) fn is_for_waiting_dag(scenario: &LoopScenario, page: &Problem, now: Seconds) -> bool {
     let is_broken = |engine, dag| {
-        scenario
-            .incidents
-            .iter()
-            .any(|incident| incident.engine == engine && incident.kind == IncidentKind::Broken(dag))
+        scenario.incidents.iter().any(|incident| {
+            incident.engine == engine
+                && incident.kind == IncidentKind::Broken(dag)
+                && incident.during.start <= now
+        })
     };
     let waits = |watch: &PolicyWithTarget| {
         watch.setup.is_limited && (0..DAG_COUNT).all(|dag| is_broken(watch.engine, dag))
     };
     page.kind == ProblemKind::Unanswered
+        && page.cause == "too many targets are changing"
         && scenario.watches.iter().any(|watch| watch.is_subject(&page.subject) && waits(watch))
 }
 
@@ -103,7 +105,7 @@ pub(super) fn is_for_imprecise_reading(
                 .may_be_at_most(watch.low_threshold)
         };
         let counts = watch.kind.sizes_a_pool()
-            || watch.kind == PolicyKind::Stall
+            || matches!(watch.kind, PolicyKind::Stall | PolicyKind::Latency)
             || watch.kind == PolicyKind::FewJobs && may_have_few_jobs(watch.setup.span, gap);
         // Each new sender makes a sum of up-down counters a range, so a long deploy does so throughout.
         let is_deploying = scenario.engines[watch.engine].has_up_down_counters
@@ -117,7 +119,12 @@ pub(super) fn is_for_imprecise_reading(
         let is_too_short = watch.kind == PolicyKind::FewJobs
             && now >= watch.wanted.start + LOOKBACK + watch.setup.span
             && may_have_few_jobs(certain, 0);
-        watch.kind == PolicyKind::Latency && is_in_bucket || is_too_short || counts && is_new || is_deploying
+        // Earlier rules cannot tell a sender without new values from a missing one.
+        let has_earlier_rules = ledger.upgraded.is_some_and(|upgraded| upgraded + WINDOW > now);
+        watch.kind == PolicyKind::Latency && (is_in_bucket || has_earlier_rules)
+            || is_too_short
+            || counts && is_new
+            || is_deploying
     };
     page.kind == ProblemKind::PolicyBlind
         && scenario.watches.iter().any(|watch| watch.is_subject(&page.subject) && is_undecidable(watch))

@@ -317,11 +317,13 @@ impl PolicyContext<'_> {
         let longest = intervals.max().unwrap_or(0);
         // One server of a pair may restart.
         let is_paired = scenario.engines[watch.engine].transport == Transport::ScrapedByPair;
+        let newest = ledger.exports_between(watch.engine, 0, now).last().map(|export| export.at);
         // A new process is assumed to be slow until it has had four gaps (FOLD-R10).
         let is_untried = ledger.processes[watch.engine].iter().any(|process| {
             let exports = process.exports.iter().filter(|at| **at <= now);
             let windows = BTreeSet::from_iter(exports.map(|at| window_end(*at)));
-            !process.predates_run() && (1..=4).contains(&windows.len())
+            let is_among_newest = windows.last().is_some_and(|last| Some(last + LOOKBACK) >= newest);
+            !process.predates_run() && (1..=4).contains(&windows.len()) && is_among_newest
         });
         if is_untried {
             longest.max(LONGEST_ASSUMED_INTERVAL)
@@ -408,7 +410,9 @@ impl PolicyContext<'_> {
                 windows(&|measured| measured.completed > 0 && measured.queue > 0).len() <= STALL_WARM_UP
             }
             ("learning", PolicyKind::Scale | PolicyKind::Goal) => {
-                windows(&|measured| measured.completed > 0).is_empty()
+                // A rate spreads an export's jobs over its interval, and a goal needs a whole job.
+                let spread = if watch.kind == PolicyKind::Goal { settings.longest_gap() - WINDOW } else { 0 };
+                windows(&|measured| measured.completed > 0).first().is_none_or(|first| end < first + spread)
             }
             // Only a hang keeps more slots of a simulated engine from finishing more jobs.
             ("bottleneck", PolicyKind::Scale | PolicyKind::Goal) => self.history.iter().any(|it| it.is_hung),

@@ -180,7 +180,7 @@ impl ReasonCheck<'_> {
         } else if self.has_recently_hung() {
             // Every running or waiting job gets a worker (ANA-G9).
             let running = self.claim.slots.map_or(0, |(before, _)| 1_000 * i64::from(before));
-            rate * 3 / 2 + running + waiting
+            (rate * 3 / 2 + 2 * waiting / GOAL_WAIT.cast_signed() + 1_000).max(running + waiting)
         } else if self.windows().any(|end| self.is_complete(end)) {
             // A goal keeps spare workers, and a margin for the variance of the arrivals. New workers get half of their
             // start-up time for the jobs that are late.

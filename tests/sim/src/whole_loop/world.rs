@@ -379,7 +379,7 @@ impl LoopWorld<'_, '_> {
         if paged::is_healthy(self.scenario, self.now) {
             if let Some(page) = pages.iter().find(|page| {
                 !paged::is_for_imprecise_reading(self.scenario, &self.network.ledger, page, self.now)
-                    && !paged::is_for_waiting_dag(self.scenario, page)
+                    && !paged::is_for_waiting_dag(self.scenario, page, self.now)
             }) {
                 return Err(format!("paged in a healthy world: {}", page.headline(None)));
             }
