@@ -1,7 +1,7 @@
 //! Combines the streams of one series into its entry in a report, as the OpenTelemetry data model prescribes: the
 //! newest sample of a gauge wins, and sums add up.
 
-use std::collections::BTreeSet;
+mod handover;
 
 use super::{
     Closing,
@@ -282,34 +282,6 @@ impl<'a> SeriesCombiner<'a> {
         gaps.filter(|gap| *gap <= lookback).max().unwrap_or(Millis::ZERO)
     }
 
-    /// Returns the positions of the counters whose rate a new worker has taken over. Of the counters that seem to have
-    /// ended, each new worker replaces the one that did so nearest to its start.
-    fn replaced_counters(&self, closing: &Closing<'_>) -> BTreeSet<usize> {
-        let mut replaced = BTreeSet::new();
-        if !self.parts.iter().any(|part| part.freshness == Freshness::Carried && part.seems_ended(closing)) {
-            return replaced;
-        }
-        let live = self.parts.iter().enumerate().filter(|(_, part)| part.seems_ended(closing));
-        let expired = self.recent_times.iter().copied().filter(|newest| *newest < closing.oldest_live());
-        let mut ended = BTreeSet::from_iter(expired.zip(self.parts.len()..));
-        ended.extend(live.map(|(index, part)| (part.stream.newest, index)));
-        let fastest = self.parts.iter().filter_map(|part| part.stream.gaps.interval(closing.lookback)).min();
-        let mut new =
-            Vec::from_iter(self.parts.iter().filter_map(|part| part.first_period(fastest?, closing)));
-        new.sort_unstable();
-        for (start, first) in new {
-            let before = ended.range(..(start, 0)).next_back();
-            let after = ended.range((start, 0)..(first, 0)).next();
-            let nearest =
-                before.into_iter().chain(after).min_by_key(|(at, _)| at.since(start).max(start.since(*at)));
-            if let Some(&(at, index)) = nearest {
-                ended.remove(&(at, index));
-                replaced.insert(index);
-            }
-        }
-        replaced
-    }
-
     fn growth(&self, closing: &Closing<'_>, freshness: Freshness, has_values: bool) -> CombinedValue {
         let newest = self.parts.iter().map(|part| part.stream.newest).max().unwrap_or_default();
         let newest_window = WindowIndex::from_time(newest, closing.length).start(closing.length);
@@ -318,7 +290,7 @@ impl<'a> SeriesCombiner<'a> {
         let mut growth = CombinedGrowth::default();
         let mut values = has_values.then(PooledValues::default);
         let slowest = self.parts.iter().filter_map(|part| part.stream.gaps.interval(closing.lookback)).max();
-        let replaced = self.replaced_counters(closing);
+        let duplicates = handover::duplicate_rates(&self.parts, &self.recent_times, closing);
         for (index, part) in self.parts.iter().enumerate() {
             let StreamValue::Counter(counter) = &part.stream.value else { continue };
             // A task that has exported once looks like a new worker until its second export is overdue. Without a
@@ -343,6 +315,9 @@ impl<'a> SeriesCombiner<'a> {
                 values.add(counter, is_certain, part.period_of_values(counter, slowest).max(closing.length));
             }
             growth.lacks_rates |= counter.is_undated;
+            if duplicates.contains(&index) {
+                continue;
+            }
             let (increase, elapsed) = counter.newest_pace();
             let is_paced = elapsed > Millis::ZERO && (elapsed <= closing.lookback || counter.is_catching_up);
             // A worker's first increase covers its export interval, and would be a burst if it counted in one window.
@@ -350,12 +325,11 @@ impl<'a> SeriesCombiner<'a> {
             // The deltas of processes that share an identity overlap.
             let covered =
                 if counter.has_total() || part.is_one_process { counter.covered() } else { counter.period };
-            let is_replaced = part.freshness == Freshness::Carried && replaced.contains(&index);
             if !is_paced && is_worker && covered > closing.length {
                 if !is_overdue(closing.end().since(part.stream.newest), counter.period) {
                     growth.add_rate(increase, covered);
                 }
-            } else if is_paced && part.freshness > Freshness::Overdue && !is_replaced {
+            } else if is_paced && part.freshness > Freshness::Overdue {
                 let (increase, period) = counter.pace();
                 growth.add_rate(increase, period);
             } else if part.freshness == Freshness::Sampled {
@@ -372,23 +346,6 @@ impl<'a> SeriesCombiner<'a> {
 }
 
 impl Part<'_> {
-    /// Returns about when a new worker started, and when it first exported. A process whose export covers much less
-    /// than the `interval` of the others is a task.
-    fn first_period(&self, interval: Millis, closing: &Closing<'_>) -> Option<(UnixMillis, UnixMillis)> {
-        let StreamValue::Counter(counter) = &self.stream.value else { return None };
-        let first = self.stream.first;
-        let is_worker = counter.period.times(2) >= interval && !self.stream.has_periodic_sender;
-        let is_new = !is_overdue(closing.end().since(first), counter.period);
-        (is_worker && is_new).then(|| (first.minus(counter.period), first))
-    }
-
-    /// Returns whether the newest sample was a final export, or the next one is due.
-    fn seems_ended(&self, closing: &Closing<'_>) -> bool {
-        let age = closing.end().since(self.stream.newest);
-        let is_due = self.stream.gaps.interval(closing.lookback).is_some_and(|interval| age > interval);
-        is_due || self.stream.is_early == Some(true)
-    }
-
     /// Returns the period that a histogram's newest values stand for. `slowest` is the longest interval in its series.
     fn period_of_values(&self, counter: &Counter, slowest: Option<Millis>) -> Millis {
         let (_, elapsed) = counter.newest_pace();

@@ -143,6 +143,22 @@ fn a_new_worker_takes_over_the_rate_of_one_that_has_ended() {
 }
 
 #[test]
+fn a_worker_that_was_ready_late_does_not_lower_the_rate_of_its_predecessor() {
+    let mut monitor = monitor(100);
+    let exports = [(5, 65, 60), (5, 125, 120), (5, 185, 180), (5, 205, 200), (150, 210, 5)];
+    for window in 0..24 {
+        for (start, at, total) in exports.into_iter().filter(|(_, at, _)| at / 10 == window) {
+            let total = count(Temporality::Cumulative, total);
+            send(&mut monitor, SenderId::new(start, true), "done", (start, at), total);
+        }
+        let closed = close(&mut monitor, window);
+        if window >= 20 {
+            assert_eq!(growth(&closed).increase_at_rate(WINDOW), Quantity::from_u64(10), "window {window}");
+        }
+    }
+}
+
+#[test]
 fn tasks_that_export_once_reach_no_quota_and_leave_the_rate_exact() {
     let mut monitor = monitor(40);
     for window in 0..100 {
