@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Closing,
+    Closing, MIN_STORED_TOTAL,
     drops::CounterDrop,
     stream::{Gaps, StreamWindow, is_overdue},
 };
@@ -60,7 +60,7 @@ struct RunningTotal {
     dip: Option<Box<Dip>>,
 }
 
-/// A fall of a running total that was no clear reset. It may have been an error, which the sender will correct.
+/// A fall of a running total without a clear restart of its sender. It may have been an error, which the sender will correct.
 #[derive(Clone, Debug)]
 struct Dip {
     /// The total before the fall, and the lowest one since.
@@ -89,13 +89,12 @@ impl Dip {
         before: &Amount,
         after: Quantity,
         at: UnixMillis,
-    ) -> Box<Self> {
-        match CounterDrop::classify(before.value, after, || false) {
-            CounterDrop::Reset => Box::new(Self { peak: before.clone(), bottom: after, at, steps: 1 }),
-            CounterDrop::OutOfOrder | CounterDrop::Unclear => {
-                Self::deepen(earlier.filter(|dip| dip.steps > 1), before, after, at)
-            }
+    ) -> Option<Box<Self>> {
+        let mut dip = Self::deepen(earlier.filter(|dip| dip.bottom == before.value), before, after, at);
+        if matches!(CounterDrop::classify(dip.peak.value, after, || false), CounterDrop::Reset) {
+            dip.steps = 1;
         }
+        (dip.peak.value >= MIN_STORED_TOTAL).then_some(dip)
     }
 
     /// Returns the total up to which a step may be a correction, and not new events.
@@ -148,7 +147,7 @@ impl Counter {
                 }
                 // The start time is unchanged, so the sender has not restarted.
                 Some(last) if total.value < last.amount.value && window.key.start > UnixNanos::ZERO => {
-                    dip = Some(Dip::without_restart(last.dip.take(), &last.amount, total.value, time));
+                    dip = Dip::without_restart(last.dip.take(), &last.amount, total.value, time);
                     Some((total.increase_since(&last.amount), last.at))
                 }
                 Some(last) => {

@@ -547,7 +547,7 @@ fn a_gauge_that_is_slower_than_the_lookback_has_not_ended_between_its_samples() 
 fn a_large_step_back_after_a_dip_is_only_possible() {
     let much_later = [[47_500; 365].as_slice(), &[50_010]].concat();
     for (name, totals, certain, possible) in [
-        ("events after a trim", [47_500, 47_510, 47_520, 47_530].as_slice(), 20, 0),
+        ("events after a trim", [47_500, 47_500, 47_510, 47_520].as_slice(), 20, 0),
         ("a return", &[47_500, 47_500, 50_003], 3, 2_500),
         ("a return in two steps", &[47_500, 47_500, 49_000, 50_003], 3, 1_000),
         ("a second dip", &[47_500, 47_500, 45_000, 45_000, 47_500], 0, 2_500),
@@ -564,7 +564,7 @@ fn a_large_step_back_after_a_dip_is_only_possible() {
 
 #[test]
 fn after_a_fall_to_zero_without_a_restart_only_a_return_in_one_step_is_doubtful() {
-    for (totals, expected) in [([0, 0, 50_003], [3, 50_000]), ([0, 10_000, 20_000], [20_000, 0])] {
+    for (totals, expected) in [([20_000, 0, 50_003], [3, 50_000]), ([0, 10_000, 20_000], [20_000, 0])] {
         assert_eq!(events_after_50_000(Temporality::Cumulative, &totals), expected.map(Quantity::from_u64));
     }
 }
