@@ -187,7 +187,7 @@ pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Bo
             "blast_radius",
             "too many targets are changing or wait for approval",
         )
-        .next("see `quorate review`"),
+        .next("see `quorate review`, or wait for the changes to be evaluated"),
         Hold::TooManyChanging { .. } => {
             new(Link::BlastRadius, Waiting, "blast_radius", "too many targets are changing")
                 .next(format!("wait for those changes to be evaluated, or {}", change("`changing_at_once`")))

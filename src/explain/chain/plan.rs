@@ -100,6 +100,16 @@ impl<'a> ChainWalk<'a> {
         self.newest_plan()?.approval_obstacle().filter(|_| self.missing_agent().is_none())
     }
 
+    /// Returns whether a plan for one of the template's targets waits for approval.
+    pub(super) fn has_unapproved_sibling(&self) -> bool {
+        let state = self.cycle.state();
+        let deadline = |index: &usize| {
+            state.operator_state().target(*index)?.plan_approvals()?.pending_deadline(state.now()?)
+        };
+        let template = state.genesis().template_for_policy(self.policy);
+        template.is_some_and(|template| template.targets.iter().find_map(deadline).is_some())
+    }
+
     /// Returns how many of the target's recent plans in a row were not applied. A plan in flight does not count.
     pub(super) fn unapplied_plans(&self) -> usize {
         let state = self.cycle.state();

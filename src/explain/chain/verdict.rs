@@ -392,7 +392,10 @@ impl ChainWalk<'_> {
 
     /// Returns whether a hold only limits the pace at which the policy gives up idle capacity or asks for approvals.
     fn is_deliberate_pace(&self, action: &PolicyAction, why: &HoldReason) -> bool {
-        if matches!(why, HoldReason::TooManyChanging { .. }) && action.controls.approvals.needed > 0 {
+        if matches!(why, HoldReason::TooManyChanging { .. })
+            && action.controls.approvals.needed > 0
+            && self.has_unapproved_sibling()
+        {
             return true;
         }
         let is_pace = matches!(
@@ -626,10 +629,11 @@ impl ChainWalk<'_> {
         is_planned && newest.is_none_or(|plan| plan.applied)
     }
 
-    /// Returns whether the target's newest plan raises its size.
+    /// Returns whether the target's newest plan is this policy's, and raises its size.
     fn was_raised(&self) -> bool {
         self.newest_plan().is_some_and(|plan| {
-            plan.document.desired.numeric_value() > plan.document.preconditions.state.numeric_value()
+            plan.record.policy == self.policy.name
+                && plan.document.desired.numeric_value() > plan.document.preconditions.state.numeric_value()
         })
     }
 
