@@ -64,9 +64,9 @@ impl<'a> SeriesCombiner<'a> {
         let is_counted = self.apply_counts(stream, samples, window);
         let marker = samples.ended.get(&window.key.without_start());
         stream.apply_end_marker(marker.map(|marker| marker.to_millis()), window);
-        // A process with a second running total is no task, even if an outage has hidden its interval.
+        // A process with a second export is no task, even if an outage has hidden its interval.
         self.has_regular_sender |= stream.gaps.interval(window.closing.lookback).is_some()
-            || stream.has_total() && stream.first < stream.newest;
+            || (stream.has_total() || window.key.sender.is_one_process()) && stream.first < stream.newest;
         self.recent_times.extend(stream.is_recent_counter(window.closing).then_some(stream.newest));
         let interval = stream.established_interval(window);
         self.longest_interval = self.longest_interval.max(interval);

@@ -100,6 +100,21 @@ fn the_first_increase_of_a_replaced_worker_is_a_rate_and_not_a_burst() {
     }
 }
 
+#[test]
+fn a_delta_after_a_lost_export_is_a_rate_and_not_a_burst() {
+    let mut monitor = monitor(100);
+    for window in 0..=19 {
+        if [7, 19].contains(&window) {
+            let at = 10 * window + 5;
+            send(&mut monitor, SenderId::new(0, true), "done", (at - 60, at), count(Temporality::Delta, 60));
+        }
+        let closed = close(&mut monitor, window);
+        if window == 19 {
+            assert_eq!(growth(&closed).increase_at_rate(WINDOW), Quantity::from_u64(10));
+        }
+    }
+}
+
 /// Returns the events per window in the last window, if each process counts one a second. A process is its start,
 /// followed by the times of its exports.
 fn last_rate(processes: &[&[u64]]) -> Quantity {
