@@ -125,7 +125,8 @@ impl<'a> SeriesCombiner<'a> {
             window.closing.lookback,
         );
         let StreamValue::Counter(counter) = &mut stream.value else { return false };
-        counter.begin_window(previous.map_or(Millis::ZERO, |previous| stream.newest.since(previous)));
+        let elapsed = previous.map_or(Millis::ZERO, |previous| stream.newest.since(previous));
+        counter.begin_window(elapsed, window.closing);
         if let Some(totals) = totals {
             counter.add_totals(totals, stream.gaps, window, &mut self.increases);
             stream.gaps.push(gap);

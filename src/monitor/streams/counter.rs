@@ -111,8 +111,11 @@ impl Counter {
     }
 
     /// Starts a window with samples. `elapsed` is the time since the previous one's newest sample, or zero.
-    pub(super) fn begin_window(&mut self, elapsed: Millis) {
-        let paces = [(Quantity::ZERO, elapsed), self.paces[0]];
+    pub(super) fn begin_window(&mut self, elapsed: Millis, closing: &Closing<'_>) {
+        // Any period is short beside an outage, whose average would then replace the current rate.
+        let follows_outage = self.is_catching_up || self.paces[0].1 > closing.lookback;
+        let earlier = Some(self.paces[0]).filter(|_| !follows_outage || elapsed.times(2) < closing.length);
+        let paces = [(Quantity::ZERO, elapsed), earlier.unwrap_or_default()];
         *self = Self { total: self.total.take(), paces, ..Self::default() };
     }
 

@@ -115,6 +115,27 @@ fn a_delta_after_a_lost_export_is_a_rate_and_not_a_burst() {
     }
 }
 
+#[test]
+fn the_average_of_an_outage_does_not_affect_the_next_rate() {
+    let mut monitor = monitor(100);
+    let exports = [(65, 60), (125, 120), (365, 130), (425, 190)];
+    for window in 0..=42 {
+        for (at, total) in exports.into_iter().filter(|(at, _)| at / 10 == window) {
+            send(
+                &mut monitor,
+                SenderId::new(0, true),
+                "done",
+                (5, at),
+                count(Temporality::Cumulative, total),
+            );
+        }
+        let closed = close(&mut monitor, window);
+        if window == 42 {
+            assert_eq!(growth(&closed).increase_at_rate(WINDOW), Quantity::from_u64(10));
+        }
+    }
+}
+
 /// Returns the events per window in the last window, if each process counts one a second. A process is its start,
 /// followed by the times of its exports.
 fn last_rate(processes: &[&[u64]]) -> Quantity {
