@@ -386,7 +386,8 @@ fn pool<'a>(
         }
     }
     if count == 0 {
-        return (doubtful > 0).then(|| ZERO.without_upper_bound());
+        let bounded = doubtful_high.filter(|_| !is_mean).map(|high| Interval { high, ..ZERO });
+        return (doubtful > 0).then(|| bounded.unwrap_or(ZERO.without_upper_bound()));
     }
     let all = count.saturating_add(doubtful);
     match statistic.quantile() {
