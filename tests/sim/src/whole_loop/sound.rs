@@ -32,6 +32,8 @@ const GOAL_MEMORY: usize = 18;
 pub(super) enum FalseReasonException {
     /// The plan's stated reason is true without the processes that have started and not exported yet.
     NewWorker,
+    /// The plan's stated reason is true if the processes are tasks that export once. None has exported twice yet.
+    OnlyFirstExports,
     /// The plan's stated reason is true if requests whose loss no replica could detect are ignored. Those
     /// were lost or delayed before the first relay or replica, or sent to a deregistered relay. They are
     /// indistinguishable from a worker that sent nothing.
@@ -165,6 +167,20 @@ impl ReasonCheck<'_> {
         })
     }
 
+    /// Returns the rate of arrivals under [`FalseReasonException::OnlyFirstExports`], or zero if that does not apply.
+    fn rate_of_tasks(&self, end: Seconds) -> i64 {
+        let StatedPlanReason { ledger, watch, in_force_since, .. } = self.claim;
+        let has_worker = ledger.processes[watch.engine].iter().any(|process| {
+            process.exports.iter().filter(|at| (in_force_since..end).contains(at)).count() > 1
+        });
+        let is_excused = self.exception >= Some(FalseReasonException::OnlyFirstExports);
+        if !is_excused || has_worker || end <= in_force_since + LOOKBACK {
+            return 0;
+        }
+        1_000 * self.truth.exported_events(end, WINDOW, |measured| measured.arrived).high
+            / WINDOW.cast_signed()
+    }
+
     /// Returns whether the policy's settings call for this many slots, at the highest recent arrival rate.
     fn are_slots_needed(&self, slots: u32) -> bool {
         let StatedPlanReason { watch, end, .. } = self.claim;
@@ -173,7 +189,8 @@ impl ReasonCheck<'_> {
             self.windows().rev().filter(|end| self.truth.has_sample(*end) && self.is_complete(*end));
         let oldest = complete.nth(if is_goal { GOAL_MEMORY } else { CAPACITY_MEMORY });
         let recent = self.windows().filter(|end| Some(*end) >= oldest);
-        let rate = recent.map(|end| self.rate(end, |measured| measured.arrived).high).max().unwrap_or(0);
+        let highest = |end| self.rate(end, |measured| measured.arrived).high.max(self.rate_of_tasks(end));
+        let rate = recent.map(highest).max().unwrap_or(0);
         let waiting = 1_000 * self.truth.level(end, |measured| measured.queue).high;
         let needed = if !is_goal {
             rate * 5 / 4 + waiting / AGGREGATION_PERIOD.cast_signed()
