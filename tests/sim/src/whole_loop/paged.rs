@@ -121,7 +121,8 @@ pub(super) fn is_for_imprecise_reading(
             && may_have_few_jobs(certain, 0);
         // Earlier rules cannot tell a sender without new values from a missing one.
         let has_earlier_rules = ledger.upgraded.is_some_and(|upgraded| upgraded + WINDOW > now);
-        watch.kind == PolicyKind::Latency && (is_in_bucket || has_earlier_rules)
+        watch.kind == PolicyKind::Latency && is_in_bucket
+            || matches!(watch.kind, PolicyKind::Latency | PolicyKind::FewCompletions) && has_earlier_rules
             || is_too_short
             || counts && is_new
             || is_deploying
