@@ -7,7 +7,6 @@ use super::{
     fault::{LoopFault, LoopFaultKind},
     ledger::{ExportRecord, Ledger},
     network::ARRIVAL_DEADLINE,
-    policy::{PolicyKind, PolicyWithTarget},
     scenario::LoopScenario,
     status::{LoopStatus, OVERDUE_THRESHOLD},
     target::SimulatedTarget,
@@ -91,14 +90,13 @@ pub(super) fn check_full_status(
             let ends_at = if is_handled { fault.operator_reacts_at() } else { fault.during.end };
             fault.affects_delivery(scenario, engine) && (start..=now).contains(&ends_at)
         };
-        // A restart resets one replica's quota, so only its peers refuse the gauges. That hides no symptom
-        // from these policies, because a backlog is either above its threshold anyway or undecided.
-        let is_harmless =
+        // A restart resets one replica's quota, so only its peers refuse series. They must report that, and
+        // Paged checks for blind policies.
+        let is_only_on_peers =
             scenario.faults.iter().any(|it| it.kind == LoopFaultKind::SeriesQuota && it.engine == engine)
-                && exports.iter().all(|export| export.accepted_by.contains(&status.replica))
-                && scenario.watches.iter().all(|watch| watch.engine != engine || sees_enough(watch));
+                && exports.iter().all(|export| export.accepted_by.contains(&status.replica));
         if lasting.any(|process| of(process).all(is_lost))
-            && !is_harmless
+            && !is_only_on_peers
             && !scenario.faults.iter().any(has_ended)
         {
             return fail(&format!("a worker of engine {engine} lost samples in every export for {lag} s"));
@@ -121,10 +119,4 @@ pub(super) fn check_full_status(
         }
     }
     Ok(())
-}
-
-/// Returns whether a policy can detect its symptom although some replicas refuse its engine's levels.
-const fn sees_enough(watch: &PolicyWithTarget) -> bool {
-    use PolicyKind::{Absent, Backlog, Failures, Inactive, Latency};
-    matches!(watch.kind, Absent | Backlog | Failures | Inactive | Latency)
 }
