@@ -118,6 +118,7 @@ fn run_with_system_ca() {
 async fn the_store_connects_where_psql_does_and_names_the_cause_where_it_does_not() {
     let Ok(directory) = env::var(CERTIFICATES_VARIABLE) else { return run_with_system_ca() };
     let database = fresh_database().await;
+    let version = Command::new(program_path("psql")).arg("--version").output().expect("psql starts");
     for (certificate, mode, cases) in SERVERS {
         let server = start_server(&database, &directory, certificate, mode).await;
         for (parameters, refusal) in cases {
@@ -125,9 +126,11 @@ async fn the_store_connects_where_psql_does_and_names_the_cause_where_it_does_no
             let url = format!("postgres://quorate@localhost:{}/postgres?{parameters}", server.port);
             let psql =
                 Command::new(program_path("psql")).args([&url, "--no-psqlrc", "-c", "SELECT"]).output();
+            // psql reads a certificate's IP addresses since version 15.
+            let ignores_address = certificate == "IP" && version.stdout.starts_with(b"psql (PostgreSQL) 14.");
             assert_eq!(
                 psql.expect("psql starts").status.success(),
-                refusal.is_none(),
+                refusal.is_none() || ignores_address,
                 "psql, {certificate}: {url}"
             );
             match (DatabaseAddress::parse(&url).expect("it is a URL").connect().await, refusal) {
