@@ -15,9 +15,12 @@ fn repository_root() -> PathBuf {
 }
 
 fn backtest(policy: &str, plant: &str, more: &[&str]) -> Output {
+    // On a busy machine, Python can take longer to start than the default timeout.
+    let timeout = plant.contains("python3").then_some("--timeout=5m");
     Command::new(env!("CARGO_BIN_EXE_quorate"))
         .current_dir(repository_root())
         .args(["--output", "jsonl", "backtest", "--policy", policy, "--plant", plant])
+        .args(timeout)
         .args(more)
         .output()
         .expect("the program runs")
