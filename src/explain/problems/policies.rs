@@ -60,7 +60,8 @@ pub(super) struct PolicyState {
 struct Incident {
     since: UnixMillis,
     last_seen: Millis,
-    predates_process: bool,
+    /// Whether it may be older than its current fault, because of a restart or a loss of data.
+    is_settled: bool,
     has_paused: bool,
     has_recurred: bool,
 }
@@ -222,7 +223,10 @@ impl PolicyState {
         let was_unanswered = self.is(ProblemKind::Unanswered);
         let Some(incident) = &mut self.incident else { return };
         incident.has_paused |= verdict == Verdict::Clear;
-        if verdict == Verdict::Pending || was_unanswered && verdict != Verdict::Clear {
+        // Lost data is no recovery, even if a plan was under way.
+        let is_hidden = verdict == Verdict::Blind { would_act: true } && !incident.has_paused;
+        incident.is_settled |= is_hidden && !was_unanswered;
+        if verdict == Verdict::Pending || is_hidden || was_unanswered && verdict != Verdict::Clear {
             incident.last_seen = review.now;
         }
         let longest_pause = review.parameters.longest_hold.min(review.page_after);
@@ -241,7 +245,7 @@ impl PolicyState {
         let incident = self.incident.get_or_insert(Incident {
             since: fault.problem.since_ms.unwrap_or(review.agreed),
             last_seen: review.now,
-            predates_process: review.follows_restart,
+            is_settled: review.follows_restart,
             has_paused: false,
             has_recurred: false,
         });
@@ -249,7 +253,7 @@ impl PolicyState {
         incident.has_recurred |= incident.has_paused;
         fault.problem.since_ms = Some(incident.since);
         fault.lasted = review.agreed.since(incident.since);
-        fault.is_settled = incident.predates_process || incident.has_recurred;
+        fault.is_settled = incident.is_settled || incident.has_recurred;
     }
 }
 
@@ -339,6 +343,12 @@ mod tests {
             ("gaps that restart `for`", "uuuuuuuuuuubbbpppppp", None, Some(60)),
             ("a witness that comes and goes", "uuuuuuuuuw", None, Some(60)),
             ("a witness that no longer confirms", &format!("uwu{}", "w".repeat(117)), None, None),
+            (
+                "lost data after an attempt",
+                &format!("uuiii{}{}", "b".repeat(54), "u".repeat(61)),
+                None,
+                Some(60),
+            ),
             ("further attempts", "xxxxxi", None, Some(60)),
             ("events in every third window", "u..", None, Some(60)),
             ("samples that are too rare for `for`", "bbbppppppppp", None, Some(60)),
