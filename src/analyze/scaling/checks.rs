@@ -130,7 +130,7 @@ impl Checks {
         let estimate = self.estimate_running(samples, demand, setting);
         let is_counted = samples.running.or(unfinished).is_some();
         let mut pace = self.progress.pace(if is_counted { demand.running } else { estimate });
-        if samples.running.is_none() && !self.progress.has_lasting_backlog() {
+        if samples.running.is_none() && !self.progress.has_lasting_backlog(demand.backlog) {
             // Jobs that are only believed to run are no reason to add workers.
             pace.busy_duration = 0.0;
             pace.is_stalled = false;

@@ -87,9 +87,10 @@ impl Progress {
         *self = Self { expected_duration: self.expected_duration, ..Self::default() };
     }
 
-    /// Returns whether jobs were waiting at both of the last two counts.
-    pub(super) fn has_lasting_backlog(&self) -> bool {
-        self.backlog_age > self.periods[0].seconds
+    /// Returns whether jobs were waiting at both of the last two counts. If more have finished than are `waiting`, the
+    /// workers may still have been idle in between.
+    pub(super) fn has_lasting_backlog(&self, waiting: f64) -> bool {
+        self.backlog_age > self.periods[0].seconds && waiting >= self.periods[0].finished
     }
 
     pub(super) fn is_stalled(&self) -> bool {
