@@ -277,7 +277,10 @@ impl ReasonCheck<'_> {
             is_present = shows(end, since.is_some());
             if is_present {
                 let duration = end - *since.get_or_insert(end);
-                has_lasted |= duration >= self.claim.watch.hold && self.truth.has_sample(end);
+                let has_sample = self.truth.has_sample(end)
+                    || self.claim.watch.kind == PolicyKind::FewCompletions
+                        && self.truth.shows_missing_delta(end, |measured| measured.completed);
+                has_lasted |= duration >= self.claim.watch.hold && has_sample;
             } else if !has_lasted || self.is_complete(end) && self.has_steady_senders(end) {
                 since = None;
                 has_lasted = false;

@@ -138,6 +138,13 @@ impl<'a> EngineTruth<'a> {
         newest.any(|sample| sample.at + WINDOW >= end)
     }
 
+    /// Returns whether an export at the very end of the previous window omitted a delta, which shows only in this one.
+    pub(super) fn shows_missing_delta(&self, end: Seconds, events: fn(&Measurement) -> u64) -> bool {
+        let mut samples = self.senders.iter().flat_map(|sender| &sender.streams[0]);
+        self.settings.transport == Transport::Delta
+            && samples.any(|sample| sample.at + WINDOW + 1 == end && events(&sample.truth) == 0)
+    }
+
     /// Returns the number of events that were exported in the `span` seconds before `end`.
     pub(super) fn exported_events(
         &self,
