@@ -11,6 +11,7 @@ use super::{
     policy::{POLICY_COOLDOWN, PolicyKind, PolicyWithTarget},
     responsive::{PIPELINE_LATENCY, PolicyContext},
     scenario::LoopScenario,
+    senders::Transport,
     status::{LoopStatus, OVERDUE_THRESHOLD, PAGE_AFTER},
     time::{LOOKBACK, Seconds, WINDOW},
     truth::EngineTruth,
@@ -107,9 +108,13 @@ pub(super) fn is_for_imprecise_reading(
         let counts = watch.kind.sizes_a_pool()
             || matches!(watch.kind, PolicyKind::Stall | PolicyKind::Latency)
             || watch.kind == PolicyKind::FewJobs && may_have_few_jobs(watch.setup.span, gap);
-        // Each new sender makes a sum of up-down counters a range, so a long deploy does so throughout.
-        let is_deploying = scenario.engines[watch.engine].has_up_down_counters
-            && watch.kind.metrics()[0].is_level()
+        // Each new sender makes a sum of up-down counters a range, and a newly scraped one has no rate or quantile yet. A
+        // long deploy does so throughout.
+        let settings = &scenario.engines[watch.engine];
+        let is_scraped = matches!(settings.transport, Transport::Scraped | Transport::ScrapedByPair);
+        let depends_on_senders = settings.has_up_down_counters && watch.kind.metrics()[0].is_level()
+            || is_scraped && (watch.kind.sizes_a_pool() || watch.kind == PolicyKind::Latency);
+        let is_deploying = depends_on_senders
             && ledger.has_changed_senders(
                 watch.engine,
                 now.saturating_sub(LOOKBACK + watch.hold.next_multiple_of(gap) + PIPELINE_LATENCY)..now,
