@@ -109,7 +109,8 @@ def check_situation(world, situation, before):
         time.sleep(max(0, started + PAGE_AFTER + 8 - time.monotonic()))
         retry(check_list, 30)
     retry(lambda: compare_views(world), 60)
-    retry(check_alerts, 60)
+    # After a restart, the alert rules keep earlier pages for 90 s.
+    retry(check_alerts, 150)
     fired = world.alert_names(
         f"sum by (alertname) (last_over_time({PAGES}[{int(time.monotonic() - started)}s]))"
     )
