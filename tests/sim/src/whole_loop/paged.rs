@@ -96,7 +96,8 @@ pub(super) fn is_for_imprecise_reading(
             scenario.engines[watch.engine].longest_gap()
         };
         let gap = scenario.engines[watch.engine].longest_gap();
-        let is_new = now < watch.wanted.start + LOOKBACK + delay + PIPELINE_LATENCY;
+        let restart = if ledger.has_changed_senders(watch.engine, watch.wanted.start..now) { gap } else { 0 };
+        let is_new = now < watch.wanted.start + LOOKBACK + delay + restart + PIPELINE_LATENCY;
         let may_have_few_jobs = |span: Seconds, baseline: Seconds| {
             let end = now.saturating_sub(PIPELINE_LATENCY) / WINDOW * WINDOW;
             let counted = end.saturating_sub(watch.wanted.start + LOOKBACK + baseline).min(span);
@@ -106,7 +107,7 @@ pub(super) fn is_for_imprecise_reading(
                 .may_be_at_most(watch.low_threshold)
         };
         let counts = watch.kind.sizes_a_pool()
-            || matches!(watch.kind, PolicyKind::Stall | PolicyKind::Latency)
+            || matches!(watch.kind, PolicyKind::Stall | PolicyKind::Latency | PolicyKind::FewCompletions)
             || watch.kind == PolicyKind::FewJobs && may_have_few_jobs(watch.setup.span, gap);
         // Each new sender makes a sum of up-down counters a range, and a newly scraped one has no rate or quantile yet. A
         // long deploy does so throughout.
@@ -124,10 +125,20 @@ pub(super) fn is_for_imprecise_reading(
         let is_too_short = watch.kind == PolicyKind::FewJobs
             && now >= watch.wanted.start + LOOKBACK + watch.setup.span
             && may_have_few_jobs(certain, 0);
+        // The last values of an ended worker are possible for a lookback. Without new jobs, that range lasts for another.
+        let recently = now.saturating_sub(2 * LOOKBACK + PIPELINE_LATENCY)..now;
+        let keeps_range = ledger.has_changed_senders(watch.engine, recently)
+            && ledger
+                .exports_between(
+                    watch.engine,
+                    now.saturating_sub(LOOKBACK),
+                    now.saturating_sub(PIPELINE_LATENCY),
+                )
+                .iter()
+                .all(|export| export.truth.completed == 0);
         // Earlier rules cannot tell a sender without new values from a missing one.
         let has_earlier_rules = ledger.upgraded.is_some_and(|upgraded| upgraded + WINDOW > now);
-        watch.kind == PolicyKind::Latency && is_in_bucket
-            || matches!(watch.kind, PolicyKind::Latency | PolicyKind::FewCompletions) && has_earlier_rules
+        watch.kind == PolicyKind::Latency && (is_in_bucket || has_earlier_rules || keeps_range)
             || is_too_short
             || counts && is_new
             || is_deploying
