@@ -61,7 +61,7 @@ struct Incident {
     since: UnixMillis,
     last_seen: Millis,
     /// Whether it may be older than its current fault, because of a restart or a loss of data.
-    is_settled: bool,
+    may_predate_fault: bool,
     has_paused: bool,
     has_recurred: bool,
 }
@@ -221,11 +221,12 @@ impl PolicyState {
     /// Ends the incident after a pause that is longer than the time between two exports.
     fn follow_incident(&mut self, verdict: Verdict, review: Review<'_>) {
         let was_unanswered = self.is(ProblemKind::Unanswered);
+        let has_recovered_unseen = verdict == Verdict::Clear && self.is(ProblemKind::PolicyBlind);
         let Some(incident) = &mut self.incident else { return };
         incident.has_paused |= verdict == Verdict::Clear;
-        // Lost data is no recovery, even if a plan was under way.
+        // Lost data is no recovery, even if a plan was in flight.
         let is_hidden = verdict == Verdict::Blind { would_act: true } && !incident.has_paused;
-        incident.is_settled |= is_hidden && !was_unanswered;
+        incident.may_predate_fault |= is_hidden && !was_unanswered;
         if verdict == Verdict::Pending || is_hidden || was_unanswered && verdict != Verdict::Clear {
             incident.last_seen = review.now;
         }
@@ -234,6 +235,7 @@ impl PolicyState {
         let was_spike = verdict == Verdict::Clear && self.pending_since.is_some();
         if verdict == Verdict::Held
             || was_spike
+            || has_recovered_unseen
             || time_between(incident.last_seen, review.now) > longest_pause
         {
             self.incident = None;
@@ -245,15 +247,15 @@ impl PolicyState {
         let incident = self.incident.get_or_insert(Incident {
             since: fault.problem.since_ms.unwrap_or(review.agreed),
             last_seen: review.now,
-            is_settled: review.follows_restart,
+            may_predate_fault: review.follows_restart,
             has_paused: false,
             has_recurred: false,
         });
         incident.last_seen = review.now;
-        incident.has_recurred |= incident.has_paused;
+        incident.has_recurred |= std::mem::take(&mut incident.has_paused);
         fault.problem.since_ms = Some(incident.since);
         fault.lasted = review.agreed.since(incident.since);
-        fault.is_settled = incident.is_settled || incident.has_recurred;
+        fault.is_settled = incident.may_predate_fault || incident.has_recurred;
     }
 }
 
@@ -348,6 +350,13 @@ mod tests {
                 &format!("uuiii{}{}", "b".repeat(54), "u".repeat(61)),
                 None,
                 Some(60),
+            ),
+            ("the same after a pause", &format!("u.uii{}{}", "b".repeat(54), "u".repeat(61)), None, Some(60)),
+            (
+                "a recovery after lost data",
+                &format!("uuiii{}..u{}", "b".repeat(54), ".".repeat(58)),
+                None,
+                None,
             ),
             ("further attempts", "xxxxxi", None, Some(60)),
             ("events in every third window", "u..", None, Some(60)),
