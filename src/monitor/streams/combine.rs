@@ -126,7 +126,7 @@ impl<'a> SeriesCombiner<'a> {
         );
         let StreamValue::Counter(counter) = &mut stream.value else { return false };
         let elapsed = previous.map_or(Millis::ZERO, |previous| stream.newest.since(previous));
-        counter.begin_window(elapsed, window.closing);
+        counter.begin_window(elapsed, stream.gaps, window.closing);
         if let Some(totals) = totals {
             counter.add_totals(totals, stream.gaps, window, &mut self.increases);
             stream.gaps.push(gap);

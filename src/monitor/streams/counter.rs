@@ -111,10 +111,11 @@ impl Counter {
     }
 
     /// Starts a window with samples. `elapsed` is the time since the previous one's newest sample, or zero.
-    pub(super) fn begin_window(&mut self, elapsed: Millis, closing: &Closing<'_>) {
-        // Any period is short beside an outage, whose average would then replace the current rate.
+    pub(super) fn begin_window(&mut self, elapsed: Millis, gaps: Gaps, closing: &Closing<'_>) {
+        // A normal period must not be averaged with the outage before it.
         let follows_outage = self.is_catching_up || self.paces[0].1 > closing.lookback;
-        let earlier = Some(self.paces[0]).filter(|_| !follows_outage || elapsed.times(2) < closing.length);
+        let is_short = || elapsed.times(2) < gaps.usual(closing.lookback).unwrap_or(closing.length);
+        let earlier = Some(self.paces[0]).filter(|_| !follows_outage || is_short());
         let paces = [(Quantity::ZERO, elapsed), earlier.unwrap_or_default()];
         *self = Self { total: self.total.take(), paces, ..Self::default() };
     }

@@ -116,22 +116,24 @@ fn a_delta_after_a_lost_export_is_a_rate_and_not_a_burst() {
 }
 
 #[test]
-fn the_average_of_an_outage_does_not_affect_the_next_rate() {
-    let mut monitor = monitor(100);
-    let exports = [(65, 60), (125, 120), (365, 130), (425, 190)];
-    for window in 0..=42 {
-        for (at, total) in exports.into_iter().filter(|(at, _)| at / 10 == window) {
-            send(
-                &mut monitor,
-                SenderId::new(0, true),
-                "done",
-                (5, at),
-                count(Temporality::Cumulative, total),
-            );
-        }
-        let closed = close(&mut monitor, window);
-        if window == 42 {
-            assert_eq!(growth(&closed).increase_at_rate(WINDOW), Quantity::from_u64(10));
+fn only_a_short_period_is_averaged_with_the_outage_before_it() {
+    for (name, last, rate) in [("a normal export", (425, 246), 20), ("a final export", (371, 366), 10)] {
+        let mut monitor = monitor(100);
+        for window in 0..=last.0 / 10 {
+            let exports = [(65, 60), (125, 120), (365, 126), last];
+            for (at, total) in exports.into_iter().filter(|(at, _)| at / 10 == window) {
+                send(
+                    &mut monitor,
+                    SenderId::new(0, true),
+                    "done",
+                    (5, at),
+                    count(Temporality::Cumulative, total),
+                );
+            }
+            let closed = close(&mut monitor, window);
+            if window == last.0 / 10 {
+                assert_eq!(growth(&closed).increase_at_rate(WINDOW), Quantity::from_u64(rate), "{name}");
+            }
         }
     }
 }
