@@ -116,6 +116,7 @@ impl Checks {
             }
             // Many engines export a counter only while it rises.
             IndicatorReading::NoSamples { since: Some(_), .. } => {
+                self.progress.lacks_export = has_lost_samples(completions);
                 if has_new_backlog {
                     self.progress.observe(now, 0.0, demand);
                 }

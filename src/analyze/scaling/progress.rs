@@ -50,11 +50,18 @@ pub(super) struct Progress {
     /// The last time at which jobs were overdue, and the number of jobs that are waiting or running since then.
     unfinished: Option<(f64, f64)>,
     backlog_age: f64,
+    /// Whether an export of finished jobs has gone missing since the last count.
+    pub(super) lacks_export: bool,
 }
 
 impl Progress {
     /// Records how many jobs have finished since the last call. `demand` must already include this window.
     pub(super) fn observe(&mut self, now: f64, finished: f64, demand: &Demand) {
+        if std::mem::take(&mut self.lacks_export) && finished > 0.0 {
+            // The jobs of a lost delta are never counted, so the others would look long.
+            self.counted = None;
+            self.periods = Default::default();
+        }
         if finished > 0.0 {
             self.overdue = 0.0;
             self.expected_duration = demand.has_duration().then(|| demand.duration() * demand.cost_share());
@@ -87,8 +94,8 @@ impl Progress {
         *self = Self { expected_duration: self.expected_duration, ..Self::default() };
     }
 
-    /// Returns whether jobs were waiting at both of the last two counts. If more have finished than are `waiting`, the
-    /// workers may still have been idle in between.
+    /// Returns whether the workers seem to have been busy throughout the last period. A few waiting jobs at both of its
+    /// ends do not show that.
     pub(super) fn has_lasting_backlog(&self, waiting: f64) -> bool {
         self.backlog_age > self.periods[0].seconds && waiting >= self.periods[0].finished
     }

@@ -542,3 +542,17 @@ fn long_jobs_keep_only_their_own_workers_if_no_gauge_counts_them() {
     pool.run(9, 100, [exact(0), exact(0), exact(0), exact(30)]);
     assert_eq!(pool.run(150, 100, calm), Some(41));
 }
+
+#[test]
+fn jobs_whose_exports_were_lost_do_not_make_the_others_look_long() {
+    let mut pool = Pool::new(1);
+    let busy = [exact(100), exact(100), exact(100), exact(10)];
+    pool.run(30, 12, busy);
+    let since = WindowIndex::new(pool.window).end_time(Millis::from_secs(10));
+    let lost = IndicatorReading::NoSamples { since: Some(since), learned_interval_ms: 10_000 };
+    let backlog = IndicatorReading::Held { value: Interval::point(Quantity::from_i64(10)), since };
+    pool.run(7, 12, [lost, lost, lost, backlog]);
+    pool.run(1, 12, busy);
+    let progress = &pool.scaler.model.checks().expect("it is a checked goal").progress;
+    assert!(progress.pace(0.0).busy_duration <= 1.0, "{progress:?}");
+}
