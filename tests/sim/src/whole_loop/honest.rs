@@ -73,6 +73,13 @@ pub(super) fn check_full_status(
         if lasting.peek().is_none() {
             continue;
         }
+        // A restart resets one replica's quota, so only its peers refuse series. They must report that, and Paged checks
+        // for blind policies.
+        let fills_quota = |it: &LoopFault| {
+            it.kind == LoopFaultKind::SeriesQuota && it.engine == engine && it.during.start <= now
+        };
+        let is_only_on_peers = scenario.faults.iter().any(fills_quota)
+            && exports.iter().all(|export| export.accepted_by.contains(&status.replica));
         let is_lost = |export: &ExportRecord| {
             let overflows = |it: &LoopFault| {
                 it.kind == LoopFaultKind::ReportFull
@@ -80,7 +87,8 @@ pub(super) fn check_full_status(
                     && it.affects_worker(processes[export.process].worker)
             };
             !export.is_hidden
-                && (!export.is_delivered(scenario) || scenario.active_faults(export.at).any(overflows))
+                && (!export.is_delivered(scenario) && !is_only_on_peers
+                    || scenario.active_faults(export.at).any(overflows))
         };
         // When a fault ends, the loop may receive the next export. If another fault prevents that, the
         // allowed lag restarts.
@@ -90,15 +98,7 @@ pub(super) fn check_full_status(
             let ends_at = if is_handled { fault.operator_reacts_at() } else { fault.during.end };
             fault.affects_delivery(scenario, engine) && (start..=now).contains(&ends_at)
         };
-        // A restart resets one replica's quota, so only its peers refuse series. They must report that, and
-        // Paged checks for blind policies.
-        let is_only_on_peers =
-            scenario.faults.iter().any(|it| it.kind == LoopFaultKind::SeriesQuota && it.engine == engine)
-                && exports.iter().all(|export| export.accepted_by.contains(&status.replica));
-        if lasting.any(|process| of(process).all(is_lost))
-            && !is_only_on_peers
-            && !scenario.faults.iter().any(has_ended)
-        {
+        if lasting.any(|process| of(process).all(is_lost)) && !scenario.faults.iter().any(has_ended) {
             return fail(&format!("a worker of engine {engine} lost samples in every export for {lag} s"));
         }
         let reaches_others = exports.iter().all(|export| export.accepted_by.len() + 1 == replicas);

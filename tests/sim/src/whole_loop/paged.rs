@@ -113,13 +113,15 @@ pub(super) fn is_for_imprecise_reading(
         // long deploy does so throughout.
         let settings = &scenario.engines[watch.engine];
         let is_scraped = matches!(settings.transport, Transport::Scraped | Transport::ScrapedByPair);
-        let depends_on_senders = settings.has_up_down_counters && watch.kind.metrics()[0].is_level()
-            || is_scraped && (watch.kind.sizes_a_pool() || watch.kind == PolicyKind::Latency);
-        let is_deploying = depends_on_senders
-            && ledger.has_changed_senders(
-                watch.engine,
-                now.saturating_sub(LOOKBACK + watch.hold.next_multiple_of(gap) + PIPELINE_LATENCY)..now,
-            );
+        let deploy = now.saturating_sub(LOOKBACK + watch.hold.next_multiple_of(gap) + PIPELINE_LATENCY)..now;
+        let has_new_sender = ledger.processes[watch.engine]
+            .iter()
+            .any(|process| !process.predates_run() && deploy.contains(&process.life.start));
+        let is_deploying = if watch.kind.metrics()[0].is_level() {
+            settings.has_up_down_counters && ledger.has_changed_senders(watch.engine, deploy)
+        } else {
+            is_scraped && has_new_sender && (watch.kind.sizes_a_pool() || watch.kind == PolicyKind::Latency)
+        };
         // The oldest export in `over` is only possible.
         let certain = watch.setup.span.saturating_sub(scenario.engines[watch.engine].longest_gap());
         let is_too_short = watch.kind == PolicyKind::FewJobs
@@ -127,7 +129,8 @@ pub(super) fn is_for_imprecise_reading(
             && may_have_few_jobs(certain, 0);
         // The last values of an ended worker are possible for a lookback. Without new jobs, that range lasts for another.
         let recently = now.saturating_sub(2 * LOOKBACK + PIPELINE_LATENCY)..now;
-        let keeps_range = ledger.has_changed_senders(watch.engine, recently)
+        let keeps_range = scenario.incidents.iter().any(is_slow)
+            && ledger.has_changed_senders(watch.engine, recently)
             && ledger
                 .exports_between(
                     watch.engine,
