@@ -307,7 +307,7 @@ fn a_recorded_incident_leads_to_the_same_bytes_on_every_machine() {
         (Rules::One, "7bc3b9e16af893c8a16622f"),
         (Rules::Two, "7620ca4a79930a7d916dda5"),
         (Rules::Three, "ab815b4fb13906cd6700627"),
-        (Rules::Four, "ebf9f274b4550bd167405e8"),
+        (Rules::Four, "e411fc4d1ef87abd4f96940"),
     ];
     for (rules, expected) in pinned {
         let (totals, digest) =
@@ -330,7 +330,7 @@ fn learning_detectors_lead_to_the_same_bytes_on_every_machine() {
         (Rules::One, "8 plans; 2 holt, 2 level-shift, 6 novelty, 3 range", "28a42eb8e3effc6db150c29"),
         (Rules::Two, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "0255d4dfa0c00f839ab4f6b"),
         (Rules::Three, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "23eec488fc105b88717877e"),
-        (Rules::Four, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "976140f7d298492fd7821c3"),
+        (Rules::Four, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "9f2b2a8c044c8bd7cc55839"),
     ];
     for (rules, totals, digest) in pinned {
         let found = check_backtest("latency", rules, latency_genesis(), generated_latency(), 1);

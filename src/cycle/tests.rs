@@ -631,7 +631,7 @@ fn each_snapshot_format_has_a_distinct_version() {
         (Rules::One, 10, "b1672f79ab6f03b134fc55cda9e9194bc3ac9923039dc2fc0fe3379f3467ba62"),
         (Rules::Two, 17, "c880456dc992f201aadbaec493088f17336d92e7c2f44fef2c70759d16dd1fc5"),
         (Rules::Three, 21, "82e97ea6aad46a32c3ad2665f56e7ea30afe07c327613afb2dcc9c876084ea7f"),
-        (Rules::Four, 32, "885d0d6b04cbdd566ce9e64bf428b91f6f9beafd207e9ad5d52d837733dbe27b"),
+        (Rules::Four, 33, "885d0d6b04cbdd566ce9e64bf428b91f6f9beafd207e9ad5d52d837733dbe27b"),
     ];
     for (rules, pinned_version, digest) in pinned {
         let mut cluster = CycleTestCluster::from_genesis(&Genesis { rules, ..genesis() });

@@ -84,7 +84,7 @@ impl Rules {
             Self::One => 10,
             Self::Two => 17,
             Self::Three => 21,
-            Self::Four => 32,
+            Self::Four => 33,
         }
     }
 

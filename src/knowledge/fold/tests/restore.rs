@@ -242,7 +242,7 @@ fn each_state_format_has_a_distinct_version() {
     let pinned = [
         (Rules::Two, 17, "8f93f6624209a71ea7a048eb0d57b277e3830e07113700170d8ca44bbe33f785"),
         (Rules::Three, 21, "536adde40369a515496c301af57dc4de44ffc96b38d894fb915bbe7807baa987"),
-        (Rules::Four, 32, "bd146a13420aeb329f284496e75559c983f6103a22878a64d17a16ee09cd8259"),
+        (Rules::Four, 33, "bd146a13420aeb329f284496e75559c983f6103a22878a64d17a16ee09cd8259"),
     ];
     for (rules, version, digest) in pinned {
         let advice = "the state encoding changed: increase its version (unless only the sample state changed), then \
