@@ -141,7 +141,8 @@ pub(super) fn is_for_imprecise_reading(
                 .all(|export| export.truth.completed == 0);
         // Earlier rules cannot tell a sender without new values from a missing one.
         let has_earlier_rules = ledger.upgraded.is_some_and(|upgraded| upgraded + WINDOW > now);
-        watch.kind == PolicyKind::Latency && (is_in_bucket || has_earlier_rules || keeps_range)
+        watch.kind == PolicyKind::Latency && (is_in_bucket || keeps_range)
+            || matches!(watch.kind, PolicyKind::Latency | PolicyKind::FewCompletions) && has_earlier_rules
             || is_too_short
             || counts && is_new
             || is_deploying
