@@ -16,7 +16,7 @@ fn repository_root() -> PathBuf {
 
 fn backtest(policy: &str, plant: &str, more: &[&str]) -> Output {
     // On a busy machine, Python can take longer to start than the default timeout.
-    let timeout = plant.contains("python3").then_some("--timeout=5m");
+    let timeout = plant.contains("python3").then_some("--timeout=10m");
     Command::new(env!("CARGO_BIN_EXE_quorate"))
         .current_dir(repository_root())
         .args(["--output", "jsonl", "backtest", "--policy", policy, "--plant", plant])
@@ -201,7 +201,7 @@ fn a_failing_simulation_stops_the_backtest_which_shows_the_last_state_and_the_re
         ),
     ];
     for (fourth, expected) in rows {
-        let output = backtest(DRAIN_POLICY, &scripted_simulation(fourth), &["--time-out", "10m"]);
+        let output = backtest(DRAIN_POLICY, &scripted_simulation(fourth), &[]);
         let complaint = stderr_text(&output);
         assert_eq!(output.status.code(), Some(1), "{fourth}: {complaint}");
         assert!(complaint.contains(expected), "{fourth} is reported: {complaint}");
@@ -287,7 +287,7 @@ while True:
 '"#,
         number.display()
     );
-    let output = backtest(DRAIN_POLICY, &plant, &["--time-out", "10m"]);
+    let output = backtest(DRAIN_POLICY, &plant, &[]);
     assert!(stderr_text(&output).contains("does not read its standard input"), "{}", stderr_text(&output));
     let number = std::fs::read_to_string(number).expect("the shell wrote it");
     let state = || std::fs::read_to_string(format!("/proc/{}/stat", number.trim())).unwrap_or_default();
