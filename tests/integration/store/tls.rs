@@ -126,11 +126,12 @@ async fn the_store_connects_where_psql_does_and_names_the_cause_where_it_does_no
             let url = format!("postgres://quorate@localhost:{}/postgres?{parameters}", server.port);
             let psql =
                 Command::new(program_path("psql")).args([&url, "--no-psqlrc", "-c", "SELECT"]).output();
-            // psql reads a certificate's IP addresses since version 15.
-            let ignores_address = certificate == "IP" && version.stdout.starts_with(b"psql (PostgreSQL) 14.");
+            // psql 14 treats an IP address as a DNS name, which reverses its answer for these two certificates.
+            let is_reversed =
+                matches!(certificate, "IP" | "DNS") && version.stdout.starts_with(b"psql (PostgreSQL) 14.");
             assert_eq!(
                 psql.expect("psql starts").status.success(),
-                refusal.is_none() || ignores_address,
+                refusal.is_none() != is_reversed,
                 "psql, {certificate}: {url}"
             );
             match (DatabaseAddress::parse(&url).expect("it is a URL").connect().await, refusal) {
