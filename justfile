@@ -330,7 +330,7 @@ _reference-pages *flags:
 # A test whose digest changed keeps failing until you pin the new digest in its source.
 # Regenerate tests/transcripts
 transcripts:
-    QUORATE_WRITE_REFERENCES=1 cargo test --locked --no-fail-fast --lib --test determinism -- has_a_distinct_version the_same_bytes_on_every_machine
+    QUORATE_WRITE_REFERENCES=1 cargo test --locked --no-fail-fast --lib --test determinism --test readings -- has_a_distinct_version the_same_bytes_on_every_machine
 
 # Run the demo on separate ports, then check its documents again with the Python verifier
 demo:

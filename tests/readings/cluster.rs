@@ -102,6 +102,8 @@ pub(crate) struct Outcome {
     /// The agreed readings of all policies, by the end of their window.
     pub(crate) readings: BTreeMap<Time, Vec<IndicatorReading>>,
     pub(crate) firings: Firings,
+    /// The digests of each window's summaries, and of the replicated state after them.
+    pub(crate) digests: Vec<Digest>,
     firing: BTreeSet<String>,
 }
 
@@ -189,12 +191,14 @@ pub(crate) fn run(genesis: &Genesis, mut requests: Vec<Request>, faults: &Faults
                 signed_at: unix(now),
                 body: Digest::of_value(&summary),
             };
+            outcome.digests.push(header.body);
             let command =
                 ControlCommand::Report { report: header.sign(&domain, key), summary: summary.into() }
                     .encode();
             let applied = state.apply(&command.head, &SharedBody::new(&command.body));
             applied.closed_windows().for_each(|closed| outcome.record(end, closed, &mut analyzer));
         }
+        outcome.digests.push(state.state_digest());
     }
     outcome
 }

@@ -4,11 +4,14 @@
 //! `QUORATE_SEEDS=100..200` runs other seeds than the first few.
 
 mod cluster;
+mod golden;
 mod policies;
 mod prometheus;
 mod requests;
 mod senders;
 mod situations;
+#[path = "../support/transcript.rs"]
+mod transcript;
 
 use std::{collections::BTreeMap, ops::Range};
 
