@@ -4,8 +4,8 @@
 //! runs them in its release build. Invariant: they depend only on the I/O-free library.
 //!
 //! A digest covers every logged plan, every finding and the final replicated state. It changes when one of
-//! their encodings or a rule changes, and its transcript in `tests/transcripts/` shows how. The digests for
-//! rules 1 and 2 are released and never change. If you change what the state or a detector stores, also raise
+//! their encodings or a rule changes, and its transcript in `tests/transcripts/` shows how. The digests of
+//! released rules never change. If you change what the state or a detector stores, also raise
 //! `Rules::state_version`.
 
 #[path = "support/transcript.rs"]

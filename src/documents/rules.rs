@@ -30,8 +30,7 @@ pub enum Rules {
     Two,
     /// Rules version 3, which added ranges, observed states, goals and proposals.
     Three,
-    /// Rules version 4, which tracks each sender of a series, and which new clusters use. It is not
-    /// released, and may still change.
+    /// Rules version 4, which tracks each sender of a series, and which new clusters use.
     Four,
 }
 
@@ -77,7 +76,7 @@ impl Rules {
     /// rules.
     ///
     /// Tests in `cycle` and `knowledge` pin the digests of sample states. If a digest changes, this number
-    /// must change too. The formats of rules 1 to 3 are released and never change.
+    /// must change too. The formats of released rules never change.
     #[doc(hidden)]
     pub const fn state_version(self) -> u32 {
         match self {
@@ -408,7 +407,7 @@ mod tests {
         assert_eq!(count(Rules::One), 0);
         assert_eq!(count(Rules::Two), 35, "rules 2 are released");
         assert_eq!(count(Rules::Three), 58, "rules 3 are released");
-        assert_eq!(count(Rules::Four), Rules::Four.capabilities().len());
+        assert_eq!(count(Rules::Four), 89, "rules 4 are released");
     }
 
     #[test]

@@ -27,6 +27,7 @@ struct Release(&'static str);
 
 const RULES_1: Release = Release("41e5dad");
 const RULES_3: Release = Release("0.2.0");
+const RULES_4: Release = Release("0.3.0");
 
 impl Release {
     fn path(self, name: &str) -> PathBuf {
@@ -70,7 +71,7 @@ fn a_genesis_without_a_rules_version_has_rules_1_and_still_matches_its_signed_ro
 
 #[test]
 fn a_plan_from_an_earlier_release_verifies_and_is_recomputed_from_its_evidence() {
-    for release in [RULES_1, RULES_3] {
+    for release in [RULES_1, RULES_3, RULES_4] {
         let root = release.root();
         root.check_genesis(&release.genesis()).expect("the root commits to it");
         let plan = Certified::<Plan>::verify(&release.read("plan.json"), root.committee())
@@ -96,6 +97,14 @@ const RULES_3_STATE_ROOTS: [(u64, &str); 5] = [
     (768, "99644e00ee992e4861921d38fa11d162c609ef1588e6be3011633d09073b0a11"),
     (1024, "17c9cf406d4d0d65e9ae700a0b164212e2f7f71ca1e8b6aabf393f9521eae4cf"),
     (1280, "50792980e39991036d0362fa021d521098b4b071aa3d3337abe67dbf5df60ac3"),
+];
+const RULES_4_STATE_ROOTS: [(u64, &str); 6] = [
+    (256, "1c1efbf950ecf26d9e6bda41d983d9aabedd706478c8a3303f8947900ea3ff01"),
+    (512, "e065cedf8e06cb54b67b271fad826b9ce77e0180bbf3fd2eae7f41866b06535e"),
+    (768, "1fe03e80651265eadacea81628143d690f008b9ef88c374dcc8754455a98ebac"),
+    (1024, "c21057f0553d404647b266e0454ffb57fd08fd98dbfc95efb34130008fcb2b32"),
+    (1280, "c88aaba7cdb4470688bbde8456664a4ef23382c4e3d44aab8d422b094ad0c392"),
+    (1536, "473a73756eda042fef1b56d32265359b7ce3d8fd02e521ac9f56487e05dbec4e"),
 ];
 
 /// Replays one journal segment from its checkpoint record, and returns the state root at each checkpoint.
@@ -140,7 +149,11 @@ fn replay_segment(release: Release, number: usize) -> Vec<(u64, String)> {
 
 #[test]
 fn a_journal_from_an_earlier_release_replays_to_the_states_that_its_quorum_certified() {
-    for (release, roots) in [(RULES_1, &RULES_1_STATE_ROOTS[..]), (RULES_3, &RULES_3_STATE_ROOTS)] {
+    for (release, roots) in [
+        (RULES_1, &RULES_1_STATE_ROOTS[..]),
+        (RULES_3, &RULES_3_STATE_ROOTS),
+        (RULES_4, &RULES_4_STATE_ROOTS),
+    ] {
         // Each segment leads from one checkpoint to the next.
         for (number, ends) in (2..).zip(roots.windows(2)) {
             let ends: Vec<_> = ends.iter().map(|(height, root)| (*height, (*root).to_owned())).collect();
