@@ -179,7 +179,7 @@ sturdy runs="3":
     sort "$work/failed" | uniq -c
     exit 1
 
-# Fuzz the named targets (default: all) for `seconds` each, using the nightly compiler (not in CI)
+# Fuzz the named targets (default: all) for `seconds` each (not in CI)
 fuzz seconds="60" *targets:
     tests/fuzz/fuzz run {{seconds}} {{targets}}
 

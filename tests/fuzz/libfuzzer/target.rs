@@ -1,5 +1,5 @@
 //! The single libFuzzer binary. It runs the target named by `QUORATE_FUZZ_TARGET`, so one build serves all
-//! targets. The targets are defined in `quorate-fuzz`, where the replay on stable Rust calls the same
+//! targets. The targets are defined in `quorate-fuzz`, where the replay of the corpora calls the same
 //! functions.
 //!
 //! Invariant: an input that exceeds its target's memory limit counts as a failure, like a panic.

@@ -1,7 +1,7 @@
 //! Fuzz targets: one function over raw bytes for each component that parses input from a peer, a client or a
 //! file.
 //!
-//! libFuzzer (`tests/fuzz/libfuzzer`, nightly) and the corpus replay (`tests/replay.rs`, stable) call the
+//! libFuzzer (`tests/fuzz/libfuzzer`) and the corpus replay (`tests/replay.rs`) call the
 //! same functions. A target panics if the code under test panics or violates a property, for example that a
 //! decoded value re-encodes to the same bytes, or that equal logs produce equal states. Targets use no files,
 //! clocks or randomness.

@@ -1,4 +1,4 @@
-//! Replays the corpora on stable Rust, through the functions that libFuzzer calls. No input may panic or
+//! Replays the corpora through the functions that libFuzzer calls. No input may panic or
 //! exceed its target's memory limit. A few thousand deterministic mutations are also derived from each
 //! corpus.
 //!
