@@ -6,11 +6,14 @@
 //! numbers never decrease.
 
 mod governance;
+mod summary;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 pub(crate) use self::governance::{example_actions, signed_request, state_report};
+pub use self::summary::example_summary;
 
+use self::summary::generate_summary;
 use crate::{
     evidence::double_vote,
     messages::endorsement,
@@ -24,9 +27,7 @@ use quorate_consensus::{
 use quorate_cycle::{Cycle, CycleConfig, CycleOutput};
 use quorate_documents::{
     head::{Head, HeadEntry, Mode},
-    observation::{
-        AttributeValue, ClockReading, MissedSamples, ReportHeader, SeriesKey, SeriesSummary, WindowSummary,
-    },
+    observation::{ClockReading, MissedSamples, ReportHeader, WindowSummary},
     plan::{
         DecimalValue, DesiredState, Limits, OnStale, PLAN_TYPE, Plan, PlanReason, PlanVerification,
         Preconditions, VerifyElse, VerifyOp,
@@ -47,8 +48,8 @@ use quorate_knowledge::{
     },
 };
 use quorate_types::{
-    ConductCounts, CycleNumber, Digest, Epoch, HeadNumber, Quantity, SecretKey, Shard, ShortName, SourceId,
-    UnixMillis, WindowIndex,
+    ConductCounts, CycleNumber, Digest, Epoch, HeadNumber, SecretKey, Shard, ShortName, UnixMillis,
+    WindowIndex,
 };
 
 /// The maximum number of log commands that are generated from one fuzz input.
@@ -310,7 +311,7 @@ impl LogGenerator {
         script: &mut FuzzScript<'_>,
         state: &ReplicatedState,
     ) -> Vec<EncodedCommand> {
-        let commands = match script.pick(20) {
+        let commands = match script.pick(21) {
             0 => {
                 self.now = self.now.saturating_add(script.read_u64().saturating_mul(1_000));
                 return Vec::new();
@@ -363,6 +364,7 @@ impl LogGenerator {
             17 => self.generate_configuration_change(script, state),
             18 => vec![self.generate_state_report(script)],
             19 => vec![governance::generate_next_root(script)],
+            20 => vec![self.generate_object_list(script)],
             _ => vec![ControlCommand::Evidence(double_vote(script.pick(REPLICA_COUNT), script.read_u64()))],
         };
         let has_request =
@@ -568,54 +570,6 @@ pub fn signed_report(
     };
     let report = header.sign(&CLUSTER.committee().domain(0), &CLUSTER.replicas[replica]);
     ControlCommand::Report { report, summary: summary.into() }
-}
-
-/// Returns a summary of one series whose value is above a policy's threshold.
-#[must_use]
-pub fn example_summary() -> WindowSummary {
-    generate_summary(&mut FuzzScript::new(&[1, 0, 0, 0, 9, 3, 3, 100, 0, 0]))
-}
-
-/// Generates a summary of up to seven series, which may include those that the policies select.
-fn generate_summary(script: &mut FuzzScript<'_>) -> WindowSummary {
-    let count = script.pick(8);
-    let one = |_| {
-        let name = ["queue", "failures", "duration", "heartbeat", "other"][script.pick(5)];
-        let state =
-            script.read_bool().then(|| ("state".to_owned(), AttributeValue::Text("failed".to_owned())));
-        let key = SeriesKey {
-            source: SourceId::new(["engine", "other"][script.pick(2)]).expect("a valid name"),
-            name: name.to_owned(),
-            attributes: state.into_iter().collect(),
-            resource: Default::default(),
-        };
-        let samples = script.read_u64();
-        let summary = match script.pick(4) {
-            0 => SeriesSummary::Increase { increase: generate_quantity(script), samples },
-            1 => SeriesSummary::Distribution {
-                count: script.read_u64(),
-                sum: generate_quantity(script),
-                samples,
-                buckets: borsh::from_slice(script.read_bytes()).unwrap_or_default(),
-            },
-            _ => {
-                let value = generate_quantity(script);
-                let other = if script.read_bool() { generate_quantity(script) } else { value };
-                SeriesSummary::Level { last: value, min: other, max: value, sum: value, samples }
-            }
-        };
-        (key, summary)
-    };
-    WindowSummary { series: (0..count).map(one).collect() }
-}
-
-fn generate_quantity(script: &mut FuzzScript<'_>) -> Quantity {
-    match script.pick(4) {
-        0 => Quantity::from_nanos(i128::from_le_bytes(std::array::from_fn(|_| script.read_u8()))),
-        1 => Quantity::from_nanos(if script.read_bool() { i128::MAX } else { i128::MIN }),
-        2 => Quantity::from_i64(-i64::from(script.read_u8())),
-        _ => Quantity::from_u64(script.read_u64()),
-    }
 }
 
 fn generate_desired_state(script: &mut FuzzScript<'_>) -> DesiredState {

@@ -22,7 +22,7 @@ pub fn fuzz_policy_file(bytes: &[u8]) {
     };
     drop(file.advisory_notes());
     let agent = CLUSTER.agents[0].public();
-    let agents = file.targets().map(|target| (target.clone(), agent)).collect();
+    let agents = file.targets_without_agent().map(|target| (target.clone(), agent)).collect();
     let completion = GenesisDefaults { rules: Rules::NEWEST, agents, owner: Some("owner-0".to_owned()) };
     let Ok(genesis) = file.genesis(&completion) else { return };
     genesis.check().expect("an accepted policy file yields a valid genesis");

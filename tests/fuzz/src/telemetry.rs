@@ -79,7 +79,10 @@ pub fn fuzz_remote_write(bytes: &[u8]) {
         compressed = snap::raw::Encoder::new().compress_vec(body).expect("writing to memory does not fail");
         &compressed
     };
-    if let Ok(batch) = BodyFormat::RemoteWrite.decode(body, Some("snappy"), MAX_BODY_BYTES) {
+    let Ok(batch) = BodyFormat::RemoteWrite.decode(body, Some("snappy"), MAX_BODY_BYTES) else { return };
+    ingest_and_check(&batch);
+    // The newest rules also read the policies, and join the buckets of classic histograms.
+    if let Ok(batch) = BodyFormat::RemoteWrite.decode_for(&CLUSTER.genesis, body) {
         ingest_and_check(&batch);
     }
 }

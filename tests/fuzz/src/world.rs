@@ -4,7 +4,7 @@
 //!
 //! Invariant: the cluster is identical in every process.
 
-use std::{collections::BTreeMap, sync::LazyLock};
+use std::sync::LazyLock;
 
 use quorate_config::{GenesisDefaults, PolicyFile};
 use quorate_documents::{
@@ -22,6 +22,10 @@ pub const REPLICA_COUNT: usize = 4;
 
 /// The policy file, which has targets of every kind and policies with every condition.
 pub const POLICIES_TOML: &str = include_str!("world.toml");
+
+/// The pattern of the policy file, and a target that it can have as a member.
+pub(crate) const PATTERN: &str = "airflow/dag/*";
+pub(crate) const MEMBER: &str = "airflow/dag/etl";
 
 /// The keys, genesis and root of the test cluster.
 #[derive(Debug)]
@@ -105,11 +109,11 @@ impl FuzzCluster {
     }
 
     /// Returns the ID of the genesis target at this index. A large index wraps around, and one index value
-    /// returns an ID that is not in the genesis.
+    /// returns an ID that is a target only while it is a member of the pattern.
     #[must_use]
     pub fn target(&self, index: usize) -> TargetId {
         let known = self.genesis.targets.get(index % (self.genesis.targets.len() + 1));
-        known.map_or_else(|| TargetId::new("unknown").expect("a valid name"), |target| target.id.clone())
+        known.map_or_else(|| TargetId::new(MEMBER).expect("a valid name"), |target| target.id.clone())
     }
 }
 
@@ -134,7 +138,7 @@ pub fn signed_envelope<'a>(
 fn genesis(agents: &[SecretKey]) -> Genesis {
     let file = PolicyFile::parse("world.toml", POLICIES_TOML).expect("the test cluster's policies are valid");
     let agent = agents.first().expect("there are agents").public();
-    let agents: BTreeMap<TargetId, _> = file.targets().map(|target| (target.clone(), agent)).collect();
+    let agents = file.targets_without_agent().map(|target| (target.clone(), agent)).collect();
     let completion = GenesisDefaults { rules: Rules::NEWEST, agents, owner: Some("owner-0".to_owned()) };
     file.genesis(&completion).expect("the test cluster's policies are complete")
 }

@@ -1,5 +1,5 @@
 //! Generates the commands that change what a cluster may do: proposals, configuration changes, next roots,
-//! state reports, and operator requests of any kind.
+//! state reports, object lists, and operator requests of any kind.
 //!
 //! Invariant: every generated command has valid signatures, so that its content reaches the fold.
 
@@ -8,10 +8,12 @@ use serde_json::json;
 use super::{LogGenerator, generate_desired_state};
 use crate::{
     script::FuzzScript,
-    world::{CLUSTER, signed_envelope},
+    world::{CLUSTER, PATTERN, signed_envelope},
 };
 use quorate_documents::{
     genesis::Genesis,
+    object_list::{ListedObject, ObjectList},
+    pattern::object_target_id,
     plan::DesiredState,
     state_report::{StateReport, TargetObservation, TargetReadResult},
 };
@@ -92,6 +94,27 @@ impl LogGenerator {
         };
         let agent = &CLUSTER.agents[script.pick(CLUSTER.agents.len())];
         ControlCommand::StateReport { envelope: state_report(target, observation).sign(agent).to_json() }
+    }
+
+    /// Generates an agent's list of DAGs or pools. One byte has a bit for each new object, and one for each missing one.
+    pub(super) fn generate_object_list(&self, script: &mut FuzzScript<'_>) -> ControlCommand {
+        let pattern = [PATTERN, "airflow/pool/*"][script.pick(2)];
+        let at = UnixMillis::new(if script.pick(8) == 0 { script.read_u64() } else { self.now });
+        let mut list = ObjectList::new(CLUSTER.committee().cluster(), at, pattern);
+        list.listed = script.read_u8().into();
+        let selected = script.read_u8();
+        for (bit, name) in ["etl", "load", "nightly etl", "nightly_etl"].into_iter().enumerate() {
+            let name = vec![name.to_owned()];
+            if selected >> (bit + 4) & 1 == 1 {
+                list.missing.insert(object_target_id(pattern.trim_end_matches("/*"), &name));
+            }
+            if selected >> bit & 1 == 1 {
+                list.new.push(ListedObject { name, state: generate_desired_state(script) });
+            }
+        }
+        list.error = (script.pick(8) == 0).then(|| "403 Forbidden".to_owned());
+        let agent = &CLUSTER.agents[script.pick(CLUSTER.agents.len())];
+        ControlCommand::ObjectList { envelope: list.sign(agent).to_json() }
     }
 
     /// Returns one request for each selected key. One byte has a bit for each operator and for the proposer.
@@ -234,9 +257,13 @@ mod tests {
         };
         reaches("busy", |change| matches!(change, FoldChange::ReceiptLogged { .. }));
         reaches("next-root", |change| matches!(change, FoldChange::EpochEnded(_)));
-        for seed in ["change", "mutated-genesis"] {
+        for seed in ["change", "mutated-genesis", "members"] {
             reaches(seed, |change| matches!(change, FoldChange::PoliciesChanged(_)));
         }
+        reaches("combined", |change| {
+            let FoldChange::WindowClosed(closed) = change else { return false };
+            closed.readings.iter().filter(|reading| reading.value().is_some()).count() > 5
+        });
         for seed in ["observed", "proposal", "propose"] {
             reaches(seed, |change| matches!(change, FoldChange::Target { .. }));
         }
