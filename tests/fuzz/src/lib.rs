@@ -22,6 +22,7 @@ pub mod messages;
 pub mod relay;
 pub mod script;
 pub mod seeds;
+pub mod senders;
 pub mod snapshots;
 pub mod telemetry;
 pub mod world;
@@ -114,6 +115,7 @@ pub const TARGETS: &[FuzzTarget] = &[
         bytes_per_byte: 1024,
     },
     FuzzTarget { name: "samples", run: telemetry::fuzz_samples, base_bytes: 64 * KIB, bytes_per_byte: 256 },
+    FuzzTarget { name: "senders", run: senders::fuzz_senders, base_bytes: 4 * MIB, bytes_per_byte: 8192 },
     FuzzTarget { name: "lineage", run: lineage::fuzz_events, base_bytes: 2 * MIB, bytes_per_byte: 4096 },
     FuzzTarget { name: "lineage_sql", run: lineage::fuzz_sql, base_bytes: 2 * MIB, bytes_per_byte: 4096 },
     FuzzTarget {

@@ -89,6 +89,7 @@ pub fn all_seeds() -> Vec<Seed> {
         crate::lineage::seeds(),
         crate::messages::pbft_seeds(),
         crate::relay::seeds(),
+        crate::senders::seeds(),
     ];
     parts.into_iter().flatten().collect()
 }
