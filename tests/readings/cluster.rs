@@ -28,6 +28,7 @@ use quorate_knowledge::{
         change::MergedWindow,
         command::{ControlCommand, SharedBody},
     },
+    windows::selection::SeriesSelection,
 };
 use quorate_monitor::{Batch, LossCause, Monitor, MonitorParameters, RefusalReason};
 use quorate_types::{
@@ -127,6 +128,14 @@ fn decode(genesis: &Genesis, request: &Request) -> Batch {
     batch
 }
 
+fn start_monitor(genesis: &Genesis, selection: &Arc<SeriesSelection>, time: UnixMillis) -> Monitor {
+    let parameters = MonitorParameters::from_cluster_parameters(genesis.rules, &genesis.parameters);
+    let mut monitor = Monitor::new(parameters, time);
+    monitor.set_named_sources(genesis.named_sources().into_iter().cloned().collect());
+    monitor.set_selection(Arc::clone(selection));
+    monitor
+}
+
 pub(crate) fn run(genesis: &Genesis, mut requests: Vec<Request>, faults: &Faults, origin: i64) -> Outcome {
     faults.hold_back(&mut requests);
     let unix = |time: Time| UnixMillis::new((origin + time).cast_unsigned());
@@ -137,13 +146,7 @@ pub(crate) fn run(genesis: &Genesis, mut requests: Vec<Request>, faults: &Faults
     let mut state =
         ReplicatedState::new(genesis.clone(), committee, Operators::default()).expect("the genesis is valid");
     let selection = Arc::clone(state.selection());
-    let start = |time| {
-        let parameters = MonitorParameters::from_cluster_parameters(genesis.rules, &genesis.parameters);
-        let mut monitor = Monitor::new(parameters, unix(time));
-        monitor.set_named_sources(genesis.named_sources().into_iter().cloned().collect());
-        monitor.set_selection(Arc::clone(&selection));
-        monitor
-    };
+    let start = |time| start_monitor(genesis, &selection, unix(time));
     let mut monitors = [faults.started; 4].map(start);
     let mut restarts: Vec<Option<Time>> = faults.restarts.iter().copied().map(Some).collect();
     let mut requests = requests.into_iter().peekable();

@@ -3,7 +3,7 @@
 //! The digest also depends on the generator. Change that only in a commit that changes no product code.
 
 use crate::{
-    ORIGIN, QUICK_SEEDS, RARE_SEEDS,
+    ORIGIN,
     cluster::{self, Faults},
     policies::genesis,
     requests,
@@ -11,6 +11,8 @@ use crate::{
     transcript::assert_matches_transcript,
 };
 use quorate_types::Digest;
+
+const SEEDS: [u64; 13] = [0, 1, 2, 3, 4, 5, 6, 7, 1_677, 1_781, 1_862, 3_789, 3_857];
 
 #[test]
 fn several_senders_lead_to_the_same_bytes_on_every_machine() {
@@ -26,7 +28,7 @@ fn several_senders_lead_to_the_same_bytes_on_every_machine() {
             outcome.firings.len()
         )
     };
-    let lines = Vec::from_iter(QUICK_SEEDS.chain(RARE_SEEDS).map(describe));
+    let lines = SEEDS.map(describe).to_vec();
     let digest = Digest::of_value(&lines).to_string();
     assert_matches_transcript("senders-rules-4", &lines, &digest);
     // The digest is also pinned here, where `just transcripts` cannot rewrite it.
