@@ -142,6 +142,23 @@ impl Case {
         only.is_some_and(|only| (end - only.at) * 2 > (only.at - only.previous) * 3)
     }
 
+    /// Returns whether the replicas have received only two exports of the process, over a lookback apart, and the third
+    /// is not overdue at `end`. It then looks like a sender that exports that rarely.
+    fn looks_slow(&self, process: &Process, end: Time) -> bool {
+        let is_received = |export: &&Export| {
+            let closes = (export.at / WINDOW + 1) * WINDOW + self.grace;
+            !self
+                .faults
+                .outage
+                .as_ref()
+                .is_some_and(|outage| outage.start <= export.at && closes <= outage.end)
+        };
+        let received = Vec::from_iter(process.exports_before(end).iter().filter(is_received));
+        let [first, second] = received[..] else { return false };
+        let gap = second.at - first.at;
+        gap > LOOKBACK && (end - second.at) * 2 <= gap * 3
+    }
+
     /// Returns the values that a counter's reading may have. A minimum depends on which series exist, which differs
     /// between temporalities, so it may or may not include those that did not rise.
     fn increases(&self, combine: SeriesAggregation, end: Time, has_tasks: bool) -> Vec<f64> {
@@ -234,7 +251,9 @@ impl Score {
     fn check_incident(&mut self, case: &Case, firings: &Firings) -> Option<String> {
         let incident = &case.job.incident;
         // A low sum needs every sender, so it is proven only after one lookback without a change.
-        let rows = [("backlog", true), ("idle", case.is_settled(incident.start, LOOKBACK))];
+        let has_every_sender = case.is_settled(incident.start, LOOKBACK)
+            && !case.job.processes.iter().any(|process| case.looks_slow(process, incident.start));
+        let rows = [("backlog", true), ("idle", has_every_sender)];
         rows.into_iter().find_map(|(name, is_due)| {
             let ends =
                 Vec::from_iter(firings.iter().filter(|(_, policy)| policy == name).map(|(end, _)| *end));
