@@ -59,6 +59,10 @@ const SEEDS_PER_KIND: usize = 2;
 /// The maximum size of an OTLP body that is used as a seed.
 const MAX_BODY_BYTES: usize = 5_000;
 
+/// The choices with which the agent lists the running DAG `etl`, and the pool `load` with 4 slots.
+pub(crate) const LIST_DAG: &[u8] = &[20, 0, 1, 1, 0b1, 2, 1, 0];
+pub(crate) const LIST_POOL: &[u8] = &[20, 1, 1, 1, 0b10, 0, 4, 1, 0];
+
 /// The choices for a window under rules 4, in which `queue` and `running` are levels, and `failures` and `heartbeat` rise.
 const COMBINED_WINDOW: &[u8] = &[
     6, 4, //
@@ -677,8 +681,6 @@ fn governance_seeds() -> Vec<Seed> {
     // The proposer asks for 12 slots for 60 s, and an operator approves.
     let proposed: &[u8] = &[16, 1, 0, 0, 12, 1, 60, 0, 0b1_0000, 16, 1, 1, 0b1];
     let observed: &[u8] = &[18, 1, 1, 2, 0, 9, 0];
-    // The agent lists the running DAG `etl`, and the pool `load` with 4 slots.
-    let members: &[u8] = &[20, 0, 1, 1, 0b1, 2, 1, 0, 20, 1, 1, 1, 0b10, 0, 4, 1, 0];
     // Flipping the lowest bit at this offset of the encoded genesis makes a cooldown 1 ms longer.
     let (genesis, cooldown) = (encode_borsh(&CLUSTER.genesis), encode_borsh(&(10_000_u64, 60_u32)));
     let offset = genesis.windows(cooldown.len()).position(|bytes| bytes == cooldown);
@@ -686,7 +688,7 @@ fn governance_seeds() -> Vec<Seed> {
     let mut scripts = vec![
         ("proposal", [proposed, window, window].concat()),
         ("observed", [observed, window].concat()),
-        ("members", [members, &COMBINED_WINDOW.repeat(5)].concat()),
+        ("members", [LIST_DAG, LIST_POOL, &COMBINED_WINDOW.repeat(5)].concat()),
         ("combined", COMBINED_WINDOW.repeat(3)),
         ("mutated-genesis", [&[17, 0, low, high, 4, 1, 0b1111], window].concat()),
         ("next-root", [&[19, 0], window].concat()),

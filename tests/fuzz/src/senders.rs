@@ -6,13 +6,13 @@
 
 mod requests;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use self::requests::Process;
 use crate::{
-    commands::{START_MS, signed_report},
+    commands::{LogGenerator, generate_and_commit_blocks, new_cycle, signed_report},
     script::FuzzScript,
-    seeds::{Seed, seed},
+    seeds::{LIST_DAG, LIST_POOL, Seed, seed},
     world::{CLUSTER, REPLICA_COUNT},
 };
 use quorate_analyze::Analyzer;
@@ -28,6 +28,21 @@ use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 const MAX_WINDOWS: usize = 48;
 
 const PROCESS_COUNT: usize = 4;
+
+/// The state in which every run starts. Each pattern has a member, so that its template reads the senders too.
+static INITIAL_STATE: LazyLock<ReplicatedState> = LazyLock::new(|| {
+    let clocks: &[u8] = &[5, 1, 1, 1, 1];
+    // Members change at most every 30 s.
+    let script = [clocks, LIST_DAG, &[0, 30], clocks, LIST_POOL].concat();
+    let mut cycle = new_cycle(0);
+    drop(generate_and_commit_blocks(
+        &mut LogGenerator::new(),
+        &mut FuzzScript::new(&script),
+        &mut cycle,
+        usize::MAX,
+    ));
+    cycle.state().clone()
+});
 
 /// Runs a script of exports, restarts and losses.
 pub fn fuzz_senders(bytes: &[u8]) {
@@ -54,15 +69,15 @@ struct Run {
 
 impl Run {
     fn new() -> Self {
-        let start = UnixMillis::new(START_MS);
-        let state = CLUSTER.initial_state();
+        let state = INITIAL_STATE.clone();
+        let start = state.now().expect("the replicas have sent their clocks");
         Self {
             window: WindowIndex::from_time(start, CLUSTER.genesis.parameters.window),
             processes: std::array::from_fn(|id| Process::new(id, start)),
             batches: Vec::new(),
             monitors: [start; 2].map(|start| new_monitor(&state, start)),
+            analyzer: Analyzer::new(state.genesis()),
             state,
-            analyzer: Analyzer::new(&CLUSTER.genesis),
             closed_windows: 0,
             values: 0,
         }
@@ -96,7 +111,7 @@ impl Run {
             }
         };
         let batch =
-            BodyFormat::decode_for(format, &CLUSTER.genesis, &body).expect("the request is well-formed");
+            BodyFormat::decode_for(format, self.state.genesis(), &body).expect("the request is well-formed");
         self.batches.push(batch);
     }
 
@@ -152,7 +167,7 @@ pub(crate) fn seeds() -> Vec<Seed> {
 
 #[cfg(test)]
 mod tests {
-    use super::{FuzzScript, Run, seeds};
+    use super::{CLUSTER, FuzzScript, Run, seeds};
 
     #[test]
     fn the_seeds_give_the_policies_values() {
@@ -162,6 +177,7 @@ mod tests {
             while !script.is_exhausted() {
                 run.step(&mut script);
             }
+            assert_eq!(run.state.genesis().targets.len(), CLUSTER.genesis.targets.len() + 2, "{name}");
             assert_eq!(run.closed_windows, 15, "{name}");
             assert!(run.values > 5 * run.closed_windows, "{name}: {}", run.values);
         }
