@@ -6,9 +6,9 @@ use quorate_sim::whole_loop::{LoopSummary, run, run_traced};
 #[test]
 fn the_loop_keeps_its_invariants_with_every_policy_and_fault() {
     let mut summary = LoopSummary::default();
-    // None of the first seeds judges a plan as harmful, which 1009 does. The others have rare starts, deploys, lulls and outages.
+    // None of the first seeds judges a plan as harmful, which 185 does. The others have rare starts, deploys, lulls and outages.
     for seed in (0..150)
-        .chain([1009, 341, 394, 1032, 1785, 1933, 2081, 2190, 2353, 2412, 2419, 2892, 2994, 3602, 4013, 4483])
+        .chain([185, 341, 394, 1032, 1785, 1933, 2081, 2190, 2353, 2412, 2419, 2892, 2994, 3602, 4013, 4483])
         .chain([5137, 5226, 5289, 7015, 7659, 7939])
     {
         let outcome = run(seed);

@@ -185,11 +185,14 @@ impl LoopScenario {
             LoopFaultKind::MassUndo | LoopFaultKind::LimitedOutage | LoopFaultKind::HarmfulTemplate
         ) || random.chance(500);
         for dag in (0..DAG_COUNT).filter(|dag| are_all || *dag == own) {
-            self.incidents.push(EngineIncident {
-                kind: IncidentKind::Broken(dag),
-                engine,
-                during: start..RUN_DURATION,
-            });
+            // A plan is judged as harmful only if the failures come faster than before it.
+            let breaks = start + if is_judged { AGGREGATION_PERIOD / 2 } else { 0 };
+            let stages = [
+                (IncidentKind::Failing(dag), start..breaks),
+                (IncidentKind::Broken(dag), breaks..RUN_DURATION),
+            ];
+            let stages = stages.into_iter().filter(|(_, during)| !during.is_empty());
+            self.incidents.extend(stages.map(|(kind, during)| EngineIncident { kind, engine, during }));
         }
         self.find_or_add_policy(PolicyKind::Failures, engine, random) + own
     }
