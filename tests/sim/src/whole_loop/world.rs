@@ -282,6 +282,9 @@ impl LoopWorld<'_, '_> {
         let handled = self.containment.failures_handled_until(index, &self.targets[index]);
         let fresh = StatedPlanReason { answered_until: handled.saturating_sub(AGREED_TIME_LAG), ..claim };
         let is_rollback = plan.reason == PlanReason::Rollback;
+        if is_rollback && watch.expects_resumes() {
+            return Err(format!("not contained: a rollback ends the protective pause of {}", plan.target));
+        }
         let is_repeated =
             watch.kind == PolicyKind::Failures && !is_rollback && fresh.verdict() == Verdict::False;
         let verdict = claim.verdict();
