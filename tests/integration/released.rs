@@ -13,11 +13,12 @@ use flate2::read::GzDecoder;
 use quorate_config::{GenesisDefaults, PolicyFile, policy_text};
 use quorate_consensus::{Config, CoreRecovery, Input, Output, ViewTimeouts};
 use quorate_consensus_io::{task, transport::LinkFrame};
-use quorate_cycle::{Cycle, CycleConfig};
+use quorate_cycle::{Cycle, CycleConfig, CycleOutput};
 use quorate_disk::{SALT_BYTES, Salt};
 use quorate_documents::{
     certified::Certified, genesis::Genesis, head::Head, plan::Plan, root::VerifiedRoot, rules::Rules,
 };
+use quorate_knowledge::log::change::FoldChange;
 use quorate_plan::EvidenceBundle;
 use quorate_types::{Committee, Digest, Envelope, Epoch, Millis, ReplicaIndex, SecretKey};
 
@@ -108,6 +109,7 @@ const RULES_4_STATE_ROOTS: [(u64, &str); 6] = [
 ];
 
 /// Replays one journal segment from its checkpoint record, and returns the state root at each checkpoint.
+/// Panics unless it derives every plan that the segment logs.
 fn replay_segment(release: Release, number: usize) -> Vec<(u64, String)> {
     let (root, genesis) = (release.root(), release.genesis());
     let key: Digest =
@@ -136,15 +138,51 @@ fn replay_segment(release: Release, number: usize) -> Vec<(u64, String)> {
     let base = recovered.base.expect("older blocks have left the journal");
     cycle.install(&base.snapshot.to_bytes()).expect("the snapshot's format is supported");
     let mut certified = vec![(base.checkpoint.height().number(), cycle.snapshot_root_digest().to_string())];
+    let first_cycle = cycle.state().cycle();
+    let mut plans = ReplayedPlans::default();
     for committed in recovered.blocks {
         cycle.commit(&committed.block);
-        while cycle.poll_output().is_some() {}
+        while let Some(output) = cycle.poll_output() {
+            plans.record(&output);
+        }
         let height = committed.block.height().number();
         if height.is_multiple_of(256) {
             certified.push((height, cycle.snapshot_root_digest().to_string()));
         }
     }
+    // The state holds the logged plans, so it would be the same even if the planner now derived others.
+    for plan in plans.logged.iter().filter(|plan| plan.seq > first_cycle) {
+        assert!(
+            plans.derived.contains(plan),
+            "{}: plan {} for {} is not derived",
+            release.0,
+            plan.seq,
+            plan.target
+        );
+    }
     certified
+}
+
+#[derive(Default)]
+struct ReplayedPlans {
+    /// The plans that this version derives from the journal's windows.
+    derived: Vec<Plan>,
+    /// The plans that the release's quorum certified.
+    logged: Vec<Plan>,
+}
+
+impl ReplayedPlans {
+    fn record(&mut self, output: &CycleOutput) {
+        if let CycleOutput::Decided(decided) = output {
+            self.derived.extend(decided.plans.iter().map(|(_, plan)| plan.clone()));
+        } else if let CycleOutput::Folded(folded) = output {
+            for change in &folded.changes {
+                if let FoldChange::PlanLogged(plan) = change {
+                    self.logged.push(plan.document().clone());
+                }
+            }
+        }
+    }
 }
 
 #[test]
