@@ -109,7 +109,7 @@ const RULES_4_STATE_ROOTS: [(u64, &str); 6] = [
 ];
 
 /// Replays one journal segment from its checkpoint record, and returns the state root at each checkpoint.
-/// Panics unless it derives every plan that the segment logs.
+/// Panics unless it derives exactly the plans that the segment logs.
 fn replay_segment(release: Release, number: usize) -> Vec<(u64, String)> {
     let (root, genesis) = (release.root(), release.genesis());
     let key: Digest =
@@ -151,15 +151,10 @@ fn replay_segment(release: Release, number: usize) -> Vec<(u64, String)> {
         }
     }
     // The state holds the logged plans, so it would be the same even if the planner now derived others.
-    for plan in plans.logged.iter().filter(|plan| plan.seq > first_cycle) {
-        assert!(
-            plans.derived.contains(plan),
-            "{}: plan {} for {} is not derived",
-            release.0,
-            plan.seq,
-            plan.target
-        );
-    }
+    plans.logged.retain(|plan| plan.seq > first_cycle);
+    plans.logged.sort_by_key(|plan| (plan.seq, plan.target.clone()));
+    plans.derived.sort_by_key(|plan| (plan.seq, plan.target.clone()));
+    assert_eq!(plans.derived, plans.logged, "the plans in segment {number} of {}", release.0);
     certified
 }
 
