@@ -156,7 +156,10 @@ impl Case {
         let received = Vec::from_iter(process.exports_before(end).iter().filter(is_received));
         let [first, second] = received[..] else { return false };
         let gap = second.at - first.at;
-        gap > LOOKBACK && (end - second.at) * 2 <= gap * 3
+        let age = end - second.at;
+        // A restarted replica has not seen the gap, and the merge drops the doubt of a single replica.
+        let restarted = self.faults.restarts.iter().filter(|time| **time > first.at).count();
+        process.marker.is_none() && restarted < 3 && gap > LOOKBACK && age > LOOKBACK && age * 2 <= gap * 3
     }
 
     /// Returns the values that a counter's reading may have. A minimum depends on which series exist, which differs
@@ -251,8 +254,9 @@ impl Score {
     fn check_incident(&mut self, case: &Case, firings: &Firings) -> Option<String> {
         let incident = &case.job.incident;
         // A low sum needs every sender, so it is proven only after one lookback without a change.
+        let after_one_export = incident.start + (incident.end - incident.start - HOLD) / 2;
         let has_every_sender = case.is_settled(incident.start, LOOKBACK)
-            && !case.job.processes.iter().any(|process| case.looks_slow(process, incident.start));
+            && !case.job.processes.iter().any(|process| case.looks_slow(process, after_one_export));
         let rows = [("backlog", true), ("idle", has_every_sender)];
         rows.into_iter().find_map(|(name, is_due)| {
             let ends =
