@@ -28,6 +28,8 @@ pub fn fuzz_policy_file(bytes: &[u8]) {
     genesis.check().expect("an accepted policy file yields a valid genesis");
     let again = PolicyFile::parse("again.toml", &policy_text(&genesis))
         .expect("a genesis is written as a valid policy file");
+    // A genesis of rules 1 is written without its version, as the first release expects.
+    let completion = GenesisDefaults { rules: Rules::OLDEST, ..completion };
     assert_eq!(
         again.genesis(&completion).expect("the written policy file is complete"),
         genesis,
