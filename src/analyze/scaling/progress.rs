@@ -14,6 +14,8 @@ const RECENT_SECONDS: f64 = 20.0;
 const RECENT_SHARE: f64 = 0.5;
 /// The time for which overdue jobs may still be running if no gauge counts them, in seconds.
 const LONGEST_JOB: f64 = 3600.0;
+/// The period whose arrivals are compared with the backlog while no finished jobs are counted, in seconds.
+const ARRIVAL_SECONDS: f64 = 60.0;
 
 /// What the recently finished jobs show.
 #[derive(Clone, Copy, Debug)]
@@ -79,6 +81,18 @@ impl Progress {
             let jobs = self.unfinished.map_or(demand.running + demand.backlog, |(_, jobs)| jobs);
             self.unfinished = Some((now, jobs));
         }
+    }
+
+    /// Records a sample of the backlog while the counter of finished jobs is silent.
+    pub(super) fn observe_silence(&mut self, now: f64, demand: &Demand) {
+        // In a stall, the recent arrivals are still waiting. If most are not, the exports are probably lost.
+        let newest = demand.cohorts.back().map_or(now, |cohort| cohort.until);
+        let started = demand.arrivals_since(newest - ARRIVAL_SECONDS) - demand.backlog;
+        let is_moving = self.lacks_export && started > demand.backlog;
+        if demand.backlog <= 0.0 {
+            self.backlog_age = 0.0;
+        }
+        self.observe(now, if is_moving { started } else { 0.0 }, demand);
     }
 
     /// Returns the number of waiting or running jobs, if some may be long ones. The usual estimate would forget them.

@@ -556,3 +556,33 @@ fn jobs_whose_exports_were_lost_do_not_make_the_others_look_long() {
     let progress = &pool.scaler.model.checks().expect("it is a checked goal").progress;
     assert!(progress.pace(0.0).busy_duration <= 1.0, "{progress:?}");
 }
+
+/// Returns the sizes during and after five minutes without exports of finished jobs. In each window, `arrivals` jobs
+/// arrive and the backlog grows by `growth`. The two series have a sample in every `steps` windows.
+fn sizes_without_counts(arrivals: i64, growth: i64, steps: [i64; 2]) -> Vec<Option<i64>> {
+    let held = |value| IndicatorReading::Held {
+        value: Interval::point(Quantity::from_i64(value)),
+        since: UnixMillis::ZERO,
+    };
+    let busy = [exact(100); 4];
+    let mut pool = Pool::new(1);
+    pool.run(30, 12, busy);
+    let silence = (1..=30).map(|window| {
+        let sampled = |value, step| if window % step == 0 { exact(value) } else { held(value) };
+        let count = if window < 9 { held(100) } else { SILENT };
+        let backlog = 100 + growth * (window - window % steps[1]);
+        [sampled(arrivals * steps[0], steps[0]), count, count, sampled(backlog, steps[1])]
+    });
+    silence.chain([busy; 3]).map(|readings| pool.run(1, 12, readings)).collect()
+}
+
+#[test]
+fn lost_exports_of_finished_jobs_are_no_stall_while_most_arrivals_leave_the_backlog() {
+    for steps in [[1, 1], [3, 1], [1, 3], [3, 2], [6, 1]] {
+        assert_eq!(sizes_without_counts(100, 0, steps), [Some(12); 33], "{steps:?}");
+        for arrivals in [0, 100] {
+            let size = sizes_without_counts(arrivals, arrivals, steps)[11];
+            assert!(size >= Some(112 + 9 * arrivals), "{arrivals} {steps:?}: {size:?}");
+        }
+    }
+}
