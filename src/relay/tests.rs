@@ -654,8 +654,7 @@ async fn a_source_does_not_count_as_silent_while_its_relay_is_down() {
 #[tokio::test]
 async fn an_exporter_gets_the_quota_warning_directly_and_through_a_relay() {
     const WINDOW: Millis = Millis::from_secs(10);
-    // The list of incomplete series takes one entry of the report.
-    let parameters = Parameters { series_limit: 2, ..Parameters::for_window(WINDOW) };
+    let parameters = Parameters { series_limit: 1, ..Parameters::for_window(WINDOW) };
     let began = wall_clock();
     let (monitor, _) = task::spawn(
         Monitor::new(MonitorParameters::from_cluster_parameters(Rules::NEWEST, &parameters), began),

@@ -22,7 +22,8 @@
 //!   changes nothing.
 //! - **FOLD-C3** A report is processed in three steps. First its time is recorded (FOLD-T1). Then its body is
 //!   checked: the digest must match the header, and the size and the number of series must be within their
-//!   limits. Then its window is checked (FOLD-W2 to FOLD-W5).
+//!   limits. The list of incomplete series does not count as a series. Then its window is checked (FOLD-W2 to
+//!   FOLD-W5).
 //! - **FOLD-C4** After every report and tick, the fold closes the windows that are ready (FOLD-W6 to
 //!   FOLD-W9).
 //!

@@ -20,7 +20,9 @@ use quorate_documents::{
     fixtures::operators,
     genesis::{Genesis, Parameters},
     head::{Head, Mode},
-    observation::{ClockReading, MissedSamples, ReportHeader, SeriesKey, SeriesSummary, WindowSummary},
+    observation::{
+        ClockReading, IncompleteSeries, MissedSamples, ReportHeader, SeriesKey, SeriesSummary, WindowSummary,
+    },
     plan::{
         DecimalValue, DesiredState, Limits, OnStale, PLAN_TYPE, Plan, PlanReason, PlanVerification,
         Preconditions, VerifyElse, VerifyOp,
@@ -480,6 +482,13 @@ fn a_report_with_too_many_series_is_refused() {
         first_report_refusal(&replicas.submit_report(0, 100, 1012, &window_summary(&[("queue", 1)]))),
         None
     );
+    for (mut summary, refusal) in
+        [(two, Some(ReportRefusal::BadBody)), (window_summary(&[("queue", 1)]), None)]
+    {
+        let list = IncompleteSeries { everything: true, ..IncompleteSeries::default() };
+        summary.series.insert(IncompleteSeries::key(), SeriesSummary::Incomplete(Box::new(list)));
+        assert_eq!(first_report_refusal(&replicas.submit_report(0, 101, 1022, &summary)), refusal);
+    }
 }
 
 // T: agreed time

@@ -80,8 +80,12 @@ impl Monitor {
         let list =
             incomplete.map(|list| (IncompleteSeries::key(), SeriesSummary::Incomplete(Box::new(list))));
         let mut reserved = WindowSummary { series: list.into_iter().collect() };
-        let for_series =
-            if reserved.series.is_empty() { capacity } else { capacity.remaining_after(&reserved) };
+        // The list counts only towards the bytes, so that a start does not displace a series.
+        let for_series = if reserved.series.is_empty() {
+            capacity
+        } else {
+            ReportCapacity { series: capacity.series, ..capacity.remaining_after(&reserved) }
+        };
         let (mut summary, left_out) = self.fill_report(named, &awaited, for_series);
         summary.series.extend(reserved.series.pop_first());
         if !awaited.is_empty() {

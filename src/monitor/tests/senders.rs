@@ -669,3 +669,16 @@ fn a_scrape_that_timed_out_counts_in_the_oldest_open_window() {
         );
     }
 }
+
+#[test]
+fn a_report_with_exactly_the_allowed_series_is_complete_after_a_start() {
+    let defaults = MonitorParameters::from_cluster_parameters(Rules::Four, &Parameters::for_window(WINDOW));
+    let mut monitor = Monitor::new(MonitorParameters { series_limit: 1, ..defaults }, time(0));
+    for window in 0..20 {
+        let total = count(Temporality::Cumulative, window);
+        send(&mut monitor, SenderId::new(0, true), "done", (1, 10 * window + 5), total);
+        let closed = close(&mut monitor, window);
+        assert!(closed.summary.series.contains_key(&key("done")), "{window}");
+        assert_eq!(closed.summary.incomplete_series().is_some(), window < 8, "{window}");
+    }
+}

@@ -55,8 +55,9 @@ impl ReplicatedState {
         }
         self.record_replica_time(replica, header.signed_at, changes); // FOLD-C3, FOLD-T1
         let series_limit = self.genesis.parameters.series_limit as usize;
+        let series = summary.series.len() - usize::from(summary.incomplete_series().is_some());
         let kept = if body.size_bytes() > MAX_REPORT_BODY_BYTES
-            || summary.series.len() > series_limit
+            || series > series_limit
             || body.digest() != header.body
         {
             Err(ReportRefusal::BadBody)
