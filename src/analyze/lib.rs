@@ -162,8 +162,9 @@
 //!   number of running and waiting jobs. A busy worker is assumed to need at least half of the worker-seconds per
 //!   finished job of the last 20 s. Both apply only if a gauge counts the running jobs, or if jobs waited at the last two
 //!   counts and at least as many wait as finished between them. A period that ends with a missing export is skipped,
-//!   unless the backlog has a sample in that window. If that is below half of the last minute of known arrivals, or of a
-//!   shorter allowed wait, the period is skipped too, and no job is overdue.
+//!   unless the backlog has a sample in that window. Before a stall is found, it is skipped even then, and no job is
+//!   overdue, if the window's arrivals are complete and those of the last minute, or of a shorter allowed wait, exceed the
+//!   running jobs plus twice the backlog.
 //!   A pool with running jobs does not shrink below one more than their number.
 //!   A period in which too few jobs have finished shows no bottleneck, because the others may be long.
 //!   While jobs wait and none runs, it does not shrink below their number.

@@ -84,15 +84,17 @@ impl Progress {
     }
 
     /// Records a sample of the backlog while the counter of finished jobs is silent.
-    pub(super) fn observe_silence(&mut self, now: f64, demand: &Demand) {
-        // In a stall, the recent arrivals are still waiting. If most are not, the exports are probably lost.
-        let newest = demand.cohorts.back().map_or(now, |cohort| cohort.until);
-        let started = demand.arrivals_since(newest - ARRIVAL_SECONDS) - demand.backlog;
-        let is_moving = self.lacks_export && started > demand.backlog;
+    pub(super) fn observe_silence(&mut self, samples: Samples, demand: &Demand) {
+        // In a stall, the recent arrivals are still waiting or running. If many are not, the exports are probably lost.
+        let newest = demand.cohorts.back().map_or(samples.now, |cohort| cohort.until);
+        let gone = demand.arrivals_since(newest - ARRIVAL_SECONDS) - demand.backlog - demand.running;
+        // Partial arrivals are completed with a guess, and during a stall the running jobs are one too.
+        let is_measured = !samples.is_partial && !self.is_stalled();
+        let is_moving = self.lacks_export && is_measured && gone > demand.backlog;
         if demand.backlog <= 0.0 {
             self.backlog_age = 0.0;
         }
-        self.observe(now, if is_moving { started } else { 0.0 }, demand);
+        self.observe(samples.now, if is_moving { gone } else { 0.0 }, demand);
     }
 
     /// Returns the number of waiting or running jobs, if some may be long ones. The usual estimate would forget them.

@@ -569,7 +569,7 @@ fn sizes_without_counts(arrivals: i64, growth: i64, steps: [i64; 2]) -> Vec<Opti
     pool.run(30, 12, busy);
     let silence = (1..=30).map(|window| {
         let sampled = |value, step| if window % step == 0 { exact(value) } else { held(value) };
-        let count = if window < 9 { held(100) } else { SILENT };
+        let count = if window < 2 { held(100) } else { SILENT };
         let backlog = 100 + growth * (window - window % steps[1]);
         [sampled(arrivals * steps[0], steps[0]), count, count, sampled(backlog, steps[1])]
     });
@@ -585,4 +585,31 @@ fn lost_exports_of_finished_jobs_are_no_stall_while_most_arrivals_leave_the_back
             assert!(size >= Some(112 + 9 * arrivals), "{arrivals} {steps:?}: {size:?}");
         }
     }
+}
+
+#[test]
+fn guessed_arrivals_do_not_hide_a_stall() {
+    let mut pool = Pool::new(1);
+    pool.run(30, 12, [exact(100); 4]);
+    let size = pool.run(3, 12, [at_least(0), SILENT, SILENT, exact(100)]);
+    assert!(size >= Some(112), "{size:?}");
+}
+
+#[test]
+fn jobs_that_only_fill_free_slots_do_not_hide_a_stall() {
+    let mut pool = Pool::new(1);
+    pool.run(30, 60, [exact(1), exact(1), exact(1), exact(0)]);
+    pool.run(1, 60, [exact(100), SILENT, SILENT, exact(40)]);
+    let size = pool.run(2, 60, [exact(0), SILENT, SILENT, exact(40)]);
+    assert!(size >= Some(100), "{size:?}");
+}
+
+#[test]
+fn only_a_count_of_finished_jobs_ends_a_stall() {
+    let mut pool = Pool::new(1);
+    pool.run(30, 12, [exact(100), exact(100), exact(100), exact(10)]);
+    let windows = [(at_least(100), 20), (at_least(50), 120), (exact(100), 220), (exact(100), 320)];
+    let sizes =
+        windows.map(|(arrivals, backlog)| pool.run(1, 12, [arrivals, SILENT, SILENT, exact(backlog)]));
+    assert!(sizes[3] >= Some(320), "{sizes:?}");
 }
