@@ -395,13 +395,14 @@ async fn a_short_policy_file_manages_many_dags_from_cluster_creation_into_the_ne
     };
     let plan = planned(&cluster, 0, &old);
     let replica = format!("--replica http://{}", replicas[0]);
+    // The replica has no database, and its memory holds only a few bundles of a large fleet.
+    run(&format!("plan evidence {plan} {replica} --write bundle"));
     let checked = run(&format!("policy check policy.toml {replica}"));
     assert_contains(
         &checked,
         &format!("{old} matches 1 series\n    airflow.dagrun.duration.failed{{dag_id=\"{old}\""),
     );
     assert_contains(&checked, &format!("in {} of the {count} instances", count - 2));
-    run(&format!("plan evidence {plan} {replica} --write bundle"));
     assert_contains(&run(&format!("plan replay {plan} --bundle bundle")), &old);
     let explained = run(&format!("plan explain {plan} --bundle bundle"));
     assert_contains(&explained, &format!("plan for airflow/dag/{old}: running -> paused"));
