@@ -79,6 +79,8 @@ class Engines:
     def __init__(self, cluster: Cluster, lab: Lab) -> None:
         self.cluster, self.lab = cluster, lab
         self.degraded: set[str] = set()
+        # Each Deployment exports its backlog while it exists. A silent one would rightly degrade the cluster.
+        self.backlogs = {"steady": 0}
 
     def kubectl(self, arguments: str) -> str:
         command = ["kubectl", "--kubeconfig=kube/kubeconfig", "--namespace=data", *arguments.split()]
@@ -91,10 +93,19 @@ class Engines:
         )
         self.lab.call("POST", "/api/v2/pools", {"name": name, "slots": 3, "include_deferred": False})
         self.kubectl(f"create deployment {name} --image=worker --replicas=2")
+        self.backlogs[name] = 0
 
     def delete_pool_and_deployment(self, name: str) -> None:
         self.lab.request("DELETE", f"/api/v2/pools/{name}")
         self.kubectl(f"delete deployment {name}")
+        del self.backlogs[name]
+
+    def export_backlogs(self) -> None:
+        samples = [
+            {"name": "backlog", "kind": "gauge", "value": backlog, "attributes": {"deployment": name}}
+            for name, backlog in self.backlogs.items()
+        ]
+        post_samples(self.cluster, "queue", samples)
 
     def wait(self, what: str, probe: Callable[[], object], seconds: float = 600) -> float:
         """Returns how long it took until `probe` was true, and notes what degraded the cluster meanwhile."""
@@ -102,6 +113,7 @@ class Engines:
 
         def watched_probe() -> object:
             time.sleep(2)
+            self.export_backlogs()
             if metric_sum(self.cluster, 'quorate_works{word="degraded"}'):
                 self.degraded.add(str(status(self.cluster)["problems"]))
             return probe()
@@ -114,11 +126,11 @@ class Engines:
         require(seconds <= 120, f"the DAG, pool and Deployment {name} became targets in {seconds:.0f} s")
 
         def is_scaled() -> bool:
-            backlog = {"name": "backlog", "kind": "gauge", "value": 50, "attributes": {"deployment": name}}
-            post_samples(self.cluster, "queue", [backlog])
             return self.kubectl(f"get deployment {name} --output=jsonpath={{.spec.replicas}}") == "3"
 
+        self.backlogs[name] = 50
         require(self.wait("a plan for the Deployment", is_scaled), f"the Deployment {name} was scaled")
+        self.backlogs[name] = 0
         paused = self.wait("a pause", lambda: self.lab.call("GET", f"/api/v2/dags/{name}")["is_paused"], 900)
         require(paused, f"the failing DAG {name} was paused")
 
