@@ -66,6 +66,18 @@ struct Incident {
     has_recurred: bool,
 }
 
+impl Incident {
+    const fn new(since: UnixMillis, review: Review<'_>) -> Self {
+        Self {
+            since,
+            last_seen: review.now,
+            may_predate_fault: review.follows_restart,
+            has_paused: false,
+            has_recurred: false,
+        }
+    }
+}
+
 /// Returns for how long a condition has applied.
 fn track(since: &mut Option<Millis>, applies: bool, now: Millis) -> Millis {
     *since = applies.then(|| since.unwrap_or(now));
@@ -107,10 +119,11 @@ impl PolicyState {
         let verdict = judgement.verdict;
         self.follow_incident(verdict, review);
         let follows_gap = self.track_gaps(verdict, review);
-        if verdict == Verdict::NotEvaluated || verdict == Verdict::Pending && (was_unanswered || follows_gap)
-        {
-            // The data is complete in this window, so a page for its gaps must not start now.
-            if verdict == Verdict::Pending && !was_unanswered {
+        let interrupts_loss = self.follow_blind_model(&judgement, review);
+        let is_pending = verdict == Verdict::Pending && (was_unanswered || follows_gap);
+        if verdict == Verdict::NotEvaluated || is_pending || interrupts_loss {
+            // The data may be complete in this window, so a page for its gaps must not start now.
+            if verdict != Verdict::NotEvaluated && !was_unanswered {
                 self.fault.iter_mut().for_each(|fault| fault.may_page &= fault.lasted >= page_after);
             }
             return;
@@ -165,6 +178,19 @@ impl PolicyState {
             }
             fault
         });
+    }
+
+    /// Keeps the delay of a page running while a blind model decides on its other series. Returns whether it is
+    /// making a plan.
+    fn follow_blind_model(&mut self, judgement: &Judgement, review: Review<'_>) -> bool {
+        // Only a model's symptom has no start.
+        let is_blind_model = self.is(ProblemKind::PolicyBlind) && judgement.since.is_none();
+        let Some(blind_since) = self.blind_since.filter(|_| is_blind_model) else { return false };
+        if matches!(judgement.verdict, Verdict::Unanswered | Verdict::Exhausted) {
+            let since = review.agreed.minus(time_between(blind_since, review.now).plus(self.blind_before));
+            self.incident.get_or_insert(Incident::new(since, review)).may_predate_fault = true;
+        }
+        judgement.verdict == Verdict::InProgress
     }
 
     /// Returns what a verdict means after the earlier ones.
@@ -244,13 +270,8 @@ impl PolicyState {
 
     /// Makes the fault of an unanswered symptom count from the start of its incident.
     fn join_incident(&mut self, fault: &mut Fault, review: Review<'_>) {
-        let incident = self.incident.get_or_insert(Incident {
-            since: fault.problem.since_ms.unwrap_or(review.agreed),
-            last_seen: review.now,
-            may_predate_fault: review.follows_restart,
-            has_paused: false,
-            has_recurred: false,
-        });
+        let since = fault.problem.since_ms.unwrap_or(review.agreed);
+        let incident = self.incident.get_or_insert(Incident::new(since, review));
         incident.last_seen = review.now;
         incident.has_recurred |= std::mem::take(&mut incident.has_paused);
         fault.problem.since_ms = Some(incident.since);
@@ -287,6 +308,7 @@ mod tests {
 
     /// Returns the windows, of the first 120, in which the policy pages. The verdicts repeat, one letter for each window.
     /// If `age` is given, the process has just restarted, and the first verdict's state is that many seconds old.
+    /// Capital letters are the verdicts of a model.
     fn paging_windows(verdicts: &str, age: Option<u64>) -> Vec<u64> {
         let parameters = Parameters::defaults_for_rules(Rules::Three, Millis::from_secs(10));
         let mut state = PolicyState::default();
@@ -300,7 +322,7 @@ mod tests {
             if before.replace(letter) != Some(letter) {
                 since = agreed;
             }
-            let verdict = match letter {
+            let verdict = match letter.to_ascii_lowercase() {
                 'u' => Verdict::Unanswered,
                 'b' => Verdict::Blind { would_act: true },
                 'p' => Verdict::Pending,
@@ -323,7 +345,10 @@ mod tests {
                 parameters: &parameters,
             };
             state.update(
-                Judgement { since: Some(since), ..Judgement::new(verdict, obstacle) },
+                Judgement {
+                    since: (!letter.is_uppercase()).then_some(since),
+                    ..Judgement::new(verdict, obstacle)
+                },
                 "backlog",
                 review,
             );
@@ -375,6 +400,19 @@ mod tests {
             ("spikes after a symptom that had returned", &format!("u.u{}", "p.".repeat(60)), None, None),
             ("one minute with gaps in a long `for`", &format!("pbppbppb{}", "p".repeat(112)), None, None),
             ("plans that are being applied", "i", None, None),
+            ("a blind model that makes plans", "bbbbbbbbII", None, Some(60)),
+            (
+                "a blind model that misses its goal",
+                &format!("{}{}", "b".repeat(50), "U".repeat(70)),
+                None,
+                Some(60),
+            ),
+            (
+                "a model whose data returns",
+                &format!("{}{}", "b".repeat(55), "IIIIIIIIII.".repeat(6)),
+                None,
+                None,
+            ),
         ] {
             assert_eq!(paging_windows(verdicts, age), Vec::from_iter(first.unwrap_or(120)..120), "{name}");
         }
