@@ -158,13 +158,15 @@
 //! - **ANA-G8** With a gauge of running jobs, missing arrivals are the finished jobs plus the change of both gauges,
 //!   and missing work is the running jobs times time. Without a count of finished jobs, the size is the number of
 //!   running and waiting jobs. Exported work and finished jobs are each added up until both have had a sample.
+//!   If the arrival counter is silent at the start, the first rate includes up to a minute of that silence.
 //! - **ANA-G9** If jobs wait, and none has finished in the time in which five should have, the size is at least the
 //!   number of running and waiting jobs. A busy worker is assumed to need at least half of the worker-seconds per
 //!   finished job of the last 20 s. Both apply only if a gauge counts the running jobs, or if jobs waited at the last two
 //!   counts and at least as many wait as finished between them. A period that ends with a missing export is skipped,
-//!   unless the backlog has a sample in that window. Before a stall is found, it is skipped even then, and no job is
-//!   overdue, if the window's arrivals are complete and those of the last minute, or of a shorter allowed wait, exceed the
-//!   running jobs plus twice the backlog.
+//!   unless the backlog has a sample in that window. It is skipped even then, and no job is overdue, if more jobs have left
+//!   than are waiting. The jobs that left are the arrivals that fit into neither the backlog nor the slots. They are
+//!   counted over the last minute or a shorter allowed wait, if no stall is found and the window's arrivals are complete,
+//!   and since the last stall, up to the number of slots.
 //!   A pool with running jobs does not shrink below one more than their number.
 //!   A period in which too few jobs have finished shows no bottleneck, because the others may be long.
 //!   While jobs wait and none runs, it does not shrink below their number.

@@ -118,7 +118,7 @@ impl Checks {
             IndicatorReading::NoSamples { since: Some(_), .. } => {
                 self.progress.lacks_export = has_lost_samples(completions);
                 if has_new_backlog {
-                    self.progress.observe_silence(samples, demand);
+                    self.progress.observe_silence(samples, demand, setting.pool.size * setting.concurrency);
                 }
             }
             IndicatorReading::Fresh(_) | IndicatorReading::NoSamples { .. } | IndicatorReading::Unknown => {

@@ -157,6 +157,13 @@ impl Demand {
         self.sampled_at = None;
     }
 
+    /// Starts the first measurement when the arrival counter fell silent. Its next export covers that time too.
+    pub(super) fn measure_from_silence(&mut self, silent_since: f64, samples: Samples) {
+        if self.is_interrupted() && self.measured == 0.0 && samples.arrivals.is_some() {
+            self.sampled_at = Some(silent_since.clamp(samples.now - FIRST_INTERVAL, samples.now));
+        }
+    }
+
     pub(super) const fn is_interrupted(&self) -> bool {
         self.sampled_at.is_none()
     }

@@ -353,6 +353,9 @@ impl Scaler {
         };
         // The first samples after a gap measure no rate, so the rates are still those from before the gap.
         let has_old_rates = moment.rules.tracks_senders() && controller.demand.is_interrupted();
+        if let (IndicatorReading::NoSamples { since: Some(since), .. }, Some(_)) = (arrivals, &checks) {
+            controller.demand.measure_from_silence(time.at(since), samples);
+        }
         learn_demand(
             moment.rules,
             &mut controller.demand,

@@ -84,13 +84,20 @@ impl Progress {
     }
 
     /// Records a sample of the backlog while the counter of finished jobs is silent.
-    pub(super) fn observe_silence(&mut self, samples: Samples, demand: &Demand) {
-        // In a stall, the recent arrivals are still waiting or running. If many are not, the exports are probably lost.
+    pub(super) fn observe_silence(&mut self, samples: Samples, demand: &Demand, slots: f64) {
+        // In a stall, the arrivals are still waiting or running. If many cannot be, the exports are probably lost.
+        let present = demand.backlog + slots;
         let newest = demand.cohorts.back().map_or(samples.now, |cohort| cohort.until);
-        let gone = demand.arrivals_since(newest - ARRIVAL_SECONDS) - demand.backlog - demand.running;
-        // Partial arrivals are completed with a guess, and during a stall the running jobs are one too.
-        let is_measured = !samples.is_partial && !self.is_stalled();
-        let is_moving = self.lacks_export && is_measured && gone > demand.backlog;
+        // Partial arrivals are completed with a guess, and those from before a stall say nothing about its end.
+        let recent = if samples.is_partial || self.is_stalled() {
+            0.0
+        } else {
+            demand.arrivals_since(newest - ARRIVAL_SECONDS) - present
+        };
+        // The limit keeps a long loss from hiding a later stall.
+        let since_stall = self.unfinished.map_or(0.0, |(_, jobs)| (jobs - present).min(slots));
+        let gone = recent.max(since_stall);
+        let is_moving = self.lacks_export && gone > demand.backlog;
         if demand.backlog <= 0.0 {
             self.backlog_age = 0.0;
         }

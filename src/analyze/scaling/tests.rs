@@ -613,3 +613,36 @@ fn only_a_count_of_finished_jobs_ends_a_stall() {
         windows.map(|(arrivals, backlog)| pool.run(1, 12, [arrivals, SILENT, SILENT, exact(backlog)]));
     assert!(sizes[3] >= Some(320), "{sizes:?}");
 }
+
+#[test]
+fn a_first_export_is_not_divided_by_the_time_since_the_first_backlog() {
+    let mut pool = Pool::new(1);
+    let since = WindowIndex::new(pool.window - 4).end_time(Millis::from_secs(10));
+    let after_baseline = IndicatorReading::NoSamples { since: Some(since), learned_interval_ms: 0 };
+    pool.run(1, 12, [after_baseline, after_baseline, after_baseline, exact(4)]);
+    let [arrivals, work, backlog] = [120, 600, 4].map(|value| Interval::point(Quantity::from_i64(value)));
+    let held = |value| IndicatorReading::Held { value, since };
+    for minute in 0..10 {
+        pool.run(1, 12, [exact(120), exact(600), exact(120), held(backlog)]);
+        pool.run(4, 12, [held(arrivals), held(work), held(arrivals), held(backlog)]);
+        let size = pool.run(1, 12, [held(arrivals), held(work), held(arrivals), exact(4)]);
+        assert!(size <= Some(12), "{minute}: {size:?}");
+    }
+}
+
+#[test]
+fn a_false_stall_grows_a_pool_only_once_and_hides_no_later_one() {
+    for (seconds, slots) in [(5, 10), (100, 200)] {
+        let mut pool = Pool::new(1);
+        pool.run(60, slots, [exact(20), exact(20 * seconds), exact(20), exact(57)]);
+        let mut follow = |size: u32, backlog| {
+            let wanted = pool.run(1, size, [exact(20), SILENT, SILENT, exact(backlog)]);
+            u32::try_from(wanted.expect("it decides")).expect("it is a size")
+        };
+        let stalled = (0..3).fold(slots, |size, _| follow(size, 57));
+        let drained = (0..120).fold(stalled, |size, _| follow(size, 8));
+        assert!(stalled > slots && drained <= stalled + 8, "{slots}, {stalled}, {drained}");
+        let hung = (1..=20).fold(drained, |size, window| follow(size, 8 + 20 * window));
+        assert!(hung >= 408, "{drained}, {hung}");
+    }
+}
