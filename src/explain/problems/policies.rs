@@ -46,6 +46,7 @@ pub(super) struct PolicyState {
     without_data_since: Option<Millis>,
     /// Since when the policy would have acted, and has lacked data that it once had.
     blind_since: Option<Millis>,
+    last_blind: Millis,
     /// How long it had already been blind when this process started.
     blind_before: Millis,
     pending_since: Option<Millis>,
@@ -190,7 +191,9 @@ impl PolicyState {
             let since = review.agreed.minus(time_between(blind_since, review.now).plus(self.blind_before));
             self.incident.get_or_insert(Incident::new(since, review)).may_predate_fault = true;
         }
-        judgement.verdict == Verdict::InProgress
+        // A longer time without a loss shows that the data is back.
+        matches!(judgement.verdict, Verdict::InProgress | Verdict::Uncertified)
+            && time_between(self.last_blind, review.now) <= review.parameters.longest_hold
     }
 
     /// Returns what a verdict means after the earlier ones.
@@ -241,6 +244,9 @@ impl PolicyState {
         }
         let without_data = track(&mut self.without_data_since, judgement.verdict.lacks_data(), review.now);
         let blind = track(&mut self.blind_since, is_blind, review.now);
+        if is_blind {
+            self.last_blind = review.now;
+        }
         (without_data.plus(self.blind_before), blind.plus(self.blind_before))
     }
 
@@ -400,6 +406,7 @@ mod tests {
             ("spikes after a symptom that had returned", &format!("u.u{}", "p.".repeat(60)), None, None),
             ("one minute with gaps in a long `for`", &format!("pbppbppb{}", "p".repeat(112)), None, None),
             ("plans that are being applied", "i", None, None),
+            ("a model in a cooldown between two gaps", &format!("bbbbb{}", "I".repeat(60)), None, None),
             ("a blind model that makes plans", "bbbbbbbbII", None, Some(60)),
             (
                 "a blind model that misses its goal",
