@@ -158,7 +158,7 @@
 //! - **ANA-G8** With a gauge of running jobs, missing arrivals are the finished jobs plus the change of both gauges,
 //!   and missing work is the running jobs times time. Without a count of finished jobs, the size is the number of
 //!   running and waiting jobs. Exported work and finished jobs are each added up until both have had a sample.
-//!   If the arrival counter is silent at the start, the first rate includes up to a minute of that silence.
+//!   A silent arrival counter starts the first measurement of the rate only after 90 s.
 //! - **ANA-G9** If jobs wait, and none has finished in the time in which five should have, the size is at least the
 //!   number of running and waiting jobs. A busy worker is assumed to need at least half of the worker-seconds per
 //!   finished job of the last 20 s. Both apply only if a gauge counts the running jobs, or if jobs waited at the last two

@@ -157,11 +157,10 @@ impl Demand {
         self.sampled_at = None;
     }
 
-    /// Starts the first measurement when the arrival counter fell silent. Its next export covers that time too.
-    pub(super) fn measure_from_silence(&mut self, silent_since: f64, samples: Samples) {
-        if self.is_interrupted() && self.measured == 0.0 && samples.arrivals.is_some() {
-            self.sampled_at = Some(silent_since.clamp(samples.now - FIRST_INTERVAL, samples.now));
-        }
+    /// Returns whether a silent arrival counter may only be between its first exports. The next one would then cover
+    /// more than the time from now.
+    pub(super) fn awaits_first_export(&self, silent_for: f64) -> bool {
+        self.is_interrupted() && self.measured == 0.0 && silent_for < 1.5 * FIRST_INTERVAL
     }
 
     pub(super) const fn is_interrupted(&self) -> bool {

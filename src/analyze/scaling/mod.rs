@@ -353,11 +353,8 @@ impl Scaler {
         };
         // The first samples after a gap measure no rate, so the rates are still those from before the gap.
         let has_old_rates = moment.rules.tracks_senders() && controller.demand.is_interrupted();
-        if let (IndicatorReading::NoSamples { since: Some(since), .. }, Some(_)) = (arrivals, &checks) {
-            controller.demand.measure_from_silence(time.at(since), samples);
-        }
         learn_demand(
-            moment.rules,
+            moment,
             &mut controller.demand,
             checks.as_deref_mut(),
             (samples, readings),
@@ -404,12 +401,18 @@ impl Scaler {
 
 /// Learns from a window's readings of arrivals, work, completions and backlog, and sets the pace in `setting`.
 fn learn_demand(
-    rules: Rules,
+    WindowContext { rules, length, .. }: WindowContext,
     demand: &mut Demand,
     mut checks: Option<&mut Checks>,
-    (samples, [arrivals, work, completions, backlog]): (Samples, [IndicatorReading; 4]),
+    (mut samples, [arrivals, work, completions, backlog]): (Samples, [IndicatorReading; 4]),
     setting: &mut Setting<'_>,
 ) {
+    if let IndicatorReading::NoSamples { since: Some(since), .. } = arrivals
+        && rules.checks_goals()
+        && demand.awaits_first_export(samples.now - ModelTime::new(length).at(since))
+    {
+        samples.arrivals = None;
+    }
     let is_count_frozen = checks.as_deref_mut().is_some_and(|checks| checks.watch_count(work, completions));
     // The work of jobs that are not counted would only inflate the duration.
     let finished = samples.finished.filter(|_| !is_count_frozen);

@@ -617,7 +617,7 @@ fn only_a_count_of_finished_jobs_ends_a_stall() {
 #[test]
 fn a_first_export_is_not_divided_by_the_time_since_the_first_backlog() {
     let mut pool = Pool::new(1);
-    let since = WindowIndex::new(pool.window - 4).end_time(Millis::from_secs(10));
+    let since = WindowIndex::new(pool.window).end_time(Millis::from_secs(10));
     let after_baseline = IndicatorReading::NoSamples { since: Some(since), learned_interval_ms: 0 };
     pool.run(1, 12, [after_baseline, after_baseline, after_baseline, exact(4)]);
     let [arrivals, work, backlog] = [120, 600, 4].map(|value| Interval::point(Quantity::from_i64(value)));
@@ -626,7 +626,9 @@ fn a_first_export_is_not_divided_by_the_time_since_the_first_backlog() {
         pool.run(1, 12, [exact(120), exact(600), exact(120), held(backlog)]);
         pool.run(4, 12, [held(arrivals), held(work), held(arrivals), held(backlog)]);
         let size = pool.run(1, 12, [held(arrivals), held(work), held(arrivals), exact(4)]);
-        assert!(size <= Some(12), "{minute}: {size:?}");
+        let (goal, _) = pool.scaler.model.goal_mut().expect("it is a goal");
+        let rate = goal.controller.demand.slow_rate;
+        assert!(matches!(size, Some(10..=12)) && (rate - 2.0).abs() < 0.01, "{minute}: {size:?}, {rate}");
     }
 }
 
