@@ -259,6 +259,9 @@ impl PolicyState {
         // Lost data is no recovery, even if a plan was in flight.
         let is_hidden = verdict == Verdict::Blind { would_act: true } && !incident.has_paused;
         incident.may_predate_fault |= is_hidden && !was_unanswered;
+        if let Some(fault) = self.fault.as_mut().filter(|_| is_hidden && was_unanswered) {
+            fault.lasted = review.agreed.since(incident.since);
+        }
         if verdict == Verdict::Pending || is_hidden || was_unanswered && verdict != Verdict::Clear {
             incident.last_seen = review.now;
         }
@@ -406,6 +409,12 @@ mod tests {
             ("spikes after a symptom that had returned", &format!("u.u{}", "p.".repeat(60)), None, None),
             ("one minute with gaps in a long `for`", &format!("pbppbppb{}", "p".repeat(112)), None, None),
             ("plans that are being applied", "i", None, None),
+            (
+                "one missed goal while blind",
+                &format!("{}U{}", "b".repeat(45), "b".repeat(74)),
+                None,
+                Some(60),
+            ),
             ("a model in a cooldown between two gaps", &format!("bbbbb{}", "I".repeat(60)), None, None),
             ("a blind model that makes plans", "bbbbbbbbII", None, Some(60)),
             (
