@@ -1,5 +1,8 @@
 """Reads what the replicas have stored, and estimates how fast a database grows."""
 
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
 from cluster import SoakCluster
 from record import SPEED, STEADY_REPLICA, Checkpoint, Database, Stored, TableSizes
 from rig import REPLICAS
@@ -56,8 +59,11 @@ def read_number(cluster: SoakCluster, replica: str, expression: str, table: str)
 
 def read_stored(cluster: SoakCluster) -> Stored:
     """Reads the databases and event logs. The replicas must have exited, so that nothing changes."""
+    # After a full run, each database takes minutes of one core.
+    with ThreadPoolExecutor() as threads:
+        databases = threads.map(partial(read_database, cluster), REPLICAS)
     return Stored(
-        databases={replica: read_database(cluster, replica) for replica in REPLICAS},
+        databases=dict(zip(REPLICAS, databases, strict=True)),
         plans=cluster.query(STEADY_REPLICA, PLANS),
         requests=[row["digest"] for row in cluster.query(STEADY_REPLICA, REQUESTS)],
         checkpoints=[

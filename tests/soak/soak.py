@@ -96,7 +96,7 @@ class Soak:
             self.tasks += [exporter, *map(threads.submit, loops)]
             self.follow_schedule()
             self.drain(exporter)
-            self.log("reading the databases")
+            self.log("reading the databases, which takes minutes after a full run")
             stored = read_stored(self.cluster)
         return Record(
             seconds=self.seconds,
