@@ -16,9 +16,9 @@
 //! - **CERT-5** If a verified member endorses a different digest, this is reported once per peer and subject,
 //!   and collection continues.
 //! - **CERT-6** This replica has no record of what it derived for old plans and advice (shadow-mode plans),
-//!   or for those that precede the checkpoint from which its state was restored. Endorsements of these are
-//!   neither stored nor reported. A restore discards the documents derived before it, and buffers the peers'
-//!   endorsements until the documents are derived again.
+//!   for those that it skipped, or for those that precede the checkpoint from which its state was restored.
+//!   Endorsements of these are not verified, stored or reported. A restore discards the documents derived before
+//!   it, and buffers the peers' endorsements until the documents are derived again.
 //! - **CERT-7** An endorsement also carries a *pledge*: a signature over only the subject and digest. An
 //!   endorsement without a valid pledge does not count. Third parties cannot verify the document signature
 //!   because they lack the document. But two pledges from one replica with different digests for one subject
@@ -368,6 +368,12 @@ impl EndorsementCollector {
         if known == Some(&endorsement) {
             return Ok(Vec::new());
         }
+        if known.is_none()
+            && self.is_forgotten(&endorsement.subject)
+            && !self.open.contains_key(&endorsement.subject)
+        {
+            return Ok(Vec::new()); // CERT-6
+        }
         let pledged = endorsement.signed_digest_statement(&self.committee);
         let key = self.committee.key(from);
         if key.is_none_or(|key| key.verify(&pledged.bytes, &pledged.signature).is_err()) {
@@ -458,8 +464,9 @@ impl EndorsementCollector {
     }
 
     /// Records that this replica no longer has a record of which documents it derived up to `cycle`, and
-    /// drops the buffered endorsements for those cycles (rule CERT-6).
-    fn forget_through_cycle(&mut self, cycle: u64) {
+    /// drops the buffered endorsements for those cycles (rule CERT-6). Open documents still collect endorsements.
+    #[doc(hidden)]
+    pub fn forget_through_cycle(&mut self, cycle: u64) {
         if cycle <= self.forgotten_cycle {
             return;
         }

@@ -12,13 +12,17 @@
 //!   contains this replica's signature, so it is served only once that batch's records are durable.
 //! - **DRIVER-5** A checkpoint is due every `checkpoint_interval` blocks, and at the epoch's last block.
 //!   Later blocks are ignored, and the epoch is over when that last checkpoint is stable.
+//! - **DRIVER-6** While blocks wait for more than a quarter of `activation_limit` to be folded, the replica skips each
+//!   plan that repeats one of the previous cycle. It neither signs it nor collects signatures. Otherwise the work on
+//!   plans that keep expiring would prevent it from ever catching up.
 
 mod gate;
+mod lag;
 
 use std::collections::VecDeque;
 
-use self::gate::SafetyGate;
 pub use self::gate::{BlockingConditions, PolledConditions};
+use self::{gate::SafetyGate, lag::FoldLag};
 use crate::{Cycle, CycleAlarm, CycleOutput, CycleResult, FoldedBlock, ReportSchedule, SigningRecord};
 use quorate_consensus::{
     CheckpointRecord, CommittedBlock, EpochEnd, StableCheckpoint, TimerAdjustment,
@@ -107,6 +111,7 @@ pub struct FinalState {
 pub struct CycleDriver {
     cycle: Cycle,
     gate: SafetyGate,
+    lag: FoldLag,
     schedule: ReportSchedule,
     is_replaying: bool,
     previous_report: Option<SigningRecord>,
@@ -145,6 +150,7 @@ impl CycleDriver {
         Self {
             cycle,
             gate,
+            lag: FoldLag::default(),
             schedule,
             is_replaying: true,
             previous_report: start.previous_report,
@@ -170,12 +176,16 @@ impl CycleDriver {
     pub fn update_conditions(&mut self, polled: &PolledConditions) {
         let genesis = self.cycle.state.genesis();
         self.gate.update_polled_blockers(polled, genesis.parameters.clock_tolerance(genesis.rules));
+        self.lag.committed = polled.committed;
         self.cycle.set_withheld_endorsements(self.gate.withheld_endorsements());
     }
 
     /// Starts the periodic work. Call it every [`ReportSchedule::check_interval`].
     pub fn handle_tick(&mut self, now: UnixMillis) {
-        self.schedule.set_parameters(self.cycle.state.genesis().parameters);
+        let parameters = self.cycle.state.genesis().parameters;
+        self.schedule.set_parameters(parameters);
+        // DRIVER-6. The rest of the limit is for certifying a plan, and for the replicas' turns at submitting it.
+        self.cycle.is_overloaded = self.lag.measure(now).times(4) > parameters.activation_limit;
         self.tick = Some(now);
         let adjustment = self.cycle.timer_adjustment();
         if adjustment != self.timer_adjustment {
@@ -208,11 +218,12 @@ impl CycleDriver {
 
     /// Applies the next committed block, and returns the checkpoint that is due after it (DRIVER-5).
     pub fn handle_commit(&mut self, committed: &CommittedBlock) -> Option<DueCheckpoint> {
+        let height = committed.block.height();
+        self.lag.folded = Some(height);
         if !self.gate.may_fold() || self.ended.is_some() {
             return None;
         }
         self.cycle.commit(&committed.block);
-        let height = committed.block.height();
         let ends = self.cycle.epoch_end_at_block(committed);
         self.ended = ends.is_some().then_some(height);
         let interval = self.cycle.state.genesis().parameters.checkpoint_interval;
@@ -249,6 +260,7 @@ impl CycleDriver {
     pub fn install(&mut self, height: Height, snapshot: &[u8]) -> Result<(), RestoreError> {
         self.cycle.install(snapshot)?;
         self.installed = height;
+        self.lag.folded = Some(height);
         self.gate.record_state_installed();
         self.cycle.set_withheld_endorsements(self.gate.withheld_endorsements());
         Ok(())
@@ -295,6 +307,12 @@ impl CycleDriver {
     #[must_use]
     pub const fn blockers(&self) -> BlockingConditions {
         self.gate.blockers()
+    }
+
+    /// Returns whether the replica is so far behind that it skips repeated plans (DRIVER-6).
+    #[must_use]
+    pub const fn is_overloaded(&self) -> bool {
+        self.cycle.is_overloaded
     }
 
     /// Returns whether folded blocks may be written to the database.

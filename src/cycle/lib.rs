@@ -80,6 +80,7 @@ pub use driver::{
 pub use ending::{EpochEndProof, EpochEndProofError};
 pub use epoch_chain::{EpochChain, EpochProgress, EpochRole};
 pub use journal_mark::JournalPosition;
+use planning::PlanIdentity;
 pub use quorate_analyze::{Contradiction, LearnedScaling, ScalingLimit};
 pub use reporting::ReportSchedule;
 use reports::DoubleReportDetector;
@@ -223,8 +224,10 @@ pub struct Cycle {
     submitted_evidence: BTreeMap<(ReplicaIndex, EvidenceKind), BTreeMap<StatementSlot, VerifiedEvidence>>,
     /// Certified plans that are not logged yet.
     submissions: BTreeMap<EndorsementSubject, PlanSubmission>,
-    /// The number of plans that the newest control cycle derived.
-    planned_count: usize,
+    /// The plans that the newest control cycle derived.
+    newest_plans: BTreeSet<PlanIdentity>,
+    /// Whether committed blocks wait so long that this replica skips repeated plans (rule DRIVER-6).
+    is_overloaded: bool,
     /// The cycle number of the most recently certified plan, and the time of its certification.
     last_certified: (CycleNumber, UnixMillis),
     /// The latest local time that the caller passed in. Used only to stagger the replicas' submissions of
@@ -272,7 +275,8 @@ impl Cycle {
             counts: LocalConductCounts::default(),
             submitted_evidence: BTreeMap::new(),
             submissions: BTreeMap::new(),
-            planned_count: 0,
+            newest_plans: BTreeSet::new(),
+            is_overloaded: false,
             last_certified: (CycleNumber::ZERO, UnixMillis::ZERO),
             clock: UnixMillis::ZERO,
             last_signed_time: UnixMillis::ZERO,

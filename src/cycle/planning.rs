@@ -6,10 +6,29 @@ use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 
 use crate::{Cycle, CycleOutput, CycleResult, FoldedBlock};
 use quorate_consensus::certify::{EndorsementSubject, SubjectKind};
-use quorate_documents::{advice::ADVICE_TYPE, finding::Finding, plan::PLAN_TYPE};
+use quorate_documents::{
+    advice::ADVICE_TYPE,
+    finding::Finding,
+    plan::{PLAN_TYPE, Plan, PlanReason},
+};
 use quorate_knowledge::log::change::MergedWindow;
 use quorate_plan::{PlanningResult, plan, plan_from_partial_snapshot};
-use quorate_types::Digest;
+use quorate_types::{Digest, TargetId};
+
+/// What stays the same when a plan is derived again because it was not logged.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PlanIdentity {
+    target: TargetId,
+    prev: Digest,
+    policy: Digest,
+    reason: PlanReason,
+}
+
+impl PlanIdentity {
+    fn new(plan: &Plan) -> Self {
+        Self { target: plan.target.clone(), prev: plan.prev, policy: plan.policy, reason: plan.reason }
+    }
+}
 
 impl Cycle {
     /// Derives the plans, including shadow-mode plans, for the newest closed window, and endorses them.
@@ -21,7 +40,8 @@ impl Cycle {
     ) {
         self.state.record_findings(&findings);
         let planned = self.run_planner(closed, &findings);
-        self.planned_count = planned.plans.len();
+        let identities = planned.plans.iter().map(PlanIdentity::new).collect();
+        let previous = std::mem::replace(&mut self.newest_plans, identities);
         let mut plans = Vec::with_capacity(planned.plans.len());
         let mut documents = Vec::with_capacity(planned.plans.len());
         for plan in planned.plans {
@@ -32,9 +52,13 @@ impl Cycle {
                 kind: SubjectKind::Plan,
                 of: plan.target.as_str().to_owned(),
             };
+            let is_skipped = self.is_overloaded && previous.contains(&PlanIdentity::new(&plan)); // DRIVER-6
             plans.push((Digest::of(&body), plan));
-            documents.push((subject, body));
+            if !is_skipped {
+                documents.push((subject, body));
+            }
         }
+        let has_skipped = documents.len() < plans.len();
         let bundle = planned.bundle.map(Arc::from);
         folded.bundles.extend(bundle.clone());
         self.outputs.push_back(CycleOutput::Decided(CycleResult {
@@ -53,6 +77,10 @@ impl Cycle {
             let subject =
                 EndorsementSubject { number: closed.cycle.number(), kind: SubjectKind::Advice, of: policy };
             self.endorse(&subject, ADVICE_TYPE, advice.to_bytes());
+        }
+        if has_skipped {
+            // Otherwise the peers' endorsements of the skipped plans would look like disagreement.
+            self.collector.forget_through_cycle(closed.cycle.number());
         }
         let unfounded = self.collector.mark_plans_derived_through(closed.cycle.number());
         self.handle_certifications(unfounded);

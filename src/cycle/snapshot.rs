@@ -123,6 +123,7 @@ impl Cycle {
         (self.state, self.analyzer) = (state, analyzer);
         self.collector.set_documents_per_cycle(self.state.genesis().policies.len());
         self.collector.reset_to_cycle(self.state.cycle().number());
+        self.newest_plans.clear();
         self.drop_logged_submissions();
         Ok(())
     }

@@ -68,7 +68,7 @@ impl Cycle {
         let longest =
             Millis::new(self.state.genesis().parameters.activation_limit.as_millis() / (2 * replicas));
         let longer =
-            SUBMISSION_DELAY_PER_PLAN.times(self.planned_count.saturating_sub(1) as u64).min(longest);
+            SUBMISSION_DELAY_PER_PLAN.times(self.newest_plans.len().saturating_sub(1) as u64).min(longest);
         let wait = BASE_SUBMISSION_DELAY.plus(longer).times(turn);
         let Plan { target, seq, issued_at, .. } = certified.document();
         let submission = PlanSubmission {
@@ -96,7 +96,8 @@ impl Cycle {
         // While this replica is still certifying a cycle's plans, the replica whose turn it is may be just as
         // busy. Duplicate submissions would slow every replica down.
         let ((cycle, last), now) = (self.last_certified, self.clock);
-        let is_gathering = self.planned_count > MAX_UNBATCHED_PLANS && now.since(last) < BATCH_QUIET_PERIOD;
+        let is_gathering =
+            self.newest_plans.len() > MAX_UNBATCHED_PLANS && now.since(last) < BATCH_QUIET_PERIOD;
         let due = self.submissions.values_mut().filter(|submission| {
             let since = if submission.seq == cycle { last } else { submission.certified_at };
             since.plus(submission.wait) <= now

@@ -229,7 +229,14 @@ impl ControlTask {
             committed: consensus.height,
             stored: store.as_ref().map(|store| store.applied),
         });
+        let was_overloaded = self.driver.is_overloaded();
         self.driver.handle_tick(now);
+        if self.driver.is_overloaded() && !was_overloaded {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "this replica is behind the log, and signs only new plans until it catches up; check its CPU load"
+            );
+        }
         let blockers = self.driver.blockers();
         let state = self.driver.cycle().state();
         self.status_builder.poll_components(&consensus, &links, store, blockers, state, now);

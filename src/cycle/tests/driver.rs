@@ -8,7 +8,7 @@ use super::{
     genesis, summary_with_backlog,
 };
 use crate::{CycleDriver, DriverOutput, DriverStart, OutgoingBatch, PolledConditions, SigningRecord};
-use quorate_consensus::{Block, Command, CommittedBlock, Payload, QuorumCertificate};
+use quorate_consensus::{Block, Command, CommittedBlock, Payload, QuorumCertificate, certify::SubjectKind};
 use quorate_documents::{
     fixtures::{committee, owner_keys, replica_keys, signed_envelope},
     genesis::Genesis,
@@ -16,7 +16,7 @@ use quorate_documents::{
 };
 use quorate_knowledge::log::command::{ControlCommand, EncodedCommand};
 use quorate_monitor::{Monitor, MonitorParameters, UnseenSources, WindowResult};
-use quorate_types::{Committee, Digest, Epoch, Millis, ReplicaIndex, UnixMillis, View, WindowIndex};
+use quorate_types::{Committee, Digest, Epoch, Height, Millis, ReplicaIndex, UnixMillis, View, WindowIndex};
 
 const FIRST: WindowIndex = WindowIndex::new(FIRST_WINDOW);
 
@@ -132,6 +132,33 @@ fn a_replica_that_starts_alone_signs_no_time_until_it_knows_a_quorum_of_clocks()
     });
     tick(&mut driver, due_time(FIRST.next()));
     assert_eq!(driver.cycle().newest_reported_window(), Some(FIRST.next()));
+}
+
+#[test]
+fn a_replica_that_lags_signs_new_plans_but_no_repeated_ones_until_it_has_caught_up() {
+    let committee = single_replica();
+    let mut driver = running_driver(&genesis(), &committee);
+    let first_report = tick(&mut driver, due_time(FIRST)).commands;
+    let mut block = block_after(&QuorumCertificate::genesis(&committee), first_report);
+    driver.handle_commit(&block);
+    drain(&mut driver, due_time(FIRST));
+    let mut window = FIRST.next();
+    // The committed height, and whether the window's plan is signed. No plan is logged, so each window repeats it.
+    for (committed, is_signed) in [(9, true), (9, false), (9, false), (4, true), (9, false)] {
+        let polled = PolledConditions { committed: Height::new(committed), ..PolledConditions::default() };
+        driver.update_conditions(&polled);
+        let now = due_time(window);
+        tick(&mut driver, now.minus(WINDOW));
+        let mut reports = tick(&mut driver, now).commands;
+        reports.retain(|command| !command.body.is_empty());
+        assert_eq!(driver.is_overloaded(), committed == 9, "window {window}");
+        block = block_after(&block.certificate, reports);
+        driver.handle_commit(&block);
+        let endorsements = drain(&mut driver, now).endorsements;
+        let has_plan = endorsements.iter().any(|endorsement| endorsement.subject.kind == SubjectKind::Plan);
+        assert_eq!(has_plan, is_signed, "window {window}");
+        window = window.next();
+    }
 }
 
 #[test]

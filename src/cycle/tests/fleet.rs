@@ -1,6 +1,8 @@
 //! Tests with many targets, each with a separate policy, that all need a plan in the same window.
 
-use super::{CycleTestCluster, FIRST_WINDOW, WINDOW, genesis, summary_with_backlog};
+use super::{
+    CollectedOutputs, CycleTestCluster, FIRST_WINDOW, WINDOW, genesis, new_cycle, summary_with_backlog,
+};
 use quorate_documents::{
     genesis::Genesis,
     head::Head,
@@ -8,7 +10,7 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_knowledge::log::change::FoldChange;
-use quorate_types::{CycleNumber, Millis, TargetId, WindowIndex};
+use quorate_types::{CycleNumber, Millis, ReplicaIndex, TargetId, WindowIndex};
 
 fn fleet_genesis(rules: Rules, size: usize) -> Genesis {
     let one = genesis();
@@ -73,4 +75,36 @@ fn each_plan_in_a_block_increments_the_head_number_and_only_the_newest_head_is_s
 fn under_rules_1_every_plan_gets_a_separate_head() {
     let (_, after) = heads_before_and_after_plans(&fleet_genesis(Rules::One, 3));
     assert_eq!(after.iter().map(|head| head.log_size).collect::<Vec<_>>(), [1, 2, 3]);
+}
+
+#[test]
+fn an_overloaded_replica_raises_no_alarm_when_its_peers_endorse_a_plan_that_it_skips() {
+    let mut cluster = CycleTestCluster::new();
+    let mut behind = new_cycle(&cluster.committee, 3);
+    behind.is_overloaded = true;
+    for (window, backlog) in [(FIRST_WINDOW, 2), (FIRST_WINDOW + 1, 37)] {
+        cluster.commit_reports(window, |_| summary_with_backlog(backlog));
+        behind.commit(cluster.newest.as_ref().expect("a block was committed"));
+    }
+    // These endorsements are lost, so the next window repeats the plan.
+    for output in &mut cluster.outputs {
+        output.endorsements.clear();
+    }
+    cluster.commit_reports(FIRST_WINDOW + 2, |_| summary_with_backlog(37));
+    // One peer's endorsement arrives before the block, and the others after it.
+    for (peer, output) in (0..3).zip(&cluster.outputs) {
+        for endorsement in output.endorsements.clone() {
+            behind.receive_endorsement(ReplicaIndex::new(peer), endorsement).expect("it is honest");
+        }
+        if peer == 0 {
+            behind.commit(cluster.newest.as_ref().expect("a block was committed"));
+        }
+    }
+    cluster.cycles[3] = behind;
+    cluster.outputs[3] = CollectedOutputs::default();
+    cluster.collect_outputs(3);
+    let output = &cluster.outputs[3];
+    assert_eq!(output.plans.len(), 2);
+    assert!(output.certified_plans.is_empty());
+    assert_eq!(output.alarms, []);
 }

@@ -1,0 +1,62 @@
+//! Measures how long committed blocks wait until this replica folds them.
+//!
+//! Invariant: only differences of the local clock count, so neither slow consensus nor a skewed clock looks like lag.
+
+use quorate_types::{Height, Millis, UnixMillis};
+
+#[derive(Debug, Default)]
+pub(crate) struct FoldLag {
+    pub(crate) committed: Height,
+    /// `None` until the first block, because a start from a checkpoint need not replay any.
+    pub(crate) folded: Option<Height>,
+    /// The block whose wait is being timed, and when it was first seen to be committed.
+    timed: Option<(Height, UnixMillis)>,
+    /// The wait of the block that was timed before it.
+    previous_wait: Millis,
+}
+
+impl FoldLag {
+    /// Returns the current lag, which is zero once every committed block is folded.
+    pub(crate) fn measure(&mut self, now: UnixMillis) -> Millis {
+        let folded = self.folded.unwrap_or(self.committed);
+        if folded >= self.committed {
+            self.timed = None;
+            self.previous_wait = Millis::ZERO;
+            return Millis::ZERO;
+        }
+        let (height, since) = *self.timed.get_or_insert((self.committed, now));
+        let wait = now.since(since);
+        if folded >= height {
+            self.timed = Some((self.committed, now));
+            self.previous_wait = wait;
+        }
+        wait.max(self.previous_wait)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{FoldLag, Height, Millis, UnixMillis};
+
+    #[test]
+    fn the_lag_lasts_until_a_later_block_has_waited_less() {
+        let mut lag = FoldLag::default();
+        // The second, the committed and the folded height, and the lag in seconds.
+        let rows = [
+            (100, 10, 10, 0),
+            (101, 20, 10, 0),
+            (107, 80, 15, 6),
+            (109, 100, 20, 8),
+            (110, 110, 90, 8),
+            (111, 120, 100, 2),
+            (112, 130, 130, 0),
+            (200, 131, 130, 0),
+        ];
+        for (second, committed, folded, expected) in rows {
+            lag.committed = Height::new(committed);
+            lag.folded = Some(Height::new(folded));
+            let now = UnixMillis::ZERO.plus(Millis::from_secs(second));
+            assert_eq!(lag.measure(now), Millis::from_secs(expected), "at second {second}");
+        }
+    }
+}
