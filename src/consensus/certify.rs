@@ -16,9 +16,10 @@
 //! - **CERT-5** If a verified member endorses a different digest, this is reported once per peer and subject,
 //!   and collection continues.
 //! - **CERT-6** This replica has no record of what it derived for old plans and advice (shadow-mode plans),
-//!   for those that it skipped, or for those that precede the checkpoint from which its state was restored.
-//!   Endorsements of these are not verified, stored or reported. A restore discards the documents derived before
-//!   it, and buffers the peers' endorsements until the documents are derived again.
+//!   for a cycle in which it skipped plans, or for cycles that precede the checkpoint from which its state was
+//!   restored. Unless it is still collecting signatures for the document, an endorsement of these is not verified,
+//!   stored or reported. A restore discards the documents derived before it, and buffers the peers' endorsements
+//!   until the documents are derived again.
 //! - **CERT-7** An endorsement also carries a *pledge*: a signature over only the subject and digest. An
 //!   endorsement without a valid pledge does not count. Third parties cannot verify the document signature
 //!   because they lack the document. But two pledges from one replica with different digests for one subject

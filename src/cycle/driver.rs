@@ -12,9 +12,9 @@
 //!   contains this replica's signature, so it is served only once that batch's records are durable.
 //! - **DRIVER-5** A checkpoint is due every `checkpoint_interval` blocks, and at the epoch's last block.
 //!   Later blocks are ignored, and the epoch is over when that last checkpoint is stable.
-//! - **DRIVER-6** While blocks wait for more than a quarter of `activation_limit` to be folded, the replica skips each
-//!   plan that repeats one of the previous cycle. It neither signs it nor collects signatures. Otherwise the work on
-//!   plans that keep expiring would prevent it from ever catching up.
+//! - **DRIVER-6** While blocks wait for more than a quarter of `activation_limit` to be folded, the replica signs only
+//!   16 of the plans that repeat those of the previous cycle, in turn, and none once blocks wait for the whole limit.
+//!   It collects no signatures for the skipped plans. Work on plans that keep expiring would stop it from catching up.
 
 mod gate;
 mod lag;
@@ -22,7 +22,10 @@ mod lag;
 use std::collections::VecDeque;
 
 pub use self::gate::{BlockingConditions, PolledConditions};
-use self::{gate::SafetyGate, lag::FoldLag};
+use self::{
+    gate::SafetyGate,
+    lag::{FoldLag, repeat_limit},
+};
 use crate::{Cycle, CycleAlarm, CycleOutput, CycleResult, FoldedBlock, ReportSchedule, SigningRecord};
 use quorate_consensus::{
     CheckpointRecord, CommittedBlock, EpochEnd, StableCheckpoint, TimerAdjustment,
@@ -184,8 +187,7 @@ impl CycleDriver {
     pub fn handle_tick(&mut self, now: UnixMillis) {
         let parameters = self.cycle.state.genesis().parameters;
         self.schedule.set_parameters(parameters);
-        // DRIVER-6. The rest of the limit is for certifying a plan, and for the replicas' turns at submitting it.
-        self.cycle.is_overloaded = self.lag.measure(now).times(4) > parameters.activation_limit;
+        self.cycle.repeat_limit = repeat_limit(self.lag.measure(now), parameters.activation_limit); // DRIVER-6
         self.tick = Some(now);
         let adjustment = self.cycle.timer_adjustment();
         if adjustment != self.timer_adjustment {
@@ -312,7 +314,7 @@ impl CycleDriver {
     /// Returns whether the replica is so far behind that it skips repeated plans (DRIVER-6).
     #[must_use]
     pub const fn is_overloaded(&self) -> bool {
-        self.cycle.is_overloaded
+        self.cycle.repeat_limit.is_some()
     }
 
     /// Returns whether folded blocks may be written to the database.

@@ -226,8 +226,8 @@ pub struct Cycle {
     submissions: BTreeMap<EndorsementSubject, PlanSubmission>,
     /// The plans that the newest control cycle derived.
     newest_plans: BTreeSet<PlanIdentity>,
-    /// Whether committed blocks wait so long that this replica skips repeated plans (rule DRIVER-6).
-    is_overloaded: bool,
+    /// The number of repeated plans that this replica signs per cycle while it is overloaded (rule DRIVER-6).
+    repeat_limit: Option<u64>,
     /// The cycle number of the most recently certified plan, and the time of its certification.
     last_certified: (CycleNumber, UnixMillis),
     /// The latest local time that the caller passed in. Used only to stagger the replicas' submissions of
@@ -276,7 +276,7 @@ impl Cycle {
             submitted_evidence: BTreeMap::new(),
             submissions: BTreeMap::new(),
             newest_plans: BTreeSet::new(),
-            is_overloaded: false,
+            repeat_limit: None,
             last_certified: (CycleNumber::ZERO, UnixMillis::ZERO),
             clock: UnixMillis::ZERO,
             last_signed_time: UnixMillis::ZERO,

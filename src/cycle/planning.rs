@@ -13,7 +13,7 @@ use quorate_documents::{
 };
 use quorate_knowledge::log::change::MergedWindow;
 use quorate_plan::{PlanningResult, plan, plan_from_partial_snapshot};
-use quorate_types::{Digest, TargetId};
+use quorate_types::{CycleNumber, Digest, TargetId};
 
 /// What stays the same when a plan is derived again because it was not logged.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,6 +30,20 @@ impl PlanIdentity {
     }
 }
 
+/// Returns the repeated plans that exceed `limit`. The choice rotates with the cycle number, so all
+/// replicas make the same one, and every plan gets its turn.
+fn plans_to_skip<'a>(
+    newest: &'a BTreeSet<PlanIdentity>,
+    previous: &'a BTreeSet<PlanIdentity>,
+    cycle: CycleNumber,
+    limit: u64,
+) -> BTreeSet<&'a PlanIdentity> {
+    let repeats = newest.intersection(previous);
+    let count = repeats.clone().count() as u64;
+    let places = cycle.number() * limit..;
+    places.zip(repeats).filter(|(place, _)| place % count >= limit).map(|(_, plan)| plan).collect()
+}
+
 impl Cycle {
     /// Derives the plans, including shadow-mode plans, for the newest closed window, and endorses them.
     pub(crate) fn derive_and_endorse_plans(
@@ -44,6 +58,10 @@ impl Cycle {
         let previous = std::mem::replace(&mut self.newest_plans, identities);
         let mut plans = Vec::with_capacity(planned.plans.len());
         let mut documents = Vec::with_capacity(planned.plans.len());
+        let skipped = match self.repeat_limit {
+            Some(limit) => plans_to_skip(&self.newest_plans, &previous, closed.cycle, limit), // DRIVER-6
+            None => BTreeSet::new(),
+        };
         for plan in planned.plans {
             let mut body = plan.to_bytes();
             body.shrink_to_fit();
@@ -52,13 +70,13 @@ impl Cycle {
                 kind: SubjectKind::Plan,
                 of: plan.target.as_str().to_owned(),
             };
-            let is_skipped = self.is_overloaded && previous.contains(&PlanIdentity::new(&plan)); // DRIVER-6
+            let is_skipped = skipped.contains(&PlanIdentity::new(&plan));
             plans.push((Digest::of(&body), plan));
             if !is_skipped {
                 documents.push((subject, body));
             }
         }
-        let has_skipped = documents.len() < plans.len();
+        let has_skipped = !skipped.is_empty();
         let bundle = planned.bundle.map(Arc::from);
         folded.bundles.extend(bundle.clone());
         self.outputs.push_back(CycleOutput::Decided(CycleResult {

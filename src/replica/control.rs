@@ -234,7 +234,7 @@ impl ControlTask {
         if self.driver.is_overloaded() && !was_overloaded {
             tracing::warn!(
                 target: LOG_TARGET,
-                "this replica is behind the log, and signs only new plans until it catches up; check its CPU load"
+                "this replica is overloaded, and retries only some plans until it catches up; check its CPU load"
             );
         }
         let blockers = self.driver.blockers();

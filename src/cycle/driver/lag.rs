@@ -1,8 +1,21 @@
-//! Measures how long committed blocks wait until this replica folds them.
+//! Measures how long committed blocks wait until this replica folds them, and how many retries that lag allows.
 //!
 //! Invariant: only differences of the local clock count, so neither slow consensus nor a skewed clock looks like lag.
 
 use quorate_types::{Height, Millis, UnixMillis};
+
+/// A few retries cost little, and without them a lag that never ends would block every plan that missed its first attempt.
+const REPEATS_WHILE_BEHIND: u64 = 16;
+
+/// Returns how many repeated plans a replica signs per cycle, or `None` if it signs all of them.
+pub(crate) fn repeat_limit(lag: Millis, activation_limit: Millis) -> Option<u64> {
+    if lag > activation_limit {
+        // Its plans have expired before they are derived.
+        return Some(0);
+    }
+    // The rest of the limit is for certifying a plan, and for the replicas' turns at submitting it.
+    (lag.times(4) > activation_limit).then_some(REPEATS_WHILE_BEHIND)
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct FoldLag {
@@ -36,7 +49,13 @@ impl FoldLag {
 
 #[cfg(test)]
 mod tests {
-    use super::{FoldLag, Height, Millis, UnixMillis};
+    use super::{FoldLag, Height, Millis, UnixMillis, repeat_limit};
+
+    #[test]
+    fn retries_are_limited_after_a_quarter_of_the_activation_limit_and_end_after_all_of_it() {
+        let limits = [5, 6, 20, 21].map(|lag| repeat_limit(Millis::from_secs(lag), Millis::from_secs(20)));
+        assert_eq!(limits, [None, Some(16), Some(16), Some(0)]);
+    }
 
     #[test]
     fn the_lag_lasts_until_a_later_block_has_waited_less() {

@@ -1,10 +1,11 @@
 //! Tests of the order and the conditions of the driver's steps.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
     FIRST_WINDOW, WINDOW, cycle_for_genesis,
     ending::{first_root, successor_root},
+    fleet::fleet_genesis,
     genesis, summary_with_backlog,
 };
 use crate::{CycleDriver, DriverOutput, DriverStart, OutgoingBatch, PolledConditions, SigningRecord};
@@ -135,16 +136,18 @@ fn a_replica_that_starts_alone_signs_no_time_until_it_knows_a_quorum_of_clocks()
 }
 
 #[test]
-fn a_replica_that_lags_signs_new_plans_but_no_repeated_ones_until_it_has_caught_up() {
+fn a_replica_that_lags_signs_new_plans_but_repeated_ones_only_in_turn_until_it_has_caught_up() {
     let committee = single_replica();
-    let mut driver = running_driver(&genesis(), &committee);
+    let (all, some) = (18, 16);
+    let mut driver = running_driver(&fleet_genesis(genesis().rules, all), &committee);
     let first_report = tick(&mut driver, due_time(FIRST)).commands;
     let mut block = block_after(&QuorumCertificate::genesis(&committee), first_report);
     driver.handle_commit(&block);
     drain(&mut driver, due_time(FIRST));
     let mut window = FIRST.next();
-    // The committed height, and whether the window's plan is signed. No plan is logged, so each window repeats it.
-    for (committed, is_signed) in [(9, true), (9, false), (9, false), (4, true), (9, false)] {
+    let mut signed = Vec::new();
+    // The committed height, and the number of signed plans. No plan is logged, so each window repeats them.
+    for (committed, expected) in [(9, all), (9, some), (9, 0), (4, all), (9, some), (9, some)] {
         let polled = PolledConditions { committed: Height::new(committed), ..PolledConditions::default() };
         driver.update_conditions(&polled);
         let now = due_time(window);
@@ -155,10 +158,13 @@ fn a_replica_that_lags_signs_new_plans_but_no_repeated_ones_until_it_has_caught_
         block = block_after(&block.certificate, reports);
         driver.handle_commit(&block);
         let endorsements = drain(&mut driver, now).endorsements;
-        let has_plan = endorsements.iter().any(|endorsement| endorsement.subject.kind == SubjectKind::Plan);
-        assert_eq!(has_plan, is_signed, "window {window}");
+        let plans = endorsements.iter().filter(|endorsement| endorsement.subject.kind == SubjectKind::Plan);
+        let targets: BTreeSet<_> = plans.map(|endorsement| endorsement.subject.of.clone()).collect();
+        assert_eq!(targets.len(), expected, "window {window}");
+        signed.push(targets);
         window = window.next();
     }
+    assert_eq!(&signed[4] | &signed[5], signed[0], "two turns cover every plan");
 }
 
 #[test]

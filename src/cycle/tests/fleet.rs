@@ -1,7 +1,8 @@
 //! Tests with many targets, each with a separate policy, that all need a plan in the same window.
 
 use super::{
-    CollectedOutputs, CycleTestCluster, FIRST_WINDOW, WINDOW, genesis, new_cycle, summary_with_backlog,
+    CollectedOutputs, CycleTestCluster, FIRST_WINDOW, WINDOW, cycle_for_genesis, genesis,
+    summary_with_backlog,
 };
 use quorate_documents::{
     genesis::Genesis,
@@ -12,7 +13,7 @@ use quorate_documents::{
 use quorate_knowledge::log::change::FoldChange;
 use quorate_types::{CycleNumber, Millis, ReplicaIndex, TargetId, WindowIndex};
 
-fn fleet_genesis(rules: Rules, size: usize) -> Genesis {
+pub(super) fn fleet_genesis(rules: Rules, size: usize) -> Genesis {
     let one = genesis();
     let id = |nth: usize| TargetId::new(format!("pool/{nth:04}")).expect("a valid name");
     let target = |nth| Target { id: id(nth), ..one.targets[0].clone() };
@@ -79,20 +80,22 @@ fn under_rules_1_every_plan_gets_a_separate_head() {
 
 #[test]
 fn an_overloaded_replica_raises_no_alarm_when_its_peers_endorse_a_plan_that_it_skips() {
-    let mut cluster = CycleTestCluster::new();
-    let mut behind = new_cycle(&cluster.committee, 3);
-    behind.is_overloaded = true;
+    let size = 2;
+    let genesis = fleet_genesis(genesis().rules, size);
+    let mut cluster = CycleTestCluster::from_genesis(&genesis);
+    let mut behind = cycle_for_genesis(&genesis, &cluster.committee, 3);
+    behind.repeat_limit = Some(1);
     for (window, backlog) in [(FIRST_WINDOW, 2), (FIRST_WINDOW + 1, 37)] {
         cluster.commit_reports(window, |_| summary_with_backlog(backlog));
         behind.commit(cluster.newest.as_ref().expect("a block was committed"));
     }
-    // These endorsements are lost, so the next window repeats the plan.
+    // These endorsements are lost, so the next window repeats the plans.
     for output in &mut cluster.outputs {
         output.endorsements.clear();
     }
     cluster.commit_reports(FIRST_WINDOW + 2, |_| summary_with_backlog(37));
-    // One peer's endorsement arrives before the block, and the others after it.
-    for (peer, output) in (0..3).zip(&cluster.outputs) {
+    // One peer's endorsements arrive before the block, and the other's after it. A quorum needs both.
+    for (peer, output) in (0..2).zip(&cluster.outputs) {
         for endorsement in output.endorsements.clone() {
             behind.receive_endorsement(ReplicaIndex::new(peer), endorsement).expect("it is honest");
         }
@@ -104,7 +107,7 @@ fn an_overloaded_replica_raises_no_alarm_when_its_peers_endorse_a_plan_that_it_s
     cluster.outputs[3] = CollectedOutputs::default();
     cluster.collect_outputs(3);
     let output = &cluster.outputs[3];
-    assert_eq!(output.plans.len(), 2);
-    assert!(output.certified_plans.is_empty());
+    assert_eq!(output.plans.len(), 2 * size);
+    assert_eq!(output.certified_plans.len(), size - 1);
     assert_eq!(output.alarms, []);
 }

@@ -244,5 +244,5 @@ pub(super) fn awaits_certificate(detail: impl Into<String>) -> Box<Obstacle> {
         "its plan waits for a certificate",
         detail,
     )
-    .next("if this lasts, `quorate status` shows which replicas do not sign")
+    .next("if this lasts, check `quorate status` for replicas that do not sign, and their logs for `is overloaded`")
 }
