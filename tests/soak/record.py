@@ -1,9 +1,10 @@
 """The size of the load, and the types of everything that a run records. The checks read only this record."""
 
+import os
 from enum import IntEnum, auto
 from typing import Literal, NamedTuple, TypedDict
 
-TARGETS = 1000
+TARGETS = int(os.environ.get("QUORATE_TARGETS", "1000"))
 SPEED = 10
 WINDOW_SECONDS = 10 / SPEED
 PAGE_AFTER_SECONDS = 600 // SPEED
