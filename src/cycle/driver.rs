@@ -12,8 +12,8 @@
 //!   contains this replica's signature, so it is served only once that batch's records are durable.
 //! - **DRIVER-5** A checkpoint is due every `checkpoint_interval` blocks, and at the epoch's last block.
 //!   Later blocks are ignored, and the epoch is over when that last checkpoint is stable.
-//! - **DRIVER-6** While blocks wait for more than a quarter of `activation_limit` to be folded, the replica signs only
-//!   16 of the plans that repeat those of the previous cycle, in turn, and none once blocks wait for the whole limit.
+//! - **DRIVER-6** While blocks wait for more than a quarter of `activation_limit` to be folded, the replica signs at most
+//!   16 repeated plans per cycle, chosen in rotation. It signs none of them once blocks wait for the whole limit.
 //!   It collects no signatures for the skipped plans. Work on plans that keep expiring would stop it from catching up.
 
 mod gate;
@@ -311,7 +311,7 @@ impl CycleDriver {
         self.gate.blockers()
     }
 
-    /// Returns whether the replica is so far behind that it skips repeated plans (DRIVER-6).
+    /// Returns whether the replica is so far behind that it limits repeated plans (DRIVER-6).
     #[must_use]
     pub const fn is_overloaded(&self) -> bool {
         self.cycle.repeat_limit.is_some()
