@@ -71,9 +71,13 @@ def check_never_failed(world):
 
 def check_no_loss(world):
     history = world.run("history", "--policy=events")
-    # Rules 4 read the silence of a live sender as zero events.
-    ending = "symptom no longer found" if "rules = 4" in world.policies else "too few events were reported"
-    assert ending in history and "lost its data" not in history, history
+    endings = ["too few events were reported"]
+    # Rules 4 read a missing delta as zero once it is overdue, which here can be after `longest_hold`.
+    if "rules = 4" in world.policies:
+        endings.append("symptom no longer found")
+    since_last_start = history.rpartition("symptom started")[2]
+    assert any(ending in since_last_start for ending in endings), history
+    assert "lost its data" not in history, history
 
 
 def check_name_from_chat(world):
