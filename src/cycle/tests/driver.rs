@@ -138,7 +138,8 @@ fn a_replica_that_starts_alone_signs_no_time_until_it_knows_a_quorum_of_clocks()
 #[test]
 fn a_replica_that_lags_signs_new_plans_but_repeated_ones_only_in_turn_until_it_has_caught_up() {
     let committee = single_replica();
-    let (all, some) = (18, 16);
+    let all = 18;
+    let some = 16;
     let mut driver = running_driver(&fleet_genesis(genesis().rules, all), &committee);
     let first_report = tick(&mut driver, due_time(FIRST)).commands;
     let mut block = block_after(&QuorumCertificate::genesis(&committee), first_report);
