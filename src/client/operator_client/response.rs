@@ -13,7 +13,7 @@ pub enum SubmitResponse {
     Unanswered(String),
 }
 
-/// A failed query or request of an [`OperatorClient`].
+/// A failed query or request of an [`OperatorClient`](super::OperatorClient).
 #[derive(Debug, thiserror::Error)]
 pub enum OperatorClientError {
     /// No root is served by more than half of the replicas.
