@@ -35,14 +35,16 @@ cores:
 
 # The simulator is built separately so that other crates' features are not enabled in the I/O-free core
 # crates.
-# `sim-sweep` and `models` run the skipped tests. Most test programs have one long test, so two run at once.
+# `sim-sweep`, `stress` and `models` run the skipped tests. Most test programs have one long test, so two run at
+# once.
 # Run the simulator's tests, then new seeds
 sim: && (commit-seeds commit_seed "20")
     cargo test --locked --profile sim --no-run -p quorate-sim
     printf '%s\n' $(printf -- '--test=%s ' $(basename -s .rs tests/sim/tests/*.rs)) --lib --bins --doc | \
         xargs -P 2 -I {} cargo test --locked --profile sim --quiet -p quorate-sim {} -- \
         --skip f_adversaries_of_any_one_kind --skip large_committees --skip in_pbft_no_new_view \
-        --skip a_view_change_breaks_pbft --skip two_successive_partitions
+        --skip a_view_change_breaks_pbft --skip two_successive_partitions \
+        --skip default_seeds_keep --skip every_protocol_passes_every_stress
 
 # Run the simulator on fixed seeds for each committee size and each kind of adversary (takes minutes)
 sim-sweep:
@@ -73,6 +75,7 @@ readings seeds="5000":
 # The stress scenarios are large commands, overload, pauses, unfair leaders and adversarially timed restarts.
 # Simulate stress scenarios, then committee changes (takes minutes)
 stress seeds="900":
+    cargo test --locked --profile sim -p quorate-sim --test stress
     cargo run --locked --profile sim --quiet -p quorate-sim -- stress --seeds {{seeds}}
     cargo run --locked --profile sim --quiet -p quorate-sim -- epochs --seeds {{seeds}}
 
