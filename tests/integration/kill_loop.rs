@@ -34,7 +34,7 @@ use quorate_runtime::clock::Stopwatch;
 use quorate_types::{Committee, Millis, Protocol, ReplicaIndex};
 use statements::Statements;
 
-/// The number of kills in CI, for each protocol.
+/// The default number of kills for each protocol. CI runs only HotStuff-2.
 const KILLS_PER_PROTOCOL: usize = 20;
 
 /// The index of the replica that is replaced by the listener, a test process that votes and records every
