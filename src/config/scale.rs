@@ -14,7 +14,7 @@ const MIN_GRACE_PERIOD: Millis = Millis::new(500);
 /// a busy machine do not arrive sooner in a replay.
 const MIN_SETTLE_TIME: Millis = Millis::new(300);
 /// The lower bound on the deadline for a window's reports when a replay scales it down. Consensus does not
-/// order reports faster in a replay. The deadline adds no delay while a quorum reports.
+/// order reports faster in a replay. The deadline adds no delay while all replicas report.
 const MIN_REPORT_DEADLINE: Millis = Millis::new(3000);
 /// The lower bound on `activation_limit` when a replay scales it down. Certificates do not form faster in a
 /// replay.

@@ -377,6 +377,8 @@ capabilities! {
     /// A window does not wait for a replica that has been silent for the deadline plus one window (FOLD-W6,
     /// FOLD-W11).
     skips_down_replicas since 3;
+    /// A window waits longer for pending reports if too few of its reports are informed (FOLD-W12).
+    awaits_pending_reports since 4;
     /// Agents of earlier releases do not support these rules, so a cluster upgrades to them only when that is
     /// explicitly requested.
     requires_upgraded_agents since 3;
@@ -407,7 +409,7 @@ mod tests {
         assert_eq!(count(Rules::One), 0);
         assert_eq!(count(Rules::Two), 35, "rules 2 are released");
         assert_eq!(count(Rules::Three), 58, "rules 3 are released");
-        assert_eq!(count(Rules::Four), 89, "rules 4 are released");
+        assert_eq!(count(Rules::Four), 90, "rules 4 are released");
     }
 
     #[test]

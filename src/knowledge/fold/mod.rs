@@ -25,7 +25,7 @@
 //!   limits. The list of incomplete series does not count as a series. Then its window is checked (FOLD-W2 to
 //!   FOLD-W5).
 //! - **FOLD-C4** After every report and tick, the fold closes the windows that are ready (FOLD-W6 to
-//!   FOLD-W9).
+//!   FOLD-W9, FOLD-W12).
 //!
 //! # Agreed time
 //!
@@ -54,8 +54,9 @@
 //!   reports of a quorum are logged and agreed time has passed its settled point; or (c) agreed time has
 //!   passed its due point; or (d) under rules 3, the reports of a quorum are logged and all other replicas
 //!   are down (FOLD-W11).
-//! - **FOLD-W7** The newest final window closes. Every older window with reports closes before it, in order.
-//!   A closed window is *confirmed* if the reports of a quorum are logged, and *unconfirmed* otherwise.
+//! - **FOLD-W7** The newest final window that does not wait (FOLD-W12) closes. Every older window with reports
+//!   closes before it, in order. A closed window is *confirmed* if the reports of a quorum are logged, and
+//!   *unconfirmed* otherwise.
 //! - **FOLD-W8** A range of windows without reports closes as one gap, just before the next window with
 //!   reports closes, however long ago the range was due. The gap therefore produces one finding, regardless
 //!   of how agreed time advanced during it.
@@ -74,6 +75,12 @@
 //!   a report with a current time is logged, and may miss the windows that close before that. After
 //!   consensus has stalled for longer than the deadline, the same applies to a replica whose queued reports are
 //!   logged last.
+//! - **FOLD-W12** Under rules 4, a window waits despite FOLD-W6(b) if it has fewer than 2f + 1 informed reports
+//!   and pending reports could make up the difference. Newer windows wait with it. A report is *informed*
+//!   unless it lists every series as incomplete, as it does for one lookback after a start, a stall or an
+//!   overload. A report is *pending* if its replica has a logged time, is not down, and has reported neither
+//!   this window nor a newer one. The wait ends at close + grace + three window lengths, or at the due point
+//!   if that is earlier. Without this rule, one restart and one slow report would make a window unknown.
 //!
 //! # Readings
 //!

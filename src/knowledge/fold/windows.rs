@@ -1,4 +1,4 @@
-//! Stores the reports for open windows and decides when each window closes (rules FOLD-W1 to FOLD-W11).
+//! Stores the reports for open windows and decides when each window closes (rules FOLD-W1 to FOLD-W12).
 //!
 //! This module does not merge reports. Invariant: it stores at most [`MAX_OPEN_WINDOWS`] reports per replica,
 //! and only for open windows.
@@ -27,6 +27,10 @@ use quorate_types::{CommitteeSize, Digest, ReplicaIndex, UnixMillis, WindowIndex
 /// than the number of windows that can be open under the default deadline, so a brief disruption loses no
 /// reports. It is also small enough that a replica cannot exhaust its peers' memory.
 pub(super) const MAX_OPEN_WINDOWS: usize = 8;
+
+/// The number of window lengths after `grace` for which a window waits for pending reports (FOLD-W12). It
+/// follows neither `settle` nor `deadline`, which may be so long that the reports would be evicted first.
+const PENDING_REPORT_WINDOWS: u64 = 3;
 
 /// A logged report, stored until its window closes.
 #[derive(Clone, Debug)]
@@ -125,7 +129,7 @@ impl OpenWindows {
         }
     }
 
-    /// Removes and returns the windows that close now, oldest first (FOLD-W6 to FOLD-W8).
+    /// Removes and returns the windows that close now, oldest first (FOLD-W6 to FOLD-W8, FOLD-W12).
     pub(super) fn close(
         &mut self,
         size: CommitteeSize,
@@ -145,7 +149,11 @@ impl OpenWindows {
                 || agreed.has_passed(window_deadline(window, parameters)) // FOLD-W6c
                 || (reports.len() >= size.quorum() && lacks_only_down_replicas(reports)) // FOLD-W6d
         };
-        let newest_final = self.reported.iter().rev().find(|(window, reports)| is_final(**window, reports));
+        let may_close = self.reported.iter().take_while(|(window, reports)| {
+            !(rules.awaits_pending_reports()
+                && self.awaits_pending_reports(**window, reports, size, agreed, parameters))
+        });
+        let newest_final = may_close.filter(|(window, reports)| is_final(**window, reports)).last();
         let (Some((&last, _)), Some(mut next)) = (newest_final, self.next) else {
             return Vec::new();
         };
@@ -161,6 +169,35 @@ impl OpenWindows {
         let closings = closings.collect();
         self.next = Some(last.next());
         closings
+    }
+
+    /// Returns whether a window can be merged only with reports that are still pending, and may still wait
+    /// for them (FOLD-W12).
+    fn awaits_pending_reports(
+        &self,
+        window: WindowIndex,
+        reports: &ReportsByReplica,
+        size: CommitteeSize,
+        agreed: &AgreedTime,
+        parameters: &Parameters,
+    ) -> bool {
+        let is_informed =
+            |held: &&StoredReport| held.summary.incomplete_series().is_none_or(|list| !list.everything);
+        let informed = reports.values().filter(is_informed).count();
+        let is_pending = |replica: &ReplicaIndex| {
+            agreed.replica_time(*replica).is_some()
+                && !self.is_down(*replica, agreed, parameters)
+                && self.reported.range(window..).all(|(_, reports)| !reports.contains_key(replica))
+        };
+        let pending = (0..).map(ReplicaIndex::new).take(size.replicas()).filter(is_pending).count();
+        let limit = window
+            .end_time(parameters.window)
+            .plus(parameters.grace)
+            .plus(parameters.window.times(PENDING_REPORT_WINDOWS))
+            .min(window_deadline(window, parameters));
+        !has_enough_reports(size, informed)
+            && has_enough_reports(size, informed + pending)
+            && !agreed.has_passed(limit)
     }
 
     /// Returns whether a replica has been silent for the deadline plus one window (FOLD-W11).

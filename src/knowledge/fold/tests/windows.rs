@@ -1,6 +1,7 @@
-//! Tests for which reports a window accepts and when it becomes final (rules FOLD-W1 to FOLD-W11).
+//! Tests for which reports a window accepts and when it becomes final (rules FOLD-W1 to FOLD-W12).
 
 use super::*;
+use quorate_documents::observation::{MissedSources, UnconfirmedSources};
 
 // W: windows
 
@@ -275,4 +276,106 @@ fn the_first_window_after_an_outage_of_the_whole_cluster_waits_for_every_replica
     let mut replicas = after_window_100(Rules::Three);
     assert!(!closes_without_waiting_for_r3(&mut replicas, 200));
     assert!(closes_without_waiting_for_r3(&mut replicas, 201), "r3 did not return with the others");
+}
+
+/// Submits the reports of all replicas except the last. Those in `restarted` have just started, and lack every
+/// series. Then submits the ticks that settle the window. Returns the windows that close.
+fn settle_without_last(replicas: &mut FoldHarness, window: u64, restarted: &[usize]) -> Vec<u64> {
+    let last = replicas.state.committee().size().replicas() - 1;
+    let end = (window + 1) * 10;
+    let mut applied = Vec::new();
+    for replica in 0..last {
+        applied.push(if restarted.contains(&replica) {
+            let mut seen = window_summary(&[]);
+            let list = IncompleteSeries { everything: true, ..IncompleteSeries::default() };
+            seen.series.insert(IncompleteSeries::key(), SeriesSummary::Incomplete(Box::new(list)));
+            let missed = MissedSources { unheard: UnconfirmedSources::Anybody, ..MissedSources::default() };
+            let header = ReportHeader {
+                missed: MissedSamples::Of(missed),
+                ..report_header(replica, window, end + 2, &seen)
+            };
+            replicas.apply(replicas.signed_report(header, &seen))
+        } else {
+            replicas.submit_report(replica, window, end + 2, &window_summary(&[("queue", 1)]))
+        });
+    }
+    applied.extend((0..last).map(|replica| replicas.submit_clock(replica, end + 5)));
+    applied.iter().flat_map(closed_windows).map(|(window, ..)| window).collect()
+}
+
+/// Checks rule FOLD-W12.
+#[test]
+fn under_rules_4_a_restart_and_a_slow_report_do_not_leave_a_window_without_values() {
+    let mut replicas = after_window_100(Rules::Four);
+    assert_eq!(settle_without_last(&mut replicas, 101, &[2]), [0; 0]);
+    assert_eq!(settle_without_last(&mut replicas, 102, &[]), [0; 0], "a newer window waits too");
+    let slow = replicas.submit_report(3, 101, 1022, &window_summary(&[("queue", 1)]));
+    let series: Vec<_> =
+        slow.closed_windows().map(|closed| (closed.window.index(), closed.series.len())).collect();
+    assert_eq!(series, [(101, 1), (102, 1)]);
+}
+
+/// Checks rule FOLD-W12.
+#[test]
+fn only_under_rules_4_a_window_that_one_replica_skipped_waits_for_a_slow_one() {
+    for (rules, closed) in [(Rules::Three, vec![101, 102]), (Rules::Four, vec![])] {
+        let mut replicas = after_window_100(rules);
+        for replica in 0..2 {
+            replicas.submit_report(replica, 101, 1022, &window_summary(&[("queue", 1)]));
+        }
+        assert_eq!(settle_without_last(&mut replicas, 102, &[]), closed, "{rules:?}");
+    }
+}
+
+/// Checks rule FOLD-W12.
+#[test]
+fn a_window_stops_waiting_for_a_replica_that_reports_a_newer_one() {
+    let mut replicas = after_window_100(Rules::Four);
+    assert_eq!(settle_without_last(&mut replicas, 101, &[2]), [0; 0]);
+    let newer = replicas.submit_report(3, 102, 1032, &window_summary(&[("queue", 1)]));
+    assert_eq!(closed_windows(&newer), [(101, 2, Finality::Confirmed)]);
+}
+
+/// Checks rule FOLD-W12.
+#[test]
+fn a_window_waits_only_if_the_pending_reports_are_needed_and_enough() {
+    // Both committees need three reports for a value, but five replicas have a quorum of four.
+    for (n, restarted, waits) in
+        [(4, 0, false), (4, 1, true), (4, 2, false), (5, 1, false), (5, 2, true), (5, 3, false)]
+    {
+        let mut replicas = FoldHarness::with_genesis(n, Genesis { rules: Rules::Four, ..genesis() });
+        replicas.submit_all_clocks(START_SECS);
+        let closed = settle_without_last(&mut replicas, 100, &Vec::from_iter(0..restarted));
+        assert_eq!(closed.is_empty(), waits, "{restarted} of {n} replicas have restarted");
+    }
+}
+
+/// Checks rule FOLD-W12.
+#[test]
+fn a_window_does_not_wait_for_a_replica_that_has_never_started() {
+    let mut replicas = FoldHarness::with_genesis(4, Genesis { rules: Rules::Four, ..genesis() });
+    for replica in 0..3 {
+        replicas.submit_clock(replica, START_SECS);
+    }
+    assert_eq!(settle_without_last(&mut replicas, 100, &[2]), [100]);
+}
+
+/// Checks rule FOLD-W12.
+#[test]
+fn a_dead_replica_delays_windows_by_at_most_three_window_lengths_until_it_is_down() {
+    // Reports would be evicted before the longer deadline.
+    for (deadline, delay, down_at) in [(20, 2, 106), (120, 3, 117)] {
+        let mut genesis = Genesis { rules: Rules::Four, ..genesis() };
+        genesis.parameters.deadline = Millis::from_secs(deadline);
+        let mut replicas = FoldHarness::with_genesis(4, genesis);
+        replicas.submit_all_clocks(START_SECS);
+        replicas.close_window_with_all_reports(100, &window_summary(&[("queue", 1)]));
+        for window in 101..120 {
+            let oldest = if window <= down_at { window - delay } else { window };
+            let newest = if window < down_at { window - delay } else { window };
+            let expected = Vec::from_iter(oldest.max(101)..=newest);
+            let closed = settle_without_last(&mut replicas, window, &[2]);
+            assert_eq!(closed, expected, "window {window} with a deadline of {deadline} s");
+        }
+    }
 }
