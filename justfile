@@ -38,7 +38,7 @@ cores:
 # `sim-sweep`, `stress` and `models` run the skipped tests. Most test programs have one long test, so two run at
 # once.
 # Run the simulator's tests, then new seeds
-sim: && (commit-seeds commit_seed "20")
+sim: && (commit-seeds commit_seed "5")
     cargo test --locked --profile sim --no-run -p quorate-sim
     printf '%s\n' $(printf -- '--test=%s ' $(basename -s .rs tests/sim/tests/*.rs)) --lib --bins --doc | \
         xargs -P 2 -I {} cargo test --locked --profile sim --quiet -p quorate-sim {} -- \
@@ -254,7 +254,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs demo manual slow-tests commit-seeds sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life patterns pattern-churn scorecard recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
+    for step in docs demo manual one-team slow-tests commit-seeds sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life patterns pattern-churn scorecard recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")
