@@ -254,7 +254,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs demo manual one-team slow-tests commit-seeds sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life patterns pattern-churn scorecard recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
+    for step in docs demo console manual one-team slow-tests commit-seeds sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life patterns pattern-churn scorecard recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")
@@ -368,6 +368,9 @@ proposers:
 # binary.
 # Drive a browser against the console of a real cluster, and test the dashboards
 console *arguments: (_console-python "debug" "-m unittest discover --start-directory tests/console" arguments)
+
+# Run the dashboards' queries against a real cluster, without the browser tests of `console`
+dashboards: (console "--pattern test_dashboards.py")
 
 # Requires Prometheus and libfaketime, which `scripts/setup test` installs. Set QUORATE_PROGRAM to test an existing
 # binary.
