@@ -145,6 +145,20 @@ const DIFFERENCES: &[Difference] = &[
         text: "other policies can no longer undo the size that the calendar sets",
     },
     Difference {
+        feature: Rules::derives_modes,
+        affects: |policy| {
+            let lasts = |change: &ActionKind| !matches!(change, ActionKind::Retry | ActionKind::Notify);
+            matches!(policy.condition, Condition::Threshold { .. })
+                && matches!(
+                    policy.indicator.statistic,
+                    Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean
+                )
+                && policy.calendar_condition().is_none()
+                && policy.action.as_ref().is_some_and(|action| lasts(&action.change))
+        },
+        text: "a plan that waits for an approval or an agent is withdrawn if its gauge recovers",
+    },
+    Difference {
         feature: Rules::doubts_unread_comparisons,
         affects: |policy| {
             policy
@@ -177,6 +191,8 @@ pub fn describe_rules_differences(genesis: &Genesis, next: Rules) -> Vec<String>
 
 #[cfg(test)]
 mod tests {
+    use quorate_types::SecretKey;
+
     use super::{Rules, describe_rules_differences};
     use crate::{GenesisDefaults, PolicyFile};
 
@@ -201,5 +217,27 @@ mod tests {
         assert_eq!(affected(3, Rules::Four), ["at-once, lasting", "lasting", "counted", "silent", "silent"]);
         assert_eq!(affected(2, Rules::Three), ["at-once, lasting, counted"]);
         assert!(affected(4, Rules::Four).is_empty());
+    }
+
+    #[test]
+    fn only_a_gauge_policy_that_acts_can_lose_a_waiting_plan() {
+        let action = "then = { target = 'pool', add_slots = 1, risk = 'low' }";
+        let policies = [("gauge", "last", action), ("counter", "increase", action), ("watching", "last", "")];
+        let policies = policies.map(|(name, statistic, then)| {
+            format!(
+                "[[policy]]\nname = '{name}'\nseries.name = '{name}'\nstatistic = '{statistic}'\n\
+                 when = {{ above = 9, until = 1 }}\n{then}\n"
+            )
+        });
+        let target = "[[target]]\nid = 'pool'\npool = { initial = 3, min = 2, max = 12, max_step = 3 }\n\
+                      cooldown = '2m'\nplans_per_hour = 6\n";
+        let text = format!("[cycle]\nrules = 3\n{target}{}", policies.concat());
+        let file = PolicyFile::parse("policy.toml", &text).expect("the file is valid");
+        let key = SecretKey::from_seed(&[1; 32]).public();
+        let agents = file.targets().map(|target| (target.clone(), key)).collect();
+        let defaults = GenesisDefaults { agents, owner: Some("owner".to_owned()), rules: Rules::Three };
+        let genesis = file.genesis(&defaults).expect("the target has an agent");
+        let lines = describe_rules_differences(&genesis, Rules::Four);
+        assert!(lines.iter().any(|line| line.ends_with("if its gauge recovers; affects gauge")), "{lines:?}");
     }
 }
