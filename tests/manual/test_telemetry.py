@@ -7,7 +7,8 @@ import rig
 
 SCRAPE_ITSELF = """
 scrape_configs:
-  - { job_name: prometheus, scrape_interval: 1s, static_configs: [{ targets: ["127.0.0.1:9090"] }] }
+  - { job_name: app, scrape_interval: 1s, static_configs: [{ targets: ["127.0.0.1:9090"] }] }
+  - { job_name: unlisted, scrape_interval: 1s, static_configs: [{ targets: ["127.0.0.1:9090"] }] }
 global:
   external_labels: { replica: first }
 """
@@ -57,7 +58,8 @@ class Telemetry(page.PageTest):
         def list_series():
             return rig.fetch("http://127.0.0.1:7101/v1/series") or ""
 
-        rig.wait_until(lambda: '"source":"prometheus","name":"up"' in list_series(), "remote write")
+        rig.wait_until(lambda: '"source":"app","name":"up"' in list_series(), "remote write")
+        self.assertNotIn('"source":"unlisted"', list_series())
         self.assertNotIn('"replica":"first"', list_series())
         page.interrupt(prometheus)
 
