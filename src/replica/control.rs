@@ -256,6 +256,8 @@ impl ControlTask {
         let window = closed.window;
         let series = closed.summary.series.len();
         let unseen = closed.unseen.clone();
+        // After a start, slow senders have not exported yet, so their counters have no first value.
+        let lacks_history = closed.summary.incomplete_series().is_some_and(|list| list.everything);
         // Signing a large report takes long, and a borrow would block the consensus task meanwhile.
         let observed = self.consensus.borrow().observed.clone();
         let now = clock::steady_clock();
@@ -269,7 +271,7 @@ impl ControlTask {
         }
         tracing::debug!(target: LOG_TARGET, %window, series, ?unseen, "reporting");
         self.times.record_report(window, now);
-        if unseen.is_empty() {
+        if unseen.is_empty() && !lacks_history {
             self.status_builder.set_complete_window(window);
         }
     }

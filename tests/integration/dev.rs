@@ -23,7 +23,8 @@ use crate::harness::{
 };
 use quorate_dev::postgres::PrivatePostgres;
 use quorate_documents::root::VerifiedRoot;
-use quorate_types::{CommitteeSize, ReplicaIndex, SecretKey};
+use quorate_runtime::clock::wall_clock;
+use quorate_types::{CommitteeSize, Millis, ReplicaIndex, SecretKey};
 use sqlx::{Connection as _, PgConnection};
 
 /// A backlog that exceeds the example policy's threshold of 20.
@@ -87,6 +88,24 @@ fn thirteen_replicas_start_and_agree() {
 #[test]
 fn a_single_replica_completes_a_control_cycle() {
     assert_full_control_cycle(1);
+}
+
+/// `status --wait-ready` waits for this window. If it came sooner, a rolling restart could fit between two
+/// exports of a slow sender, and no replica would count the events between them.
+#[test]
+fn a_restarted_replica_has_no_complete_window_until_slow_senders_have_exported() {
+    let window = Millis::new(500);
+    let longest_hold = window.times(9);
+    let options =
+        ClusterOptions { replicas: Some(1), speed: Some("20"), no_agents: true, ..ClusterOptions::default() };
+    let mut cluster = DevTestCluster::start(&options);
+    cluster.kill(&[0]);
+    let killed_at = wall_clock();
+    cluster.restart(0);
+    let complete = cluster.wait_for("a complete window", || cluster.status(0)?.windows.whole);
+    let waited = complete.end_time(window).since(killed_at);
+    assert!(waited >= longest_hold, "{waited:?}");
+    cluster.shut_down();
 }
 
 #[test]
