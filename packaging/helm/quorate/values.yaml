@@ -43,8 +43,8 @@ replica:
   # The disruption budget. It covers only this release. 0 blocks node drains until you delete the pod yourself.
   maxUnavailable: 1
   # How long /readyz must succeed before the pod is ready. Rolling updates and node drains wait for this.
-  # Allow a restarted replica three windows, so that it has reported a complete one.
-  minReadySeconds: 30
+  # Allow `longest_hold` plus two windows, or a rolling update loses the events of slow senders.
+  minReadySeconds: 110
   storage: {size: 10Gi, className: ""}
   resources:
     requests: {cpu: 100m, memory: 256Mi}

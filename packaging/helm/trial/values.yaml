@@ -2,7 +2,7 @@
 replica:
   count: 4
   # The trial's windows last 2 s.
-  minReadySeconds: 6
+  minReadySeconds: 22
   storage: {size: 1Gi}
 agent:
   config: |
