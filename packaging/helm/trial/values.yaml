@@ -1,7 +1,7 @@
 # The trial cluster of docs/kubernetes.md: four replicas, a relay and an agent in one namespace.
 replica:
   count: 4
-  # The trial's windows last 2 s.
+  # Two windows of 2 s above the trial's `longest_hold` of 18 s.
   minReadySeconds: 22
   storage: {size: 1Gi}
 agent:
