@@ -42,7 +42,8 @@ replica:
     loadBalancerSourceRanges: []
   # The disruption budget. It covers only this release. 0 blocks node drains until you delete the pod yourself.
   maxUnavailable: 1
-  # How long /readyz must succeed before the pod is ready. Rolling updates and node drains wait for this.
+  # How long /readyz must succeed before the pod is ready, also after an outage. Rolling updates and node drains
+  # wait for this, but traffic does not.
   # Allow `longest_hold` plus two windows, or a rolling update loses the events of slow senders.
   minReadySeconds: 110
   storage: {size: 10Gi, className: ""}
