@@ -15,7 +15,9 @@ use std::collections::BTreeMap;
 
 use quorate_backtest::{
     BacktestEvent, BacktestPlant, BacktestSettings, PlantFailure,
+    arrivals::WorkloadJob,
     protocol::{PlantAnswer, PlantAttribute, PlantOrder, PlantSample, PlantSampleKind, StepRange, VERSION},
+    queue::{QueuePlant, QueueSettings},
 };
 use quorate_documents::{
     finding::Finding,
@@ -23,14 +25,15 @@ use quorate_documents::{
     observation::{AttributeValue, Attributes},
     plan::OnStale,
     policy::{
-        ActionKind, Condition, DetectorSpec, Indicator, Policy, PolicyAction, PolicyControls, PolicyMode,
-        Risk, Selector, SeriesAggregation, Statistic, Target, TargetKind, ThresholdSide,
+        ActionKind, Condition, DetectorSpec, Goal, Indicator, Policy, PolicyAction, PolicyControls,
+        PolicyMode, Risk, Selector, SeriesAggregation, Statistic, Target, TargetKind, ThresholdSide,
     },
     rules::Rules,
 };
 use quorate_types::{Digest, Millis, Quantity, SourceId, TargetId};
 
 const WINDOW: Millis = Millis::from_secs(10);
+const ALLOWED_WAIT: Millis = Millis::from_secs(120);
 
 const AIRFLOW_CSV: &str = include_str!("determinism/airflow.csv");
 
@@ -63,17 +66,22 @@ impl ReplayPlant {
     }
 }
 
+/// Returns a generator of pseudo-random numbers below `limit`.
+fn noise_below(limit: u32) -> impl FnMut() -> u32 {
+    let mut state = 1_u64;
+    move || {
+        // Knuth's MMIX linear congruential generator.
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        u32::try_from(state >> 33).expect("the value has 31 bits") % limit
+    }
+}
+
 /// Generates 4,000 windows of a noisy latency near 45 ms, with two spikes, a dip, a level shift and an
 /// outage.
 ///
 /// The arithmetic is in whole microseconds, so the input is the same on every machine.
 fn generated_latency() -> ReplayPlant {
-    let mut state = 1_u64;
-    let mut noise = || {
-        // Knuth's MMIX linear congruential generator.
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        u32::try_from(state >> 33).expect("the value has 31 bits") % 3_000
-    };
+    let mut noise = noise_below(3_000);
     let row = |window: u32| {
         let usual = 40_000 + 7 * (window % 288).abs_diff(144) + noise() + noise() + noise();
         let micros = match window {
@@ -88,6 +96,25 @@ fn generated_latency() -> ReplayPlant {
     };
     let rows = (0..4_000).map(row).collect();
     ReplayPlant { columns: vec![parse_column_header("gauge request.latency")], rows, next: 0, repetitions: 1 }
+}
+
+/// Generates an hour of jobs for the pool, with a rush, a pause and a period of longer jobs.
+fn generated_queue() -> QueuePlant {
+    let mut noise = noise_below(1_000);
+    let mut jobs = Vec::new();
+    let mut at_ms = 0;
+    while at_ms < 3_600_000 {
+        let (gap_seconds, work_seconds) = match at_ms / 60_000 {
+            15..25 => (2, 20),
+            30 => (400, 20),
+            45..55 => (8, 90),
+            _ => (8, 20),
+        };
+        jobs.push(WorkloadJob { at_ms, work_ms: work_seconds * u64::from(500 + noise()) });
+        at_ms += gap_seconds * u64::from(500 + noise());
+    }
+    let settings = QueueSettings { start_up: Millis::from_secs(40), wait_bound: ALLOWED_WAIT };
+    QueuePlant::new(settings, TargetId::new("pool").expect("a valid name"), jobs.into(), 3)
 }
 
 /// Parses a column header: the kind, the name and an optional attribute.
@@ -234,6 +261,33 @@ fn latency_genesis() -> Genesis {
     ])
 }
 
+/// Returns a genesis with a goal that reads the backlog and the named series of a [`QueuePlant`].
+fn goal_genesis(names: &[&str]) -> Genesis {
+    let series =
+        |name, statistic| names.contains(&name).then(|| indicator(&format!("queue.{name}"), None, statistic));
+    let arrivals = series("arrivals", Statistic::Increase);
+    let goal = Goal {
+        wait: ALLOWED_WAIT,
+        counts_arrivals: arrivals.is_some(),
+        work: series("work_seconds", Statistic::Increase),
+        completions: series("completions", Statistic::Increase),
+        backlog: indicator("queue.depth", None, Statistic::Last),
+        running: series("running", Statistic::Last),
+        startup: Goal::DEFAULT_STARTUP,
+        concurrency: 1,
+        brake: None,
+    };
+    let main = arrivals.unwrap_or_else(|| goal.backlog.clone());
+    let mut policy = policy("goal", main, Condition::Goal(Box::new(goal)), Some(ActionKind::Scale));
+    policy.action.as_mut().expect("the policy has an action").cooldown = WINDOW;
+    let mut genesis = genesis(vec![policy]);
+    let pool = &mut genesis.targets[0];
+    pool.kind = TargetKind::Pool { initial: 3, min: 1, max: 100, max_step: 100 };
+    pool.cooldown = WINDOW;
+    pool.plans_per_hour = 120;
+    genesis
+}
+
 /// A readable log of a backtest: every plan, and the start and end of every finding.
 #[derive(Default)]
 struct BacktestLog {
@@ -269,7 +323,7 @@ fn check_backtest(
     name: &str,
     rules: Rules,
     genesis: Genesis,
-    mut recording: ReplayPlant,
+    mut plant: impl BacktestPlant,
     replicas: usize,
 ) -> (String, String) {
     let genesis = &Genesis { rules, ..genesis };
@@ -291,7 +345,7 @@ fn check_backtest(
         BacktestEvent::Answered(..) => {}
     };
     let finished =
-        quorate_backtest::run(genesis, settings, &mut recording, &mut watch).expect("the settings are valid");
+        quorate_backtest::run(genesis, settings, &mut plant, &mut watch).expect("the settings are valid");
     let digest = Digest::of_value(&(findings_digest, finished.digest)).to_string()[..23].to_owned();
     let counts: Vec<String> = counts.iter().map(|(symptom, count)| format!("{count} {symptom}")).collect();
     let totals = format!("{} plans; {}", finished.plans, counts.join(", "));
@@ -335,5 +389,20 @@ fn learning_detectors_lead_to_the_same_bytes_on_every_machine() {
     for (rules, totals, digest) in pinned {
         let found = check_backtest("latency", rules, latency_genesis(), generated_latency(), 1);
         assert_eq!(found, (totals.to_owned(), digest.to_owned()), "{rules}");
+    }
+}
+
+#[test]
+fn goals_lead_to_the_same_bytes_on_every_machine() {
+    let counters = ["arrivals", "work_seconds", "completions"];
+    let pinned: [(&str, Rules, &[&str], &str); _] = [
+        ("goal", Rules::Three, &counters, "4bf083d3f9339ae54d6ffe1"),
+        ("goal", Rules::Four, &counters, "0f7708de94423a30181f8f6"),
+        ("goal-derived", Rules::Four, &["completions", "running"], "d82cf683c1c30592c10bf6f"),
+        ("goal-gauges", Rules::Four, &["running"], "3b391cccaeb80e1823cd7a6"),
+    ];
+    for (name, rules, series, expected) in pinned {
+        let (_, digest) = check_backtest(name, rules, goal_genesis(series), generated_queue(), 1);
+        assert_eq!(digest, expected, "{name} under {rules}");
     }
 }
