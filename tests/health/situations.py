@@ -157,6 +157,10 @@ def check_reports(world):
 
 
 def agree_on_future_time(world):
+    # The lost quorum can leave the threat level critical, and the skipped hour would make that page too.
+    world.wait_until(
+        lambda: status_of(world, "r0")["conduct"]["threat"]["level"] != "critical", "a lower threat level"
+    )
     restart(clock=HOUR)(world)
     ahead = (time.time() + HOUR - 60) * 1000
     world.wait_until(lambda: status_of(world, "r0").get("agreed_time_ms", 0) > ahead, "the future")
