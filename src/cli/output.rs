@@ -45,18 +45,26 @@ pub enum OutputError {
     Unencodable(#[source] serde_json::Error),
 }
 
-/// A handle that writes to standard output in one format. It stores only the format, so every task can hold a
+/// A handle that writes to standard output in one format. It stores only its settings, so every task can hold a
 /// copy. Each call writes whole lines.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CliOutput {
     format: OutputFormat,
+    /// Whether human-readable lines go to standard error.
+    is_beside_document: bool,
 }
 
 impl CliOutput {
     /// Creates a handle that writes in `format`.
     #[must_use]
     pub const fn new(format: OutputFormat) -> Self {
-        Self { format }
+        Self { format, is_beside_document: false }
+    }
+
+    /// Returns the handle for a command whose result is a [`document`](Self::document). It writes progress and
+    /// warnings to standard error, so that the result can be redirected to a file.
+    pub(crate) const fn beside_document(self) -> Self {
+        Self { is_beside_document: true, ..self }
     }
 
     /// Returns the format, for commands whose human-readable and JSON output differ in structure.
@@ -84,6 +92,10 @@ impl CliOutput {
     /// Writes a line, such as a heading, a hint or progress, in the human-readable format only.
     pub fn human_line(self, text: impl Display) -> Result<(), OutputError> {
         match self.format {
+            OutputFormat::Human if self.is_beside_document => {
+                print_error(text);
+                Ok(())
+            }
             OutputFormat::Human => write_line(&mut io::stdout().lock(), &text),
             OutputFormat::Jsonl => Ok(()),
         }

@@ -11,7 +11,9 @@ class UpgradeTest(PageTest):
     page = "upgrade.md"
 
     def test_page(self):
-        (self.directory / "policy.toml").write_text("[cycle]\nrules = 3\n" + POLICIES)
+        # The old default of `if_worse` makes `policy show` print a warning.
+        policies = POLICIES.replace('if_worse = "keep"', "")
+        (self.directory / "policy.toml").write_text("[cycle]\nrules = 3\n" + policies)
         self.start(
             "exec quorate dev --data-dir cluster --policy policy.toml --speed 5 --ready-file ready", "dev.log"
         )

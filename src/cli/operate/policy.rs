@@ -114,6 +114,7 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
         PolicyCommand::Enable { name, apply } => Box::pin(enable(&name, apply, output)).await,
         PolicyCommand::Zones(arguments) => zones::run(&arguments, output),
         PolicyCommand::Show { brief, replicas } => {
+            let output = output.beside_document();
             let served = replicas.connect(output).await?.await_policies(|_| true).await?;
             output.document(if brief { without_defaults(&served.text) } else { served.text.clone() })?;
             if let Ok(file) = PolicyFile::parse("the policies in force", &served.text) {
