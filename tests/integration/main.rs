@@ -34,6 +34,7 @@ mod private_postgres;
 mod proposals;
 mod relay;
 mod released;
+mod saved_policies;
 mod scaling;
 mod shipped_policies;
 mod store;

@@ -32,6 +32,13 @@ fn join_lines(entries: &[PolicyDiffEntry]) -> String {
     Vec::from_iter(entries.iter().map(ToString::to_string)).join("\n")
 }
 
+/// Returns whether a file names older rules than the cluster's, as a file saved before a move does.
+fn lowers_rules(entry: &PolicyDiffEntry) -> bool {
+    // The text of rules 1 omits the key.
+    let number = |text: &Option<String>| text.as_ref()?.parse::<u32>().ok();
+    entry.keys.get("rules").is_some_and(|(active, wanted)| number(wanted) < number(active))
+}
+
 impl Diagnosis for PolicyChangeError {
     fn kind(&self) -> ErrorKind {
         match self {
@@ -51,6 +58,12 @@ impl Diagnosis for PolicyChangeError {
         let step = match self {
             Self::Client(error) => return error.next_step(),
             Self::Invalid(_) | Self::InvalidTargets(_) => return None,
+            Self::FixedSettings(entries, rules) if entries.iter().any(lowers_rules) => {
+                let number = rules.number();
+                return Some(format!(
+                    "a cluster cannot return to older rules: set `rules = {number}` under [cycle]"
+                ));
+            }
             Self::FixedSettings(_, rules) if rules.reconfigures_within_an_epoch() => {
                 "this change needs a new epoch: `quorate cluster propose --help`"
             }
