@@ -111,6 +111,7 @@ pub fn run(arguments: &DraftArgs, output: CliOutput) -> Result<ExitCode, Failure
         let completion = GenesisDefaults { agents, owner: arguments.party.clone(), rules: Rules::NEWEST };
         draft.set_policies(&policies, &completion).map_err(draft_failure)?;
     }
+    let mut sources_by_key: BTreeMap<Digest, BTreeSet<SourceId>> = BTreeMap::new();
     for (sources, file) in &arguments.relay {
         if draft.is_for_next_root() {
             let error = anyhow::anyhow!("the relays of a running cluster are not part of its root");
@@ -118,9 +119,12 @@ pub fn run(arguments: &DraftArgs, output: CliOutput) -> Result<ExitCode, Failure
                 Failure::usage_error(error).with_hint("add a [[relay]] table with `quorate policy apply`")
             );
         }
-        let sources: BTreeSet<SourceId> =
+        let mut sources: BTreeSet<SourceId> =
             sources.split(',').map(SourceId::new).collect::<Result<_, _>>().map_err(Failure::usage_error)?;
         let ed25519 = Digest::from_bytes(read_public_key_only(file)?.to_bytes());
+        // Adding a relay replaces its entry, which must not drop the sources of an earlier flag.
+        sources.extend(sources_by_key.remove(&ed25519).unwrap_or_default());
+        sources_by_key.insert(ed25519, sources.clone());
         let name = format!("{party:.55}-{:.8}", ed25519.to_string());
         draft.add_relay(party, RegisteredRelay { name, ed25519, sources }).map_err(draft_failure)?;
     }

@@ -109,6 +109,17 @@ fn the_signature_threshold_follows_the_number_of_owners_unless_the_draft_root_se
 }
 
 #[test]
+fn a_relay_that_two_flags_name_carries_the_sources_of_both() {
+    let home = tempfile::tempdir().expect("a temporary directory");
+    run_in(home.path(), &[], "key new owner.key agent.key relay.key");
+    let draft = "cluster draft draft.toml --party acme --owner owner.key --agent *=agent.key.pub";
+    let relays = "--relay airflow=relay.key.pub --relay temporal=relay.key.pub";
+    run_in(home.path(), &[], &format!("{draft} --policy {EXAMPLE_POLICY_PATH} {relays}"));
+    let text = fs::read_to_string(home.path().join("draft.toml")).expect("it is there");
+    assert!(text.contains(r#"sources = ["airflow","temporal"]"#), "{text}");
+}
+
+#[test]
 fn a_draft_warns_if_the_rules_in_force_are_unknown() {
     let home = create_cluster("localhost");
     let replica = home.path().join("c/replicas/r1");
