@@ -61,7 +61,8 @@ impl Diagnosis for PolicyChangeError {
             Self::FixedSettings(entries, rules) if entries.iter().any(lowers_rules) => {
                 let number = rules.number();
                 return Some(format!(
-                    "a cluster cannot return to older rules: set `rules = {number}` under [cycle]"
+                    "a cluster cannot return to older rules: set `rules = {number}` under [cycle], then run \
+                     `quorate policy diff` before you apply the file, because defaults such as `if_worse` differ"
                 ));
             }
             Self::FixedSettings(_, rules) if rules.reconfigures_within_an_epoch() => {
