@@ -8,6 +8,8 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
+use crate::harness::cluster::free_ports;
+
 fn quorate_command(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.args(arguments).stdin(Stdio::null());
@@ -40,6 +42,15 @@ fn a_missing_profile_affects_only_commands_that_use_it() {
     };
     assert_eq!([code(&["version"]), code(&["config", "example"])], [Some(0); 2]);
     assert_eq!(code(&["status"]), Some(78));
+}
+
+#[test]
+fn progress_while_a_replica_is_down_goes_to_standard_error() {
+    let url = format!("http://127.0.0.1:{}", free_ports(1));
+    let (code, _, progress) = run(&["status", "--wait-ready", "1", "--replica", &url]);
+    assert_eq!((code, progress), (Some(1), format!("waiting up to 1 s for {url}\n")));
+    let (code, document, _) = run(&["policy", "show", "--timeout", "1", "--replica", &url]);
+    assert_eq!((code, document.as_str()), (Some(1), ""));
 }
 
 #[test]

@@ -16,7 +16,7 @@ use self::{dependencies::DependencyList, summary::StatusSummary, table::StatusTa
 use crate::{
     ExitCode, Failure,
     common::connection::ClusterFlags,
-    output::{CliOutput, OutputFormat},
+    output::{CliOutput, OutputFormat, print_error},
 };
 use quorate_api::status::{ServiceLevel, StatusSnapshot};
 use quorate_client::{
@@ -62,8 +62,8 @@ pub struct StatusArgs {
     /// With --dependencies: also query this relay, or this agent that runs with --http; repeat for each one
     #[arg(long = "also", alias = "beside", value_name = "URL", requires = "dependencies")]
     beside: Vec<String>,
-    /// For rolling restarts: before printing the status, wait up to SECONDS until every replica is ready and
-    /// has reported a complete window
+    /// For rolling restarts: before printing the status, wait up to SECONDS (300 if omitted) until every replica
+    /// is ready and has reported a complete window
     #[arg(long = "wait-ready", alias = "wait-whole", value_name = "SECONDS", num_args = 0..=1, default_missing_value = "300")]
     wait_whole: Option<u64>,
     #[command(flatten)]
@@ -76,6 +76,11 @@ pub async fn run(arguments: StatusArgs, reported: CliOutput) -> Result<ExitCode,
     arguments.beside.iter().try_for_each(|url| client.check_address(url)).map_err(Failure::usage_error)?;
     let mut lines = fetch_all_statuses(&client, &urls).await;
     if let Some(seconds) = arguments.wait_whole {
+        let late = lines.iter().filter(|line| !line.is_fully_ready());
+        let late: Vec<&str> = late.map(|line| line.url.as_str()).collect();
+        if !late.is_empty() && reported.format() == OutputFormat::Human {
+            print_error(format_args!("waiting up to {seconds} s for {}", late.join(", ")));
+        }
         let watch = Stopwatch::start();
         while !lines.iter().all(ReplicaStatusResult::is_fully_ready)
             && watch.elapsed() < Millis::from_secs(seconds)
