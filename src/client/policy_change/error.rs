@@ -62,7 +62,7 @@ impl Diagnosis for PolicyChangeError {
                 let number = rules.number();
                 return Some(format!(
                     "a cluster cannot return to older rules: set `rules = {number}` under [cycle], then run \
-                     `quorate policy diff` before you apply the file, because defaults such as `if_worse` differ"
+                     `quorate policy diff FILE` before you apply it, because defaults such as `if_worse` differ"
                 ));
             }
             Self::FixedSettings(_, rules) if rules.reconfigures_within_an_epoch() => {
