@@ -28,6 +28,7 @@ mod statement;
 mod strict_json;
 mod time;
 mod utc;
+mod wildcards;
 
 pub use committee::{Committee, CommitteeError, EpochOrigin, MAX_REPLICAS};
 pub use conduct_counts::{ConductCounter, ConductCounts};
@@ -55,3 +56,4 @@ pub use statement::{Domain, ParsedStatement, StatementKind, statement_bytes};
 pub use strict_json::{StrictJsonError, from_strict_json};
 pub use time::{Millis, UnixMillis, WindowIndex};
 pub use utc::Utc;
+pub use wildcards::matches_wildcards;

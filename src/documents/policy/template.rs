@@ -104,16 +104,9 @@ impl ForEach {
 }
 
 /// Returns whether a target's name matches `pattern`, where `*` matches any text.
-///
-/// The fold calls this for every pattern and target, so it runs in linear time. Glob crates that backtrack
-/// take quadratic time.
 #[must_use]
 pub fn matches_glob(pattern: &str, id: &TargetId) -> bool {
-    let mut parts = pattern.split('*');
-    let Some(rest) = parts.next().and_then(|first| id.as_str().strip_prefix(first)) else { return false };
-    let Some(last) = parts.next_back() else { return rest.is_empty() };
-    let rest = parts.try_fold(rest, |rest, part| Some(rest.split_once(part)?.1));
-    rest.is_some_and(|rest| rest.ends_with(last))
+    quorate_types::matches_wildcards(pattern, id.as_str())
 }
 
 /// Returns the name of the policy that a policy with `for_each` generates for one target: `template@target`.
