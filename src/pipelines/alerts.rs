@@ -1,0 +1,84 @@
+//! Turns a pipeline's successive verdicts into notices: the section "Notices" in spec/pipelines.md.
+//!
+//! It delivers nothing. Invariant: pages and their ends alternate.
+
+use serde::Serialize;
+
+use crate::{DAY, Reason, Status, Verdict, verdict::Progress};
+use quorate_types::UnixMillis;
+
+/// What has been sent about one pipeline.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Alerts {
+    phase: Phase,
+    last_warning: Option<UnixMillis>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Phase {
+    #[default]
+    Well,
+    /// A warning applies, and waits for the daily limit.
+    HeldBack,
+    /// A warning applies, and people have been notified of it or of a page.
+    Notified,
+    /// `owed_at` is the pipeline's progress when it last paged for an owed run, for as long as that holds the page open.
+    Paging { owed_at: Option<Progress> },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Notice {
+    Warning,
+    Page,
+    PageEnded,
+}
+
+impl Alerts {
+    /// Takes the newest verdict, and returns the notice to send.
+    pub fn update(&mut self, verdict: &Verdict, now: UnixMillis) -> Option<Notice> {
+        if verdict.status == Status::Unknown {
+            return None;
+        }
+        let was_paging = self.is_paging();
+        let owed_at = self.page_for_owed_run(verdict);
+        if verdict.status == Status::Page || owed_at.is_some() {
+            self.phase = Phase::Paging { owed_at };
+            return (!was_paging).then_some(Notice::Page);
+        }
+        if verdict.status != Status::Warning {
+            self.phase = Phase::Well;
+        } else if was_paging || self.phase == Phase::Notified {
+            self.phase = Phase::Notified;
+        } else if self.last_warning.is_some_and(|sent| now < sent.plus(DAY)) {
+            self.phase = Phase::HeldBack;
+        } else {
+            self.phase = Phase::Notified;
+            self.last_warning = Some(now);
+            return Some(Notice::Warning);
+        }
+        was_paging.then_some(Notice::PageEnded)
+    }
+
+    fn page_for_owed_run(&self, verdict: &Verdict) -> Option<Progress> {
+        let mut reasons = verdict.problems.iter().map(|problem| problem.reason);
+        if reasons.any(|reason| matches!(reason, Reason::Overdue | Reason::PastDeadline)) {
+            return Some(verdict.progress);
+        }
+        let Phase::Paging { owed_at: Some(then) } = self.phase else { return None };
+        let has_progressed = verdict.progress.success > then.success || verdict.progress.repair > then.repair;
+        // Clearing a failed run restarts the clock, but the pipeline is not fixed until a run succeeds.
+        (verdict.debt.is_some() && !verdict.is_paused && !has_progressed).then_some(then)
+    }
+
+    #[must_use]
+    pub const fn is_paging(&self) -> bool {
+        matches!(self.phase, Phase::Paging { .. })
+    }
+
+    /// Returns when a warning that is held back can be sent.
+    #[must_use]
+    pub fn held_back_until(&self) -> Option<UnixMillis> {
+        if self.phase == Phase::HeldBack { self.last_warning.map(|sent| sent.plus(DAY)) } else { None }
+    }
+}

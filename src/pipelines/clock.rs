@@ -1,0 +1,43 @@
+//! Counted time (term 2): the time outside a pipeline's pauses and the engine's outages.
+//!
+//! Invariant: a moment that is in several of those periods is left out once.
+
+use crate::{Interval, Pipeline};
+use quorate_types::{Millis, UnixMillis};
+
+/// Measures counted time up to a fixed present.
+pub(crate) struct Stopwatch {
+    /// The pauses and outages, in order of their starts. They may overlap.
+    stops: Vec<Interval>,
+    now: UnixMillis,
+}
+
+impl Stopwatch {
+    pub(crate) fn new(pipeline: &Pipeline, outages: &[Interval], now: UnixMillis) -> Self {
+        let pauses = pipeline.pauses.iter().map(|pause| pause.during);
+        let mut stops = Vec::from_iter(pauses.chain(outages.iter().copied()));
+        stops.sort_by_key(|stop| stop.start);
+        Self { stops, now }
+    }
+
+    pub(crate) fn since(&self, start: UnixMillis) -> Millis {
+        let mut counted = Millis::ZERO;
+        let mut position = start;
+        for stop in &self.stops {
+            counted = counted.plus(stop.start.min(self.now).since(position));
+            position = position.max(stop.end.unwrap_or(self.now).max(stop.start));
+        }
+        counted.plus(self.now.since(position))
+    }
+
+    /// Returns when `limit` will be reached since `start`, unless time stops again. It is `None` while time stands still.
+    pub(crate) fn reaches(&self, start: UnixMillis, limit: Millis) -> Option<UnixMillis> {
+        let mut resumes = self.now.max(start);
+        for stop in &self.stops {
+            if stop.contains(resumes) {
+                resumes = stop.end?;
+            }
+        }
+        Some(resumes.plus(limit).minus(self.since(start)))
+    }
+}

@@ -1,0 +1,124 @@
+//! The runs that a pipeline owes, and when its clock started (terms 4 to 7).
+//!
+//! Invariant: at most one repair applies between two automatic successes, so repairs cannot put off a page for ever.
+
+use crate::{Pipeline, Run, RunState};
+use quorate_types::{Millis, UnixMillis};
+
+/// A summary of the runs that a pipeline owes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Debt {
+    /// The due time of the oldest owed run.
+    pub oldest_due: UnixMillis,
+    /// The ID of that run, or `None` if it was missed.
+    pub oldest_run: Option<String>,
+    pub clock_start: UnixMillis,
+    /// The number of owed runs that have failed.
+    pub failed: usize,
+    /// The earliest end of a failed run that is owed.
+    pub first_failure: Option<UnixMillis>,
+    /// The ID of the newest failed run that is owed.
+    pub newest_failed_run: Option<String>,
+}
+
+/// The automatic runs since a pipeline's newest automatic success.
+pub(crate) struct Ledger<'a> {
+    pipeline: &'a Pipeline,
+    period: Millis,
+    now: UnixMillis,
+    pub(crate) success: Option<&'a Run>,
+    /// The recorded runs that are owed, oldest first.
+    owed: Vec<&'a Run>,
+    pub(crate) repair: Option<UnixMillis>,
+}
+
+impl<'a> Ledger<'a> {
+    pub(crate) fn new(pipeline: &'a Pipeline, period: Millis, now: UnixMillis) -> Self {
+        let automatic = pipeline.runs.automatic();
+        let mut owed = Vec::from_iter(automatic.rev().take_while(|run| run.succeeded_at().is_none()));
+        owed.reverse();
+        owed.retain(|run| run.state != RunState::Missed || excused_until(pipeline, run.due).is_none());
+        let success = pipeline.runs.automatic_successes().next_back();
+        let mut ledger = Self { pipeline, period, now, success, owed, repair: None };
+        ledger.repair = ledger.find_repair();
+        if let Some(repair) = ledger.repair {
+            ledger.owed.retain(|run| lost_at(run).is_none_or(|lost| lost > repair));
+        }
+        ledger
+    }
+
+    fn find_repair(&self) -> Option<UnixMillis> {
+        let losses = self.owed.iter().filter_map(|run| lost_at(run));
+        let first_loss = losses.chain(self.first_uncreated_run()).min()?;
+        // Reprocessing a day from before the newest success says nothing about what broke since.
+        let newer_runs =
+            self.pipeline.runs.iter().rev().take_while(|run| Some(run.due) >= self.success_due());
+        let manual_successes = newer_runs.filter(|run| !run.is_automatic()).filter_map(Run::succeeded_at);
+        let resumes = self.pipeline.pauses.iter().filter_map(|pause| pause.during.end);
+        manual_successes.chain(resumes).filter(|time| (first_loss..=self.now).contains(time)).min()
+    }
+
+    pub(crate) fn success_due(&self) -> Option<UnixMillis> {
+        self.success.map(|run| run.due)
+    }
+
+    /// Returns the due time of the first owed run that the engine has not created, even if that time is still to come.
+    pub(crate) fn first_uncreated_run(&self) -> Option<UnixMillis> {
+        let next_due = self.pipeline.next_due?;
+        let after_repair = self.repair.map(|repair| repair.plus(Millis::new(1)));
+        let mut earliest = self.success_due().max(after_repair).unwrap_or_default();
+        loop {
+            let periods = earliest.since(next_due).as_millis().div_ceil(self.period.as_millis());
+            let due = next_due.plus(self.period.times(periods));
+            match excused_until(self.pipeline, due) {
+                None => return Some(due),
+                Some(Excuse::Until(end)) if end > earliest => earliest = end,
+                Some(Excuse::Until(_) | Excuse::Lasting) => return None,
+            }
+        }
+    }
+
+    pub(crate) fn debt(&self) -> Option<Debt> {
+        let recorded = self.owed.first().map(|run| (run.due, (run.state != RunState::Missed).then_some(run)));
+        let uncreated = self.first_uncreated_run().filter(|due| *due <= self.now).map(|due| (due, None));
+        let (oldest_due, oldest_run) = recorded.into_iter().chain(uncreated).min_by_key(|(due, _)| *due)?;
+        let created = self.owed.iter().filter(|run| run.state != RunState::Missed);
+        // The due time of a run that exists does not count, because a catch-up creates runs long after they were due.
+        let missed_since = oldest_run.is_none().then_some(oldest_due);
+        let waiting_since = created.map(|run| run.ready_since()).chain(missed_since).min()?;
+        let failures = self.owed.iter().filter(|run| run.failed_at().is_some());
+        Some(Debt {
+            oldest_due,
+            oldest_run: oldest_run.map(|run| run.id.clone()),
+            clock_start: waiting_since.max(self.success.and_then(Run::succeeded_at).unwrap_or_default()),
+            failed: failures.clone().count(),
+            first_failure: failures.clone().filter_map(|run| run.failed_at()).min(),
+            newest_failed_run: failures.clone().next_back().map(|run| run.id.clone()),
+        })
+    }
+}
+
+/// Returns when a run failed or was missed.
+fn lost_at(run: &Run) -> Option<UnixMillis> {
+    match run.state {
+        RunState::Failed { ended } => Some(ended),
+        RunState::Missed => Some(run.due),
+        RunState::Open | RunState::Succeeded { .. } => None,
+    }
+}
+
+/// How long a pipeline is not expected to run.
+enum Excuse {
+    Until(UnixMillis),
+    Lasting,
+}
+
+fn excused_until(pipeline: &Pipeline, due: UnixMillis) -> Option<Excuse> {
+    if let Some(created) = pipeline.created
+        && due < created
+    {
+        return Some(Excuse::Until(created));
+    }
+    let pause = pipeline.pause_at(due)?;
+    Some(pause.during.end.map_or(Excuse::Lasting, Excuse::Until))
+}

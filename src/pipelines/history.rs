@@ -1,0 +1,66 @@
+//! How much of a pipeline's history the rule needs, so that a reader can fetch and keep less than all of it.
+//!
+//! Invariant: leaving out what this module calls unnecessary never changes a verdict.
+
+use crate::{
+    Interval, Norms, Pipeline, Run, RunState, Settings, Status,
+    debt::Ledger,
+    norms::RECENT,
+    verdict::{FLAKY_FAILURES, FLAKY_WINDOW, judge_by},
+};
+use quorate_types::UnixMillis;
+
+/// The number of automatic successes before which only open runs matter. Each recent one is timed from the one before.
+pub const SUCCESSES_NEEDED: usize = RECENT + 1;
+
+/// Returns whether the pipeline has no problem, whatever its older runs are.
+///
+/// `pipeline` must hold all of its open runs, and all other runs from some due time on.
+#[must_use]
+pub fn is_certainly_well(
+    pipeline: &Pipeline,
+    settings: &Settings,
+    outages: &[Interval],
+    now: UnixMillis,
+) -> bool {
+    if settings.ignore {
+        return true;
+    }
+    let ended = pipeline.runs.automatic().rev().filter(|run| run.ended_at().is_some());
+    let successes = ended.take(FLAKY_WINDOW).filter_map(Run::succeeded_at).count();
+    if successes <= FLAKY_WINDOW - FLAKY_FAILURES {
+        return false;
+    }
+    // The runs that were missed after the next due time depend on the period, which is not known yet.
+    let is_paused_since = |due| pipeline.pause_at(now).is_some_and(|pause| pause.during.contains(due));
+    if pipeline.next_due.is_some_and(|due| due <= now && !is_paused_since(due)) {
+        return false;
+    }
+    judge_by(Norms::strictest(settings), pipeline, settings, outages, now).status == Status::Well
+}
+
+impl Pipeline {
+    /// Removes the runs that no later verdict depends on, unless a person clears or deletes runs.
+    pub fn forget_old_runs(&mut self, now: UnixMillis) {
+        let period = Norms::learn(&self.runs, &Settings::default()).period;
+        let repair = Ledger::new(self, period, now).repair;
+        let latest_success = self.runs.iter().filter_map(Run::succeeded_at).max();
+        let oldest_needed = self.runs.automatic_successes().nth_back(SUCCESSES_NEEDED - 1).map(|run| run.due);
+        let mut dues = Vec::from_iter(self.runs.automatic().map(|run| run.due));
+        dues.dedup();
+        let automatic_from = oldest_needed.min(dues.iter().nth_back(RECENT - 1).copied());
+        // The engine's failure limit also counts manual runs.
+        let recent = RECENT.max(self.failure_limit.map_or(0, |limit| limit.get().into()));
+        let mut ended = self.runs.iter().filter(|run| run.ended_at().is_some());
+        let manual_from = ended.nth_back(recent - 1).map(|run| run.due);
+        let first_due = self.runs.iter().next().map(|run| run.due);
+        self.runs.retain(|run| {
+            let is_recent = Some(run.due) >= if run.is_automatic() { automatic_from } else { manual_from };
+            let is_notable =
+                run.succeeded_at().is_some_and(|end| [repair, latest_success].contains(&Some(end)));
+            // Without a success or an automatic run, time is counted from the oldest run.
+            let is_first_sign = Some(run.due) == first_due && oldest_needed.is_none();
+            is_recent || is_notable || is_first_sign || run.state == RunState::Open
+        });
+    }
+}
