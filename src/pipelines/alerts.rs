@@ -14,7 +14,7 @@ pub struct Alerts {
     last_warning: Option<UnixMillis>,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 enum Phase {
     #[default]
     Well,
@@ -63,12 +63,12 @@ impl Alerts {
     fn page_for_owed_run(&self, verdict: &Verdict) -> Option<Progress> {
         let mut reasons = verdict.problems.iter().map(|problem| problem.reason);
         if reasons.any(|reason| matches!(reason, Reason::Overdue | Reason::PastDeadline)) {
-            return Some(verdict.progress);
+            return Some(verdict.progress.clone());
         }
-        let Phase::Paging { owed_at: Some(then) } = self.phase else { return None };
+        let Phase::Paging { owed_at: Some(then) } = &self.phase else { return None };
         let has_progressed = verdict.progress.success > then.success || verdict.progress.repair > then.repair;
         // Clearing a failed run restarts the clock, but the pipeline is not fixed until a run succeeds.
-        (verdict.debt.is_some() && !verdict.is_paused && !has_progressed).then_some(then)
+        (verdict.debt.is_some() && !verdict.is_paused && !has_progressed).then(|| then.clone())
     }
 
     #[must_use]

@@ -58,7 +58,7 @@ impl<'a> Ledger<'a> {
         manual_successes.chain(resumes).filter(|time| (first_loss..=self.now).contains(time)).min()
     }
 
-    pub(crate) fn success_due(&self) -> Option<UnixMillis> {
+    fn success_due(&self) -> Option<UnixMillis> {
         self.success.map(|run| run.due)
     }
 

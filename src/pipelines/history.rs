@@ -10,7 +10,10 @@ use crate::{
 };
 use quorate_types::UnixMillis;
 
-/// The number of automatic successes before which only open runs matter. Each recent one is timed from the one before.
+/// The number of automatic successes that the allowance needs. Each recent one is timed from the one before.
+///
+/// Of older runs, a verdict needs only the open ones, with two exceptions. The period needs 20 distinct due times, and
+/// several successes can share one. `every` needs the success that ended last, which can be a backfill of any age.
 pub const SUCCESSES_NEEDED: usize = RECENT + 1;
 
 /// Returns whether the pipeline has no problem, whatever its older runs are.
@@ -40,7 +43,7 @@ pub fn is_certainly_well(
 }
 
 impl Pipeline {
-    /// Removes the runs that no later verdict depends on, unless a person clears or deletes runs.
+    /// Removes the runs that no later verdict depends on, unless a person clears, marks or deletes runs.
     pub fn forget_old_runs(&mut self, now: UnixMillis) {
         let period = Norms::learn(&self.runs, &Settings::default()).period;
         let repair = Ledger::new(self, period, now).repair;
@@ -54,13 +57,17 @@ impl Pipeline {
         let mut ended = self.runs.iter().filter(|run| run.ended_at().is_some());
         let manual_from = ended.nth_back(recent - 1).map(|run| run.due);
         let first_due = self.runs.iter().next().map(|run| run.due);
+        // If an owed run that is open succeeds, a later manual success can become the repair.
+        let since_success = self.runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
+        let oldest_open = since_success.filter(|run| run.state == RunState::Open).map(|run| run.due).min();
         self.runs.retain(|run| {
+            let can_repair = run.succeeded_at().is_some() && oldest_open.is_some_and(|due| due <= run.due);
             let is_recent = Some(run.due) >= if run.is_automatic() { automatic_from } else { manual_from };
             let is_notable =
                 run.succeeded_at().is_some_and(|end| [repair, latest_success].contains(&Some(end)));
             // Without a success or an automatic run, time is counted from the oldest run.
             let is_first_sign = Some(run.due) == first_due && oldest_needed.is_none();
-            is_recent || is_notable || is_first_sign || run.state == RunState::Open
+            is_recent || is_notable || can_repair || is_first_sign || run.state == RunState::Open
         });
     }
 }

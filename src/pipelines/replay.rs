@@ -1,11 +1,11 @@
 //! Estimates the notices of a past period, from the records as they are now.
 //!
-//! It is an estimate, because records lose their earlier states: a run that was cleared counts only from its last
-//! queueing. Invariant: no verdict uses an outcome from after its own time.
+//! It is an estimate, because records lose their earlier states: a run that was cleared or created late counts
+//! only from its last queueing. Invariant: no verdict uses an outcome from after its own time.
 
 use serde::Serialize;
 
-use crate::{Alerts, Notice, Pipeline, Reason, Run, RunState, Runs, Settings, Trigger, judge};
+use crate::{Alerts, Notice, Pipeline, Reason, Run, RunState, Runs, Settings, Status, Trigger, judge};
 use quorate_types::UnixMillis;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -30,11 +30,11 @@ pub fn replay(
     let scheduled_dues = Vec::from_iter(scheduled.map(|run| run.due));
     let pause_edges = pipeline.pauses.iter().flat_map(|pause| [Some(pause.during.start), pause.during.end]);
     let pause_edges = Vec::from_iter(pause_edges.flatten());
-    let first_sign = pipeline.first_sign_of_life();
     let mut past = Pipeline { runs: Runs::default(), ..pipeline.clone() };
     let mut alerts = Alerts::default();
     let mut sent = Vec::new();
-    let mut time = since.max(first_sign.unwrap_or(now)).min(now);
+    let mut time = since.min(now);
+    let mut awaits_recovery = false;
     loop {
         let mut has_succeeded = false;
         while let Some((_, run)) = changes.next_if(|(at, _)| *at <= time) {
@@ -43,7 +43,7 @@ pub fn replay(
         }
         let mut changes_at = None;
         // Only these events end a page. Judging at every failure of a long incident would take quadratic time.
-        if !alerts.is_paging() || has_succeeded || pause_edges.contains(&time) || time == now {
+        if !awaits_recovery || has_succeeded || pause_edges.contains(&time) || time == now {
             // The records do not show whether a run that was created late had been missed or paused.
             let ahead = scheduled_dues.get(scheduled_dues.partition_point(|due| *due <= time));
             past.next_due = ahead.copied().or(pipeline.next_due);
@@ -52,6 +52,8 @@ pub fn replay(
             let verdict = judge(&past, settings, &[], time);
             let reason = verdict.problems.first().map(|problem| problem.reason);
             sent.extend(alerts.update(&verdict, time).map(|notice| SentNotice { at: time, notice, reason }));
+            // After an unknown verdict, any record can end the page.
+            awaits_recovery = alerts.is_paging() && verdict.status != Status::Unknown;
             changes_at = verdict.changes_at;
             past.forget_old_runs(time);
         }

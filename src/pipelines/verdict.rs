@@ -25,17 +25,19 @@ pub struct Verdict {
     pub is_paused: bool,
     pub norms: Norms,
     pub debt: Option<Debt>,
-    /// When the pipeline will page, if its records stay as they are. It is `None` if it pages already.
+    /// When the pipeline will page, if its records stay as they are. It is `None` if it pages already, if
+    /// counted time stands still, or if it owes nothing and has no `every`.
     pub pages_at: Option<UnixMillis>,
     /// The next time at which the verdict can change while the records stay as they are.
     pub changes_at: Option<UnixMillis>,
     pub(crate) progress: Progress,
 }
 
-/// The events that end a page: the due time of the newest automatic success, and the repair since then.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The events that end a page: the newest automatic success, and the repair since then.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Progress {
-    pub(crate) success: Option<UnixMillis>,
+    /// The due time and the ID, because several runs can be due at once.
+    pub(crate) success: Option<(UnixMillis, String)>,
     pub(crate) repair: Option<UnixMillis>,
 }
 
@@ -119,7 +121,10 @@ pub(crate) fn judge_by(
         debt: None,
         pages_at: None,
         changes_at: None,
-        progress: Progress { success: ledger.success_due(), repair: ledger.repair },
+        progress: Progress {
+            success: ledger.success.map(|run| (run.due, run.id.clone())),
+            repair: ledger.repair,
+        },
     };
     if settings.ignore {
         return Verdict { status: Status::Ignored, ..verdict };
@@ -142,6 +147,7 @@ pub(crate) fn judge_by(
             checks.check_idleness();
         }
     }
+    checks.expect_next_run(&ledger);
     checks.finish()
 }
 
@@ -156,7 +162,6 @@ struct Checks<'a> {
 
 impl Checks<'_> {
     fn check_debt(&mut self, ledger: &Ledger<'_>) {
-        self.expect_change(ledger.first_uncreated_run());
         let Some(debt) = ledger.debt() else { return };
         let Norms { allowance, page_limit, .. } = self.verdict.norms;
         let run = debt.newest_failed_run.as_deref().or(debt.oldest_run.as_deref());
@@ -235,6 +240,16 @@ impl Checks<'_> {
         match last.or(self.pipeline.first_sign_of_life()) {
             Some(since) => self.check_limit(reason, since, limit, None),
             None => self.verdict.status = Status::Unknown,
+        }
+    }
+
+    /// Accounts for the next scheduled run, which is missed if the records stay as they are.
+    fn expect_next_run(&mut self, ledger: &Ledger<'_>) {
+        let Some(due) = ledger.first_uncreated_run().filter(|due| *due > self.now) else { return };
+        self.expect_change(Some(due));
+        let limit = self.settings.deadline.unwrap_or(self.verdict.norms.page_limit);
+        if let Some(reached_at) = self.stopwatch.reaches(due, limit) {
+            self.verdict.pages_at = self.verdict.pages_at.map(|at| at.min(reached_at));
         }
     }
 
