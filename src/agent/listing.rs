@@ -21,7 +21,7 @@ use self::{
     engine::{Objects, listing_scope},
 };
 pub(crate) use self::{
-    engine::{EngineAccess, EngineLogin},
+    engine::EngineLogin,
     own_lists::{MissingMembers, OwnLists},
 };
 use crate::{

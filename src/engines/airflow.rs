@@ -1,32 +1,30 @@
-//! An authenticated client for Airflow's REST API.
+//! The client for Airflow's REST API. Actuators, discovery and the reader of runs all use it.
 //!
-//! It has no logic specific to pools or DAGs. Invariant: the token is stored only in memory, and is renewed
-//! at most once per call.
+//! It has no logic specific to pools or DAGs. Invariant: only a client from [`AirflowApi::detect`] accepts Airflow 2,
+//! so nothing that changes Airflow does.
 
-use std::time::Duration;
+mod login;
 
-use axum::{
-    body::Bytes,
-    http::{HeaderMap, HeaderValue, Method, StatusCode, header},
-};
-use serde::{
-    Deserialize,
-    de::{DeserializeOwned, IgnoredAny},
-};
-use serde_json::{Value, json};
-use tokio::sync::{Semaphore, watch};
+use std::{collections::BTreeMap, fmt, num::NonZeroU16, sync::Arc, time::Duration};
 
+use axum::http::{Method, StatusCode};
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::Value;
+
+use self::login::{LoginMethod, PasswordCredentials, has_password_form};
 use crate::{
-    ActuatorError, Secret, SecretSource, http::bearer_headers, redacted_excerpt, refusal_error,
-    response_excerpt,
+    ActuatorError, Endpoint, Login, RequestError, SecretSource,
+    connection::{Connection, Credentials, Request, StoredCredentials, Transport},
+    http::{MAX_PAGES, next_step_for_status},
+    redacted_excerpt,
 };
-use quorate_runtime::http::client::{HttpClient, HttpResponse, ResponseLimits};
+use quorate_runtime::http::client::ResponseLimits;
 
 /// The maximum response size. A task instance or DAG takes about 1.5 KB in a list, plus descriptions and
 /// tags, and a request asks for at most a few hundred.
 const MAX_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
 
-/// The number of entries per page of a list, which is Airflow's default `maximum_page_limit`.
+/// The number of entries to ask for, which is Airflow's default `maximum_page_limit`. A server may send fewer.
 const PAGE_SIZE: usize = 100;
 
 /// The path and query that list all DAGs, including those whose files have errors.
@@ -47,32 +45,98 @@ pub enum AirflowLogin {
     Token(SecretSource),
 }
 
-#[derive(Debug)]
+/// Clones share the login, the waits and the budget.
+#[derive(Clone, Debug)]
 pub struct AirflowApi {
-    client: HttpClient,
-    url: String,
-    login: AirflowLogin,
-    bounds: ResponseLimits,
-    token: watch::Sender<Option<Secret>>,
-    /// A lock that allows only one login at a time, because all targets of one Airflow share its access
-    /// token.
-    login_lock: Semaphore,
+    pub(crate) connection: Connection,
+    generation: Generation,
 }
 
-#[derive(Deserialize)]
-struct AirflowTokenResponse {
-    access_token: String,
+/// The major versions of Airflow that have different APIs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Generation {
+    Two,
+    Three,
+}
+
+/// A version as Airflow reports it, such as `3.1.8+astro.1`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct AirflowVersion {
+    version: String,
+}
+
+/// One page of any of Airflow's lists.
+#[derive(Debug, Deserialize)]
+#[serde(bound = "T: DeserializeOwned")]
+pub struct Page<T> {
+    #[serde(
+        alias = "dags",
+        alias = "pools",
+        alias = "dag_runs",
+        alias = "dag_versions",
+        alias = "import_errors",
+        alias = "task_instances",
+        deserialize_with = "quorate_types::null_as_empty"
+    )]
+    pub entries: Vec<T>,
+    pub total_entries: usize,
+}
+
+impl From<AirflowLogin> for Login {
+    fn from(login: AirflowLogin) -> Self {
+        match login {
+            AirflowLogin::Password { user, password } => Self::new(Some(user), Some(password)),
+            AirflowLogin::Token(token) => Self::new(None, Some(token)),
+        }
+    }
 }
 
 impl AirflowApi {
-    /// Creates a client. `url` has no trailing slash, and `timeout` applies to each request.
-    pub fn new(client: HttpClient, url: String, login: AirflowLogin, timeout: Duration) -> Self {
-        let bounds = ResponseLimits { timeout, body_bytes: MAX_RESPONSE_BYTES };
-        Self { client, url, login, bounds, token: watch::Sender::new(None), login_lock: Semaphore::new(1) }
+    /// Creates a client for Airflow 3. It sends no request. `timeout` applies to each request.
+    #[must_use]
+    pub fn new(endpoint: Endpoint, login: Login, timeout: Duration) -> Self {
+        let transport = Transport::new(endpoint, ResponseLimits { timeout, body_bytes: MAX_RESPONSE_BYTES });
+        Self::over(Connection::new(transport, credentials(login, Some(LoginMethod::Token))))
     }
 
-    /// Sends a request and parses the response. If Airflow rejects the token, renews it once. A 401 means
-    /// that the token has expired, and a 403 that the API server restarted with a different key.
+    pub(crate) const fn over(connection: Connection) -> Self {
+        Self { connection, generation: Generation::Three }
+    }
+
+    /// Creates a client for the version that the server has, if that is 2.10 or later.
+    pub async fn detect(
+        endpoint: Endpoint,
+        login: Login,
+        limits: ResponseLimits,
+    ) -> Result<(Self, AirflowVersion), RequestError> {
+        let transport = Transport::new(endpoint, limits);
+        // Airflow gives its version to anyone, but a proxy may ask for the token.
+        let token = if let Login::Token(_) = login { login.clone() } else { Login::Anonymous };
+        let before_login = Connection::new(transport.clone(), credentials(token, None));
+        let version: AirflowVersion = match before_login.read(&Request::get("/api/v2/version")).await {
+            Ok(version) => version,
+            Err(error @ RequestError::Http(_)) => return Err(error),
+            Err(error) => before_login.read(&Request::get("/api/v1/version")).await.map_err(|_| error)?,
+        };
+        version.require((2, 10), "quorate reads Airflow 2.10 or later")?;
+        let generation = if version.is_before((3, 0)) { Generation::Two } else { Generation::Three };
+        let method = match (generation, &login) {
+            (Generation::Three, _) => Some(LoginMethod::Token),
+            (Generation::Two, Login::Password { .. }) => {
+                has_password_form(&transport).await?.then_some(LoginMethod::Form)
+            }
+            (Generation::Two, Login::Anonymous | Login::Token(_)) => None,
+        };
+        let connection = Connection::new(transport, credentials(login, method));
+        Ok((Self { connection, generation }, version))
+    }
+
+    /// Makes later requests wait, so that no minute has more than `per_minute` of them.
+    pub async fn set_budget(&self, per_minute: Option<NonZeroU16>) {
+        self.connection.transport().set_budget(per_minute).await;
+    }
+
+    /// Sends an actuator's request once, and parses the response. `doing` describes the request in errors.
     pub async fn call<T: DeserializeOwned>(
         &self,
         doing: &str,
@@ -80,179 +144,131 @@ impl AirflowApi {
         path: &str,
         body: Option<&Value>,
     ) -> Result<T, ActuatorError> {
-        let doing = format!("{doing} at {}", self.url);
-        let mut tokens = self.token.subscribe();
-        let kept = tokens.borrow_and_update().clone();
-        let is_new = kept.is_none();
-        let mut token = match kept {
-            Some(token) => token,
-            None => self.renew_token(&doing, &tokens).await?,
+        let request = match body {
+            Some(body) => Request::get(path).with_json(method, "application/json", body),
+            None => Request::get(path),
         };
-        let mut answer = self.send_request(&doing, method.clone(), path, body, Some(&token)).await?;
-        if !is_new && matches!(answer.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
-            token = self.renew_token(&doing, &tokens).await?;
-            answer = self.send_request(&doing, method, path, body, Some(&token)).await?;
-        }
-        parse_response(&doing, &answer, &token)
-    }
-
-    /// Returns an Airflow access token that is newer than the last one read from the channel `seen`. Logs in
-    /// unless another task has already fetched such a token.
-    async fn renew_token(
-        &self,
-        doing: &str,
-        seen: &watch::Receiver<Option<Secret>>,
-    ) -> Result<Secret, ActuatorError> {
-        // Limit the wait, so that the timeouts of hanging logins do not accumulate.
-        let _turn = tokio::time::timeout(self.bounds.timeout, self.login_lock.acquire()).await;
-        if seen.has_changed().unwrap_or(false)
-            && let Some(token) = seen.borrow().clone()
-        {
-            return Ok(token);
-        }
-        let token = match &self.login {
-            AirflowLogin::Token(source) => source.read()?,
-            AirflowLogin::Password { user, password } => {
-                let password = password.read()?;
-                let body = json!({ "username": user, "password": password.expose() });
-                let doing = format!("log in as {user} to {doing}");
-                let answer =
-                    self.send_request(&doing, Method::POST, "/auth/token", Some(&body), None).await?;
-                let AirflowTokenResponse { access_token } = parse_response(&doing, &answer, &password)?;
-                Secret::from_network(access_token)
+        match self.connection.call(&request).await {
+            Ok(answer) => Ok(answer),
+            Err(error) => {
+                let doing = format!("{doing} at {}", self.connection.url());
+                Err(self.name_airflow_2(error).await.while_doing(doing, next_step_for_status))
             }
-        };
-        self.token.send_replace(Some(token.clone()));
-        Ok(token)
-    }
-
-    async fn send_request(
-        &self,
-        doing: &str,
-        method: Method,
-        path: &str,
-        body: Option<&Value>,
-        token: Option<&Secret>,
-    ) -> Result<HttpResponse, ActuatorError> {
-        let mut headers = bearer_headers(token, doing)?;
-        let body = match body {
-            None => Bytes::new(),
-            Some(body) => {
-                headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-                body.to_string().into()
-            }
-        };
-        let address = format!("{}{path}", self.url);
-        let answer = self.client.send(method, &address, headers.clone(), body, self.bounds).await;
-        let answer = answer.map_err(|source| ActuatorError::NoAnswer { doing: doing.to_owned(), source })?;
-        match check_version(&self.client, &self.url, headers, &answer, self.bounds).await {
-            Ok(()) => Ok(answer),
-            Err(old) => Err(ActuatorError::WrongAnswer { doing: doing.to_owned(), problem: old.to_string() }),
         }
     }
-}
 
-/// The error for a server whose version is too old.
-#[derive(Debug, thiserror::Error)]
-#[error("the server is Airflow {version}, but {requirement}")]
-pub struct OldAirflow {
-    version: String,
-    requirement: &'static str,
-}
+    /// Sends a request that changes nothing, and repeats it after a rate limit or a brief failure.
+    pub(crate) async fn read<T: DeserializeOwned>(&self, request: &Request) -> Result<T, RequestError> {
+        match self.connection.read(request).await {
+            Ok(answer) => Ok(answer),
+            Err(error) => Err(self.name_airflow_2(error).await),
+        }
+    }
 
-/// Refuses a version that exports timings as gauges, from which runs cannot be counted. An unknown version passes.
-pub(crate) fn check_counts_runs(version: &str) -> Result<(), OldAirflow> {
-    let mut numbers = version.split('.').map(str::parse::<u32>);
-    match (numbers.next(), numbers.next()) {
-        (Some(Ok(major)), Some(Ok(minor))) if (major, minor) < (3, 3) => Err(OldAirflow {
-            version: format!("{major}.{minor}"),
-            requirement: "the starter policy needs the run counts that Airflow exports since 3.3; upgrade Airflow, \
-                          and run this command again",
-        }),
-        _ => Ok(()),
+    /// Returns every entry that exists while the pages are read, by `key`. A large fleet changes too often to start over.
+    pub(crate) async fn list<T: DeserializeOwned, K: Ord>(
+        &self,
+        list: &str,
+        key: impl Fn(&T) -> K,
+    ) -> Result<BTreeMap<K, T>, RequestError> {
+        let mut all = BTreeMap::new();
+        let mut offset = 0_usize;
+        let mut previous_total = None;
+        for _ in 0..MAX_PAGES {
+            let Page { entries, total_entries: total } =
+                self.read(&Request::get(page_path(list, offset))).await?;
+            let earlier = previous_total.replace(total).unwrap_or(total);
+            if total < earlier {
+                // Deletions have moved later entries into pages that were already read.
+                offset = offset.saturating_sub(earlier - total);
+                continue;
+            }
+            offset += entries.len();
+            let known = all.len();
+            all.extend(entries.into_iter().map(|entry| (key(&entry), entry)));
+            if offset >= total && (all.len() >= total || all.len() > known) {
+                return Ok(all);
+            }
+            if all.len() == known && total == earlier {
+                return Err(RequestError::ListChanged);
+            }
+        }
+        Err(RequestError::TooManyPages(MAX_PAGES))
+    }
+
+    /// Refuses a version that exports timings as gauges, from which runs cannot be counted. A proxy may hide the
+    /// version, which is no error.
+    pub(crate) async fn check_counts_runs(&self) -> Result<(), RequestError> {
+        match self.read::<AirflowVersion>(&Request::get("/api/v2/version")).await {
+            Ok(version) => version.require(
+                (3, 3),
+                "the starter policy needs the run counts that Airflow exports since 3.3; upgrade Airflow, \
+                 and run this command again",
+            ),
+            Err(error @ (RequestError::OldAirflow { .. } | RequestError::LoginRefused { .. })) => Err(error),
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Replaces the error with one about the version, if it is how Airflow 2 answers a route of Airflow 3.
+    async fn name_airflow_2(&self, error: RequestError) -> RequestError {
+        let is_unknown_route = matches!(
+            error,
+            RequestError::Refused {
+                status: StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED,
+                is_from_api: false,
+                ..
+            }
+        );
+        if !is_unknown_route || self.generation == Generation::Two {
+            return error;
+        }
+        let anonymous =
+            Connection::new(self.connection.transport().clone(), credentials(Login::Anonymous, None));
+        let version = anonymous.call::<AirflowVersion>(&Request::get("/api/v1/version")).await;
+        version
+            .ok()
+            .and_then(|version| version.require((3, 0), "this needs Airflow 3").err())
+            .unwrap_or(error)
     }
 }
 
-/// Asks for the server's version if `answer` is a refusal that is not in JSON, as Airflow 2 gives for a route of Airflow 3.
-pub(crate) async fn check_version(
-    client: &HttpClient,
-    url: &str,
-    headers: HeaderMap,
-    answer: &HttpResponse,
-    limits: ResponseLimits,
-) -> Result<(), OldAirflow> {
-    let is_unknown_route = matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED);
-    if !is_unknown_route || serde_json::from_slice::<IgnoredAny>(&answer.body).is_ok() {
-        return Ok(());
-    }
-    let response =
-        client.send(Method::GET, &format!("{url}/api/v1/version"), headers, Bytes::new(), limits).await;
-    let body: Value =
-        response.ok().and_then(|response| serde_json::from_slice(&response.body).ok()).unwrap_or_default();
-    match body["version"].as_str().filter(|version| version.starts_with("2.")) {
-        Some(version) => Err(OldAirflow {
-            version: redacted_excerpt(version.to_owned(), []),
-            requirement: "quorate needs Airflow 3",
-        }),
-        None => Ok(()),
+/// Returns the credentials for a login. Without a `method`, a password is sent with each request.
+fn credentials(login: Login, method: Option<LoginMethod>) -> Arc<dyn Credentials> {
+    match (login, method) {
+        (Login::Password { user, password }, Some(method)) => {
+            Arc::new(PasswordCredentials::new(method, user, password))
+        }
+        (login, _) => Arc::new(StoredCredentials::new(login, None)),
     }
 }
 
-/// Returns the path of the page of [`DAG_LIST`] or [`POOL_LIST`] that starts at `offset`.
+impl AirflowVersion {
+    /// Returns whether this is known to be older than the given major and minor version.
+    fn is_before(&self, oldest: (u32, u32)) -> bool {
+        let mut numbers = self.version.split('.').map(str::parse::<u32>);
+        matches!((numbers.next(), numbers.next()), (Some(Ok(major)), Some(Ok(minor))) if (major, minor) < oldest)
+    }
+
+    fn require(&self, oldest: (u32, u32), requirement: &'static str) -> Result<(), RequestError> {
+        if self.is_before(oldest) {
+            return Err(RequestError::OldAirflow { version: self.to_string(), requirement });
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for AirflowVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&redacted_excerpt(self.version.clone(), []))
+    }
+}
+
+/// Returns the path of the page of a list, such as [`DAG_LIST`], that starts at `offset`.
+#[must_use]
 pub fn page_path(list: &str, offset: usize) -> String {
     format!("{list}&limit={PAGE_SIZE}&offset={offset}")
 }
 
-/// Parses the response body as JSON, or returns an error if the status is not a success.
-fn parse_response<T: DeserializeOwned>(
-    doing: &str,
-    answer: &HttpResponse,
-    secret: &Secret,
-) -> Result<T, ActuatorError> {
-    if !answer.status.is_success() {
-        return Err(refusal_error(doing.to_owned(), answer, [secret]));
-    }
-    serde_json::from_slice(&answer.body).map_err(|error| {
-        let excerpt = response_excerpt(answer, [secret]);
-        let problem = format!("the response is not in the format of Airflow 3 ({error}): {excerpt}");
-        ActuatorError::WrongAnswer { doing: doing.to_owned(), problem }
-    })
-}
-
 #[cfg(test)]
-mod tests {
-    use axum::{Json, Router, response::Html, routing::get};
-
-    use super::*;
-    use crate::discovery::{EngineClient, EngineKind};
-
-    #[tokio::test]
-    async fn airflow_2_is_named_instead_of_the_login() {
-        let router = Router::new()
-            .route("/api/v1/version", get(Json(json!({ "version": "2.11.0", "git_version": "" }))))
-            .fallback((StatusCode::NOT_FOUND, Html("<title>Airflow 404</title>")));
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-        let url = format!("http://{}", listener.local_addr().expect("it is bound"));
-        tokio::spawn(axum::serve(listener, router).into_future());
-        let expected = "the server is Airflow 2.11.0, but quorate needs Airflow 3";
-
-        let mut discovery = EngineClient::new(EngineKind::Airflow, HttpClient::new(), &url);
-        let login = discovery.log_in(Some("admin"), Secret::from_network("secret".to_owned())).await;
-        assert_eq!(login.expect_err("it has no such route").to_string(), expected);
-
-        let token = AirflowLogin::Token(SecretSource::Environment("PATH".to_owned()));
-        let api = AirflowApi::new(HttpClient::new(), url, token, Duration::from_secs(60));
-        let read = api.call::<Value>("list pools", Method::GET, POOL_LIST, None).await;
-        assert!(read.is_err_and(|error| error.to_string().ends_with(expected)));
-    }
-
-    #[test]
-    fn only_a_version_known_to_be_below_3_3_cannot_count_runs() {
-        for version in ["3.0.6", "3.1.8+astro.1", "3.2.2"] {
-            assert!(check_counts_runs(version).is_err(), "{version}");
-        }
-        for version in ["3.3.0rc1", "3.10.0", "4.0.0", "3", "main", ""] {
-            assert!(check_counts_runs(version).is_ok(), "{version}");
-        }
-    }
-}
+mod tests;

@@ -11,34 +11,30 @@ mod scope;
 pub use metrics::MetricsPoller;
 pub use scope::DiscoveryScope;
 
-use axum::http::{
-    HeaderMap, HeaderValue, Method, StatusCode,
-    header::{self, InvalidHeaderValue},
+use axum::http::{HeaderName, StatusCode};
+use serde::{
+    Deserialize, Serialize,
+    de::{DeserializeOwned, IgnoredAny},
 };
-use base64::{Engine as _, engine::general_purpose::STANDARD};
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
-use std::{collections::BTreeMap, time::Duration};
+use serde_json::Value;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use self::kubernetes::KubernetesSearch;
 use crate::{
-    Secret,
-    airflow::{DAG_LIST, OldAirflow, POOL_LIST, check_counts_runs, check_version, page_path},
-    http::message_excerpt,
-    kubernetes::{KubeconfigError, KubernetesApi},
-    sensitive_header,
+    Endpoint, Login, RequestError,
+    airflow::{AirflowApi, DAG_LIST, POOL_LIST},
+    connection::{Connection, Reply, Request, StoredCredentials, Transport},
+    http::MAX_PAGES,
+    kubernetes::KubernetesApi,
 };
 use quorate_config::{DiscoveredState, EngineListing};
 use quorate_documents::pattern::ObjectKind;
-use quorate_runtime::http::client::{HttpClient, HttpError, ResponseLimits};
+use quorate_runtime::http::client::ResponseLimits;
 
 /// The limits on a response from an engine's API. They are generous because a page of Kubernetes Deployments
 /// includes all their pod templates.
 const REQUEST_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(60), body_bytes: 64 * 1024 * 1024 };
-/// The page limit, which guards against endless pagination. It allows far more targets than one cluster
-/// supports.
-const MAX_PAGES: usize = 1000;
 
 const DAGSTER_POOLS_QUERY: &str = "{ instance { concurrencyLimits { concurrencyKey limit } } }";
 
@@ -95,21 +91,9 @@ pub fn is_excluded(state: DiscoveredState) -> bool {
 #[derive(Debug, thiserror::Error)]
 pub enum ListError {
     #[error(transparent)]
-    Http(#[from] HttpError),
-    #[error(transparent)]
-    Kubeconfig(#[from] KubeconfigError),
-    #[error(transparent)]
-    Credential(#[from] InvalidHeaderValue),
-    #[error("{address} returned {status}: {excerpt}")]
-    Refused { address: String, status: StatusCode, excerpt: String },
-    #[error(transparent)]
-    OldAirflow(#[from] OldAirflow),
+    Request(#[from] RequestError),
     #[error("the namespace {0:?} does not exist")]
     UnknownNamespace(String),
-    #[error("the engine's list of resources changed while it was read; run the command again")]
-    Changed,
-    #[error("the engine's list of resources does not end after {MAX_PAGES} pages")]
-    TooManyPages,
     #[error("unexpected response for this engine: {0:?} is missing or invalid")]
     Malformed(String),
 }
@@ -117,56 +101,84 @@ pub enum ListError {
 impl ListError {
     /// Returns whether Kubernetes refused to list workloads for lack of permission.
     pub fn is_forbidden_workload_list(&self) -> bool {
-        matches!(self, Self::Refused { status: StatusCode::FORBIDDEN, address, .. } if address.contains("/apis/apps/"))
+        matches!(
+            self,
+            Self::Request(RequestError::Refused { status: StatusCode::FORBIDDEN, address, .. })
+                if address.contains("/apis/apps/")
+        )
     }
 }
 
+/// A view of an engine's connection for listing its objects. Clones share the connection.
 #[derive(Clone, Debug)]
 pub struct EngineClient {
     engine: EngineKind,
-    client: HttpClient,
-    url: String,
-    headers: HeaderMap,
-    /// The secrets to redact from error messages.
-    secrets: Vec<Secret>,
+    connection: Connection,
+}
+
+#[derive(Deserialize)]
+struct ListedDag {
+    dag_id: String,
+    is_stale: Option<bool>,
+    has_import_errors: Option<bool>,
+    is_paused: Option<bool>,
+}
+
+/// A pool of Airflow, a work pool of Prefect or a concurrency limit of Dagster.
+#[derive(Deserialize)]
+struct ListedPool {
+    #[serde(alias = "concurrencyKey")]
+    name: String,
+    #[serde(alias = "concurrency_limit", alias = "limit", default)]
+    slots: Size,
+}
+
+/// The size of a pool or workload. An unusable one must not fail the list, because its target would be removed.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(untagged)]
+enum Size {
+    /// Engines use -1 or null for an unlimited pool.
+    Reported(Option<i64>),
+    Unusable(IgnoredAny),
+}
+
+#[derive(Deserialize)]
+struct GraphQlResponse<T> {
+    data: Option<T>,
+    #[serde(default, deserialize_with = "quorate_types::null_as_empty")]
+    errors: Vec<IgnoredAny>,
 }
 
 impl EngineClient {
-    pub fn new(engine: EngineKind, client: HttpClient, url: &str) -> Self {
-        let headers =
-            HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
-        Self { engine, client, url: engine.api_url(url), headers, secrets: Vec::new() }
-    }
-
-    /// Creates a client with a Kubernetes cluster's current credentials, which it does not renew.
-    pub async fn for_cluster(cluster: &KubernetesApi) -> Result<Self, ListError> {
-        let (client, token) = cluster.credentials().await?;
-        let mut api = Self::new(EngineKind::Kubernetes, client, cluster.server());
-        if let Some(token) = token {
-            api.log_in(None, token).await?;
-        }
-        Ok(api)
-    }
-
-    /// Sets the credentials for later requests. `secret` is the password if `user` is given, and a bearer
-    /// token otherwise.
-    pub async fn log_in(&mut self, user: Option<&str>, secret: Secret) -> Result<(), ListError> {
-        self.secrets.push(secret.clone());
-        let (scheme, credential) = match user {
-            None => ("Bearer", secret.expose().to_owned()),
-            Some(user) if self.engine == EngineKind::Airflow => {
-                let login = json!({ "username": user, "password": secret.expose() });
-                ("Bearer", deserialize_field(&self.call("/auth/token", Some(login)).await?, "/access_token")?)
+    /// Creates a connection to an engine. It sends no request.
+    #[must_use]
+    pub fn open(engine: EngineKind, endpoint: Endpoint, login: Login) -> Self {
+        let endpoint = Endpoint { url: engine.api_url(&endpoint.url), ..endpoint };
+        let token_header = match engine {
+            EngineKind::Airflow => {
+                return Self::for_airflow(&AirflowApi::new(endpoint, login, REQUEST_LIMITS.timeout));
             }
-            Some(user) => ("Basic", STANDARD.encode(format!("{user}:{}", secret.expose()))),
+            // Dagster+ reads this header, and a proxy in front of a self-hosted Dagster reads the usual one.
+            EngineKind::Dagster => Some(HeaderName::from_static("dagster-cloud-api-token")),
+            EngineKind::Prefect | EngineKind::Kubernetes => None,
         };
-        self.headers.insert(header::AUTHORIZATION, sensitive_header(&format!("{scheme} {credential}"))?);
-        if self.engine == EngineKind::Dagster && user.is_none() {
-            // Dagster+ reads this header, and a proxy in front of a self-hosted Dagster reads the other.
-            self.headers.insert("dagster-cloud-api-token", sensitive_header(&credential)?);
-        }
-        self.secrets.push(Secret::from_network(credential));
-        Ok(())
+        let credentials = Arc::new(StoredCredentials::new(login, token_header));
+        Self { engine, connection: Connection::new(Transport::new(endpoint, REQUEST_LIMITS), credentials) }
+    }
+
+    #[must_use]
+    pub fn for_airflow(airflow: &AirflowApi) -> Self {
+        Self { engine: EngineKind::Airflow, connection: airflow.connection.with_limits(REQUEST_LIMITS) }
+    }
+
+    #[must_use]
+    pub fn for_cluster(cluster: &KubernetesApi) -> Self {
+        Self { engine: EngineKind::Kubernetes, connection: cluster.connection.with_limits(REQUEST_LIMITS) }
+    }
+
+    #[must_use]
+    pub const fn engine(&self) -> EngineKind {
+        self.engine
     }
 
     /// Lists the objects of every kind that `scope` can include. What was left out for lack of permission is
@@ -190,17 +202,16 @@ impl EngineClient {
                 ObjectKind::AirflowPool => self.list_airflow_pools().await?,
                 ObjectKind::PrefectWorkPool => self.list_prefect_work_pools().await?,
                 ObjectKind::DagsterPool => self.list_dagster_pools().await?,
-                ObjectKind::KubernetesDeployment | ObjectKind::KubernetesStatefulSet => match self
-                    .list_kubernetes_workloads(kind, &search)
-                    .await
-                {
-                    // Earlier releases needed only the permission for Deployments, which are listed first.
-                    Err(ListError::Refused { status: StatusCode::FORBIDDEN, .. }) if !listings.is_empty() => {
-                        warnings.push(format!("skipped {kind}s, because this account may not list them"));
-                        continue;
+                ObjectKind::KubernetesDeployment | ObjectKind::KubernetesStatefulSet => {
+                    match self.list_kubernetes_workloads(kind, &search).await {
+                        // Earlier releases needed only the permission for Deployments, which are listed first.
+                        Err(error) if error.is_forbidden_workload_list() && !listings.is_empty() => {
+                            warnings.push(format!("skipped {kind}s, because this account may not list them"));
+                            continue;
+                        }
+                        listed => listed?,
                     }
-                    listed => listed?,
-                },
+                }
             };
             let prefix = format!("{}/{kind}", scope.prefix);
             listings.push(EngineListing {
@@ -215,113 +226,93 @@ impl EngineClient {
 
     /// Fails if Airflow reports a version whose metrics do not count runs. A proxy may hide the version, which is no error.
     pub async fn check_airflow_counts_runs(&self) -> Result<(), ListError> {
-        let answer = self.call("/api/v2/version", None).await.unwrap_or_default();
-        Ok(check_counts_runs(answer["version"].as_str().unwrap_or_default())?)
+        Ok(self.airflow().check_counts_runs().await?)
+    }
+
+    fn airflow(&self) -> AirflowApi {
+        AirflowApi::over(self.connection.clone())
     }
 
     async fn list_airflow_dags(&self) -> Result<DiscoveredItems, ListError> {
-        let mut found = DiscoveredItems::new();
-        for dag in self.list_airflow_resources(DAG_LIST, "/dags", "/dag_id").await? {
-            let Some(state) = dag_state(&dag) else { continue };
-            found.insert(vec![deserialize_field(&dag, "/dag_id")?], state);
-        }
-        Ok(found)
+        let dags = self.airflow().list(DAG_LIST, |dag: &ListedDag| dag.dag_id.clone()).await?;
+        Ok(dags.into_iter().filter_map(|(id, dag)| Some((vec![id], dag_state(&dag)?))).collect())
     }
 
     async fn list_airflow_pools(&self) -> Result<DiscoveredItems, ListError> {
-        let pools = self.list_airflow_resources(POOL_LIST, "/pools", "/name").await?;
-        Ok(exclude_shared_metrics(ObjectKind::AirflowPool, extract_pools(&pools, &["/name"], "/slots")?))
-    }
-
-    /// Returns every resource that exists while the pages are read. A large fleet changes too often to start over.
-    async fn list_airflow_resources(
-        &self,
-        list: &str,
-        entries: &str,
-        key: &str,
-    ) -> Result<Vec<Value>, ListError> {
-        let mut all: BTreeMap<String, Value> = BTreeMap::new();
-        let mut offset = 0_usize;
-        let mut previous_total = None;
-        for _ in 0..MAX_PAGES {
-            let answer = self.call(&page_path(list, offset), None).await?;
-            let total: usize = deserialize_field(&answer, "/total_entries")?;
-            let page: Vec<Value> = deserialize_list(&answer, entries)?;
-            let earlier = previous_total.replace(total).unwrap_or(total);
-            if total < earlier {
-                // Deletions have moved later entries into pages that were already read.
-                offset = offset.saturating_sub(earlier - total);
-                continue;
-            }
-            offset += page.len();
-            let known = all.len();
-            for entry in page {
-                all.insert(deserialize_field(&entry, key)?, entry);
-            }
-            if offset >= total && (all.len() >= total || all.len() > known) {
-                return Ok(all.into_values().collect());
-            }
-            if all.len() == known && total == earlier {
-                return Err(ListError::Changed);
-            }
-        }
-        Err(ListError::TooManyPages)
+        let pools = self.airflow().list(POOL_LIST, |pool: &ListedPool| pool.name.clone()).await?;
+        Ok(exclude_shared_metrics(ObjectKind::AirflowPool, index_pools(pools.into_values())))
     }
 
     async fn list_prefect_work_pools(&self) -> Result<DiscoveredItems, ListError> {
-        let total: usize = deserialize_field(&self.call("/work_pools/count", Some(json!({}))).await?, "")?;
-        let all = self.list_prefect_items("/work_pools/filter").await?;
-        if all.len() == total {
-            extract_pools(&all, &["/name"], "/concurrency_limit")
-        } else {
-            Err(ListError::Changed)
-        }
+        #[derive(Serialize)]
+        struct NoFilter {}
+
+        let total: usize = self.connection.read(&Request::post("/work_pools/count", &NoFilter {})).await?;
+        let pools = index_pools(self.list_prefect_items("/work_pools/filter").await?);
+        if pools.len() == total { Ok(pools) } else { Err(RequestError::ListChanged.into()) }
     }
 
-    async fn list_prefect_items(&self, path: &str) -> Result<Vec<Value>, ListError> {
+    /// Reads all pages of one of Prefect's lists. It names no limit, because a server refuses one above its own.
+    async fn list_prefect_items<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, ListError> {
+        #[derive(Serialize)]
+        struct PageStart {
+            offset: usize,
+        }
+
         let mut all = Vec::new();
         for _ in 0..MAX_PAGES {
-            let page: Vec<Value> =
-                deserialize_list(&self.call(path, Some(json!({ "offset": all.len() }))).await?, "")?;
+            let request = Request::post(path, &PageStart { offset: all.len() });
+            let page: Vec<T> = self.connection.read::<Option<_>>(&request).await?.unwrap_or_default();
             if page.is_empty() {
                 return Ok(all);
             }
             all.extend(page);
         }
-        Err(ListError::TooManyPages)
+        Err(RequestError::TooManyPages(MAX_PAGES).into())
     }
 
     async fn list_dagster_pools(&self) -> Result<DiscoveredItems, ListError> {
-        let answer = self.call("", Some(json!({ "query": DAGSTER_POOLS_QUERY }))).await?;
-        let pools: Vec<Value> = deserialize_list(&answer, "/data/instance/concurrencyLimits")?;
-        extract_pools(&pools, &["/concurrencyKey"], "/limit")
+        #[derive(Serialize)]
+        struct Query {
+            query: &'static str,
+        }
+        #[derive(Deserialize)]
+        struct Data {
+            instance: Instance,
+        }
+        #[derive(Deserialize)]
+        struct Instance {
+            #[serde(rename = "concurrencyLimits", deserialize_with = "quorate_types::null_as_empty")]
+            pools: Vec<ListedPool>,
+        }
+
+        let reply =
+            self.connection.read_reply(&Request::post("", &Query { query: DAGSTER_POOLS_QUERY })).await?;
+        let response: GraphQlResponse<Data> = without_graphql_errors(reply)?.parse()?;
+        let data = response.data.ok_or_else(|| ListError::Malformed("data".to_owned()))?;
+        Ok(index_pools(data.instance.pools))
     }
 
-    /// Sends a GET request to `path`, or a POST if there is a body, and returns the JSON response.
+    /// Sends a poller's GET request to `path`, or a POST if there is a body. The next poll repeats one that fails.
     async fn call(&self, path: &str, body: Option<Value>) -> Result<Value, ListError> {
-        let address = format!("{}{path}", self.url);
-        let (method, body) =
-            body.map_or((Method::GET, String::new()), |body| (Method::POST, body.to_string()));
-        let answer =
-            self.client.send(method, &address, self.headers.clone(), body.into(), REQUEST_LIMITS).await?;
-        if self.engine == EngineKind::Airflow {
-            check_version(&self.client, &self.url, self.headers.clone(), &answer, REQUEST_LIMITS).await?;
-        }
-        match serde_json::from_slice::<Value>(&answer.body) {
-            // GraphQL can return status 200 with errors and partial data.
-            Ok(value) if answer.status.is_success() && value["errors"][0].is_null() => Ok(value),
-            Ok(_) | Err(_) => {
-                let excerpt = message_excerpt(&answer, &self.secrets);
-                Err(ListError::Refused { address, status: answer.status, excerpt })
-            }
-        }
+        let request = body.map_or_else(|| Request::get(path), |body| Request::post(path, &body));
+        Ok(without_graphql_errors(self.connection.send(&request).await?)?.parse()?)
+    }
+}
+
+/// Refuses a response with GraphQL errors, which come with status 200 and partial data.
+fn without_graphql_errors(reply: Reply) -> Result<Reply, RequestError> {
+    let is_object = reply.body().trim_ascii_start().starts_with(b"{");
+    match serde_json::from_slice::<GraphQlResponse<IgnoredAny>>(reply.body()) {
+        Ok(response) if is_object && !response.errors.is_empty() => Err(reply.into_refusal()),
+        Ok(_) | Err(_) => Ok(reply),
     }
 }
 
 /// Returns the state of an Airflow DAG, or `None` if its file no longer exists.
-fn dag_state(dag: &Value) -> Option<DiscoveredState> {
+fn dag_state(dag: &ListedDag) -> Option<DiscoveredState> {
     // Airflow calls a DAG stale when its file is gone, but also while that file has an error.
-    Some(match ["is_stale", "has_import_errors", "is_paused"].map(|flag| dag[flag].as_bool()) {
+    Some(match [dag.is_stale, dag.has_import_errors, dag.is_paused] {
         [Some(true), Some(false), _] => return None,
         [Some(true), Some(true), _] => {
             DiscoveredState::Unfit("not added, because Airflow cannot import the DAG's file")
@@ -342,10 +333,6 @@ fn deserialize_list<T: DeserializeOwned>(value: &Value, pointer: &str) -> Result
     deserialize_field(value, pointer).map(Option::unwrap_or_default)
 }
 
-fn extract_labels(item: &Value, pointers: &[&str]) -> Result<Vec<String>, ListError> {
-    pointers.iter().map(|pointer| deserialize_field(item, pointer)).collect()
-}
-
 /// Marks the objects that have the same name in the engine's metrics, because each would be sized by the other's load.
 fn exclude_shared_metrics(objects: ObjectKind, mut found: DiscoveredItems) -> DiscoveredItems {
     let Some(label) = objects.metric_label() else { return found };
@@ -361,36 +348,35 @@ fn exclude_shared_metrics(objects: ObjectKind, mut found: DiscoveredItems) -> Di
     found
 }
 
-/// Extracts each pool's labels and slot count at the given JSON pointers. Engines use -1 or null for an
-/// unlimited pool.
-fn extract_pools(items: &[Value], labels: &[&str], slots: &str) -> Result<DiscoveredItems, ListError> {
-    let mut found = DiscoveredItems::new();
-    for item in items {
-        let values = extract_labels(item, labels)?;
-        let size = item.pointer(slots);
-        let is_unlimited =
-            size.is_some_and(|size| size.is_null() || size.as_i64().is_some_and(i64::is_negative));
-        let state = match size.and_then(Value::as_u64).and_then(|size| u32::try_from(size).ok()) {
-            Some(size) => DiscoveredState::Slots(size),
-            None if is_unlimited => DiscoveredState::Unfit(
+fn index_pools(pools: impl IntoIterator<Item = ListedPool>) -> DiscoveredItems {
+    pools.into_iter().map(|pool| (vec![pool.name], pool.slots.into())).collect()
+}
+
+impl Default for Size {
+    fn default() -> Self {
+        Self::Unusable(IgnoredAny)
+    }
+}
+
+impl From<Size> for DiscoveredState {
+    fn from(size: Size) -> Self {
+        let unusable =
+            Self::Unfit("not added, because its size is missing or not a whole number up to 4294967295");
+        match size {
+            Size::Reported(None | Some(..0)) => Self::Unfit(
                 "not added, because it has no limit; set a concurrency limit for it in the engine",
             ),
-            None => DiscoveredState::Unfit(
-                "not added, because its size is missing or not a whole number up to 4294967295",
-            ),
-        };
-        if found.insert(values, state).is_some() {
-            return Err(ListError::Changed);
+            Size::Reported(Some(size)) => u32::try_from(size).map_or(unusable, Self::Slots),
+            Size::Unusable(_) => unusable,
         }
     }
-    Ok(found)
 }
 
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
-    use super::{ObjectKind, dag_state, exclude_shared_metrics, extract_pools};
+    use super::{ObjectKind, dag_state, exclude_shared_metrics, index_pools};
     use quorate_config::{DiscoveredState, DiscoveryProposal, EngineListing, MetricLabel, PolicyFile};
     use quorate_documents::{observation::AttributeValue, policy::Policy};
     use quorate_runtime::config_file::ConfigText;
@@ -466,15 +452,18 @@ mod tests {
 
     #[test]
     fn a_resource_with_an_unusable_value_is_still_listed_so_its_target_is_kept() {
-        for size in [json!({}), json!({"slots": "many"}), json!({"slots": 1.5}), json!({"slots": u64::MAX})] {
-            let items = [json!({"name": "bad", "spec": size}), json!({"name": "good", "spec": {"slots": 2}})];
-            let found = Vec::from_iter(
-                extract_pools(&items, &["/name"], "/spec/slots").expect("the list is whole").into_values(),
-            );
+        for mut pool in
+            [json!({}), json!({"slots": "many"}), json!({"slots": 1.5}), json!({"slots": u64::MAX})]
+        {
+            pool["name"] = "bad".into();
+            let pools: Vec<_> =
+                serde_json::from_value(json!([pool, {"name": "good", "slots": 2}])).expect("it is a list");
+            let found = Vec::from_iter(index_pools(pools).into_values());
             assert!(matches!(found[..], [DiscoveredState::Unfit(_), DiscoveredState::Slots(2)]), "{found:?}");
         }
+        let dag = json!({"dag_id": "etl", "is_stale": false, "is_paused": null});
         assert!(matches!(
-            dag_state(&json!({"is_stale": false, "is_paused": null})),
+            dag_state(&serde_json::from_value(dag).expect("it is a DAG")),
             Some(DiscoveredState::Unfit(_))
         ));
     }

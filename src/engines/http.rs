@@ -1,13 +1,14 @@
 //! The parts of requests and responses that are the same for every engine.
 
-use axum::http::{
-    HeaderMap, HeaderValue, StatusCode,
-    header::{self, InvalidHeaderValue},
-};
+use axum::http::{HeaderValue, StatusCode, header::InvalidHeaderValue};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::{ActuatorError, Secret};
 use quorate_runtime::http::client::HttpResponse;
+
+/// The page limit, which guards against endless pagination. It allows far more targets than one cluster
+/// supports.
+pub(crate) const MAX_PAGES: usize = 1000;
 
 /// The maximum number of characters of a response body to quote in an error.
 const MAX_EXCERPT_CHARS: usize = 200;
@@ -22,10 +23,14 @@ pub(crate) fn message_excerpt<'a>(
     answer: &HttpResponse,
     secrets: impl IntoIterator<Item = &'a Secret>,
 ) -> String {
-    let body: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-    match body["message"].as_str() {
-        Some(message) => redacted_excerpt(message.to_owned(), secrets),
-        None => response_excerpt(answer, secrets),
+    #[derive(serde::Deserialize)]
+    struct Explained {
+        message: String,
+    }
+
+    match serde_json::from_slice(&answer.body) {
+        Ok(Explained { message }) => redacted_excerpt(message, secrets),
+        Err(_) => response_excerpt(answer, secrets),
     }
 }
 
@@ -64,15 +69,6 @@ pub fn sensitive_header(text: &str) -> Result<HeaderValue, InvalidHeaderValue> {
     let mut value = HeaderValue::from_str(text)?;
     value.set_sensitive(true);
     Ok(value)
-}
-
-/// Returns the headers that present `token`, if there is one. `doing` describes the request in errors.
-pub(crate) fn bearer_headers(token: Option<&Secret>, doing: &str) -> Result<HeaderMap, ActuatorError> {
-    let Some(token) = token else { return Ok(HeaderMap::new()) };
-    let value = sensitive_header(&format!("Bearer {}", token.expose())).map_err(|_| {
-        ActuatorError::Header { doing: doing.to_owned(), header: header::AUTHORIZATION.to_string() }
-    })?;
-    Ok(HeaderMap::from_iter([(header::AUTHORIZATION, value)]))
 }
 
 /// Returns the error for a response whose status reports a failure.

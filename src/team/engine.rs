@@ -62,8 +62,7 @@ pub async fn list_members(directory: &TeamDirectory, genesis: &Genesis) -> Resul
 pub(crate) async fn check_version(directory: &TeamDirectory) -> Result<(), TeamError> {
     for lister in listers(directory)? {
         if lister.engine() == EngineKind::Airflow {
-            let client = lister.connect().await?;
-            client.check_airflow_counts_runs().await.map_err(ListingError::from)?;
+            lister.client().check_airflow_counts_runs().await.map_err(ListingError::from)?;
         }
     }
     Ok(())
@@ -109,8 +108,7 @@ async fn poll_once(
     client: &HttpClient,
     url: &str,
 ) -> Result<(), TeamError> {
-    let mut samples =
-        poller.poll(&lister.connect().await?, wall_clock()).await.map_err(ListingError::from)?;
+    let mut samples = poller.poll(lister.client(), wall_clock()).await.map_err(ListingError::from)?;
     // A slow poll would be too late for the window in which it began.
     let now = wall_clock();
     samples.iter_mut().for_each(|sample| sample["at_ms"] = json!(now));

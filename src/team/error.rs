@@ -11,7 +11,7 @@ use quorate_client::ClientError;
 use quorate_config::{draft::DraftError, key_file::KeyFileError, signer::SignerError};
 use quorate_dev::postgres::{EnsureDatabaseError, PostgresError};
 use quorate_documents::root::RootError;
-use quorate_engines::{SecretError, discovery::ListError};
+use quorate_engines::{RequestError, SecretError, discovery::ListError};
 use quorate_replica::ReplicaError;
 use quorate_runtime::config_file::ConfigError;
 use quorate_types::Epoch;
@@ -92,7 +92,7 @@ pub(crate) fn at(path: &Path) -> impl FnOnce(io::Error) -> TeamError + use<> {
 }
 
 const fn login_advice(error: &ListingError) -> &'static str {
-    if matches!(error, ListingError::Engine(ListError::OldAirflow(_))) {
+    if matches!(error, ListingError::Engine(ListError::Request(RequestError::OldAirflow { .. }))) {
         ""
     } else {
         "; check its URL and the login"

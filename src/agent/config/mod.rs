@@ -33,6 +33,7 @@ use crate::actuator::{AirflowLogin, AirflowSettings, AirflowTarget, PASSWORD_VAR
 use crate::listing::EngineLogin;
 use quorate_documents::pattern::may_overlap;
 use quorate_engines::{
+    Login,
     discovery::EngineKind,
     kubernetes::{KubernetesResource, KubernetesSettings},
 };
@@ -92,8 +93,11 @@ struct EngineConfig {
     retry: quorate_runtime::circuit_breaker::RetryCurve,
     reads_per_second: Option<NonZeroU16>,
     ca_file: Option<PathBuf>,
+    header_file: Option<PathBuf>,
+    /// The settings that all of the engine's Airflow targets have in common.
+    airflow: Option<AirflowSettings>,
     kubernetes: Option<KubernetesSettings>,
-    /// The logins with which the objects of patterns are listed, other than in Kubernetes.
+    /// The logins with which the objects of patterns are listed in Prefect and Dagster.
     logins: Vec<EngineLogin>,
     pool_metrics: Option<RawPoolMetricsConfig>,
     targets: Vec<(TargetSelector, ActuatorConfig)>,
@@ -293,6 +297,7 @@ impl AgentFileValidator<'_> {
             retry,
             reads_per_second,
             ca_file,
+            header_file,
             airflow,
             kubernetes,
             prefect,
@@ -314,9 +319,17 @@ impl AgentFileValidator<'_> {
             }),
             None => None,
         };
-        let mut logins = Vec::from_iter(airflow.as_ref().and_then(|text| self.airflow_listing(text)));
-        logins.extend(prefect.map(|text| self.validate_login(EngineKind::Prefect, text)).transpose()?);
-        logins.extend(dagster.map(|text| self.validate_login(EngineKind::Dagster, text)).transpose()?);
+        let mut logins = Vec::new();
+        logins.extend(
+            prefect
+                .map(|text| self.validate_login(EngineKind::Prefect, text, header_file.is_some()))
+                .transpose()?,
+        );
+        logins.extend(
+            dagster
+                .map(|text| self.validate_login(EngineKind::Dagster, text, header_file.is_some()))
+                .transpose()?,
+        );
         Ok(EngineConfig {
             logins,
             name: name.into_inner(),
@@ -328,6 +341,8 @@ impl AgentFileValidator<'_> {
             retry,
             reads_per_second: reads_per_second.or(airflow.as_ref().map(|_| AIRFLOW_READS_PER_SECOND)),
             ca_file,
+            header_file: header_file.map(|path| self.base_dir.join(path)),
+            airflow: airflow.as_ref().and_then(|text| self.shared_airflow_settings(text)),
             pool_metrics: worker_pool_metrics,
             targets: target
                 .into_iter()
@@ -338,32 +353,27 @@ impl AgentFileValidator<'_> {
     }
 
     /// Returns the login of the Airflow actuators, or `None` if they would refuse it. They report why.
-    fn airflow_listing(&self, text: &RawAirflowConfig) -> Option<EngineLogin> {
+    fn shared_airflow_settings(&self, text: &RawAirflowConfig) -> Option<AirflowSettings> {
         let settings = self.build_airflow_settings(text, AirflowTarget::Dag(String::new())).ok()?;
-        let (user, secret) = match settings.login {
-            AirflowLogin::Password { user, password } => (Some(user), password),
-            AirflowLogin::Token(token) => (None, token),
-        };
-        let is_allowed = settings.in_clear || is_confidential(&settings.url);
-        is_allowed.then_some(EngineLogin {
-            engine: EngineKind::Airflow,
-            url: settings.url,
-            user,
-            secret: Some(secret),
-        })
+        (settings.in_clear || is_confidential(&settings.url)).then_some(settings)
     }
 
-    fn validate_login(&self, engine: EngineKind, text: RawListingConfig) -> Result<EngineLogin, ConfigError> {
+    fn validate_login(
+        &self,
+        engine: EngineKind,
+        text: RawListingConfig,
+        has_headers: bool,
+    ) -> Result<EngineLogin, ConfigError> {
         let RawListingConfig { url, user, password_file, token_file, in_clear } = text;
         let wrong = |message| Err(self.source.error(url.span(), message));
         if user.is_some() != password_file.is_some() || user.is_some() && token_file.is_some() {
             return wrong("give at most one login: `user` with `password_file`, or `token_file`");
         }
         let secret = password_file.or(token_file).map(|path| SecretSource::File(self.base_dir.join(path)));
-        if secret.is_some() && !in_clear && !is_confidential(url.get_ref()) {
+        if (secret.is_some() || has_headers) && !in_clear && !is_confidential(url.get_ref()) {
             return wrong("the login would be sent unencrypted; use https://, or set `in_clear = true`");
         }
-        Ok(EngineLogin { engine, url: url.into_inner(), user, secret })
+        Ok(EngineLogin { engine, url: url.into_inner(), login: Login::new(user, secret) })
     }
 
     fn parse_patterns(&self, texts: &Spanned<StringOrList>) -> Result<Vec<TargetPattern>, ConfigError> {

@@ -19,10 +19,10 @@ use crate::{
     },
     engine::EngineLimiter,
     fleet::TargetProvider,
-    listing::{EngineAccess, EngineLister},
+    listing::{EngineLister, EngineLogin},
     state_file::target_file_path,
 };
-use quorate_engines::kubernetes::ResourceNameError;
+use quorate_engines::{Endpoint, HeaderFile, discovery::EngineClient, kubernetes::ResourceNameError};
 use quorate_runtime::{causes::error_chain, config_file::ConfigError, http::client::HttpClient};
 use quorate_types::TargetId;
 
@@ -111,10 +111,18 @@ fn open_engine(
     });
     let cluster = table.kubernetes.as_ref().map(KubernetesCluster::open).transpose();
     let cluster = cluster.map_err(|error| error.to_string())?;
+    let header_file = table.header_file.as_deref().map(HeaderFile::open).transpose();
+    let header_file = header_file.map_err(|error| error_chain(&error))?;
+    let endpoint =
+        |url: &str| Endpoint { header_file: header_file.clone(), ..Endpoint::new(client.clone(), url) };
+    let airflow = table.airflow.as_ref().map(|settings| settings.open_api(endpoint(&settings.url)));
+    let mut clients = Vec::from_iter(airflow.as_ref().map(EngineClient::for_airflow));
+    for EngineLogin { engine, url, login } in &table.logins {
+        clients.push(EngineClient::open(*engine, endpoint(url), login.clone()));
+    }
+    clients.extend(cluster.as_ref().map(|cluster| EngineClient::for_cluster(cluster.api())));
     let selectors = Vec::from_iter(table.targets.iter().map(|(selector, _)| selector.clone()));
-    let logins = table.logins.iter().map(|login| EngineAccess::Http(client.clone(), login.clone()));
-    let accesses = logins.chain(cluster.iter().map(|cluster| EngineAccess::Kubernetes(cluster.api())));
-    listers.extend(accesses.map(|access| EngineLister { access, selectors: selectors.clone() }));
+    listers.extend(clients.into_iter().map(|client| EngineLister { client, selectors: selectors.clone() }));
     let mut tables: Vec<EngineTargetTable> = Vec::new();
     for (cover, through) in &table.targets {
         let prototype = match through {
@@ -123,8 +131,8 @@ fn open_engine(
                     let ActuatorPrototype::Airflow(airflow, _) = &earlier.prototype else { return None };
                     Some(airflow.for_target(settings.target.clone()))
                 });
-                let airflow =
-                    shared.unwrap_or_else(|| AirflowActuator::new(settings.clone(), client.clone()));
+                let airflow = shared
+                    .unwrap_or_else(|| AirflowActuator::sharing(settings.clone(), &client, airflow.clone()));
                 ActuatorPrototype::Airflow(
                     airflow.map_err(|error| error_chain(&error))?,
                     settings.target.clone(),

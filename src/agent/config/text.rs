@@ -37,6 +37,7 @@ pub(super) struct RawEngineConfig {
     pub(super) retry: quorate_runtime::circuit_breaker::RetryCurve,
     pub(super) reads_per_second: Option<NonZeroU16>,
     pub(super) ca_file: Option<PathBuf>,
+    pub(super) header_file: Option<PathBuf>,
     pub(super) airflow: Option<RawAirflowConfig>,
     pub(super) kubernetes: Option<RawKubernetesConfig>,
     pub(super) prefect: Option<RawListingConfig>,

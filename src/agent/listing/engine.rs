@@ -1,17 +1,15 @@
 //! Lists one engine's objects with the code of `quorate targets discover`, and the agent's own login.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use crate::config::TargetSelector;
 use quorate_api::patterns::ServedPattern;
 use quorate_config::DiscoveredState;
 use quorate_documents::pattern::{base_of, prefix_of};
 use quorate_engines::{
-    SecretError, SecretSource,
+    Login,
     discovery::{DiscoveryScope, EngineClient, EngineKind, ListError},
-    kubernetes::KubernetesApi,
 };
-use quorate_runtime::http::client::HttpClient;
 use quorate_types::TargetId;
 
 /// An engine's objects of one kind, by name.
@@ -22,8 +20,6 @@ pub(crate) type Objects = BTreeMap<Vec<String>, DiscoveredState>;
 pub enum ListingError {
     #[error("{0}")]
     NoEngine(String),
-    #[error(transparent)]
-    Secret(#[from] SecretError),
     #[error(transparent)]
     Engine(#[from] ListError),
     #[error("the engine did not list its objects within {seconds} s")]
@@ -37,24 +33,17 @@ pub enum ListingError {
 /// The means to list the objects of one `[[engine]]`.
 #[derive(Clone, Debug)]
 pub struct EngineLister {
-    pub(crate) access: EngineAccess,
+    pub(crate) client: EngineClient,
     /// The targets that the agent serves in this engine.
     pub(crate) selectors: Vec<TargetSelector>,
 }
 
-#[derive(Clone, Debug)]
-pub(crate) enum EngineAccess {
-    Http(HttpClient, EngineLogin),
-    Kubernetes(Arc<KubernetesApi>),
-}
-
+/// The way to reach an engine that the agent lists, and changes through another actuator.
 #[derive(Clone, Debug)]
 pub(crate) struct EngineLogin {
     pub(crate) engine: EngineKind,
     pub(crate) url: String,
-    pub(crate) user: Option<String>,
-    /// The user's password, or without a user a token.
-    pub(crate) secret: Option<SecretSource>,
+    pub(crate) login: Login,
 }
 
 /// The part of an engine that one request lists. Patterns with the same one share the result.
@@ -67,10 +56,12 @@ pub(crate) fn listing_scope(name: &str, engine: EngineKind) -> (&str, Option<&st
 impl EngineLister {
     #[must_use]
     pub const fn engine(&self) -> EngineKind {
-        match &self.access {
-            EngineAccess::Http(_, login) => login.engine,
-            EngineAccess::Kubernetes(_) => EngineKind::Kubernetes,
-        }
+        self.client.engine()
+    }
+
+    #[must_use]
+    pub const fn client(&self) -> &EngineClient {
+        &self.client
     }
 
     /// Returns whether this engine has the pattern's kind of object, and the agent serves names like the pattern's in it.
@@ -93,26 +84,12 @@ impl EngineLister {
             except: Vec::new(),
         };
         let mut warnings = Vec::new();
-        let listed = self.connect().await?.list(&scope, &mut warnings).await;
+        let listed = self.client.list(&scope, &mut warnings).await;
         let listing = listed?.pop().ok_or(ListingError::UnknownKind)?;
         // Nobody checks by hand, so a workload that an autoscaler may own must not become a target.
         match warnings.first().and_then(|warning| warning.split(';').next()) {
             Some(problem) => Err(ListingError::UnknownAutoscalers(problem.to_owned())),
             None => Ok(listing.found),
-        }
-    }
-
-    /// Logs in again for every list, so that a renewed secret needs no restart.
-    pub async fn connect(&self) -> Result<EngineClient, ListingError> {
-        match &self.access {
-            EngineAccess::Kubernetes(cluster) => Ok(EngineClient::for_cluster(cluster).await?),
-            EngineAccess::Http(client, EngineLogin { engine, url, user, secret }) => {
-                let mut api = EngineClient::new(*engine, client.clone(), url);
-                if let Some(secret) = secret {
-                    api.log_in(user.as_deref(), secret.read()?).await?;
-                }
-                Ok(api)
-            }
         }
     }
 }

@@ -3,6 +3,7 @@
 pub(super) mod client_flags;
 pub(super) mod cluster;
 pub(super) mod connection;
+pub(crate) mod engine;
 pub(crate) mod files;
 pub(super) mod motion;
 pub(super) mod operator;

@@ -13,19 +13,22 @@ use std::{
     time::Duration,
 };
 
-use crate::{ExitCode, Failure, common::files::rewrite_file, output::CliOutput};
+use crate::{
+    ExitCode, Failure,
+    common::{
+        engine::{EngineLoginArgs, ProxyArgs},
+        files::rewrite_file,
+    },
+    output::CliOutput,
+};
 use quorate_config::{DiscoveredState, DiscoveryProposal, PolicyFile, coverage::CoverageReport};
 use quorate_documents::genesis::format_truncated_names;
 use quorate_engines::{
-    SecretSource,
+    RequestError,
     discovery::{DiscoveryScope, EngineClient, EngineKind, ListError},
     kubernetes::{KubernetesApi, KubernetesSettings},
 };
-use quorate_runtime::{
-    config_file::ConfigText,
-    http::client::{HttpClient, HttpError, is_confidential},
-    text_file,
-};
+use quorate_runtime::{config_file::ConfigText, http::client::HttpError, text_file};
 use quorate_types::{Digest, TargetId};
 
 const HELP_EXAMPLES: &str = "\
@@ -90,6 +93,8 @@ struct DiscoverArgs {
     agent: Option<Digest>,
     #[command(flatten)]
     access: EngineConnectionArgs,
+    #[command(flatten, next_help_heading = "Engine connection")]
+    proxy: ProxyArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -99,26 +104,13 @@ pub(crate) struct EngineConnectionArgs {
     #[arg(long, value_name = "URL", required_if_eq_any([("engine", "airflow"), ("engine", "prefect"), ("engine", "dagster")]))]
     pub(crate) url: Option<String>,
     /// Kubeconfig file [default: $KUBECONFIG, the pod's service account, or ~/.kube/config]
-    #[arg(long, value_name = "FILE", conflicts_with = "url")]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["url", "user", "engine_token_file"])]
     pub(crate) kubeconfig: Option<PathBuf>,
     /// Context in the kubeconfig file [default: its current context]
-    #[arg(long, value_name = "NAME", conflicts_with = "url")]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["url", "user", "engine_token_file"])]
     pub(crate) kube_context: Option<String>,
-    /// File containing a bearer token
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["user", "kubeconfig", "kube_context"], requires = "url")]
-    pub(crate) engine_token_file: Option<PathBuf>,
-    /// User name for Airflow's login, or for basic authentication with other engines
-    #[arg(long, value_name = "NAME", requires_all = ["password_file", "url"], conflicts_with_all = ["kubeconfig", "kube_context"])]
-    pub(crate) user: Option<String>,
-    /// File containing the user's password
-    #[arg(long, value_name = "FILE", requires = "user")]
-    pub(crate) password_file: Option<PathBuf>,
-    /// CA certificates (PEM) for verifying the engine's certificate [default: the system's CAs]
-    #[arg(long, value_name = "FILE")]
-    pub(crate) engine_ca: Option<PathBuf>,
-    /// Allow sending the password or token to another machine over unencrypted http://
-    #[arg(long = "allow-http", alias = "in-clear")]
-    pub(crate) in_clear: bool,
+    #[command(flatten)]
+    pub(crate) login: EngineLoginArgs,
 }
 
 /// Runs `quorate targets discover`. The file is unchanged if it fails.
@@ -130,7 +122,7 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
         )));
     }
     let before = PolicyFile::read(&asked.file).map_err(Failure::config_error)?;
-    let api = asked.access.open(asked.engine).await?;
+    let api = asked.access.open(asked.engine, &asked.proxy)?;
     let scope = asked.scope();
     let mut warnings = Vec::new();
     let listed = api.list(&scope, &mut warnings).await;
@@ -192,9 +184,9 @@ fn listing_failure(error: ListError, access: &EngineConnectionArgs) -> Failure {
         return Failure::usage_error(error)
             .with_hint("check the name; to remove the targets of a deleted namespace, omit --namespace");
     }
-    let is_untrusted = matches!(error, ListError::Http(HttpError::Untrusted { .. }));
-    if matches!(error, ListError::Kubeconfig(_) | ListError::OldAirflow(_))
-        || (is_untrusted && access.engine_ca.is_some())
+    let is_untrusted = matches!(error, ListError::Request(RequestError::Http(HttpError::Untrusted { .. })));
+    if matches!(error, ListError::Request(RequestError::Credentials(_) | RequestError::OldAirflow { .. }))
+        || (is_untrusted && access.login.engine_ca.is_some())
     {
         return Failure::operation_error(error);
     }
@@ -228,32 +220,18 @@ impl DiscoverArgs {
 }
 
 impl EngineConnectionArgs {
-    async fn open(&self, engine: EngineKind) -> Result<EngineClient, Failure> {
-        let Some(url) = &self.url else { return self.open_kubeconfig().await };
-        let client = HttpClient::with_ca(self.engine_ca.as_deref()).map_err(Failure::config_error)?;
-        client.check_address(url).map_err(Failure::usage_error)?;
-        let mut api = EngineClient::new(engine, client, url);
-        let Some(file) = self.engine_token_file.as_ref().or(self.password_file.as_ref()) else {
-            return Ok(api);
-        };
-        if !self.in_clear && !is_confidential(url) {
-            return Err(Failure::usage_error(anyhow!("the credentials would be sent to {url} unencrypted"))
-                .with_hint("use https://, or pass --allow-http if you trust the network"));
+    fn open(&self, engine: EngineKind, proxy: &ProxyArgs) -> Result<EngineClient, Failure> {
+        if let Some(url) = &self.url {
+            let (endpoint, login) = self.login.open(url, proxy)?;
+            return Ok(EngineClient::open(engine, endpoint, login));
         }
-        let secret = SecretSource::File(file.clone()).read().map_err(Failure::config_error)?;
-        api.log_in(self.user.as_deref(), secret).await.map_err(|error| listing_failure(error, self))?;
-        Ok(api)
-    }
-
-    async fn open_kubeconfig(&self) -> Result<EngineClient, Failure> {
         let cluster = KubernetesApi::open(&KubernetesSettings {
             kubeconfig: self.kubeconfig.clone(),
             context: self.kube_context.clone(),
-            ca_file: self.engine_ca.clone(),
+            ca_file: self.login.engine_ca.clone(),
             timeout: Duration::from_secs(60),
         });
-        let cluster = cluster.map_err(Failure::config_error)?;
-        EngineClient::for_cluster(&cluster).await.map_err(|error| listing_failure(error, self))
+        Ok(EngineClient::for_cluster(&cluster.map_err(Failure::config_error)?))
     }
 }
 

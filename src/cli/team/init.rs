@@ -72,7 +72,7 @@ pub(super) fn print_how_to_select(directory: &TeamDirectory, output: CliOutput) 
 }
 
 fn engine_access(starter: Starter, flags: &EngineConnectionArgs) -> Result<EngineAccess, Failure> {
-    let secret_file = flags.password_file.clone().or_else(|| flags.engine_token_file.clone());
+    let secret_file = flags.login.secret_file();
     let wrong = |message: &str| Err(Failure::usage_error(anyhow!("{message}")));
     match (starter, &flags.url) {
         (Starter::Argo, Some(_)) => {
@@ -84,15 +84,15 @@ fn engine_access(starter: Starter, flags: &EngineConnectionArgs) -> Result<Engin
         (Starter::Airflow, _) if secret_file.is_none() => {
             wrong("Airflow needs a login: --user with --password-file, or --engine-token-file")
         }
-        (_, Some(url)) if secret_file.is_some() && !flags.in_clear && !is_confidential(url) => wrong(
+        (_, Some(url)) if secret_file.is_some() && !flags.login.in_clear && !is_confidential(url) => wrong(
             "the login would be sent unencrypted; use https://, or pass --allow-http if you trust the network",
         ),
         (_, url) => Ok(EngineAccess {
             url: url.clone(),
-            user: flags.user.clone(),
+            user: flags.login.user.clone(),
             secret_file,
-            ca_file: flags.engine_ca.clone(),
-            allows_http: flags.in_clear,
+            ca_file: flags.login.engine_ca.clone(),
+            allows_http: flags.login.in_clear,
             kubeconfig: flags.kubeconfig.clone(),
             kube_context: flags.kube_context.clone(),
         }),

@@ -5,18 +5,19 @@
 use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
-use serde_json::Value;
-
-use super::{
-    DiscoveredItems, EngineClient, ListError, MAX_PAGES, deserialize_list, extract_labels, extract_pools,
+use serde::{
+    Deserialize,
+    de::{DeserializeOwned, IgnoredAny},
 };
-use crate::percent_encode_value;
+
+use super::{DiscoveredItems, EngineClient, ListError, Size};
+use crate::{RequestError, connection::Request, http::MAX_PAGES, percent_encode_value};
 use quorate_api::routes;
 use quorate_config::DiscoveredState;
+use quorate_types::null_as_empty;
 
 /// The number of objects per page.
 const PAGE_SIZE: usize = 100;
-const NAME_POINTERS: [&str; 2] = ["/metadata/namespace", "/metadata/name"];
 
 pub(super) const IN_SYSTEM_NAMESPACE: &str =
     "not added, because it is in a system namespace; to add it, pass --namespace";
@@ -36,6 +37,73 @@ pub(super) struct KubernetesSearch {
     autoscaled: BTreeMap<[String; 3], &'static str>,
 }
 
+#[derive(Deserialize)]
+#[serde(bound = "T: DeserializeOwned + Default")]
+struct ListPage<T> {
+    #[serde(deserialize_with = "null_as_empty")]
+    items: Vec<Object<T>>,
+    #[serde(default)]
+    metadata: ListMetadata,
+}
+
+#[derive(Default, Deserialize)]
+struct ListMetadata {
+    #[serde(rename = "continue")]
+    next_page: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Object<T> {
+    metadata: Metadata,
+    #[serde(default)]
+    spec: T,
+}
+
+#[derive(Deserialize)]
+struct Metadata {
+    namespace: String,
+    name: String,
+    #[serde(rename = "ownerReferences", default, deserialize_with = "null_as_empty")]
+    owners: Vec<Owner>,
+}
+
+#[derive(Deserialize)]
+struct Owner {
+    kind: Option<String>,
+    controller: Option<bool>,
+}
+
+#[derive(Default, Deserialize)]
+struct WorkloadSpec {
+    #[serde(default)]
+    replicas: Size,
+}
+
+/// The specification of a `HorizontalPodAutoscaler`, or of a `ScaledObject`, which has triggers.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct AutoscalerSpec {
+    scale_target_ref: ScaleTarget,
+    triggers: Option<Vec<KedaTrigger>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ScaleTarget {
+    kind: Option<String>,
+    name: String,
+}
+
+#[derive(Deserialize)]
+struct KedaTrigger {
+    metadata: Option<TriggerMetadata>,
+}
+
+#[derive(Deserialize)]
+struct TriggerMetadata {
+    url: Option<String>,
+}
+
 impl EngineClient {
     pub(super) async fn prepare_kubernetes_search(
         &self,
@@ -46,31 +114,26 @@ impl EngineClient {
         if let Some(name) = namespace {
             search.within = format!("/namespaces/{}", percent_encode_value(name));
             // A list in a missing namespace is empty and successful, which would remove all of its targets.
-            match self.call(&format!("/api/v1{}", search.within), None).await {
-                Err(ListError::Refused { status: StatusCode::NOT_FOUND, .. }) => {
-                    return Err(ListError::UnknownNamespace(name.to_owned()));
+            let namespace = Request::get(format!("/api/v1{}", search.within));
+            if let Err(error) = self.connection.read::<IgnoredAny>(&namespace).await {
+                match error.status() {
+                    Some(StatusCode::NOT_FOUND) => return Err(ListError::UnknownNamespace(name.to_owned())),
+                    Some(StatusCode::FORBIDDEN) => {}
+                    _ => return Err(error.into()),
                 }
-                Ok(_) | Err(ListError::Refused { status: StatusCode::FORBIDDEN, .. }) => {}
-                Err(error) => return Err(error),
             }
         }
         for (api, plural) in
             [("autoscaling/v2", "horizontalpodautoscalers"), ("keda.sh/v1alpha1", "scaledobjects")]
         {
             let path = format!("/apis/{api}{}/{plural}", search.within);
-            let listed = self.read_kubernetes_pages(&path, |autoscalers| {
-                autoscalers.iter().for_each(|autoscaler| search.add_autoscaler(autoscaler));
-                Ok(())
-            });
-            let problem = match listed.await {
-                Ok(()) | Err(ListError::Refused { status: StatusCode::NOT_FOUND, .. }) => continue,
-                Err(ListError::Refused { status: StatusCode::FORBIDDEN, .. }) => {
-                    format!("this account may not list {plural}")
-                }
-                Err(ListError::Refused { status, .. }) if status.is_server_error() => {
-                    format!("cannot list {plural}: {status}")
-                }
-                Err(error) => return Err(error),
+            let listed = self.read_kubernetes_pages(&path, |autoscaler| search.add_autoscaler(&autoscaler));
+            let Err(error) = listed.await else { continue };
+            let problem = match error.status() {
+                Some(StatusCode::NOT_FOUND) => continue,
+                Some(StatusCode::FORBIDDEN) => format!("this account may not list {plural}"),
+                Some(status) if status.is_server_error() => format!("cannot list {plural}: {status}"),
+                _ => return Err(error.into()),
             };
             warnings.push(format!("{problem}; check by hand that none of them scales a target"));
         }
@@ -83,15 +146,15 @@ impl EngineClient {
         search: &KubernetesSearch,
     ) -> Result<DiscoveredItems, ListError> {
         let mut found = DiscoveredItems::new();
-        self.read_kubernetes_pages(&format!("/apis/apps/v1{}/{kind}s", search.within), |items| {
-            found.extend(extract_pools(items, &NAME_POINTERS, "/spec/replicas")?);
-            for item in items.iter().filter(|item| has_controller(item)) {
-                found.insert(
-                    extract_labels(item, &NAME_POINTERS)?,
-                    DiscoveredState::Contested(OWNED_BY_CONTROLLER),
-                );
-            }
-            Ok(())
+        let path = format!("/apis/apps/v1{}/{kind}s", search.within);
+        self.read_kubernetes_pages(&path, |Object { metadata, spec: WorkloadSpec { replicas } }| {
+            let has_controller = metadata.owners.iter().any(|owner| owner.controller == Some(true));
+            let state = if has_controller {
+                DiscoveredState::Contested(OWNED_BY_CONTROLLER)
+            } else {
+                replicas.into()
+            };
+            found.insert(vec![metadata.namespace, metadata.name], state);
         })
         .await?;
         for (labels, state) in &mut found {
@@ -105,55 +168,49 @@ impl EngineClient {
         Ok(found)
     }
 
-    async fn read_kubernetes_pages(
+    async fn read_kubernetes_pages<T: DeserializeOwned + Default>(
         &self,
         path: &str,
-        mut on_page: impl FnMut(&[Value]) -> Result<(), ListError>,
-    ) -> Result<(), ListError> {
+        mut on_object: impl FnMut(Object<T>),
+    ) -> Result<(), RequestError> {
         let mut next = String::new();
         for _ in 0..MAX_PAGES {
-            let page = self.call(&format!("{path}?limit={PAGE_SIZE}&continue={next}"), None).await?;
-            on_page(&deserialize_list::<Value>(&page, "/items")?)?;
-            next = percent_encode_value(page["metadata"]["continue"].as_str().unwrap_or_default());
+            let request = Request::get(format!("{path}?limit={PAGE_SIZE}&continue={next}"));
+            let ListPage { items, metadata } = self.connection.read(&request).await?;
+            items.into_iter().for_each(&mut on_object);
+            next = percent_encode_value(&metadata.next_page.unwrap_or_default());
             if next.is_empty() {
                 return Ok(());
             }
         }
-        Err(ListError::TooManyPages)
+        Err(RequestError::TooManyPages(MAX_PAGES))
     }
 }
 
 impl KubernetesSearch {
     /// Adds a `HorizontalPodAutoscaler` or a `ScaledObject`. The latter must be added last.
-    fn add_autoscaler(&mut self, autoscaler: &Value) {
-        let text = |pointer| autoscaler.pointer(pointer).and_then(Value::as_str);
-        let workload = [
-            text("/spec/scaleTargetRef/kind").unwrap_or("Deployment"),
-            text("/metadata/namespace").unwrap_or_default(),
-            text("/spec/scaleTargetRef/name").unwrap_or_default(),
-        ]
-        .map(str::to_lowercase);
-        let reads_agent = |trigger: &Value| {
-            trigger["metadata"]["url"].as_str().is_some_and(|url| url.contains(routes::KEDA))
+    fn add_autoscaler(&mut self, Object { metadata, spec }: &Object<AutoscalerSpec>) {
+        let ScaleTarget { kind, name } = &spec.scale_target_ref;
+        let workload =
+            [kind.as_deref().unwrap_or("Deployment"), &metadata.namespace, name].map(str::to_lowercase);
+        let reads_agent = |trigger: &KedaTrigger| {
+            let url = trigger.metadata.as_ref().and_then(|metadata| metadata.url.as_ref());
+            url.is_some_and(|url| url.contains(routes::KEDA))
         };
-        let triggers = autoscaler["spec"]["triggers"].as_array();
+        let triggers = spec.triggers.as_ref();
+        let owner_kind = metadata.owners.first().and_then(|owner| owner.kind.as_deref());
         if self.autoscaled.get(&workload) == Some(&SCALED_BY_HPA) {
             return;
         }
         // KEDA uses the largest size among the triggers, so one other trigger is enough for a conflict.
         if triggers.is_some_and(|triggers| triggers.iter().all(reads_agent)) {
             self.autoscaled.remove(&workload);
-        } else if triggers.is_some() || text("/metadata/ownerReferences/0/kind") == Some("ScaledObject") {
+        } else if triggers.is_some() || owner_kind == Some("ScaledObject") {
             self.autoscaled.insert(workload, SCALED_BY_KEDA);
         } else {
             self.autoscaled.insert(workload, SCALED_BY_HPA);
         }
     }
-}
-
-fn has_controller(workload: &Value) -> bool {
-    let owners = workload["metadata"]["ownerReferences"].as_array();
-    owners.into_iter().flatten().any(|owner| owner["controller"] == true)
 }
 
 fn is_system_namespace(name: &str) -> bool {

@@ -75,23 +75,23 @@ async fn an_exec_plugin_runs_again_only_when_its_token_expires() {
         let exec = json!({"apiVersion": "v", "command": "sh", "args": ["-c", script, expiry], "env": [{"name": "RUNS", "value": runs}]});
         let settings =
             write_kubeconfig(directory.path(), &json!({"server": "https://a"}), &json!({ "exec": exec }));
-        let api = KubernetesApi::open(&settings).expect("the kubeconfig is valid");
-        let (_, token) = api.credentials().await.expect("the plugin succeeds");
-        assert_eq!(token.expect("it printed a token").expose(), "t");
+        let credentials = settings.open_credentials().expect("the kubeconfig is valid");
+        let session = credentials.current(None).await.expect("the plugin succeeds");
+        assert_eq!(session.headers["authorization"], "Bearer t");
         tokio::time::pause();
         tokio::time::advance(Duration::from_secs(60)).await;
         tokio::time::resume();
-        api.credentials().await.expect("the plugin succeeds");
+        credentials.current(None).await.expect("the plugin succeeds");
         let runs = fs::read_to_string(&runs).expect("it exists");
         assert_eq!(runs.matches(r#""interactive":false"#).count(), expected_runs, "{runs}");
     }
     let exec = json!({"apiVersion": "v", "command": "cat", "args": [runs]});
     let settings =
         write_kubeconfig(directory.path(), &json!({"server": "https://a"}), &json!({ "exec": exec }));
-    let api = KubernetesApi::open(&settings).expect("the kubeconfig is valid");
+    let credentials = settings.open_credentials().expect("the kubeconfig is valid");
     for output in [r#"{"status": {"token": "t"}}"#, "the identity provider is down"] {
         fs::write(&runs, output).expect("the directory is writable");
-        api.credentials().await.expect("a failed renewal keeps the token");
+        credentials.current(None).await.expect("a failed renewal keeps the token");
         tokio::time::pause();
         tokio::time::advance(Duration::from_secs(3600)).await;
         tokio::time::resume();
@@ -196,8 +196,8 @@ async fn a_user_with_a_token_runs_no_plugin() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let user = json!({"token": "sesame", "exec": {"apiVersion": "v", "command": "false"}});
     let settings = write_kubeconfig(directory.path(), &json!({"server": "https://a"}), &user);
-    let api = KubernetesApi::open(&settings).expect("the kubeconfig is valid");
-    api.credentials().await.expect("the failing plugin does not run");
+    let credentials = settings.open_credentials().expect("the kubeconfig is valid");
+    credentials.current(None).await.expect("the failing plugin does not run");
 }
 
 #[tokio::test]
@@ -206,8 +206,8 @@ async fn oversized_output_of_an_exec_plugin_is_named() {
     let exec = json!({"apiVersion": "v", "command": "head", "args": ["-c", "200000", "/dev/zero"]});
     let settings =
         write_kubeconfig(directory.path(), &json!({"server": "https://a"}), &json!({ "exec": exec }));
-    let api = KubernetesApi::open(&settings).expect("the kubeconfig is valid");
-    let error = api.credentials().await.expect_err("the output is too long").to_string();
+    let credentials = settings.open_credentials().expect("the kubeconfig is valid");
+    let error = credentials.current(None).await.expect_err("the output is too long").to_string();
     assert!(error.contains("printed more than 131072 bytes"), "{error}");
 }
 

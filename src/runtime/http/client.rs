@@ -19,7 +19,7 @@ use std::{
 
 use axum::{
     body::{Body, Bytes},
-    http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header},
+    http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header, response::Parts},
 };
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
@@ -245,6 +245,19 @@ impl HttpClient {
         body: Bytes,
         bounds: ResponseLimits,
     ) -> Result<HttpResponse, HttpError> {
+        self.exchange(method, address, headers, body, bounds).await.map(|(response, _)| response)
+    }
+
+    /// Like [`Self::send`], but also returns the response's headers.
+    #[doc(hidden)]
+    pub async fn exchange(
+        &self,
+        method: Method,
+        address: &str,
+        headers: HeaderMap,
+        body: Bytes,
+        bounds: ResponseLimits,
+    ) -> Result<(HttpResponse, HeaderMap), HttpError> {
         let (uri, token) = self.uri_and_token(address)?;
         let mut request = Request::new(Body::from(body));
         *request.method_mut() = method;
@@ -286,7 +299,7 @@ impl HttpClient {
         address: &str,
         request: Request<Body>,
         most: usize,
-    ) -> Result<HttpResponse, HttpError> {
+    ) -> Result<(HttpResponse, HeaderMap), HttpError> {
         let address = || address.to_owned();
         let pinned = self.shared.identity.as_ref().and_then(|identity| identity.client_for(request.uri()));
         let response = if let Some(client) = pinned {
@@ -310,11 +323,11 @@ impl HttpClient {
             },
             None => HttpError::Unreachable { address: address(), source: source.into() },
         })?;
-        let status = response.status();
-        let retry_after = response.headers().get(header::RETRY_AFTER);
+        let (Parts { status, headers, .. }, body) = response.into_parts();
+        let retry_after = headers.get(header::RETRY_AFTER);
         let retry_after = retry_after.and_then(|value| parse_retry_after(value.to_str().ok()?, wall_clock()));
-        match Limited::new(response.into_body(), most).collect().await {
-            Ok(body) => Ok(HttpResponse { status, body: body.to_bytes(), retry_after }),
+        match Limited::new(body, most).collect().await {
+            Ok(body) => Ok((HttpResponse { status, body: body.to_bytes(), retry_after }, headers)),
             Err(error) if error.is::<LengthLimitError>() => {
                 Err(HttpError::TooLarge { address: address(), most })
             }

@@ -16,7 +16,7 @@ use crate::{
     engine::EngineLimiter,
 };
 use quorate_documents::plan::DesiredState;
-use quorate_engines::airflow::{AirflowApi, page_path};
+use quorate_engines::airflow::{AirflowApi, Page, page_path};
 use quorate_runtime::{causes::error_chain, clock::wall_clock};
 use quorate_types::{Millis, UnixMillis};
 
@@ -57,13 +57,6 @@ struct ListScan {
     has_shifted: bool,
     /// The number of failed attempts to fetch the next page.
     failures: u8,
-}
-
-#[derive(Deserialize)]
-struct AirflowListPage {
-    #[serde(alias = "dags", alias = "pools", deserialize_with = "quorate_types::null_as_empty")]
-    entries: Vec<AirflowListEntry>,
-    total_entries: usize,
 }
 
 #[derive(Deserialize)]
@@ -143,7 +136,7 @@ impl AirflowListCache {
     ) -> Result<bool, ActuatorError> {
         let _turn = engine.acquire_for_periodic_read().await;
         let path = page_path(self.path, read.offset);
-        let AirflowListPage { entries, total_entries } =
+        let Page::<AirflowListEntry> { entries, total_entries } =
             api.call("read the list of pools or DAGs", Method::GET, &path, None).await?;
         read.has_shifted |= read.total.replace(total_entries).is_some_and(|before| before != total_entries);
         read.offset += entries.len();

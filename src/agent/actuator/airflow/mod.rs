@@ -46,6 +46,7 @@ use quorate_documents::{
     plan::{DesiredState, Limits, Plan},
 };
 use quorate_engines::{
+    Endpoint,
     airflow::{AirflowApi, AirflowLogin, DAG_LIST, POOL_LIST},
     percent_encode_value,
 };
@@ -86,6 +87,12 @@ pub struct AirflowSettings {
     pub target: AirflowTarget,
     /// The timeout for one request.
     pub timeout: Duration,
+}
+
+impl AirflowSettings {
+    pub(crate) fn open_api(&self, endpoint: Endpoint) -> AirflowApi {
+        AirflowApi::new(endpoint, self.login.clone().into(), self.timeout)
+    }
 }
 
 /// The Airflow resource that a target refers to.
@@ -143,7 +150,7 @@ pub enum AirflowSettingsError {
 /// An actuator that reads and sets one Airflow pool or DAG.
 #[derive(Debug)]
 pub struct AirflowActuator {
-    api: Arc<AirflowApi>,
+    api: AirflowApi,
     /// The cached lists of DAGs and pools, shared by all targets of this Airflow.
     lists: Arc<[AirflowListCache; 2]>,
     target: AirflowTarget,
@@ -152,21 +159,29 @@ pub struct AirflowActuator {
 
 impl AirflowActuator {
     /// Validates the settings and checks that the secret is readable. Sends no request.
+    #[expect(clippy::needless_pass_by_value, reason = "the signature is released")]
     pub fn new(settings: AirflowSettings, client: HttpClient) -> Result<Self, AirflowSettingsError> {
-        let AirflowSettings { url, in_clear, login, target, timeout } = settings;
-        let url = url.trim_end_matches('/').to_owned();
+        Self::sharing(settings, &client, None)
+    }
+
+    /// Like [`Self::new`], but uses `api` if there already is a client for these settings.
+    pub(crate) fn sharing(
+        settings: AirflowSettings,
+        client: &HttpClient,
+        api: Option<AirflowApi>,
+    ) -> Result<Self, AirflowSettingsError> {
+        let url = settings.url.trim_end_matches('/');
         client.check_address(&format!("{url}/"))?;
-        if !in_clear && !is_confidential(&url) {
-            return Err(AirflowSettingsError::InClear(url));
+        if !settings.in_clear && !is_confidential(url) {
+            return Err(AirflowSettingsError::InClear(url.to_owned()));
         }
-        target.check()?;
-        let (AirflowLogin::Password { password: secret, .. } | AirflowLogin::Token(secret)) = &login;
+        settings.target.check()?;
+        let (AirflowLogin::Password { password: secret, .. } | AirflowLogin::Token(secret)) = &settings.login;
         secret.read()?;
-        let lists = Arc::new([DAG_LIST, POOL_LIST].map(AirflowListCache::new));
         Ok(Self {
-            api: Arc::new(AirflowApi::new(client, url, login, timeout)),
-            lists,
-            target,
+            api: api.unwrap_or_else(|| settings.open_api(Endpoint::new(client.clone(), url))),
+            lists: Arc::new([DAG_LIST, POOL_LIST].map(AirflowListCache::new)),
+            target: settings.target,
             recording_delay: MAX_RECORDING_DELAY,
         })
     }
@@ -175,7 +190,7 @@ impl AirflowActuator {
     pub fn for_target(&self, target: AirflowTarget) -> Result<Self, AirflowSettingsError> {
         target.check()?;
         Ok(Self {
-            api: Arc::clone(&self.api),
+            api: self.api.clone(),
             lists: Arc::clone(&self.lists),
             target,
             recording_delay: self.recording_delay,

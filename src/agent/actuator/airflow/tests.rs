@@ -460,7 +460,7 @@ async fn an_unreachable_or_non_airflow_server_is_reported() {
     server.lock_state().broken = Some(StatusCode::OK);
     let error = airflow.read(&slot_change_plan()).await.expect_err("this is not Airflow").to_string();
     assert!(
-        error.contains("not in the format of Airflow 3") && error.contains("upstream is away"),
+        error.contains("not in the format of the engine's API") && error.contains("upstream is away"),
         "{error}"
     );
 

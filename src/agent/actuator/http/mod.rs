@@ -11,7 +11,10 @@ pub use file::HttpFile;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use axum::{body::Bytes, http::HeaderMap};
+use axum::{
+    body::Bytes,
+    http::{HeaderMap, StatusCode},
+};
 use serde_json::Value;
 
 use self::{
@@ -23,7 +26,9 @@ use quorate_documents::{
     certified::Certified,
     plan::{DesiredState, Plan},
 };
-use quorate_engines::{Secret, redacted_excerpt, refusal_error, response_excerpt, sensitive_header};
+use quorate_engines::{
+    LoginBackoff, Secret, redacted_excerpt, refusal_error, response_excerpt, sensitive_header,
+};
 use quorate_execute::agent::{ApplyGoal, PlanAttempt};
 use quorate_runtime::http::client::{HttpClient, HttpError, HttpResponse, ResponseLimits, is_confidential};
 use quorate_types::{Digest, ShortName, Utc};
@@ -36,12 +41,18 @@ pub struct HttpActuator {
     client: Arc<HttpClient>,
     file: Arc<HttpFile>,
     labels: BTreeMap<String, String>,
+    backoff: Arc<LoginBackoff>,
 }
 
 impl HttpActuator {
     #[must_use]
     pub fn new(file: HttpFile, client: HttpClient) -> Self {
-        Self { client: Arc::new(client), file: Arc::new(file), labels: BTreeMap::new() }
+        Self {
+            client: Arc::new(client),
+            file: Arc::new(file),
+            labels: BTreeMap::new(),
+            backoff: Arc::default(),
+        }
     }
 
     /// Returns an actuator that shares these requests and connections, and uses `labels` as the values of
@@ -94,8 +105,19 @@ impl HttpActuator {
         let body =
             request.body.as_ref().map_or_else(Bytes::new, |(body, form)| body.render(&values, *form).into());
         let bounds = ResponseLimits { timeout: self.file.timeout, body_bytes: self.file.answer_bytes };
+        let secrets = Vec::from_iter(values.secrets.values().cloned());
+        if let Some(earlier) = self.backoff.held_back(&secrets) {
+            let refusal =
+                HttpResponse { status: StatusCode::UNAUTHORIZED, body: earlier.into(), retry_after: None };
+            return Err(refusal_error(doing(), &refusal, &secrets));
+        }
         let answer =
             self.client.send(request.method.clone(), &url, headers, body, bounds).await.map_err(no_answer)?;
+        if answer.status == StatusCode::UNAUTHORIZED && !secrets.is_empty() {
+            self.backoff.refused(&secrets, &response_excerpt(&answer, &secrets));
+        } else {
+            self.backoff.accepted();
+        }
         if request.means_already_applied(answer.status) {
             tracing::info!(
                 target: LOG_TARGET,

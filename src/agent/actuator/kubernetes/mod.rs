@@ -90,8 +90,8 @@ impl KubernetesCluster {
         Ok(Self { api: Arc::new(KubernetesApi::open(settings)?), lists: Arc::default() })
     }
 
-    pub(crate) fn api(&self) -> Arc<KubernetesApi> {
-        Arc::clone(&self.api)
+    pub(crate) fn api(&self) -> &KubernetesApi {
+        &self.api
     }
 
     #[must_use]

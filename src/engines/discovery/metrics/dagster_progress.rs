@@ -206,7 +206,11 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let url = format!("http://{}", listener.local_addr().expect("it is bound"));
         tokio::spawn(axum::serve(listener, router).into_future());
-        EngineClient::new(EngineKind::Dagster, HttpClient::new(), &url)
+        EngineClient::open(
+            EngineKind::Dagster,
+            crate::Endpoint::new(HttpClient::new(), &url),
+            crate::Login::Anonymous,
+        )
     }
 
     #[tokio::test]

@@ -35,7 +35,7 @@ impl MetricsPoller {
     ) -> Result<Vec<Value>, ListError> {
         // A list that changes while it is read can repeat a pool.
         let mut pools: BTreeMap<String, Value> = BTreeMap::new();
-        for pool in api.list_prefect_items("/work_pools/filter").await? {
+        for pool in api.list_prefect_items::<Value>("/work_pools/filter").await? {
             pools.insert(deserialize_field(&pool, "/name")?, pool);
         }
         let mut reads = Vec::new();
@@ -54,7 +54,11 @@ impl MetricsPoller {
                     self.polled.insert(name, now);
                 }
                 Err(error) => {
-                    unanswered = if matches!(error, ListError::Http(_)) { unanswered + 1 } else { 0 };
+                    unanswered = if matches!(error, ListError::Request(crate::RequestError::Http(_))) {
+                        unanswered + 1
+                    } else {
+                        0
+                    };
                     if unanswered == MAX_UNANSWERED {
                         return Err(error);
                     }
@@ -196,7 +200,7 @@ async fn read_pool(
         samples.push(gauge("prefect.open_slots", limit.saturating_sub(active), &labels));
     }
     let workers =
-        api.list_prefect_items(&format!("/work_pools/{}/workers/filter", percent_encode_value(name))).await?;
+        api.list_prefect_items::<Value>(&format!("/work_pools/{}/workers/filter", percent_encode_value(name))).await?;
     let online = workers.iter().filter(|worker| worker["status"] == "ONLINE").count() as u64;
     samples.push(gauge("prefect.workers_online", online, &labels));
     Ok(samples)
@@ -227,7 +231,7 @@ async fn count_late_runs(api: &EngineClient, pool: &str, now: UnixMillis) -> Res
     let deployments = list_deployments(api, filter.clone()).await?;
     let all = count_within_limits(api, filter, &deployments).await?;
     let queues =
-        api.list_prefect_items(&format!("/work_pools/{}/queues/filter", percent_encode_value(pool))).await?;
+        api.list_prefect_items::<Value>(&format!("/work_pools/{}/queues/filter", percent_encode_value(pool))).await?;
     let mut held = 0;
     for queue in &queues {
         held += count_held_runs(api, queue, &late, &deployments).await?;

@@ -73,7 +73,11 @@ async fn poll(poller: &mut MetricsPoller, history: &[Vec<Value>]) -> Value {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     tokio::spawn(axum::serve(listener, router).into_future());
-    let api = EngineClient::new(EngineKind::Dagster, HttpClient::new(), &url);
+    let api = EngineClient::open(
+        EngineKind::Dagster,
+        crate::Endpoint::new(HttpClient::new(), &url),
+        crate::Login::Anonymous,
+    );
     json!(poller.dagster_failures(&api, UnixMillis::ZERO).await.expect("the server answers"))
 }
 

@@ -108,7 +108,11 @@ async fn poll(case: Value, metric: &str) -> Value {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     tokio::spawn(axum::serve(listener, router).into_future());
-    let api = EngineClient::new(EngineKind::Prefect, HttpClient::new(), &url);
+    let api = EngineClient::open(
+        EngineKind::Prefect,
+        crate::Endpoint::new(HttpClient::new(), &url),
+        crate::Login::Anonymous,
+    );
     let samples = MetricsPoller::new(NOW).poll(&api, NOW).await.expect("the server answers");
     let wanted = samples.iter().filter(|sample| sample["name"] == metric);
     wanted.map(|sample| json!([sample["attributes"], sample["value"]])).collect()

@@ -1,0 +1,198 @@
+//! Exchanges a password for a session: a token in Airflow 3, and a cookie of the web interface in Airflow 2.
+//!
+//! Invariant: all users of a connection share one session, and only one of them logs in at a time.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::http::{Method, StatusCode, header};
+use serde::{Deserialize, Serialize};
+use tokio::{sync::Mutex, time::Instant};
+
+use crate::{
+    Secret, StoredSecret,
+    connection::{
+        Credentials, LoginBackoff, Rejection, Reply, Request, RequestError, Session, SessionFuture, Transport,
+    },
+    percent_encode_value,
+};
+use quorate_runtime::http::client::HttpError;
+
+/// The shortest time between two logins after a 403. Airflow 3 returns that status for a token from before a restart,
+/// but also for each request that the user may not make.
+const FORBIDDEN_COOLDOWN: Duration = Duration::from_secs(60);
+const FORM_PATH: &str = "/login/";
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum LoginMethod {
+    Token,
+    /// By default, the API of Airflow 2 accepts only the sessions of its web interface.
+    Form,
+}
+
+#[derive(Debug)]
+pub(super) struct PasswordCredentials {
+    method: LoginMethod,
+    user: String,
+    password: StoredSecret,
+    state: Mutex<LoginState>,
+    backoff: LoginBackoff,
+}
+
+#[derive(Debug, Default)]
+struct LoginState {
+    session: Option<Arc<Session>>,
+    renewed_after_forbidden: Option<Instant>,
+}
+
+/// The outcome of sending a password.
+enum Attempt {
+    Accepted(Session),
+    Refused(String),
+}
+
+impl PasswordCredentials {
+    pub(super) fn new(method: LoginMethod, user: String, password: StoredSecret) -> Self {
+        Self { method, user, password, state: Mutex::default(), backoff: LoginBackoff::default() }
+    }
+
+    async fn current(
+        &self,
+        transport: &Transport,
+        rejection: Option<Rejection<'_>>,
+    ) -> Result<Arc<Session>, RequestError> {
+        // Limit the wait, so that the timeouts of hanging logins do not accumulate.
+        let timeout = transport.limits().timeout;
+        let locked = tokio::time::timeout(timeout, self.state.lock()).await;
+        let mut state =
+            locked.map_err(|_| HttpError::Timeout { address: transport.url().to_owned(), timeout })?;
+        if let Some(Rejection { session, reply }) = rejection
+            && state.session.as_ref().is_some_and(|kept| Arc::ptr_eq(kept, session))
+        {
+            if reply.status() == StatusCode::FORBIDDEN {
+                if state.renewed_after_forbidden.is_some_and(|at| at.elapsed() < FORBIDDEN_COOLDOWN) {
+                    return Ok(Arc::clone(session));
+                }
+                state.renewed_after_forbidden = Some(Instant::now());
+            }
+            state.session = None;
+        }
+        if let Some(session) = &state.session {
+            return Ok(Arc::clone(session));
+        }
+        let session = Arc::new(self.log_in(transport).await?);
+        state.session = Some(Arc::clone(&session));
+        Ok(session)
+    }
+
+    async fn log_in(&self, transport: &Transport) -> Result<Session, RequestError> {
+        let password = self.password.read()?;
+        let secrets = transport.secrets_with(std::slice::from_ref(&password))?;
+        let refused = |excerpt| RequestError::LoginRefused {
+            user: self.user.clone(),
+            status: StatusCode::UNAUTHORIZED,
+            excerpt,
+        };
+        if let Some(excerpt) = self.backoff.held_back(&secrets) {
+            return Err(refused(excerpt));
+        }
+        let attempt = match self.method {
+            LoginMethod::Token => request_token(transport, &self.user, password).await?,
+            LoginMethod::Form => submit_form(transport, &self.user, password).await?,
+        };
+        match attempt {
+            Attempt::Accepted(session) => {
+                self.backoff.accepted();
+                Ok(session)
+            }
+            Attempt::Refused(excerpt) => {
+                self.backoff.refused(&secrets, &excerpt);
+                Err(refused(excerpt))
+            }
+        }
+    }
+}
+
+impl Credentials for PasswordCredentials {
+    fn session<'a>(
+        &'a self,
+        transport: &'a Transport,
+        rejection: Option<Rejection<'a>>,
+    ) -> SessionFuture<'a> {
+        Box::pin(self.current(transport, rejection))
+    }
+}
+
+async fn request_token(transport: &Transport, user: &str, password: Secret) -> Result<Attempt, RequestError> {
+    #[derive(Serialize)]
+    struct TokenRequest<'a> {
+        password: &'a str,
+        username: &'a str,
+    }
+    #[derive(Deserialize)]
+    struct TokenResponse {
+        access_token: String,
+    }
+
+    let request = Request::post("/auth/token", &TokenRequest { password: password.expose(), username: user });
+    let reply = transport.send(&request, &Session { secrets: vec![password], ..Session::default() }).await?;
+    if matches!(reply.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+        return Ok(Attempt::Refused(reply.excerpt()));
+    }
+    let TokenResponse { access_token } = reply.parse()?;
+    Session::bearer(&Secret::from_network(access_token)).map(Attempt::Accepted)
+}
+
+/// Returns whether Airflow 2 has a login form with a password. With single sign-on it has none.
+pub(super) async fn has_password_form(transport: &Transport) -> Result<bool, RequestError> {
+    let reply = transport.send(&Request::get(FORM_PATH).accepting("text/html"), &Session::default()).await?;
+    Ok(reply.status().is_success()
+        && find_input(&String::from_utf8_lossy(reply.body()), "password").is_some())
+}
+
+async fn submit_form(transport: &Transport, user: &str, password: Secret) -> Result<Attempt, RequestError> {
+    let page = Request::get(FORM_PATH).accepting("text/html");
+    let form = transport.send(&page, &Session::default()).await?.into_success()?;
+    let html = String::from_utf8_lossy(form.body());
+    let csrf_token = find_input(&html, "csrf_token").and_then(|input| attribute(input, "value"));
+    let fields =
+        [("csrf_token", csrf_token.unwrap_or_default()), ("username", user), ("password", password.expose())];
+    let body = fields.map(|(name, value)| format!("{name}={}", percent_encode_value(value))).join("&");
+    let mut visitor = cookie_session(&[&form])?;
+    visitor.secrets.push(password);
+    // Over HTTPS, the protection against CSRF also requires a referrer on the same host.
+    let referrer = format!("{}{FORM_PATH}", transport.url()).parse();
+    visitor.headers.extend(referrer.ok().map(|referrer| (header::REFERER, referrer)));
+    let request = page.with_body(Method::POST, "application/x-www-form-urlencoded", body);
+    let reply = transport.send(&request, &visitor).await?;
+    // Airflow redirects to its home page after a login, and otherwise to the form.
+    match reply.location() {
+        Some(location) if !location.ends_with(FORM_PATH) => {
+            cookie_session(&[&form, &reply]).map(Attempt::Accepted)
+        }
+        None if !reply.status().is_success() => Err(reply.into_refusal()),
+        Some(_) | None => {
+            Ok(Attempt::Refused("the login form did not accept the user and password".to_owned()))
+        }
+    }
+}
+
+/// Returns a session with the cookies that the replies set. A later cookie replaces one of the same name.
+fn cookie_session(replies: &[&Reply]) -> Result<Session, RequestError> {
+    let set_cookies = replies.iter().flat_map(|reply| reply.headers.get_all(header::SET_COOKIE));
+    let pairs = set_cookies.filter_map(|value| value.to_str().ok()?.split(';').next()?.split_once('='));
+    let cookies = std::collections::BTreeMap::from_iter(pairs);
+    let line = Vec::from_iter(cookies.iter().map(|(name, value)| format!("{name}={value}"))).join("; ");
+    let mut session = Session::default();
+    session.add_header(header::COOKIE, "", &Secret::from_network(line))?;
+    Ok(session)
+}
+
+/// Returns the attributes of the `input` element with this name.
+fn find_input<'a>(html: &'a str, name: &str) -> Option<&'a str> {
+    let mut inputs = html.split("<input").skip(1).filter_map(|rest| rest.split('>').next());
+    inputs.find(|input| attribute(input, "name") == Some(name))
+}
+
+fn attribute<'a>(element: &'a str, name: &str) -> Option<&'a str> {
+    element.split_once(&format!(" {name}=\""))?.1.split('"').next()
+}

@@ -1,0 +1,63 @@
+//! Limits how often a refused password is sent again, because a directory service locks an account after a few failures.
+//!
+//! Invariant: changed secrets are tried at once.
+
+use std::{
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+use crate::Secret;
+
+const FIRST_DELAY: Duration = Duration::from_secs(10);
+/// With this growth, the first 15 minutes have five attempts.
+const GROWTH: u32 = 3;
+const MAX_DELAY: Duration = Duration::from_secs(15 * 60);
+
+/// The latest refusal of one login, shared by everything that uses the login.
+#[derive(Debug, Default)]
+pub struct LoginBackoff(Mutex<Option<Refusal>>);
+
+#[derive(Debug)]
+struct Refusal {
+    secrets: Vec<Secret>,
+    excerpt: String,
+    delay: Duration,
+    retry_at: Instant,
+}
+
+impl LoginBackoff {
+    /// Returns the engine's earlier response if these secrets must not be sent now. Once the delay has passed, it
+    /// admits one caller.
+    pub fn held_back(&self, secrets: &[Secret]) -> Option<String> {
+        let mut latest = self.lock();
+        latest.take_if(|refusal| refusal.secrets != secrets);
+        let refusal = latest.as_mut()?;
+        if Instant::now() < refusal.retry_at {
+            return Some(format!("{} (not tried again yet, to avoid locking the account)", refusal.excerpt));
+        }
+        refusal.delay = (refusal.delay * GROWTH).min(MAX_DELAY);
+        refusal.retry_at = Instant::now() + refusal.delay;
+        None
+    }
+
+    /// Records a refusal. Requests that were in flight together count once.
+    pub fn refused(&self, secrets: &[Secret], excerpt: &str) {
+        self.lock().get_or_insert_with(|| Refusal {
+            secrets: secrets.to_vec(),
+            excerpt: excerpt.to_owned(),
+            delay: FIRST_DELAY,
+            retry_at: Instant::now() + FIRST_DELAY,
+        });
+    }
+
+    pub fn accepted(&self) {
+        *self.lock() = None;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Refusal>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
