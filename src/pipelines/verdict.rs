@@ -230,9 +230,10 @@ impl Checks<'_> {
             }
             self.expect_change(Some(comes_into_view));
         }
-        let last_due = self.pipeline.runs.automatic().next_back().map(|run| run.due);
+        // A catch-up's runs were due long ago, and some engines name no next due time while one is open.
+        let last_queued = self.pipeline.runs.automatic().next_back().map(Run::ready_since);
         let limit = self.verdict.norms.period.times(IDLE_PERIODS).max(MIN_IDLE);
-        self.check_silence(Reason::Idle, last_due, limit);
+        self.check_silence(Reason::Idle, last_queued, limit);
     }
 
     /// Checks the time since the `last` event of some kind, which may never have happened.

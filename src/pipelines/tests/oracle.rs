@@ -263,8 +263,8 @@ fn conditions(
 
     let has_no_plan = pipeline.next_due.is_none_or(|due| due.as_millis() > input.now + 365 * DAY);
     let idle = if is_active && starts_by_itself(input, runs) && has_no_plan {
-        let newest_due = runs.iter().filter(|run| run.is_automatic).map(|run| run.due).max();
-        reached_since(newest_due, (3 * terms.period).max(4 * DAY))
+        let newest = runs.iter().rfind(|run| run.is_automatic);
+        reached_since(newest.map(|run| run.queued), (3 * terms.period).max(4 * DAY))
     } else {
         Some(false)
     };
