@@ -4,6 +4,7 @@
 //! so nothing that changes Airflow does.
 
 mod login;
+pub mod reader;
 
 use std::{collections::BTreeMap, fmt, num::NonZeroU16, sync::Arc, time::Duration};
 
@@ -23,6 +24,10 @@ use quorate_runtime::http::client::ResponseLimits;
 /// The maximum response size. A task instance or DAG takes about 1.5 KB in a list, plus descriptions and
 /// tags, and a request asks for at most a few hundred.
 const MAX_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
+
+/// The limits for a reader. A page of runs includes their parameters, which can be large, and a busy database is slow.
+const READER_LIMITS: ResponseLimits =
+    ResponseLimits { timeout: Duration::from_secs(60), body_bytes: 8 * MAX_RESPONSE_BYTES };
 
 /// The number of entries to ask for, which is Airflow's default `maximum_page_limit`. A server may send fewer.
 const PAGE_SIZE: usize = 100;
@@ -103,13 +108,9 @@ impl AirflowApi {
         Self { connection, generation: Generation::Three }
     }
 
-    /// Creates a client for the version that the server has, if that is 2.10 or later.
-    pub async fn detect(
-        endpoint: Endpoint,
-        login: Login,
-        limits: ResponseLimits,
-    ) -> Result<(Self, AirflowVersion), RequestError> {
-        let transport = Transport::new(endpoint, limits);
+    /// Creates a reader's client for the version that the server has, if that is 2.10 or later.
+    pub async fn detect(endpoint: Endpoint, login: Login) -> Result<(Self, AirflowVersion), RequestError> {
+        let transport = Transport::new(endpoint, READER_LIMITS);
         // Airflow gives its version to anyone, but a proxy may ask for the token.
         let token = if let Login::Token(_) = login { login.clone() } else { Login::Anonymous };
         let before_login = Connection::new(transport.clone(), credentials(token, None));

@@ -7,6 +7,7 @@ mod command;
 mod connection;
 pub mod discovery;
 mod error;
+pub mod facts;
 mod http;
 pub mod kubernetes;
 mod secret;

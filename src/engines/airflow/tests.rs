@@ -110,8 +110,7 @@ async fn airflow_2_is_entered_through_its_form_or_else_by_basic_authentication()
         (&without_form, "word", Ok("Basic dmlld2VyOndvcmQ=")),
     ] {
         let password = SecretFile::new(password);
-        let detected =
-            AirflowApi::detect(serve(router.clone()).await, password.login(Some("viewer")), LIMITS).await;
+        let detected = AirflowApi::detect(serve(router.clone()).await, password.login(Some("viewer"))).await;
         let (api, _) = detected.expect("it is Airflow 2.10");
         let sent = api.read::<String>(&Request::get("/api/v1/echo")).await;
         assert_eq!(sent.as_deref().map_err(RequestError::is_denied), expected);
@@ -120,7 +119,7 @@ async fn airflow_2_is_entered_through_its_form_or_else_by_basic_authentication()
 
 #[tokio::test]
 async fn a_version_before_2_10_is_refused() {
-    let detected = AirflowApi::detect(serve(airflow_2("2.9.3")).await, Login::Anonymous, LIMITS).await;
+    let detected = AirflowApi::detect(serve(airflow_2("2.9.3")).await, Login::Anonymous).await;
     assert!(matches!(detected, Err(RequestError::OldAirflow { version, .. }) if version == "2.9.3"));
 }
 

@@ -40,6 +40,8 @@ pub enum RequestError {
     ListChanged,
     #[error("the engine's list of resources does not end after {0} pages")]
     TooManyPages(usize),
+    #[error("its newest {0} runs are all manual, so its scheduled runs were not found")]
+    TooManyManualRuns(usize),
 }
 
 impl RequestError {
@@ -91,7 +93,8 @@ impl RequestError {
             | Self::Malformed { .. }
             | Self::OldAirflow { .. }
             | Self::ListChanged
-            | Self::TooManyPages(_) => ActuatorError::WrongAnswer { doing, problem: error_chain(&self) },
+            | Self::TooManyPages(_)
+            | Self::TooManyManualRuns(_) => ActuatorError::WrongAnswer { doing, problem: error_chain(&self) },
         }
     }
 }

@@ -199,8 +199,9 @@ async fn read_pool(
             count_runs(api, name, json!({ "state": { "type": { "any_": ["PENDING", "RUNNING"] } } })).await?;
         samples.push(gauge("prefect.open_slots", limit.saturating_sub(active), &labels));
     }
-    let workers =
-        api.list_prefect_items::<Value>(&format!("/work_pools/{}/workers/filter", percent_encode_value(name))).await?;
+    let workers = api
+        .list_prefect_items::<Value>(&format!("/work_pools/{}/workers/filter", percent_encode_value(name)))
+        .await?;
     let online = workers.iter().filter(|worker| worker["status"] == "ONLINE").count() as u64;
     samples.push(gauge("prefect.workers_online", online, &labels));
     Ok(samples)
@@ -230,8 +231,9 @@ async fn count_late_runs(api: &EngineClient, pool: &str, now: UnixMillis) -> Res
     filter["flow_runs"] = late.clone();
     let deployments = list_deployments(api, filter.clone()).await?;
     let all = count_within_limits(api, filter, &deployments).await?;
-    let queues =
-        api.list_prefect_items::<Value>(&format!("/work_pools/{}/queues/filter", percent_encode_value(pool))).await?;
+    let queues = api
+        .list_prefect_items::<Value>(&format!("/work_pools/{}/queues/filter", percent_encode_value(pool)))
+        .await?;
     let mut held = 0;
     for queue in &queues {
         held += count_held_runs(api, queue, &late, &deployments).await?;

@@ -1,0 +1,201 @@
+//! Reads Airflow's records of DAGs and runs, with requests that a Viewer may make.
+//!
+//! It reports records and draws no conclusions. Invariant: it sends no request that changes anything.
+
+mod causes;
+mod dag;
+mod history;
+mod logs;
+mod wire;
+
+pub use dag::{Dag, DagList};
+pub use history::History;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use self::wire::{DagRun, DagVersion, Health, ImportError, ListedDag};
+use super::{AirflowApi, DAG_LIST, Generation, PAGE_SIZE, Page};
+use crate::{RequestError, connection::Request, facts::Component, percent_encode_value};
+use quorate_pipelines::{Pipeline, Run, Runs};
+use quorate_types::{UnixMillis, Utc};
+
+/// The filter for runs that have not ended.
+const OPEN_STATES: &str = "state=queued&state=running";
+
+#[derive(Clone, Debug)]
+pub struct AirflowReader {
+    api: AirflowApi,
+}
+
+/// Runs of several DAGs, by the DAG's ID.
+pub type RunsByDag = BTreeMap<String, Vec<Run>>;
+
+/// The newest runs of a group of DAGs. Each DAG's runs have no gap, but a busy DAG can leave few for the others.
+#[derive(Debug)]
+pub struct NewestRuns {
+    pub runs: RunsByDag,
+    /// Whether these are all runs of the group.
+    pub is_complete: bool,
+}
+
+impl AirflowReader {
+    #[must_use]
+    pub const fn new(api: AirflowApi) -> Self {
+        Self { api }
+    }
+
+    #[must_use]
+    pub const fn api(&self) -> &AirflowApi {
+        &self.api
+    }
+
+    /// Returns the state of each component that this Airflow has.
+    pub async fn read_health(&self) -> Result<Vec<Component>, RequestError> {
+        let path = self.by_generation("/api/v1/health", "/api/v2/monitor/health");
+        Ok(self.api.read::<Health>(&Request::get(path)).await?.into_components())
+    }
+
+    pub async fn list_dags(&self) -> Result<DagList, RequestError> {
+        let list = self.by_generation("/api/v1/dags?order_by=dag_id&only_active=false", DAG_LIST);
+        let dags = self.api.list(list, |dag: &ListedDag| dag.dag_id.clone()).await?;
+        let errors = format!("{}/importErrors?order_by=import_error_id", self.base());
+        let errors = self.api.list(&errors, |error: &ImportError| error.import_error_id).await;
+        Ok(DagList::new(dags.into_values().collect(), errors.map(|errors| errors.into_values().collect())))
+    }
+
+    /// Returns the runs that are open, of those that were due by `now`.
+    pub async fn read_open_runs(&self, now: UnixMillis) -> Result<RunsByDag, RequestError> {
+        // With a fixed end the list can only shrink, and paging notices that.
+        let until = format!("{}_lte={}", self.sort_field(), query_time(now));
+        self.list_runs_of_all(&format!("{OPEN_STATES}&{until}"), now).await
+    }
+
+    /// Returns the runs that were created or changed since a time on Airflow's clock. Deleted runs do not show.
+    pub async fn read_changed_runs(
+        &self,
+        since: UnixMillis,
+        now: UnixMillis,
+    ) -> Result<RunsByDag, RequestError> {
+        self.list_runs_of_all(&format!("updated_at_gte={}", query_time(since)), now).await
+    }
+
+    async fn list_runs_of_all(&self, filter: &str, now: UnixMillis) -> Result<RunsByDag, RequestError> {
+        let list = format!("{}/dags/~/dagRuns?order_by=id&{filter}", self.base());
+        let runs = self.api.list(&list, |run: &DagRun| (run.dag_id.clone(), run.dag_run_id.clone())).await?;
+        Ok(group_by_dag(runs.into_values(), now))
+    }
+
+    /// Reads one page of the newest runs of these DAGs together.
+    pub async fn read_newest_runs(
+        &self,
+        dag_ids: &[&str],
+        now: UnixMillis,
+    ) -> Result<NewestRuns, RequestError> {
+        #[derive(Serialize)]
+        struct Filter<'a> {
+            dag_ids: &'a [&'a str],
+            order_by: String,
+            page_limit: usize,
+        }
+
+        let filter = Filter { dag_ids, order_by: format!("-{}", self.sort_field()), page_limit: PAGE_SIZE };
+        let request = Request::post(format!("{}/dags/~/dagRuns/list", self.base()), &filter);
+        let Page { entries, total_entries } = self.api.read::<Page<DagRun>>(&request).await?;
+        Ok(NewestRuns { is_complete: entries.len() >= total_entries, runs: group_by_dag(entries, now) })
+    }
+
+    /// Returns when Airflow first loaded a DAG. Airflow 2 does not record it.
+    pub async fn read_creation_time(&self, dag_id: &str) -> Result<Option<UnixMillis>, RequestError> {
+        if self.api.generation == Generation::Two {
+            return Ok(None);
+        }
+        let path = format!("{}/dagVersions?order_by=version_number&limit=1", self.dag_path(dag_id));
+        let versions: Page<DagVersion> = self.api.read(&Request::get(path)).await?;
+        Ok(versions.entries.first().map(|first| first.created_at.0))
+    }
+
+    /// Keeps what an earlier read knew about a run, where the newer record does not say it.
+    ///
+    /// Airflow 2 does not report when it queued a run, so one that has not started counts as queued when it was first seen.
+    pub fn keep_queue_time(&self, run: &mut Run, known: &Runs, now: UnixMillis) {
+        let is_unstarted =
+            self.api.generation == Generation::Two && run.ended_at().is_none() && run.queued == now;
+        if is_unstarted
+            && let Some(earlier) = known.iter().rfind(|other| other.id == run.id && other.state == run.state)
+        {
+            run.queued = earlier.queued;
+        }
+    }
+
+    /// Returns the address of a DAG's page, or of one of its runs, in Airflow's web interface.
+    #[must_use]
+    pub fn link(&self, dag_id: &str, run_id: Option<&str>) -> String {
+        let dag = format!("{}/dags/{}", self.api.connection.url(), percent_encode_value(dag_id));
+        match (self.api.generation, run_id.map(percent_encode_value)) {
+            (Generation::Three, None) => dag,
+            (Generation::Three, Some(run)) => format!("{dag}/runs/{run}"),
+            (Generation::Two, None) => format!("{dag}/grid"),
+            (Generation::Two, Some(run)) => format!("{dag}/grid?dag_run_id={run}"),
+        }
+    }
+
+    const fn base(&self) -> &'static str {
+        self.by_generation("/api/v1", "/api/v2")
+    }
+
+    /// Returns the field that orders runs by due time, or in Airflow 2 nearly so.
+    const fn sort_field(&self) -> &'static str {
+        self.by_generation("execution_date", "run_after")
+    }
+
+    fn dag_path(&self, dag_id: &str) -> String {
+        format!("{}/dags/{}", self.base(), percent_encode_value(dag_id))
+    }
+
+    const fn by_generation(&self, two: &'static str, three: &'static str) -> &'static str {
+        match self.api.generation {
+            Generation::Two => two,
+            Generation::Three => three,
+        }
+    }
+}
+
+fn query_time(time: UnixMillis) -> String {
+    percent_encode_value(&Utc(time).to_rfc_3339())
+}
+
+fn group_by_dag(runs: impl IntoIterator<Item = DagRun>, now: UnixMillis) -> RunsByDag {
+    let mut by_dag = RunsByDag::new();
+    for run in runs {
+        let translated = run.to_run(now);
+        by_dag.entry(run.dag_id).or_default().push(translated);
+    }
+    by_dag
+}
+
+/// Translates one JSON object that has the fields of several of Airflow's responses. It is for the fuzz target.
+#[doc(hidden)]
+#[must_use]
+pub fn translate_responses(json: &[u8], now: UnixMillis) -> Vec<(Dag, Pipeline)> {
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Lists {
+        dags: Vec<ListedDag>,
+        dag_runs: Vec<DagRun>,
+        import_errors: Vec<ImportError>,
+    }
+
+    drop(serde_json::from_slice(json).map(Health::into_components));
+    drop(serde_json::from_slice(json).map(|log: logs::StructuredLog| log.last_error()));
+    let Lists { dags, dag_runs, import_errors } = serde_json::from_slice(json).unwrap_or_default();
+    let mut runs = group_by_dag(dag_runs, now);
+    let translate = |dag: Dag| {
+        let mut records =
+            Pipeline { runs: runs.remove(&dag.id).unwrap_or_default().into(), ..Pipeline::default() };
+        dag.describe(&mut records, now);
+        (dag, records)
+    };
+    DagList::new(dags, Ok(import_errors)).dags.into_iter().map(translate).collect()
+}

@@ -1,0 +1,131 @@
+//! Asks Airflow why a run failed or has not ended.
+//!
+//! Invariant: this takes at most two requests for a run.
+
+use std::time::Duration;
+
+use axum::http::StatusCode;
+
+use super::{
+    AirflowReader,
+    dag::{Dag, open_runs},
+    logs,
+    wire::{Pool, TaskInstance},
+};
+use crate::{
+    RequestError,
+    airflow::{Generation, Page, page_path},
+    connection::Request,
+    facts::{Cause, bounded_text},
+    percent_encode_value,
+};
+use quorate_pipelines::{Run, Runs};
+use quorate_runtime::http::client::ResponseLimits;
+
+/// Airflow cannot send only the end of a log. A larger or slower one is not worth delaying the report for.
+const LOG_LIMITS: ResponseLimits =
+    ResponseLimits { timeout: Duration::from_secs(20), body_bytes: 8 * 1024 * 1024 };
+/// The states of a task that holds up its run. Those that a person must act on soonest come first.
+const UNFINISHED_STATES: [&str; 6] =
+    ["scheduled", "queued", "running", "deferred", "up_for_reschedule", "up_for_retry"];
+
+impl AirflowReader {
+    /// Returns the cause of a DAG's problem, if Airflow shows one. `run` is the run that the problem is about.
+    pub async fn find_cause(
+        &self,
+        dag: &Dag,
+        runs: &Runs,
+        run: Option<&Run>,
+    ) -> Result<Option<Cause>, RequestError> {
+        if let Some(error) = &dag.load_error {
+            return Ok(Some(Cause::LoadError(error.clone())));
+        }
+        let Some(run) = run else {
+            let blocking = open_runs(runs).next().filter(|_| dag.is_blocked(runs));
+            return Ok(blocking.map(|run| Cause::BlockedByRun(bounded_text(&run.id))));
+        };
+        let tasks =
+            format!("{}/dagRuns/{}/taskInstances", self.dag_path(&dag.id), percent_encode_value(&run.id));
+        if run.failed_at().is_some() {
+            self.explain_failure(&tasks).await.map(Some)
+        } else {
+            self.explain_wait(&tasks).await
+        }
+    }
+
+    async fn explain_failure(&self, tasks: &str) -> Result<Cause, RequestError> {
+        let failed = self.list_tasks(tasks, &["failed"]).await?;
+        // Later failures often follow from the first. A task that never started was only marked as failed.
+        let Some(task) = failed.iter().min_by_key(|task| (task.start_date.is_none(), task.end_date)) else {
+            return Ok(Cause::RunEndedFromOutside);
+        };
+        let log = format!(
+            "{tasks}/{}/logs/{}?full_content=true&map_index={}",
+            percent_encode_value(&task.task_id),
+            task.try_number,
+            task.map_index
+        );
+        // The task's name is worth reporting even if its log is gone, forbidden or too large.
+        let error = self.read_error_line(log).await.ok().flatten();
+        Ok(Cause::TaskFailed { task: task_name(task), error: error.as_deref().map(bounded_text) })
+    }
+
+    async fn read_error_line(&self, log: String) -> Result<Option<String>, RequestError> {
+        let connection = self.api.connection.with_limits(LOG_LIMITS);
+        match self.api.generation {
+            Generation::Three => {
+                Ok(connection.read::<logs::StructuredLog>(&Request::get(log)).await?.last_error())
+            }
+            Generation::Two => {
+                let reply = connection.read_reply(&Request::get(log).accepting("text/plain")).await?;
+                Ok(logs::last_error_line(&String::from_utf8_lossy(reply.body())).map(str::to_owned))
+            }
+        }
+    }
+
+    async fn explain_wait(&self, tasks: &str) -> Result<Option<Cause>, RequestError> {
+        let unfinished = self.list_tasks(tasks, &UNFINISHED_STATES).await?;
+        let rank = |task: &TaskInstance| {
+            UNFINISHED_STATES.iter().position(|state| task.state.as_deref() == Some(state))
+        };
+        let Some(task) = unfinished.iter().min_by_key(|task| (rank(task), task.start_date)) else {
+            return Ok(None);
+        };
+        let state = task.state.as_deref().unwrap_or_default();
+        if let ("scheduled", Some(pool)) = (state, &task.pool) {
+            let request = Request::get(format!("{}/pools/{}", self.base(), percent_encode_value(pool)));
+            let task = task_name(task);
+            let pool = bounded_text(pool);
+            match self.api.read::<Pool>(&request).await {
+                Ok(Pool { slots, occupied_slots }) if (0..=occupied_slots).contains(&slots) => {
+                    return Ok(Some(Cause::PoolFull { task, pool }));
+                }
+                Err(RequestError::Refused { status: StatusCode::NOT_FOUND, is_from_api: true, .. }) => {
+                    return Ok(Some(Cause::PoolMissing { task, pool }));
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+        let since = match state {
+            "queued" => task.queued_when,
+            "running" => task.start_date,
+            _ => None,
+        };
+        Ok(Some(Cause::TaskUnfinished {
+            task: task_name(task),
+            state: bounded_text(state),
+            since: since.map(|time| time.0),
+        }))
+    }
+
+    /// Returns the first page of a run's tasks that are in one of `states`.
+    async fn list_tasks(&self, tasks: &str, states: &[&str]) -> Result<Vec<TaskInstance>, RequestError> {
+        let list = format!("{tasks}?state={}", states.join("&state="));
+        Ok(self.api.read::<Page<TaskInstance>>(&Request::get(page_path(&list, 0))).await?.entries)
+    }
+}
+
+fn task_name(task: &TaskInstance) -> String {
+    let id = bounded_text(&task.task_id);
+    if task.map_index < 0 { id } else { format!("{id}[{}]", task.map_index) }
+}

@@ -1,0 +1,170 @@
+//! Translates Airflow's list of DAGs: which exist, which cannot be loaded, and when each is next due.
+//!
+//! Invariant: a DAG whose file has an error stays in the list, although Airflow marks it as it marks a removed one.
+
+use std::{collections::BTreeMap, num::NonZeroU16};
+
+use super::wire::{ImportError, ListedDag, Time};
+use crate::{
+    RequestError,
+    facts::{LoadError, bounded_text},
+};
+use quorate_pipelines::{Labels, Pipeline, Run, RunState, Runs, Trigger};
+use quorate_types::{Millis, UnixMillis};
+
+/// The most owners or tags to keep for one DAG.
+const MAX_LABELS: usize = 100;
+/// The longest time between the stored parse times of two DAGs that were in a file together.
+const SAME_PARSE: Millis = Millis::from_secs(5 * 60);
+/// The number of recent scheduled runs whose gaps show when the next one was due.
+const RECENT_RUNS: usize = 21;
+
+#[derive(Debug)]
+pub struct DagList {
+    pub dags: Vec<Dag>,
+    /// The files that Airflow cannot load, including those from which it has never loaded a DAG.
+    pub load_errors: Result<Vec<LoadError>, RequestError>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Dag {
+    pub id: String,
+    pub labels: Labels,
+    pub is_paused: bool,
+    /// The schedule or the events, in Airflow's words.
+    pub schedule: Option<String>,
+    pub load_error: Option<LoadError>,
+    max_active_runs: Option<usize>,
+    failure_limit: Option<NonZeroU16>,
+    next_run: Option<UnixMillis>,
+}
+
+impl DagList {
+    pub(super) fn new(listed: Vec<ListedDag>, errors: Result<Vec<ImportError>, RequestError>) -> Self {
+        let mut last_parses: BTreeMap<Option<String>, Option<Time>> = BTreeMap::new();
+        for dag in &listed {
+            let last = last_parses.entry(dag.fileloc.clone()).or_default();
+            *last = dag.last_parsed_time.max(*last);
+        }
+        let mut dags = Vec::new();
+        for dag in listed {
+            let load_error = find_load_error(&dag, errors.as_deref().ok());
+            let is_stale = dag.is_stale == Some(true) || dag.is_active == Some(false);
+            // An error marks every DAG that its file ever had, also one that was removed from it earlier.
+            let is_in_last_parse =
+                dag.last_parsed_time.map(|time| Time(time.0.plus(SAME_PARSE))) >= last_parses[&dag.fileloc];
+            if !is_stale || (load_error.is_some() && is_in_last_parse) {
+                dags.push(Dag::new(dag, load_error));
+            }
+        }
+        Self { dags, load_errors: errors.map(|errors| errors.iter().map(to_load_error).collect()) }
+    }
+}
+
+/// Returns the error of a DAG's file. `errors` is `None` if they could not be read.
+fn find_load_error(dag: &ListedDag, errors: Option<&[ImportError]>) -> Option<LoadError> {
+    if dag.has_import_errors != Some(true) {
+        return None;
+    }
+    let paths = Vec::from_iter(dag.relative_fileloc.iter().chain(&dag.fileloc));
+    let Some(errors) = errors else {
+        let file = paths.first().map(|path| bounded_text(path)).unwrap_or_default();
+        return Some(LoadError { file, error: "the error could not be read".to_owned() });
+    };
+    // The flag stays set after a broken file is deleted, so it needs an error that still exists.
+    let is_about_dag = |error: &&ImportError| {
+        let is_in_file = |path: &&String| {
+            // The error of a zip file can name the archive, and a DAG names the member.
+            path.strip_prefix(&error.filename)
+                .is_some_and(|member| member.is_empty() || member.starts_with('/'))
+        };
+        error.bundle_name == dag.bundle_name && paths.iter().any(is_in_file)
+    };
+    errors.iter().find(is_about_dag).map(to_load_error)
+}
+
+fn to_load_error(error: &ImportError) -> LoadError {
+    let trace = error.stack_trace.as_deref().unwrap_or_default();
+    let last_line =
+        super::logs::last_exception(trace).or_else(|| trace.lines().rfind(|line| !line.trim().is_empty()));
+    LoadError { file: bounded_text(&error.filename), error: bounded_text(last_line.unwrap_or_default()) }
+}
+
+impl Dag {
+    fn new(listed: ListedDag, load_error: Option<LoadError>) -> Self {
+        let bounded = |texts: Vec<String>| {
+            texts
+                .iter()
+                .filter(|text| !text.is_empty())
+                .take(MAX_LABELS)
+                .map(|text| bounded_text(text))
+                .collect()
+        };
+        let interval = listed.schedule_interval.map(|interval| {
+            let seconds = interval
+                .days
+                .unwrap_or(0)
+                .saturating_mul(86_400)
+                .saturating_add(interval.seconds.unwrap_or(0));
+            interval.value.unwrap_or_else(|| format!("{seconds} s"))
+        });
+        let schedule = listed.timetable_summary.or(interval).filter(|summary| summary != "None");
+        let failure_limit =
+            listed.max_consecutive_failed_dag_runs.and_then(|limit| u16::try_from(limit).ok());
+        Self {
+            labels: Labels {
+                name: bounded_text(&listed.dag_id),
+                owners: bounded(listed.owners),
+                tags: bounded(listed.tags.into_iter().map(|tag| tag.name).collect()),
+            },
+            id: listed.dag_id,
+            is_paused: listed.is_paused == Some(true),
+            schedule: schedule.as_deref().map(bounded_text),
+            load_error,
+            max_active_runs: listed.max_active_runs.and_then(|limit| limit.try_into().ok()),
+            failure_limit: failure_limit.and_then(NonZeroU16::new),
+            // Some versions erase the first time while `max_active_runs` are open, and keep the second.
+            next_run: listed
+                .next_dagrun_run_after
+                .or(listed.next_dagrun_data_interval_end)
+                .map(|time| time.0),
+        }
+    }
+
+    /// Copies what Airflow says about the DAG into its records. Their runs must have been read after the DAG.
+    pub fn describe(&self, records: &mut Pipeline, now: UnixMillis) {
+        records.has_own_trigger = self.schedule.is_some();
+        records.failure_limit = self.failure_limit;
+        records.has_load_error = self.load_error.is_some();
+        records.next_due = self.next_due(&records.runs, now);
+    }
+
+    fn next_due(&self, runs: &Runs, now: UnixMillis) -> Option<UnixMillis> {
+        let next_run = self.next_run?;
+        let scheduled = runs.iter().rev().filter(|run| run.trigger == Trigger::Schedule);
+        let dues = Vec::from_iter(scheduled.take(RECENT_RUNS).map(|run| run.due));
+        if dues.first().is_some_and(|newest| *newest >= next_run) {
+            return None; // Airflow has created that run, and has not yet worked out the next.
+        }
+        if next_run > now || self.is_paused || !self.is_blocked(runs) {
+            return Some(next_run);
+        }
+        // Without catch-up, Airflow moves the time forward while runs block the schedule, and forgets the first one that it
+        // missed. That was about one gap after the last run. The longest gap may be a pause, so take the second longest.
+        let mut gaps = Vec::from_iter(dues.windows(2).map(|pair| pair[0].since(pair[1])));
+        gaps.sort_unstable();
+        let Some(gap) = gaps.iter().nth_back(1).or(gaps.last()) else { return Some(next_run) };
+        let blocked_since = open_runs(runs).map(Run::ready_since).max().unwrap_or_default();
+        Some(dues[0].plus(*gap).max(blocked_since).min(next_run))
+    }
+
+    /// Returns whether as many runs are open as the DAG allows.
+    #[must_use]
+    pub fn is_blocked(&self, runs: &Runs) -> bool {
+        self.max_active_runs.is_some_and(|limit| open_runs(runs).count() >= limit)
+    }
+}
+
+pub(super) fn open_runs(runs: &Runs) -> impl Iterator<Item = &Run> {
+    runs.iter().filter(|run| run.state == RunState::Open)
+}

@@ -1,0 +1,101 @@
+//! Finds the last error line in a task's log: structured entries in Airflow 3, and plain text in Airflow 2.
+//!
+//! Invariant: an exception is preferred, because the lines after it only say that the task has failed.
+
+use serde::{Deserialize, de::IgnoredAny};
+
+const TRACEBACK_START: &str = "Traceback (most recent call last):";
+
+#[derive(Debug, Deserialize)]
+pub(super) struct StructuredLog {
+    content: Vec<LogEntry>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(untagged)]
+enum LogEntry {
+    Structured {
+        event: String,
+        level: Option<String>,
+        /// The exception that was raised, followed by its causes.
+        error_detail: Option<Vec<Exception>>,
+    },
+    /// A line of a log from before Airflow 3, or from a handler that has no structure.
+    Text(String),
+    Other(IgnoredAny),
+}
+
+#[derive(Debug, Deserialize)]
+struct Exception {
+    exc_type: String,
+    exc_value: String,
+}
+
+impl StructuredLog {
+    pub(super) fn last_error(&self) -> Option<String> {
+        let mut exception = None;
+        let mut last_error = None;
+        let mut text = String::new();
+        for entry in &self.content {
+            let line = match entry {
+                LogEntry::Structured { event, level, error_detail } => {
+                    exception = error_detail.as_ref().and_then(|chain| chain.first()).or(exception);
+                    if matches!(level.as_deref(), Some("error" | "critical")) {
+                        last_error = Some(event.as_str());
+                    }
+                    event
+                }
+                LogEntry::Text(line) => line,
+                LogEntry::Other(_) => continue,
+            };
+            text.extend([line, "\n"]);
+        }
+        match exception {
+            Some(Exception { exc_type, exc_value }) if exc_value.is_empty() => Some(exc_type.clone()),
+            Some(Exception { exc_type, exc_value }) => Some(format!("{exc_type}: {exc_value}")),
+            None => last_error_line(&text).or(last_error).map(str::to_owned),
+        }
+    }
+}
+
+pub(super) fn last_error_line(log: &str) -> Option<&str> {
+    last_exception(log).or_else(|| log.lines().rev().find_map(|line| Some(line.split_once(" ERROR - ")?.1)))
+}
+
+/// Returns the line that names the exception of the last Python traceback in `text`.
+pub(super) fn last_exception(text: &str) -> Option<&str> {
+    let (_, traceback) = text.rsplit_once(TRACEBACK_START)?;
+    traceback.lines().find(|line| !line.is_empty() && !line.starts_with(char::is_whitespace))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::{StructuredLog, last_error_line};
+
+    #[test]
+    fn the_exception_is_preferred_to_the_lines_that_follow_it() {
+        let text = "[t] {a.py:1} ERROR - Task failed with exception\nTraceback (most recent call last):\n  \
+                    File \"dag.py\", line 3\n    load()\nKeyError: 'id'\n[t] {b.py:2} ERROR - Failed to execute job 7\n";
+        assert_eq!(last_error_line(text), Some("KeyError: 'id'"));
+        assert_eq!(
+            last_error_line("[t] {a.py:1} ERROR - Received SIGTERM\n[t] INFO - done"),
+            Some("Received SIGTERM")
+        );
+        assert_eq!(last_error_line("[t] INFO - done"), None);
+
+        let exception = json!({"event": "Task failed", "level": "error", "error_detail": [{"exc_type": "KeyError", "exc_value": "'id'"}]});
+        let killed = json!({"event": "Task killed", "level": "critical"});
+        for (content, expected) in [
+            (json!([exception, killed, 7]), Some("KeyError: 'id'")),
+            (json!([killed, {"event": "done", "level": "info"}]), Some("Task killed")),
+            (json!(Vec::from_iter(text.lines())), Some("KeyError: 'id'")),
+            (json!([]), None),
+        ] {
+            let log: StructuredLog =
+                serde_json::from_value(json!({ "content": content })).expect("it is a log");
+            assert_eq!(log.last_error().as_deref(), expected);
+        }
+    }
+}

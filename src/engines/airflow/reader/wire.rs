@@ -1,0 +1,195 @@
+//! The fields that the reader uses from the responses of Airflow 2 and 3, and the translation of a run.
+//!
+//! Invariant: a value that a later Airflow adds, such as a new run type, does not make a response unreadable.
+
+use serde::{Deserialize, Deserializer, de::Error as _};
+
+use crate::facts::Component;
+use quorate_pipelines::{Run, RunState, Trigger};
+use quorate_types::{UnixMillis, null_as_empty};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Time(pub(super) UnixMillis);
+
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct ListedDag {
+    pub(super) dag_id: String,
+    pub(super) is_paused: Option<bool>,
+    /// Set by Airflow 3 when the DAG's file is gone or has an error.
+    pub(super) is_stale: Option<bool>,
+    /// The opposite of `is_stale`, in Airflow 2.
+    pub(super) is_active: Option<bool>,
+    pub(super) has_import_errors: Option<bool>,
+    pub(super) last_parsed_time: Option<Time>,
+    pub(super) bundle_name: Option<String>,
+    pub(super) relative_fileloc: Option<String>,
+    pub(super) fileloc: Option<String>,
+    #[serde(default, deserialize_with = "null_as_empty")]
+    pub(super) owners: Vec<String>,
+    #[serde(default, deserialize_with = "null_as_empty")]
+    pub(super) tags: Vec<Tag>,
+    pub(super) timetable_summary: Option<String>,
+    pub(super) schedule_interval: Option<ScheduleInterval>,
+    pub(super) max_active_runs: Option<i64>,
+    pub(super) max_consecutive_failed_dag_runs: Option<i64>,
+    #[serde(alias = "next_dagrun_create_after")]
+    pub(super) next_dagrun_run_after: Option<Time>,
+    pub(super) next_dagrun_data_interval_end: Option<Time>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Tag {
+    pub(super) name: String,
+}
+
+/// A schedule of Airflow 2: a cron expression or a summary in `value`, or else a length of time.
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct ScheduleInterval {
+    pub(super) value: Option<String>,
+    pub(super) days: Option<i64>,
+    pub(super) seconds: Option<i64>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct DagRun {
+    pub(super) dag_id: String,
+    pub(super) dag_run_id: String,
+    run_type: Option<String>,
+    triggered_by: Option<String>,
+    state: Option<String>,
+    /// Only in Airflow 3.
+    run_after: Option<Time>,
+    logical_date: Option<Time>,
+    data_interval_end: Option<Time>,
+    /// Only in Airflow 3.
+    queued_at: Option<Time>,
+    start_date: Option<Time>,
+    end_date: Option<Time>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct ImportError {
+    pub(super) import_error_id: i64,
+    pub(super) filename: String,
+    pub(super) bundle_name: Option<String>,
+    pub(super) stack_trace: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct DagVersion {
+    pub(super) created_at: Time,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct TaskInstance {
+    pub(super) task_id: String,
+    pub(super) map_index: i64,
+    pub(super) try_number: u32,
+    pub(super) state: Option<String>,
+    pub(super) pool: Option<String>,
+    pub(super) queued_when: Option<Time>,
+    pub(super) start_date: Option<Time>,
+    pub(super) end_date: Option<Time>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Pool {
+    pub(super) slots: i64,
+    pub(super) occupied_slots: i64,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Health {
+    scheduler: ComponentHealth,
+    dag_processor: Option<ComponentHealth>,
+    triggerer: Option<ComponentHealth>,
+}
+
+#[derive(Debug, Deserialize)]
+struct ComponentHealth {
+    /// Null for a component that has never run.
+    status: Option<String>,
+    #[serde(
+        alias = "latest_scheduler_heartbeat",
+        alias = "latest_dag_processor_heartbeat",
+        alias = "latest_triggerer_heartbeat"
+    )]
+    heartbeat: Option<Time>,
+}
+
+impl DagRun {
+    /// Returns the time by which Airflow sorts and filters this run.
+    pub(super) fn sort_time(&self) -> UnixMillis {
+        self.run_after.or(self.logical_date).map(|time| time.0).unwrap_or_default()
+    }
+
+    pub(super) fn trigger(&self) -> Trigger {
+        match (self.run_type.as_deref(), self.triggered_by.as_deref()) {
+            (Some("scheduled"), _) => Trigger::Schedule,
+            (Some("asset_triggered" | "dataset_triggered"), _) => Trigger::Event,
+            // Early versions of Airflow 3 call a run that a task has started manual.
+            (Some("operator_triggered"), _) | (Some("manual"), Some("operator")) => Trigger::Pipeline,
+            _ => Trigger::Manual,
+        }
+    }
+
+    pub(super) fn has_succeeded(&self) -> bool {
+        self.state.as_deref() == Some("success")
+    }
+
+    /// Translates the run. `now` is the queue time of a run that has no time of its own yet.
+    pub(super) fn to_run(&self, now: UnixMillis) -> Run {
+        // In Airflow 2, the logical date of a scheduled run is the start of its interval, and it is due at the end.
+        let covers_interval =
+            self.run_after.is_none() && matches!(self.run_type.as_deref(), Some("scheduled" | "backfill"));
+        let due = match self.data_interval_end {
+            Some(Time(end)) if covers_interval => end,
+            Some(_) | None => self.sort_time(),
+        };
+        let queued = match self.queued_at.or(self.start_date) {
+            Some(Time(queued)) => queued,
+            None if self.run_after.is_some() => due,
+            None => self.end_date.map_or(now, |end| end.0),
+        };
+        let ended = self.end_date.map_or(queued, |end| end.0);
+        let state = match self.state.as_deref() {
+            Some("success") => RunState::Succeeded { ended },
+            Some("failed") => RunState::Failed { ended },
+            _ => RunState::Open,
+        };
+        Run { id: self.dag_run_id.clone(), trigger: self.trigger(), due, queued, state }
+    }
+}
+
+impl Health {
+    pub(super) fn into_components(self) -> Vec<Component> {
+        let reported = [
+            ("scheduler", Some(self.scheduler)),
+            ("DAG processor", self.dag_processor),
+            ("triggerer", self.triggerer),
+        ];
+        let to_component = |(name, health): (&'static str, Option<ComponentHealth>)| {
+            let ComponentHealth { status, heartbeat } = health?;
+            Some(Component {
+                name,
+                is_scheduler: name == "scheduler",
+                is_healthy: status? == "healthy",
+                last_heartbeat: heartbeat.map(|time| time.0),
+            })
+        };
+        reported.into_iter().filter_map(to_component).collect()
+    }
+}
+
+impl<'de> Deserialize<'de> for Time {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        let time = match text.parse::<jiff::Timestamp>() {
+            Ok(time) => time,
+            // Python's last date, which people use for "never", is just outside the library's range.
+            Err(_) if text.starts_with("9999-") => jiff::Timestamp::MAX,
+            Err(error) => return Err(D::Error::custom(error)),
+        };
+        Ok(Self(UnixMillis::new(time.as_millisecond().try_into().unwrap_or(0))))
+    }
+}

@@ -1,0 +1,68 @@
+//! What a reader reports besides runs: the state of the engine's components, and why a run failed or waits.
+//!
+//! These are facts from the engine, in a form that is the same for every engine. Invariant: their text has a bounded length.
+
+use serde::Serialize;
+
+use quorate_types::UnixMillis;
+
+/// The longest text to keep from an engine. It holds any of Airflow's names, and the useful part of an error.
+const MAX_TEXT_CHARS: usize = 300;
+
+/// A process of the engine that reports its own health.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Component {
+    pub name: &'static str,
+    /// Whether no run starts without it.
+    pub is_scheduler: bool,
+    pub is_healthy: bool,
+    pub last_heartbeat: Option<UnixMillis>,
+}
+
+/// A file of pipelines that the engine cannot load.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct LoadError {
+    pub file: String,
+    /// The last line of the error.
+    pub error: String,
+}
+
+/// The engine's own account of a pipeline's problem. It improves a message, and never changes a verdict.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Cause {
+    LoadError(LoadError),
+    /// `error` is the last error line of the task's log, if that could be read.
+    TaskFailed {
+        task: String,
+        error: Option<String>,
+    },
+    /// The run failed although none of its tasks did.
+    RunEndedFromOutside,
+    /// The task is in `state`, which is the engine's own word.
+    TaskUnfinished {
+        task: String,
+        state: String,
+        since: Option<UnixMillis>,
+    },
+    PoolMissing {
+        task: String,
+        pool: String,
+    },
+    PoolFull {
+        task: String,
+        pool: String,
+    },
+    /// The engine creates no run while this one is open.
+    BlockedByRun(String),
+}
+
+/// Returns text from an engine on one line, shortened to the limit.
+pub(crate) fn bounded_text(text: &str) -> String {
+    let mut characters =
+        text.trim().chars().map(|character| if character.is_whitespace() { ' ' } else { character });
+    let mut bounded = String::from_iter(characters.by_ref().take(MAX_TEXT_CHARS));
+    if characters.next().is_some() {
+        bounded.push('…');
+    }
+    bounded
+}
