@@ -31,6 +31,7 @@ pub(crate) const IO_ALLOWED_FILES: &[&str] = &[
     "src/replica/",
     "src/runtime/",
     "src/team/",
+    "src/watch/",
     "tests/sim/src/main.rs",
 ];
 

@@ -1,0 +1,215 @@
+//! One pipeline of a fleet: its records as far as they have been read, and the verdict on them.
+//!
+//! It sends no request. Invariant: without a verdict, the pipeline is unknown.
+
+use quorate_engines::{
+    airflow::reader::{Dag, History},
+    facts::Cause,
+};
+use quorate_pipelines::{
+    Interval, InvalidTag, Override, Pause, Pipeline, Run, SentNotice, Settings, Status, Verdict,
+    is_certainly_well, judge, replay,
+};
+use quorate_types::UnixMillis;
+
+/// The number of runs above which those that no verdict needs are dropped. It bounds memory, and leaves enough to show.
+const MAX_KEPT_RUNS: usize = 120;
+
+#[derive(Clone, Debug)]
+pub struct Entry {
+    pub dag: Dag,
+    pub records: Pipeline,
+    pub(crate) settings: Settings,
+    pub(crate) invalid_tags: Vec<InvalidTag>,
+    pub(crate) knowledge: Knowledge,
+    /// When the history was last read by itself, or else when the pipeline was first listed.
+    pub(crate) read_at: UnixMillis,
+    /// The cause of the problem, or why it could not be read.
+    pub(crate) cause: Result<Option<Cause>, String>,
+    pub(crate) omits_owed_runs: bool,
+    pub(crate) past_notices: Vec<SentNotice>,
+    /// The time from which `past_notices` are known, if that is later than was asked for.
+    pub(crate) past_cut_at: Option<UnixMillis>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Knowledge {
+    Unread,
+    Unreadable(String),
+    /// The newest runs show that the pipeline has no problem. The verdict's norms are not reliable.
+    Screened(Verdict),
+    Read(Verdict),
+}
+
+impl Entry {
+    pub(super) fn new(dag: Dag, overrides: &[Override], now: UnixMillis) -> Self {
+        let (settings, invalid_tags) = Settings::for_pipeline(&dag.labels, overrides);
+        let mut entry = Self {
+            dag,
+            records: Pipeline::default(),
+            settings,
+            invalid_tags,
+            knowledge: Knowledge::Unread,
+            read_at: now,
+            cause: Ok(None),
+            omits_owed_runs: false,
+            past_notices: Vec::new(),
+            past_cut_at: None,
+        };
+        if settings.ignore {
+            entry.accept_if_well(true, &[], now);
+        }
+        entry
+    }
+
+    /// Takes a newer listing. A pause or resume happened between the `previous` listing and `now`.
+    pub(super) fn with_listing(
+        mut self,
+        dag: Dag,
+        overrides: &[Override],
+        previous: UnixMillis,
+        now: UnixMillis,
+    ) -> Self {
+        let pauses = &mut self.records.pauses;
+        match (self.dag.is_paused, dag.is_paused) {
+            (false, true) => pauses.push(pause_since(previous)),
+            (true, false) => {
+                for pause in pauses.iter_mut() {
+                    pause.during.end.get_or_insert(now);
+                }
+            }
+            (true, true) | (false, false) => {}
+        }
+        let oldest_run = self.records.runs.iter().next().map(|run| run.due);
+        pauses.retain(|pause| pause.during.end.is_none() || pause.during.end >= oldest_run);
+        (self.settings, self.invalid_tags) = Settings::for_pipeline(&dag.labels, overrides);
+        Self { dag, ..self }
+    }
+
+    #[must_use]
+    pub const fn verdict(&self) -> Option<&Verdict> {
+        match &self.knowledge {
+            Knowledge::Screened(verdict) | Knowledge::Read(verdict) => Some(verdict),
+            Knowledge::Unread | Knowledge::Unreadable(_) => None,
+        }
+    }
+
+    #[must_use]
+    pub fn status(&self) -> Status {
+        self.verdict().map_or(Status::Unknown, |verdict| verdict.status)
+    }
+
+    pub(super) const fn needs_history(&self) -> bool {
+        self.verdict().is_none()
+    }
+
+    pub(super) const fn needs_creation_time(&self) -> bool {
+        self.records.created.is_none() && (self.dag.schedule.is_some() || self.settings.every.is_some())
+    }
+
+    /// Judges the pipeline by its newest runs, if they show that it has no problem. `is_complete` says that it has no others.
+    pub(super) fn accept_if_well(
+        &mut self,
+        is_complete: bool,
+        outages: &[Interval],
+        now: UnixMillis,
+    ) -> bool {
+        let records = self.described(now);
+        let verdict = judge(&records, &self.settings, outages, now);
+        let is_well = if is_complete {
+            verdict.status >= Status::Well
+        } else {
+            is_certainly_well(&records, &self.settings, outages, now)
+        };
+        if is_well {
+            self.records = records;
+            self.knowledge = if is_complete && !self.settings.ignore {
+                Knowledge::Read(verdict)
+            } else {
+                Knowledge::Screened(verdict)
+            };
+        }
+        is_well
+    }
+
+    /// Judges the records again after hints have changed them. Returns `false` if the history must be read first.
+    pub(super) fn rejudge(&mut self, outages: &[Interval], now: UnixMillis) -> bool {
+        let earlier = match &self.knowledge {
+            Knowledge::Read(earlier) => earlier,
+            Knowledge::Screened(_) => return self.accept_if_well(false, outages, now),
+            Knowledge::Unread | Knowledge::Unreadable(_) => return false,
+        };
+        let records = self.described(now);
+        let verdict = judge(&records, &self.settings, outages, now);
+        let is_known = |reason| earlier.problems.iter().any(|problem| problem.reason == reason);
+        if verdict.status < earlier.status || !verdict.problems.iter().all(|problem| is_known(problem.reason))
+        {
+            return false;
+        }
+        self.records = records;
+        self.knowledge = Knowledge::Read(verdict);
+        self.limit_runs(now);
+        true
+    }
+
+    pub(super) fn with_history(
+        mut self,
+        history: History,
+        since: Option<UnixMillis>,
+        outages: &[Interval],
+        now: UnixMillis,
+    ) -> Self {
+        self.records.runs = history.runs;
+        self.records = self.described(now);
+        self.knowledge = Knowledge::Read(judge(&self.records, &self.settings, outages, now));
+        self.read_at = now;
+        self.omits_owed_runs = history.omits_owed_runs;
+        self.past_cut_at = history.period_cut_at;
+        if let Some(since) = history.period_cut_at.or(since) {
+            self.past_notices = replay(&self.records, &self.settings, since, now);
+        }
+        self.limit_runs(now);
+        self
+    }
+
+    pub(super) fn unreadable(self, error: String) -> Self {
+        Self { knowledge: Knowledge::Unreadable(error), ..self }
+    }
+
+    /// Returns whether the pipeline's problem may only be that the scheduler has not yet created a run.
+    pub(super) fn may_await_scheduler(&self) -> bool {
+        let debt = self.verdict().and_then(|verdict| verdict.debt.as_ref());
+        let has_explanation = self.dag.load_error.is_some() || self.dag.is_blocked(&self.records.runs);
+        self.status() <= Status::Warning
+            && debt.is_some_and(|debt| debt.oldest_run.is_none())
+            && !has_explanation
+    }
+
+    /// Returns the run that the worst problem with a run is about.
+    pub(crate) fn run_to_inspect(&self) -> Option<&Run> {
+        let id = self.verdict()?.problems.iter().find_map(|problem| problem.run.as_ref())?;
+        self.records.runs.iter().rfind(|run| run.id == *id)
+    }
+
+    /// Returns the records, completed with what the latest listing says.
+    fn described(&self, now: UnixMillis) -> Pipeline {
+        let mut records = self.records.clone();
+        self.dag.describe(&mut records, now);
+        if self.dag.is_paused && records.pauses.iter().all(|pause| pause.during.end.is_some()) {
+            // The engine does not say when the pause began. It was after the last automatic run was created.
+            let newest = records.runs.automatic().next_back();
+            records.pauses.push(pause_since(newest.map_or(UnixMillis::ZERO, |run| run.due).min(now)));
+        }
+        records
+    }
+
+    fn limit_runs(&mut self, now: UnixMillis) {
+        if self.records.runs.iter().len() > MAX_KEPT_RUNS {
+            self.records.forget_old_runs(now);
+        }
+    }
+}
+
+const fn pause_since(start: UnixMillis) -> Pause {
+    Pause { during: Interval { start, end: None }, is_by_quorate: false }
+}

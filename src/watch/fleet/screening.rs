@@ -1,0 +1,66 @@
+//! Shows that most pipelines are well from their newest runs, which one request reads for many of them.
+//!
+//! Invariant: a pipeline that this cannot clear stays unread, so a failed or crowded request costs only time.
+
+use super::{Fleet, Progress, Stage, gather};
+use quorate_engines::airflow::reader::NewestRuns;
+use quorate_runtime::clock::wall_clock;
+
+/// The number of pipelines in one request, in each round. A page has 100 runs, and a pipeline that is well usually
+/// needs six. Later rounds take the pipelines that busier ones have crowded out.
+const GROUP_SIZES: [usize; 4] = [16, 10, 8, 4];
+/// The number of a pipeline's runs after which more of them would not clear it.
+const DECISIVE_RUNS: usize = 10;
+
+impl Fleet {
+    pub(super) async fn screen(&mut self, progress: &dyn Fn(Progress)) {
+        let mut unread = Vec::from_iter(self.entries.values().filter(|entry| entry.needs_history()));
+        // Pipelines that run equally often share a page evenly.
+        unread.sort_by_cached_key(|entry| {
+            (entry.dag.is_paused, entry.dag.schedule.as_deref().map(frequency_key))
+        });
+        let mut undecided = Vec::from_iter(unread.into_iter().map(|entry| entry.dag.id.clone()));
+        let total = undecided.len();
+        for size in GROUP_SIZES {
+            let ids = Vec::from_iter(undecided.iter().map(String::as_str));
+            let now = wall_clock();
+            let reader = &self.reader;
+            let read = async |(index, group)| (index, reader.read_newest_runs(group, now).await);
+            let decided = total - ids.len();
+            let in_pipelines = |groups: Progress| {
+                progress(Progress { done: (decided + groups.done * size).min(total), total, ..groups });
+            };
+            let mut pages =
+                gather(ids.chunks(size).enumerate().map(read), Stage::NewestRuns, &in_pipelines).await;
+            pages.sort_by_key(|(index, _)| *index);
+            let mut crowded_out = Vec::new();
+            for (group, (_, page)) in ids.chunks(size).zip(pages) {
+                let Ok(NewestRuns { mut runs, is_complete }) = page else { continue };
+                for id in group {
+                    let entry = self.entries.get_mut(*id).expect("the IDs come from the entries");
+                    let newest = runs.remove(*id).unwrap_or_default();
+                    let is_decisive = is_complete || newest.len() >= DECISIVE_RUNS;
+                    // Runs from an earlier round are as new as these, so together they still have no gap.
+                    newest.into_iter().for_each(|run| entry.records.runs.insert(run));
+                    if !entry.accept_if_well(is_complete, &self.outages, now) && !is_decisive {
+                        crowded_out.push((*id).to_owned());
+                    }
+                }
+            }
+            undecided = crowded_out;
+        }
+    }
+}
+
+/// Returns a text that is equal for schedules that differ only in their offset, such as `5 * * * *` and `20 * * * *`.
+fn frequency_key(schedule: &str) -> String {
+    let fields = Vec::from_iter(schedule.split_whitespace());
+    if fields.len() < 5 {
+        return schedule.to_owned();
+    }
+    let without_offset = |field: &&str| match field.split_once('/') {
+        Some((_, step)) => format!("/{step} "),
+        None => field.replace(|character: char| character.is_ascii_digit(), "") + " ",
+    };
+    fields.iter().map(without_offset).collect()
+}

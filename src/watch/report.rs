@@ -1,0 +1,258 @@
+//! What is wrong in an engine, worst first, as records for scripts and as text for people.
+//!
+//! It reads nothing. Invariant: every link starts with the configured URL, whatever the engine has sent.
+
+mod page;
+mod text;
+mod words;
+
+use serde::Serialize;
+
+use crate::{Entry, Fleet, fleet::entry::Knowledge};
+use quorate_engines::facts::{Component, LoadError};
+use quorate_explain::text::{format_date, format_elapsed};
+use quorate_pipelines::{Labels, Norms, Notice, Override, Reason, SentNotice, Status};
+use quorate_types::{Millis, UnixMillis};
+
+/// How long a component must be down for a page. A restart takes less.
+const MIN_PAGING_OUTAGE: Millis = Millis::from_secs(3 * 60);
+
+#[derive(Debug)]
+pub struct Report<'a> {
+    pub engine_problems: Vec<EngineProblem>,
+    pub pipelines: Vec<PipelineReport<'a>>,
+    pub summary: Summary,
+    fleet: &'a Fleet,
+}
+
+/// A problem that is not one pipeline's: a component that is down, a file that does not load, or a setting without effect.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "engine_problem")]
+pub struct EngineProblem {
+    pub status: Status,
+    pub summary: String,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "pipeline")]
+pub struct PipelineReport<'a> {
+    pub id: &'a str,
+    #[serde(flatten)]
+    pub labels: &'a Labels,
+    pub status: Status,
+    pub reasons: Vec<Reason>,
+    pub is_paused: bool,
+    pub since_ms: Option<UnixMillis>,
+    /// What is wrong, in one sentence.
+    pub summary: Option<String>,
+    /// What would have been normal, and what follows.
+    pub expected: Option<String>,
+    pub cause: Option<String>,
+    pub run: Option<&'a str>,
+    pub url: String,
+    pub pages_at_ms: Option<UnixMillis>,
+    /// Absent if the pipeline's newest runs were enough to show that it is well.
+    #[serde(flatten)]
+    pub norms: Option<Norms>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    pub past_notices: &'a [SentNotice],
+    #[serde(skip)]
+    entry: &'a Entry,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "summary")]
+pub struct Summary {
+    pub at_ms: UnixMillis,
+    /// The worst status of the engine and its pipelines, and at best `well`.
+    pub status: Status,
+    pub pipelines: usize,
+    pub page: usize,
+    pub warning: usize,
+    pub unknown: usize,
+    pub well: usize,
+    /// The pipelines that are paused and have no problem. They do not count as well.
+    pub paused: usize,
+    pub manual: usize,
+    pub ignored: usize,
+    pub past: Option<PastNotices>,
+}
+
+/// An estimate of what would have been sent in a past period.
+#[derive(Debug, Serialize)]
+pub struct PastNotices {
+    pub since_ms: UnixMillis,
+    pub pages: usize,
+    pub warnings: usize,
+}
+
+impl<'a> Report<'a> {
+    /// Describes a fleet. `since` is the start of the past period for which it was read, if any.
+    #[must_use]
+    pub fn new(fleet: &'a Fleet, since: Option<UnixMillis>) -> Self {
+        let mut pipelines = Vec::from_iter(fleet.entries().map(|entry| PipelineReport::new(fleet, entry)));
+        pipelines.sort_by_key(|pipeline| {
+            let since = pipeline.since_ms.unwrap_or(fleet.listed_at);
+            (pipeline.status, pipeline.is_paused, since)
+        });
+        let mut engine_problems = list_engine_problems(fleet);
+        engine_problems.sort_by_key(|problem| problem.status);
+        let count = |status| pipelines.iter().filter(|pipeline| pipeline.status == status).count();
+        let paused =
+            pipelines.iter().filter(|pipeline| pipeline.status == Status::Well && pipeline.is_paused).count();
+        let sent = |notice| pipelines.iter().map(|pipeline| pipeline.count_sent(notice)).sum();
+        let statuses = pipelines.iter().map(|pipeline| pipeline.status);
+        let statuses = statuses.chain(engine_problems.iter().map(|problem| problem.status));
+        let summary = Summary {
+            at_ms: fleet.listed_at,
+            status: statuses.fold(Status::Well, Status::min),
+            pipelines: pipelines.len(),
+            page: count(Status::Page),
+            warning: count(Status::Warning),
+            unknown: count(Status::Unknown),
+            well: count(Status::Well) - paused,
+            paused,
+            manual: count(Status::Manual),
+            ignored: count(Status::Ignored),
+            past: since.map(|since_ms| PastNotices {
+                since_ms,
+                pages: sent(Notice::Page),
+                warnings: sent(Notice::Warning),
+            }),
+        };
+        Self { engine_problems, pipelines, summary, fleet }
+    }
+
+    /// Describes each setting that has no effect.
+    #[must_use]
+    pub fn ineffective_settings(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        for entry in self.fleet.entries() {
+            notes
+                .extend(entry.invalid_tags.iter().map(|error| format!("{}: {error}", entry.dag.labels.name)));
+        }
+        let matches_nothing =
+            |table: &&Override| !self.fleet.entries().any(|entry| table.matches(&entry.dag.labels));
+        for Override { name, tag, owner, .. } in self.fleet.overrides.iter().filter(matches_nothing) {
+            let keys = [("name", name), ("tag", tag), ("owner", owner)];
+            let given =
+                keys.into_iter().filter_map(|(key, value)| Some(format!("{key} = {:?}", value.as_ref()?)));
+            notes.push(format!(
+                "no pipeline matches the [[pipeline]] table with {}",
+                Vec::from_iter(given).join(", ")
+            ));
+        }
+        notes
+    }
+
+    fn unwell(&self) -> impl Iterator<Item = &PipelineReport<'a>> {
+        self.pipelines.iter().filter(|pipeline| pipeline.status < Status::Well)
+    }
+
+    /// Returns the pipelines that would have sent something in the past period, with the most pages first.
+    fn noisiest(&self) -> Vec<&PipelineReport<'a>> {
+        let mut noisy =
+            Vec::from_iter(self.pipelines.iter().filter(|pipeline| !pipeline.past_notices.is_empty()));
+        noisy.sort_by_key(|pipeline| {
+            std::cmp::Reverse([Notice::Page, Notice::Warning].map(|notice| pipeline.count_sent(notice)))
+        });
+        noisy
+    }
+}
+
+impl<'a> PipelineReport<'a> {
+    fn new(fleet: &Fleet, entry: &'a Entry) -> Self {
+        let verdict = entry.verdict();
+        let problems = verdict.map_or(&[][..], |verdict| &verdict.problems);
+        let run = entry.run_to_inspect().map(|run| run.id.as_str());
+        let read = if let Knowledge::Read(verdict) = &entry.knowledge { Some(verdict) } else { None };
+        Self {
+            id: &entry.dag.id,
+            labels: &entry.dag.labels,
+            status: entry.status(),
+            reasons: problems.iter().map(|problem| problem.reason).collect(),
+            is_paused: entry.dag.is_paused,
+            since_ms: problems.iter().find_map(|problem| problem.since),
+            summary: words::describe_problem(entry),
+            expected: words::describe_expectation(entry),
+            cause: words::describe_cause(entry),
+            run,
+            url: fleet.reader.link(&entry.dag.id, run),
+            pages_at_ms: read.and_then(|verdict| verdict.pages_at),
+            norms: read.map(|verdict| verdict.norms),
+            past_notices: &entry.past_notices,
+            entry,
+        }
+    }
+
+    fn count_sent(&self, notice: Notice) -> usize {
+        self.past_notices.iter().filter(|sent| sent.notice == notice).count()
+    }
+
+    /// Returns the labelled details of a problem, in the order in which people read them.
+    fn details(&self, now: UnixMillis) -> Vec<(&'static str, String)> {
+        let owners = (!self.labels.owners.is_empty()).then(|| self.labels.owners.join(", "));
+        let details = [
+            ("since", self.since_ms.map(|since| format_past(since, now))),
+            ("expected", self.expected.clone()),
+            ("cause", self.cause.clone()),
+            ("owner", owners),
+        ];
+        details.into_iter().filter_map(|(label, text)| Some((label, text?))).collect()
+    }
+}
+
+fn list_engine_problems(fleet: &Fleet) -> Vec<EngineProblem> {
+    let unknown = |summary| EngineProblem { status: Status::Unknown, summary };
+    let mut problems = Vec::new();
+    match &fleet.components {
+        Ok(components) => {
+            let down = components.iter().filter(|component| !component.is_healthy);
+            problems.extend(down.map(|component| describe_outage(component, fleet.listed_at)));
+        }
+        Err(error) => problems.push(unknown(format!("the scheduler's state could not be read: {error}"))),
+    }
+    match &fleet.load_errors {
+        Ok(errors) => {
+            let unwell = Vec::from_iter(fleet.entries().filter(|entry| entry.status() <= Status::Warning));
+            let is_shown =
+                |error: &&LoadError| unwell.iter().any(|entry| entry.dag.load_error.as_ref() == Some(error));
+            problems.extend(errors.iter().filter(|error| !is_shown(error)).map(|error| EngineProblem {
+                status: Status::Warning,
+                summary: words::describe_load_error(error),
+            }));
+        }
+        Err(error) => problems.push(unknown(format!("the list of import errors could not be read: {error}"))),
+    }
+    if fleet.entries.is_empty() {
+        problems.push(unknown("this login sees no pipelines; check its permissions".to_owned()));
+    }
+    problems
+}
+
+fn describe_outage(component: &Component, now: UnixMillis) -> EngineProblem {
+    let Component { name, is_scheduler, last_heartbeat, .. } = *component;
+    let has_lasted = last_heartbeat.is_none_or(|last| now.since(last) >= MIN_PAGING_OUTAGE);
+    let since = last_heartbeat.map(|last| format!(" since {}", format_past(last, now))).unwrap_or_default();
+    let effect = if is_scheduler { "; no run starts, and the pipelines' clocks stand still" } else { "" };
+    EngineProblem {
+        // Whether pipelines need the other components shows in their runs.
+        status: if is_scheduler && has_lasted { Status::Page } else { Status::Warning },
+        summary: format!("Airflow's {name} is down{since}{effect}"),
+    }
+}
+
+fn format_past(time: UnixMillis, now: UnixMillis) -> String {
+    format!("{} ({} ago)", format_date(time), format_elapsed(now.since(time)))
+}
+
+const fn status_word(status: Status) -> &'static str {
+    match status {
+        Status::Page => "page",
+        Status::Warning => "warning",
+        Status::Unknown => "unknown",
+        Status::Well => "well",
+        Status::Manual => "not judged",
+        Status::Ignored => "ignored",
+    }
+}

@@ -1,0 +1,102 @@
+//! The report as text for a terminal.
+//!
+//! Invariant: text from an engine cannot start a line of its own.
+
+use std::fmt;
+
+use super::{PastNotices, PipelineReport, Report, Summary, status_word};
+use quorate_explain::text::{escape_line, format_count, format_date};
+use quorate_pipelines::{Notice, Status};
+
+/// The most pipelines to name in a list that is not about a present problem.
+const MAX_NAMED: usize = 10;
+
+impl fmt::Display for Report<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for problem in &self.engine_problems {
+            writeln!(f, "{:<9}{}\n", heading(problem.status), escape_line(&problem.summary))?;
+        }
+        for pipeline in self.unwell() {
+            self.write_pipeline(f, pipeline)?;
+        }
+        if let Some(past) = &self.summary.past {
+            self.write_past(f, past)?;
+        }
+        write!(f, "{}", self.summary)?;
+        let manual = self.pipelines.iter().filter(|pipeline| pipeline.status == Status::Manual);
+        let names = Vec::from_iter(manual.take(MAX_NAMED).map(|pipeline| escape_line(&pipeline.labels.name)));
+        if !names.is_empty() {
+            let more = if self.summary.manual > names.len() { ", ..." } else { "" };
+            write!(f, "\nnot judged, because only people or scripts start them: {}{more}", names.join(", "))?;
+            write!(f, "\n  next: to expect runs from one, give it a tag such as quorate:every=26h")?;
+        }
+        Ok(())
+    }
+}
+
+impl Report<'_> {
+    fn write_pipeline(&self, f: &mut fmt::Formatter<'_>, pipeline: &PipelineReport<'_>) -> fmt::Result {
+        let summary = escape_line(pipeline.summary.as_deref().unwrap_or_default());
+        writeln!(f, "{:<9}{}: {summary}", heading(pipeline.status), escape_line(&pipeline.labels.name))?;
+        for (label, text) in pipeline.details(self.summary.at_ms) {
+            writeln!(f, "         {label:<10}{}", escape_line(&text))?;
+        }
+        writeln!(f, "         {}\n", pipeline.url)
+    }
+
+    fn write_past(&self, f: &mut fmt::Formatter<'_>, past: &PastNotices) -> fmt::Result {
+        writeln!(f, "{past}")?;
+        let noisiest = self.noisiest();
+        for pipeline in noisiest.iter().take(MAX_NAMED) {
+            let pages = format_count(pipeline.count_sent(Notice::Page), "page");
+            let warnings = format_count(pipeline.count_sent(Notice::Warning), "warning");
+            writeln!(f, "  {}: {pages}, {warnings}", escape_line(&pipeline.labels.name))?;
+        }
+        if noisiest.len() > MAX_NAMED {
+            writeln!(f, "  and {} more, which --html and -o jsonl list", noisiest.len() - MAX_NAMED)?;
+        }
+        for pipeline in &self.pipelines {
+            if let Some(cut) = pipeline.entry.past_cut_at {
+                let name = escape_line(&pipeline.labels.name);
+                writeln!(f, "  note: {name} has so many runs that it counts only from {}", format_date(cut))?;
+            }
+        }
+        writeln!(f)
+    }
+}
+
+fn heading(status: Status) -> String {
+    status_word(status).to_uppercase()
+}
+
+impl fmt::Display for PastNotices {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "Since {}, the rule would have sent about {} and {}. The records do not show earlier pauses, outages, \
+             missed runs or cleared failures.",
+            format_date(self.since_ms),
+            format_count(self.pages, "page"),
+            format_count(self.warnings, "warning")
+        )
+    }
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let counts = [
+            (self.page, "would page"),
+            (self.warning, "would warn"),
+            (self.unknown, "unknown"),
+            (self.well, "well"),
+            (self.paused, "paused"),
+            (self.manual, "not judged"),
+            (self.ignored, "ignored"),
+        ];
+        write!(f, "{}", format_count(self.pipelines, "pipeline"))?;
+        for (index, (count, label)) in counts.into_iter().filter(|(count, _)| *count > 0).enumerate() {
+            write!(f, "{} {count} {label}", if index == 0 { ':' } else { ',' })?;
+        }
+        Ok(())
+    }
+}
