@@ -19,7 +19,9 @@ pub mod tools;
 
 pub use common::client_flags::ClientFlags;
 pub use exit::{ExitCode, Failure};
-use inspect::{api, audit, debug, doctor, evidence, history, plan, plans, status, verify, version, why};
+use inspect::{
+    api, audit, debug, doctor, evidence, history, plan, plans, scan, status, verify, version, why,
+};
 use operate::{console, drill, operator, policy, replica, resume, review, stop, targets};
 use services::{agent, dev, relay, run};
 use setup::{config, init, join, key, profile, root, token};
@@ -32,6 +34,8 @@ use output::{CliOutput, OutputFormat};
 
 const HELP_EXAMPLES: &str = "\
 Examples:
+  quorate scan --engine airflow --url https://airflow.example --user viewer --password-file password
+      list the pipelines that are broken now; it needs no setup, and changes nothing
   quorate init --engine airflow --url https://airflow.example --user quorate --password-file password
   quorate up
       go live on this machine, with policies that only watch at first
@@ -78,6 +82,7 @@ enum CliCommand {
     Operator(Box<operator::OperatorCommandArgs>),
     Run(Box<run::RunArgs>),
     Agent(agent::AgentArgs),
+    Scan(Box<scan::ScanArgs>),
     Status(status::StatusArgs),
     Console(Box<console::ConsoleArgs>),
     Why(Box<why::WhyArgs>),
@@ -165,6 +170,7 @@ fn dispatch(command: CliCommand, output: CliOutput) -> Result<ExitCode, Failure>
         CliCommand::Operator(arguments) => run_async(operator::run(*arguments, output)),
         CliCommand::Run(arguments) => run_async(run::run(*arguments, output)),
         CliCommand::Agent(arguments) => run_async(agent::run(arguments, output)),
+        CliCommand::Scan(arguments) => run_async(scan::run(*arguments, output)),
         CliCommand::Status(arguments) => run_async(status::run(arguments, output)),
         CliCommand::Console(arguments) => run_async(console::run(*arguments, output)),
         CliCommand::Why(arguments) => run_async(why::run(*arguments, output)),

@@ -36,6 +36,7 @@ mod relay;
 mod released;
 mod saved_policies;
 mod scaling;
+mod scan;
 mod shipped_policies;
 mod store;
 mod stress;

@@ -36,6 +36,7 @@ def render_settings(program: Command) -> list[str]:
     for title, crate, struct, example in [
         ("Replica file", "src/config", "ReplicaFileText", "src/config/replica.example.toml"),
         ("Agent file", "src/agent/config", "RawAgentFile", "src/agent/config/agent.example.toml"),
+        ("Pipelines file", "src/watch", "RawFile", "src/watch/pipelines.example.toml"),
     ]:
         opening, root = read_file(crate, struct, example)
         blocks += [f"## {title}", prose(opening), *sections(root, "###")]

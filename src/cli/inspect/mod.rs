@@ -8,6 +8,7 @@ pub mod evidence;
 pub(super) mod history;
 pub mod plan;
 pub mod plans;
+pub(super) mod scan;
 pub mod status;
 pub mod verify;
 pub(super) mod version;

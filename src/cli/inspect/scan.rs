@@ -1,0 +1,178 @@
+//! `quorate scan`: reads an engine's own records, and lists the pipelines that are broken.
+//!
+//! It needs no directory, keys or database. Invariant: it writes nothing to the engine.
+
+use std::{
+    cell::Cell,
+    io::{IsTerminal as _, stderr},
+    path::PathBuf,
+    time::Duration,
+};
+
+use anyhow::anyhow;
+use tokio::time::Instant;
+
+use crate::{
+    ExitCode, Failure,
+    common::{
+        engine::{EngineLoginArgs, ProxyArgs},
+        report::{parse_report_path, write_report},
+        time::{TypedTime, parse_time},
+    },
+    output::{CliOutput, OutputFormat, print_error},
+};
+use quorate_engines::{
+    RequestError,
+    airflow::{AirflowApi, reader::AirflowReader},
+};
+use quorate_pipelines::Status;
+use quorate_runtime::{clock::wall_clock, http::client::HttpError};
+use quorate_watch::{Depth, Fleet, Progress, Report, Stage, read_overrides};
+
+const HELP_EXAMPLES: &str = "\
+Examples:
+  quorate scan --engine airflow --url https://airflow.example --user viewer --password-file password
+      list what is broken now, worst first
+  quorate scan --engine airflow --url https://airflow.example --user viewer --password-file password \\
+      --since 30d --html pipelines.html
+      also estimate last month's warnings and pages, and write a page with each pipeline's recent runs
+
+It reads Airflow 2.10 or later with a Viewer's login, and changes nothing. docs/scan.md explains the verdicts.
+
+Exit codes: 0 nothing is wrong, 1 the engine could not be read, 2 usage error, 3 something is wrong or unknown, \
+4 the login was refused, 78 a file is invalid.";
+
+/// The shortest time between two lines of progress on a terminal, and in a log.
+const PROGRESS_INTERVALS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(10));
+
+/// List the broken pipelines in an engine, from its own records
+#[derive(Debug, clap::Args)]
+#[command(after_help = HELP_EXAMPLES)]
+pub(crate) struct ScanArgs {
+    /// The engine to read
+    #[arg(long, value_name = "NAME")]
+    engine: ScannedEngine,
+    /// URL of the engine's web interface, with its path prefix if it has one
+    #[arg(long, value_name = "URL")]
+    url: String,
+    /// Also estimate the warnings and pages since this time, such as 30d or 2026-03-01
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    since: Option<TypedTime>,
+    /// Write one self-contained web page with each pipeline's recent runs
+    #[arg(long, value_name = "FILE", value_parser = parse_report_path)]
+    html: Option<PathBuf>,
+    /// TOML file with deadlines and other settings for pipelines [default: only their tags]
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    #[command(flatten, next_help_heading = "Engine connection")]
+    login: EngineLoginArgs,
+    #[command(flatten)]
+    proxy: ProxyArgs,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum ScannedEngine {
+    Airflow,
+}
+
+pub(crate) async fn run(arguments: ScanArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    let since = arguments.since.as_ref().map(|since| since.at);
+    if since.is_some_and(|since| since > wall_clock()) {
+        return Err(Failure::usage_error(anyhow!("--since is in the future")));
+    }
+    let overrides =
+        arguments.config.as_deref().map(read_overrides).transpose().map_err(Failure::config_error)?;
+    let url = web_address(&arguments.url)?;
+    let (endpoint, login) = arguments.login.open(url, &arguments.proxy)?;
+    let ScannedEngine::Airflow = arguments.engine;
+    let failure = |error| read_failure(error, &arguments.login);
+    let (api, version) = AirflowApi::detect(endpoint, login).await.map_err(failure)?;
+    let depth = match (since, &arguments.html) {
+        (Some(since), _) => Depth::Since(since),
+        (None, Some(_)) => Depth::RecentRuns,
+        (None, None) => Depth::Problems,
+    };
+    output.beside_document().human_line(format_args!("reading Airflow {version} at {url}"))?;
+    let progress = progress_printer(output);
+    let read = Fleet::read(AirflowReader::new(api), overrides.unwrap_or_default(), depth, &progress).await;
+    let mut fleet = read.map_err(failure)?;
+    fleet.find_causes(&progress).await;
+
+    let report = Report::new(&fleet, since);
+    for note in report.ineffective_settings() {
+        output.beside_document().warn(note)?;
+    }
+    // The page comes first, so that it is written even if the reader of the output exits early.
+    let written = arguments
+        .html
+        .as_deref()
+        .map(|path| write_report(path, &format!("Pipelines at {url}"), &report.to_html()));
+    output.human_line(&report)?;
+    report.engine_problems.iter().try_for_each(|problem| output.record(problem))?;
+    report.pipelines.iter().try_for_each(|pipeline| output.record(pipeline))?;
+    output.record(&report.summary)?;
+    written.transpose()?;
+    Ok(if report.summary.status == Status::Well { ExitCode::Done } else { ExitCode::Degraded })
+}
+
+/// Returns the URL that links start with, given that or the API's.
+fn web_address(url: &str) -> Result<&str, Failure> {
+    let authority = url.split_once("://").map_or(url, |(_, rest)| rest).split('/').next();
+    if authority.is_some_and(|authority| authority.contains('@')) {
+        return Err(Failure::usage_error(anyhow!("--url contains a login, which every link would show"))
+            .with_hint("remove it, and pass --user with --password-file"));
+    }
+    let url = url.split(['?', '#']).next().unwrap_or(url).trim_end_matches('/');
+    Ok(["/api/v2", "/api/v1"].iter().find_map(|api| url.strip_suffix(api)).unwrap_or(url))
+}
+
+/// Returns a receiver that prints a line of progress now and then, to standard error.
+fn progress_printer(output: CliOutput) -> impl Fn(Progress) {
+    let (on_terminal, in_log) = PROGRESS_INTERVALS;
+    let interval = if stderr().is_terminal() { on_terminal } else { in_log };
+    let printed_at = Cell::new(Instant::now());
+    move |Progress { stage, done, total }| {
+        if output.format() == OutputFormat::Human && printed_at.get().elapsed() >= interval {
+            printed_at.set(Instant::now());
+            let what = match stage {
+                Stage::NewestRuns => "the newest runs",
+                Stage::Histories => "the history",
+                Stage::Causes => "the failed tasks",
+            };
+            print_error(format_args!("read {what} of {done} of {total} pipelines"));
+        }
+    }
+}
+
+fn read_failure(error: RequestError, login: &EngineLoginArgs) -> Failure {
+    if error.is_denied() {
+        let hint = if login.secret_file().is_some() {
+            "check the login, and that it has the role Viewer; a proxy's own credentials go in --header-file"
+        } else {
+            "pass --user with --password-file, or --engine-token-file"
+        };
+        return Failure::refusal_error(error).with_hint(hint);
+    }
+    let hint = match &error {
+        RequestError::Http(HttpError::Untrusted { .. }) => {
+            "pass the CA that signed its certificate with --engine-ca"
+        }
+        RequestError::Http(_) => "check --url, and that Airflow's web server is running",
+        RequestError::Refused { is_from_api: false, status, .. } if !status.is_server_error() => {
+            "check that --url is where Airflow's web interface starts; a sign-on proxy needs --header-file"
+        }
+        RequestError::Malformed { .. } => {
+            "check that --url is where Airflow's web interface starts; a sign-on proxy needs --header-file"
+        }
+        RequestError::Secret(_)
+        | RequestError::Credentials(_)
+        | RequestError::Header(_)
+        | RequestError::Refused { .. }
+        | RequestError::LoginRefused { .. }
+        | RequestError::OldAirflow { .. }
+        | RequestError::ListChanged
+        | RequestError::TooManyPages(_)
+        | RequestError::TooManyManualRuns(_) => return Failure::operation_error(error),
+    };
+    Failure::operation_error(error).with_hint(hint)
+}
