@@ -19,6 +19,7 @@ mod grpc;
 pub mod journal;
 pub mod lineage;
 pub mod messages;
+pub mod pipelines;
 pub mod relay;
 pub mod script;
 pub mod seeds;
@@ -133,6 +134,12 @@ pub const TARGETS: &[FuzzTarget] = &[
         bytes_per_byte: TOML_BYTES_PER_BYTE,
     },
     FuzzTarget { name: "tables", run: files::fuzz_tables, base_bytes: 256 * KIB, bytes_per_byte: 256 },
+    FuzzTarget {
+        name: "pipelines",
+        run: pipelines::fuzz_pipelines,
+        base_bytes: 64 * KIB,
+        bytes_per_byte: TOML_BYTES_PER_BYTE,
+    },
     FuzzTarget {
         name: "credentials",
         run: credentials::fuzz_credentials,

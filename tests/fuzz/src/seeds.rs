@@ -89,6 +89,7 @@ pub fn all_seeds() -> Vec<Seed> {
         crate::api::seeds(),
         crate::backtest::seeds(),
         crate::credentials::seeds(),
+        crate::pipelines::seeds(),
         crate::evidence::seeds(),
         crate::lineage::seeds(),
         crate::messages::pbft_seeds(),

@@ -1,0 +1,54 @@
+//! Fuzzes what `quorate scan` reads: Airflow's responses, the settings in tags, and the settings file.
+//!
+//! Invariant: any records get a verdict, and their pages and the ends of those alternate.
+
+use serde_json::json;
+
+use crate::seeds::{Seed, seed};
+use quorate_engines::airflow::reader::translate_responses;
+use quorate_pipelines::{Notice, Settings, Status, judge, replay};
+use quorate_runtime::config_file::ConfigText;
+use quorate_types::UnixMillis;
+use quorate_watch::parse_overrides;
+
+/// 2026-03-10.
+const NOW: UnixMillis = UnixMillis::new(1_773_100_800_000);
+
+pub fn fuzz_pipelines(bytes: &[u8]) {
+    if let Err(error) =
+        parse_overrides(ConfigText { file: "fuzz.toml", text: &String::from_utf8_lossy(bytes) })
+    {
+        assert!(error.to_string().starts_with("fuzz.toml"), "an error names its file: {error}");
+    }
+    for (dag, records) in translate_responses(bytes, NOW) {
+        let (settings, _) = Settings::for_pipeline(&dag.labels, &[]);
+        let verdict = judge(&records, &settings, &[], NOW);
+        assert_eq!(verdict.problems.is_empty(), verdict.status > Status::Warning, "{verdict:?}");
+        let notices = replay(&records, &settings, UnixMillis::ZERO, NOW).into_iter().map(|sent| sent.notice);
+        let mut expected = [Notice::Page, Notice::PageEnded].into_iter().cycle();
+        assert!(
+            notices.filter(|notice| *notice != Notice::Warning).all(|notice| Some(notice) == expected.next())
+        );
+    }
+}
+
+pub(crate) fn seeds() -> Vec<Seed> {
+    let run = |day: u8, state: &str| {
+        let time = format!("2026-03-0{day}T00:00:00Z");
+        json!({"dag_id": "etl", "dag_run_id": time, "run_type": "scheduled", "state": state, "run_after": time, "end_date": time})
+    };
+    let responses = json!({
+        "dags": [{
+            "dag_id": "etl", "timetable_summary": "0 0 * * *", "max_active_runs": 1, "has_import_errors": true,
+            "fileloc": "etl.py", "next_dagrun_run_after": "2026-03-09T00:00:00Z", "tags": [{"name": "quorate:every=2d"}],
+        }],
+        "dag_runs": [run(1, "success"), run(2, "success"), run(3, "success"), run(4, "failed"), run(5, "running")],
+        "import_errors": [{"import_error_id": 1, "filename": "etl.py", "stack_trace": "Traceback (most recent call last):\n  x\nE"}],
+        "scheduler": {"status": "healthy", "latest_scheduler_heartbeat": "2026-03-09T00:00:00+00:00"},
+        "content": [{"event": "failed", "level": "error", "error_detail": [{"exc_type": "E", "exc_value": "v"}]}, "text"],
+    });
+    vec![
+        seed("pipelines", "responses", responses.to_string()),
+        seed("pipelines", "settings", "[[pipeline]]\nname = \"etl_*\"\ndeadline = \"2h\"\nignore = false\n"),
+    ]
+}
