@@ -148,7 +148,7 @@ class Lab(contextlib.ExitStack):
         self._http = urllib.request.build_opener(
             urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor(http.cookiejar.CookieJar())
         )
-        self._headers = {"content-type": "application/json"}
+        self._headers: dict[str, str] = {}
 
     def _make_environment(self, extra_settings: Mapping[str, object]) -> dict[str, str]:
         settings: dict[str, object] = {
@@ -298,8 +298,10 @@ class Lab(contextlib.ExitStack):
         return True
 
     def _request(self, method: str, path: str, body: object) -> Any:
-        data = None if body is None else json.dumps(body).encode()
-        request = urllib.request.Request(self.url + path, data, self._headers, method=method)
+        request = urllib.request.Request(self.url + path, headers=self._headers, method=method)
+        if body is not None:
+            request.data = json.dumps(body).encode()
+            request.add_header("content-type", "application/json")
         try:
             with self._http.open(request, timeout=TIMEOUT_SECONDS) as response:
                 return json.loads(response.read() or "null")
