@@ -145,10 +145,10 @@ impl AirflowApi {
         path: &str,
         body: Option<&Value>,
     ) -> Result<T, ActuatorError> {
-        let request = match body {
-            Some(body) => Request::get(path).with_json(method, "application/json", body),
-            None => Request::get(path),
-        };
+        let mut request = Request::new(method, path);
+        if let Some(body) = body {
+            request = request.with_json("application/json", body);
+        }
         match self.connection.call(&request).await {
             Ok(answer) => Ok(answer),
             Err(error) => {

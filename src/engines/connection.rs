@@ -86,7 +86,7 @@ impl Connection {
         if reply.may_reject_credentials(request) {
             let rejection = Rejection { session: &session, reply: &reply };
             let renewed = self.credentials.session(&self.transport, Some(rejection)).await?;
-            if !Arc::ptr_eq(&renewed, &session) {
+            if !Arc::ptr_eq(&renewed, &session) && !reply.may_follow_change(request) {
                 session = renewed;
                 reply = self.transport.send(request, &session).await?;
             }

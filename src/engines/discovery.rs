@@ -253,6 +253,7 @@ impl EngineClient {
     }
 
     /// Reads all pages of one of Prefect's lists. It names no limit, because a server refuses one above its own.
+    /// It does not wait after a rate limit, because a poller calls it for each pool.
     async fn list_prefect_items<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, ListError> {
         #[derive(Serialize)]
         struct PageStart {
@@ -262,7 +263,7 @@ impl EngineClient {
         let mut all = Vec::new();
         for _ in 0..MAX_PAGES {
             let request = Request::post(path, &PageStart { offset: all.len() });
-            let page: Vec<T> = self.connection.read::<Option<_>>(&request).await?.unwrap_or_default();
+            let page: Vec<T> = self.connection.call::<Option<_>>(&request).await?.unwrap_or_default();
             if page.is_empty() {
                 return Ok(all);
             }

@@ -69,7 +69,7 @@ impl KubernetesApi {
         patch: Option<&Value>,
     ) -> Result<T, ActuatorError> {
         let request = match patch {
-            Some(patch) => Request::get(path).with_json(Method::PATCH, "application/merge-patch+json", patch),
+            Some(patch) => Request::new(Method::PATCH, path).with_json("application/merge-patch+json", patch),
             None => Request::get(path),
         };
         let answer = self.connection.call(&request).await;

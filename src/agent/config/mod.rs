@@ -309,6 +309,10 @@ impl AgentFileValidator<'_> {
         if target.is_empty() {
             return Err(self.source.error(name.span(), "this engine has no [[engine.target]]"));
         }
+        if header_file.is_some() && airflow.is_none() && prefect.is_none() && dagster.is_none() {
+            let message = "`header_file` applies only to `airflow`, `prefect` and `dagster`; an `http_file` has its own headers";
+            return Err(self.source.error(name.span(), message));
+        }
         let ca_file = ca_file.map(|path| self.base_dir.join(path));
         let kubernetes = match kubernetes {
             Some(cluster) => Some(KubernetesSettings {

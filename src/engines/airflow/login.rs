@@ -17,9 +17,9 @@ use crate::{
 };
 use quorate_runtime::http::client::HttpError;
 
-/// The shortest time between two logins after a 403. Airflow 3 returns that status for a token from before a restart,
-/// but also for each request that the user may not make.
-const FORBIDDEN_COOLDOWN: Duration = Duration::from_secs(60);
+/// The shortest time between two logins, unless a 401 says that the session has expired. Airflow 3 returns 403 for a token
+/// from before a restart, but also for each request that the user may not make, and a proxy can refuse any request.
+const RENEWAL_COOLDOWN: Duration = Duration::from_secs(60);
 const FORM_PATH: &str = "/login/";
 
 #[derive(Clone, Copy, Debug)]
@@ -41,13 +41,13 @@ pub(super) struct PasswordCredentials {
 #[derive(Debug, Default)]
 struct LoginState {
     session: Option<Arc<Session>>,
-    renewed_after_forbidden: Option<Instant>,
+    renewed_on_suspicion: Option<Instant>,
 }
 
 /// The outcome of sending a password.
 enum Attempt {
     Accepted(Session),
-    Refused(String),
+    Refused(StatusCode, String),
 }
 
 impl PasswordCredentials {
@@ -68,11 +68,11 @@ impl PasswordCredentials {
         if let Some(Rejection { session, reply }) = rejection
             && state.session.as_ref().is_some_and(|kept| Arc::ptr_eq(kept, session))
         {
-            if reply.status() == StatusCode::FORBIDDEN {
-                if state.renewed_after_forbidden.is_some_and(|at| at.elapsed() < FORBIDDEN_COOLDOWN) {
+            if reply.status() != StatusCode::UNAUTHORIZED {
+                if state.renewed_on_suspicion.is_some_and(|at| at.elapsed() < RENEWAL_COOLDOWN) {
                     return Ok(Arc::clone(session));
                 }
-                state.renewed_after_forbidden = Some(Instant::now());
+                state.renewed_on_suspicion = Some(Instant::now());
             }
             state.session = None;
         }
@@ -87,13 +87,10 @@ impl PasswordCredentials {
     async fn log_in(&self, transport: &Transport) -> Result<Session, RequestError> {
         let password = self.password.read()?;
         let secrets = transport.secrets_with(std::slice::from_ref(&password))?;
-        let refused = |excerpt| RequestError::LoginRefused {
-            user: self.user.clone(),
-            status: StatusCode::UNAUTHORIZED,
-            excerpt,
-        };
-        if let Some(excerpt) = self.backoff.held_back(&secrets) {
-            return Err(refused(excerpt));
+        let refused =
+            |status, excerpt| RequestError::LoginRefused { user: self.user.clone(), status, excerpt };
+        if let Some((status, excerpt)) = self.backoff.held_back(&secrets) {
+            return Err(refused(status, excerpt));
         }
         let attempt = match self.method {
             LoginMethod::Token => request_token(transport, &self.user, password).await?,
@@ -104,9 +101,9 @@ impl PasswordCredentials {
                 self.backoff.accepted();
                 Ok(session)
             }
-            Attempt::Refused(excerpt) => {
-                self.backoff.refused(&secrets, &excerpt);
-                Err(refused(excerpt))
+            Attempt::Refused(status, excerpt) => {
+                self.backoff.refused(&secrets, status, &excerpt);
+                Err(refused(status, excerpt))
             }
         }
     }
@@ -136,7 +133,7 @@ async fn request_token(transport: &Transport, user: &str, password: Secret) -> R
     let request = Request::post("/auth/token", &TokenRequest { password: password.expose(), username: user });
     let reply = transport.send(&request, &Session { secrets: vec![password], ..Session::default() }).await?;
     if matches!(reply.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
-        return Ok(Attempt::Refused(reply.excerpt()));
+        return Ok(Attempt::Refused(reply.status(), reply.excerpt()));
     }
     let TokenResponse { access_token } = reply.parse()?;
     Session::bearer(&Secret::from_network(access_token)).map(Attempt::Accepted)
@@ -162,7 +159,9 @@ async fn submit_form(transport: &Transport, user: &str, password: Secret) -> Res
     // Over HTTPS, the protection against CSRF also requires a referrer on the same host.
     let referrer = format!("{}{FORM_PATH}", transport.url()).parse();
     visitor.headers.extend(referrer.ok().map(|referrer| (header::REFERER, referrer)));
-    let request = page.with_body(Method::POST, "application/x-www-form-urlencoded", body);
+    let request = Request::new(Method::POST, FORM_PATH)
+        .accepting("text/html")
+        .with_body("application/x-www-form-urlencoded", body);
     let reply = transport.send(&request, &visitor).await?;
     // Airflow redirects to its home page after a login, and otherwise to the form.
     match reply.location() {
@@ -170,9 +169,10 @@ async fn submit_form(transport: &Transport, user: &str, password: Secret) -> Res
             cookie_session(&[&form, &reply]).map(Attempt::Accepted)
         }
         None if !reply.status().is_success() => Err(reply.into_refusal()),
-        Some(_) | None => {
-            Ok(Attempt::Refused("the login form did not accept the user and password".to_owned()))
-        }
+        Some(_) | None => Ok(Attempt::Refused(
+            reply.status(),
+            "its login form did not accept the user and password".to_owned(),
+        )),
     }
 }
 
@@ -183,7 +183,7 @@ fn cookie_session(replies: &[&Reply]) -> Result<Session, RequestError> {
     let cookies = std::collections::BTreeMap::from_iter(pairs);
     let line = Vec::from_iter(cookies.iter().map(|(name, value)| format!("{name}={value}"))).join("; ");
     let mut session = Session::default();
-    session.add_header(header::COOKIE, "", &Secret::from_network(line))?;
+    session.add_header(&header::COOKIE, "", &Secret::from_network(line))?;
     Ok(session)
 }
 

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use axum::http::StatusCode;
 use tokio::time::Instant;
 
 use crate::Secret;
@@ -23,6 +24,7 @@ pub struct LoginBackoff(Mutex<Option<Refusal>>);
 #[derive(Debug)]
 struct Refusal {
     secrets: Vec<Secret>,
+    status: StatusCode,
     excerpt: String,
     delay: Duration,
     retry_at: Instant,
@@ -31,12 +33,13 @@ struct Refusal {
 impl LoginBackoff {
     /// Returns the engine's earlier response if these secrets must not be sent now. Once the delay has passed, it
     /// admits one caller.
-    pub fn held_back(&self, secrets: &[Secret]) -> Option<String> {
+    pub fn held_back(&self, secrets: &[Secret]) -> Option<(StatusCode, String)> {
         let mut latest = self.lock();
         latest.take_if(|refusal| refusal.secrets != secrets);
         let refusal = latest.as_mut()?;
         if Instant::now() < refusal.retry_at {
-            return Some(format!("{} (not tried again yet, to avoid locking the account)", refusal.excerpt));
+            let excerpt = format!("{} (not tried again yet, to avoid locking the account)", refusal.excerpt);
+            return Some((refusal.status, excerpt));
         }
         refusal.delay = (refusal.delay * GROWTH).min(MAX_DELAY);
         refusal.retry_at = Instant::now() + refusal.delay;
@@ -44,9 +47,10 @@ impl LoginBackoff {
     }
 
     /// Records a refusal. Requests that were in flight together count once.
-    pub fn refused(&self, secrets: &[Secret], excerpt: &str) {
+    pub fn refused(&self, secrets: &[Secret], status: StatusCode, excerpt: &str) {
         self.lock().get_or_insert_with(|| Refusal {
             secrets: secrets.to_vec(),
+            status,
             excerpt: excerpt.to_owned(),
             delay: FIRST_DELAY,
             retry_at: Instant::now() + FIRST_DELAY,

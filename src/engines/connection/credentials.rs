@@ -81,7 +81,7 @@ impl StoredCredentials {
                 let token = source.read()?;
                 let mut session = Session::bearer(&token)?;
                 if let Some(name) = &self.token_header {
-                    session.add_header(name.clone(), "", &token)?;
+                    session.add_header(name, "", &token)?;
                 }
                 Ok(session)
             }
@@ -102,13 +102,9 @@ impl StoredCredentials {
             return Ok(Arc::clone(session));
         }
         if let Login::Password { user, .. } = &self.login
-            && let Some(excerpt) = self.backoff.held_back(&secrets)
+            && let Some((status, excerpt)) = self.backoff.held_back(&secrets)
         {
-            return Err(RequestError::LoginRefused {
-                user: user.clone(),
-                status: StatusCode::UNAUTHORIZED,
-                excerpt,
-            });
+            return Err(RequestError::LoginRefused { user: user.clone(), status, excerpt });
         }
         Ok(Arc::new(fresh))
     }
@@ -125,7 +121,7 @@ impl Credentials for StoredCredentials {
 
     fn record(&self, reply: &Reply) {
         if reply.status() == StatusCode::UNAUTHORIZED {
-            self.backoff.refused(&reply.secrets, &reply.excerpt());
+            self.backoff.refused(&reply.secrets, reply.status(), &reply.excerpt());
         } else {
             self.backoff.accepted();
         }
@@ -135,6 +131,6 @@ impl Credentials for StoredCredentials {
 fn basic_session(user: &str, password: &Secret) -> Result<Session, RequestError> {
     let encoded = Secret::from_network(STANDARD.encode(format!("{user}:{}", password.expose())));
     let mut session = Session { secrets: vec![password.clone()], ..Session::default() };
-    session.add_header(header::AUTHORIZATION, "Basic ", &encoded)?;
+    session.add_header(&header::AUTHORIZATION, "Basic ", &encoded)?;
     Ok(session)
 }

@@ -58,7 +58,15 @@ impl RequestError {
     /// Returns whether the engine refused the login, or a permission.
     #[must_use]
     pub const fn is_denied(&self) -> bool {
-        matches!(self.status(), Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN))
+        matches!(self, Self::LoginRefused { .. })
+            || matches!(self.status(), Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN))
+    }
+
+    /// Returns whether the engine did not answer, or a gateway in front of it gave up waiting.
+    #[must_use]
+    pub const fn is_unanswered(&self) -> bool {
+        matches!(self, Self::Http(HttpError::Unreachable { .. } | HttpError::Timeout { .. }))
+            || matches!(self.status(), Some(StatusCode::GATEWAY_TIMEOUT))
     }
 
     pub(crate) const fn retry_after(&self) -> Option<Duration> {

@@ -90,13 +90,32 @@ async fn the_delay_between_refused_logins_grows_to_fifteen_minutes() {
     for second in 0..3_600 {
         for _target in 0..3 {
             if backoff.held_back(&secrets).is_none() {
-                backoff.refused(&secrets, "no");
+                backoff.refused(&secrets, StatusCode::UNAUTHORIZED, "no");
                 attempts.push(second);
             }
         }
         tokio::time::advance(Duration::from_secs(1)).await;
     }
     assert_eq!(attempts, [0, 10, 40, 130, 400, 1_210, 2_110, 3_010]);
+}
+
+#[tokio::test]
+async fn a_change_that_got_a_web_page_is_not_sent_again_with_new_credentials() {
+    #[derive(Debug)]
+    struct AlwaysNew;
+
+    impl Credentials for AlwaysNew {
+        fn session<'a>(&'a self, _: &'a Transport, _: Option<Rejection<'a>>) -> SessionFuture<'a> {
+            Box::pin(async { Ok(Arc::default()) })
+        }
+    }
+
+    for (request, expected) in [(Request::post("/", &1), 1), (Request::get("/"), 2)] {
+        let (endpoint, requests) = start(|_, _| Html("done").into_response()).await;
+        let connection = Connection::new(Transport::new(endpoint, LIMITS), Arc::new(AlwaysNew));
+        connection.call::<u8>(&request).await.expect_err("it is not JSON");
+        assert_eq!(requests.load(Relaxed), expected, "{request:?}");
+    }
 }
 
 #[tokio::test]

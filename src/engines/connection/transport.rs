@@ -77,7 +77,7 @@ impl Endpoint {
         let mut session = Session::default();
         for (name, value) in self.header_file.as_ref().map(HeaderFile::read).transpose()?.unwrap_or_default()
         {
-            session.add_header(name, "", &value)?;
+            session.add_header(&name, "", &value)?;
         }
         Ok(session)
     }
@@ -158,23 +158,23 @@ fn add_session_headers(headers: &mut HeaderMap, session: &HeaderMap) {
 
 impl Request {
     pub(crate) fn get(path: impl Into<String>) -> Self {
-        Self { method: Method::GET, path: path.into(), body: None, accept: JSON }
+        Self::new(Method::GET, path)
+    }
+
+    pub(crate) fn new(method: Method, path: impl Into<String>) -> Self {
+        Self { method, path: path.into(), body: None, accept: JSON }
     }
 
     pub(crate) fn post(path: impl Into<String>, body: &impl Serialize) -> Self {
-        Self::get(path).with_json(Method::POST, JSON, body)
+        Self::new(Method::POST, path).with_json(JSON, body)
     }
 
-    pub(crate) fn with_json(self, method: Method, media_type: &'static str, body: &impl Serialize) -> Self {
-        self.with_body(
-            method,
-            media_type,
-            serde_json::to_vec(body).expect("request bodies have only text keys"),
-        )
+    pub(crate) fn with_json(self, media_type: &'static str, body: &impl Serialize) -> Self {
+        self.with_body(media_type, serde_json::to_vec(body).expect("request bodies have only text keys"))
     }
 
-    pub(crate) fn with_body(self, method: Method, media_type: &'static str, body: impl Into<Bytes>) -> Self {
-        Self { method, body: Some((media_type, body.into())), ..self }
+    pub(crate) fn with_body(self, media_type: &'static str, body: impl Into<Bytes>) -> Self {
+        Self { body: Some((media_type, body.into())), ..self }
     }
 
     /// Asks for another media type than JSON.
@@ -186,18 +186,18 @@ impl Request {
 impl Session {
     pub(crate) fn bearer(token: &Secret) -> Result<Self, RequestError> {
         let mut session = Self::default();
-        session.add_header(header::AUTHORIZATION, "Bearer ", token)?;
+        session.add_header(&header::AUTHORIZATION, "Bearer ", token)?;
         Ok(session)
     }
 
     pub(crate) fn add_header(
         &mut self,
-        name: HeaderName,
+        name: &HeaderName,
         prefix: &str,
         secret: &Secret,
     ) -> Result<(), RequestError> {
         let value = sensitive_header(&format!("{prefix}{}", secret.expose()));
-        self.headers.append(&name, value.map_err(|_| RequestError::Header(name.to_string()))?);
+        self.headers.append(name, value.map_err(|_| RequestError::Header(name.to_string()))?);
         // Redacting an empty text would put the marker between all characters.
         if !secret.expose().is_empty() {
             self.secrets.push(secret.clone());
@@ -229,6 +229,11 @@ impl Reply {
         }
         let is_denied = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
         is_denied || status.is_redirection() || (request.accept == JSON && !self.is_json())
+    }
+
+    /// Returns whether the request may have changed something, so that it must not be repeated.
+    pub(super) fn may_follow_change(&self, request: &Request) -> bool {
+        request.method != Method::GET && self.status().is_success()
     }
 
     pub(crate) fn is_json(&self) -> bool {

@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{
     body::Bytes,
-    http::{HeaderMap, StatusCode},
+    http::{HeaderMap, StatusCode, header},
 };
 use serde_json::Value;
 
@@ -105,16 +105,18 @@ impl HttpActuator {
         let body =
             request.body.as_ref().map_or_else(Bytes::new, |(body, form)| body.render(&values, *form).into());
         let bounds = ResponseLimits { timeout: self.file.timeout, body_bytes: self.file.answer_bytes };
+        // Only a password can lock an account. A token may be refused for one target and accepted for the others.
+        let has_password =
+            headers.get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Basic "));
         let secrets = Vec::from_iter(values.secrets.values().cloned());
-        if let Some(earlier) = self.backoff.held_back(&secrets) {
-            let refusal =
-                HttpResponse { status: StatusCode::UNAUTHORIZED, body: earlier.into(), retry_after: None };
+        if has_password && let Some((status, earlier)) = self.backoff.held_back(&secrets) {
+            let refusal = HttpResponse { status, body: earlier.into(), retry_after: None };
             return Err(refusal_error(doing(), &refusal, &secrets));
         }
         let answer =
             self.client.send(request.method.clone(), &url, headers, body, bounds).await.map_err(no_answer)?;
-        if answer.status == StatusCode::UNAUTHORIZED && !secrets.is_empty() {
-            self.backoff.refused(&secrets, &response_excerpt(&answer, &secrets));
+        if has_password && answer.status == StatusCode::UNAUTHORIZED {
+            self.backoff.refused(&secrets, answer.status, &response_excerpt(&answer, &secrets));
         } else {
             self.backoff.accepted();
         }

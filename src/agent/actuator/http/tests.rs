@@ -608,3 +608,24 @@ async fn recorded_temporal_schedule_is_paused_and_its_task_queue_is_limited() {
     }
     engine.finish();
 }
+
+#[tokio::test]
+async fn a_refused_password_is_held_back_for_all_targets_but_a_refused_token_is_not() {
+    for (scheme, is_held_back) in [("Basic", true), ("Bearer", false)] {
+        let requests = Arc::new(Mutex::new(0));
+        let counted = Arc::clone(&requests);
+        let refuse = async move || {
+            *counted.lock().expect("the lock is not poisoned") += 1;
+            StatusCode::UNAUTHORIZED
+        };
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let url = format!("http://{}", listener.local_addr().expect("it is bound"));
+        tokio::spawn(axum::serve(listener, Router::new().fallback(refuse)).into_future());
+        let directory = dir_with_token();
+        let first = http_actuator(&POOL_REQUEST_FILE.replace("Bearer", scheme), &url, directory.path());
+        for _target in 0..20 {
+            first.clone_with_labels(BTreeMap::new()).read(&plan()).await.expect_err("the login is refused");
+        }
+        assert_eq!(*requests.lock().expect("the lock is not poisoned") < 20, is_held_back, "{scheme}");
+    }
+}
