@@ -1,6 +1,6 @@
 //! How much of a pipeline's history the rule needs, so that a reader can fetch and keep less than all of it.
 //!
-//! Invariant: leaving out what this module calls unnecessary never changes a verdict.
+//! Invariant: neither function changes a verdict. A pipeline that is certainly well is well, and forgotten runs decide nothing.
 
 use crate::{
     Interval, Norms, Pipeline, Run, RunState, Settings, Status,

@@ -5,7 +5,8 @@
 use serde::Serialize;
 
 use crate::{
-    DAY, Debt, Interval, Norms, Pause, Pipeline, Run, RunState, Settings, clock::Stopwatch, debt::Ledger,
+    DAY, Debt, Interval, Norms, Pause, Pipeline, Run, RunState, Settings, Trigger, clock::Stopwatch,
+    debt::Ledger,
 };
 use quorate_types::{Millis, UnixMillis};
 
@@ -129,7 +130,9 @@ pub(crate) fn judge_by(
     if settings.ignore {
         return Verdict { status: Status::Ignored, ..verdict };
     }
-    let runs_by_itself = pipeline.has_own_trigger || pipeline.runs.automatic().next().is_some();
+    // The runs of a schedule that has since been removed do not count, because no later run could make up for them.
+    let is_child = pipeline.runs.automatic().next_back().is_some_and(|run| run.trigger == Trigger::Pipeline);
+    let runs_by_itself = pipeline.has_own_trigger || is_child;
     if !runs_by_itself && settings.every.is_none() {
         return Verdict { status: Status::Manual, ..verdict };
     }

@@ -200,7 +200,7 @@ pub(super) fn judge(input: &Snapshot) -> Expected {
     if input.settings.ignore {
         return Expected { status: Status::Ignored, ..expected };
     }
-    if !starts_by_itself(input, &runs) && input.settings.every.is_none() {
+    if !starts_by_itself(input) && input.settings.every.is_none() {
         return Expected { status: Status::Manual, ..expected };
     }
 
@@ -216,8 +216,10 @@ pub(super) fn judge(input: &Snapshot) -> Expected {
     expected
 }
 
-fn starts_by_itself(input: &Snapshot, runs: &[Entry<'_>]) -> bool {
-    input.pipeline.has_own_trigger || runs.iter().any(|run| run.is_automatic)
+fn starts_by_itself(input: &Snapshot) -> bool {
+    let automatic = input.pipeline.runs.iter().filter(|run| run.trigger != Trigger::Manual);
+    let newest = automatic.max_by_key(|run| (run.due, &run.id));
+    input.pipeline.has_own_trigger || newest.is_some_and(|run| run.trigger == Trigger::Pipeline)
 }
 
 /// Evaluates each row of the table. A condition is `None` if it needs a first sign of life that is not known.
@@ -262,7 +264,7 @@ fn conditions(
         .any(|run| counted_since(input, run.queued) >= terms.allowance);
 
     let has_no_plan = pipeline.next_due.is_none_or(|due| due.as_millis() > input.now + 365 * DAY);
-    let idle = if is_active && starts_by_itself(input, runs) && has_no_plan {
+    let idle = if is_active && starts_by_itself(input) && has_no_plan {
         let newest = runs.iter().rfind(|run| run.is_automatic);
         reached_since(newest.map(|run| run.queued), (3 * terms.period).max(4 * DAY))
     } else {
