@@ -4,16 +4,15 @@
 //! nothing else. Invariant: a verdict gets worse only on records from a read of that one pipeline.
 
 pub(crate) mod entry;
+mod gather;
 mod polling;
 mod screening;
 
 pub use entry::Entry;
 
-use std::{cell::RefCell, collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
-use futures_util::{StreamExt as _, stream};
-use tokio::time::Instant;
-
+use self::gather::gather;
 use quorate_engines::{
     RequestError,
     airflow::reader::{AirflowReader, DagList},
@@ -21,14 +20,12 @@ use quorate_engines::{
 };
 use quorate_pipelines::{Interval, Override, Status};
 use quorate_runtime::{causes::error_chain, clock::wall_clock};
-use quorate_types::UnixMillis;
+use quorate_types::{Millis, UnixMillis};
 
-/// The number of requests in flight. Airflow's API server has 15 database connections, and also serves running tasks.
-const CONCURRENCY: usize = 4;
-/// The number of reads in a row that get no answer, after which the others are not tried. Each may take a minute.
-const MAX_UNANSWERED_READS: usize = 2 * CONCURRENCY;
-/// The time that a scheduler gets to create a run that has just become due, as after a resume or a deploy.
-const SCHEDULER_DELAY: Duration = Duration::from_secs(5);
+/// The time that a scheduler gets to create an overdue run after it was listed. It needs a moment after a resume or a deploy.
+const DELAY_AFTER_LISTING: Millis = Millis::from_secs(5);
+/// The time that it gets after the run was due. It creates only a few runs at once, so it lags when many are due together.
+const DELAY_AFTER_DUE: Millis = Millis::from_secs(60);
 /// The most outages to remember. Older ones matter only to a pipeline that has paged long ago.
 const MAX_OUTAGES: usize = 1_000;
 
@@ -40,10 +37,13 @@ pub struct Fleet {
     /// The engine's components, or why their state could not be read.
     pub(crate) components: Result<Vec<Component>, String>,
     pub(crate) load_errors: Result<Vec<LoadError>, String>,
+    /// The names of scheduled pipelines that the engine has recently stopped loading without an error.
+    pub(crate) vanished: Vec<String>,
+    /// Why the latest poll could not read the runs that have changed.
+    pub(crate) changes_error: Option<String>,
     outages: Vec<Interval>,
     /// When the latest list of pipelines was requested.
     pub(crate) listed_at: UnixMillis,
-    listed: Instant,
     /// The time on the engine's clock up to which changes have been read.
     changes_read_until: UnixMillis,
     /// Whether every entry has its open runs, also those that are older than its other runs.
@@ -90,7 +90,8 @@ impl Fleet {
             load_errors: Ok(Vec::new()),
             outages: Vec::new(),
             listed_at: wall_clock(),
-            listed: Instant::now(),
+            vanished: Vec::new(),
+            changes_error: None,
             changes_read_until: UnixMillis::ZERO,
             knows_open_runs: false,
         };
@@ -119,8 +120,12 @@ impl Fleet {
     /// Reads the engine's health and its list of pipelines. Returns a time that the engine's clock had reached before.
     async fn list(&mut self) -> Result<UnixMillis, RequestError> {
         let started = wall_clock();
-        let components = self.reader.read_health().await;
-        let DagList { dags, load_errors } = self.reader.list_dags().await?;
+        let components = match self.reader.read_health().await {
+            Err(error @ RequestError::LoginRefused { .. }) => return Err(error),
+            other => other,
+        };
+        let DagList { dags, vanished, load_errors } = self.reader.list_dags(started).await?;
+        self.vanished = vanished;
         self.components = components.map_err(|error| error_chain(&error));
         self.load_errors = load_errors.map_err(|error| error_chain(&error));
         let mut earlier = std::mem::take(&mut self.entries);
@@ -132,15 +137,22 @@ impl Fleet {
             self.entries.insert(entry.dag.id.clone(), entry);
         }
         self.listed_at = started;
-        self.listed = Instant::now();
-        let scheduler = self.components.iter().flatten().find(|component| component.is_scheduler).cloned();
-        match &scheduler {
-            Some(Component { is_healthy: false, last_heartbeat, .. }) => {
-                self.start_outage(last_heartbeat.unwrap_or_default());
-            }
-            Some(_) | None => self.end_outage(started),
+        let heartbeat = self.scheduler().and_then(|scheduler| scheduler.last_heartbeat);
+        if self.is_scheduler_down() {
+            self.start_outage(heartbeat.unwrap_or_default());
+        } else {
+            // Also if its state is unknown. An outage that nothing confirms could hold back every page for ever.
+            self.end_outage(started);
         }
-        Ok(scheduler.and_then(|scheduler| scheduler.last_heartbeat).map_or(started, |beat| beat.min(started)))
+        Ok(heartbeat.map_or(started, |beat| beat.min(started)))
+    }
+
+    fn scheduler(&self) -> Option<&Component> {
+        self.components.iter().flatten().find(|component| component.is_scheduler)
+    }
+
+    fn is_scheduler_down(&self) -> bool {
+        self.scheduler().is_some_and(|scheduler| !scheduler.is_healthy)
     }
 
     fn start_outage(&mut self, start: UnixMillis) {
@@ -165,74 +177,52 @@ impl Fleet {
         since: Option<UnixMillis>,
         progress: &dyn Fn(Progress),
     ) {
-        let unanswered = RefCell::new(Vec::new());
-        let fleet = &*self;
-        let read = async |id: &String| {
-            let entry = fleet.entries[id].clone();
-            if let Some(error) = unanswered.borrow().get(MAX_UNANSWERED_READS - 1) {
-                return entry.unreadable(String::clone(error));
+        let reads = ids.iter().map(|id| self.read_history(self.entries[id].clone(), since));
+        let results =
+            gather(reads, |done| progress(Progress { stage: Stage::Histories, done, total: ids.len() }))
+                .await;
+        for (id, result) in ids.iter().zip(results) {
+            let entry = self.entries.get_mut(id).expect("the IDs come from the entries");
+            match result {
+                Ok(read) => *entry = read,
+                Err(error) => entry.mark_unreadable(error, self.listed_at),
             }
-            match fleet.read_history(entry.clone(), since).await {
-                Ok(entry) => {
-                    unanswered.borrow_mut().clear();
-                    entry
-                }
-                Err(error) => {
-                    if matches!(error, RequestError::Http(_)) {
-                        unanswered.borrow_mut().push(error_chain(&error));
-                    }
-                    entry.unreadable(error_chain(&error))
-                }
-            }
-        };
-        let entries = gather(ids.iter().map(read), Stage::Histories, progress).await;
-        self.entries.extend(entries.into_iter().map(|entry| (entry.dag.id.clone(), entry)));
+        }
     }
 
     async fn read_history(&self, mut entry: Entry, since: Option<UnixMillis>) -> Result<Entry, RequestError> {
+        let is_new_problem = entry.status() > Status::Warning;
+        let next_run = entry.dag.next_run.unwrap_or_default().min(self.listed_at);
+        let scheduler_deadline = self.listed_at.plus(DELAY_AFTER_LISTING).max(next_run.plus(DELAY_AFTER_DUE));
         loop {
             let now = wall_clock();
-            let had_time = self.listed.elapsed() >= SCHEDULER_DELAY;
             let known = self.knows_open_runs.then_some(&entry.records.runs);
             let history = self.reader.read_history(&entry.dag, known, since, now).await?;
             if history.runs.automatic().next().is_none() && entry.needs_creation_time() {
                 // Without it, the verdict says what is unknown.
                 entry.records.created = self.reader.read_creation_time(&entry.dag.id).await.unwrap_or(None);
             }
-            let had_problem = entry.status() <= Status::Warning;
             let read = entry.clone().with_history(history, since, &self.outages, now);
-            if had_time || had_problem || !read.may_await_scheduler() {
+            let remaining = scheduler_deadline.since(now).min(DELAY_AFTER_LISTING);
+            let may_pass = is_new_problem && read.may_await_scheduler() && !self.is_scheduler_down();
+            if !may_pass || remaining == Millis::ZERO {
                 return Ok(read);
             }
-            tokio::time::sleep_until(self.listed + SCHEDULER_DELAY).await;
+            tokio::time::sleep(Duration::from_millis(remaining.as_millis())).await;
         }
     }
 
     /// Asks the engine for the cause of each problem.
     pub async fn find_causes(&mut self, progress: &dyn Fn(Progress)) {
-        let reader = &self.reader;
-        let find = async |entry: &mut Entry| {
-            let cause = reader.find_cause(&entry.dag, &entry.records.runs, entry.run_to_inspect()).await;
-            entry.cause = cause.map_err(|error| error_chain(&error));
-        };
         let unwell =
             Vec::from_iter(self.entries.values_mut().filter(|entry| entry.status() <= Status::Warning));
-        gather(unwell.into_iter().map(find), Stage::Causes, progress).await;
+        let total = unwell.len();
+        let reads = unwell
+            .iter()
+            .map(|entry| self.reader.find_cause(&entry.dag, &entry.records.runs, entry.run_to_inspect()));
+        let causes = gather(reads, |done| progress(Progress { stage: Stage::Causes, done, total })).await;
+        for (entry, cause) in unwell.into_iter().zip(causes) {
+            entry.cause = cause;
+        }
     }
-}
-
-/// Runs a few of the reads at a time, and returns their results in any order.
-async fn gather<T>(
-    reads: impl ExactSizeIterator<Item = impl Future<Output = T>>,
-    stage: Stage,
-    progress: &dyn Fn(Progress),
-) -> Vec<T> {
-    let total = reads.len();
-    let mut running = stream::iter(reads).buffer_unordered(CONCURRENCY);
-    let mut results = Vec::new();
-    while let Some(result) = running.next().await {
-        results.push(result);
-        progress(Progress { stage, done: results.len(), total });
-    }
-    results
 }

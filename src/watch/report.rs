@@ -75,6 +75,8 @@ pub struct Summary {
     pub paused: usize,
     pub manual: usize,
     pub ignored: usize,
+    /// The names of scheduled pipelines that the engine has recently stopped loading without an error. They are not counted.
+    pub vanished: Vec<String>,
     pub past: Option<PastNotices>,
 }
 
@@ -114,6 +116,7 @@ impl<'a> Report<'a> {
             paused,
             manual: count(Status::Manual),
             ignored: count(Status::Ignored),
+            vanished: fleet.vanished.clone(),
             past: since.map(|since_ms| PastNotices {
                 since_ms,
                 pages: sent(Notice::Page),
@@ -224,8 +227,16 @@ fn list_engine_problems(fleet: &Fleet) -> Vec<EngineProblem> {
         }
         Err(error) => problems.push(unknown(format!("the list of import errors could not be read: {error}"))),
     }
+    if let Some(error) = &fleet.changes_error {
+        problems.push(unknown(format!(
+            "the newest runs could not be read, so verdicts may be out of date: {error}"
+        )));
+    }
     if fleet.entries.is_empty() {
-        problems.push(unknown("this login sees no pipelines; check its permissions".to_owned()));
+        problems.push(unknown(
+            "Airflow lists no DAGs that it can load; check its DAG directory, and this login's permissions"
+                .to_owned(),
+        ));
     }
     problems
 }
@@ -234,7 +245,8 @@ fn describe_outage(component: &Component, now: UnixMillis) -> EngineProblem {
     let Component { name, is_scheduler, last_heartbeat, .. } = *component;
     let has_lasted = last_heartbeat.is_none_or(|last| now.since(last) >= MIN_PAGING_OUTAGE);
     let since = last_heartbeat.map(|last| format!(" since {}", format_past(last, now))).unwrap_or_default();
-    let effect = if is_scheduler { "; no run starts, and the pipelines' clocks stand still" } else { "" };
+    let effect =
+        if is_scheduler { "; no run starts, and this time does not count against any pipeline" } else { "" };
     EngineProblem {
         // Whether pipelines need the other components shows in their runs.
         status: if is_scheduler && has_lasted { Status::Page } else { Status::Warning },

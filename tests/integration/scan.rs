@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 use axum::http::StatusCode;
 use serde_json::{Value, json};
 
-use self::airflow::{DAY, MINUTE, MockAirflow, format_time};
+use self::airflow::{DAY, MINUTE, MockAirflow, Run, format_time};
 use crate::harness::cluster::{quorate_command, temp_directory};
 
 struct Scan {
@@ -108,6 +108,42 @@ async fn a_long_incident_has_its_true_start_and_costs_few_requests() {
 }
 
 #[tokio::test]
+async fn a_schedule_that_airflow_skips_pages_although_its_next_time_is_recent() {
+    let mut airflow = MockAirflow::new();
+    let next_run = json!(format_time(airflow.now - 2 * MINUTE));
+    let pressed_again = Run { due: airflow.now - MINUTE, run_type: "manual", state: "queued" };
+    for (id, outcomes, newest) in
+        [("never_created", "ssssss", None), ("blocked", "ssssssO", Some(pressed_again))]
+    {
+        let dag = airflow.add(id, 5 * MINUTE, outcomes);
+        dag.runs.iter_mut().for_each(|run| run.due -= 3 * DAY);
+        dag.runs.extend(newest);
+        dag.fields.extend([("next_dagrun_run_after", next_run.clone()), ("max_active_runs", json!(1))]);
+    }
+    let (url, airflow) = airflow.serve().await;
+    let found = pipelines(&url, &[]).await;
+    for (id, minutes_later) in [("never_created", 4), ("blocked", -1)] {
+        assert_eq!(found[id]["status"], "page", "{id}");
+        assert_eq!(found[id]["since_ms"], (airflow.now - 3 * DAY + minutes_later * MINUTE) * 1_000, "{id}");
+    }
+}
+
+#[tokio::test]
+async fn every_finds_the_last_success_behind_many_manual_failures() {
+    let mut airflow = MockAirflow::new();
+    for (id, outcomes) in [
+        ("recent", "S".repeat(200) + &"F".repeat(150)),
+        ("old", "S".to_owned() + &"F".repeat(900)),
+        ("never", "F".repeat(900)),
+    ] {
+        let fields = [("timetable_summary", Value::Null), ("tags", json!([{"name": "quorate:every=26h"}]))];
+        airflow.add(id, 5 * MINUTE, &outcomes).fields.extend(fields);
+    }
+    let found = pipelines(&airflow.serve().await.0, &[]).await;
+    assert_eq!(["recent", "old", "never"].map(|id| &found[id]["status"]), ["well", "page", "page"]);
+}
+
+#[tokio::test]
 async fn the_estimate_counts_each_past_incident_once() {
     let mut airflow = MockAirflow::new();
     let week = |failures: usize| "s".repeat(168 - failures) + &"f".repeat(failures);
@@ -122,9 +158,12 @@ async fn the_estimate_counts_each_past_incident_once() {
 async fn a_dag_in_a_broken_file_stays_but_one_that_was_removed_does_not_return() {
     let mut airflow = MockAirflow::new();
     let now = airflow.now;
-    for (id, file, parsed) in
-        [("broken", "a.py", now), ("removed", "a.py", now - DAY), ("deleted", "b.py", now)]
-    {
+    for (id, file, parsed) in [
+        ("broken", "a.py", now),
+        ("removed", "a.py", now - MINUTE),
+        ("invalid", "a.py", now - DAY),
+        ("deleted", "b.py", now),
+    ] {
         airflow.add(id, DAY, "sss").fields.extend([
             ("is_stale", json!(true)),
             ("has_import_errors", json!(true)),
@@ -132,14 +171,16 @@ async fn a_dag_in_a_broken_file_stays_but_one_that_was_removed_does_not_return()
             ("last_parsed_time", json!(format_time(parsed))),
         ]);
     }
-    let error = |id: u8, file: &str| json!({"import_error_id": id, "filename": file, "stack_trace": "SyntaxError: x\n"});
-    airflow.import_errors = vec![error(1, "a.py"), error(2, "new.py")];
+    let error = |id: u8, file: &str, text: &str| json!({"import_error_id": id, "filename": file, "stack_trace": text});
+    airflow.import_errors =
+        vec![error(1, "a.py", "Cycle detected in DAG: invalid"), error(2, "new.py", "SyntaxError: x\n")];
     let (url, _airflow) = airflow.serve().await;
     let output = scan(&url, &[]).await.stdout;
     for expected in [
         "WARNING  new.py does not load: SyntaxError: x",
         "WARNING  broken: its code does not load",
-        "1 pipeline:",
+        "2 pipelines:",
+        "hangs the parser: deleted, removed\n",
     ] {
         assert!(output.contains(expected), "{output}");
     }

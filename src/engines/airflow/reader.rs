@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use self::wire::{DagRun, DagVersion, Health, ImportError, ListedDag};
 use super::{AirflowApi, DAG_LIST, Generation, PAGE_SIZE, Page};
 use crate::{RequestError, connection::Request, facts::Component, percent_encode_value};
-use quorate_pipelines::{Pipeline, Run, Runs};
+use quorate_pipelines::{Pipeline, Run};
 use quorate_types::{UnixMillis, Utc};
 
 /// The filter for runs that have not ended.
@@ -57,42 +57,38 @@ impl AirflowReader {
         Ok(self.api.read::<Health>(&Request::get(path)).await?.into_components())
     }
 
-    pub async fn list_dags(&self) -> Result<DagList, RequestError> {
+    pub async fn list_dags(&self, now: UnixMillis) -> Result<DagList, RequestError> {
         let list = self.by_generation("/api/v1/dags?order_by=dag_id&only_active=false", DAG_LIST);
         let dags = self.api.list(list, |dag: &ListedDag| dag.dag_id.clone()).await?;
         let errors = format!("{}/importErrors?order_by=import_error_id", self.base());
         let errors = self.api.list(&errors, |error: &ImportError| error.import_error_id).await;
-        Ok(DagList::new(dags.into_values().collect(), errors.map(|errors| errors.into_values().collect())))
+        Ok(DagList::new(
+            dags.into_values().collect(),
+            errors.map(|errors| errors.into_values().collect()),
+            now,
+        ))
     }
 
     /// Returns the runs that are open, of those that were due by `now`.
     pub async fn read_open_runs(&self, now: UnixMillis) -> Result<RunsByDag, RequestError> {
-        // With a fixed end the list can only shrink, and paging notices that.
+        // Paging notices runs that leave the list, unless as many join it. A fixed end keeps new scheduled runs out.
         let until = format!("{}_lte={}", self.sort_field(), query_time(now));
-        self.list_runs_of_all(&format!("{OPEN_STATES}&{until}"), now).await
+        self.list_runs_of_all(&format!("{OPEN_STATES}&{until}")).await
     }
 
     /// Returns the runs that were created or changed since a time on Airflow's clock. Deleted runs do not show.
-    pub async fn read_changed_runs(
-        &self,
-        since: UnixMillis,
-        now: UnixMillis,
-    ) -> Result<RunsByDag, RequestError> {
-        self.list_runs_of_all(&format!("updated_at_gte={}", query_time(since)), now).await
+    pub async fn read_changed_runs(&self, since: UnixMillis) -> Result<RunsByDag, RequestError> {
+        self.list_runs_of_all(&format!("updated_at_gte={}", query_time(since))).await
     }
 
-    async fn list_runs_of_all(&self, filter: &str, now: UnixMillis) -> Result<RunsByDag, RequestError> {
+    async fn list_runs_of_all(&self, filter: &str) -> Result<RunsByDag, RequestError> {
         let list = format!("{}/dags/~/dagRuns?order_by=id&{filter}", self.base());
         let runs = self.api.list(&list, |run: &DagRun| (run.dag_id.clone(), run.dag_run_id.clone())).await?;
-        Ok(group_by_dag(runs.into_values(), now))
+        Ok(group_by_dag(runs.into_values()))
     }
 
     /// Reads one page of the newest runs of these DAGs together.
-    pub async fn read_newest_runs(
-        &self,
-        dag_ids: &[&str],
-        now: UnixMillis,
-    ) -> Result<NewestRuns, RequestError> {
+    pub async fn read_newest_runs(&self, dag_ids: &[&str]) -> Result<NewestRuns, RequestError> {
         #[derive(Serialize)]
         struct Filter<'a> {
             dag_ids: &'a [&'a str],
@@ -103,7 +99,7 @@ impl AirflowReader {
         let filter = Filter { dag_ids, order_by: format!("-{}", self.sort_field()), page_limit: PAGE_SIZE };
         let request = Request::post(format!("{}/dags/~/dagRuns/list", self.base()), &filter);
         let Page { entries, total_entries } = self.api.read::<Page<DagRun>>(&request).await?;
-        Ok(NewestRuns { is_complete: entries.len() >= total_entries, runs: group_by_dag(entries, now) })
+        Ok(NewestRuns { is_complete: entries.len() >= total_entries, runs: group_by_dag(entries) })
     }
 
     /// Returns when Airflow first loaded a DAG. Airflow 2 does not record it.
@@ -114,19 +110,6 @@ impl AirflowReader {
         let path = format!("{}/dagVersions?order_by=version_number&limit=1", self.dag_path(dag_id));
         let versions: Page<DagVersion> = self.api.read(&Request::get(path)).await?;
         Ok(versions.entries.first().map(|first| first.created_at.0))
-    }
-
-    /// Keeps what an earlier read knew about a run, where the newer record does not say it.
-    ///
-    /// Airflow 2 does not report when it queued a run, so one that has not started counts as queued when it was first seen.
-    pub fn keep_queue_time(&self, run: &mut Run, known: &Runs, now: UnixMillis) {
-        let is_unstarted =
-            self.api.generation == Generation::Two && run.ended_at().is_none() && run.queued == now;
-        if is_unstarted
-            && let Some(earlier) = known.iter().rfind(|other| other.id == run.id && other.state == run.state)
-        {
-            run.queued = earlier.queued;
-        }
     }
 
     /// Returns the address of a DAG's page, or of one of its runs, in Airflow's web interface.
@@ -166,10 +149,10 @@ fn query_time(time: UnixMillis) -> String {
     percent_encode_value(&Utc(time).to_rfc_3339())
 }
 
-fn group_by_dag(runs: impl IntoIterator<Item = DagRun>, now: UnixMillis) -> RunsByDag {
+fn group_by_dag(runs: impl IntoIterator<Item = DagRun>) -> RunsByDag {
     let mut by_dag = RunsByDag::new();
     for run in runs {
-        let translated = run.to_run(now);
+        let translated = run.to_run();
         by_dag.entry(run.dag_id).or_default().push(translated);
     }
     by_dag
@@ -190,12 +173,12 @@ pub fn translate_responses(json: &[u8], now: UnixMillis) -> Vec<(Dag, Pipeline)>
     drop(serde_json::from_slice(json).map(Health::into_components));
     drop(serde_json::from_slice(json).map(|log: logs::StructuredLog| log.last_error()));
     let Lists { dags, dag_runs, import_errors } = serde_json::from_slice(json).unwrap_or_default();
-    let mut runs = group_by_dag(dag_runs, now);
+    let mut runs = group_by_dag(dag_runs);
     let translate = |dag: Dag| {
         let mut records =
             Pipeline { runs: runs.remove(&dag.id).unwrap_or_default().into(), ..Pipeline::default() };
         dag.describe(&mut records, now);
         (dag, records)
     };
-    DagList::new(dags, Ok(import_errors)).dags.into_iter().map(translate).collect()
+    DagList::new(dags, Ok(import_errors), now).dags.into_iter().map(translate).collect()
 }

@@ -10,10 +10,12 @@ use quorate_pipelines::{
     Interval, InvalidTag, Override, Pause, Pipeline, Run, SentNotice, Settings, Status, Verdict,
     is_certainly_well, judge, replay,
 };
-use quorate_types::UnixMillis;
+use quorate_types::{Millis, UnixMillis};
 
 /// The number of runs above which those that no verdict needs are dropped. It bounds memory, and leaves enough to show.
 const MAX_KEPT_RUNS: usize = 120;
+/// The wait after a history could not be read twice in a row. A read that fails can cost 20 requests.
+const FIRST_RETRY_WAIT: Millis = Millis::from_secs(60);
 
 #[derive(Clone, Debug)]
 pub struct Entry {
@@ -22,7 +24,7 @@ pub struct Entry {
     pub(crate) settings: Settings,
     pub(crate) invalid_tags: Vec<InvalidTag>,
     pub(crate) knowledge: Knowledge,
-    /// When the history was last read by itself, or else when the pipeline was first listed.
+    /// When the history was last requested, or else when the pipeline was first listed.
     pub(crate) read_at: UnixMillis,
     /// The cause of the problem, or why it could not be read.
     pub(crate) cause: Result<Option<Cause>, String>,
@@ -35,7 +37,11 @@ pub struct Entry {
 #[derive(Clone, Debug)]
 pub(crate) enum Knowledge {
     Unread,
-    Unreadable(String),
+    /// `attempts` counts the reads in a row that have failed.
+    Unreadable {
+        error: String,
+        attempts: u32,
+    },
     /// The newest runs show that the pipeline has no problem. The verdict's norms are not reliable.
     Screened(Verdict),
     Read(Verdict),
@@ -90,7 +96,7 @@ impl Entry {
     pub const fn verdict(&self) -> Option<&Verdict> {
         match &self.knowledge {
             Knowledge::Screened(verdict) | Knowledge::Read(verdict) => Some(verdict),
-            Knowledge::Unread | Knowledge::Unreadable(_) => None,
+            Knowledge::Unread | Knowledge::Unreadable { .. } => None,
         }
     }
 
@@ -137,7 +143,7 @@ impl Entry {
         let earlier = match &self.knowledge {
             Knowledge::Read(earlier) => earlier,
             Knowledge::Screened(_) => return self.accept_if_well(false, outages, now),
-            Knowledge::Unread | Knowledge::Unreadable(_) => return false,
+            Knowledge::Unread | Knowledge::Unreadable { .. } => return false,
         };
         let records = self.described(now);
         let verdict = judge(&records, &self.settings, outages, now);
@@ -172,14 +178,26 @@ impl Entry {
         self
     }
 
-    pub(super) fn unreadable(self, error: String) -> Self {
-        Self { knowledge: Knowledge::Unreadable(error), ..self }
+    pub(super) fn mark_unreadable(&mut self, error: String, now: UnixMillis) {
+        self.knowledge = Knowledge::Unreadable { error, attempts: self.failed_attempts() + 1 };
+        self.read_at = now;
+    }
+
+    /// Returns when the history may be read. After repeated failures that is later and later, up to `longest_wait`.
+    pub(super) fn next_attempt_at(&self, longest_wait: Millis) -> UnixMillis {
+        let Some(repeats) = self.failed_attempts().checked_sub(2) else { return UnixMillis::ZERO };
+        self.read_at.plus(FIRST_RETRY_WAIT.times(2_u64.saturating_pow(repeats)).min(longest_wait))
+    }
+
+    const fn failed_attempts(&self) -> u32 {
+        if let Knowledge::Unreadable { attempts, .. } = self.knowledge { attempts } else { 0 }
     }
 
     /// Returns whether the pipeline's problem may only be that the scheduler has not yet created a run.
     pub(super) fn may_await_scheduler(&self) -> bool {
         let debt = self.verdict().and_then(|verdict| verdict.debt.as_ref());
-        let has_explanation = self.dag.load_error.is_some() || self.dag.is_blocked(&self.records.runs);
+        let has_explanation =
+            self.dag.load_error.is_some() || self.dag.blocking_run(&self.records.runs).is_some();
         self.status() <= Status::Warning
             && debt.is_some_and(|debt| debt.oldest_run.is_none())
             && !has_explanation

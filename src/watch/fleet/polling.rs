@@ -1,73 +1,79 @@
 //! Keeps a fleet current with few requests: the list of pipelines, the runs that changed, and a few histories in turn.
 //!
-//! A list of changes cannot show a deleted run. Invariant: every history is read again within the refresh interval.
+//! A list of changes cannot show a deleted run, so every history is read again now and then. Invariant: those routine
+//! reads take a bounded part of a poll, so they cannot delay a new problem for long.
 
 use std::num::NonZeroU16;
 
 use super::{Entry, Fleet, entry::Knowledge};
-use quorate_engines::{RequestError, airflow::reader::AirflowReader};
+use quorate_engines::RequestError;
 use quorate_pipelines::Run;
-use quorate_runtime::clock::wall_clock;
+use quorate_runtime::causes::error_chain;
 use quorate_types::{Millis, UnixMillis};
 
 /// How far each list of changes reaches back before the last one. A change gets its time before it is committed.
 const CHANGE_OVERLAP: Millis = Millis::from_secs(60);
+/// The most routine reads in one poll. With a poll every 30 s, they cover 2,400 pipelines an hour.
+const MAX_ROUTINE_READS: usize = 20;
 
 impl Fleet {
     /// The budget for staying current. A poll every 30 s of 1,000 pipelines fits in it.
     pub const REQUESTS_PER_MINUTE: NonZeroU16 = NonZeroU16::new(60).expect("not zero");
-    /// The longest time for which a deleted run can go unnoticed.
+    /// The time in which every history is read again, and so the longest for which a deleted run goes unnoticed.
     pub const REFRESH_INTERVAL: Millis = Millis::from_secs(3_600);
 
-    /// Brings the verdicts up to date. After an error they stay as they were, and the time counts as an outage.
+    /// Brings the verdicts up to date. If the pipelines cannot be listed, the verdicts stay, and the time counts as an outage.
     pub async fn poll(&mut self, refresh_interval: Millis) -> Result<(), RequestError> {
         let previous = self.listed_at;
-        if let Err(error) = self.read_changes().await {
-            self.start_outage(previous);
-            return Err(error);
+        let engine_time = self.list().await.inspect_err(|_| self.start_outage(previous))?;
+        // Routine reads have covered older changes, and a longer list could fail for its length alone.
+        let since = self.changes_read_until.max(engine_time.minus(refresh_interval));
+        self.changes_error = self.read_changes(since).await.err().map(|error| error_chain(&error));
+        if self.changes_error.is_none() {
+            self.changes_read_until = engine_time;
         }
-        let now = self.listed_at;
-        let mut ids = Vec::new();
-        let mut current = Vec::new();
-        for (id, entry) in &mut self.entries {
-            if !entry.rejudge(&self.outages, now) {
-                ids.push(id.clone());
-            } else if !entry.settings.ignore {
-                current.push((entry.read_at, id.clone()));
-            }
-        }
-        // Spread the reads over nine tenths of the interval, so that they do not all come due together.
-        let cycle_ms = (refresh_interval.as_millis() / 10 * 9).max(1);
-        let share = (current.len() as u64).saturating_mul(now.since(previous).as_millis()).div_ceil(cycle_ms);
-        current.sort_unstable();
-        for (position, (read_at, id)) in (0..).zip(current) {
-            if position < share || now.since(read_at) >= refresh_interval {
-                ids.push(id);
-            }
-        }
+        let ids = self.choose_reads(previous, refresh_interval);
         self.read_histories(&ids, None, &|_| ()).await;
         Ok(())
     }
 
-    async fn read_changes(&mut self) -> Result<(), RequestError> {
-        let engine_time = self.list().await?;
-        let now = wall_clock();
-        let changes =
-            self.reader.read_changed_runs(self.changes_read_until.minus(CHANGE_OVERLAP), now).await?;
-        self.changes_read_until = engine_time;
-        for (id, runs) in changes {
-            let Some(entry) = self.entries.get_mut(&id) else { continue };
-            for run in runs {
-                apply_change(&self.reader, entry, run, now);
+    async fn read_changes(&mut self, since: UnixMillis) -> Result<(), RequestError> {
+        for (id, runs) in self.reader.read_changed_runs(since.minus(CHANGE_OVERLAP)).await? {
+            if let Some(entry) = self.entries.get_mut(&id) {
+                runs.into_iter().for_each(|run| apply_change(entry, run));
             }
         }
         Ok(())
     }
+
+    /// Judges every pipeline again. Returns those that may have got worse, and then those whose turn it is.
+    fn choose_reads(&mut self, previous_poll: UnixMillis, refresh_interval: Millis) -> Vec<String> {
+        let now = self.listed_at;
+        let mut ids = Vec::new();
+        let mut current = Vec::new();
+        for (id, entry) in &mut self.entries {
+            if entry.rejudge(&self.outages, now) {
+                current.extend((!entry.settings.ignore).then_some((entry.read_at, id)));
+            } else if entry.next_attempt_at(refresh_interval) <= now {
+                ids.push(id.clone());
+            }
+        }
+        // Spread the reads over nine tenths of the interval, so that they do not all come due together.
+        let cycle_ms = (refresh_interval.as_millis() / 10 * 9).max(1);
+        let share =
+            (current.len() as u64).saturating_mul(now.since(previous_poll).as_millis()).div_ceil(cycle_ms);
+        current.sort_unstable();
+        for (position, (read_at, id)) in (0..).zip(current).take(MAX_ROUTINE_READS) {
+            if position < share || now.since(read_at) >= refresh_interval {
+                ids.push(id.clone());
+            }
+        }
+        ids
+    }
 }
 
-fn apply_change(reader: &AirflowReader, entry: &mut Entry, mut run: Run, now: UnixMillis) {
+fn apply_change(entry: &mut Entry, run: Run) {
     let runs = &mut entry.records.runs;
-    reader.keep_queue_time(&mut run, runs, now);
     // Screening counts on newest runs without a gap, which an old run that has ended would break.
     let oldest_ended = runs.iter().find(|known| known.ended_at().is_some()).map(|known| known.due);
     let is_too_old = matches!(entry.knowledge, Knowledge::Screened(_))

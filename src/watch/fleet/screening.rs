@@ -2,7 +2,7 @@
 //!
 //! Invariant: a pipeline that this cannot clear stays unread, so a failed or crowded request costs only time.
 
-use super::{Fleet, Progress, Stage, gather};
+use super::{Fleet, Progress, Stage, gather::gather};
 use quorate_engines::airflow::reader::NewestRuns;
 use quorate_runtime::clock::wall_clock;
 
@@ -24,17 +24,14 @@ impl Fleet {
         for size in GROUP_SIZES {
             let ids = Vec::from_iter(undecided.iter().map(String::as_str));
             let now = wall_clock();
-            let reader = &self.reader;
-            let read = async |(index, group)| (index, reader.read_newest_runs(group, now).await);
-            let decided = total - ids.len();
-            let in_pipelines = |groups: Progress| {
-                progress(Progress { done: (decided + groups.done * size).min(total), total, ..groups });
+            let reads = ids.chunks(size).map(|group| self.reader.read_newest_runs(group));
+            let on_done = |groups: usize| {
+                let done = (total - ids.len() + groups * size).min(total);
+                progress(Progress { stage: Stage::NewestRuns, done, total });
             };
-            let mut pages =
-                gather(ids.chunks(size).enumerate().map(read), Stage::NewestRuns, &in_pipelines).await;
-            pages.sort_by_key(|(index, _)| *index);
+            let pages = gather(reads, on_done).await;
             let mut crowded_out = Vec::new();
-            for (group, (_, page)) in ids.chunks(size).zip(pages) {
+            for (group, page) in ids.chunks(size).zip(pages) {
                 let Ok(NewestRuns { mut runs, is_complete }) = page else { continue };
                 for id in group {
                     let entry = self.entries.get_mut(*id).expect("the IDs come from the entries");

@@ -31,6 +31,7 @@ impl Report<'_> {
                     }))
                 }
             }
+            @if let Some(note) = self.summary.describe_vanished() { p.notice.quiet.sentence { (note) } }
             footer {
                 "Read at " (date(self.summary.at_ms)) ". In each strip the newest run is on the right: "
                 span.run-strip { span.succeeded {} } " succeeded, " span.run-strip { span.failed {} } " failed, "

@@ -23,14 +23,34 @@ impl fmt::Display for Report<'_> {
             self.write_past(f, past)?;
         }
         write!(f, "{}", self.summary)?;
+        if let Some(note) = self.summary.describe_vanished() {
+            write!(f, "\n{}", escape_line(&note))?;
+        }
         let manual = self.pipelines.iter().filter(|pipeline| pipeline.status == Status::Manual);
-        let names = Vec::from_iter(manual.take(MAX_NAMED).map(|pipeline| escape_line(&pipeline.labels.name)));
-        if !names.is_empty() {
-            let more = if self.summary.manual > names.len() { ", ..." } else { "" };
-            write!(f, "\nnot judged, because only people or scripts start them: {}{more}", names.join(", "))?;
+        if let Some(names) = list_names(manual.map(|pipeline| &pipeline.labels.name)) {
+            write!(f, "\nnot judged, because only people or scripts start them: {}", escape_line(&names))?;
             write!(f, "\n  next: to expect runs from one, give it a tag such as quorate:every=26h")?;
         }
         Ok(())
+    }
+}
+
+impl Summary {
+    pub(super) fn describe_vanished(&self) -> Option<String> {
+        let names = list_names(self.vanished.iter())?;
+        Some(format!(
+            "no longer loaded by Airflow, because they were removed, or their file crashes or hangs the parser: {names}"
+        ))
+    }
+}
+
+/// Returns the first few names, or `None` if there are none.
+fn list_names<'a>(mut names: impl Iterator<Item = &'a String>) -> Option<String> {
+    let first = Vec::from_iter(names.by_ref().take(MAX_NAMED).map(String::as_str));
+    match names.count() {
+        _ if first.is_empty() => None,
+        0 => Some(first.join(", ")),
+        more => Some(format!("{} and {more} more", first.join(", "))),
     }
 }
 

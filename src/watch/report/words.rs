@@ -9,7 +9,7 @@ use quorate_pipelines::{Debt, Reason, Status, Verdict};
 
 /// Says what is wrong with a pipeline, if anything is.
 pub(super) fn describe_problem(entry: &Entry) -> Option<String> {
-    if let Knowledge::Unreadable(error) = &entry.knowledge {
+    if let Knowledge::Unreadable { error, .. } = &entry.knowledge {
         return Some(format!("its runs could not be read: {error}"));
     }
     let verdict = entry.verdict()?;

@@ -127,7 +127,7 @@ impl MockAirflow {
             json!({
                 "dag_id": dag, "dag_run_id": format!("run-{}", run.due), "run_type": run.run_type, "state": run.state,
                 "run_after": format_time(run.due), "queued_at": format_time(run.due),
-                "end_date": (run.state != "running").then(|| format_time(run.due + 10)),
+                "end_date": matches!(run.state, "success" | "failed").then(|| format_time(run.due + 10)),
             })
         };
         let page = Vec::from_iter(runs.iter().skip(offset).take(self.page_limit).map(describe));

@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 
 use super::{
     AirflowReader,
-    dag::{Dag, open_runs},
+    dag::Dag,
     logs,
     wire::{Pool, TaskInstance},
 };
@@ -41,8 +41,7 @@ impl AirflowReader {
             return Ok(Some(Cause::LoadError(error.clone())));
         }
         let Some(run) = run else {
-            let blocking = open_runs(runs).next().filter(|_| dag.is_blocked(runs));
-            return Ok(blocking.map(|run| Cause::BlockedByRun(bounded_text(&run.id))));
+            return Ok(dag.blocking_run(runs).map(|run| Cause::BlockedByRun(bounded_text(&run.id))));
         };
         let tasks =
             format!("{}/dagRuns/{}/taskInstances", self.dag_path(&dag.id), percent_encode_value(&run.id));

@@ -14,14 +14,18 @@ use quorate_types::{Millis, UnixMillis};
 
 /// The most owners or tags to keep for one DAG.
 const MAX_LABELS: usize = 100;
-/// The longest time between the stored parse times of two DAGs that were in a file together.
-const SAME_PARSE: Millis = Millis::from_secs(5 * 60);
+/// The longest time between the stored parse times of two DAGs from one parse. Airflow parses a file every 30 s.
+const SAME_PARSE: Millis = Millis::from_secs(10);
+/// How long a DAG that Airflow has stopped loading is still named.
+const RECENTLY_LOADED: Millis = Millis::from_secs(30 * 86_400);
 /// The number of recent scheduled runs whose gaps show when the next one was due.
 const RECENT_RUNS: usize = 21;
 
 #[derive(Debug)]
 pub struct DagList {
     pub dags: Vec<Dag>,
+    /// The names of scheduled DAGs that Airflow has recently stopped loading without an error.
+    pub vanished: Vec<String>,
     /// The files that Airflow cannot load, including those from which it has never loaded a DAG.
     pub load_errors: Result<Vec<LoadError>, RequestError>,
 }
@@ -36,28 +40,41 @@ pub struct Dag {
     pub load_error: Option<LoadError>,
     max_active_runs: Option<usize>,
     failure_limit: Option<NonZeroU16>,
-    next_run: Option<UnixMillis>,
+    /// The time of the next run, as Airflow names it.
+    pub next_run: Option<UnixMillis>,
 }
 
 impl DagList {
-    pub(super) fn new(listed: Vec<ListedDag>, errors: Result<Vec<ImportError>, RequestError>) -> Self {
+    pub(super) fn new(
+        listed: Vec<ListedDag>,
+        errors: Result<Vec<ImportError>, RequestError>,
+        now: UnixMillis,
+    ) -> Self {
         let mut last_parses: BTreeMap<Option<String>, Option<Time>> = BTreeMap::new();
         for dag in &listed {
             let last = last_parses.entry(dag.fileloc.clone()).or_default();
             *last = dag.last_parsed_time.max(*last);
         }
         let mut dags = Vec::new();
+        let mut vanished = Vec::new();
         for dag in listed {
             let load_error = find_load_error(&dag, errors.as_deref().ok());
             let is_stale = dag.is_stale == Some(true) || dag.is_active == Some(false);
-            // An error marks every DAG that its file ever had, also one that was removed from it earlier.
-            let is_in_last_parse =
-                dag.last_parsed_time.map(|time| Time(time.0.plus(SAME_PARSE))) >= last_parses[&dag.fileloc];
-            if !is_stale || (load_error.is_some() && is_in_last_parse) {
-                dags.push(Dag::new(dag, load_error));
+            let parsed_plus = |time: Millis| dag.last_parsed_time.map(|parsed| Time(parsed.0.plus(time)));
+            let was_recently_loaded = parsed_plus(RECENTLY_LOADED) >= Some(Time(now));
+            // An error marks every DAG that its file ever had, also one that was removed from it earlier. If the file's
+            // other DAGs still load, as beside one with a cycle, the error names the broken one.
+            let is_broken = load_error.as_ref().is_some_and(|LoadError { error, .. }| {
+                parsed_plus(SAME_PARSE) >= last_parses[&dag.fileloc] || error.contains(&dag.dag_id)
+            });
+            let dag = Dag::new(dag, load_error);
+            if !is_stale || is_broken {
+                dags.push(dag);
+            } else if dag.schedule.is_some() && !dag.is_paused && was_recently_loaded {
+                vanished.push(dag.labels.name);
             }
         }
-        Self { dags, load_errors: errors.map(|errors| errors.iter().map(to_load_error).collect()) }
+        Self { dags, vanished, load_errors: errors.map(|errors| errors.iter().map(to_load_error).collect()) }
     }
 }
 
@@ -146,22 +163,25 @@ impl Dag {
         if dues.first().is_some_and(|newest| *newest >= next_run) {
             return None; // Airflow has created that run, and has not yet worked out the next.
         }
-        if next_run > now || self.is_paused || !self.is_blocked(runs) {
+        // Airflow changes the time only when it loads the DAG.
+        if next_run > now || self.is_paused || self.load_error.is_some() {
             return Some(next_run);
         }
-        // Without catch-up, Airflow moves the time forward while runs block the schedule, and forgets the first one that it
+        // Without catch-up, Airflow moves the time forward while it creates no run, and forgets the first one that it
         // missed. That was about one gap after the last run. The longest gap may be a pause, so take the second longest.
         let mut gaps = Vec::from_iter(dues.windows(2).map(|pair| pair[0].since(pair[1])));
         gaps.sort_unstable();
         let Some(gap) = gaps.iter().nth_back(1).or(gaps.last()) else { return Some(next_run) };
-        let blocked_since = open_runs(runs).map(Run::ready_since).max().unwrap_or_default();
+        let blocked_since = self.blocking_run(runs).map(Run::ready_since).unwrap_or_default();
         Some(dues[0].plus(*gap).max(blocked_since).min(next_run))
     }
 
-    /// Returns whether as many runs are open as the DAG allows.
+    /// Returns the open run with which the DAG reached its limit of active runs, if it has.
     #[must_use]
-    pub fn is_blocked(&self, runs: &Runs) -> bool {
-        self.max_active_runs.is_some_and(|limit| open_runs(runs).count() >= limit)
+    pub fn blocking_run<'a>(&self, runs: &'a Runs) -> Option<&'a Run> {
+        let mut open = Vec::from_iter(open_runs(runs));
+        open.sort_by_key(|run| run.ready_since());
+        open.get(self.max_active_runs?.checked_sub(1)?).copied()
     }
 }
 

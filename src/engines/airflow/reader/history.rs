@@ -22,6 +22,9 @@ use quorate_types::{Millis, UnixMillis};
 const MAX_SEARCHED_RUNS: usize = 2_000;
 /// The most runs to read for a past period, which is a month of a DAG that runs every minute.
 const MAX_PERIOD_RUNS: usize = 50_000;
+/// The waits of a queued run that can be told apart in Airflow 2. The second is longer than any learned page limit.
+const SHORTEST_NOTICED_WAIT: Millis = Millis::from_secs(5 * 60);
+const LONGEST_NOTICED_WAIT: Millis = Millis::from_secs(30 * 86_400);
 
 #[derive(Debug)]
 pub struct History {
@@ -68,17 +71,20 @@ impl AirflowReader {
             return Err(RequestError::TooManyManualRuns(limit));
         }
         let mut omits_owed_runs = false;
-        if stop != Stop::EndOfList && has_automatic_runs {
-            omits_owed_runs = reading.read_older_runs(oldest, start).await?;
+        match stop {
+            Stop::EndOfList => {}
+            _ if has_automatic_runs => omits_owed_runs = reading.read_older_runs(oldest, start).await?,
+            Stop::Enough | Stop::Limit => reading.read_last_manual_success(start).await?,
         }
         let may_have_older_open_runs =
             known.is_none_or(|known| open_runs(known).any(|run| !reading.runs.contains_key(&run.id)));
         if stop != Stop::EndOfList && may_have_older_open_runs {
             reading.read_pages(&format!("order_by=id&{OPEN_STATES}"), MAX_SEARCHED_RUNS, |_| false).await?;
         }
-        let mut runs = Vec::from_iter(reading.runs.values().map(|run| run.to_run(now)));
-        if let Some(known) = known {
-            runs.iter_mut().for_each(|run| self.keep_queue_time(run, known, now));
+        let queue_times = reading.find_queue_times(now).await?;
+        let mut runs = Vec::from_iter(reading.runs.values().map(DagRun::to_run));
+        for run in &mut runs {
+            run.queued = queue_times.get(&run.id).copied().unwrap_or(run.queued);
         }
         let period_cut_at = (stop == Stop::Limit && oldest > start).then_some(oldest);
         Ok(History { runs: runs.into(), omits_owed_runs, period_cut_at })
@@ -130,6 +136,47 @@ impl Reading<'_> {
             }
         }
         Ok(true)
+    }
+
+    /// Reads the run from which `every` counts for a DAG without automatic runs: its last success, or else its first run.
+    async fn read_last_manual_success(&mut self, start: UnixMillis) -> Result<(), RequestError> {
+        let field = self.reader.sort_field();
+        let has_success =
+            |reading: &Self| reading.runs.values().any(|run| run.has_succeeded() && run.sort_time() < start);
+        if !has_success(self) {
+            self.read_pages(&format!("order_by=-{field}&state=success"), MAX_PERIOD_RUNS, has_success)
+                .await?;
+        }
+        if !has_success(self) {
+            self.read_pages(&format!("order_by={field}"), 0, |_| true).await?;
+        }
+        // Automatic runs from these pages are from an earlier life of the DAG, and their successors were not read.
+        self.runs.retain(|_, run| run.trigger() == Trigger::Manual);
+        Ok(())
+    }
+
+    /// Returns a time by which each run that lacks a queue time had been queued.
+    ///
+    /// Airflow 2 does not show when a run last changed, but can filter on it. Asking for ever older changes finds at least
+    /// half of each wait.
+    async fn find_queue_times(&self, now: UnixMillis) -> Result<BTreeMap<String, UnixMillis>, RequestError> {
+        let waiting = self.runs.values().filter(|run| run.lacks_queue_time());
+        let mut queue_times = BTreeMap::from_iter(waiting.map(|run| (run.dag_run_id.clone(), now)));
+        let mut wait = SHORTEST_NOTICED_WAIT;
+        // A paused DAG's runs do not start, and its clock stands still.
+        let mut may_be_older = !queue_times.is_empty() && !self.dag.is_paused;
+        while may_be_older && wait <= LONGEST_NOTICED_WAIT {
+            let time = now.minus(wait);
+            let runs = self.reader.dag_path(&self.dag.id) + "/dagRuns?order_by=execution_date&state=queued";
+            let list = format!("{runs}&updated_at_lte={}", query_time(time));
+            let unchanged: Page<DagRun> = self.reader.api.read(&Request::get(page_path(&list, 0))).await?;
+            may_be_older = !unchanged.entries.is_empty();
+            for run in unchanged.entries {
+                queue_times.entry(run.dag_run_id).and_modify(|queued| *queued = time);
+            }
+            wait = wait.times(2);
+        }
+        Ok(queue_times)
     }
 
     /// Adds pages of the DAG's runs, at least one, until there are enough or more than `limit`.

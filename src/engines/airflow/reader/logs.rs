@@ -1,10 +1,12 @@
 //! Finds the last error line in a task's log: structured entries in Airflow 3, and plain text in Airflow 2.
 //!
-//! Invariant: an exception is preferred, because the lines after it only say that the task has failed.
+//! Invariant: the task's own exception is preferred, because later errors come from callbacks or only report the failure.
 
 use serde::{Deserialize, de::IgnoredAny};
 
 const TRACEBACK_START: &str = "Traceback (most recent call last):";
+/// The message with which Airflow logs the exception that ended a task.
+const TASK_FAILURE: &str = "Task failed with exception";
 
 #[derive(Debug, Deserialize)]
 pub(super) struct StructuredLog {
@@ -33,13 +35,18 @@ struct Exception {
 
 impl StructuredLog {
     pub(super) fn last_error(&self) -> Option<String> {
+        let mut own_exception = None;
         let mut exception = None;
         let mut last_error = None;
         let mut text = String::new();
         for entry in &self.content {
             let line = match entry {
                 LogEntry::Structured { event, level, error_detail } => {
-                    exception = error_detail.as_ref().and_then(|chain| chain.first()).or(exception);
+                    let raised = error_detail.as_ref().and_then(|chain| chain.first());
+                    exception = raised.or(exception);
+                    if event == TASK_FAILURE {
+                        own_exception = raised;
+                    }
                     if matches!(level.as_deref(), Some("error" | "critical")) {
                         last_error = Some(event.as_str());
                     }
@@ -50,7 +57,7 @@ impl StructuredLog {
             };
             text.extend([line, "\n"]);
         }
-        match exception {
+        match own_exception.or(exception) {
             Some(Exception { exc_type, exc_value }) if exc_value.is_empty() => Some(exc_type.clone()),
             Some(Exception { exc_type, exc_value }) => Some(format!("{exc_type}: {exc_value}")),
             None => last_error_line(&text).or(last_error).map(str::to_owned),
@@ -59,7 +66,10 @@ impl StructuredLog {
 }
 
 pub(super) fn last_error_line(log: &str) -> Option<&str> {
-    last_exception(log).or_else(|| log.lines().rev().find_map(|line| Some(line.split_once(" ERROR - ")?.1)))
+    // The next entry starts with its time in brackets.
+    let own_entry = log.rsplit_once(TASK_FAILURE).and_then(|(_, rest)| rest.split("\n[").next());
+    let exception = own_entry.and_then(last_exception).or_else(|| last_exception(log));
+    exception.or_else(|| log.lines().rev().find_map(|line| Some(line.split_once(" ERROR - ")?.1)))
 }
 
 /// Returns the line that names the exception of the last Python traceback in `text`.
@@ -77,7 +87,8 @@ mod tests {
     #[test]
     fn the_exception_is_preferred_to_the_lines_that_follow_it() {
         let text = "[t] {a.py:1} ERROR - Task failed with exception\nTraceback (most recent call last):\n  \
-                    File \"dag.py\", line 3\n    load()\nKeyError: 'id'\n[t] {b.py:2} ERROR - Failed to execute job 7\n";
+                    File \"dag.py\", line 3\n    load()\nKeyError: 'id'\n[t] {b.py:2} ERROR - Error in callback\n\
+                    Traceback (most recent call last):\n  File \"dag.py\", line 9\nOSError: chat is down\n";
         assert_eq!(last_error_line(text), Some("KeyError: 'id'"));
         assert_eq!(
             last_error_line("[t] {a.py:1} ERROR - Received SIGTERM\n[t] INFO - done"),
@@ -85,10 +96,11 @@ mod tests {
         );
         assert_eq!(last_error_line("[t] INFO - done"), None);
 
-        let exception = json!({"event": "Task failed", "level": "error", "error_detail": [{"exc_type": "KeyError", "exc_value": "'id'"}]});
+        let exception = json!({"event": "Task failed with exception", "level": "error", "error_detail": [{"exc_type": "KeyError", "exc_value": "'id'"}]});
+        let callback = json!({"event": "Failed to run task callback", "error_detail": [{"exc_type": "OSError", "exc_value": ""}]});
         let killed = json!({"event": "Task killed", "level": "critical"});
         for (content, expected) in [
-            (json!([exception, killed, 7]), Some("KeyError: 'id'")),
+            (json!([exception, callback, killed, 7]), Some("KeyError: 'id'")),
             (json!([killed, {"event": "done", "level": "info"}]), Some("Task killed")),
             (json!(Vec::from_iter(text.lines())), Some("KeyError: 'id'")),
             (json!([]), None),

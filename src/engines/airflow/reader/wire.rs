@@ -126,6 +126,8 @@ impl DagRun {
     pub(super) fn trigger(&self) -> Trigger {
         match (self.run_type.as_deref(), self.triggered_by.as_deref()) {
             (Some("scheduled"), _) => Trigger::Schedule,
+            // A backfill takes over a scheduled run that it repeats, and only the ID shows that. The run is still owed.
+            (Some("backfill"), _) if self.dag_run_id.starts_with("scheduled__") => Trigger::Schedule,
             (Some("asset_triggered" | "dataset_triggered"), _) => Trigger::Event,
             // Early versions of Airflow 3 call a run that a task has started manual.
             (Some("operator_triggered"), _) | (Some("manual"), Some("operator")) => Trigger::Pipeline,
@@ -137,8 +139,13 @@ impl DagRun {
         self.state.as_deref() == Some("success")
     }
 
-    /// Translates the run. `now` is the queue time of a run that has no time of its own yet.
-    pub(super) fn to_run(&self, now: UnixMillis) -> Run {
+    /// Returns whether the run waits to start in Airflow 2, which does not report since when.
+    pub(super) fn lacks_queue_time(&self) -> bool {
+        self.run_after.is_none() && self.start_date.is_none() && self.state.as_deref() == Some("queued")
+    }
+
+    /// Translates the run. One that lacks a queue time gets the earliest possible, so that it cannot look well by mistake.
+    pub(super) fn to_run(&self) -> Run {
         // In Airflow 2, the logical date of a scheduled run is the start of its interval, and it is due at the end.
         let covers_interval =
             self.run_after.is_none() && matches!(self.run_type.as_deref(), Some("scheduled" | "backfill"));
@@ -149,7 +156,7 @@ impl DagRun {
         let queued = match self.queued_at.or(self.start_date) {
             Some(Time(queued)) => queued,
             None if self.run_after.is_some() => due,
-            None => self.end_date.map_or(now, |end| end.0),
+            None => self.end_date.map_or(due, |end| end.0),
         };
         let ended = self.end_date.map_or(queued, |end| end.0);
         let state = match self.state.as_deref() {

@@ -1,0 +1,41 @@
+//! Runs the reads of many pipelines, a few at a time.
+//!
+//! Invariant: once the engine has stopped answering, the remaining reads fail without being sent.
+
+use futures_util::{StreamExt as _, stream};
+use std::cell::RefCell;
+
+use quorate_engines::RequestError;
+use quorate_runtime::causes::error_chain;
+
+/// The number of requests in flight. Airflow's API server has 15 database connections, and also serves running tasks.
+const CONCURRENCY: usize = 4;
+/// The number of reads in a row that get no answer, after which the others are not tried. Each may take a minute.
+const MAX_UNANSWERED_READS: usize = 2 * CONCURRENCY;
+
+/// Returns the result of each read in order, with an error as text. `on_done` receives the number of finished reads.
+pub(super) async fn gather<T>(
+    reads: impl Iterator<Item = impl Future<Output = Result<T, RequestError>>>,
+    on_done: impl Fn(usize),
+) -> Vec<Result<T, String>> {
+    let unanswered: RefCell<Vec<String>> = RefCell::default();
+    let attempt = async |(index, read)| {
+        if let Some(error) = unanswered.borrow().get(MAX_UNANSWERED_READS - 1) {
+            return (index, Err(error.clone()));
+        }
+        let result: Result<T, RequestError> = IntoFuture::into_future(read).await;
+        match &result {
+            Err(error) if error.is_unanswered() => unanswered.borrow_mut().push(error_chain(error)),
+            Ok(_) | Err(_) => unanswered.borrow_mut().clear(),
+        }
+        (index, result.map_err(|error| error_chain(&error)))
+    };
+    let mut running = stream::iter(reads.enumerate().map(attempt)).buffer_unordered(CONCURRENCY);
+    let mut results = Vec::new();
+    while let Some(result) = running.next().await {
+        results.push(result);
+        on_done(results.len());
+    }
+    results.sort_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| result).collect()
+}
