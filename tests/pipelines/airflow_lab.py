@@ -68,11 +68,10 @@ class Dag:
 
 
 class ApiError(RigError):
-    """A response of Airflow's API with a status other than success."""
+    """An action that Airflow refused."""
 
     def __init__(self, request: str, status: int, body: str) -> None:
         super().__init__(f"{request} returned {status}: {body[:300]}")
-        self.status = status
 
 
 def log(text: str) -> None:
@@ -363,6 +362,27 @@ class Lab(contextlib.ExitStack):
 
     def delete(self, dag_id: str, run_id: str) -> None:
         self.api("DELETE", run_path(dag_id, run_id))
+
+    def backfill(self, dag_id: str, first: datetime, last: datetime) -> None:
+        """Runs or repeats the runs with these logical dates. On Airflow 2, it waits until they have ended."""
+        start, end = first.isoformat(), last.isoformat()
+        if not self.is_airflow_2:
+            body = {"dag_id": dag_id, "from_date": start, "to_date": end, "reprocess_behavior": "completed"}
+            self.api("POST", "/backfills", body)
+            return
+        flags = [
+            "--reset-dagruns",
+            "--yes",
+            "--continue-on-failures",
+            f"--start-date={start}",
+            f"--end-date={end}",
+        ]
+        try:
+            self.cli("dags", "backfill", *flags, dag_id)
+        except RigError as error:
+            # The command also exits with 1 if a task fails.
+            if "BackfillUnfinished" not in str(error):
+                raise ApiError("`airflow dags backfill`", 1, str(error)[-300:]) from None
 
     def set_paused(self, dag_id: str, is_paused: bool) -> None:
         self.api("PATCH", f"/dags/{dag_id}?update_mask=is_paused", {"is_paused": is_paused})

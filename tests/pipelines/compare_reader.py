@@ -80,12 +80,14 @@ def snapshot_query(lab: Lab) -> str:
             {milliseconds("end_date")} AS ended, updated_at,
             CASE state WHEN 'success' THEN 'succeeded' WHEN 'failed' THEN 'failed' ELSE 'open' END AS state,
             CASE WHEN run_type = 'scheduled' THEN 'schedule'
+                -- A backfill changes the type of a scheduled run that it repeats.
+                WHEN run_type = 'backfill' AND starts_with(run_id, 'scheduled__') THEN 'schedule'
                 WHEN run_type IN ('asset_triggered', 'dataset_triggered') THEN 'event'
                 WHEN {by_pipeline} THEN 'pipeline' ELSE 'manual' END AS trigger
         FROM dag_run WHERE dag_run.dag_id = dag.dag_id
     """
     return f"""
-        SELECT dag_id, is_paused, max_active_runs, {milliseconds(next_due)} AS next_due,
+        SELECT dag_id, is_paused, {milliseconds(next_due)} AS next_due,
             (SELECT coalesce(json_agg(run ORDER BY due, id COLLATE "C"), '[]') FROM ({runs}) AS run) AS runs
         FROM dag
     """
@@ -143,15 +145,19 @@ def find_differences(records: Record, dag: Record, now_ms: int) -> Iterator[str]
             yield f"the reader lacks {run}"
     if any(pause["during"]["end"] is None for pause in records["pauses"]) != dag["is_paused"]:
         yield f"the reader has the pauses {records['pauses']}, but is_paused is {dag['is_paused']}"
-    next_due = dag["next_due"]
-    is_full = sum(run["state"] == "open" for run in dag["runs"]) >= dag["max_active_runs"]
-    # The reader estimates the time for a DAG without a free slot.
-    if is_full and next_due is not None and next_due <= now_ms:
-        return
-    if any(run["trigger"] == "schedule" and run["due"] == next_due for run in dag["runs"]):
-        next_due = None
-    if records["next_due"] != next_due:
-        yield f"the reader's next due time is {records['next_due']}, not {next_due}"
+    if not is_next_due_right(records["next_due"], dag, now_ms):
+        yield f"the reader's next due time is {records['next_due']}, and the database's {dag['next_due']}"
+
+
+def is_next_due_right(held: int | None, dag: Record, now_ms: int) -> bool:
+    stored: int | None = dag["next_due"]
+    newest: int = max((run["due"] for run in dag["runs"] if run["trigger"] == "schedule"), default=0)
+    if stored is None or stored <= newest:
+        return held is None
+    if stored > now_ms or dag["is_paused"]:
+        return held == stored
+    # Airflow moves a past time forward while it creates no run, so the reader estimates the first one.
+    return held is not None and newest < held <= stored
 
 
 @dataclasses.dataclass
@@ -263,19 +269,8 @@ class Comparison:
     def backfill(self) -> str:
         midnight = datetime.now(UTC).replace(hour=0, minute=0, second=0, microsecond=0)
         last = midnight - self.random.choice([1, 2, 5, 20, 60]) * DAY
-        start, end = (last - DAY).isoformat(), last.isoformat()
-        if self.lab.is_airflow_2:
-            # The command runs the tasks itself, and exits with 1 if one fails.
-            self.lab.set_behaviour("daily", "succeed")
-            dates = [f"--start-date={start}", f"--end-date={end}"]
-            try:
-                self.lab.cli("dags", "backfill", "--reset-dagruns", "--yes", *dates, "daily")
-            except RigError as error:
-                raise ApiError("the backfill", 1, str(error)[-300:]) from None
-        else:
-            body = {"dag_id": "daily", "from_date": start, "to_date": end, "reprocess_behavior": "completed"}
-            self.lab.api("POST", "/backfills", body)
-        return f"daily from {start}"
+        self.lab.backfill("daily", last - DAY, last)
+        return f"daily until {last:%F}"
 
     def pause(self) -> str:
         dag_id = self.choose_dag()

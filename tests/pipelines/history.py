@@ -20,7 +20,7 @@ class PastRun:
     kind: Literal["scheduled", "event", "manual"]
     due: datetime
     period: timedelta
-    state: Literal["success", "failed", "running"]
+    state: Literal["success", "failed", "running", "queued"]
     duration: timedelta
 
 
@@ -46,9 +46,9 @@ def insert_statement(lab: Lab, query: str, open_task_state: str) -> str:
         "run_type": "run_type",
         "state": "state",
         "queued_at": "due + interval '0.2 s'",
-        "start_date": "due + interval '0.4 s'",
+        "start_date": "CASE WHEN state <> 'queued' THEN due + interval '0.4 s' END",
         "end_date": "ended",
-        "updated_at": "coalesce(ended, now())",
+        "updated_at": "CASE state WHEN 'queued' THEN due ELSE coalesce(ended, now()) END",
         "data_interval_start": "logical",
         "data_interval_end": "due",
         "log_template_id": "(SELECT max(id) FROM log_template)",
@@ -57,7 +57,7 @@ def insert_statement(lab: Lab, query: str, open_task_state: str) -> str:
         "dag_id": "dag_id",
         "run_id": "run_id",
         "task_id": "'work'",
-        "state": f"CASE WHEN state = 'running' THEN {open_task_state} ELSE state END",
+        "state": f"CASE WHEN end_date IS NULL THEN {open_task_state} ELSE state END",
         "start_date": "start_date",
         "end_date": "end_date",
         "updated_at": "updated_at",
@@ -94,7 +94,7 @@ def insert_statement(lab: Lab, query: str, open_task_state: str) -> str:
     return f"""
         WITH source AS (
             SELECT *, {logical} AS logical, replace(kind, 'event', '{event}') AS run_type,
-                CASE WHEN state <> 'running' THEN due + duration * interval '1 s' END AS ended
+                CASE WHEN state IN ('success', 'failed') THEN due + duration * interval '1 s' END AS ended
             FROM ({query}) AS query
         ), inserted AS (
             INSERT INTO dag_run ({", ".join(run)}) SELECT {", ".join(run.values())} FROM source ORDER BY due

@@ -25,13 +25,13 @@ MINUTELY = "* * * * *"
 SHORT = ("quorate:min_allowance=5s", "quorate:min_period=5s")
 PAGE_LIMIT = 65 * SECOND
 WELL = "S" * 22
-STATES = {"S": "success", "F": "failed", "O": "running"}
+STATES = {"S": "success", "F": "failed", "O": "running", "Q": "queued"}
 
 
 @dataclasses.dataclass
 class Situation:
     dag: Dag
-    # One character for each period, oldest first: a success, a failure, an open run, or `.` for no run.
+    # One character for each period, oldest first: a key of `STATES`, or `.` for no run.
     past: str
     # The allowed statuses, separated by `|`.
     status: str
@@ -89,6 +89,7 @@ ACTED_ON = [
     ),
     Situation(daily("failures_marked_successful"), WELL + "FFF", "well|warning"),
     Situation(daily("old_days_reprocessed_and_fail", "fail"), WELL, "well"),
+    Situation(daily("backfill_fails_again", "fail"), WELL + "FFFF", "page", "overdue"),
     Situation(daily("old_successes_cleared"), WELL, "well"),
     Situation(daily("manual_runs_fail", "fail"), WELL, "well"),
     Situation(daily("paused_while_failing"), WELL + "FFFF", "warning", "failed"),
@@ -129,6 +130,13 @@ BACKDATED = [
     Situation(daily("oldest_days_of_catch_up_failed"), "FFFSSSSS", "well|warning"),
     Situation(daily("breaks_again_a_week_later"), WELL + "FFFF" + "S" * 7 + "FF", "page", "overdue"),
     Situation(daily("old_run_hangs", "hang"), WELL + "O" + "S" * 30, "warning", "stuck"),
+    Situation(
+        daily("queued_for_three_days", "hang", max_active_runs=1),
+        WELL + "Q...",
+        "page",
+        "overdue",
+        manual={3.5: "running"},
+    ),
     Situation(daily("run_exceeds_allowance", "hang"), WELL + "O", "warning", "late"),
     Situation(daily("sensor_waits_as_usual", "hang"), WELL + "O", "well", duration=3 * HOUR),
     Situation(daily("schedule_skips_days"), "SSSSS.." * 4 + "S", "well"),
@@ -194,6 +202,19 @@ def wait_for_runs(lab, *dag_ids):
         lab.wait_until(lambda query=query: lab.sql(query) == "t", f"the runs of {dag_id}")
 
 
+def backfill_failed_runs(lab, dag_id):
+    """Repeats the four newest runs, and backdates that, because a new queueing restarts the clock."""
+    last = LAST_DUE - DAY if lab.is_airflow_2 else LAST_DUE
+    lab.backfill(dag_id, last - 3 * DAY, last)
+    repeated = f"dag_id = '{dag_id}' AND run_type = 'backfill' AND end_date > now() - interval '1 hour'"
+    count = f"SELECT count(*) FROM dag_run WHERE {repeated} AND state = 'failed'"
+    lab.wait_until(lambda: lab.sql(count) == "4", "the backfill to fail")
+    later = "data_interval_end + interval '30 minutes'"
+    lab.sql(
+        f"UPDATE dag_run SET queued_at = {later}, start_date = {later}, end_date = {later} WHERE {repeated}"
+    )
+
+
 def act(lab):
     triggered = ["fixed_and_run_by_hand", "manual_runs_fail", "event_run_failed_then_repaired"]
     triggered += ["only_run_by_hand", "parent"]
@@ -210,6 +231,7 @@ def act(lab):
     for _ in range(2):
         lab.clear("cleared_twice_and_fails", run_ids(lab, "cleared_twice_and_fails")[0])
         wait_for_runs(lab, "cleared_twice_and_fails")
+    backfill_failed_runs(lab, "backfill_fails_again")
     wait_for_runs(lab, *triggered, *cleared, "child", "event_run_just_failed")
 
 
@@ -271,6 +293,7 @@ class Situations(unittest.TestCase):
             cls.url = lab.url
             cls.scan = programs.scan(*lab.viewer_flags())
             cls.run_counts = {s.dag.id: len(run_ids(lab, s.dag.id)) for s in (CATCHING_UP, BLOCKED)}
+            cls.queued = lab.sql("SELECT dag_id FROM dag_run WHERE state = 'queued'").split()
             stop_scheduler_three_hours_ago(lab)
             cls.scan_without_scheduler = programs.scan(*lab.viewer_flags())
             lab.password_file.write_text("wrong")
@@ -294,6 +317,7 @@ class Situations(unittest.TestCase):
     def test_the_scheduler_produced_the_intended_situations(self):
         self.assertIn(self.run_counts[CATCHING_UP.dag.id], range(3, 860))
         self.assertEqual(self.run_counts[BLOCKED.dag.id], len(WELL) + 1)
+        self.assertIn("queued_for_three_days", self.queued)
 
     def test_an_old_failure_is_reported_with_its_true_start(self):
         for dag_id, failures in (("failed_for_four_days", 4), ("failed_for_months", 150)):
