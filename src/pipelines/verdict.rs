@@ -138,9 +138,11 @@ pub(crate) fn judge_by(
     }
     let stopwatch = Stopwatch::new(pipeline, outages, now);
     let mut checks = Checks { pipeline, settings, stopwatch, now, verdict };
-    checks.check_debt(&ledger);
-    checks.check_stuck_runs(&ledger);
-    checks.check_flakiness();
+    if runs_by_itself {
+        checks.check_debt(&ledger);
+        checks.check_stuck_runs(&ledger);
+        checks.check_flakiness();
+    }
     if let Some(pause) = pause {
         checks.check_pause(pause);
     } else {
@@ -150,7 +152,9 @@ pub(crate) fn judge_by(
             checks.check_idleness();
         }
     }
-    checks.expect_next_run(&ledger);
+    if runs_by_itself {
+        checks.expect_next_run(&ledger);
+    }
     checks.finish()
 }
 

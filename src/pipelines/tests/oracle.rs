@@ -182,7 +182,10 @@ fn allowance(input: &Snapshot, successes: &[Entry<'_>], period: u64) -> u64 {
 /// Applies the section "Verdict".
 pub(super) fn judge(input: &Snapshot) -> Expected {
     let (runs, period) = runs_and_period(input);
-    let (owed, repair) = owed_and_repair(input, &runs);
+    let (mut owed, repair) = owed_and_repair(input, &runs);
+    if !starts_by_itself(input) {
+        owed.clear();
+    }
     let successes: Vec<_> =
         runs.iter().filter(|run| run.is_automatic && run.success().is_some()).copied().collect();
     let allowance = allowance(input, &successes, period);
@@ -255,13 +258,14 @@ fn conditions(
     let failures_in_a_row = ended.clone().take_while(|run| run.failure().is_some()).count();
     let at_limit = pipeline.failure_limit.is_some_and(|limit| failures_in_a_row >= usize::from(limit.get()));
     let last_ten = ended.filter(|run| run.is_automatic).take(10);
-    let flaky = last_ten.filter(|run| run.failure().is_some()).count() >= 6;
+    let flaky = starts_by_itself(input) && last_ten.filter(|run| run.failure().is_some()).count() >= 6;
 
-    let stuck = runs
-        .iter()
-        .filter(|run| run.is_automatic && run.state == RunState::Open)
-        .filter(|run| !owed.iter().any(|other| other.due == run.due && other.id == run.id))
-        .any(|run| counted_since(input, run.queued) >= terms.allowance);
+    let stuck = starts_by_itself(input)
+        && runs
+            .iter()
+            .filter(|run| run.is_automatic && run.state == RunState::Open)
+            .filter(|run| !owed.iter().any(|other| other.due == run.due && other.id == run.id))
+            .any(|run| counted_since(input, run.queued) >= terms.allowance);
 
     let has_no_plan = pipeline.next_due.is_none_or(|due| due.as_millis() > input.now + 365 * DAY);
     let idle = if is_active && starts_by_itself(input) && has_no_plan {
