@@ -22,10 +22,10 @@ use quorate_pipelines::{Interval, Override, Status};
 use quorate_runtime::{causes::error_chain, clock::wall_clock};
 use quorate_types::{Millis, UnixMillis};
 
-/// The time that a scheduler gets to create an overdue run after it was listed. It needs a moment after a resume or a deploy.
-const DELAY_AFTER_LISTING: Millis = Millis::from_secs(5);
-/// The time that it gets after the run was due. It creates only a few runs at once, so it lags when many are due together.
-const DELAY_AFTER_DUE: Millis = Millis::from_secs(60);
+/// How often to look whether the scheduler has created overdue runs. It creates about ten a second after a resume or a deploy.
+const SCHEDULER_CHECK_INTERVAL: Millis = Millis::from_secs(4);
+/// The time after a run was due for which the scheduler may be busy with the runs of other pipelines.
+const SCHEDULER_LAG: Millis = Millis::from_secs(60);
 /// The most outages to remember. Older ones matter only to a pipeline that has paged long ago.
 const MAX_OUTAGES: usize = 1_000;
 
@@ -109,7 +109,7 @@ impl Fleet {
         let unread = fleet.entries.values().filter(|entry| entry.needs_history());
         let ids = Vec::from_iter(unread.map(|entry| entry.dag.id.clone()));
         let since = if let Depth::Since(since) = depth { Some(since) } else { None };
-        fleet.read_histories(&ids, since, progress).await;
+        fleet.read_histories(ids, since, progress).await;
         Ok(fleet)
     }
 
@@ -170,13 +170,39 @@ impl Fleet {
         }
     }
 
-    /// Reads and judges each of these pipelines by itself.
+    /// Reads and judges each of these pipelines by itself. A run counts as missed only once the scheduler has had its chance.
     async fn read_histories(
         &mut self,
-        ids: &[String],
+        mut ids: Vec<String>,
         since: Option<UnixMillis>,
         progress: &dyn Fn(Progress),
     ) {
+        // Those with an overdue run come first, so that the scheduler's time passes while the others are read.
+        ids.sort_by_key(|id| self.entries[id].dag.next_run.is_none_or(|due| due > self.listed_at));
+        let earlier = BTreeMap::from_iter(ids.iter().map(|id| (id.clone(), self.entries[id].status())));
+        self.read_each(&ids, since, progress).await;
+        let mut awaited_before = usize::MAX;
+        loop {
+            ids.retain(|id| {
+                self.entries[id].status() < earlier[id] && self.entries[id].may_await_scheduler()
+            });
+            let awaiting = ids.iter().map(|id| &self.entries[id]);
+            let Some(read_at) = awaiting.clone().map(|entry| entry.read_at).max() else { return };
+            let due = awaiting.filter_map(|entry| entry.dag.next_run).max().unwrap_or_default();
+            let is_making_progress = ids.len() < awaited_before;
+            let has_had_time = read_at.since(due.min(self.listed_at)) >= SCHEDULER_LAG;
+            if self.is_scheduler_down() || (has_had_time && !is_making_progress) {
+                return;
+            }
+            awaited_before = ids.len();
+            let wait =
+                read_at.plus(SCHEDULER_CHECK_INTERVAL).since(wall_clock()).min(SCHEDULER_CHECK_INTERVAL);
+            tokio::time::sleep(Duration::from_millis(wait.as_millis())).await;
+            self.read_each(&ids, since, progress).await;
+        }
+    }
+
+    async fn read_each(&mut self, ids: &[String], since: Option<UnixMillis>, progress: &dyn Fn(Progress)) {
         let reads = ids.iter().map(|id| self.read_history(self.entries[id].clone(), since));
         let results =
             gather(reads, |done| progress(Progress { stage: Stage::Histories, done, total: ids.len() }))
@@ -191,25 +217,14 @@ impl Fleet {
     }
 
     async fn read_history(&self, mut entry: Entry, since: Option<UnixMillis>) -> Result<Entry, RequestError> {
-        let is_new_problem = entry.status() > Status::Warning;
-        let next_run = entry.dag.next_run.unwrap_or_default().min(self.listed_at);
-        let scheduler_deadline = self.listed_at.plus(DELAY_AFTER_LISTING).max(next_run.plus(DELAY_AFTER_DUE));
-        loop {
-            let now = wall_clock();
-            let known = self.knows_open_runs.then_some(&entry.records.runs);
-            let history = self.reader.read_history(&entry.dag, known, since, now).await?;
-            if history.runs.automatic().next().is_none() && entry.needs_creation_time() {
-                // Without it, the verdict says what is unknown.
-                entry.records.created = self.reader.read_creation_time(&entry.dag.id).await.unwrap_or(None);
-            }
-            let read = entry.clone().with_history(history, since, &self.outages, now);
-            let remaining = scheduler_deadline.since(now).min(DELAY_AFTER_LISTING);
-            let may_pass = is_new_problem && read.may_await_scheduler() && !self.is_scheduler_down();
-            if !may_pass || remaining == Millis::ZERO {
-                return Ok(read);
-            }
-            tokio::time::sleep(Duration::from_millis(remaining.as_millis())).await;
+        let now = wall_clock();
+        let known = self.knows_open_runs.then_some(&entry.records.runs);
+        let history = self.reader.read_history(&entry.dag, known, since, now).await?;
+        if history.runs.automatic().next().is_none() && entry.needs_creation_time() {
+            // Without it, the verdict says what is unknown.
+            entry.records.created = self.reader.read_creation_time(&entry.dag.id).await.unwrap_or(None);
         }
+        Ok(entry.with_history(history, since, &self.outages, now))
     }
 
     /// Asks the engine for the cause of each problem.

@@ -118,14 +118,42 @@ async fn a_schedule_that_airflow_skips_pages_although_its_next_time_is_recent() 
         let dag = airflow.add(id, 5 * MINUTE, outcomes);
         dag.runs.iter_mut().for_each(|run| run.due -= 3 * DAY);
         dag.runs.extend(newest);
-        dag.fields.extend([("next_dagrun_run_after", next_run.clone()), ("max_active_runs", json!(1))]);
+        dag.fields.extend([
+            ("next_dagrun_run_after", next_run.clone()),
+            ("max_active_runs", json!(1)),
+            ("timetable_summary", json!("*/5 * * * *")),
+        ]);
     }
+    let office_hours = airflow.add("first_of_the_day", 15 * MINUTE, "ssssss");
+    office_hours.runs.iter_mut().for_each(|run| run.due -= 15 * 60 * MINUTE);
+    office_hours
+        .fields
+        .extend([("next_dagrun_run_after", next_run), ("timetable_summary", json!("*/15 9-17 * * *"))]);
     let (url, airflow) = airflow.serve().await;
     let found = pipelines(&url, &[]).await;
-    for (id, minutes_later) in [("never_created", 4), ("blocked", -1)] {
+    assert_eq!(found["first_of_the_day"]["status"], "well", "nothing was due overnight");
+    for (id, minutes_later) in [("never_created", 3), ("blocked", 3)] {
         assert_eq!(found[id]["status"], "page", "{id}");
         assert_eq!(found[id]["since_ms"], (airflow.now - 3 * DAY + minutes_later * MINUTE) * 1_000, "{id}");
     }
+}
+
+#[tokio::test]
+async fn resumed_dags_do_not_page_while_the_scheduler_creates_their_runs() {
+    let mut airflow = MockAirflow::new();
+    let next_run = airflow.now - 600 * MINUTE;
+    for (id, hidden_for_reads) in [("first", 1), ("second", 2)] {
+        let dag = airflow.add(id, DAY, "ssssss");
+        dag.runs.iter_mut().for_each(|run| run.due -= 40 * DAY);
+        dag.fields.extend([
+            ("next_dagrun_run_after", json!(format_time(next_run))),
+            ("timetable_summary", json!("@daily")),
+        ]);
+        dag.runs.push(Run { due: next_run, run_type: "scheduled", state: "success" });
+        dag.hides_newest_run = hidden_for_reads.into();
+    }
+    let found = pipelines(&airflow.serve().await.0, &[]).await;
+    assert_eq!(["first", "second"].map(|id| &found[id]["status"]), ["well", "well"]);
 }
 
 #[tokio::test]
@@ -161,6 +189,7 @@ async fn a_dag_in_a_broken_file_stays_but_one_that_was_removed_does_not_return()
     for (id, file, parsed) in [
         ("broken", "a.py", now),
         ("removed", "a.py", now - MINUTE),
+        ("valid", "a.py", now - DAY),
         ("invalid", "a.py", now - DAY),
         ("deleted", "b.py", now),
     ] {
@@ -180,7 +209,7 @@ async fn a_dag_in_a_broken_file_stays_but_one_that_was_removed_does_not_return()
         "WARNING  new.py does not load: SyntaxError: x",
         "WARNING  broken: its code does not load",
         "2 pipelines:",
-        "hangs the parser: deleted, removed\n",
+        "hangs the parser: deleted, removed, valid\n",
     ] {
         assert!(output.contains(expected), "{output}");
     }

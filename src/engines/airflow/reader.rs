@@ -6,6 +6,7 @@ mod causes;
 mod dag;
 mod history;
 mod logs;
+mod schedule;
 mod wire;
 
 pub use dag::{Dag, DagList};

@@ -15,7 +15,7 @@ use quorate_types::{Millis, UnixMillis};
 /// The number of runs above which those that no verdict needs are dropped. It bounds memory, and leaves enough to show.
 const MAX_KEPT_RUNS: usize = 120;
 /// The wait after a history could not be read twice in a row. A read that fails can cost 20 requests.
-const FIRST_RETRY_WAIT: Millis = Millis::from_secs(60);
+const RETRY_WAIT: Millis = Millis::from_secs(5 * 60);
 
 #[derive(Clone, Debug)]
 pub struct Entry {
@@ -37,10 +37,10 @@ pub struct Entry {
 #[derive(Clone, Debug)]
 pub(crate) enum Knowledge {
     Unread,
-    /// `attempts` counts the reads in a row that have failed.
+    /// `is_repeated` says that the read before has failed too.
     Unreadable {
         error: String,
-        attempts: u32,
+        is_repeated: bool,
     },
     /// The newest runs show that the pipeline has no problem. The verdict's norms are not reliable.
     Screened(Verdict),
@@ -179,18 +179,18 @@ impl Entry {
     }
 
     pub(super) fn mark_unreadable(&mut self, error: String, now: UnixMillis) {
-        self.knowledge = Knowledge::Unreadable { error, attempts: self.failed_attempts() + 1 };
+        let is_repeated = matches!(self.knowledge, Knowledge::Unreadable { .. });
+        self.knowledge = Knowledge::Unreadable { error, is_repeated };
         self.read_at = now;
     }
 
-    /// Returns when the history may be read. After repeated failures that is later and later, up to `longest_wait`.
-    pub(super) fn next_attempt_at(&self, longest_wait: Millis) -> UnixMillis {
-        let Some(repeats) = self.failed_attempts().checked_sub(2) else { return UnixMillis::ZERO };
-        self.read_at.plus(FIRST_RETRY_WAIT.times(2_u64.saturating_pow(repeats)).min(longest_wait))
-    }
-
-    const fn failed_attempts(&self) -> u32 {
-        if let Knowledge::Unreadable { attempts, .. } = self.knowledge { attempts } else { 0 }
+    /// Returns when the history may be read again.
+    pub(super) const fn next_attempt_at(&self) -> UnixMillis {
+        if matches!(self.knowledge, Knowledge::Unreadable { is_repeated: true, .. }) {
+            self.read_at.plus(RETRY_WAIT)
+        } else {
+            UnixMillis::ZERO
+        }
     }
 
     /// Returns whether the pipeline's problem may only be that the scheduler has not yet created a run.

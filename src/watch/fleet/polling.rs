@@ -26,14 +26,13 @@ impl Fleet {
     pub async fn poll(&mut self, refresh_interval: Millis) -> Result<(), RequestError> {
         let previous = self.listed_at;
         let engine_time = self.list().await.inspect_err(|_| self.start_outage(previous))?;
-        // Routine reads have covered older changes, and a longer list could fail for its length alone.
-        let since = self.changes_read_until.max(engine_time.minus(refresh_interval));
-        self.changes_error = self.read_changes(since).await.err().map(|error| error_chain(&error));
+        self.changes_error =
+            self.read_changes(self.changes_read_until).await.err().map(|error| error_chain(&error));
         if self.changes_error.is_none() {
             self.changes_read_until = engine_time;
         }
         let ids = self.choose_reads(previous, refresh_interval);
-        self.read_histories(&ids, None, &|_| ()).await;
+        self.read_histories(ids, None, &|_| ()).await;
         Ok(())
     }
 
@@ -54,7 +53,7 @@ impl Fleet {
         for (id, entry) in &mut self.entries {
             if entry.rejudge(&self.outages, now) {
                 current.extend((!entry.settings.ignore).then_some((entry.read_at, id)));
-            } else if entry.next_attempt_at(refresh_interval) <= now {
+            } else if entry.next_attempt_at() <= now {
                 ids.push(id.clone());
             }
         }

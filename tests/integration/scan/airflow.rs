@@ -39,6 +39,8 @@ pub(super) struct Dag {
     pub(super) fields: Vec<(&'static str, Value)>,
     /// In order of their due times.
     pub(super) runs: Vec<Run>,
+    /// The number of requests for this DAG's runs after which its newest run appears.
+    pub(super) hides_newest_run: AtomicUsize,
 }
 
 pub(super) struct MockAirflow {
@@ -85,7 +87,7 @@ impl MockAirflow {
         let mut runs = Vec::from_iter((0..).zip(outcomes.chars().rev()).map(run));
         runs.reverse();
         let fields = vec![("timetable_summary", json!(format!("{period} s")))];
-        self.dags.entry(id.to_owned()).or_insert(Dag { fields, runs })
+        self.dags.entry(id.to_owned()).or_insert(Dag { fields, runs, ..Dag::default() })
     }
 
     pub(super) async fn serve(self) -> (String, Arc<Self>) {
@@ -116,8 +118,11 @@ impl MockAirflow {
 
     fn runs(&self, is_selected: impl Fn(&str) -> bool) -> Vec<(&str, &Run)> {
         let selected = self.dags.iter().filter(|(id, _)| is_selected(id));
-        let mut runs =
-            Vec::from_iter(selected.flat_map(|(id, dag)| dag.runs.iter().map(|run| (id.as_str(), run))));
+        let mut runs = Vec::new();
+        for (id, dag) in selected {
+            let visible = dag.runs.len() - dag.hides_newest_run.load(Relaxed).min(1);
+            runs.extend(dag.runs[..visible].iter().map(|run| (id.as_str(), run)));
+        }
         runs.sort_by_key(|(_, run)| run.due);
         runs
     }
@@ -182,6 +187,9 @@ async fn list_runs(
     let due = bound("run_after_gte").unwrap_or(i64::MIN)..=bound("run_after_lte").unwrap_or(i64::MAX);
     let states = values(&parameters, "state");
     let mut runs = airflow.runs(|id| dag == "~" || id == dag);
+    if let Some(dag) = airflow.dags.get(&dag) {
+        dag.hides_newest_run.store(dag.hides_newest_run.load(Relaxed).saturating_sub(1), Relaxed);
+    }
     runs.retain(|(_, run)| due.contains(&run.due) && (states.is_empty() || states.contains(&run.state)));
     if values(&parameters, "order_by") == ["-run_after"] {
         runs.reverse();

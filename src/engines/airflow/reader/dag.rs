@@ -4,7 +4,10 @@
 
 use std::{collections::BTreeMap, num::NonZeroU16};
 
-use super::wire::{ImportError, ListedDag, Time};
+use super::{
+    schedule::{find_cycle, format_interval},
+    wire::{ImportError, ListedDag, Time},
+};
 use crate::{
     RequestError,
     facts::{LoadError, bounded_text},
@@ -14,12 +17,12 @@ use quorate_types::{Millis, UnixMillis};
 
 /// The most owners or tags to keep for one DAG.
 const MAX_LABELS: usize = 100;
-/// The longest time between the stored parse times of two DAGs from one parse. Airflow parses a file every 30 s.
+/// The longest time between the stored parse times of two successive DAGs of one parse. Airflow parses a file every 30 s.
 const SAME_PARSE: Millis = Millis::from_secs(10);
 /// How long a DAG that Airflow has stopped loading is still named.
 const RECENTLY_LOADED: Millis = Millis::from_secs(30 * 86_400);
-/// The number of recent scheduled runs whose gaps show when the next one was due.
-const RECENT_RUNS: usize = 21;
+/// More than a change to or from daylight saving time can move a due time.
+const CLOCK_CHANGE: Millis = Millis::from_secs(2 * 3_600);
 
 #[derive(Debug)]
 pub struct DagList {
@@ -50,22 +53,20 @@ impl DagList {
         errors: Result<Vec<ImportError>, RequestError>,
         now: UnixMillis,
     ) -> Self {
-        let mut last_parses: BTreeMap<Option<String>, Option<Time>> = BTreeMap::new();
-        for dag in &listed {
-            let last = last_parses.entry(dag.fileloc.clone()).or_default();
-            *last = dag.last_parsed_time.max(*last);
-        }
+        let last_parses = find_last_parses(&listed);
         let mut dags = Vec::new();
         let mut vanished = Vec::new();
         for dag in listed {
             let load_error = find_load_error(&dag, errors.as_deref().ok());
             let is_stale = dag.is_stale == Some(true) || dag.is_active == Some(false);
-            let parsed_plus = |time: Millis| dag.last_parsed_time.map(|parsed| Time(parsed.0.plus(time)));
-            let was_recently_loaded = parsed_plus(RECENTLY_LOADED) >= Some(Time(now));
+            let was_recently_loaded = dag.last_parsed_time >= Some(Time(now.minus(RECENTLY_LOADED)));
             // An error marks every DAG that its file ever had, also one that was removed from it earlier. If the file's
             // other DAGs still load, as beside one with a cycle, the error names the broken one.
             let is_broken = load_error.as_ref().is_some_and(|LoadError { error, .. }| {
-                parsed_plus(SAME_PARSE) >= last_parses[&dag.fileloc] || error.contains(&dag.dag_id)
+                let mut words =
+                    error.split(|character: char| !character.is_alphanumeric() && !"._-".contains(character));
+                dag.last_parsed_time >= last_parses.get(&dag.fileloc).copied()
+                    || words.any(|word| word.trim_end_matches('.') == dag.dag_id)
             });
             let dag = Dag::new(dag, load_error);
             if !is_stale || is_broken {
@@ -76,6 +77,21 @@ impl DagList {
         }
         Self { dags, vanished, load_errors: errors.map(|errors| errors.iter().map(to_load_error).collect()) }
     }
+}
+
+/// Returns for each file when Airflow stored the first DAG of its latest parse. Storing thousands of DAGs takes a while.
+fn find_last_parses(dags: &[ListedDag]) -> BTreeMap<Option<String>, Time> {
+    let mut parsed =
+        Vec::from_iter(dags.iter().filter_map(|dag| Some((dag.last_parsed_time?, &dag.fileloc))));
+    parsed.sort_unstable();
+    let mut starts: BTreeMap<Option<String>, Time> = BTreeMap::new();
+    for (time, file) in parsed.into_iter().rev() {
+        let start = starts.entry(file.clone()).or_insert(time);
+        if start.0.since(time.0) <= SAME_PARSE {
+            *start = time;
+        }
+    }
+    starts
 }
 
 /// Returns the error of a DAG's file. `errors` is `None` if they could not be read.
@@ -118,12 +134,9 @@ impl Dag {
                 .collect()
         };
         let interval = listed.schedule_interval.map(|interval| {
-            let seconds = interval
-                .days
-                .unwrap_or(0)
-                .saturating_mul(86_400)
-                .saturating_add(interval.seconds.unwrap_or(0));
-            interval.value.unwrap_or_else(|| format!("{seconds} s"))
+            interval
+                .value
+                .unwrap_or_else(|| format_interval(interval.days.unwrap_or(0), interval.seconds.unwrap_or(0)))
         });
         let schedule = listed.timetable_summary.or(interval).filter(|summary| summary != "None");
         let failure_limit =
@@ -153,27 +166,34 @@ impl Dag {
         records.has_own_trigger = self.schedule.is_some();
         records.failure_limit = self.failure_limit;
         records.has_load_error = self.load_error.is_some();
-        records.next_due = self.next_due(&records.runs, now);
+        records.next_due = self.next_due(records, now);
     }
 
-    fn next_due(&self, runs: &Runs, now: UnixMillis) -> Option<UnixMillis> {
+    /// Returns the earliest time that is known to have been due without a run, or else the next one.
+    fn next_due(&self, records: &Pipeline, now: UnixMillis) -> Option<UnixMillis> {
         let next_run = self.next_run?;
-        let scheduled = runs.iter().rev().filter(|run| run.trigger == Trigger::Schedule);
-        let dues = Vec::from_iter(scheduled.take(RECENT_RUNS).map(|run| run.due));
-        if dues.first().is_some_and(|newest| *newest >= next_run) {
+        let last_due = records.runs.iter().rfind(|run| run.trigger == Trigger::Schedule).map(|run| run.due);
+        if last_due >= Some(next_run) {
             return None; // Airflow has created that run, and has not yet worked out the next.
         }
         // Airflow changes the time only when it loads the DAG.
         if next_run > now || self.is_paused || self.load_error.is_some() {
             return Some(next_run);
         }
-        // Without catch-up, Airflow moves the time forward while it creates no run, and forgets the first one that it
-        // missed. That was about one gap after the last run. The longest gap may be a pause, so take the second longest.
-        let mut gaps = Vec::from_iter(dues.windows(2).map(|pair| pair[0].since(pair[1])));
-        gaps.sort_unstable();
-        let Some(gap) = gaps.iter().nth_back(1).or(gaps.last()) else { return Some(next_run) };
-        let blocked_since = self.blocking_run(runs).map(Run::ready_since).unwrap_or_default();
-        Some(dues[0].plus(*gap).max(blocked_since).min(next_run))
+        // Without catch-up, Airflow moves the time forward while it creates no run, and forgets those that it missed.
+        let named_earlier = records.next_due.filter(|due| Some(*due) > last_due);
+        let blocked_since = self.blocking_run(&records.runs).map(Run::ready_since);
+        let repeated = last_due.max(blocked_since).and_then(|after| self.first_repetition(next_run, after));
+        [Some(next_run), named_earlier, repeated].into_iter().flatten().min()
+    }
+
+    /// Returns the earliest time after `after` that is a whole number of the schedule's cycles before `due`.
+    fn first_repetition(&self, due: UnixMillis, after: UnixMillis) -> Option<UnixMillis> {
+        let cycle = find_cycle(self.schedule.as_deref()?)?;
+        // The repetition of the last run itself must not count, even if daylight saving time has moved it.
+        let margin = if cycle > CLOCK_CHANGE { CLOCK_CHANGE } else { Millis::new(1) };
+        let cycles = due.since(after.plus(margin)).as_millis() / cycle.as_millis();
+        Some(due.minus(cycle.times(cycles)))
     }
 
     /// Returns the open run with which the DAG reached its limit of active runs, if it has.
