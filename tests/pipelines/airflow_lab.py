@@ -5,6 +5,7 @@ few example DAGs and stays up until SIGTERM. Closing a `Lab` stops every process
 """
 
 import argparse
+import collections
 import contextlib
 import dataclasses
 import fcntl
@@ -112,6 +113,18 @@ def find_postgres() -> Path:
     if found is None:
         raise RigError("Postgres is not installed; run `scripts/setup test`")
     return Path(found).resolve().parent
+
+
+def find_descendants(ancestor: int) -> list[int]:
+    children = collections.defaultdict(list)
+    for name in filter(str.isdigit, os.listdir("/proc")):
+        with contextlib.suppress(OSError):
+            parent = Path(f"/proc/{name}/stat").read_bytes().rpartition(b")")[2].split()[1]
+            children[int(parent)].append(int(name))
+    descendants = children[ancestor]
+    for process_id in descendants:
+        descendants += children[process_id]
+    return descendants
 
 
 class Lab(contextlib.ExitStack):
@@ -239,8 +252,13 @@ class Lab(contextlib.ExitStack):
 
     def kill_component(self, name: str) -> None:
         process = dict(self.children.running)[name]
+        # Tasks and Airflow 2's DAG processor have their own process groups.
+        descendants = find_descendants(process.pid) if process.poll() is None else []
         with contextlib.suppress(ProcessLookupError):
             self.children.signal(name, signal.SIGKILL)
+        for process_id in descendants:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(process_id, signal.SIGKILL)
         process.wait()
         self.children.running.remove((name, process))
 

@@ -40,7 +40,8 @@ STEPS_BETWEEN_REFRESH_CHECKS = 12
 SUCCESSES_NEEDED = 21
 PAGE_SIZE = 100
 SEVERITY = {"well": 0, "manual": 0, "ignored": 0, "unknown": 1, "warning": 2, "page": 3}
-TAGS = ("quorate:min_allowance=5s", "quorate:min_period=5s")
+# The allowance is longer than a suspension of the scheduler, so that a suspension alone makes no DAG late.
+TAGS = ("quorate:min_allowance=15s", "quorate:min_period=5s")
 DAY, HOUR = timedelta(days=1), timedelta(hours=1)
 
 DAGS = [
@@ -414,6 +415,8 @@ def insert_histories(lab: Lab, generator: random.Random) -> None:
 def check_that_scan_writes_nothing(lab: Lab) -> None:
     for name in ["scheduler"] if lab.is_airflow_2 else ["scheduler", "dag-processor"]:
         lab.kill_component(name)
+    # Otherwise the scheduler looks healthy for 30 s, and the scan waits for it to create the due runs.
+    lab.sql("UPDATE job SET latest_heartbeat = latest_heartbeat - interval '1 minute'")
 
     def read_tables() -> str:
         # `xmin` also changes with an update that stores the same values.
