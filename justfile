@@ -16,6 +16,10 @@ commit_seed := `printf %d "0x$(git rev-parse --verify --short=12 HEAD 2>/dev/nul
 # The Python tests import `rig` from this directory.
 rig_path := justfile_directory() / "tests/support"
 
+# Runs a script of tests/pipelines with the debug build, unless QUORATE_PROGRAM is set.
+pipeline_python := 'QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" ' + \
+    'PYTHONPATH="' + rig_path + ':examples/airflow" python3 -B'
+
 [private]
 default:
     @just --list
@@ -254,7 +258,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs demo console manual one-team slow-tests commit-seeds sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life patterns pattern-churn scorecard recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
+    for step in docs demo console manual one-team slow-tests commit-seeds sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life patterns pattern-churn scorecard airflow-reader airflow-situations bench-scan recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")
@@ -427,6 +431,38 @@ _console-python profile program arguments:
 # Run the named incidents (default: all) on a real Airflow (a few minutes each; not in CI)
 airflow *incidents:
     tests/external/airflow {{ incidents }}
+
+# Requires Postgres and PyPI. The versions are 3.3, 3.1, 3.0, 2.11 and 2.10.
+# Compare the Airflow reader with the database of a real Airflow after random actions (15 minutes per version)
+airflow-reader versions="3.3 2.11" *flags: (_pipeline-programs "debug")
+    for version in {{versions}}; do \
+        {{pipeline_python}} tests/pipelines/compare_reader.py "$version" {{flags}}; \
+    done
+
+# Run the short version of `airflow-reader` that is part of CI (takes two minutes)
+airflow-short: (airflow-reader "3.3" "--steps=36" "--seed=1")
+
+# Requires Postgres and PyPI.
+# Check the verdicts of `quorate scan` on a real Airflow with a DAG for each situation (3 minutes per version)
+airflow-situations versions="3.3 2.11": (_pipeline-programs "debug")
+    for version in {{versions}}; do \
+        QUORATE_AIRFLOW=$version {{pipeline_python}} -m unittest discover --verbose --start-directory tests/pipelines; \
+    done
+
+# Requires Postgres and PyPI. `--serve` only starts the seeded Airflow.
+# Measure `quorate scan` and the reader on a real Airflow with 1,000 DAGs and 200,000 runs (takes 15 minutes)
+bench-scan *flags: (_pipeline-programs "release")
+    {{replace(pipeline_python, "/debug/", "/release/")}} tests/pipelines/bench.py {{flags}}
+
+# tests/pipelines/nightly_runs.py describes the files that the directory must contain.
+# Count the warnings and pages that the rule for pipelines gives for recorded nightly jobs
+pipelines-on-runs directory: (_pipeline-programs "release")
+    {{replace(pipeline_python, "/debug/", "/release/")}} tests/pipelines/nightly_runs.py {{quote(directory)}}
+
+# Set QUORATE_PROGRAM to test an existing binary, which needs `quorate-pipeline-probe` in the same directory.
+_pipeline-programs profile:
+    [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked -p quorate -p quorate-pipeline-probe --bins \
+        {{ if profile == "release" { "--release" } else { "" } }}
 
 # Test a fleet of `dags` DAGs, from discovery through an epoch change
 fleet-life dags="5000":
