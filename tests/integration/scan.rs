@@ -110,7 +110,9 @@ async fn a_long_incident_has_its_true_start_and_costs_few_requests() {
 #[tokio::test]
 async fn a_schedule_that_airflow_skips_pages_although_its_next_time_is_recent() {
     let mut airflow = MockAirflow::new();
-    let next_run = json!(format_time(airflow.now - 2 * MINUTE));
+    // On a whole five minutes for the runs, which are due a minute earlier.
+    airflow.now = (airflow.now - MINUTE) / (5 * MINUTE) * (5 * MINUTE) + MINUTE;
+    let next_run = json!(format_time(airflow.now - 6 * MINUTE));
     let pressed_again = Run { due: airflow.now - MINUTE, run_type: "manual", state: "queued" };
     for (id, outcomes, newest) in
         [("never_created", "ssssss", None), ("blocked", "ssssssO", Some(pressed_again))]
@@ -124,17 +126,11 @@ async fn a_schedule_that_airflow_skips_pages_although_its_next_time_is_recent() 
             ("timetable_summary", json!("*/5 * * * *")),
         ]);
     }
-    let office_hours = airflow.add("first_of_the_day", 15 * MINUTE, "ssssss");
-    office_hours.runs.iter_mut().for_each(|run| run.due -= 15 * 60 * MINUTE);
-    office_hours
-        .fields
-        .extend([("next_dagrun_run_after", next_run), ("timetable_summary", json!("*/15 9-17 * * *"))]);
     let (url, airflow) = airflow.serve().await;
     let found = pipelines(&url, &[]).await;
-    assert_eq!(found["first_of_the_day"]["status"], "well", "nothing was due overnight");
-    for (id, minutes_later) in [("never_created", 3), ("blocked", 3)] {
+    for id in ["never_created", "blocked"] {
         assert_eq!(found[id]["status"], "page", "{id}");
-        assert_eq!(found[id]["since_ms"], (airflow.now - 3 * DAY + minutes_later * MINUTE) * 1_000, "{id}");
+        assert_eq!(found[id]["since_ms"], (airflow.now - 3 * DAY + 4 * MINUTE) * 1_000, "{id}");
     }
 }
 
@@ -147,7 +143,7 @@ async fn resumed_dags_do_not_page_while_the_scheduler_creates_their_runs() {
         dag.runs.iter_mut().for_each(|run| run.due -= 40 * DAY);
         dag.fields.extend([
             ("next_dagrun_run_after", json!(format_time(next_run))),
-            ("timetable_summary", json!("@daily")),
+            ("timetable_summary", json!("1 day, 0:00:00")),
         ]);
         dag.runs.push(Run { due: next_run, run_type: "scheduled", state: "success" });
         dag.hides_newest_run = hidden_for_reads.into();

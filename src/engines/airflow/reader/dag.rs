@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, num::NonZeroU16};
 
 use super::{
-    schedule::{find_cycle, format_interval},
+    schedule::{KnownDueTimes, first_due_after, format_interval},
     wire::{ImportError, ListedDag, Time},
 };
 use crate::{
@@ -21,8 +21,6 @@ const MAX_LABELS: usize = 100;
 const SAME_PARSE: Millis = Millis::from_secs(10);
 /// How long a DAG that Airflow has stopped loading is still named.
 const RECENTLY_LOADED: Millis = Millis::from_secs(30 * 86_400);
-/// More than a change to or from daylight saving time can move a due time.
-const CLOCK_CHANGE: Millis = Millis::from_secs(2 * 3_600);
 
 #[derive(Debug)]
 pub struct DagList {
@@ -63,10 +61,8 @@ impl DagList {
             // An error marks every DAG that its file ever had, also one that was removed from it earlier. If the file's
             // other DAGs still load, as beside one with a cycle, the error names the broken one.
             let is_broken = load_error.as_ref().is_some_and(|LoadError { error, .. }| {
-                let mut words =
-                    error.split(|character: char| !character.is_alphanumeric() && !"._-".contains(character));
                 dag.last_parsed_time >= last_parses.get(&dag.fileloc).copied()
-                    || words.any(|word| word.trim_end_matches('.') == dag.dag_id)
+                    || names_dag(error, &dag.dag_id)
             });
             let dag = Dag::new(dag, load_error);
             if !is_stale || is_broken {
@@ -92,6 +88,15 @@ fn find_last_parses(dags: &[ListedDag]) -> BTreeMap<Option<String>, Time> {
         }
     }
     starts
+}
+
+/// Returns whether an error has a phrase such as `DAG: id`. The ID alone could also be a module's name.
+fn names_dag(error: &str, dag_id: &str) -> bool {
+    let words = error.split(|character: char| !character.is_alphanumeric() && !"._-".contains(character));
+    let words = Vec::from_iter(words.filter(|word| !word.is_empty()));
+    words
+        .array_windows()
+        .any(|[kind, id]| kind.to_lowercase().starts_with("dag") && id.trim_end_matches('.') == dag_id)
 }
 
 /// Returns the error of a DAG's file. `errors` is `None` if they could not be read.
@@ -183,17 +188,11 @@ impl Dag {
         // Without catch-up, Airflow moves the time forward while it creates no run, and forgets those that it missed.
         let named_earlier = records.next_due.filter(|due| Some(*due) > last_due);
         let blocked_since = self.blocking_run(&records.runs).map(Run::ready_since);
-        let repeated = last_due.max(blocked_since).and_then(|after| self.first_repetition(next_run, after));
-        [Some(next_run), named_earlier, repeated].into_iter().flatten().min()
-    }
-
-    /// Returns the earliest time after `after` that is a whole number of the schedule's cycles before `due`.
-    fn first_repetition(&self, due: UnixMillis, after: UnixMillis) -> Option<UnixMillis> {
-        let cycle = find_cycle(self.schedule.as_deref()?)?;
-        // The repetition of the last run itself must not count, even if daylight saving time has moved it.
-        let margin = if cycle > CLOCK_CHANGE { CLOCK_CHANGE } else { Millis::new(1) };
-        let cycles = due.since(after.plus(margin)).as_millis() / cycle.as_millis();
-        Some(due.minus(cycle.times(cycles)))
+        let known = KnownDueTimes { last_run: last_due, next_run };
+        let schedule = self.schedule.as_deref().unwrap_or_default();
+        let first_skipped =
+            last_due.max(blocked_since).and_then(|start| first_due_after(schedule, known, start));
+        [Some(next_run), named_earlier, first_skipped].into_iter().flatten().min()
     }
 
     /// Returns the open run with which the DAG reached its limit of active runs, if it has.

@@ -1,32 +1,60 @@
-//! Finds the time after which a schedule repeats, from its text.
+//! Finds the first time at which a schedule was due, from its text and from a later time that Airflow has named.
 //!
-//! It does not evaluate cron expressions. Invariant: if a schedule is due at some time, it was also due one cycle
-//! earlier, apart from a change to or from daylight saving time.
+//! Airflow's API does not give a timetable's time zone, so every offset that fits the known times is tried. Invariant: the
+//! result is the latest of theirs, so the schedule was certainly due by then, unless it has changed since.
 
-use quorate_types::Millis;
+use croner::{Cron, parser::CronParser};
+use jiff::{Timestamp, civil::DateTime, tz::Offset};
 
-const MINUTE: u64 = 60;
-const HOUR: u64 = 60 * MINUTE;
-const DAY: u64 = 24 * HOUR;
+use quorate_types::{Millis, UnixMillis};
 
-/// Returns the cycle of a cron expression or a fixed interval. Months differ in length, so dates have none.
-pub(super) fn find_cycle(schedule: &str) -> Option<Millis> {
-    let seconds = match Vec::from_iter(schedule.split_whitespace())[..] {
-        ["@hourly"] => HOUR,
-        ["@daily"] => DAY,
-        ["@weekly"] => 7 * DAY,
-        [minutes, "*", "*", "*", "*"] => even_step(minutes, 60) * MINUTE,
-        [_, hours, "*", "*", "*"] => even_step(hours, 24) * HOUR,
-        [_, _, "*", "*", weekdays] if !weekdays.contains(['#', 'L', 'l']) => 7 * DAY,
-        // Python's notation for a length of time.
-        [time] => parse_clock(time)?,
-        [days, "day," | "days,", time] => days.parse::<u32>().ok().map(u64::from)? * DAY + parse_clock(time)?,
-        _ => return None,
-    };
-    (seconds > 0).then_some(Millis::from_secs(seconds))
+/// The offsets of all time zones from UTC, in quarters of an hour.
+const OFFSET_QUARTERS: std::ops::RangeInclusive<i32> = -48..=56;
+/// The time by which daylight saving time moves a due time.
+const CLOCK_CHANGE: Millis = Millis::from_secs(3_600);
+
+/// The times at which a schedule is known to have been due.
+#[derive(Clone, Copy)]
+pub(super) struct KnownDueTimes {
+    pub(super) last_run: Option<UnixMillis>,
+    pub(super) next_run: UnixMillis,
 }
 
-/// Writes an interval of Airflow 2 as Airflow 3 does.
+/// Returns the first due time after `start`. It is `None` for a timetable that is neither a cron expression nor an interval.
+pub(super) fn first_due_after(schedule: &str, known: KnownDueTimes, start: UnixMillis) -> Option<UnixMillis> {
+    if let Some(interval) = parse_interval(schedule) {
+        let intervals = known.next_run.since(start.plus(Millis::new(1))).as_millis() / interval.as_millis();
+        return Some(known.next_run.minus(interval.times(intervals)));
+    }
+    // A sixth field means seconds to Airflow, but the library would read the first as seconds.
+    if schedule.split_whitespace().count() > 5 {
+        return None;
+    }
+    let cron = CronParser::builder().sloppy_ranges(true).build().parse(schedule).ok()?;
+    let is_due = |offset, time| {
+        to_local(offset, time).is_some_and(|local| cron.is_time_matching(&local).unwrap_or(false))
+    };
+    let offsets = OFFSET_QUARTERS.filter_map(|quarters| Offset::from_seconds(quarters * 900).ok());
+    let fit_next_run = Vec::from_iter(offsets.filter(|offset| is_due(*offset, known.next_run)));
+    let fit_both =
+        fit_next_run.iter().filter(|offset| known.last_run.is_none_or(|last| is_due(**offset, last)));
+    let unchanged = fit_both.filter_map(|offset| next_due(&cron, *offset, start)).max();
+    // If no offset fits both times, the clocks may have changed. The last run must then not count again an hour later.
+    unchanged.or_else(|| {
+        fit_next_run.iter().filter_map(|offset| next_due(&cron, *offset, start.plus(CLOCK_CHANGE))).max()
+    })
+}
+
+fn to_local(offset: Offset, time: UnixMillis) -> Option<DateTime> {
+    Some(offset.to_datetime(Timestamp::from_millisecond(time.as_millis().try_into().ok()?).ok()?))
+}
+
+fn next_due(cron: &Cron, offset: Offset, after: UnixMillis) -> Option<UnixMillis> {
+    let local = cron.find_next_occurrence(&to_local(offset, after)?, false).ok()?;
+    offset.to_timestamp(local).ok()?.as_millisecond().try_into().ok().map(UnixMillis::new)
+}
+
+/// Writes an interval of Airflow 2 as Airflow 3 does, in Python's notation.
 pub(super) fn format_interval(days: i64, seconds: i64) -> String {
     let clock = format!("{}:{:02}:{:02}", seconds / 3_600, seconds / 60 % 60, seconds % 60);
     match days {
@@ -36,43 +64,54 @@ pub(super) fn format_interval(days: i64, seconds: i64) -> String {
     }
 }
 
-/// Returns the step of a field such as `*/5` if it divides `range` evenly, and otherwise the whole range.
-fn even_step(field: &str, range: u64) -> u64 {
-    let step =
-        if field == "*" { Some(1) } else { field.strip_prefix("*/").and_then(|step| step.parse().ok()) };
-    step.filter(|step| range.is_multiple_of(*step)).unwrap_or(range)
-}
-
-fn parse_clock(text: &str) -> Option<u64> {
-    let parts = Vec::from_iter(text.split(':').map(|part| part.parse::<u8>().ok().map(u64::from)));
-    let [hours, minutes, seconds] = parts[..] else { return None };
-    Some(hours? * HOUR + minutes? * MINUTE + seconds?)
+/// Parses the notation of [`format_interval`]. An interval is never zero.
+fn parse_interval(text: &str) -> Option<Millis> {
+    let (days, clock) = text.split_once(" day, ").or(text.split_once(" days, ")).unwrap_or(("0", text));
+    let number = |part: &str| part.parse::<u32>().ok().map(u64::from);
+    let [hours, minutes, seconds] = Vec::from_iter(clock.split(':').map(number))[..] else { return None };
+    let seconds = ((number(days)? * 24 + hours?) * 60 + minutes?) * 60 + seconds?;
+    (seconds > 0).then_some(Millis::from_secs(seconds))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{DAY, HOUR, MINUTE, Millis, find_cycle, format_interval};
+    use super::{KnownDueTimes, Timestamp, UnixMillis, first_due_after, format_interval};
+
+    /// Parses a day and time in March 2026, whose 2nd is a Monday. New York changes its clocks on the 8th.
+    fn march(text: &str) -> UnixMillis {
+        let time: Timestamp = format!("2026-03-{text}Z").parse().expect(text);
+        UnixMillis::new(time.as_millisecond().cast_unsigned())
+    }
 
     #[test]
-    fn a_cycle_is_given_only_where_the_schedule_proves_it() {
-        for (schedule, seconds) in [
-            ("* * * * *", Some(MINUTE)),
-            ("*/5 * * * *", Some(5 * MINUTE)),
-            ("*/7 * * * *", Some(HOUR)),
-            ("*/0 * * * *", Some(HOUR)),
-            ("10,20 */6 * * *", Some(6 * HOUR)),
-            ("*/15 9-17 * * *", Some(DAY)),
-            ("0 9 * * MON-FRI", Some(7 * DAY)),
-            ("@daily", Some(DAY)),
-            (&format_interval(0, 5_400), Some(90 * MINUTE)),
-            (&format_interval(2, 60), Some(2 * DAY + MINUTE)),
-            ("0 9 * * 1#2", None),
-            ("0 0 1 * *", None),
-            ("0:00:00", None),
-            ("@once", None),
-            ("Asset", None),
+    fn the_first_missed_time_is_never_one_at_which_nothing_was_due() {
+        for (schedule, last_run, next_run, expected) in [
+            ("*/5 * * * *", "02T10:00", "06T12:35", Some("02T10:05")),
+            ("*/15 * * * 1-5", "03T10:00", "05T12:00", Some("03T10:15")),
+            ("*/15 9-17 * * *", "03T11:00", "03T16:00", Some("03T11:15")),
+            ("*/15 9-17 * * *", "03T17:45", "04T09:00", Some("04T09:00")),
+            ("0 9 * * MON-FRI", "02T09:00", "05T09:00", Some("03T09:00")),
+            ("0 9 * * MON-FRI", "06T09:00", "09T09:00", Some("09T09:00")),
+            // 09:00 in Tokyo and in India, and in New York across the change of its clocks.
+            ("0 9 * * 1-5", "06T00:00", "11T00:00", Some("09T00:00")),
+            ("0 9 * * *", "02T03:30", "05T03:30", Some("03T03:30")),
+            ("0 9 * * *", "07T14:00", "08T13:00", Some("08T13:00")),
+            ("0 9 * * *", "07T13:00", "08T14:00", Some("08T14:00")),
+            ("@daily", "02T00:00", "09T00:00", Some("03T00:00")),
+            ("0 0 1,15,20 * *", "01T00:00", "20T00:00", Some("15T00:00")),
+            (&format_interval(0, 5_400), "02T00:00", "03T00:00", Some("02T01:30")),
+            (&format_interval(2, 0), "02T00:00", "08T00:00", Some("04T00:00")),
+            ("0:00:00", "02T00:00", "08T00:00", None),
+            ("0 0 * * * 30", "02T00:00", "08T00:00", None),
+            ("Asset or 0 0 * * *", "02T00:00", "08T00:00", None),
+            ("@once", "02T00:00", "08T00:00", None),
         ] {
-            assert_eq!(find_cycle(schedule), seconds.map(Millis::from_secs), "{schedule}");
+            let known = KnownDueTimes { last_run: Some(march(last_run)), next_run: march(next_run) };
+            assert_eq!(
+                first_due_after(schedule, known, march(last_run)),
+                expected.map(march),
+                "{schedule} {last_run}"
+            );
         }
     }
 }
