@@ -1,7 +1,7 @@
 //! Finds the first time at which a schedule was due, from its text and from a later time that Airflow has named.
 //!
 //! Airflow's API does not give a timetable's time zone, so every offset that fits the known times is tried. Invariant: the
-//! result is the latest of theirs, so the schedule was certainly due by then, unless it has changed since.
+//! result is the latest of theirs, so an unchanged schedule was due by then, or within an hour if the clocks have changed.
 
 use croner::{Cron, parser::CronParser};
 use jiff::{Timestamp, civil::DateTime, tz::Offset};
@@ -10,8 +10,10 @@ use quorate_types::{Millis, UnixMillis};
 
 /// The offsets of all time zones from UTC, in quarters of an hour.
 const OFFSET_QUARTERS: std::ops::RangeInclusive<i32> = -48..=56;
-/// The time by which daylight saving time moves a due time.
-const CLOCK_CHANGE: Millis = Millis::from_secs(3_600);
+/// The seconds by which daylight saving time changes an offset.
+const CLOCK_CHANGE_SECONDS: i32 = 3_600;
+/// The lowest and highest value of each field of a cron expression.
+const FIELD_BOUNDS: [(u8, u8); 5] = [(0, 59), (0, 23), (1, 31), (1, 12), (0, 6)];
 
 /// The times at which a schedule is known to have been due.
 #[derive(Clone, Copy)]
@@ -26,23 +28,58 @@ pub(super) fn first_due_after(schedule: &str, known: KnownDueTimes, start: UnixM
         let intervals = known.next_run.since(start.plus(Millis::new(1))).as_millis() / interval.as_millis();
         return Some(known.next_run.minus(interval.times(intervals)));
     }
+    let cron = parse_cron(schedule)?;
+    let offsets_fitting = |time| {
+        let is_due = |offset: &Offset| {
+            to_local(*offset, time).is_some_and(|local| cron.is_time_matching(&local).unwrap_or(false))
+        };
+        Vec::from_iter(
+            OFFSET_QUARTERS.filter_map(|quarters| Offset::from_seconds(quarters * 900).ok()).filter(is_due),
+        )
+    };
+    let offsets_now = offsets_fitting(known.next_run);
+    let mut offsets_then = known.last_run.map(offsets_fitting).unwrap_or_default();
+    offsets_then.retain(|then| {
+        offsets_now
+            .iter()
+            .any(|now| [0, CLOCK_CHANGE_SECONDS].contains(&(now.seconds() - then.seconds()).abs()))
+    });
+    // The last run fits no offset if the schedule has changed since.
+    let offsets = if offsets_then.is_empty() { offsets_now } else { offsets_then };
+    let latest = offsets.into_iter().filter_map(|offset| next_due(&cron, offset, start)).max()?;
+    Some(latest.min(known.next_run))
+}
+
+fn parse_cron(schedule: &str) -> Option<Cron> {
+    let parser = CronParser::builder().sloppy_ranges(true).build();
+    let fields = Vec::from_iter(schedule.split_whitespace());
     // A sixth field means seconds to Airflow, but the library would read the first as seconds.
-    if schedule.split_whitespace().count() > 5 {
+    if fields.len() != FIELD_BOUNDS.len() {
+        return if schedule.starts_with('@') { parser.parse(schedule).ok() } else { None };
+    }
+    // Airflow and the library combine days of the month with weekdays differently if either has one of these.
+    if let [_, _, days, _, weekdays] = fields[..]
+        && (days.contains(['W', 'w']) || weekdays.contains('#'))
+        && ![days, weekdays].iter().any(|field| ["*", "?"].contains(field))
+    {
         return None;
     }
-    let cron = CronParser::builder().sloppy_ranges(true).build().parse(schedule).ok()?;
-    let is_due = |offset, time| {
-        to_local(offset, time).is_some_and(|local| cron.is_time_matching(&local).unwrap_or(false))
+    // Airflow lets a range wrap around, as in `22-2` or `FRI-MON`. The library refuses that, so split it in two.
+    let unwrap_range = |index: usize, item: &str| {
+        let mut alone = ["*"; FIELD_BOUNDS.len()];
+        alone[index] = item;
+        let (lowest, highest) = FIELD_BOUNDS[index];
+        match item.split_once('-') {
+            Some((from, to)) if !item.contains('/') && parser.parse(&alone.join(" ")).is_err() => {
+                format!("{from}-{highest},{lowest}-{to}")
+            }
+            Some(_) | None => item.to_owned(),
+        }
     };
-    let offsets = OFFSET_QUARTERS.filter_map(|quarters| Offset::from_seconds(quarters * 900).ok());
-    let fit_next_run = Vec::from_iter(offsets.filter(|offset| is_due(*offset, known.next_run)));
-    let fit_both =
-        fit_next_run.iter().filter(|offset| known.last_run.is_none_or(|last| is_due(**offset, last)));
-    let unchanged = fit_both.filter_map(|offset| next_due(&cron, *offset, start)).max();
-    // If no offset fits both times, the clocks may have changed. The last run must then not count again an hour later.
-    unchanged.or_else(|| {
-        fit_next_run.iter().filter_map(|offset| next_due(&cron, *offset, start.plus(CLOCK_CHANGE))).max()
-    })
+    let rewrite = |(index, field): (usize, &&str)| {
+        Vec::from_iter(field.split(',').map(|item| unwrap_range(index, item))).join(",")
+    };
+    parser.parse(&Vec::from_iter(fields.iter().enumerate().map(rewrite)).join(" ")).ok()
 }
 
 fn to_local(offset: Offset, time: UnixMillis) -> Option<DateTime> {
@@ -96,11 +133,14 @@ mod tests {
             ("0 9 * * 1-5", "06T00:00", "11T00:00", Some("09T00:00")),
             ("0 9 * * *", "02T03:30", "05T03:30", Some("03T03:30")),
             ("0 9 * * *", "07T14:00", "08T13:00", Some("08T13:00")),
-            ("0 9 * * *", "07T13:00", "08T14:00", Some("08T14:00")),
+            ("0 8,9 * * 1-5", "04T14:00", "20T13:00", Some("05T13:00")),
+            ("0 22-2 * * *", "03T02:00", "07T22:00", Some("03T22:00")),
+            ("0 9 * * FRI-MON", "02T09:00", "09T09:00", Some("06T09:00")),
             ("@daily", "02T00:00", "09T00:00", Some("03T00:00")),
             ("0 0 1,15,20 * *", "01T00:00", "20T00:00", Some("15T00:00")),
             (&format_interval(0, 5_400), "02T00:00", "03T00:00", Some("02T01:30")),
             (&format_interval(2, 0), "02T00:00", "08T00:00", Some("04T00:00")),
+            ("0 9 1-7 * 1#1", "02T09:00", "09T09:00", None),
             ("0:00:00", "02T00:00", "08T00:00", None),
             ("0 0 * * * 30", "02T00:00", "08T00:00", None),
             ("Asset or 0 0 * * *", "02T00:00", "08T00:00", None),
