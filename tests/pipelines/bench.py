@@ -135,7 +135,8 @@ class SqlScheduler:
                 WHEN due + {self.DURATION} * interval '1 s' > now() THEN 'running'
                 WHEN condition = 'failing' AND age < 5 OR condition = 'long_failing' AND age < 120
                     OR condition = 'failure_limit' AND age < 3 OR {self.IS_FLAKY_FAILURE}
-                    OR condition = 'failed_once' AND due + ({self.DURATION} + period) * interval '1 s' > now()
+                    -- The run after this one may take up to 4 hours, and still be running.
+                    OR condition = 'failed_once' AND due + ({4 * HOUR} + period) * interval '1 s' > now()
                     OR age > 1 AND random() < {FAILURE_SHARE} THEN 'failed'
                 ELSE 'success' END AS state
             FROM plan, generate_series(0, {RUNS_PER_DAG - 1}) AS age,
