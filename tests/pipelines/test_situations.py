@@ -205,7 +205,10 @@ def wait_for_runs(lab, *dag_ids):
 def backfill_failed_runs(lab, dag_id):
     """Repeats the four newest runs, and backdates that, because a new queueing restarts the clock."""
     last = LAST_DUE - DAY if lab.is_airflow_2 else LAST_DUE
+    # The scheduler of Airflow 2 could start the cleared runs before the backfill takes them over.
+    lab.set_paused(dag_id, lab.is_airflow_2)
     lab.backfill(dag_id, last - 3 * DAY, last)
+    lab.set_paused(dag_id, False)
     repeated = f"dag_id = '{dag_id}' AND run_type = 'backfill' AND end_date > now() - interval '1 hour'"
     count = f"SELECT count(*) FROM dag_run WHERE {repeated} AND state = 'failed'"
     lab.wait_until(lambda: lab.sql(count) == "4", "the backfill to fail")
