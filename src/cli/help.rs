@@ -13,7 +13,7 @@ const FIRST_GROUPS: usize = 2;
 
 /// The visible commands grouped by task, with the most common group first.
 const COMMAND_GROUPS: [(&str, &[&str]); 8] = [
-    ("Everyday commands", &["scan", "status", "why", "history", "policy", "proposal", "stop", "resume"]),
+    ("Everyday commands", &["status", "scan", "why", "history", "policy", "proposal", "stop", "resume"]),
     ("Go live and recover", &["init", "backtest", "up", "backup", "restore"]),
     ("Review and adjust", &["console", "review", "plan", "check", "relearn", "targets"]),
     ("Try it out", &["dev", "hazards", "analyze", "replay-otlp", "inspect-otlp"]),
