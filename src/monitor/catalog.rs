@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use crate::{point::MetricKind, reason::RefusalReason, series::MAX_SOURCES};
 use quorate_documents::{
-    observation::{SeriesKey, SeriesSummary},
-    policy::{Condition, Indicator, Policy, Statistic, ThresholdSide},
+    observation::{SeriesKey, SeriesSummary, combined::CombinedValue, time_unit::TimeUnit},
+    policy::{Condition, Indicator, Policy, Selector, Statistic, ThresholdSide},
     rules::Rules,
 };
 use quorate_types::{Millis, Quantity, SourceId, UnixMillis};
@@ -32,6 +32,9 @@ const MAX_LARGE_FIRST_VALUES: usize = 64;
 /// How long a large first value is kept. A count of failures shows it up to 1.5 export intervals later.
 const LARGE_FIRST_VALUE_LIFETIME: Millis = Millis::from_secs(180);
 
+/// The number of ended series that are kept per source. The end of any further one looks like lost data.
+const MAX_ENDED_SERIES: usize = 4_096;
+
 #[derive(Clone, Debug, Default)]
 struct CatalogMetric {
     /// The type of the metric's newest series, or `None` if every point so far was refused.
@@ -47,6 +50,8 @@ struct CatalogMetric {
     is_periodic: bool,
     /// The longest export interval of the metric's senders, in whole windows, or zero if it is unknown.
     export_interval: Millis,
+    /// The unit of a histogram's values, if its senders state one of time.
+    time_unit: Option<TimeUnit>,
 }
 
 impl CatalogMetric {
@@ -63,6 +68,8 @@ struct CatalogSource {
     is_periodic: bool,
     /// The counters whose first value may be a burst or an old total, each with that value and the end of its window.
     large_first_values: Vec<(SeriesKey, Quantity, UnixMillis)>,
+    /// The series that their senders have recently ended, by metric name, each with the end of that window.
+    ended: BTreeMap<String, Vec<(SeriesKey, UnixMillis)>>,
 }
 
 /// The metrics that arrived since the replica started, by source and name.
@@ -120,7 +127,7 @@ impl Catalog {
         }
     }
 
-    /// Records the export intervals that a window's summaries state, under rules 4.
+    /// Records the export intervals and units that a window's summaries state, under rules 4.
     pub(crate) fn record_export_intervals(
         &mut self,
         summaries: &[((SeriesKey, MetricKind), SeriesSummary)],
@@ -133,11 +140,18 @@ impl Catalog {
         for series in summaries
             .chunk_by(|((one, _), _), ((next, _), _)| one.name == next.name && one.source == next.source)
         {
-            let Some(longest) = series.iter().filter_map(stated).max() else { continue };
+            let longest = series.iter().filter_map(stated).max();
+            let unit = series.iter().find_map(|(_, summary)| time_unit_of(summary));
+            if longest.is_none() && unit.is_none() {
+                continue;
+            }
             let ((key, _), _) = &series[0];
             let metric =
                 self.sources.get_mut(&key.source).and_then(|source| source.metrics.get_mut(&key.name));
             let Some(metric) = metric else { continue };
+            let unit = unit.or(metric.time_unit);
+            self.version += u64::from(std::mem::replace(&mut metric.time_unit, unit) != unit);
+            let Some(longest) = longest else { continue };
             // Without rounding, jitter would change the catalog in every window.
             let windows = (longest.as_millis() + window.as_millis() / 2) / window.as_millis();
             let interval = window.times(windows.max(1));
@@ -171,6 +185,42 @@ impl Catalog {
     #[doc(hidden)]
     pub fn large_first_values(&self) -> impl Iterator<Item = &(SeriesKey, Quantity, UnixMillis)> {
         self.sources.values().flat_map(|source| &source.large_first_values)
+    }
+
+    /// Adds the series that ended in the window that ends at `now`, and removes those that are older than `lifetime`.
+    pub(crate) fn record_ended_series(
+        &mut self,
+        series: impl Iterator<Item = SeriesKey>,
+        now: UnixMillis,
+        lifetime: Millis,
+    ) {
+        for source in self.sources.values_mut() {
+            source.ended.retain(|_, ended| {
+                self.version += ended.extract_if(.., |(_, at)| now.since(*at) > lifetime).count() as u64;
+                !ended.is_empty()
+            });
+        }
+        for key in series {
+            if let Some(source) = self.sources.get_mut(&key.source)
+                && source.ended.values().map(Vec::len).sum::<usize>() < MAX_ENDED_SERIES
+            {
+                source.ended.entry(key.name.clone()).or_default().push((key, now));
+                self.version += 1;
+            }
+        }
+    }
+
+    /// Iterates over the series of the selector's metric that their senders have recently ended, under rules 4.
+    #[doc(hidden)]
+    pub fn ended_series(&self, selector: &Selector) -> impl Iterator<Item = (&SeriesKey, UnixMillis)> {
+        let ended = self.sources.values().filter_map(|source| source.ended.get(&selector.name));
+        ended.flatten().map(|(series, at)| (series, *at))
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn time_unit(&self, indicator: &Indicator) -> Option<TimeUnit> {
+        self.find_metric_for(indicator)?.time_unit
     }
 
     #[doc(hidden)]
@@ -333,6 +383,12 @@ impl Catalog {
     pub fn explain_undecidable_threshold(&self, policy: &Policy, rules: Rules) -> Option<String> {
         explain_undecidable_threshold(policy, rules, &self.find_metric_for(&policy.indicator)?.bounds)
     }
+}
+
+fn time_unit_of(summary: &SeriesSummary) -> Option<TimeUnit> {
+    let SeriesSummary::Combined(series) = summary else { return None };
+    let CombinedValue::Growth(growth) = &series.value else { return None };
+    growth.unit
 }
 
 /// The diagnosis for an indicator that has never had a value.

@@ -194,6 +194,11 @@ impl SourcePartition {
         std::mem::take(&mut self.senders.large_first_values)
     }
 
+    /// Removes and returns the series that their senders have ended.
+    pub(crate) fn take_ended_series(&mut self) -> Vec<SeriesKey> {
+        std::mem::take(&mut self.senders.ended)
+    }
+
     fn oldest_window(&self) -> Option<WindowIndex> {
         self.windows.oldest_window().into_iter().chain(self.senders.exports.oldest_window()).min()
     }

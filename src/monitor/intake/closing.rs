@@ -46,6 +46,12 @@ impl Monitor {
                 window.end_time(self.parameters.window),
             );
             let partitions = self.dedicated.values_mut().chain([&mut self.others]);
+            self.catalog.record_ended_series(
+                partitions.flat_map(SourcePartition::take_ended_series),
+                window.end_time(self.parameters.window),
+                self.lookback.times(2),
+            );
+            let partitions = self.dedicated.values_mut().chain([&mut self.others]);
             let cut_off = partitions.flat_map(SourcePartition::take_cut_off_sources).collect();
             incomplete = self.recent_losses.to_list(lower_bounds, cut_off);
         } else if let Some(selection) = &selection {

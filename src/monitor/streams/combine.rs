@@ -49,6 +49,9 @@ pub(super) struct SeriesCombiner<'a> {
     /// The longest export interval of any stream, including those that no longer have a value.
     longest_interval: Option<Millis>,
     pub(super) was_reset: bool,
+    /// Whether a stream got an end marker in this window, and whether any may still have a value.
+    has_end_marker: bool,
+    may_continue: bool,
 }
 
 impl<'a> SeriesCombiner<'a> {
@@ -64,6 +67,8 @@ impl<'a> SeriesCombiner<'a> {
         let is_counted = self.apply_counts(stream, samples, window);
         let marker = samples.ended.get(&window.key.without_start());
         stream.apply_end_marker(marker.map(|marker| marker.to_millis()), window);
+        self.has_end_marker |= marker.is_some();
+        self.may_continue |= stream.is_live(window.closing) || stream.is_unreachable;
         // A process with a second export is no task, even if an outage has hidden its interval.
         self.has_regular_sender |= stream.gaps.interval(window.closing.lookback).is_some()
             || (stream.has_total() || window.key.sender.is_one_process()) && stream.first < stream.newest;
@@ -100,6 +105,11 @@ impl<'a> SeriesCombiner<'a> {
                 sampled,
             });
         }
+    }
+
+    /// Returns whether the last of the series' senders has ended it in this window. A failed scrape does not count.
+    pub(super) const fn has_ended(&self) -> bool {
+        self.has_end_marker && !self.may_continue
     }
 
     /// Applies what the window shows of a counter. Returns whether it shows anything.
@@ -215,6 +225,8 @@ impl<'a> SeriesCombiner<'a> {
         self.unfinished.clear();
         self.longest_interval = None;
         self.was_reset = false;
+        self.has_end_marker = false;
+        self.may_continue = false;
     }
 
     /// Returns the statistics of the senders that are on time, and that no new one may have replaced. If there is none,

@@ -83,6 +83,8 @@ pub(crate) struct SenderStreams {
     pub(crate) cut_off: BTreeSet<SourceId>,
     /// The counters that have appeared since the last report with a value that may be a burst or an old total.
     pub(crate) large_first_values: Vec<(SeriesKey, Quantity)>,
+    /// The series that their senders have ended since the last report.
+    pub(crate) ended: Vec<SeriesKey>,
     /// Since when some sender has exported in every lookback.
     exporting_since: Option<UnixMillis>,
     limit: usize,
@@ -96,6 +98,7 @@ impl SenderStreams {
             exports: Exports::new(limit),
             cut_off: BTreeSet::new(),
             large_first_values: Vec::new(),
+            ended: Vec::new(),
             exporting_since: None,
             limit,
             started_at,
@@ -112,6 +115,7 @@ impl SenderStreams {
             exports: self.exports.clone(),
             cut_off: BTreeSet::new(),
             large_first_values: Vec::new(),
+            ended: Vec::new(),
             ..*self
         }
     }
@@ -162,6 +166,8 @@ impl SenderStreams {
                 self.cut_off.extend(combiner.was_reset.then(|| source.clone()));
                 overdue.extend(combiner.newly_overdue(closing).map(|(sender, at)| (source, sender, at)));
             }
+            self.ended
+                .extend(entry.filter(|_| combiner.has_ended()).map(|entry| SeriesKey::clone(&entry.key)));
             combiner.clear();
         }
         turnover.mark(index, export_spread(closing.length), &mut summaries);
