@@ -27,6 +27,7 @@ pub(crate) const IO_ALLOWED_FILES: &[&str] = &[
     "src/knowledge/store/",
     "src/monitor/ingest/origins.rs",
     "src/monitor/ingest/recording.rs",
+    "src/paging/io/",
     "src/relay/",
     "src/replica/",
     "src/runtime/",

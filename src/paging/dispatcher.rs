@@ -1,0 +1,163 @@
+//! Applies the routes and silences to a sender's incidents, and keeps an outbox for each destination.
+//!
+//! The caller passes all open incidents each time. Invariant: once its requests succeed, each destination has exactly
+//! the open pages that are routed to it and not silenced.
+
+#[cfg(test)]
+mod tests;
+
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    Audience, Destination, Ending, Event, Failure, Incident, Labels, Notification, Outcome, Page, Route,
+    Urgency, outbox::Outbox, routing::Routing,
+};
+use quorate_types::UnixMillis;
+
+/// The number of silences that a sender keeps. Each is compared with every incident.
+pub const MAX_SILENCES: usize = 256;
+
+/// Holds back the pages and warnings of the subjects that have a matching name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Silence {
+    /// A name in which `*` stands for any text.
+    pub name: String,
+    pub until: UnixMillis,
+    pub reason: String,
+}
+
+/// What a [`Dispatcher`] needs after a restart.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DeliveryState {
+    outboxes: BTreeMap<String, Outbox>,
+    silences: Vec<Silence>,
+}
+
+#[derive(Debug)]
+pub struct Dispatcher {
+    routing: Routing,
+    state: DeliveryState,
+}
+
+impl Dispatcher {
+    #[must_use]
+    pub fn new(
+        destinations: Vec<Destination>,
+        routes: Vec<Route>,
+        mut state: DeliveryState,
+        now: UnixMillis,
+    ) -> Self {
+        let mut stored = std::mem::take(&mut state.outboxes);
+        for destination in &destinations {
+            let mut outbox = stored.remove(&destination.name).unwrap_or_default();
+            outbox.resume(&destination.fingerprint, now);
+            state.outboxes.insert(destination.name.clone(), outbox);
+        }
+        Self { routing: Routing { destinations, routes }, state }
+    }
+
+    #[must_use]
+    pub const fn state(&self) -> &DeliveryState {
+        &self.state
+    }
+
+    /// Takes all open incidents. `ending` gives the reason for one that is no longer among them. Returns whether the
+    /// state must be stored before the next request.
+    pub fn update<'a>(
+        &mut self,
+        incidents: impl IntoIterator<Item = &'a Incident>,
+        ending: impl Fn(&str) -> Ending,
+        now: UnixMillis,
+    ) -> bool {
+        self.state.silences.retain(|silence| now < silence.until);
+        let mut silenced = BTreeSet::new();
+        let mut pages = BTreeMap::<&str, BTreeMap<&str, &Incident>>::new();
+        let mut warnings = pages.clone();
+        for incident in incidents {
+            if incident.audience != Audience::Test && incident.subjects.iter().all(|it| self.is_silenced(it))
+            {
+                silenced.insert(incident.key.as_str());
+                continue;
+            }
+            let wanted = if incident.urgency == Urgency::Page { &mut pages } else { &mut warnings };
+            for name in destinations_of(&self.routing, incident) {
+                wanted.entry(name).or_default().insert(&incident.key, incident);
+            }
+        }
+        let ending = |key: &str| if silenced.contains(key) { Ending::Silenced } else { ending(key) };
+        let mut has_changed = false;
+        for Destination { name, channel, .. } in &self.routing.destinations {
+            let Some(outbox) = self.state.outboxes.get_mut(name) else { continue };
+            has_changed |=
+                outbox.update(*channel, &pages.remove(name.as_str()).unwrap_or_default(), ending, now);
+            outbox.chat.update(&warnings.remove(name.as_str()).unwrap_or_default(), now);
+        }
+        has_changed
+    }
+
+    pub fn push_event(&mut self, event: &Event) {
+        for name in self.routing.for_chat(&event.subject) {
+            if let Some(outbox) = self.state.outboxes.get_mut(name) {
+                outbox.chat.push(event.clone());
+            }
+        }
+    }
+
+    /// Returns the next request to a destination. Pass its outcome to [`Self::finish`] before asking for another.
+    pub fn next(&mut self, destination: &Destination, now: UnixMillis) -> Option<Notification> {
+        self.state.outboxes.get_mut(&destination.name)?.next(destination.channel, now)
+    }
+
+    pub fn finish(
+        &mut self,
+        destination: &Destination,
+        sent: Notification,
+        outcome: Outcome,
+        now: UnixMillis,
+    ) {
+        if let Some(outbox) = self.state.outboxes.get_mut(&destination.name) {
+            outbox.finish(destination.channel, sent, outcome, now);
+        }
+    }
+
+    #[must_use]
+    pub fn failure(&self, destination: &str) -> Option<&Failure> {
+        self.state.outboxes.get(destination)?.failure.as_ref()
+    }
+
+    #[must_use]
+    pub fn page(&self, destination: &str, key: &str) -> Option<&Page> {
+        self.state.outboxes.get(destination)?.pages.get(key)
+    }
+
+    #[must_use]
+    pub fn silences(&self) -> &[Silence] {
+        &self.state.silences
+    }
+
+    /// Adds a silence in place of any with the same name. One that has already ended only removes that.
+    pub fn set_silence(&mut self, silence: Silence, now: UnixMillis) {
+        self.state.silences.retain(|known| known.name != silence.name);
+        if now < silence.until {
+            self.state.silences.push(silence);
+        }
+    }
+
+    fn is_silenced(&self, subject: &Labels) -> bool {
+        self.state.silences.iter().any(|silence| subject.has_name(&silence.name))
+    }
+}
+
+fn destinations_of<'a>(routing: &'a Routing, incident: &Incident) -> BTreeSet<&'a str> {
+    let subjects = incident.subjects.iter();
+    match (&incident.audience, incident.urgency) {
+        (_, Urgency::Warning) => subjects.flat_map(|subject| routing.for_chat(subject)).collect(),
+        (Audience::Routed, Urgency::Page) => subjects.flat_map(|subject| routing.for_page(subject)).collect(),
+        (Audience::AllExcept(failing), Urgency::Page) => {
+            routing.names().filter(|name| name != failing).collect()
+        }
+        (Audience::Test, Urgency::Page) => routing.names().collect(),
+    }
+}

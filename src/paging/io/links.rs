@@ -1,0 +1,64 @@
+//! Gives pages a link into the engine, for a sender that never talks to the engine itself.
+//!
+//! Invariant: a name cannot change anything in a link but the part that stands for it.
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+
+use crate::address::Address;
+use quorate_paging::Labels;
+
+const PLACEHOLDER: &str = "{name}";
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+
+/// Pairs of a name, in which `*` stands for any text, and a URL, in which `{name}` stands for the engine's own name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "Vec<(String, String)>")]
+pub struct PageLinks(Vec<(String, String)>);
+
+impl TryFrom<Vec<(String, String)>> for PageLinks {
+    type Error = String;
+
+    fn try_from(pairs: Vec<(String, String)>) -> Result<Self, Self::Error> {
+        for (name, url) in &pairs {
+            match Address::parse(&url.replace(PLACEHOLDER, "name")) {
+                Some(Address { authorization: None, .. }) => {}
+                Some(_) => {
+                    return Err(format!("the link of {name:?} has a login, which every page would show"));
+                }
+                None => return Err(format!("the link of {name:?} is not an http:// or https:// URL")),
+            }
+        }
+        Ok(Self(pairs))
+    }
+}
+
+impl PageLinks {
+    /// Returns the first link that fits all subjects. A subject's first name is the one in its engine.
+    #[must_use]
+    pub fn find(&self, subjects: &[Labels]) -> Option<String> {
+        let name = subjects.first()?.names.first()?;
+        let has_one_name = subjects.iter().all(|subject| subject.names.first() == Some(name));
+        let (_, url) = self.0.iter().find(|(pattern, url)| {
+            (has_one_name || !url.contains(PLACEHOLDER))
+                && subjects.iter().all(|subject| subject.has_name(pattern))
+        })?;
+        Some(url.replace(PLACEHOLDER, &utf8_percent_encode(name, ENCODED).to_string()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Labels, PageLinks};
+
+    #[test]
+    fn a_page_about_several_things_gets_a_link_without_a_name() {
+        let pairs = [("dag/*", "https://engine.example/dags/{name}"), ("*", "https://engine.example")];
+        let links =
+            PageLinks::try_from(Vec::from(pairs.map(|(name, url)| (name.into(), url.into())))).unwrap();
+        let dag =
+            |name: &str| Labels { names: vec![name.to_owned(), format!("dag/{name}")], ..Labels::default() };
+        assert_eq!(links.find(&[dag("a b/>")]).unwrap(), "https://engine.example/dags/a%20b%2F%3E");
+        assert_eq!(links.find(&[dag("a"), dag("b")]).unwrap(), "https://engine.example");
+    }
+}

@@ -1,0 +1,69 @@
+//! The pages that delivery raises by itself: a destination that keeps failing, a sender that hangs, and a test.
+//!
+//! Invariant: they need nothing from the sender, which may be the thing that is broken.
+
+use crate::words::Sender;
+use quorate_paging::{Audience, Failure, Incident, Labels, Message, Urgency};
+use quorate_types::UnixMillis;
+
+const KEY_PREFIX: &str = "delivery/";
+
+pub(crate) fn is_own(key: &str) -> bool {
+    key.starts_with(KEY_PREFIX)
+}
+
+#[must_use]
+pub fn failing_destination(name: &str, failure: &Failure) -> Incident {
+    let thing = format!("Delivery of pages to {name}");
+    let message = Message {
+        title: format!("{thing} keeps failing"),
+        thing,
+        since: failure.since,
+        seen: format!("People who rely on {name} are not being notified. The last error was: {}", failure.error),
+        action: "quorate keeps trying, and sends what is still open once that works.".to_owned(),
+        next: "Run `quorate status` to see what is being missed. Then check that service, and its URL or key in \
+               quorate's configuration. `quorate test-page` tries it."
+            .to_owned(),
+        ..Message::default()
+    };
+    page(&format!("destination/{name}"), name, Audience::AllExcept(name.to_owned()), message)
+}
+
+#[must_use]
+pub fn hung_sender(sender: &Sender, since: UnixMillis) -> Incident {
+    let thing = format!("quorate itself ({})", sender.name);
+    let message = Message {
+        title: format!("{thing} has stopped checking for problems"),
+        thing,
+        since,
+        seen: "Its process runs, but has not finished a check for two minutes.".to_owned(),
+        action: "Until this ends, it starts and ends no other pages.".to_owned(),
+        next: "Check that machine's disk and the process's log. Then restart the process.".to_owned(),
+        ..Message::default()
+    };
+    page("hung", "quorate", Audience::Routed, message)
+}
+
+#[must_use]
+pub fn test(now: UnixMillis) -> Incident {
+    let message = Message {
+        thing: "Test page".to_owned(),
+        title: "Test page from quorate: nothing is broken".to_owned(),
+        since: now,
+        seen: "Someone is checking that pages arrive here.".to_owned(),
+        action: "This page ends by itself in two minutes. There is nothing to do.".to_owned(),
+        ..Message::default()
+    };
+    page(&format!("test/{}", now.as_millis()), "test", Audience::Test, message)
+}
+
+fn page(key: &str, name: &str, audience: Audience, message: Message) -> Incident {
+    Incident {
+        key: format!("{KEY_PREFIX}{key}"),
+        urgency: Urgency::Page,
+        audience,
+        subjects: vec![Labels::named(name)],
+        message,
+        is_confirmed: true,
+    }
+}

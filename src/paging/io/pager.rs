@@ -1,0 +1,226 @@
+//! The sender's handle to delivery. It takes the open incidents, events, silences and tests.
+//!
+//! Invariant: every method returns without waiting for a destination, except the one that tests them.
+
+mod task;
+#[cfg(test)]
+mod tests;
+
+use serde_json::Value;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::{sync::watch, time::Instant};
+
+use self::task::DeliveryTask;
+use crate::{PagerSettings, Sender, StateFile, address::REQUEST_TIMEOUT, own_incidents};
+use quorate_paging::{Dispatcher, Ending, Event, Incident, MAX_SILENCES, Page, Silence};
+use quorate_runtime::{
+    circuit_breaker::CircuitBreakerLimits, clock::steady_clock, dependencies::SharedCircuitBreaker,
+};
+use quorate_types::{Millis, UnixMillis};
+
+const BACKOFF: CircuitBreakerLimits = CircuitBreakerLimits {
+    at_once: 1,
+    first: Millis::from_secs(1),
+    longest: Millis::from_secs(30),
+    longest_asked: Millis::from_secs(300),
+};
+
+/// The longest silence. A forgotten one must not hide a pipeline for good.
+pub const MAX_SILENCE: Millis = Millis::from_secs(30 * 86_400);
+/// How long a request waits for its silence to be stored, and a process for its last requests.
+const FLUSH_WAIT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The result of one check by the sender.
+#[derive(Debug, Default)]
+pub struct Assessment {
+    /// Everything that is wrong now.
+    pub incidents: Vec<Incident>,
+    /// Why the pages that have just ended did so, by their keys.
+    pub endings: BTreeMap<String, Ending>,
+    /// The sender's own state, if it has changed. It is stored before anything is sent.
+    pub state: Option<Value>,
+    /// Whether the sender can see what it watches. The heartbeat stops while it cannot.
+    pub is_working: bool,
+}
+
+/// Whether a test page has reached one destination.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TestResult {
+    pub destination: String,
+    pub error: Option<String>,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SilenceError {
+    #[error("a silence can last for at most 30 days")]
+    TooLong,
+    #[error("there are already {MAX_SILENCES} silences; end some, or use a name with `*`")]
+    TooMany,
+    #[error("the silence applies, but cannot be stored, so a restart would end it; check the disk")]
+    NotStored,
+}
+
+/// Delivery runs until [`Pager::stop`] is called, or the last clone is dropped.
+#[derive(Clone, Debug)]
+pub struct Pager {
+    shared: Arc<Mutex<Shared>>,
+    /// Wakes the task. It is true once the task should end.
+    stop: watch::Sender<bool>,
+    breakers: Vec<(String, SharedCircuitBreaker)>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    dispatcher: Dispatcher,
+    assessment: Assessment,
+    assessed: Instant,
+    test: Option<Incident>,
+    /// Counts the changes that must be stored, and how many of them are.
+    changes: u64,
+    stored_changes: u64,
+}
+
+impl Pager {
+    /// Starts delivery. `first` must have the pages that the sender's stored state has open.
+    #[must_use]
+    pub fn start(settings: PagerSettings, sender: Sender, mut file: StateFile, first: Assessment) -> Self {
+        let destinations =
+            Vec::from_iter(settings.receivers.iter().map(|receiver| receiver.destination.clone()));
+        let breakers =
+            destinations.iter().map(|it| (it.name.clone(), SharedCircuitBreaker::new(&it.name, BACKOFF)));
+        let breakers = Vec::from_iter(breakers);
+        let dispatcher = Dispatcher::new(
+            destinations,
+            settings.routes.clone(),
+            file.take_delivery_state(),
+            steady_clock(),
+        );
+        let shared = Shared {
+            dispatcher,
+            assessment: first,
+            assessed: Instant::now(),
+            test: None,
+            changes: 0,
+            stored_changes: 0,
+        };
+        let (stop, stopping) = watch::channel(false);
+        let pager = Self { shared: Arc::new(Mutex::new(shared)), stop, breakers };
+        let task =
+            DeliveryTask::new(settings, sender, file, Arc::clone(&pager.shared), pager.circuit_breakers());
+        tokio::spawn(task.run(stopping));
+        pager
+    }
+
+    pub fn circuit_breakers(&self) -> impl Iterator<Item = SharedCircuitBreaker> {
+        self.breakers.iter().map(|(_, breaker)| breaker.clone())
+    }
+
+    #[must_use]
+    pub const fn has_destinations(&self) -> bool {
+        !self.breakers.is_empty()
+    }
+
+    /// Replaces the open incidents. Call it at least every few seconds: a sender that stops doing so pages.
+    pub fn publish(&self, mut assessment: Assessment) {
+        let mut shared = lock(&self.shared);
+        // The task may not have seen the previous assessment.
+        let mut endings = std::mem::take(&mut shared.assessment.endings);
+        endings.append(&mut assessment.endings);
+        let state = assessment.state.or(shared.assessment.state.take());
+        shared.assessment = Assessment { endings, state, ..assessment };
+        shared.assessed = Instant::now();
+    }
+
+    pub fn push_event(&self, event: &Event) {
+        lock(&self.shared).dispatcher.push_event(event);
+    }
+
+    #[must_use]
+    pub fn silences(&self) -> Vec<Silence> {
+        lock(&self.shared).dispatcher.silences().to_vec()
+    }
+
+    /// Silences the subjects with a matching name for `duration`, and returns until when. A duration of zero ends the
+    /// silence with that name.
+    pub async fn silence(
+        &self,
+        name: &str,
+        duration: Millis,
+        reason: &str,
+    ) -> Result<UnixMillis, SilenceError> {
+        if duration > MAX_SILENCE {
+            return Err(SilenceError::TooLong);
+        }
+        let now = steady_clock();
+        let until = now.plus(duration);
+        let change = {
+            let mut shared = lock(&self.shared);
+            if shared.dispatcher.silences().iter().filter(|known| known.name != name).count() >= MAX_SILENCES
+            {
+                return Err(SilenceError::TooMany);
+            }
+            shared
+                .dispatcher
+                .set_silence(Silence { name: name.to_owned(), until, reason: reason.to_owned() }, now);
+            shared.changes += 1;
+            shared.changes
+        };
+        let is_stored = self.wait_for(FLUSH_WAIT, |shared| shared.stored_changes >= change).await;
+        if is_stored { Ok(until) } else { Err(SilenceError::NotStored) }
+    }
+
+    /// Sends a test page to every destination, and waits until each has accepted or refused it.
+    pub async fn send_test(&self) -> Vec<TestResult> {
+        let test = own_incidents::test(steady_clock());
+        let key = test.key.clone();
+        lock(&self.shared).test = Some(test);
+        let failures = Vec::from_iter(self.circuit_breakers().map(|breaker| breaker.status().failures));
+        self.circuit_breakers().for_each(|breaker| breaker.end_backoff());
+        let has_arrived =
+            |shared: &Shared, name: &str| shared.dispatcher.page(name, &key).is_some_and(Page::has_arrived);
+        let are_all_known = |shared: &Shared| {
+            let mut destinations = self.breakers.iter().zip(&failures);
+            destinations.all(|((name, breaker), before)| {
+                has_arrived(shared, name) || breaker.status().failures > *before
+            })
+        };
+        self.wait_for(REQUEST_TIMEOUT + FLUSH_WAIT, are_all_known).await;
+        let shared = lock(&self.shared);
+        let result = |(name, _): &(String, _)| {
+            let error =
+                shared.dispatcher.failure(name).map_or("it has not responded yet", |failure| &failure.error);
+            TestResult {
+                destination: name.clone(),
+                error: (!has_arrived(&shared, name)).then(|| error.to_owned()),
+            }
+        };
+        self.breakers.iter().map(result).collect()
+    }
+
+    /// Sends what is due and stores the state, for a few seconds at most.
+    pub async fn stop(&self) {
+        self.stop.send_replace(true);
+        drop(tokio::time::timeout(FLUSH_WAIT, self.stop.closed()).await);
+    }
+
+    async fn wait_for(&self, limit: Duration, is_done: impl Fn(&Shared) -> bool) -> bool {
+        self.stop.send_modify(|_| {});
+        let deadline = Instant::now() + limit;
+        while !is_done(&lock(&self.shared)) {
+            if Instant::now() >= deadline {
+                return false;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        true
+    }
+}
+
+fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,195 @@
+//! The task that stores the state, sends each destination's next request, and calls the heartbeat.
+//!
+//! Each destination has at most one request in flight. Invariant: a page is stored before it is sent, so a restart
+//! cannot lose its end.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+use tokio::{
+    sync::watch,
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+
+use super::{Shared, lock};
+use crate::{PagerSettings, Sender, StateFile, Text, address::Response, own_incidents, wire};
+use quorate_paging::{Ending, Incident, Notification, Outcome};
+use quorate_runtime::{
+    clock::steady_clock,
+    dependencies::{InFlightAttempt, SharedCircuitBreaker},
+    http::client::HttpClient,
+};
+use quorate_types::{Millis, UnixMillis};
+
+const LOG_TARGET: &str = "quorate::pager";
+
+/// The time between two passes, and between two requests to one destination. Slack accepts one message a second.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// How long a destination must fail before the others report it.
+const FAILURE_DELAY: Millis = Millis::from_secs(300);
+/// The age of the newest assessment from which the sender counts as hung.
+const MAX_ASSESSMENT_AGE: Duration = Duration::from_secs(120);
+/// How long a test page stays open. Alertmanager waits 30 s by default before it notifies anyone.
+const TEST_DURATION: Millis = Millis::from_secs(120);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(super) struct DeliveryTask {
+    settings: PagerSettings,
+    sender: Sender,
+    file: StateFile,
+    shared: Arc<Mutex<Shared>>,
+    client: HttpClient,
+    /// Each destination's circuit breaker, and the earliest time of its next request.
+    links: Vec<(SharedCircuitBreaker, Instant)>,
+    requests: JoinSet<Finished>,
+    heartbeats: JoinSet<()>,
+    next_heartbeat: Instant,
+}
+
+struct Finished {
+    index: usize,
+    attempt: InFlightAttempt,
+    sent: Notification,
+    response: Response,
+}
+
+impl DeliveryTask {
+    pub(super) fn new(
+        settings: PagerSettings,
+        sender: Sender,
+        file: StateFile,
+        shared: Arc<Mutex<Shared>>,
+        breakers: impl Iterator<Item = SharedCircuitBreaker>,
+    ) -> Self {
+        Self {
+            settings,
+            sender,
+            file,
+            shared,
+            client: HttpClient::new(),
+            links: breakers.map(|breaker| (breaker, Instant::now())).collect(),
+            requests: JoinSet::new(),
+            heartbeats: JoinSet::new(),
+            next_heartbeat: Instant::now(),
+        }
+    }
+
+    pub(super) async fn run(mut self, mut stop: watch::Receiver<bool>) {
+        loop {
+            let is_stopping = *stop.borrow_and_update() || stop.has_changed().is_err();
+            self.reconcile().await;
+            self.start_requests();
+            if is_stopping && self.requests.is_empty() {
+                return;
+            }
+            tokio::select! {
+                Some(Ok(finished)) = self.requests.join_next() => self.finish(finished),
+                _ = stop.changed(), if !is_stopping => {}
+                () = sleep(INTERVAL) => {}
+            }
+        }
+    }
+
+    /// Passes the open incidents to the dispatcher, and stores the state if it has changed.
+    async fn reconcile(&mut self) {
+        let now = steady_clock();
+        let (changes, sender_state, delivery_state) = {
+            let shared = Arc::clone(&self.shared);
+            let mut shared = lock(&shared);
+            let failures = self.lasting_failures(&shared, now);
+            let age = shared.assessed.elapsed();
+            if shared.assessment.is_working && age < HEARTBEAT_INTERVAL && failures.is_empty() {
+                self.call_heartbeat();
+            }
+            let assessed = now.minus(Millis::from_secs(age.as_secs()));
+            let hung = (age > MAX_ASSESSMENT_AGE).then(|| own_incidents::hung_sender(&self.sender, assessed));
+            let Shared { dispatcher, assessment, test, changes, stored_changes, .. } = &mut *shared;
+            test.take_if(|test| now.since(test.message.since) >= TEST_DURATION);
+            let endings = std::mem::take(&mut assessment.endings);
+            let ending = |key: &str| match endings.get(key) {
+                Some(ending) => *ending,
+                None if own_incidents::is_own(key) => Ending::Recovered,
+                None => Ending::Removed,
+            };
+            let open = assessment.incidents.iter().chain(&failures).chain(&hung).chain(&*test);
+            *changes += u64::from(dispatcher.update(open, ending, now) || assessment.state.is_some());
+            if changes == stored_changes {
+                return;
+            }
+            (*changes, assessment.state.take(), dispatcher.state().clone())
+        };
+        if self.file.save(sender_state, delivery_state).await {
+            lock(&self.shared).stored_changes = changes;
+        }
+    }
+
+    fn lasting_failures(&self, shared: &Shared, now: UnixMillis) -> Vec<Incident> {
+        let names = self.settings.receivers.iter().map(|receiver| &receiver.destination.name);
+        let failures = names.filter_map(|name| Some((name, shared.dispatcher.failure(name)?)));
+        let lasting = failures.filter(|(_, failure)| now.since(failure.since) >= FAILURE_DELAY);
+        lasting.map(|(name, failure)| own_incidents::failing_destination(name, failure)).collect()
+    }
+
+    fn start_requests(&mut self) {
+        let now = steady_clock();
+        for (index, (receiver, (breaker, not_before))) in
+            self.settings.receivers.iter().zip(&self.links).enumerate()
+        {
+            if Instant::now() < *not_before {
+                continue;
+            }
+            let Some(attempt) = breaker.try_start() else { continue };
+            let Some(sent) = lock(&self.shared).dispatcher.next(&receiver.destination, now) else { continue };
+            let text = Text::new(&sent, &self.sender, self.settings.omits_error_text, now);
+            let body = wire::body(receiver, &sent, &text, &self.sender, now).to_string();
+            let client = self.client.clone();
+            let receiver = receiver.clone();
+            self.requests.spawn(async move {
+                let response =
+                    receiver.address.send(&client, Some(body), receiver.routing_key.as_deref()).await;
+                Finished { index, attempt, sent, response }
+            });
+        }
+    }
+
+    fn finish(&mut self, Finished { index, attempt, sent, response }: Finished) {
+        let destination = &self.settings.receivers[index].destination;
+        let mut shared = lock(&self.shared);
+        match &response.outcome {
+            Outcome::Delivered => {
+                if attempt.record_success() {
+                    tracing::info!(target: LOG_TARGET, destination = destination.name, "delivery works again");
+                }
+            }
+            Outcome::Failed(error) | Outcome::Rejected(error) => {
+                if !self.links[index].0.is_down() {
+                    tracing::warn!(target: LOG_TARGET, destination = destination.name, error, "cannot deliver; retrying");
+                }
+                attempt.record_failure(error, response.retry_after);
+            }
+        }
+        self.links[index].1 = Instant::now() + INTERVAL;
+        shared.dispatcher.finish(destination, sent, response.outcome, steady_clock());
+        shared.changes += 1;
+    }
+
+    fn call_heartbeat(&mut self) {
+        let Some(address) = self.settings.heartbeat.clone() else { return };
+        if Instant::now() < self.next_heartbeat {
+            return;
+        }
+        self.next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
+        // The previous call has timed out by now.
+        self.heartbeats.try_join_next();
+        let client = self.client.clone();
+        self.heartbeats.spawn(async move {
+            if let Outcome::Failed(error) | Outcome::Rejected(error) =
+                address.send(&client, None, None).await.outcome
+            {
+                tracing::warn!(target: LOG_TARGET, error, "cannot call the heartbeat URL");
+            }
+        });
+    }
+}

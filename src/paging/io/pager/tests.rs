@@ -1,0 +1,127 @@
+//! Tests the task against a real HTTP server.
+
+use axum::{
+    Router,
+    http::{StatusCode, Uri},
+};
+use serde_json::{Value, json};
+use std::{fs, path::Path};
+use tokio::sync::mpsc;
+
+use super::{Assessment, Millis, Pager, PagerSettings, Sender, SilenceError, StateFile, steady_clock};
+use crate::{
+    STATE_FILE,
+    address::Address,
+    own_incidents::hung_sender,
+    settings::{Receiver, Service},
+};
+use quorate_paging::Incident;
+
+/// A server that refuses every request to `/down`, and passes on the path and the body of the others.
+struct Server {
+    url: String,
+    requests: mpsc::Receiver<(String, String)>,
+}
+
+impl Server {
+    async fn start() -> Self {
+        let (sender, requests) = mpsc::channel(64);
+        let router = Router::new().fallback(async move |uri: Uri, body: String| {
+            if uri.path() == "/down" {
+                return (StatusCode::NOT_FOUND, "no_service");
+            }
+            drop(sender.send((uri.path().to_owned(), body)).await);
+            (StatusCode::OK, "ok")
+        });
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(axum::serve(listener, router).into_future());
+        Self { url, requests }
+    }
+
+    fn start_pager(&self, chats: &[&str], directory: &Path, first: Assessment) -> Pager {
+        let address = |name: &str| Address::parse(&format!("{}/{name}", self.url)).unwrap();
+        let settings = PagerSettings {
+            receivers: chats
+                .iter()
+                .map(|name| Receiver::new(name, Service::Slack, address(name), None))
+                .collect(),
+            heartbeat: Some(address("heartbeat")),
+            ..PagerSettings::default()
+        };
+        Pager::start(settings, sender(), StateFile::read(directory), first)
+    }
+
+    async fn next(&mut self) -> (String, String) {
+        self.requests.recv().await.unwrap()
+    }
+}
+
+fn sender() -> Sender {
+    Sender { id: "test".to_owned(), name: "a test".to_owned() }
+}
+
+fn broken() -> Assessment {
+    let incident = Incident { key: "etl".to_owned(), ..hung_sender(&sender(), steady_clock()) };
+    Assessment { incidents: vec![incident], state: Some(json!("remembered")), ..Assessment::default() }
+}
+
+#[tokio::test]
+async fn a_page_is_stored_before_it_is_sent_and_its_silence_survives_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut server = Server::start().await;
+    let pager = server.start_pager(&["chat"], directory.path(), broken());
+    assert!(server.next().await.1.contains("*Needs a person now*"));
+    assert_eq!(StateFile::read(directory.path()).sender_state(), Some("remembered".to_owned()));
+    assert_eq!(pager.silence("*", Millis::from_secs(31 * 86_400), "x").await, Err(SilenceError::TooLong));
+    drop(pager.silence("quorate", Millis::from_secs(3_600), "maintenance").await);
+    assert!(server.next().await.1.contains("silenced, so its page has ended"));
+    pager.stop.send_replace(true);
+    pager.stop.closed().await;
+    let pager = server.start_pager(&["chat"], directory.path(), broken());
+    assert_eq!(pager.silences()[0].reason, "maintenance");
+}
+
+#[tokio::test]
+async fn a_page_is_sent_although_its_state_can_be_neither_read_nor_written() {
+    let directory = tempfile::tempdir().unwrap();
+    fs::create_dir(directory.path().join(STATE_FILE)).unwrap();
+    let mut server = Server::start().await;
+    let pager = server.start_pager(&["chat"], directory.path(), broken());
+    assert_eq!(server.next().await.0, "/chat");
+    assert_eq!(pager.silence("*", Millis::from_secs(60), "x").await, Err(SilenceError::NotStored));
+}
+
+#[tokio::test]
+async fn the_heartbeat_is_called_only_while_the_sender_works() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut server = Server::start().await;
+    let pager = server.start_pager(&["chat"], directory.path(), broken());
+    assert_eq!(server.next().await.0, "/chat");
+    pager.publish(Assessment { is_working: true, ..broken() });
+    assert_eq!(server.next().await, ("/heartbeat".to_owned(), String::new()));
+}
+
+#[tokio::test]
+async fn a_destination_that_keeps_failing_pages_through_the_others_and_stops_the_heartbeat() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut server = Server::start().await;
+    let pager = server.start_pager(&["down", "chat"], directory.path(), Assessment::default());
+    let errors = Vec::from_iter(pager.send_test().await.into_iter().map(|result| result.error));
+    assert_eq!(errors, [Some("it responded with 404 Not Found: no_service".to_owned()), None]);
+    assert!(server.next().await.1.contains("Test page"));
+    pager.stop.send_replace(true);
+    pager.stop.closed().await;
+
+    let path = directory.path().join(STATE_FILE);
+    let text = fs::read_to_string(&path).unwrap();
+    assert!(!text.contains(&server.url), "{text}");
+    let mut stored: Value = serde_json::from_str(&text).unwrap();
+    stored["delivery"]["outboxes"]["down"]["failure"]["since"] =
+        json!(steady_clock().minus(Millis::from_secs(300)));
+    fs::write(&path, stored.to_string()).unwrap();
+    let working = Assessment { is_working: true, ..Assessment::default() };
+    let _pager = server.start_pager(&["down", "chat"], directory.path(), working);
+    assert!(server.next().await.1.contains("Delivery of pages to down keeps failing"));
+    assert!(server.next().await.1.contains("The test page from quorate has ended"));
+}

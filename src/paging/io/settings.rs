@@ -1,0 +1,283 @@
+//! The settings that say where pages go. A sender's configuration file has them at its top level.
+//!
+//! Invariant: a secret is read only from a file, and is sent only over TLS or to this machine.
+
+use serde::Deserialize;
+use std::{
+    collections::BTreeSet,
+    fmt,
+    path::{Path, PathBuf},
+};
+use toml::Spanned;
+
+use crate::address::Address;
+use quorate_paging::{Channel, Destination, Route};
+use quorate_runtime::{
+    config_file::{ConfigError, ConfigText, suggestion_suffix},
+    http::client::is_confidential,
+    text_file,
+};
+use quorate_types::Digest;
+
+/// The name of the destination that `webhook_url_file` sets.
+const WEBHOOK: &str = "webhook";
+const PAGERDUTY_URL: &str = "https://events.pagerduty.com";
+/// The number of destinations of one sender. Each has a copy of every open page.
+const MAX_DESTINATIONS: usize = 64;
+
+/// A `[[destination]]` table.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DestinationText {
+    name: Option<String>,
+    #[serde(rename = "type")]
+    service: Service,
+    url: Option<String>,
+    url_file: Option<PathBuf>,
+    key_file: Option<PathBuf>,
+}
+
+/// A `[[route]]` table.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RouteText {
+    name: Option<String>,
+    owner: Option<String>,
+    tag: Option<String>,
+    to: Spanned<Vec<String>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Service {
+    Slack,
+    Teams,
+    PagerDuty,
+    Alertmanager,
+}
+
+/// The settings as a configuration file has them.
+#[derive(Clone, Copy, Debug)]
+pub struct PagerText<'a> {
+    pub source: ConfigText<'a>,
+    pub destinations: &'a [Spanned<DestinationText>],
+    pub routes: &'a [RouteText],
+    pub webhook_url_file: Option<&'a Path>,
+    pub heartbeat_url_file: Option<&'a Path>,
+    pub send_error_text: Option<bool>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PagerSettings {
+    pub(crate) receivers: Vec<Receiver>,
+    pub(crate) routes: Vec<Route>,
+    pub(crate) heartbeat: Option<Address>,
+    pub(crate) omits_error_text: bool,
+}
+
+/// A destination, and how to reach it.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Receiver {
+    pub(crate) destination: Destination,
+    pub(crate) service: Service,
+    pub(crate) address: Address,
+    pub(crate) routing_key: Option<String>,
+}
+
+impl PagerSettings {
+    /// Adds the Slack-compatible destination `webhook`, unless it is there.
+    pub fn add_webhook(&mut self, url: &str) {
+        if let Some(address) = Address::parse(url)
+            && !self.receivers.iter().any(|receiver| receiver.destination.name == WEBHOOK)
+        {
+            self.receivers.insert(0, Receiver::new(WEBHOOK, Service::Slack, address, None));
+        }
+    }
+
+    #[must_use]
+    pub const fn omits_error_text(&self) -> bool {
+        self.omits_error_text
+    }
+
+    /// Iterates over the keys whose values differ in `other`, except for `webhook_url_file`.
+    pub fn changed_keys(&self, other: &Self) -> impl Iterator<Item = &'static str> {
+        let is_table = |receiver: &&Receiver| receiver.destination.name != WEBHOOK;
+        let differs = [
+            (
+                "destination",
+                !self.receivers.iter().filter(is_table).eq(other.receivers.iter().filter(is_table)),
+            ),
+            ("route", self.routes != other.routes),
+            ("heartbeat_url_file", self.heartbeat != other.heartbeat),
+            ("send_error_text", self.omits_error_text != other.omits_error_text),
+        ];
+        differs.into_iter().filter_map(|(key, differs)| differs.then_some(key))
+    }
+}
+
+impl PagerText<'_> {
+    /// Checks everything but the files that the settings name.
+    pub fn check(&self) -> Result<(), ConfigError> {
+        let mut names = BTreeSet::from_iter(self.webhook_url_file.map(|_| WEBHOOK));
+        for table in self.destinations {
+            let error = |message: String| self.source.error(table.span(), message);
+            let name = table.get_ref().name();
+            if let Some(problem) = table.get_ref().problem() {
+                return Err(error(problem.to_owned()));
+            }
+            if !names.insert(name) {
+                return Err(error(format!(
+                    "two destinations are called {name}; give this one another `name`"
+                )));
+            }
+            if names.len() > MAX_DESTINATIONS {
+                return Err(error(format!("there can be at most {MAX_DESTINATIONS} destinations")));
+            }
+        }
+        for RouteText { to, .. } in self.routes {
+            let error = |message: String| self.source.error(to.span(), message);
+            if to.get_ref().is_empty() {
+                return Err(error("to: name at least one destination".to_owned()));
+            }
+            if let Some(unknown) = to.get_ref().iter().find(|name| !names.contains(name.as_str())) {
+                let suggestion = suggestion_suffix(unknown, names.iter().copied());
+                return Err(error(format!("to: no destination is called {unknown:?}{suggestion}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the settings, and reads their files, whose paths are relative to `directory`.
+    pub fn read(&self, directory: &Path) -> Result<PagerSettings, ConfigError> {
+        self.check()?;
+        let mut receivers = Vec::new();
+        if let Some(file) = self.webhook_url_file {
+            receivers.push(Receiver::new(
+                WEBHOOK,
+                Service::Slack,
+                read_address(&directory.join(file))?,
+                None,
+            ));
+        }
+        for table in self.destinations {
+            receivers.push(table.get_ref().read(directory)?);
+        }
+        let route = |text: &RouteText| Route {
+            name: text.name.clone(),
+            owner: text.owner.clone(),
+            tag: text.tag.clone(),
+            to: text.to.get_ref().clone(),
+        };
+        Ok(PagerSettings {
+            receivers,
+            routes: self.routes.iter().map(route).collect(),
+            heartbeat: self.heartbeat_url_file.map(|file| read_address(&directory.join(file))).transpose()?,
+            omits_error_text: self.send_error_text == Some(false),
+        })
+    }
+}
+
+impl DestinationText {
+    fn name(&self) -> &str {
+        self.name.as_deref().unwrap_or(match self.service {
+            Service::Slack => "slack",
+            Service::Teams => "teams",
+            Service::PagerDuty => "pagerduty",
+            Service::Alertmanager => "alertmanager",
+        })
+    }
+
+    fn problem(&self) -> Option<&'static str> {
+        let is_name_character = |it: char| it.is_ascii_alphanumeric() || "-_.".contains(it);
+        let address = self.url.as_deref().map(Address::parse);
+        let is_pagerduty = self.service == Service::PagerDuty;
+        Some(match (self.service, address, &self.url_file) {
+            _ if !(1..=64).contains(&self.name().len()) || !self.name().chars().all(is_name_character) => {
+                "name: use up to 64 letters, digits, `-`, `_` and `.`"
+            }
+            _ if self.name() == "database" => {
+                "name: the status uses `database` for Postgres, so choose another"
+            }
+            _ if is_pagerduty && self.key_file.is_none() => {
+                "set `key_file` to a file with the integration key of the Events API v2"
+            }
+            _ if !is_pagerduty && self.key_file.is_some() => "only PagerDuty has a `key_file`",
+            (Service::Slack | Service::Teams, Some(_), _) | (Service::Slack | Service::Teams, _, None) => {
+                "a webhook's URL is a secret: save it in a file, and set only `url_file`"
+            }
+            (_, Some(_), Some(_)) => "set either `url` or `url_file`, not both",
+            (Service::Alertmanager, None, None) => "set `url`, such as \"http://alertmanager:9093\"",
+            (_, Some(None), _) => "url: it must start with https:// or http://",
+            (_, Some(Some(address)), _) if address.authorization.is_some() => {
+                "url: it has a password, so save it in a file, and set `url_file`"
+            }
+            (Service::PagerDuty, Some(Some(address)), _) if !is_confidential(&address.url) => {
+                "url: it must start with https://, because each request has the integration key"
+            }
+            (Service::Slack | Service::Teams | Service::PagerDuty | Service::Alertmanager, ..) => {
+                return None;
+            }
+        })
+    }
+
+    fn read(&self, directory: &Path) -> Result<Receiver, ConfigError> {
+        let mut address = match &self.url_file {
+            Some(file) => read_address(&directory.join(file))?,
+            None => {
+                Address::parse(self.url.as_deref().unwrap_or(PAGERDUTY_URL)).expect("the URL was checked")
+            }
+        };
+        let path = match self.service {
+            Service::Slack | Service::Teams => None,
+            Service::PagerDuty => Some("/v2/enqueue"),
+            Service::Alertmanager => Some("/api/v2/alerts"),
+        };
+        if let Some(path) = path {
+            address.url = format!("{}{path}", address.url.trim_end_matches('/').trim_end_matches(path));
+        }
+        let routing_key =
+            self.key_file.as_ref().map(|file| read_word(&directory.join(file), "the key")).transpose()?;
+        Ok(Receiver::new(self.name(), self.service, address, routing_key))
+    }
+}
+
+impl Receiver {
+    pub(crate) fn new(name: &str, service: Service, address: Address, routing_key: Option<String>) -> Self {
+        let channel = match service {
+            Service::Slack | Service::Teams => Channel::Chat,
+            Service::PagerDuty => Channel::Pager,
+            Service::Alertmanager => Channel::Alertmanager,
+        };
+        let identity = format!("{} {}", address.url, routing_key.as_deref().unwrap_or_default());
+        let fingerprint = format!("{:.8}", Digest::of(identity.as_bytes()).to_string());
+        Self {
+            destination: Destination { name: name.to_owned(), channel, fingerprint },
+            service,
+            address,
+            routing_key,
+        }
+    }
+}
+
+impl fmt::Debug for Receiver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Receiver").field("destination", &self.destination).finish_non_exhaustive()
+    }
+}
+
+fn read_word(path: &Path, what: &str) -> Result<String, ConfigError> {
+    let error = |message: String| ConfigError::for_whole_file(&path.display().to_string(), message);
+    let text = text_file::read(path).map_err(|cause| error(format!("cannot be read: {cause}")))?;
+    let word = text.trim();
+    if word.is_empty() || word.contains(char::is_whitespace) {
+        return Err(error(format!("expected {what} alone")));
+    }
+    Ok(word.to_owned())
+}
+
+fn read_address(path: &Path) -> Result<Address, ConfigError> {
+    let address =
+        Address::parse(&read_word(path, "the URL")?).filter(|address| is_confidential(&address.url));
+    let expected = "expected the URL alone; it must start with https://, or with http:// for this machine";
+    address.ok_or_else(|| ConfigError::for_whole_file(&path.display().to_string(), expected))
+}

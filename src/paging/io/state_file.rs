@@ -1,0 +1,116 @@
+//! The one file in which a sender keeps its open pages, its silences and what each destination has confirmed.
+//!
+//! The sender's own state is in the same file, so the two cannot disagree after a crash. Invariant: a file that cannot
+//! be read or written never stops a page.
+
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::Value;
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+use tokio::task::JoinHandle;
+
+use quorate_paging::DeliveryState;
+use quorate_runtime::durable::replace_private_file;
+
+const LOG_TARGET: &str = "quorate::pager::state_file";
+
+/// The name of the file in a sender's data directory.
+pub const STATE_FILE: &str = "pages";
+const VERSION: u32 = 1;
+
+/// How long requests wait for the file to be written. A disk that hangs is a reason to page.
+const WRITE_WAIT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Contents {
+    version: u32,
+    /// Whether a restore has put the file here.
+    #[serde(default)]
+    is_restored: bool,
+    sender: Value,
+    delivery: DeliveryState,
+}
+
+#[derive(Debug)]
+pub struct StateFile {
+    path: PathBuf,
+    contents: Contents,
+    write: Option<JoinHandle<io::Result<()>>>,
+    has_failed: bool,
+}
+
+impl StateFile {
+    /// Reads the file in `directory`. If it is missing or damaged, the state is empty.
+    #[must_use]
+    pub fn read(directory: &Path) -> Self {
+        let path = directory.join(STATE_FILE);
+        let contents = read_contents(&path).unwrap_or_else(|error| {
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::warn!(
+                    target: LOG_TARGET, path = %path.display(), %error,
+                    "cannot read this file, so silences are lost, and open pages are sent again or stay open"
+                );
+            }
+            Contents::default()
+        });
+        Self { path, contents, write: None, has_failed: false }
+    }
+
+    /// Marks the file in a restored directory, whose pages may have ended since the backup.
+    pub fn mark_as_restored(directory: &Path) -> io::Result<()> {
+        let path = directory.join(STATE_FILE);
+        let Ok(contents) = read_contents(&path) else { return Ok(()) };
+        replace_private_file(&path, &serde_json::to_vec(&Contents { is_restored: true, ..contents })?)
+    }
+
+    #[must_use]
+    pub const fn is_restored(&self) -> bool {
+        self.contents.is_restored
+    }
+
+    /// Returns the sender's own state.
+    #[must_use]
+    pub fn sender_state<T: DeserializeOwned>(&self) -> Option<T> {
+        T::deserialize(&self.contents.sender).ok()
+    }
+
+    pub(crate) fn take_delivery_state(&mut self) -> DeliveryState {
+        std::mem::take(&mut self.contents.delivery)
+    }
+
+    /// Replaces the file, and returns whether that is done. `sender` is the sender's state if it has changed.
+    pub(crate) async fn save(&mut self, sender: Option<Value>, delivery: DeliveryState) -> bool {
+        let sender = sender.unwrap_or_else(|| self.contents.sender.take());
+        self.contents = Contents { version: VERSION, is_restored: false, sender, delivery };
+        // An earlier write that hangs could otherwise finish last.
+        if self.write.as_ref().is_some_and(|write| !write.is_finished()) {
+            return false;
+        }
+        let bytes = serde_json::to_vec(&self.contents).expect("maps with text keys are valid JSON");
+        let path = self.path.clone();
+        let write =
+            self.write.insert(tokio::task::spawn_blocking(move || replace_private_file(&path, &bytes)));
+        let Ok(Ok(result)) = tokio::time::timeout(WRITE_WAIT, write).await else { return false };
+        if let Err(error) = &result
+            && !self.has_failed
+        {
+            tracing::warn!(
+                target: LOG_TARGET, path = %self.path.display(), %error,
+                "cannot save this file, so a restart may repeat pages, leave them open or lose silences"
+            );
+        }
+        self.has_failed = result.is_err();
+        result.is_ok()
+    }
+}
+
+fn read_contents(path: &Path) -> io::Result<Contents> {
+    let contents: Contents = serde_json::from_slice(&fs::read(path)?)?;
+    if contents.version != VERSION {
+        return Err(io::Error::other(format!("its format {} is from a later release", contents.version)));
+    }
+    Ok(contents)
+}

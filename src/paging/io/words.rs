@@ -1,0 +1,252 @@
+//! Puts a notification into lines for people, in the same order for every destination.
+//!
+//! Invariant: the first line starts with the broken thing, and a text has a bounded size.
+
+use std::collections::BTreeMap;
+
+use quorate_explain::text::{escape_line, format_count, format_date, format_elapsed, format_time};
+use quorate_paging::{Ending, Event, Member, Message, Notification, Page};
+use quorate_types::UnixMillis;
+
+/// With [`MAX_LISTED`], this keeps a message below the 28 KB that Teams accepts.
+const MAX_PART_BYTES: usize = 400;
+/// The number of incidents that a summary or a batch of warnings lists.
+const MAX_LISTED: usize = 20;
+/// The number of related problems, and of errors, that one page has.
+const MAX_DETAILS: usize = 5;
+
+/// The process that sends pages.
+#[derive(Clone, Debug)]
+pub struct Sender {
+    /// The start of the keys of its pages. It differs between senders, so that one cannot end another's page.
+    pub id: String,
+    /// Its name in a sentence, such as "replica r0 of cluster c2d4fef9".
+    pub name: String,
+}
+
+/// A notification as plain text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Text {
+    pub(crate) headline: String,
+    pub(crate) lines: Vec<Line>,
+    pub(crate) link: Option<String>,
+    pub(crate) footer: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Line {
+    /// The words that start the line in bold.
+    pub(crate) label: &'static str,
+    pub(crate) text: String,
+    /// Words of quorate's own, in which backticks mark a command.
+    pub(crate) advice: String,
+}
+
+impl Text {
+    #[must_use]
+    pub fn new(
+        notification: &Notification,
+        sender: &Sender,
+        omits_error_text: bool,
+        now: UnixMillis,
+    ) -> Self {
+        let mut text = Self {
+            headline: String::new(),
+            lines: Vec::new(),
+            link: None,
+            footer: format!("Sent by quorate, {}.", sender.name),
+        };
+        match notification {
+            Notification::Page(page) => match page.members.values().next() {
+                Some(Member { message, ending: None, .. }) if !page.is_summary() => {
+                    text.describe_page(page, message, omits_error_text, now);
+                }
+                Some(Member { message, ending: Some(ending), .. }) if !page.is_summary() => {
+                    text.describe_end(page, message, *ending);
+                }
+                Some(_) | None => text.describe_summary(page),
+            },
+            Notification::Warnings(warnings) => text.describe_warnings(warnings, omits_error_text, now),
+            Notification::Events { listed, unlisted } => text.describe_events(listed, *unlisted),
+        }
+        text
+    }
+
+    fn push(&mut self, label: &'static str, text: &str, advice: &str) {
+        if !text.is_empty() || !advice.is_empty() {
+            self.lines.push(Line { label, text: clip(text), advice: clip(advice) });
+        }
+    }
+
+    fn describe_page(&mut self, page: &Page, message: &Message, omits_error_text: bool, now: UnixMillis) {
+        if !page.is_test() {
+            self.push(
+                "Needs a person now",
+                &format!(": this began at {}.", describe_start(message, now)),
+                "",
+            );
+        }
+        self.describe_message(message, omits_error_text);
+    }
+
+    fn describe_message(&mut self, message: &Message, omits_error_text: bool) {
+        self.headline = clip(&message.title);
+        self.link.clone_from(&message.link);
+        self.push("", &message.seen, "");
+        for related in message.related.iter().take(MAX_DETAILS) {
+            self.push("", &format!("- {related}"), "");
+        }
+        self.push_rest(message.related.len(), MAX_DETAILS);
+        self.push("", &message.action, "");
+        for error in message.errors.iter().take(if omits_error_text { 0 } else { MAX_DETAILS }) {
+            self.push("", &format!("Details: {error}"), "");
+        }
+        if !message.next.is_empty() {
+            self.push("Next", ": ", &message.next);
+        }
+    }
+
+    fn describe_end(&mut self, page: &Page, message: &Message, ending: Ending) {
+        if page.is_test() {
+            "The test page from quorate has ended".clone_into(&mut self.headline);
+            return;
+        }
+        let (state, meaning) = match ending {
+            Ending::Recovered => ("recovered", "There is nothing to do."),
+            Ending::Paused => {
+                ("paused, so its page has ended", "A person has taken it over. It may still be broken.")
+            }
+            Ending::Removed => {
+                ("removed, so its page has ended", "quorate no longer watches this. It may still be broken.")
+            }
+            Ending::Silenced => (
+                "silenced, so its page has ended",
+                "It pages again if it is still broken when the silence ends.",
+            ),
+        };
+        self.headline = clip(&format!("{}: {state}", message.thing));
+        let ended = page.ended.unwrap_or(message.since);
+        let lasted = format_elapsed(ended.since(message.since));
+        self.push("No longer paging", &format!(" at {}, after {lasted}. {meaning}", format_date(ended)), "");
+        self.push("", &format!("The page was: {}", message.title), "");
+    }
+
+    fn describe_summary(&mut self, page: &Page) {
+        let mut members = Vec::from_iter(page.members.values());
+        members.sort_by_key(|member| (member.ending.is_some(), member.message.since));
+        if let Some(ended) = page.ended {
+            let things = list_things(members.iter().map(|member| &member.message));
+            self.headline = clip(&format!("{things}: the shared page has ended"));
+            self.push("No longer paging", &format!(" at {}.", format_date(ended)), "");
+        } else {
+            let open = Vec::from_iter(members.iter().filter(|it| it.ending.is_none()).map(|it| &it.message));
+            let problems = format_count(open.len(), "more problem");
+            self.headline = clip(&format!("{}: {problems}", list_things(open.into_iter())));
+            let why = ": three pages have come within 15 minutes, so further problems share this one.";
+            self.push("Needs a person now", why, "");
+        }
+        for Member { message, ending, .. } in members.iter().take(MAX_LISTED) {
+            let state = match ending {
+                None => format!("since {}", format_date(message.since)),
+                Some(Ending::Recovered) => "recovered".to_owned(),
+                Some(Ending::Paused) => "paused by a person".to_owned(),
+                Some(Ending::Removed) => "removed".to_owned(),
+                Some(Ending::Silenced) => "silenced".to_owned(),
+            };
+            self.push_item(message, &state, ending.is_none());
+        }
+        self.push_rest(members.len(), MAX_LISTED);
+        if page.ended.is_none() {
+            self.push(
+                "Next",
+                ": ",
+                "Look for a common cause. `quorate status` lists everything that is wrong.",
+            );
+        }
+    }
+
+    fn describe_warnings(
+        &mut self,
+        warnings: &BTreeMap<String, Message>,
+        omits_error_text: bool,
+        now: UnixMillis,
+    ) {
+        if let [message] = Vec::from_iter(warnings.values())[..] {
+            self.push(
+                "Warning",
+                &format!(": nobody has been paged. This began at {}.", describe_start(message, now)),
+                "",
+            );
+            return self.describe_message(message, omits_error_text);
+        }
+        self.headline = clip(&format!("{}: {} warnings", list_things(warnings.values()), warnings.len()));
+        self.push("Warnings", ": nobody has been paged for these.", "");
+        for message in warnings.values().take(MAX_LISTED) {
+            self.push_item(message, &format!("since {}", format_date(message.since)), true);
+        }
+        self.push_rest(warnings.len(), MAX_LISTED);
+        let mut steps = warnings.values().map(|message| message.next.as_str());
+        let shared = steps.next().filter(|first| steps.all(|step| step == *first));
+        self.push("Next", ": ", shared.unwrap_or("`quorate status` gives the next step for each."));
+    }
+
+    fn describe_events(&mut self, listed: &[Event], unlisted: usize) {
+        for Event { title, time, text, command, .. } in listed {
+            self.push(title, &format!(" at {}: {text} ", format_time(*time)), &format!("Run `{command}`"));
+        }
+        if unlisted > 0 {
+            let advice = "Run `quorate status`, `quorate history` and `quorate review`";
+            self.push("", &format!("More events: {unlisted}. "), advice);
+        } else if listed.is_empty() {
+            self.push("", "quorate can post here again. Its earlier attempts failed.", "");
+        }
+    }
+
+    fn push_item(&mut self, message: &Message, state: &str, has_link: bool) {
+        let link = message.link.as_deref().filter(|_| has_link).unwrap_or_default();
+        self.push("", format!("- {} ({state}) {link}", message.title).trim_end(), "");
+    }
+
+    fn push_rest(&mut self, count: usize, listed: usize) {
+        if count > listed {
+            self.push("", &format!("- and {} more", count - listed), "");
+        }
+    }
+
+    /// Returns the lines after the headline, without markup.
+    pub(crate) fn plain_lines(&self) -> Vec<String> {
+        self.lines.iter().map(|line| format!("{}{}{}", line.label, line.text, line.advice)).collect()
+    }
+}
+
+impl std::fmt::Display for Text {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let headline = Some(self.headline.clone()).filter(|headline| !headline.is_empty());
+        let mut lines = headline.into_iter().chain(self.plain_lines()).chain(self.link.clone());
+        lines.try_for_each(|line| writeln!(f, "{line}"))?;
+        f.write_str(&self.footer)
+    }
+}
+
+fn describe_start(message: &Message, now: UnixMillis) -> String {
+    format!("{} ({} ago)", format_date(message.since), format_elapsed(now.since(message.since)))
+}
+
+/// Names the first two things, and counts the others.
+fn list_things<'a>(messages: impl Iterator<Item = &'a Message>) -> String {
+    let mut seen = std::collections::BTreeSet::new();
+    let things =
+        Vec::from_iter(messages.map(|message| message.thing.as_str()).filter(|thing| seen.insert(*thing)));
+    match things[..] {
+        [first, second, _, ..] => format!("{first}, {second} and {} more", things.len() - 2),
+        _ => things.join(" and "),
+    }
+}
+
+fn clip(text: &str) -> String {
+    let mut text = escape_line(text).into_owned();
+    if text.len() > MAX_PART_BYTES {
+        text.replace_range(text.floor_char_boundary(MAX_PART_BYTES).., "...");
+    }
+    text
+}

@@ -1,0 +1,148 @@
+//! Compares what one destination has confirmed with what it should have.
+//!
+//! It sends nothing itself. Invariant: a page is forgotten only after the destination has confirmed its end.
+
+mod chat;
+mod page;
+
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+use self::chat::ChatQueue;
+pub use self::page::{Member, Page};
+use crate::{Audience, Channel, Ending, Event, Incident, Message};
+use quorate_types::{Millis, UnixMillis};
+
+/// The number of pages that a destination gets in [`FLOOD_PERIOD`]. Further ones share one summary.
+const MAX_NEW_PAGES: usize = 3;
+const FLOOD_PERIOD: Millis = Millis::from_secs(15 * 60);
+
+/// One request to a destination.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Notification {
+    /// The current state of a page, which may be that it has ended.
+    Page(Page),
+    /// New warnings, by their keys.
+    Warnings(BTreeMap<String, Message>),
+    /// Events, and the number of further ones. Without any, it only checks that the chat works again.
+    Events { listed: Vec<Event>, unlisted: usize },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Delivered,
+    /// The request may have arrived or not.
+    Failed(String),
+    /// The destination refuses this request, and would refuse it again.
+    Rejected(String),
+}
+
+/// The newest error of a destination, and the time of the first in a row.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    pub since: UnixMillis,
+    pub error: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Outbox {
+    fingerprint: String,
+    pub(crate) pages: BTreeMap<String, Page>,
+    /// When each recent page that counts towards the limit first arrived.
+    arrivals: Vec<UnixMillis>,
+    pub(crate) chat: ChatQueue,
+    pub(crate) failure: Option<Failure>,
+}
+
+impl Outbox {
+    /// Prepares an outbox that an earlier process has stored.
+    pub(crate) fn resume(&mut self, fingerprint: &str, now: UnixMillis) {
+        if self.fingerprint != fingerprint {
+            fingerprint.clone_into(&mut self.fingerprint);
+            self.failure = None;
+            self.pages.values_mut().for_each(Page::forget_delivery);
+        }
+        self.chat.resume(now);
+    }
+
+    /// Makes `open` the pages that the destination should have. Returns whether that changes what must be sent.
+    pub(crate) fn update(
+        &mut self,
+        channel: Channel,
+        open: &BTreeMap<&str, &Incident>,
+        ending: impl Fn(&str) -> Ending,
+        now: UnixMillis,
+    ) -> bool {
+        let mut has_changed = false;
+        for page in self.pages.values_mut() {
+            has_changed |= page.follow(channel, open, &ending, now);
+        }
+        let known = BTreeSet::from_iter(self.pages.values().flat_map(Page::open_keys));
+        let new = open.values().filter(|incident| incident.is_confirmed && !known.contains(&*incident.key));
+        let mut new = Vec::from_iter(new);
+        new.sort_by_key(|incident| incident.message.since);
+        self.arrivals.retain(|arrival| *arrival <= now && now.since(*arrival) < FLOOD_PERIOD);
+        for incident in new {
+            self.admit(incident, now);
+            has_changed = true;
+        }
+        has_changed
+    }
+
+    /// A page counts from its arrival, so that the end of the destination's outage causes no flood either.
+    fn admit(&mut self, incident: &Incident, now: UnixMillis) {
+        let waiting = self.pages.values().filter(|page| page.awaits_counted_arrival()).count();
+        if incident.audience == Audience::Test || self.arrivals.len() + waiting < MAX_NEW_PAGES {
+            let page = Page::for_incident(incident, self.pages.get(&incident.key), now);
+            self.pages.insert(incident.key.clone(), page);
+        } else if let Some(summary) = self.pages.values_mut().find(|page| page.can_be_joined(now)) {
+            summary.join(incident);
+        } else {
+            let summary = Page::summary(incident, now);
+            self.pages.insert(summary.key.clone(), summary);
+        }
+    }
+
+    /// Returns the most urgent request. Pass its outcome to [`Self::finish`] before asking for another.
+    pub(crate) fn next(&mut self, channel: Channel, now: UnixMillis) -> Option<Notification> {
+        let due = self.pages.values().filter(|page| page.is_due(channel, now));
+        if let Some(page) = due.min_by_key(|page| page.place_in_queue()) {
+            return Some(Notification::Page(page.clone()));
+        }
+        let needs_probe = channel == Channel::Chat && self.failure.is_some() && !self.has_rejected_page(now);
+        self.chat.next(needs_probe, now)
+    }
+
+    pub(crate) fn finish(&mut self, channel: Channel, sent: Notification, outcome: Outcome, now: UnixMillis) {
+        match sent {
+            Notification::Page(sent) => self.finish_page(channel, &sent, &outcome, now),
+            Notification::Warnings(sent) => self.chat.finish_warnings(&sent, &outcome, now),
+            Notification::Events { listed, unlisted } => self.chat.finish_events(listed, unlisted, &outcome),
+        }
+        match outcome {
+            Outcome::Delivered if self.has_rejected_page(now) => {}
+            Outcome::Delivered => self.failure = None,
+            Outcome::Failed(error) | Outcome::Rejected(error) => {
+                let since = self.failure.as_ref().map_or(now, |failure| failure.since);
+                self.failure = Some(Failure { since, error });
+            }
+        }
+    }
+
+    fn finish_page(&mut self, channel: Channel, sent: &Page, outcome: &Outcome, now: UnixMillis) {
+        let Some(page) = self.pages.get_mut(&sent.key) else { return };
+        let had_arrived = page.has_arrived();
+        page.finish(channel, sent, outcome, now);
+        if !had_arrived && page.has_arrived() && sent.awaits_counted_arrival() {
+            self.arrivals.push(now);
+        }
+        if page.is_done() {
+            self.pages.remove(&sent.key);
+        }
+    }
+
+    fn has_rejected_page(&self, now: UnixMillis) -> bool {
+        self.pages.values().any(|page| page.is_rejected(now))
+    }
+}

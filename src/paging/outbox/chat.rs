@@ -1,0 +1,114 @@
+//! Batches the warnings and events of one chat.
+//!
+//! Events are not stored, because the history has them. Invariant: an event that is dropped is counted.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+use super::{Notification, Outcome};
+use crate::{Event, Incident, Message};
+use quorate_types::{Millis, UnixMillis};
+
+/// How long a warning waits for others.
+const BATCH_WAIT: Millis = Millis::from_secs(30);
+/// The shortest time between two messages with warnings.
+const BATCH_INTERVAL: Millis = Millis::from_secs(300);
+/// The shortest time between two posts of one warning.
+const REPOST_AFTER: Millis = Millis::from_secs(86_400);
+/// How long a warning must have been absent to be a new one. A restarted sender lists it again within this time.
+const FORGET_AFTER: Millis = Millis::from_secs(3_600);
+/// The number of events that one message lists.
+const MAX_EVENTS: usize = 20;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ChatQueue {
+    posted: BTreeMap<String, PostedWarning>,
+    next_batch: UnixMillis,
+    #[serde(skip)]
+    warnings: BTreeMap<String, Message>,
+    #[serde(skip)]
+    events: Vec<Event>,
+    #[serde(skip)]
+    unlisted_events: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct PostedWarning {
+    at: UnixMillis,
+    #[serde(skip)]
+    last_open: UnixMillis,
+}
+
+impl ChatQueue {
+    pub(super) fn resume(&mut self, now: UnixMillis) {
+        self.posted.values_mut().for_each(|posted| posted.last_open = now);
+    }
+
+    /// Takes the warnings that are open. One that ends before its batch is never posted.
+    pub(crate) fn update(&mut self, open: &BTreeMap<&str, &Incident>, now: UnixMillis) {
+        self.posted.retain(|key, posted| {
+            if open.contains_key(key.as_str()) {
+                posted.last_open = now;
+            }
+            now.since(posted.at) < REPOST_AFTER || now.since(posted.last_open) < FORGET_AFTER
+        });
+        // The clock may have been set back.
+        self.next_batch = self.next_batch.min(now.plus(BATCH_INTERVAL));
+        if self.warnings.is_empty() {
+            self.next_batch = self.next_batch.max(now.plus(BATCH_WAIT));
+        }
+        let new = open.values().filter(|warning| !self.posted.contains_key(&warning.key));
+        self.warnings = new.map(|warning| (warning.key.clone(), warning.message.clone())).collect();
+    }
+
+    /// Queues an event. In a burst, the oldest routine event is dropped first.
+    pub(crate) fn push(&mut self, event: Event) {
+        self.events.push(event);
+        if self.events.len() > MAX_EVENTS {
+            self.events.remove(self.events.iter().position(|event| event.is_routine).unwrap_or(0));
+            self.unlisted_events += 1;
+        }
+    }
+
+    pub(super) fn next(&mut self, needs_probe: bool, now: UnixMillis) -> Option<Notification> {
+        if !self.warnings.is_empty() && now >= self.next_batch {
+            Some(Notification::Warnings(self.warnings.clone()))
+        } else if needs_probe || !self.events.is_empty() {
+            let listed = std::mem::take(&mut self.events);
+            Some(Notification::Events { listed, unlisted: std::mem::take(&mut self.unlisted_events) })
+        } else {
+            None
+        }
+    }
+
+    pub(super) fn finish_warnings(
+        &mut self,
+        sent: &BTreeMap<String, Message>,
+        outcome: &Outcome,
+        now: UnixMillis,
+    ) {
+        if matches!(outcome, Outcome::Failed(_)) {
+            return;
+        }
+        self.next_batch = now.plus(BATCH_INTERVAL);
+        if *outcome == Outcome::Delivered {
+            for key in sent.keys() {
+                self.warnings.remove(key);
+                self.posted.insert(key.clone(), PostedWarning { at: now, last_open: now });
+            }
+        }
+    }
+
+    pub(super) fn finish_events(&mut self, listed: Vec<Event>, unlisted: usize, outcome: &Outcome) {
+        match outcome {
+            Outcome::Delivered => {}
+            Outcome::Rejected(_) => self.unlisted_events += unlisted + listed.len(),
+            Outcome::Failed(_) => {
+                self.unlisted_events += unlisted;
+                let newer = std::mem::replace(&mut self.events, listed);
+                newer.into_iter().for_each(|event| self.push(event));
+            }
+        }
+    }
+}

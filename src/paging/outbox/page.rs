@@ -1,0 +1,233 @@
+//! One page at one destination: what it is about, and how much of that has arrived.
+//!
+//! Invariant: a page ends with the last of its members, and never opens again.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+use super::{FLOOD_PERIOD, Outcome};
+use crate::{Audience, Channel, Ending, Incident, Message};
+use quorate_types::{Millis, UnixMillis};
+
+/// The interval between two requests about an open page, and between repetitions.
+const UPDATE_INTERVAL: Millis = Millis::from_secs(60);
+/// How long a rejected request waits. The refusal may have come from a proxy, so the page is not given up.
+const REJECTED_WAIT: Millis = Millis::from_secs(15 * 60);
+/// How often a state is repeated after a failure, because the failed request may still arrive and undo it.
+const REPEATS_AFTER_FAILURE: u8 = 2;
+/// How often Alertmanager is sent an end again, as its documentation asks of clients.
+const ALERTMANAGER_END_REPEATS: u8 = 5;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Page {
+    pub key: String,
+    kind: PageKind,
+    /// The incidents, by their keys. Only a summary has several.
+    pub members: BTreeMap<String, Member>,
+    pub opened: UnixMillis,
+    pub ended: Option<UnixMillis>,
+    /// Counts the changes that the destination must be sent.
+    revision: u64,
+    delivery: Option<Delivery>,
+    /// How many more times the current state is sent after it has arrived.
+    repeats: u8,
+    #[serde(skip)]
+    attempted: UnixMillis,
+    /// Whether the last attempt was rejected. A restart, which may have corrected a key, tries again at once.
+    #[serde(skip)]
+    was_rejected: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum PageKind {
+    Single,
+    Summary,
+    Test,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    pub message: Message,
+    pub ending: Option<Ending>,
+    is_confirmed: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Delivery {
+    first: UnixMillis,
+    last: UnixMillis,
+    revision: u64,
+}
+
+impl Page {
+    /// `earlier` is an ended page with the same key, whose failed requests may still arrive.
+    pub(super) fn for_incident(incident: &Incident, earlier: Option<&Self>, now: UnixMillis) -> Self {
+        let kind = if incident.audience == Audience::Test { PageKind::Test } else { PageKind::Single };
+        let repeats = earlier.map_or(0, |earlier| earlier.repeats);
+        Self { repeats, ..Self::new(incident.key.clone(), kind, incident, now) }
+    }
+
+    pub(super) fn summary(first: &Incident, now: UnixMillis) -> Self {
+        Self::new(format!("summary/{}", now.as_millis()), PageKind::Summary, first, now)
+    }
+
+    fn new(key: String, kind: PageKind, incident: &Incident, now: UnixMillis) -> Self {
+        let mut page = Self {
+            key,
+            kind,
+            members: BTreeMap::new(),
+            opened: now,
+            ended: None,
+            revision: 0,
+            delivery: None,
+            repeats: 0,
+            attempted: UnixMillis::ZERO,
+            was_rejected: false,
+        };
+        page.join(incident);
+        page
+    }
+
+    #[must_use]
+    pub fn is_summary(&self) -> bool {
+        self.kind == PageKind::Summary
+    }
+
+    #[must_use]
+    pub fn is_test(&self) -> bool {
+        self.kind == PageKind::Test
+    }
+
+    /// Returns whether the destination has confirmed some state of this page.
+    #[must_use]
+    pub const fn has_arrived(&self) -> bool {
+        self.delivery.is_some()
+    }
+
+    pub(super) fn join(&mut self, incident: &Incident) {
+        let member = Member { message: incident.message.clone(), ending: None, is_confirmed: true };
+        self.members.insert(incident.key.clone(), member);
+        self.revision += 1;
+    }
+
+    /// An older summary may have been acknowledged, and would hide a new member.
+    pub(super) fn can_be_joined(&self, now: UnixMillis) -> bool {
+        self.is_summary()
+            && self.ended.is_none()
+            && self.delivery.is_none_or(|delivery| now.since(delivery.first) < FLOOD_PERIOD)
+    }
+
+    pub(super) fn awaits_counted_arrival(&self) -> bool {
+        self.kind == PageKind::Single && self.delivery.is_none() && self.ended.is_none()
+    }
+
+    pub(super) fn open_keys(&self) -> impl Iterator<Item = &str> {
+        self.members.iter().filter(|(_, member)| member.ending.is_none()).map(|(key, _)| key.as_str())
+    }
+
+    pub(super) const fn forget_delivery(&mut self) {
+        self.delivery = None;
+    }
+
+    /// Corrects the times that a clock which was set back has left in the future.
+    fn limit_times(&mut self, now: UnixMillis) {
+        self.attempted = self.attempted.min(now);
+        self.opened = self.opened.min(now);
+        self.ended = self.ended.map(|ended| ended.min(now));
+        if let Some(delivery) = &mut self.delivery {
+            delivery.first = delivery.first.min(now);
+            delivery.last = delivery.last.min(now);
+        }
+    }
+
+    /// Updates the members from the incidents that are `open`. Returns whether the page must be stored again.
+    pub(super) fn follow(
+        &mut self,
+        channel: Channel,
+        open: &BTreeMap<&str, &Incident>,
+        ending: impl Fn(&str) -> Ending,
+        now: UnixMillis,
+    ) -> bool {
+        self.limit_times(now);
+        let mut has_changed = false;
+        for (key, member) in self.members.iter_mut().filter(|(_, member)| member.ending.is_none()) {
+            let Some(incident) = open.get(key.as_str()) else {
+                member.ending = Some(ending(key));
+                // A summary in a chat is not posted again for each member that ends.
+                self.revision += u64::from(channel != Channel::Chat);
+                has_changed = true;
+                continue;
+            };
+            if incident.is_confirmed && !member.is_confirmed {
+                // The page may have ended at the destination after the backup was made.
+                self.delivery = None;
+            }
+            // A chat has its own messages about plans.
+            let is_news = incident.message.title != member.message.title
+                || channel != Channel::Chat && incident.message.action != member.message.action;
+            self.revision += u64::from(is_news);
+            has_changed |= is_news || member.is_confirmed != incident.is_confirmed;
+            member.is_confirmed = incident.is_confirmed;
+            member.message.clone_from(&incident.message);
+        }
+        if self.ended.is_none() && self.open_keys().next().is_none() {
+            self.ended = Some(now);
+            self.revision += 1;
+            self.was_rejected = false;
+            if channel == Channel::Alertmanager {
+                self.repeats = ALERTMANAGER_END_REPEATS;
+            }
+        }
+        has_changed
+    }
+
+    pub(super) fn is_due(&self, channel: Channel, now: UnixMillis) -> bool {
+        let is_confirmed = self.members.values().any(|member| member.ending.is_none() && member.is_confirmed);
+        if self.is_rejected(now) || self.ended.is_none() && !is_confirmed {
+            return false;
+        }
+        let Some(delivery) = self.delivery else { return true };
+        let is_outdated = delivery.revision != self.revision;
+        let is_repeated = self.repeats > 0 || channel == Channel::Alertmanager;
+        is_outdated && self.ended.is_some()
+            || (is_outdated || is_repeated) && now.since(delivery.last) >= UPDATE_INTERVAL
+    }
+
+    /// Orders the pages so that one which always fails cannot starve the others, and new ones come before ends.
+    pub(super) const fn place_in_queue(&self) -> (UnixMillis, bool, bool, UnixMillis) {
+        (self.attempted, self.ended.is_some(), matches!(self.kind, PageKind::Summary), self.opened)
+    }
+
+    pub(super) fn is_rejected(&self, now: UnixMillis) -> bool {
+        self.was_rejected && now.since(self.attempted) < REJECTED_WAIT
+    }
+
+    pub(super) fn finish(&mut self, channel: Channel, sent: &Self, outcome: &Outcome, now: UnixMillis) {
+        self.attempted = now;
+        self.was_rejected = matches!(outcome, Outcome::Rejected(_));
+        match outcome {
+            // The incident has ended and returned while the request was in flight.
+            Outcome::Delivered if sent.opened != self.opened => {}
+            Outcome::Delivered => {
+                if self.is_current() {
+                    self.repeats = self.repeats.saturating_sub(1);
+                }
+                let first = self.delivery.map_or(now, |delivery| delivery.first);
+                self.delivery = Some(Delivery { first, last: now, revision: sent.revision });
+            }
+            Outcome::Failed(_) if channel != Channel::Chat => {
+                self.repeats = self.repeats.max(REPEATS_AFTER_FAILURE);
+            }
+            Outcome::Failed(_) | Outcome::Rejected(_) => {}
+        }
+    }
+
+    fn is_current(&self) -> bool {
+        self.delivery.is_some_and(|delivery| delivery.revision == self.revision)
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.ended.is_some() && self.is_current() && self.repeats == 0
+    }
+}
