@@ -116,6 +116,16 @@ alerts:
     promtool check rules dashboards/alerts.yml
     promtool test rules dashboards/alerts.test.yml
 
+# Requires Alertmanager, which `scripts/setup test` installs. QUORATE_PROGRAM names the binary.
+# Deliver pages to a real Alertmanager and strict mocks under random faults, and check the paging situations
+paging tests="*":
+    [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --bin quorate
+    QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" PYTHONPATH="{{rig_path}}" \
+        python3 -B -m unittest discover --verbose --start-directory tests/paging --pattern 'test_{{tests}}.py'
+
+# The part of `paging` that CI runs
+paging-short: (paging "delivery")
+
 # Check the Alertmanager example and its routes (needs amtool)
 alertmanager:
     amtool check-config dashboards/alertmanager.yml
@@ -258,7 +268,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs demo console manual one-team slow-tests commit-seeds sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life patterns pattern-churn scorecard airflow-reader airflow-situations bench-scan recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
+    for step in docs demo console manual one-team slow-tests commit-seeds sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health paging soak threads fleet-life patterns pattern-churn scorecard airflow-reader airflow-situations bench-scan recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")

@@ -664,6 +664,31 @@ tests:
               summary: "A temporary change to dag/a has not been rolled back: run `quorate why dag/a`"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratenotrestored
 
+  - name: A pause of unknown origin pages, and so does a replica that keeps restarting, also between its scrapes
+    interval: 1m
+    input_series:
+      - {series: 'quorate_committee_size{instance="r0"}', values: '1+0x20'}
+      - {series: 'quorate_committee_max_faults{instance="r0"}', values: '0+0x20'}
+      - {series: 'quorate_problem{kind="untracked_pause",subject="dag/a",severity="page",instance="r0"}', values: '1+0x20'}
+      - {series: 'quorate_problem{kind="restarting",subject="r0",severity="page",instance="r0"}', values: '1 stale'}
+      - {series: 'quorate_problem{kind="disk_full",subject="r0",severity="warning",instance="r0"}', values: '1+0x20'}
+    alert_rule_test:
+      - alertname: QuorateUntrackedPause
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: page, target: dag/a}
+            exp_annotations:
+              summary: dag/a is paused, perhaps by quorate, and nothing will resume it
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateuntrackedpause
+      - alertname: QuorateReplicaFailing
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: page, kind: restarting, instance: r0}
+            exp_annotations:
+              summary: The replica at r0 keeps restarting
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratereplicafailing
+      - {alertname: QuorateReplicaFailing, eval_time: 10m, exp_alerts: []}
+
   - name: A finding without an action fires the alert if most replicas report it, and the runbook link uses the configured base
     interval: 1m
     external_labels: {runbook_base: "https://wiki.example/quorate"}

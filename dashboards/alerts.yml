@@ -34,7 +34,7 @@ groups:
       - record: quorate:paging
         expr: |
           count by (kind, subject) (count by (kind, subject, instance) (quorate_problem{severity="page"})) >= scalar(quorate:needed)
-          or max by (kind, subject) (quorate:paging{kind=~"symptom|unanswered|policy_.*|pause_cap|not_restored"})
+          or max by (kind, subject) (quorate:paging{kind=~"symptom|unanswered|policy_.*|pause_cap|not_restored|untracked_pause"})
             and on () max_over_time(quorate:no_answer[90s])
 
       # While the loop is stopped, only the cause pages. Its consequences end a few windows after it.
@@ -131,6 +131,15 @@ groups:
         annotations:
           summary: "{{ if eq $labels.kind `alarm` }}An alarm at{{ else }}Evidence against{{ end }} replica {{ $labels.replica }}: run `quorate status`"
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratereplicafaulty'
+
+      # Only its own replica lists these, so they need no confirmation. A replica that restarts misses scrapes.
+      - alert: QuorateReplicaFailing
+        expr: max by (kind, instance) (max_over_time(quorate_problem{kind=~"restarting|disk_full",severity="page"}[5m]))
+        labels:
+          severity: page
+        annotations:
+          summary: "The replica at {{ $labels.instance }} {{ if eq $labels.kind `restarting` }}keeps restarting{{ else }}has almost no disk space left{{ end }}"
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratereplicafailing'
 
       # 15 minutes is longer than a restart plus the time that the resulting pattern takes to decay.
       - alert: QuorateReplicaNoted
@@ -267,7 +276,7 @@ groups:
       - alert: QuorateWarning
         expr: |
           count by (kind) (
-            quorate:problem{kind=~"contested|contradicted|outside_limits"} or quorate_problem{kind="export_failing"}
+            quorate:problem{kind=~"agent_failing|contested|contradicted|outside_limits"} or quorate_problem{kind="export_failing"}
           )
         for: 15m
         labels:
@@ -305,6 +314,16 @@ groups:
         annotations:
           summary: "A temporary change to {{ $labels.target }} has not been rolled back: run `quorate why {{ $labels.target }}`"
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratenotrestored'
+
+      - alert: QuorateUntrackedPause
+        expr: |
+          max by (target) (label_replace(quorate:paging{kind="untracked_pause"}, "target", "$1", "subject", "(.*)"))
+          unless on () quorate:stopped
+        labels:
+          severity: page
+        annotations:
+          summary: "{{ $labels.target }} is paused, perhaps by quorate, and nothing will resume it"
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quorateuntrackedpause'
 
       - alert: QuoratePauseCap
         expr: max by (policy) (label_replace(quorate:paging{kind="pause_cap"}, "policy", "$1", "subject", "(.*)"))

@@ -11,6 +11,7 @@ pub mod on_call;
 mod outcome;
 mod outdated_agents;
 pub mod pages;
+pub mod paging;
 pub mod patterns;
 pub mod proposals;
 mod responses;

@@ -63,6 +63,8 @@ routes! {
     STATE_REPORTS = "/v1/state-reports", AGENT_SCOPES;
     OBJECT_LISTS = "/v1/object-lists", AGENT_SCOPES;
     ENGINE_ERRORS = "/v1/engine-errors", AGENT_SCOPES;
+    SILENCES = "/v1/silences", OPERATOR_SCOPES;
+    TEST_PAGE = "/v1/test-page", OPERATOR_SCOPES;
     NEXT_ROOT = "/v1/roots", OPERATOR_SCOPES;
     OPERATOR_REQUESTS = "/v1/operator-requests", OPERATOR_SCOPES;
     OPERATOR_REQUEST = "/v1/operator-requests/{digest}", OPERATOR_SCOPES;

@@ -13,8 +13,11 @@ const FIRST_GROUPS: usize = 2;
 
 /// The visible commands grouped by task, with the most common group first.
 const COMMAND_GROUPS: [(&str, &[&str]); 8] = [
-    ("Everyday commands", &["status", "scan", "why", "history", "policy", "proposal", "stop", "resume"]),
-    ("Go live and recover", &["init", "backtest", "up", "backup", "restore"]),
+    (
+        "Everyday commands",
+        &["status", "scan", "why", "history", "policy", "proposal", "stop", "resume", "silence"],
+    ),
+    ("Go live and recover", &["init", "backtest", "up", "test-page", "backup", "restore"]),
     ("Review and adjust", &["console", "review", "plan", "check", "relearn", "targets"]),
     ("Try it out", &["dev", "hazards", "analyze", "replay-otlp", "inspect-otlp"]),
     ("Run services", &["run", "relay", "agent"]),

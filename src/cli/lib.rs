@@ -96,6 +96,8 @@ enum CliCommand {
     Proposer(Box<operate::proposal::ProposerArgs>),
     Stop(Box<stop::StopArgs>),
     Resume(Box<resume::ResumeArgs>),
+    Silence(Box<operate::paging::SilenceArgs>),
+    TestPage(Box<operate::paging::TestPageArgs>),
     Relearn(Box<operate::relearn::RelearnArgs>),
     #[command(hide = true)]
     Plans(plans::PlanListArgs),
@@ -183,6 +185,8 @@ fn dispatch(command: CliCommand, output: CliOutput) -> Result<ExitCode, Failure>
         CliCommand::Relearn(arguments) => run_async(operate::relearn::run(*arguments, output)),
         CliCommand::Stop(arguments) => run_async(stop::run(*arguments, output)),
         CliCommand::Resume(arguments) => run_async(resume::run(*arguments, output)),
+        CliCommand::Silence(arguments) => run_async(operate::paging::silence(*arguments, output)),
+        CliCommand::TestPage(arguments) => run_async(operate::paging::test_page(*arguments, output)),
         CliCommand::Plans(arguments) => run_async(plans::run(arguments, output)),
         CliCommand::Plan(arguments) => plan::run(arguments, output),
         CliCommand::Policy(arguments) => run_async(policy::run(*arguments, output)),

@@ -15,6 +15,8 @@ use quorate_types::{CommitteeSize, UnixMillis};
 pub struct Health {
     pub level: ServiceLevel,
     pub problems: Vec<MergedProblem>,
+    /// Why a cluster without problems still protects nothing, as a headline.
+    caveat: Option<&'static str>,
 }
 
 impl Health {
@@ -44,7 +46,11 @@ impl Health {
         let mut own = unanswered(lines.values().copied(), &problems, &names);
         own.extend(size.and_then(|size| too_few_answers(answered.len(), lines.len(), size, &problems)));
         problems.extend(own.into_iter().map(|problem| MergedProblem { problem, reported_by: 0 }));
-        Self { level: overall_level(&problems, answered.len(), size), problems }
+        Self {
+            level: overall_level(&problems, answered.len(), size),
+            problems,
+            caveat: find_caveat(&answered),
+        }
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Problem> + Clone {
@@ -86,8 +92,22 @@ impl Health {
             }
             (ServiceLevel::Degraded, _) => "degraded: the loop runs, but something is unavailable",
             (ServiceLevel::Full, Some(Severity::Warning)) => "running, but something needs attention",
-            (ServiceLevel::Full, Some(Severity::Note) | None) => "full: everything works",
+            (ServiceLevel::Full, Some(Severity::Note) | None) => {
+                self.caveat.unwrap_or("full: everything works")
+            }
         }
+    }
+}
+
+fn find_caveat(answered: &[(&ReplicaStatusResult, &StatusSnapshot)]) -> Option<&'static str> {
+    if answered.iter().any(|(line, _)| !line.is_fully_ready()) {
+        Some("running, but still starting: it has not seen all senders yet")
+    } else if answered.iter().all(|(_, status)| status.policies.count == 0) {
+        Some("running, but it has no policies, so it watches nothing")
+    } else if answered.iter().all(|(line, _)| line.can_page == Some(false)) {
+        Some("running, but a page would reach nobody: add a destination (docs/paging.md), or scrape /metrics")
+    } else {
+        None
     }
 }
 

@@ -23,6 +23,7 @@ pub mod health;
 pub mod history;
 pub mod operator;
 mod operator_client;
+pub mod paging;
 pub mod pending_plan;
 pub mod policy_change;
 pub mod profile;

@@ -105,12 +105,14 @@ impl ReplicaClient {
         #[derive(Deserialize)]
         struct Listed {
             problems: Option<Vec<Problem>>,
+            can_page: Option<bool>,
         }
         let body = self.fetch_status_body().await?;
         let status = self.parse_status(&body)?;
-        let Listed { problems } = self.parse_status(&body)?;
+        let Listed { problems, can_page } = self.parse_status(&body)?;
         Ok(StatusReport {
             is_inferred: problems.is_none(),
+            can_page,
             problems: problems.unwrap_or_else(|| infer_problems(&status)),
             status,
         })

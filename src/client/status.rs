@@ -83,16 +83,19 @@ pub struct ReplicaStatusResult {
     pub problems: Vec<Problem>,
     /// See [`StatusReport::is_inferred`].
     pub is_inferred: bool,
+    /// See [`StatusReport::can_page`].
+    pub can_page: Option<bool>,
 }
 
 impl ReplicaStatusResult {
     pub fn new(url: &str, response: Result<StatusReport, NoAnswer>) -> Self {
         let is_inferred = response.as_ref().is_ok_and(|report| report.is_inferred);
+        let can_page = response.as_ref().ok().and_then(|report| report.can_page);
         let (response, problems) = match response {
             Ok(StatusReport { status, problems, .. }) => (Ok(status), problems),
             Err(error) => (Err(error), Vec::new()),
         };
-        Self { url: url.to_owned(), response, problems, is_inferred }
+        Self { url: url.to_owned(), response, problems, is_inferred, can_page }
     }
 
     pub fn is_ready(&self) -> bool {
@@ -121,6 +124,7 @@ pub fn escape_texts(lines: &[ReplicaStatusResult]) -> Vec<ReplicaStatusResult> {
             status: escape(status)?,
             problems: escape(&line.problems)?,
             is_inferred: line.is_inferred,
+            can_page: line.can_page,
         })
     };
     lines.iter().map(|line| ReplicaStatusResult::new(&line.url, escaped(line))).collect()

@@ -16,12 +16,15 @@ use toml::Spanned;
 
 use crate::{DatabaseUrl, OnCallSettings};
 use quorate_api::listener::{ListenerConfig, ListenerFlags};
+use quorate_explain::problems::DEFAULT_PAGE_AFTER;
+use quorate_pager::{DestinationText, PageLinks, PagerText, RouteText};
 use quorate_runtime::{
     config_file::{ConfigError, ConfigText},
     http::server::TlsFiles,
     secret_file::{SecretFileError, open_secret},
     telemetry::LogFormat,
 };
+use quorate_types::Millis;
 
 /// The default number of days for which the database retains windows.
 const DEFAULT_RETENTION_DAYS: NonZeroU32 = NonZeroU32::new(14).expect("it is not zero");
@@ -154,6 +157,14 @@ struct ReplicaFileText {
     webhook_url_file: Option<PathBuf>,
     webhook_shadow_plans: Option<bool>,
     page_after: Option<Spanned<String>>,
+    #[serde(default)]
+    page_links: PageLinks,
+    heartbeat_url_file: Option<PathBuf>,
+    send_error_text: Option<bool>,
+    #[serde(default)]
+    destination: Vec<Spanned<DestinationText>>,
+    #[serde(default)]
+    route: Vec<RouteText>,
     log: Option<LogFormat>,
 }
 
@@ -166,7 +177,7 @@ struct TlsText {
 
 impl ReplicaConfig {
     /// The top-level keys of a replica file. A replica file has at least one of them.
-    pub(crate) const REPLICA_FILE_KEYS: [&str; 21] = [
+    pub(crate) const REPLICA_FILE_KEYS: [&str; 26] = [
         "data_dir",
         "key_file",
         "root_file",
@@ -187,6 +198,11 @@ impl ReplicaConfig {
         "webhook_url_file",
         "webhook_shadow_plans",
         "page_after",
+        "page_links",
+        "heartbeat_url_file",
+        "send_error_text",
+        "destination",
+        "route",
         "log",
     ];
 
@@ -404,7 +420,8 @@ fn check_file(file: &ReplicaFileText, source: ConfigText<'_>) -> Result<(), Conf
     if let (Some(url), Some(_)) = (&file.database_url, &file.database_url_file) {
         return Err(source.error(url.span(), "set either database_url or database_url_file, not both"));
     }
-    on_call_settings(file, source)?;
+    page_after(file, source)?;
+    pager_text(file, source).check()?;
     match &file.peers {
         Some(peers) => check_peers(peers.get_ref()).map_err(|message| source.error(peers.span(), message)),
         None => Ok(()),
@@ -417,18 +434,31 @@ impl OnCallSettings {
         let Some(path) = replica_file else { return Ok(Self::default()) };
         let name = path.display().to_string();
         let (text, file) = read_file(path, &name)?;
-        on_call_settings(&file, ConfigText { file: &name, text: &text })
+        let source = ConfigText { file: &name, text: &text };
+        Ok(Self {
+            page_after: page_after(&file, source)?,
+            webhook_shadow_plans: file.webhook_shadow_plans.unwrap_or_default(),
+            delivery: pager_text(&file, source).read(path.parent().unwrap_or(Path::new("")))?,
+            links: file.page_links,
+        })
     }
 }
 
-fn on_call_settings(file: &ReplicaFileText, source: ConfigText<'_>) -> Result<OnCallSettings, ConfigError> {
-    let mut settings = OnCallSettings::default();
-    if let Some(text) = &file.page_after {
-        settings.page_after = OnCallSettings::parse_page_after(text.get_ref())
-            .map_err(|error| source.error(text.span(), format!("page_after: {error}")))?;
+fn page_after(file: &ReplicaFileText, source: ConfigText<'_>) -> Result<Millis, ConfigError> {
+    let Some(text) = &file.page_after else { return Ok(DEFAULT_PAGE_AFTER) };
+    OnCallSettings::parse_page_after(text.get_ref())
+        .map_err(|error| source.error(text.span(), format!("page_after: {error}")))
+}
+
+fn pager_text<'a>(file: &'a ReplicaFileText, source: ConfigText<'a>) -> PagerText<'a> {
+    PagerText {
+        source,
+        destinations: &file.destination,
+        routes: &file.route,
+        webhook_url_file: file.webhook_url_file.as_deref(),
+        heartbeat_url_file: file.heartbeat_url_file.as_deref(),
+        send_error_text: file.send_error_text,
     }
-    settings.webhook_shadow_plans = file.webhook_shadow_plans.unwrap_or_default();
-    Ok(settings)
 }
 
 fn check_peers(peers: &[String]) -> Result<(), String> {

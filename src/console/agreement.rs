@@ -152,6 +152,7 @@ mod tests {
         for position in 0..4 {
             let line = |index| ReplicaStatusResult {
                 is_inferred: false,
+                can_page: None,
                 problems: Vec::new(),
                 url: String::new(),
                 response: Ok(StatusSnapshot::clone(if index == position { &liar } else { &honest })),

@@ -4,23 +4,30 @@
 //! really checked.
 
 mod agent;
+mod evidence;
 mod expressions;
 mod inputs;
 mod losses;
 mod plan;
+mod review;
 mod verdict;
+mod wording;
 
-use self::{losses::Loss, verdict::Demand};
 pub(crate) use self::{
-    losses::repeated_gaps,
+    evidence::Evidence,
     plan::plan_awaiting_agent,
+    review::{Pause, PolicyReview},
     verdict::{Judgement, Verdict},
+};
+use self::{
+    losses::{Loss, repeated_gaps},
+    verdict::Demand,
 };
 use crate::{
     evaluation::Evaluation,
     explanation::{Explanation, Link, Obstacle, Step, StepState},
     holds,
-    problems::{Fault, InputActivity},
+    problems::InputActivity,
     text::{describe_change, describe_stop_details, escape_line, format_date},
 };
 use quorate_cycle::Cycle;
@@ -129,16 +136,6 @@ pub(crate) fn explain(
     }
 }
 
-/// Judges the policy at `index`. Returns `None` if it can see and has nothing to do.
-pub(crate) fn judge(
-    cycle: &Cycle,
-    evaluation: &Evaluation,
-    index: usize,
-    local: LocalFacts<'_>,
-) -> Option<Judgement> {
-    ChainWalk::new(cycle, evaluation, index, local).judge()
-}
-
 pub(crate) fn is_undecided_by(
     cycle: &Cycle,
     evaluation: &Evaluation,
@@ -152,13 +149,6 @@ pub(crate) fn is_undecided_by(
 
 pub(crate) fn would_respond(cycle: &Cycle, evaluation: &Evaluation, index: usize) -> bool {
     ChainWalk::new(cycle, evaluation, index, LocalFacts::default()).would_respond()
-}
-
-/// Returns the pages that policies ask for.
-pub(crate) fn requested_pages(cycle: &Cycle, evaluation: &Evaluation) -> Vec<Fault> {
-    let indexes = 0..cycle.state().genesis().policies.len();
-    let walks = indexes.map(|index| ChainWalk::new(cycle, evaluation, index, LocalFacts::default()));
-    walks.filter_map(|walk| walk.requested_page()).collect()
 }
 
 /// Returns whether a series that the policy at `index` needs has stopped.
@@ -208,16 +198,17 @@ impl<'a> ChainWalk<'a> {
         walked.err().unwrap_or_else(|| awaits_cycle("the state has changed since the last control cycle"))
     }
 
-    /// Adds that the policy pages for a pause of unknown origin. That is its reason, unless it has a more urgent one.
+    /// Adds that the target pages for a pause of unknown origin. That is its reason, unless it has a more urgent one.
     fn with_unknown_pause(&self, mut obstacle: Box<Obstacle>) -> Box<Obstacle> {
         let state = self.cycle.state();
         let pause = self.policy.action.as_ref().filter(|action| action.change == ActionKind::Pause);
         let target = pause.and_then(|action| state.genesis().target_index(&action.target));
-        let is_unknown = target.is_some_and(|index| state.has_pause_of_unknown_origin(index));
-        if !is_unknown || self.requested_page().is_none() {
+        if !target
+            .is_some_and(|index| state.has_pause_of_unknown_origin(index) && !state.is_taken_over(index))
+        {
             return obstacle;
         }
-        let detail = "the target was found paused, perhaps by a failed or lost plan, so this policy pages";
+        let detail = "the target was found paused, perhaps by a failed or lost plan, so it pages";
         let next = "check its latest runs, then resume the target in the engine; to keep it paused, `quorate stop` \
                     for that target ends the page";
         if obstacle.step.state == StepState::Quiet {

@@ -259,13 +259,8 @@ pub(crate) fn at_maximum(detail: String) -> Box<Obstacle> {
 }
 
 pub(crate) fn at_set_size(detail: String) -> Box<Obstacle> {
-    Obstacle::new(
-        (Link::Change, Blocked),
-        "at_set_size",
-        "the size that it sets has not ended the symptom",
-        detail,
-    )
-    .next("find the source of the load, or set `judged = false` if the symptom is expected to last")
+    Obstacle::new((Link::Change, Blocked), "at_set_size", "its change has not ended the symptom", detail)
+        .next("find the cause, or set `judged = false` if the symptom is expected to last")
 }
 
 pub(crate) fn contradictory_series(contradiction: quorate_cycle::Contradiction) -> Box<Obstacle> {

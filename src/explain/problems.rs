@@ -5,19 +5,25 @@
 //! Invariant: no decision of the control loop depends on a problem.
 
 mod bursts;
+mod caps;
 mod facts;
+mod incidents;
 mod inputs;
 mod kind;
+mod legacy;
 mod limits;
+mod loop_faults;
 mod merge;
-mod pages;
 mod patterns;
 mod policies;
 mod proposals;
+mod restarts;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod tracker;
 mod watch;
+mod words;
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -27,12 +33,14 @@ pub(crate) use self::inputs::{JobCounts, SourceState};
 use self::kind::Paging;
 pub use self::{
     facts::{TargetFacts, WindowFacts, progress_limit},
+    incidents::{Incidents, labels},
     inputs::InputActivity,
     kind::{Area, ProblemKind, ServiceLevel},
     merge::{MergedProblem, merge},
     summary::{ProblemLine, summarize},
-    watch::{Moment, ProblemWatch},
+    watch::{Moment, PagingMemory, ProblemWatch},
 };
+use quorate_paging::Message;
 use quorate_types::{Millis, UnixMillis};
 
 /// How long a symptom may go unanswered, or a policy may be blind, before it pages, unless it is configured.
@@ -110,22 +118,23 @@ pub enum Severity {
 }
 
 /// A fact that will be listed as a problem.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Fault {
     problem: Problem,
     may_page: bool,
-    /// How long the fault has lasted according to the replicated state, which survives restarts.
-    lasted: Millis,
-    /// How long this process has observed the fault, by the monotonic clock.
-    observed_for: Millis,
-    /// Whether `lasted` alone decides, without a minute of observation by this process.
-    is_settled: bool,
+    /// Whether it has lasted for long enough to page. It is `None` for a client, which has no history.
+    #[serde(skip)]
+    is_paging: Option<bool>,
     /// How long this replica must have seen the fault before it is a problem at all.
     shown_after: Millis,
+    /// How much longer than usual for its kind it must last to page.
+    extra_delay: Millis,
     /// The problems that cause this one if they exist, the likeliest first.
     causes: Vec<ProblemKey>,
     /// The problems that are consequences of this one if they exist.
     consequences: Vec<ProblemKey>,
+    /// What a page says, unless the kind's usual words fit.
+    words: Message,
 }
 
 impl Subject {
@@ -178,12 +187,12 @@ impl Fault {
         Self {
             problem: Problem::new(kind, subject, cause),
             may_page: true,
-            lasted: Millis::ZERO,
-            observed_for: Millis::ZERO,
-            is_settled: false,
+            is_paging: None,
             shown_after: Millis::ZERO,
+            extra_delay: Millis::ZERO,
             causes: Vec::new(),
             consequences: Vec::new(),
+            words: Message::default(),
         }
     }
 
@@ -219,6 +228,14 @@ impl Fault {
         self
     }
 
+    /// Keeps the fault a warning for `delay`. A client, which has no history, relies on `has_lasted` instead.
+    #[must_use]
+    pub const fn paging_after(mut self, delay: Millis, has_lasted: bool) -> Self {
+        self.extra_delay = delay;
+        self.is_paging = Some(has_lasted);
+        self
+    }
+
     /// Makes the fault a consequence of the first of these problems that exists.
     #[must_use]
     pub fn caused_by(mut self, causes: impl IntoIterator<Item = ProblemKey>) -> Self {
@@ -226,20 +243,26 @@ impl Fault {
         self
     }
 
-    const fn shown_after(mut self, delay: Millis) -> Self {
+    /// Leaves the fault out of the list until it has lasted for `delay`.
+    #[must_use]
+    pub const fn shown_after(mut self, delay: Millis) -> Self {
         self.shown_after = delay;
         self
     }
 
-    fn pages(&self, page_after: Millis) -> bool {
-        let is_settled = self.is_settled || self.observed_for >= SETTLING_TIME.min(page_after);
-        self.may_page
-            && match self.problem.kind.paging() {
-                Paging::AtOnce => true,
-                Paging::Settled => is_settled,
-                Paging::Lasting => is_settled && self.lasted.max(self.observed_for) >= page_after,
-                Paging::Never | Paging::Deliberate => false,
-            }
+    /// Makes these problems consequences of the fault, if they exist.
+    pub(crate) fn causing(mut self, consequences: Vec<ProblemKey>) -> Self {
+        self.consequences = consequences;
+        self
+    }
+
+    pub(crate) fn worded(mut self, words: Message) -> Self {
+        self.words = words;
+        self
+    }
+
+    fn pages(&self) -> bool {
+        self.is_paging.unwrap_or(self.may_page && self.problem.kind.paging() == Paging::AtOnce)
     }
 
     /// Adds a second fault with the same key. The headline is that of a fault that may page.
@@ -254,7 +277,7 @@ impl Fault {
 
 /// Turns facts into problems, in the order of their kinds.
 #[must_use]
-pub fn list_problems(faults: Vec<Fault>, page_after: Millis) -> Vec<Problem> {
+pub fn list_problems(faults: Vec<Fault>) -> Vec<Problem> {
     let mut by_key: BTreeMap<ProblemKey, Fault> = BTreeMap::new();
     let mut explained: BTreeMap<ProblemKey, ProblemKey> = BTreeMap::new();
     for fault in faults {
@@ -270,7 +293,7 @@ pub fn list_problems(faults: Vec<Fault>, page_after: Millis) -> Vec<Problem> {
         let mut causes = cluster_causes.chain(fault.causes.iter().chain(explained.get(key)).cloned());
         let mut problem = fault.problem.clone();
         problem.caused_by = causes.find(|cause| by_key.contains_key(cause));
-        if fault.pages(page_after) {
+        if fault.pages() {
             problem.severity = Severity::Page;
         }
         problem

@@ -7,7 +7,7 @@ use std::{
 
 use crate::{
     chain::{
-        Judgement, LocalFacts, Verdict, {self},
+        LocalFacts, {self},
     },
     evaluation::Evaluation,
     explanation::Explanation,
@@ -121,18 +121,9 @@ impl DecisionRecorder {
         chain::explain(cycle, self.evaluation.as_ref(), index, local)
     }
 
-    /// Judges the policy at `index`. Returns `None` if it can see and has nothing to do.
-    pub(crate) fn judge(&self, cycle: &Cycle, index: usize, local: LocalFacts<'_>) -> Option<Judgement> {
-        match self.evaluation.as_ref().filter(|evaluation| evaluation.window.finality == Finality::Confirmed)
-        {
-            Some(evaluation) => chain::judge(cycle, evaluation, index, local),
-            None => Some(Judgement::new(Verdict::NotEvaluated, None)),
-        }
-    }
-
-    /// Returns the pages that policies ask for, or `None` if no window has been evaluated for the policies in force.
-    pub(crate) fn requested_pages(&self, cycle: &Cycle) -> Option<Vec<crate::problems::Fault>> {
-        Some(chain::requested_pages(cycle, self.evaluation.as_ref()?))
+    /// Returns the newest window's evaluation, if a quorum has reported it under the policies in force.
+    pub(crate) fn confirmed_evaluation(&self) -> Option<&Evaluation> {
+        self.evaluation.as_ref().filter(|evaluation| evaluation.window.finality == Finality::Confirmed)
     }
 
     /// Returns the policies that count the events of `series`, and cannot decide whether there are too many.

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use quorate_documents::{
     finding::{Finding, Symptom},
+    genesis::Genesis,
     plan::{DesiredState, Limits},
     policy::{
         Condition, DetectorSpec, Indicator, Policy, Selector, SeriesAggregation, Statistic, ThresholdSide,
@@ -11,7 +12,7 @@ use quorate_documents::{
     },
     reading::IndicatorReading,
 };
-use quorate_types::{Millis, Quantity, UnixMillis, Utc};
+use quorate_types::{Millis, Quantity, TargetId, UnixMillis, Utc};
 
 /// Escapes every character that could control a terminal, start a new line or reorder the text around it.
 #[must_use]
@@ -124,6 +125,36 @@ pub fn describe_limits(limits: &Limits) -> String {
         }
         Limits::Notice {} => "none (the target only sends notifications)".to_owned(),
     }
+}
+
+#[must_use]
+pub fn capitalize(name: &str) -> String {
+    let mut characters = name.chars();
+    characters
+        .next()
+        .map_or_else(String::new, |first| format!("{}{}", first.to_uppercase(), characters.as_str()))
+}
+
+/// Names a target as its engine does, such as "Airflow DAG etl", or "Airflow DAGs" for the pattern `airflow/dag/*`.
+#[must_use]
+pub fn name_target(genesis: Option<&Genesis>, id: &str) -> String {
+    let mut parts = id.splitn(3, '/');
+    let (Some(engine), Some(kind), Some(rest)) = (parts.next(), parts.next(), parts.next()) else {
+        return id.to_owned();
+    };
+    let kind = if kind == "dag" { "DAG".to_owned() } else { kind.replace('-', " ") };
+    let name = if rest == "*" { "s".to_owned() } else { format!(" {}", engine_name_of(genesis, id)) };
+    format!("{} {kind}{name}", capitalize(engine))
+}
+
+/// Returns a target's name in its engine, which its ID may spell differently.
+pub(crate) fn engine_name_of(genesis: Option<&Genesis>, id: &str) -> String {
+    let listed = || {
+        let target = genesis?.target(&TargetId::new(id).ok()?)?;
+        let pattern = genesis?.patterns().iter().find(|pattern| Some(pattern.name()) == target.pattern())?;
+        Some(pattern.object_name(target).join("/"))
+    };
+    listed().unwrap_or_else(|| id.splitn(3, '/').last().unwrap_or(id).to_owned())
 }
 
 /// Describes the series that a selector matches, such as `queued{pool=a} of airflow`.

@@ -64,6 +64,17 @@ impl WorstSeries {
     /// Returns a text to follow the symptom, such as ` in {job=a}, {job=b}, {job=c} and 2 more`, with the worst first.
     /// It has no values, so that replicas which are a window apart usually give the same text.
     pub(crate) fn describe(&self, policy: &Policy) -> Option<String> {
+        let (names, more) = self.worst(policy)?;
+        Some(format!(" in {{{}}}{more}", names.join("}, {")))
+    }
+
+    /// Names the same series in words, such as `job a, job b, job c and 2 more`.
+    pub(crate) fn name(&self, policy: &Policy) -> Option<String> {
+        let (names, more) = self.worst(policy)?;
+        Some(format!("{}{more}", names.join(", ").replace('=', " ")))
+    }
+
+    fn worst(&self, policy: &Policy) -> Option<(Vec<String>, String)> {
         let threshold = Threshold::of(policy)?;
         let series = self.0.get(&policy.name)?.iter();
         let mut series: Vec<_> = series.map(|(key, (severity, _))| (key, *severity)).collect();
@@ -79,7 +90,7 @@ impl WorstSeries {
             0 => String::new(),
             count => format!(" and {count} more"),
         };
-        (!names.is_empty()).then(|| format!(" in {}{more}", names.join(", ")))
+        (!names.is_empty()).then_some((names, more))
     }
 }
 
@@ -126,5 +137,5 @@ fn describe_series(key: &SeriesKey, selector: &Selector) -> Option<String> {
     if let Some((end, _)) = text.char_indices().nth(MAX_NAME_CHARS) {
         text.replace_range(end.., "...");
     }
-    (!text.is_empty()).then(|| format!("{{{text}}}"))
+    (!text.is_empty()).then_some(text)
 }

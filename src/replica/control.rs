@@ -21,7 +21,6 @@ mod context;
 mod endorsements;
 mod events;
 mod feed;
-mod names_file;
 mod on_call;
 mod oversight;
 pub(crate) mod problems;

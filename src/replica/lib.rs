@@ -69,7 +69,12 @@ impl Replica {
     ) -> Result<Self, ReplicaError> {
         let (reported, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let mut lasting = CrossEpochState::new(config, on_call, &member, tracer, reported);
-        let running = Some(ReplicaTasks::start(config, &mut member, &mut lasting, None).await?);
+        let started = ReplicaTasks::start(config, &mut member, &mut lasting, None).await;
+        if started.is_err() {
+            // A replica that keeps failing to start must still page.
+            lasting.pager.stop().await;
+        }
+        let running = Some(started?);
         let status = lasting.status.subscribe();
         Ok(Self { config: config.clone(), member, lasting, events, status, running })
     }
@@ -163,6 +168,6 @@ impl Replica {
                 running.stop().await;
             }
         });
-        self.lasting.lineage.close().await;
+        tokio::join!(self.lasting.lineage.close(), self.lasting.pager.stop());
     }
 }

@@ -23,6 +23,7 @@ use crate::{
     restore::read_table,
 };
 use quorate_config::{ReplicaConfig, ReplicaFlags};
+use quorate_pager::STATE_FILE;
 use quorate_replica::Membership;
 use quorate_runtime::{clock::wall_clock, config_file::ConfigText, text_file};
 use quorate_types::UnixMillis;
@@ -30,8 +31,16 @@ use quorate_types::UnixMillis;
 pub(crate) const DUMP: &str = "database.dump";
 /// The files to copy from a data directory that also holds keys, where an unknown file may be a secret. From any other
 /// data directory, every file without an extension is copied.
-const STATE_FILES: [&str; 7] =
-    ["started", "left", "origins", "lineage", "steady-sources", "unconfirmed-pages", "blind-pages"];
+const STATE_FILES: [&str; 8] = [
+    "started",
+    "left",
+    "origins",
+    "lineage",
+    STATE_FILE,
+    "steady-sources",
+    "unconfirmed-pages",
+    "blind-pages",
+];
 /// A copy is unusable if the replica deletes a segment or ends its epoch just then.
 const COPY_ATTEMPTS: u32 = 5;
 

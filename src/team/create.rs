@@ -115,6 +115,7 @@ async fn write_replica(directory: &TeamDirectory, settings: &TeamSettings) -> Re
         http = http
     };
     keys.extend(peer_keys(&format!("{}:{peer}", settings.host), peer));
+    keys.extend(page_links(settings).map(|links| ("page_links".to_owned(), links)));
     if let Some(file) = &settings.database_url_file {
         let url = SecretSource::File(file.clone()).read()?;
         database::require_unused(url.expose()).await?;
@@ -123,6 +124,29 @@ async fn write_replica(directory: &TeamDirectory, settings: &TeamSettings) -> Re
     }
     directory
         .write(REPLICA_CONFIG, format!("# `quorate config example --replica` explains every key.\n{keys}"))
+}
+
+/// Returns the links from pages into the engine's web interface, which is served beside its API.
+fn page_links(settings: &TeamSettings) -> Option<toml::Value> {
+    // A URL with a login must not appear in pages.
+    let url = settings.engine.url.as_deref().filter(|url| !url.contains('@'))?.trim_end_matches('/');
+    let links = match settings.starter {
+        Starter::Airflow => {
+            vec![("airflow/dag/*", format!("{url}/dags/{{name}}")), ("airflow*", url.to_owned())]
+        }
+        // Prefect Cloud has its interface on another host.
+        Starter::Prefect if url.contains("/api/") => return None,
+        Starter::Prefect => {
+            let url = url.trim_end_matches("/api");
+            vec![
+                ("prefect/work-pool/*", format!("{url}/work-pools/work-pool/{{name}}")),
+                ("prefect*", url.to_owned()),
+            ]
+        }
+        Starter::Dagster => vec![("dagster*", url.trim_end_matches("/graphql").to_owned())],
+        Starter::Temporal | Starter::Kubernetes | Starter::Argo => return None,
+    };
+    Some(Vec::from_iter(links.into_iter().map(|(name, url)| vec![name.to_owned(), url])).into())
 }
 
 /// Returns the keys of the only replica's peer address. A host name does not identify an interface, so it listens on all.

@@ -16,7 +16,7 @@ use crate::{
     backup::{DUMP, read_membership},
     create::peer_keys,
     database,
-    directory::{AGENT_CONFIG, DATABASE_URL, OWNER_KEY, PROFILE, REPLICA_CONFIG, Staging},
+    directory::{AGENT_CONFIG, DATABASE_URL, OWNER_KEY, PROFILE, REPLICA_CONFIG, REPLICA_DATA, Staging},
     error::at,
 };
 use quorate_client::{access::roots_cache_file, files::read_root};
@@ -26,6 +26,7 @@ use quorate_config::{
 };
 use quorate_documents::root::{Root, RootReplica, VerifiedRoot};
 use quorate_engines::SecretSource;
+use quorate_pager::StateFile;
 use quorate_replica::Membership;
 use quorate_runtime::{clock::wall_clock, config_file::ConfigText, durable::replace_file};
 use quorate_types::{Envelope, Epoch, UnixMillis};
@@ -97,6 +98,8 @@ pub async fn restore(
         replace_key(copy, AGENT_CONFIG, "root_file", root_file)?;
     }
     copy.write(REPLICA_CONFIG, keys.to_string())?;
+    let data = copy.join(REPLICA_DATA);
+    StateFile::mark_as_restored(&data).map_err(at(&data))?;
     load_database(copy, keys.contains_key("database_url_file")).await?;
     let listed = serde_json::to_vec(&roots).expect("envelopes are valid JSON");
     let record = replace_file(&record, &listed).map(|()| record);

@@ -157,10 +157,6 @@ def check_reports(world):
 
 
 def agree_on_future_time(world):
-    # The lost quorum can leave the threat level critical, and the skipped hour would make that page too.
-    world.wait_until(
-        lambda: status_of(world, "r0")["conduct"]["threat"]["level"] != "critical", "a lower threat level"
-    )
     restart(clock=HOUR)(world)
     ahead = (time.time() + HOUR - 60) * 1000
     world.wait_until(lambda: status_of(world, "r0").get("agreed_time_ms", 0) > ahead, "the future")
@@ -182,7 +178,7 @@ def blind(policy, series, name, **more):
 
 
 # The others may not act, or have their target where they would put it.
-ACTING = [pool for pool in POOLS if pool not in ("shadow", "frozen", "restored", "idle")] + [
+ACTING = [pool for pool in POOLS if pool not in ("shadow", "frozen", "restored")] + [
     "late@dag/etl",
     "failing@dag/etl",
 ]
@@ -205,7 +201,7 @@ SITUATIONS = [
         {"arrivals": None},
         then=lambda world: wait_for_text(lambda: world.run("why", "goal"), "contradict each other"),
     ),
-    Situation("a scale-down has reached min", depths={"idle": 900}, then=wait_for_state("idle", ":1}")),
+    unanswered("idle", "a symptom outlasts a reduction", then=wait_for_state("idle", ":1}")),
     Situation("a cooldown is running", depths={"cooling": 900}, then=wait_for_state("cooling", ":4}")),
     held("shadow", "a policy in shadow mode has a symptom", then=chat_has("*Shadow mode*")),
     Situation(
@@ -307,7 +303,9 @@ SITUATIONS = [
 ]
 
 WITH_GAPS = [900] * 6 + [None] * 8
-LOST_BATCH = ["page policy_blind batch", "warning source_silent batch"]
+# Lost data does not end the page of a symptom.
+LOST_BATCH = ["page unanswered batch", "page policy_blind batch", "warning source_silent batch"]
+UNANSWERED_AND_BLIND = {"QuorateSymptomUnanswered", "QuoratePolicyBlind"}
 
 SERIES_SITUATIONS = [
     Situation("healthy"),
@@ -322,8 +320,8 @@ SERIES_SITUATIONS = [
     *(
         Situation(
             f"gaps in the series {name!r} keep restarting `for`",
-            [f"page policy_blind {name}"],
-            {"QuoratePolicyBlind"},
+            [f"page unanswered {name}"],
+            {"QuorateSymptomUnanswered"},
             {name: values},
             then=lambda world, name=name: wait_for_text(lambda: world.run("why", name), "keep restarting"),
         )
@@ -340,12 +338,12 @@ SERIES_SITUATIONS = [
     Situation(
         "its source stops",
         LOST_BATCH,
-        {"QuoratePolicyBlind"},
+        UNANSWERED_AND_BLIND,
         {"batch": None},
         then=history_has("source_lost"),
     ),
     Situation(
-        "it is still silent after a restart", LOST_BATCH, {"QuoratePolicyBlind"}, {"batch": None}, restart()
+        "it is still silent after a restart", LOST_BATCH, UNANSWERED_AND_BLIND, {"batch": None}, restart()
     ),
     Situation("the source is back"),
     Situation("a witness does not confirm a symptom", ["note held confirmed"], depths={"confirmed": 900}),
@@ -366,8 +364,8 @@ SUM_SITUATIONS = [
     ),
     Situation(
         "the source of that sum stops",
-        ["page policy_blind summed", "warning source_silent nightly"],
-        {"QuoratePolicyBlind"},
+        ["page unanswered summed", "page policy_blind summed", "warning source_silent nightly"],
+        UNANSWERED_AND_BLIND,
         {"nightly": None},
         then=lambda world: wait_for_text(lambda: world.run("history", "--policy=summed"), "lost its data"),
     ),

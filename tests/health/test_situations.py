@@ -120,9 +120,9 @@ def check_situation(world, situation, before):
         return "\n".join(world.chat[chat_start:])
 
     if situation.alerts:
-        wait_for_text(chat, "*Needs a person*")
+        wait_for_text(chat, "*Needs a person now*")
     else:
-        assert "*Needs a person*" not in chat(), chat()
+        assert "*Needs a person now*" not in chat(), chat()
         if before.alerts:
             wait_for_text(chat, "*No longer paging*")
     for _, kind, subject in (page.split(" ") for page in situation.problems[:1] if page.startswith("page")):

@@ -19,13 +19,14 @@ SCALARS = {
     "DurationText": "duration",
     "KeyText": "public key",
     "LimitText": "integer or formula",
+    "PageLinks": "list of pairs",
     "PathBuf": "path",
     "SilenceLimit": "number or duration",
     "SocketAddr": "address",
     "Value": "string or date",
 }
 # The crates that declare the values of keys. A file's own crate is searched first.
-SHARED_CRATES = ("src/documents", "src/runtime", "src/types")
+SHARED_CRATES = ("src/documents", "src/paging/io", "src/runtime", "src/types")
 
 
 @dataclass(eq=False)

@@ -22,6 +22,10 @@ use quorate_runtime::{
 };
 use quorate_types::{Digest, KeyId, PublicKey, SourceId};
 
+/// The key on whose behalf a request was sent. Only the listener for keys adds it to a request.
+#[derive(Clone, Copy, Debug)]
+pub struct AuthenticatedKey(pub KeyId);
+
 /// The role of a key that is registered in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyHolder {
@@ -126,6 +130,7 @@ fn authorize(
             format!("the key belongs to {role}, and may not use this route"),
         ));
     }
+    request.extensions_mut().insert(AuthenticatedKey(key.id()));
     if let KeyHolder::Relay { name, sources } = holder {
         request.extensions_mut().insert(AllowedSources(Arc::new(sources)));
         request.extensions_mut().insert(ClientName(format!("relay {name}").into()));

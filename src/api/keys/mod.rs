@@ -4,5 +4,5 @@
 mod guard;
 mod session;
 
-pub use guard::{KeyDenial, KeyHolder, protect_routes};
+pub use guard::{AuthenticatedKey, KeyDenial, KeyHolder, protect_routes};
 pub use session::{MAX_SESSION_LIFETIME, SessionGrant};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::{
     NotReadyReason, PeerStatus, RemovedStops, ServiceLevel, SourceStatus, StatusSnapshot, StopStatus,
-    TargetStatus,
+    TargetStatus, VitalKind,
 };
 use crate::on_call::{ReviewItem, review_items};
 use quorate_cycle::blocked_policies::{REASON_AT_MAXIMUM, REASON_METRIC_NEVER_SEEN, REASON_TEMPLATE_HALTED};
@@ -34,6 +34,10 @@ const EXPIRY_PAGE: Millis = Millis::from_secs(3 * 86_400);
 /// How long an alarm pages after it was last raised.
 const ALARM_PAGE: Millis = Millis::from_secs(3600);
 
+/// The free space below which the journal's disk is a problem, and below which that pages.
+const DISK_WARNING_MIB: i64 = 512;
+const DISK_PAGE_MIB: i64 = 128;
+
 /// The number of windows after which a critical threat level pages. Replicas that return from an outage keep it
 /// critical for a little over thirty.
 const THREAT_WINDOWS: u64 = 60;
@@ -46,6 +50,10 @@ pub struct StatusReport {
     pub status: StatusSnapshot,
     /// The problems that this replica sees, in the order of their kinds.
     pub problems: Vec<Problem>,
+    /// Whether a page could reach anyone: the replica has a destination, or something scrapes its metrics. An earlier
+    /// release does not say.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub can_page: Option<bool>,
     /// Whether a client has inferred the problems, because the replica's release lists none.
     #[serde(skip)]
     pub is_inferred: bool,
@@ -70,7 +78,7 @@ impl StatusSnapshot {
         let context = FaultContext { is_warming_up: !is_settled, ..FaultContext::default() };
         let mut faults = list_faults(self, parameters, &context);
         faults.extend(policy_faults(self).filter(|_| is_settled));
-        show_problems(self, &list_problems(faults, DEFAULT_PAGE_AFTER));
+        show_problems(self, &list_problems(faults));
     }
 }
 
@@ -103,7 +111,7 @@ pub fn list_faults(
 pub fn infer_problems(status: &StatusSnapshot) -> Vec<Problem> {
     let mut faults = component_faults(status, &FaultContext::default());
     faults.extend(policy_faults(status).chain(threat_fault(status, DEFAULT_PAGE_AFTER)));
-    let problems = list_problems(faults.clone(), DEFAULT_PAGE_AFTER);
+    let problems = list_problems(faults.clone());
     // The limits on windows are not in the status, but its level shows their result.
     let (kind, since) = match status.works {
         level if level <= service_level(&problems) => return problems,
@@ -112,7 +120,7 @@ pub fn infer_problems(status: &StatusSnapshot) -> Vec<Problem> {
         ServiceLevel::Holding => (ProblemKind::Stalled, None),
     };
     faults.push(Fault::new(kind, Subject::Cluster, "").since(since));
-    list_problems(faults, DEFAULT_PAGE_AFTER)
+    list_problems(faults)
 }
 
 /// Returns the faults of policies as far as a status shows them. A replica takes them from the chain of `why`.
@@ -204,6 +212,11 @@ fn own_faults(status: &StatusSnapshot) -> Vec<Fault> {
     faults.extend(
         status.vitals.iter().filter_map(|vital| Some(own(ProblemKind::Declining, vital.warning.as_ref()?))),
     );
+    let disk = status.vitals.iter().find(|vital| vital.kind == VitalKind::DiskRoom);
+    if let Some(free_mib) = disk.map(|disk| disk.now >> 20).filter(|free_mib| *free_mib < DISK_WARNING_MIB) {
+        let fault = own(ProblemKind::DiskFull, &format!("{free_mib} MiB are free"));
+        faults.push(fault.paging_only_if(free_mib < DISK_PAGE_MIB));
+    }
     // No block has the heights that a recovery skips.
     let lacks_blocks = |gap: &super::GapStatus| {
         let heights = gap.last.number().saturating_sub(gap.first.number()).saturating_add(1);
@@ -272,7 +285,9 @@ fn threat_fault(status: &StatusSnapshot, delay: Millis) -> Option<Fault> {
     let since = critical.last().map(|change| change.at_ms);
     let cause = "more replicas are suspected than the cluster can tolerate";
     let has_lasted = since.is_none_or(|since| status.agreed_time_ms.since(since) >= delay);
-    Some(Fault::new(ProblemKind::Threat, Subject::Cluster, cause).since(since).paging_only_if(has_lasted))
+    Some(
+        Fault::new(ProblemKind::Threat, Subject::Cluster, cause).since(since).paging_after(delay, has_lasted),
+    )
 }
 
 fn expiry_faults(status: &StatusSnapshot) -> impl Iterator<Item = Fault> {

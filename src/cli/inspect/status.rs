@@ -197,7 +197,12 @@ mod tests {
     use quorate_types::{CycleNumber, Digest, Height, UnixMillis};
 
     fn status_result(response: Result<StatusSnapshot, String>) -> ReplicaStatusResult {
-        let report = |status| StatusReport { problems: infer_problems(&status), status, is_inferred: true };
+        let report = |status| StatusReport {
+            problems: infer_problems(&status),
+            status,
+            is_inferred: true,
+            can_page: None,
+        };
         let url = if response.is_ok() { "http://127.0.0.1:2" } else { "http://127.0.0.1:1" };
         ReplicaStatusResult::new(url, response.map(report).map_err(NoAnswer::new))
     }

@@ -3,6 +3,7 @@
 pub(super) mod console;
 pub(super) mod drill;
 pub(super) mod operator;
+pub(super) mod paging;
 pub mod policy;
 pub(super) mod proposal;
 pub(crate) mod propose;

@@ -42,7 +42,7 @@ pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Fail
     let mut hangups = listen_for_sighup();
     let config = resolve_config(arguments.replica.clone())?;
     let in_file = OnCallSettings::read(arguments.replica.config.as_deref()).map_err(Failure::config_error)?;
-    let mut on_call = in_file;
+    let mut on_call = in_file.clone();
     on_call.page_after = arguments.page_after.unwrap_or(in_file.page_after);
     let participation = match Participation::read(&config) {
         Err(left @ ReplicaError::Left { .. }) => Err(left),
@@ -80,7 +80,7 @@ pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Fail
     let reloads = async {
         loop {
             wait_for_reload_request(&mut hangups).await;
-            log_config_changes(&config, in_file, &arguments.replica);
+            log_config_changes(&config, &in_file, &arguments.replica);
         }
     };
     let failed = tokio::select! {
@@ -135,15 +135,11 @@ pub(crate) fn resolve_config(flags: ReplicaFlags) -> Result<ReplicaConfig, Failu
 }
 
 /// Rereads the configuration and logs the changed settings that need a restart.
-fn log_config_changes(running: &ReplicaConfig, on_call: OnCallSettings, flags: &ReplicaFlags) {
+fn log_config_changes(running: &ReplicaConfig, on_call: &OnCallSettings, flags: &ReplicaFlags) {
     let changed_keys = ReplicaConfig::resolve(flags.clone()).and_then(|now| {
         let on_call_now = OnCallSettings::read(flags.config.as_deref())?;
         let mut keys = running.changed_keys(&now);
-        keys.extend((on_call.page_after != on_call_now.page_after).then_some("page_after"));
-        keys.extend(
-            (on_call.webhook_shadow_plans != on_call_now.webhook_shadow_plans)
-                .then_some("webhook_shadow_plans"),
-        );
+        keys.extend(on_call.changed_keys(&on_call_now));
         Ok(keys)
     });
     match changed_keys {

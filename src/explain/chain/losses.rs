@@ -3,7 +3,7 @@
 //! Many engines export a counter only while it rises, and none exports the failures of a pipeline that has never
 //! failed. Invariant: a missing counter is a loss only if something else shows that it should be there.
 
-use super::{ChainWalk, Judgement, Verdict};
+use super::ChainWalk;
 use crate::{
     explanation::{Link, Obstacle, StepState},
     problems::SourceState,
@@ -247,26 +247,6 @@ impl<'a> ChainWalk<'a> {
             .map(|(since, _)| Loss::UnprovenSilence(since))
     }
 
-    /// Returns the judgement of a threshold whose series has no value, which interrupts its `for` but shows no recovery.
-    pub(super) fn judge_gap(&self) -> Option<Judgement> {
-        let (&Condition::Threshold { hold, .. }, IndicatorReading::NoSamples { since: Some(since), .. }) =
-            (&self.policy.condition, self.reading())
-        else {
-            return None;
-        };
-        let gap = Judgement { since: Some(since), ..Judgement::new(Verdict::CounterGap, None) };
-        if self.counter_gap().is_some() {
-            return Some(gap);
-        }
-        // The time after a histogram's last value must not count towards its `for`.
-        let hold = hold.plus(self.evaluation.window.closed_at.since(since));
-        (self.policy.indicator.statistic != Statistic::Increase).then_some(Judgement {
-            hold,
-            lacks_events: true,
-            ..gap
-        })
-    }
-
     /// Returns since when a threshold's counter has had no samples, unless something shows that it had no events.
     pub(super) fn counter_gap(&self) -> Option<UnixMillis> {
         let (indicator, IndicatorReading::NoSamples { since: Some(since), learned_interval_ms }) =
@@ -469,7 +449,7 @@ impl<'a> ChainWalk<'a> {
 }
 
 /// Returns the obstacle of a policy whose condition never holds for long enough, because its series has gaps.
-pub(crate) fn repeated_gaps() -> Box<Obstacle> {
+pub(super) fn repeated_gaps() -> Box<Obstacle> {
     let detail = "its samples show the condition, but they stop before it has held for its `for` time";
     Obstacle::new(
         (Link::Telemetry, StepState::Blocked),

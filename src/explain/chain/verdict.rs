@@ -3,12 +3,15 @@
 //! The planner reports only the first limit that it meets, so a cooldown can hide that a pool is at its maximum, and a
 //! spent budget can hide that nothing is left to do. Invariant: a verdict does not depend on that order.
 
-use super::{ChainWalk, losses::Loss};
+use super::{
+    ChainWalk,
+    losses::{Loss, repeated_gaps},
+};
 use crate::{
     explanation::{Link, Obstacle},
     holds,
-    problems::{Fault, ProblemKey, ProblemKind, Subject},
-    text::{describe_condition, describe_symptom, escape_line},
+    problems::{ProblemKey, ProblemKind, Subject},
+    text::describe_symptom,
 };
 use quorate_documents::{
     finding::{Certainty, Finding, Interval, Symptom},
@@ -25,14 +28,8 @@ use quorate_types::{Millis, Quantity, TargetId, UnixMillis};
 /// The state of a policy that has a symptom or lacks data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// No confirmed window has been evaluated for the policies in force.
-    NotEvaluated,
-    /// The policy has its inputs, and has nothing to do.
-    Clear,
-    /// The condition holds, but has not held for its `for` time.
+    /// The condition holds, and the policy would respond to it, but it has not held for its `for` time.
     Pending,
-    /// The policy's counter has no sample, and nothing shows that it had no events.
-    CounterGap,
     /// The policy has its inputs, but no new decision.
     Unchanged,
     /// The loop is acting on the symptom, or waits for a cooldown.
@@ -66,8 +63,6 @@ pub(crate) struct Judgement {
     pub(crate) has_rare_samples: bool,
     /// Whether the reading is incomplete in the way that it is for one lookback after a start or a new selector.
     pub(crate) may_be_warming_up: bool,
-    /// Whether a gap is that of a histogram without events, which ends a symptom.
-    pub(crate) lacks_events: bool,
     /// The time before which even a true condition would have done nothing.
     pub(crate) hold: Millis,
     pub(crate) obstacle: Option<Box<Obstacle>>,
@@ -84,7 +79,6 @@ impl Judgement {
             since: None,
             has_rare_samples: false,
             may_be_warming_up: false,
-            lacks_events: false,
             hold: Millis::ZERO,
             obstacle,
             causes: Vec::new(),
@@ -101,7 +95,7 @@ pub(super) enum Demand {
     /// A model would shrink the pool, which can wait.
     Optional,
     Change,
-    /// The policy asks for more than the target's limits or a bottleneck allow.
+    /// The policy asks for more than the target's limits or a bottleneck allow, or its symptom outlasts its change.
     BeyondLimit,
 }
 
@@ -130,13 +124,13 @@ impl ChainWalk<'_> {
     }
 
     fn judge_finding(&self) -> Option<Judgement> {
-        let Some(action) = &self.policy.action else { return self.judge_pending_page() };
+        let action = self.policy.action.as_ref()?;
         let Some(finding) = self.symptom() else {
-            if self.cycle.pending_symptom(self.index).is_some() && self.standing_hold(action).is_none() {
-                return Some(Judgement::new(Verdict::Pending, None));
-            }
-            if let Some(gap) = self.judge_gap().filter(|_| self.would_act(action)) {
-                return Some(gap);
+            if self.cycle.pending_symptom(self.index).is_some()
+                && self.would_respond()
+                && !self.can_wait(action)
+            {
+                return Some(Judgement::new(Verdict::Pending, Some(repeated_gaps())));
             }
             let decides_on_new_samples = matches!(
                 self.policy.condition,
@@ -179,17 +173,6 @@ impl ChainWalk<'_> {
         Some(judgement)
     }
 
-    /// Judges a policy without an action, so that gaps which keep it from paging are noticed.
-    fn judge_pending_page(&self) -> Option<Judgement> {
-        if !self.would_page() || self.symptom().is_some() {
-            None
-        } else if self.cycle.pending_symptom(self.index).is_some() {
-            Some(Judgement::new(Verdict::Pending, None))
-        } else {
-            self.judge_gap()
-        }
-    }
-
     /// Returns the key that the problem would have if the policy's template had paused as many targets as it may.
     fn pause_cap(&self) -> Option<ProblemKey> {
         let (template, _) = split_instance_name(&self.policy.name)?;
@@ -218,34 +201,6 @@ impl ChainWalk<'_> {
         let target =
             self.policy.action.as_ref().and_then(|action| state.genesis().target_index(&action.target));
         target.and_then(|index| state.paused_by(index)) == Some(&self.policy.name)
-    }
-
-    /// Returns the page that the policy asks for. It lasts as long as the symptom, or the policy's pause of its target.
-    pub(super) fn requested_page(&self) -> Option<Fault> {
-        let state = self.cycle.state();
-        let since = self.cycle.symptom_start(self.index);
-        let target =
-            self.policy.action.as_ref().and_then(|action| state.genesis().target_index(&action.target));
-        let has_paused = self.has_paused_its_target();
-        let pauses = self.policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause);
-        let may_have_paused = pauses && target.is_some_and(|index| state.has_pause_of_unknown_origin(index));
-        if since.is_none() && !has_paused && !may_have_paused || !self.would_page() {
-            return None;
-        }
-        if (has_paused || may_have_paused) && state.is_taken_over(target?) {
-            return None;
-        }
-        let symptom = self.symptom().map(|finding| self.describe_finding(finding));
-        let cause = match (has_paused, symptom) {
-            _ if may_have_paused => {
-                "found paused, perhaps by a failed or lost plan; resume it in the engine".to_owned()
-            }
-            (true, Some(symptom)) => format!("paused until you resume it in the engine; {symptom}"),
-            (true, None) => "paused until you resume it in the engine".to_owned(),
-            (false, symptom) => symptom.unwrap_or_else(|| describe_condition(self.policy)),
-        };
-        let subject = Subject::Policy(self.policy.name.clone());
-        Some(Fault::new(ProblemKind::Symptom, subject, escape_line(&cause)).since(since))
     }
 
     /// Returns the policy's finding, if it is certain or only its detector's budget holds it back.
@@ -349,9 +304,10 @@ impl ChainWalk<'_> {
         }
     }
 
-    /// Returns whether a symptom would lead to a plan.
+    /// Returns whether a symptom would lead to a plan, or would page because it outlasts one.
     fn would_act(&self, action: &PolicyAction) -> bool {
-        !self.is_at_rest(action) && self.standing_hold(action).is_none()
+        (!self.is_at_rest(action) || self.must_not_be_outlasted(action))
+            && self.standing_hold(action).is_none()
     }
 
     /// Returns whether a person has scaled the pool to zero, which no plan could have done. It then exports nothing.
@@ -404,6 +360,8 @@ impl ChainWalk<'_> {
                 | HoldReason::PolicyPlansPerHour { .. }
                 | HoldReason::SlotsPerHour { .. }
                 | HoldReason::TooManyChanging { .. }
+                | HoldReason::BackedOff { .. }
+                | HoldReason::KeepsFailing { .. }
         );
         is_pace && self.releases_idle_capacity(action)
     }
@@ -411,16 +369,31 @@ impl ChainWalk<'_> {
     /// Returns whether a proposer's hold that no person has approved keeps the policy from responding to a load or a
     /// failure. A return to normal can wait for the hold.
     fn is_held_unattended(&self, action: &PolicyAction) -> bool {
-        let can_wait = self.restores_capacity(action)
+        let holder = self.cycle.state().proposals().holder(&action.target);
+        !self.can_wait(action)
+            && holder.is_some_and(|hold| hold.is_from_proposer && hold.approved_by.is_empty())
+    }
+
+    /// Returns whether the policy returns its target to normal or gives back idle capacity, which is never urgent.
+    fn can_wait(&self, action: &PolicyAction) -> bool {
+        self.restores_capacity(action)
             || self.releases_idle_capacity(action)
             || matches!(action.change, ActionKind::Resume | ActionKind::ResumeManualPause)
-            || matches!(
-                (&self.policy.condition, action.change),
-                (Condition::Brake { engages: false }, _)
-                    | (Condition::Threshold { side: ThresholdSide::Below, .. }, ActionKind::AddSlots(..=-1))
-            );
-        let holder = self.cycle.state().proposals().holder(&action.target);
-        !can_wait && holder.is_some_and(|hold| hold.is_from_proposer && hold.approved_by.is_empty())
+            || matches!(self.policy.condition, Condition::Brake { engages: false })
+    }
+
+    fn is_reduction(&self, action: &PolicyAction) -> bool {
+        let target = self.cycle.state().genesis().target(&action.target);
+        let initial = target.and_then(|target| target.kind.initial_state().numeric_value());
+        matches!(action.change, ActionKind::AddSlots(..=-1))
+            || matches!(action.change, ActionKind::SetSlots(wanted) if Some(wanted) < initial)
+    }
+
+    /// Returns whether the policy makes a reduction or a choice that is meant to end its symptom.
+    fn must_not_be_outlasted(&self, action: &PolicyAction) -> bool {
+        (self.is_reduction(action) || matches!(action.change, ActionKind::Choose(_)))
+            && action.controls.judged != SuccessCriterion::ByNothing
+            && !self.can_wait(action)
     }
 
     fn releases_idle_capacity(&self, action: &PolicyAction) -> bool {
@@ -429,7 +402,8 @@ impl ChainWalk<'_> {
             || matches!(action.change, ActionKind::SetSlots(wanted) if Some(wanted) < amount);
         let is_unjudged_expression = matches!(self.policy.condition, Condition::Expression { .. })
             && action.controls.judged == SuccessCriterion::ByNothing;
-        lowers && (self.acts_when_calm(action) || is_unjudged_expression)
+        let is_low = matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Below, .. });
+        lowers && (is_low || is_unjudged_expression) || is_low && self.is_reduction(action)
     }
 
     /// Returns whether the policy's condition is the absence of load, which its plans are not meant to end.
@@ -449,15 +423,18 @@ impl ChainWalk<'_> {
 
     /// Returns the policy's witnesses, and the policies to which an undecided expression refers.
     fn dependencies(&self) -> impl Iterator<Item = usize> {
+        let witnesses = self.policy.action.iter().flat_map(|action| &action.witnesses);
+        witnesses.filter_map(|name| self.cycle.state().genesis().policy_index(name)).chain(self.referenced())
+    }
+
+    /// Returns the policies to which an undecided expression refers.
+    pub(super) fn referenced(&self) -> impl Iterator<Item = usize> {
         let genesis = self.cycle.state().genesis();
         let is_undecided =
             matches!(self.policy.condition, Condition::Expression { .. }) && !self.is_decided();
         let referenced =
             is_undecided.then(|| referenced_policies(self.policy, genesis)).into_iter().flatten();
-        let witnesses = self.policy.action.iter().flat_map(|action| &action.witnesses);
-        witnesses
-            .chain(referenced.skip(1).map(|policy| &policy.name))
-            .filter_map(|name| genesis.policy_index(name))
+        referenced.skip(1).filter_map(|policy| genesis.policy_index(&policy.name))
     }
 
     fn judge_symptom(&self, action: &PolicyAction) -> Judgement {
@@ -534,7 +511,7 @@ impl ChainWalk<'_> {
     }
 
     /// Returns why a goal is not met although its pool has the size that it asks for, or is about to.
-    fn goal_fault(&self) -> Option<Box<Obstacle>> {
+    pub(super) fn goal_fault(&self) -> Option<Box<Obstacle>> {
         let learned = self.cycle.learned_scaling(self.index)?;
         let contradiction = learned.contradiction.map(holds::contradictory_series);
         let missed = || {
@@ -552,11 +529,12 @@ impl ChainWalk<'_> {
                 band => format!("; its dead band forbids a step of less than {band}"),
             };
             let symptom = describe_symptom(self.policy, finding);
-            let obstacle = if matches!(action.change, ActionKind::SetSlots(_)) {
-                holds::at_set_size
-            } else {
-                holds::at_maximum
-            };
+            let obstacle =
+                if matches!(action.change, ActionKind::SetSlots(_)) || self.must_not_be_outlasted(action) {
+                    holds::at_set_size
+                } else {
+                    holds::at_maximum
+                };
             obstacle(format!(
                 "{symptom}, with {}{state}{band}{}",
                 action.target,
@@ -616,7 +594,13 @@ impl ChainWalk<'_> {
             ActionKind::Notify => self.has_notified(action, finding),
             ActionKind::Retry => false,
         };
-        if is_met { Demand::Met } else { Demand::Change }
+        if !is_met {
+            Demand::Change
+        } else if self.must_not_be_outlasted(action) && !self.evaluation.is_answered(&self.policy.name) {
+            Demand::BeyondLimit
+        } else {
+            Demand::Met
+        }
     }
 
     fn has_notified(&self, action: &PolicyAction, finding: &Finding) -> bool {
@@ -661,6 +645,9 @@ impl ChainWalk<'_> {
                 change_if(can_rise_to(max), Demand::BeyondLimit)
             }
             ActionKind::AddSlots(1..) => change_if(can_rise_to(max), Demand::Met),
+            ActionKind::AddSlots(_) if self.must_not_be_outlasted(action) => {
+                change_if(can_fall_to(min), Demand::BeyondLimit)
+            }
             ActionKind::AddSlots(_) => change_if(can_fall_to(min), Demand::Met),
             ActionKind::SetSlots(wanted) => {
                 let is_possible = match self.policy.calendar_bound() {
@@ -674,7 +661,8 @@ impl ChainWalk<'_> {
                 let answers_load = (wanted >= initial && is_above || wanted > initial && self.was_raised())
                     && action.controls.judged != SuccessCriterion::ByNothing
                     && !self.restores_capacity(action);
-                change_if(is_possible, if answers_load { Demand::BeyondLimit } else { Demand::Met })
+                let is_outlasted = answers_load || self.must_not_be_outlasted(action);
+                change_if(is_possible, if is_outlasted { Demand::BeyondLimit } else { Demand::Met })
             }
             ActionKind::Scale => {
                 let size = finding.observed?;

@@ -13,7 +13,7 @@ use crate::{
 use quorate_cycle::Cycle;
 use quorate_documents::observation::SeriesKey;
 use quorate_monitor::Catalog;
-use quorate_types::{Millis, UnixMillis};
+use quorate_types::UnixMillis;
 
 #[derive(Debug, Default)]
 pub(super) struct PossibleBursts {
@@ -23,8 +23,8 @@ pub(super) struct PossibleBursts {
 #[derive(Debug)]
 struct Burst {
     at: UnixMillis,
-    /// The start of the page on the monotonic clock. Until then, the next export may prove the symptom.
-    pages_from: Millis,
+    /// The start of the page. Until then, the next export may prove the symptom.
+    pages_from: UnixMillis,
     /// The page, or `None` once it is not needed.
     fault: Option<Fault>,
 }
@@ -46,7 +46,7 @@ impl PossibleBursts {
                 let burst = Burst {
                     at: *at,
                     pages_from: review.now.plus(review.parameters.longest_hold),
-                    fault: Some(page(policy, series, *at, review.page_after)),
+                    fault: Some(page(policy, series, *at)),
                 };
                 self.by_policy.insert(policy.to_owned(), burst);
             }
@@ -62,18 +62,16 @@ impl PossibleBursts {
         });
     }
 
-    pub(super) fn faults(&self, now: Millis) -> impl Iterator<Item = &Fault> {
-        let due = self.by_policy.values().filter(move |burst| now >= burst.pages_from);
-        due.filter_map(|burst| burst.fault.as_ref())
+    pub(super) fn due(&self, policy: &str, now: UnixMillis) -> Option<&Fault> {
+        self.by_policy.get(policy).filter(|burst| now >= burst.pages_from)?.fault.as_ref()
     }
 }
 
-fn page(policy: &str, series: &SeriesKey, at: UnixMillis, page_after: Millis) -> Fault {
+fn page(policy: &str, series: &SeriesKey, at: UnixMillis) -> Fault {
     let cause = format!(
         "{} appeared with a value that may be a burst of events or an old total",
         escape_line(&series.name)
     );
     let next = format!("check in the engine whether these events happened just before {}", format_date(at));
-    let fault = Fault::new(ProblemKind::PolicyBlind, Subject::Policy(policy.to_owned()), cause);
-    Fault { lasted: page_after, is_settled: true, ..fault.since(Some(at)).next(next) }
+    Fault::new(ProblemKind::PolicyBlind, Subject::Policy(policy.to_owned()), cause).since(Some(at)).next(next)
 }

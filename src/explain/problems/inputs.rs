@@ -25,6 +25,8 @@ pub struct InputActivity {
     is_complete: bool,
     balances: BTreeMap<String, JobBalance>,
     with_repeated_gaps: BTreeSet<String>,
+    /// The sources that the policies named at their last review.
+    pub(super) named_sources: Vec<SourceId>,
 }
 
 /// A source's newest run of exports without a long pause.
@@ -192,17 +194,14 @@ impl InputActivity {
             .is_some_and(|free| free < Quantity::ZERO)
     }
 
-    pub(super) const fn is_complete(&self) -> bool {
-        self.is_complete
-    }
-
     pub(super) fn has_sending_source(&self) -> bool {
         self.sources.values().any(|run| run.accepted > 0 && !run.is_paused)
     }
 
-    /// Returns the time since which a steady source has sent nothing.
-    pub(super) fn silent_since(&self, source: &SourceId) -> Option<UnixMillis> {
-        self.sources.get(source).filter(|run| run.is_steady && run.is_paused).map(|run| run.last.wall)
+    /// Iterates over the steady sources that policies name and that have stopped, with the time of their last export.
+    pub(super) fn silent_named_sources(&self) -> impl Iterator<Item = (&SourceId, UnixMillis)> {
+        let runs = self.named_sources.iter().filter_map(|source| self.sources.get_key_value(source));
+        runs.filter(|(_, run)| run.is_steady && run.is_paused).map(|(source, run)| (source, run.last.wall))
     }
 
     /// Returns the source that an input names. If it names none, returns those that have sent its metric, or else all.
@@ -222,7 +221,7 @@ impl InputActivity {
             && sources.iter().all(|(_, run)| run.last.wall <= time)
     }
 
-    /// Records the policies that are blind because of repeated gaps.
+    /// Records the policies whose readings show a symptom that gaps keep from their detector.
     pub(super) fn record_repeated_gaps(&mut self, policies: BTreeSet<String>) {
         self.with_repeated_gaps = policies;
     }

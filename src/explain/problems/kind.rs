@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 use strum::{IntoStaticStr, VariantArray};
 
-use super::{ProblemKey, Subject};
+use super::{ProblemKey, SETTLING_TIME, Subject};
+use quorate_types::Millis;
 
 /// The overall service level of a replica.
 #[derive(
@@ -64,6 +65,18 @@ pub(super) enum Paging {
     Never,
     /// Never, and it is only a note.
     Deliberate,
+}
+
+impl Paging {
+    /// Returns how long a fault must last to page, if it ever does.
+    pub(super) fn delay(self, page_after: Millis) -> Option<Millis> {
+        match self {
+            Self::AtOnce => Some(Millis::ZERO),
+            Self::Settled => Some(SETTLING_TIME.min(page_after)),
+            Self::Lasting => Some(page_after),
+            Self::Never | Self::Deliberate => None,
+        }
+    }
 }
 
 /// One row of the table. `NAME` in a text stands for the subject.
@@ -129,6 +142,14 @@ kinds! {
     TooFewAnswers(Degraded, AtOnce, Replicas)
         "too few replicas answer to confirm this list" / "", lacks "answers from enough replicas",
         next "list all replicas in --replica or the profile, and check that they run";
+    /// The replica has started five times in 15 minutes. This ends once it has run for 3 minutes, or for `page_after`.
+    Restarting(Degraded, AtOnce, Replicas)
+        "NAME has been restarting" / "replicas keep restarting", lacks "a process that keeps running",
+        next "read its log, and look for a supervisor or a memory limit that ends it";
+    /// The journal's disk has less than 512 MiB free. It pages below 128 MiB.
+    DiskFull(Full, AtOnce, Replicas)
+        "the disk of NAME has been nearly full" / "replicas have a nearly full disk", lacks "free disk space",
+        next "free or add space on the disk of its `data_dir`, but never delete the journal";
     /// A peer is unreachable, or does not vote. It pages if one more failure would stop the cluster.
     ReplicaDown(Degraded, Lasting, Links)
         "NAME has been down" / "replicas are down", lacks "replica NAME",
@@ -194,6 +215,16 @@ kinds! {
     NoAgent(Degraded, Never, Agents)
         "NAME has had no live agent" / "targets have no live agent", lacks "the agent of NAME (silent)",
         next "start the agent, or read its log";
+    /// One of the target's agents cannot read it or does not report, while another serves it. Each such agent is listed
+    /// once, under the first of its targets.
+    AgentFailing(Full, Never, Agents)
+        "an agent of NAME has been failing" / "agents fail, although others serve their targets",
+        lacks "a spare agent for NAME", next "run `quorate agent check` on that agent's machine, or revoke its key";
+    /// The target was found paused after a failed plan or a recovery, so quorate may have paused it.
+    UntrackedPause(Degraded, AtOnce, Agents)
+        "NAME has had a pause of unknown origin" / "targets have a pause of unknown origin",
+        lacks "the origin of the pause of NAME",
+        next "check its latest runs, then resume it in the engine; to keep it paused, run `quorate stop --target NAME`";
     /// A policy with `for_each` has halted for all its targets.
     PolicyHalted(Degraded, Settled, Policies)
         "policy NAME has been halted" / "policies are halted", lacks "the policy NAME (halted)",
@@ -244,9 +275,9 @@ kinds! {
     NoData(Full, Never, Telemetry)
         "policy NAME has had no data" / "policies have no data", lacks "data for NAME",
         next "`quorate why NAME`";
-    /// The replica cannot reach its chat webhook, or the collector of its traces.
+    /// The replica cannot reach a destination of its pages, or the collector of its traces.
     ExportFailing(Degraded, Never, Replicas)
-        "NAME has been failing to export" / "replicas fail to export", lacks "its chat webhook or its collector",
+        "NAME has been failing to export" / "replicas fail to export", lacks "a destination of its pages, or its collector",
         next "`quorate status --dependencies`";
     /// The root, a certificate, a token or a time zone table expires within 21 days. It pages for the last 3 days.
     Expiring(Full, AtOnce, Expiry)
@@ -284,6 +315,10 @@ kinds! {
     Held(Full, Deliberate, Policies)
         "the symptom of NAME has been left alone on purpose" / "symptoms are left alone on purpose", lacks "",
         next "`quorate why NAME`";
+    /// The replica holds back some or all of its pages and warnings.
+    Silenced(Full, Deliberate, Replicas)
+        "NAME has had a silence" / "replicas have a silence", lacks "",
+        next "wait for its end, or end it with `quorate silence --end` and its name";
     /// A drill is injecting a fault.
     Drill(Full, Deliberate, Replicas)
         "a drill has been running" / "", lacks "", next "wait for its end";
@@ -337,6 +372,9 @@ impl ProblemKind {
                 | Self::Expiring
                 | Self::Declining
                 | Self::DatabaseGap
+                | Self::Restarting
+                | Self::DiskFull
+                | Self::Silenced
         )
     }
 

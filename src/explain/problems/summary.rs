@@ -87,7 +87,10 @@ const fn group_size(alike: usize) -> usize {
 }
 
 /// Follows the causes of a problem to the first one that has none. Returns `None` if they form a cycle.
-fn root_cause<'a>(key: &'a ProblemKey, by_key: &'a BTreeMap<ProblemKey, &Problem>) -> Option<&'a ProblemKey> {
+pub(super) fn root_cause<'a>(
+    key: &'a ProblemKey,
+    by_key: &'a BTreeMap<ProblemKey, &Problem>,
+) -> Option<&'a ProblemKey> {
     let cause_of =
         |key: &ProblemKey| by_key[key].caused_by.as_ref().filter(|cause| by_key.contains_key(*cause));
     let mut chain = std::iter::successors(Some(key), |key| cause_of(key)).take(MAX_CHAIN);

@@ -4,9 +4,7 @@ use super::{
     Fault, MergedProblem, Problem, ProblemKind as Kind, ServiceLevel, Severity, Subject, list_problems,
     merge, service_level, summarize,
 };
-use quorate_types::{Millis, UnixMillis};
-
-const PAGE_AFTER: Millis = Millis::from_secs(600);
+use quorate_types::UnixMillis;
 
 fn replica(name: &str) -> Subject {
     Subject::Replica(name.to_owned())
@@ -30,23 +28,15 @@ fn kinds(lists: &[&[Problem]]) -> Vec<(Kind, Severity)> {
 }
 
 #[test]
-fn each_kind_pages_after_its_own_delay() {
-    for (kind, observed, lasted, severity) in [
-        (Kind::Evidence, 0, 0, Severity::Page),
-        (Kind::QuorumLost, 59, 0, Severity::Warning),
-        (Kind::QuorumLost, 60, 0, Severity::Page),
-        (Kind::Unanswered, 599, 599, Severity::Warning),
-        (Kind::Unanswered, 600, 0, Severity::Page),
-        // The symptom is older than this process, or than the obstacle.
-        (Kind::Unanswered, 59, 3_000, Severity::Warning),
-        (Kind::Unanswered, 60, 3_000, Severity::Page),
-        (Kind::NoData, 9_000, 9_000, Severity::Warning),
-        (Kind::Held, 9_000, 9_000, Severity::Note),
+fn a_client_without_a_history_pages_only_for_the_kinds_without_a_delay() {
+    for (kind, severity) in [
+        (Kind::Evidence, Severity::Page),
+        (Kind::QuorumLost, Severity::Warning),
+        (Kind::Unanswered, Severity::Warning),
+        (Kind::Held, Severity::Note),
     ] {
-        let mut fault = Fault::new(kind, Subject::Cluster, "");
-        (fault.observed_for, fault.lasted) = (Millis::from_secs(observed), Millis::from_secs(lasted));
-        let problems = list_problems(vec![fault], PAGE_AFTER);
-        assert_eq!(problems[0].severity, severity, "{kind:?} after {observed} s");
+        let problems = list_problems(vec![Fault::new(kind, Subject::Cluster, "")]);
+        assert_eq!(problems[0].severity, severity, "{kind:?}");
         assert!(severity != Severity::Page || service_level(&problems) != ServiceLevel::Full);
     }
 }
@@ -95,8 +85,7 @@ fn consequences_share_the_line_of_their_cause() {
         Fault::new(Kind::ReplicaDown, replica("r3"), "").named("r3 (acme)").since(Some(UnixMillis::ZERO));
     let caused =
         |kind| Fault::new(kind, replica("r3"), "").caused_by([Kind::ReplicaDown.about(replica("r3"))]);
-    let mut problems =
-        list_problems(vec![caused(Kind::Conduct), down, caused(Kind::UnevenTelemetry)], PAGE_AFTER);
+    let mut problems = list_problems(vec![caused(Kind::Conduct), down, caused(Kind::UnevenTelemetry)]);
     problems[2].severity = Severity::Page;
     let lines = summarize(&problems, UnixMillis::new(1_000));
     let [line] = &lines[..] else { panic!("{lines:?}") };

@@ -1,38 +1,38 @@
 //! Remembers what a single moment does not show: how long each fault has lasted, and when the loop last made progress.
 //!
-//! It outlives epochs, but not the process. Invariant: durations are measured on the monotonic clock, so a step of the
-//! wall clock neither causes nor delays a page.
+//! Its [`PagingMemory`] outlives the process. Invariant: within a process, delays are measured on the monotonic clock, so a
+//! step of the wall clock neither causes nor delays a page.
 
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Fault, Problem, ProblemKey, ProblemKind, SETTLING_TIME, Subject,
     bursts::PossibleBursts,
+    caps::join_capped_pages,
+    incidents::{self, Incidents},
     inputs::{Durations, InputActivity},
-    limits::stranded_targets,
     list_problems,
-    pages::PolicyPages,
-    patterns::{
-        MissingTargets, excuse_leaving_members, find_missing_targets, missing_target_faults, pattern_faults,
-    },
-    policies::{PolicyState, Review},
-    progress_limit,
-    proposals::overdue_rollbacks,
+    loop_faults::{Progress, state_faults},
+    patterns::{MissingTargets, excuse_leaving_members, find_missing_targets, missing_target_faults},
+    policies::Review,
+    restarts::Starts,
+    tracker::{Observation, Tracker},
 };
 use crate::{
     DecisionRecorder, LocalFacts,
-    chain::{Judgement, Verdict},
-    text::format_date,
+    chain::{Evidence, PolicyReview, Verdict},
 };
 use quorate_cycle::Cycle;
-use quorate_documents::{genesis::Parameters, pattern::split_halt_name};
+use quorate_documents::genesis::Parameters;
 use quorate_knowledge::{fold::ReplicatedState, log::change::FoldChange, windows::snapshot::Finality};
 use quorate_monitor::{Catalog, UnselectedSeries};
-use quorate_plan::HoldReason;
+use quorate_paging::{Ending, Health, Input};
 use quorate_types::{Millis, SourceId, UnixMillis};
 
-/// How far the agreed time may be ahead of this replica's clock. The loop pauses for that long.
-const MAX_TIME_AHEAD: Millis = Millis::from_secs(30);
+/// The kinds that a review of the policies judges. Their faults stay listed between two reviews.
+const POLICY_KINDS: [ProblemKind; 3] =
+    [ProblemKind::Symptom, ProblemKind::Unanswered, ProblemKind::PolicyBlind];
 
 /// One moment on both of a replica's clocks.
 #[derive(Clone, Copy, Debug)]
@@ -42,45 +42,76 @@ pub struct Moment {
     pub elapsed: Millis,
 }
 
+/// What a replica stores, so that a restart changes no page.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PagingMemory {
+    pub(super) faults: Tracker,
+    /// Whether the readings of each policy that acts or pages show its symptom.
+    pub(super) readings: BTreeMap<String, Health>,
+    /// The policies that lack a value because a sender has ended its series.
+    ended: BTreeSet<String>,
+    /// The sources that export periodically, so that one that does not return after a restart is missed.
+    pub(super) steady_sources: Vec<SourceId>,
+    starts: Starts,
+}
+
+impl PagingMemory {
+    /// Returns what is still known after the restore of a backup that has this memory.
+    #[must_use]
+    pub fn restored(mut self) -> Self {
+        self.faults.doubt_after_restore();
+        self.readings.retain(|_, readings| readings.is_paging());
+        Self { starts: Starts::default(), ..self }
+    }
+
+    pub fn pages(&self) -> impl Iterator<Item = &Problem> {
+        self.faults
+            .entries
+            .values()
+            .filter(|entry| entry.health.is_paging())
+            .map(|entry| &entry.fault.problem)
+    }
+}
+
 /// The state from which one replica lists its problems.
 #[derive(Debug)]
 pub struct ProblemWatch {
+    replica: String,
     page_after: Millis,
-    started: Millis,
-    first_review: Option<Millis>,
-    /// When each fault was first seen, and since when it has been one that may page.
-    first_seen: BTreeMap<ProblemKey, (UnixMillis, Millis)>,
-    last_window: Moment,
-    last_head: Moment,
+    started: Moment,
+    memory: PagingMemory,
+    /// When this process first saw each fault that it sees now.
+    first_seen: BTreeMap<ProblemKey, Moment>,
+    progress: Progress,
     inputs: InputActivity,
-    /// The sources that the policies named at their last review.
-    named_sources: Vec<SourceId>,
-    policies: BTreeMap<String, Box<PolicyState>>,
     missing_targets: MissingTargets,
-    policy_pages: PolicyPages,
     bursts: PossibleBursts,
-    blind_before_restart: BTreeSet<String>,
+    /// The faults from the last review of the policies that have no state.
+    notes: BTreeMap<ProblemKey, Fault>,
 }
 
 impl ProblemWatch {
-    /// `steady_sources` are the [`InputActivity::steady_sources`] of this replica's previous process.
     #[must_use]
-    pub fn new(page_after: Millis, steady_sources: Vec<SourceId>, now: Moment) -> Self {
-        Self {
+    pub fn new(replica: &str, page_after: Millis, mut memory: PagingMemory, now: Moment) -> Self {
+        memory.starts.record(now.wall);
+        memory.faults.has_changed = true;
+        let mut watch = Self {
+            replica: replica.to_owned(),
             page_after,
-            started: now.elapsed,
-            first_review: None,
+            started: now,
+            inputs: InputActivity::new(memory.steady_sources.clone(), now),
+            memory,
             first_seen: BTreeMap::new(),
-            last_window: now,
-            last_head: now,
-            inputs: InputActivity::new(steady_sources, now),
-            named_sources: Vec::new(),
-            policies: BTreeMap::new(),
+            progress: Progress::new(now),
             missing_targets: MissingTargets::new(),
-            policy_pages: PolicyPages::default(),
             bursts: PossibleBursts::default(),
-            blind_before_restart: BTreeSet::new(),
-        }
+            notes: BTreeMap::new(),
+        };
+        // A process that keeps restarting may never get to its first assessment.
+        let restarts = Vec::from_iter(watch.restart_fault(now));
+        watch.track_components(&restarts, None, now);
+        watch
     }
 
     #[must_use]
@@ -88,29 +119,21 @@ impl ProblemWatch {
         &self.inputs
     }
 
-    /// Returns the policies whose pages last only because their data is lost. The replicated state does not show these.
-    pub fn unconfirmed_pages(&self) -> impl Iterator<Item = &str> {
-        self.policy_pages.unconfirmed()
+    #[must_use]
+    pub const fn memory(&self) -> &PagingMemory {
+        &self.memory
     }
 
-    /// Returns the policies that have been blind for long enough to page.
-    pub fn blind_pages(&self) -> impl Iterator<Item = &str> {
-        let faults = self.policies.values().filter_map(|state| state.fault.as_ref());
-        let blind = faults
-            .filter(|fault| fault.problem.kind == ProblemKind::PolicyBlind && fault.pages(self.page_after));
-        blind
-            .map(|fault| fault.problem.subject.name())
-            .chain(self.blind_before_restart.iter().map(String::as_str))
+    /// Returns whether the memory has changed since the last call.
+    pub fn take_memory_change(&mut self) -> bool {
+        std::mem::take(&mut self.memory.faults.has_changed)
     }
 
-    /// Continues the [`Self::unconfirmed_pages`] and [`Self::blind_pages`] of this replica's previous process.
-    pub fn restore_pages<'a>(
-        &mut self,
-        unconfirmed: impl Iterator<Item = &'a str>,
-        blind: impl Iterator<Item = &'a str>,
-    ) {
-        self.policy_pages.restore(unconfirmed);
-        self.blind_before_restart = blind.map(str::to_owned).collect();
+    /// Returns whether this process has run for long enough to notice a problem, and has seen a window close.
+    #[must_use]
+    pub fn is_watching(&self, now: Moment) -> bool {
+        self.uptime(now) >= SETTLING_TIME.min(self.page_after)
+            && self.progress.last_window.elapsed > self.started.elapsed
     }
 
     /// Records how many points of each source this replica has accepted.
@@ -122,30 +145,31 @@ impl ProblemWatch {
         now: Moment,
     ) {
         let durations = Durations {
-            observed: time_between(self.started, now.elapsed),
+            observed: self.uptime(now),
             longest_pause: parameters.longest_hold,
             steady_after: self.page_after,
         };
         self.inputs.record_sources(accepted, |source| catalog.is_periodic(source), now, durations);
+        if !self.inputs.steady_sources().eq(&self.memory.steady_sources) {
+            self.memory.steady_sources = self.inputs.steady_sources().cloned().collect();
+            self.memory.faults.has_changed = true;
+        }
     }
 
     /// Records a change of the replicated state. Returns whether it calls for [`Self::review_policies`].
     pub fn record_change(&mut self, change: &FoldChange, now: Moment) -> bool {
         // A window without a quorum of reports leads to no plan, so it is no progress.
         if matches!(change, FoldChange::WindowClosed(closed) if closed.finality == Finality::Confirmed) {
-            self.last_window = now;
-        } else if matches!(change, FoldChange::PoliciesChanged(change) if change.is_signed()) {
-            // New limits may allow what earlier ones did not.
-            self.policies.values_mut().for_each(|state| state.outlasts_attempts = false);
+            self.progress.last_window = now;
         }
         matches!(change, FoldChange::WindowClosed(_) | FoldChange::OperatorRequestLogged { .. })
     }
 
     pub const fn record_head(&mut self, now: Moment) {
-        self.last_head = now;
+        self.progress.last_head = now;
     }
 
-    /// Judges every policy.
+    /// Judges every policy. Without a confirmed window for the policies in force, nothing changes.
     pub fn review_policies(
         &mut self,
         recorder: &DecisionRecorder,
@@ -153,56 +177,38 @@ impl ProblemWatch {
         local: LocalFacts<'_>,
         now: Moment,
     ) {
-        let state = cycle.state();
-        self.named_sources = state.genesis().named_sources().into_iter().cloned().collect();
+        let Some(evaluation) = recorder.confirmed_evaluation() else { return };
+        let genesis = cycle.state().genesis();
+        self.inputs.named_sources = genesis.named_sources().into_iter().cloned().collect();
         self.inputs.record_jobs(recorder.jobs_of_models_without_a_counter());
-        let local = LocalFacts { inputs: Some(&self.inputs), ..local };
-        let mut before = std::mem::take(&mut self.policies);
-        // A new process needs two exports to read a total, and a minute to detect a dead agent.
-        let follows_restart = time_between(*self.first_review.get_or_insert(now.elapsed), now.elapsed)
-            < state.genesis().parameters.longest_hold.times(2).plus(SETTLING_TIME);
         let review = Review {
-            now: now.elapsed,
-            agreed: state.now().unwrap_or_default(),
-            follows_restart,
-            blind_before_restart: &self.blind_before_restart,
+            now: self.clock(now),
+            uptime: self.uptime(now),
             page_after: self.page_after,
-            parameters: &state.genesis().parameters,
+            parameters: &genesis.parameters,
         };
-        let mut undecided = BTreeSet::new();
-        for (index, policy) in state.genesis().policies.iter().enumerate() {
-            let known = before.remove(&policy.name);
-            let clear = || {
-                known
-                    .as_deref()
-                    .is_some_and(PolicyState::has_incident)
-                    .then(|| Judgement::new(Verdict::Clear, None))
-            };
-            let judgement = recorder.judge(cycle, index, local).or_else(clear);
-            let verdict = judgement.as_ref().map_or(Verdict::Clear, |judgement| judgement.verdict);
-            // A new process cannot tell yet whether a source is silent.
-            let may_lack_data = verdict.lacks_data()
-                || !self.inputs.is_complete() && self.policy_pages.is_unconfirmed(&policy.name);
-            if policy.action.is_none()
-                && (matches!(verdict, Verdict::Pending | Verdict::NotEvaluated)
-                    || may_lack_data && !recorder.would_ignore_symptom(cycle, index))
-            {
-                undecided.insert(policy.name.as_str());
-            }
-            let Some(judgement) = judgement else { continue };
-            let mut known = known.unwrap_or_default();
-            known.update(judgement, &policy.name, review);
-            self.policies.insert(policy.name.clone(), known);
-        }
-        if let Some(pages) = recorder.requested_pages(cycle) {
-            self.policy_pages.update(pages, undecided, state);
-        }
         self.bursts.update(recorder, cycle, local.catalog, review);
-        self.blind_before_restart.retain(|name| {
-            follows_restart && (!self.inputs.is_complete() || self.policies.contains_key(name))
-        });
-        let with_gaps = self.policies.iter().filter(|(_, state)| state.blames_gaps);
-        self.inputs.record_repeated_gaps(with_gaps.map(|(name, _)| name.clone()).collect());
+        let local = LocalFacts { inputs: Some(&self.inputs), ..local };
+        let mut earlier_notes = std::mem::take(&mut self.notes);
+        let mut with_gaps = BTreeSet::new();
+        for (index, name) in genesis.policies.iter().map(|policy| &policy.name).enumerate() {
+            let policy = PolicyReview::new(cycle, evaluation, index, local);
+            let mut notes =
+                self.memory.follow_policy(name, &policy, self.bursts.due(name, review.now), review);
+            if policy.verdict() == Some(Verdict::Unchanged) {
+                notes.extend(earlier_notes.remove(&ProblemKind::Held.about(Subject::Policy(name.clone()))));
+            }
+            self.notes.extend(notes.into_iter().map(|fault| (fault.problem.key(), fault)));
+            let is_found = self.memory.readings.get(name).is_some_and(|readings| readings.is_paging());
+            if is_found && matches!(policy.evidence, Evidence::Pending { .. }) {
+                with_gaps.insert(name.clone());
+            }
+        }
+        self.inputs.record_repeated_gaps(with_gaps);
+        self.memory.readings.retain(|name, _| genesis.policy(name).is_some());
+        self.memory.ended.retain(|name| genesis.policy(name).is_some());
+        let caps = join_capped_pages(&mut self.memory.faults, cycle.state());
+        self.notes.extend(caps.into_iter().map(|fault| (fault.problem.key(), fault)));
     }
 
     /// Looks for series that a template would read if they had a target. `unselected` are those that no policy reads.
@@ -211,79 +217,168 @@ impl ProblemWatch {
     }
 
     /// Lists the problems. `faults` are those that the replica's components show at this moment.
-    pub fn assess(&mut self, mut faults: Vec<Fault>, state: &ReplicatedState, now: Moment) -> Vec<Problem> {
-        let has_wrong_clock = faults.iter().any(|fault| fault.problem.kind == ProblemKind::WrongClock);
-        let own_causes = [ProblemKind::WrongClock, ProblemKind::NotSigning];
-        let own_causes = Vec::from_iter(
-            faults
-                .iter()
-                .map(|fault| &fault.problem)
-                .filter(|own| own_causes.contains(&own.kind))
-                .map(Problem::key),
-        );
-        // The first fault with a key has the start time.
-        faults.splice(..0, self.stall(state, now).map(|stall| stall.caused_by(own_causes)));
-        if let Some(agreed) =
-            state.now().filter(|agreed| agreed.since(now.wall) > MAX_TIME_AHEAD && !has_wrong_clock)
-        {
-            let cause = format!("it never goes back, so the loop resumes at {}", format_date(agreed));
-            faults.push(Fault::new(ProblemKind::TimeAhead, Subject::Cluster, cause));
-        }
-        // Windows have only the series that are selected, and a counter without events may have none.
-        if self.inputs.has_sending_source() {
-            faults.retain(|fault| fault.problem.kind != ProblemKind::NoTelemetry);
-        }
-        faults.extend(state.halted_templates().iter().map(|(name, halt)| {
-            let why = HoldReason::Halted { since: halt.since, targets: halt.targets.clone() };
-            let cause = "its plans did not help or were undone";
-            let mut fault = Fault::new(
-                ProblemKind::PolicyHalted,
-                Subject::Policy(split_halt_name(name).0.to_owned()),
-                cause,
-            );
-            fault.is_settled = state.now().is_some_and(|now| now.since(halt.since) >= SETTLING_TIME);
-            fault.since(Some(halt.since)).details([why.to_string()])
-        }));
-        faults.extend(self.named_sources.iter().filter_map(|source| {
-            let since = self.inputs.silent_since(source)?;
-            Some(
-                Fault::new(ProblemKind::SourceSilent, Subject::Source(source.to_string()), "")
-                    .since(Some(since)),
-            )
-        }));
-        faults.extend(self.bursts.faults(now.elapsed).cloned());
-        faults.extend(self.policies.values().filter_map(|policy| policy.fault.clone()));
-        faults.extend(self.policy_pages.faults(state.genesis()).cloned());
-        faults.extend(pattern_faults(state).into_iter().chain(missing_target_faults(&self.missing_targets)));
-        faults.extend(overdue_rollbacks(state).chain(stranded_targets(state)));
+    pub fn assess(&mut self, faults: Vec<Fault>, state: &ReplicatedState, now: Moment) -> Vec<Problem> {
+        let mut faults = self.progress.add_faults(faults, &self.inputs, state, now);
+        faults.extend(self.restart_fault(now));
+        faults.extend(state_faults(state).chain(missing_target_faults(&self.missing_targets)));
+        faults.extend(self.notes.values().cloned());
+        let of_policies =
+            self.memory.faults.entries.iter().filter(|(key, _)| POLICY_KINDS.contains(&key.kind));
+        let listed = of_policies
+            .filter(|(_, entry)| !matches!(entry.health, Health::Unwell { good_since: Some(_), .. }));
+        faults.extend(listed.map(|(_, entry)| entry.fault.clone()));
+        faults.retain(|fault| match &fault.problem.subject {
+            Subject::Policy(name) if POLICY_KINDS.contains(&fault.problem.kind) => {
+                state.genesis().policy(name).is_some()
+            }
+            Subject::Policy(_)
+            | Subject::Cluster
+            | Subject::Replica(_)
+            | Subject::Source(_)
+            | Subject::Target(_) => true,
+        });
         excuse_leaving_members(&mut faults, state);
-        let before = std::mem::take(&mut self.first_seen);
+        let earlier = std::mem::take(&mut self.first_seen);
         for fault in &mut faults {
-            let key = fault.problem.key();
-            let (first, pageable) = before.get(&key).copied().unwrap_or((now.wall, now.elapsed));
-            let pageable = if fault.may_page { pageable } else { now.elapsed };
-            fault.observed_for = time_between(pageable, now.elapsed);
-            fault.problem.since_ms.get_or_insert(first);
-            self.first_seen.insert(key, (first, pageable));
+            let first = earlier.get(&fault.problem.key()).copied().unwrap_or(now);
+            fault.problem.since_ms.get_or_insert(first.wall);
+            self.first_seen.insert(fault.problem.key(), first);
         }
-        faults.retain(|fault| fault.observed_for >= fault.shown_after.min(self.page_after));
-        list_problems(faults, self.page_after)
+        self.track_components(&faults, Some(state), now);
+        faults.retain_mut(|fault| {
+            let key = fault.problem.key();
+            let is_paging = fault.may_page && self.memory.faults.health(&key).is_paging();
+            fault.is_paging = Some(is_paging);
+            is_paging
+                || time_between(self.first_seen[&key].elapsed, now.elapsed)
+                    >= fault.shown_after.min(self.page_after)
+        });
+        list_problems(faults)
     }
 
-    fn stall(&self, state: &ReplicatedState, now: Moment) -> Option<Fault> {
-        let parameters = &state.genesis().parameters;
-        let limit = progress_limit(parameters);
-        let needs_heads = state.genesis().present_targets().next().is_some();
-        let (last, cause) = if time_between(self.last_window.elapsed, now.elapsed) > limit {
-            (self.last_window, "no window closes with a quorum of reports")
-        } else if needs_heads
-            && time_between(self.last_head.elapsed, now.elapsed) > limit.plus(parameters.stale_after)
-        {
-            (self.last_head, "no head is certified, so agents apply nothing")
-        } else {
-            return None;
+    /// Returns what to deliver. `problems` is the newest list, and `state` is `None` until the replica has one.
+    pub fn incidents(
+        &mut self,
+        problems: &[Problem],
+        state: Option<&ReplicatedState>,
+        now: Moment,
+    ) -> Incidents {
+        let clock = self.clock(now);
+        let genesis = state.map(ReplicatedState::genesis);
+        let mut open = incidents::pages(&mut self.memory.faults, problems, genesis, clock, self.page_after);
+        // A warning that is about to page, or that a start causes, is not worth a message.
+        let has_lasted = |problem: &Problem| {
+            let first = self.first_seen.get(&problem.key());
+            first.is_some_and(|first| time_between(first.elapsed, now.elapsed).times(2) >= self.page_after)
         };
-        Some(Fault::new(ProblemKind::Stalled, Subject::Cluster, cause).since(Some(last.wall)))
+        let words = |key: &ProblemKey| {
+            self.memory
+                .faults
+                .entries
+                .get(key)
+                .map(|entry| &entry.fault)
+                .or(self.notes.get(key))
+                .map(|it| &it.words)
+        };
+        open.extend(incidents::warnings(problems, has_lasted, words, genesis));
+        Incidents { open, endings: std::mem::take(&mut self.memory.faults.endings) }
+    }
+
+    /// Tracks the faults that are facts of one moment, and ends the pages of policies that are no longer listed.
+    fn track_components(&mut self, faults: &[Fault], state: Option<&ReplicatedState>, now: Moment) {
+        let clock = self.clock(now);
+        let settling = SETTLING_TIME.min(self.page_after);
+        // A new process has not connected to its peers yet, and has not seen what else is wrong.
+        let is_settled = self.uptime(now) >= settling;
+        let tracker = &mut self.memory.faults;
+        let mut absent = BTreeSet::from_iter(tracker.entries.keys().cloned());
+        for fault in faults.iter().filter(|fault| fault.may_page) {
+            let key = fault.problem.key();
+            absent.remove(&key);
+            if let Some(delay) =
+                key.kind.paging().delay(self.page_after).filter(|_| !POLICY_KINDS.contains(&key.kind))
+            {
+                let page_after = (is_settled || delay == Millis::ZERO)
+                    .then_some(delay.plus(fault.shown_after).plus(fault.extra_delay));
+                let bad = Observation::of(Input::Bad { age: Millis::ZERO, page_after }, fault.clone());
+                tracker.observe(&key, bad, is_settled, clock);
+            }
+        }
+        for key in absent {
+            let seen = match state.and_then(|state| incidents::why_gone(&key, state)) {
+                Some(ending) => Observation::gone(ending),
+                None if POLICY_KINDS.contains(&key.kind) => {
+                    if state.is_none() || !tracker.health(&key).is_paging() {
+                        continue;
+                    }
+                    Observation::gone(Ending::Removed)
+                }
+                None if !is_settled => continue,
+                None if tracker.health(&key).is_paging() => Input::Good { lasts: settling }.into(),
+                None => Input::Good { lasts: Millis::ZERO }.into(),
+            };
+            tracker.observe(&key, seen, is_settled, clock);
+        }
+    }
+
+    fn restart_fault(&self, now: Moment) -> Option<Fault> {
+        self.memory.starts.fault(&self.replica, self.uptime(now), self.page_after)
+    }
+
+    const fn uptime(&self, now: Moment) -> Millis {
+        time_between(self.started.elapsed, now.elapsed)
+    }
+
+    /// Returns the wall-clock time without the steps that it has made since the process started.
+    const fn clock(&self, now: Moment) -> UnixMillis {
+        self.started.wall.plus(self.uptime(now))
+    }
+}
+
+impl PagingMemory {
+    /// Applies the review of one policy. Returns its faults that have no state.
+    fn follow_policy(
+        &mut self,
+        name: &str,
+        policy: &PolicyReview<'_>,
+        burst: Option<&Fault>,
+        review: Review<'_>,
+    ) -> Vec<Fault> {
+        let keys = POLICY_KINDS.map(|kind| kind.about(Subject::Policy(name.to_owned())));
+        let had_ended = self.ended.remove(name);
+        let has_ended = policy.has_ended(had_ended);
+        self.ended.extend(has_ended.then(|| name.to_owned()));
+        let before = self.readings.remove(name).unwrap_or_default();
+        let mut readings = Health::Healthy;
+        if !has_ended && (policy.has_action() || policy.would_page()) {
+            readings = review.readings_after(before, policy.evidence);
+        }
+        self.readings.extend((readings != Health::Healthy).then(|| (name.to_owned(), readings)));
+        self.faults.has_changed |= readings != before || has_ended != had_ended;
+        let observations = if has_ended {
+            review.ended(policy)
+        } else {
+            let data = match burst {
+                Some(burst) => Observation::of(
+                    Input::Bad { age: Millis::ZERO, page_after: Some(Millis::ZERO) },
+                    burst.clone(),
+                ),
+                None => review.data(policy, self.faults.health(&keys[2])),
+            };
+            [
+                review.symptom(policy, readings),
+                review.answer(policy, readings, self.faults.health(&keys[1])),
+                data,
+            ]
+        };
+        let observed = keys.iter().zip(observations);
+        let notes =
+            observed.filter_map(|(key, seen)| self.faults.observe(key, seen, review.is_warm(), review.now));
+        let mut notes = Vec::from_iter(notes.map(|fault| fault.paging_only_if(false)));
+        if policy.verdict() == Some(Verdict::Held) {
+            notes.push(policy.fault(ProblemKind::Held));
+        }
+        notes
     }
 }
 

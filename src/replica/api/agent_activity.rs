@@ -15,11 +15,15 @@ use std::{
 
 use axum::http::{HeaderMap, header::USER_AGENT};
 
-use quorate_documents::{engine_errors::EngineError, rules::Rules};
+use quorate_documents::{engine_errors::EngineError, policy::Target, rules::Rules};
 use quorate_execute::feed::{AGENT_HEADER, RULES_HEADER, TARGET_HEADER};
-use quorate_explain::text::escape_line;
+use quorate_explain::{
+    problems::{Fault, ProblemKind, Subject},
+    text::{escape_line, format_count},
+};
+use quorate_knowledge::fold::{ReplicatedState, TargetControls};
 use quorate_runtime::clock::steady_clock;
-use quorate_types::{CycleNumber, KeyId, Millis, TargetId, UnixMillis};
+use quorate_types::{CycleNumber, KeyId, Millis, PublicKey, TargetId, UnixMillis};
 
 /// The maximum number of stored agent names, which exceeds the number of targets in a cluster. Further names
 /// are dropped.
@@ -28,6 +32,9 @@ const MAX_AGENT_NAMES: usize = 32_768;
 /// The time without a request after which an agent counts as silent. A working agent sends its next request
 /// within a third of the time for which a head stays valid, and a response takes at most 30 s.
 pub(super) const SILENCE_TIMEOUT: Millis = Millis::from_secs(60);
+
+/// How long one agent must fail to be listed. Two agents of an engine that goes down fail one report apart.
+const FAILURE_DELAY: Millis = Millis::from_secs(60);
 
 /// The minimum interval between lookups of the targets that an agent key is bound to. While plans are being
 /// logged, an agent sends a request after every block.
@@ -61,6 +68,8 @@ struct AgentActivityState {
     named: BTreeMap<TargetId, UnixMillis>,
     /// For each target, the key that last reported being able to read it, and the time of that report.
     reported: BTreeMap<TargetId, (KeyId, UnixMillis)>,
+    /// The newest reports of each agent key.
+    reports: BTreeMap<KeyId, AgentReports>,
     /// For each agent key that is bound to a target, the time when its targets were last looked up.
     keys: BTreeMap<KeyId, UnixMillis>,
     /// The time of the last anonymous request, which may have come from any target's agent.
@@ -75,6 +84,12 @@ struct AgentActivityState {
     engine_errors: BTreeMap<TargetId, (EngineError, UnixMillis)>,
     /// The targets whose error concerns a new plan, and has not been passed on yet.
     new_errors: BTreeSet<TargetId>,
+}
+
+#[derive(Debug, Default)]
+struct AgentReports {
+    newest: UnixMillis,
+    unreadable: BTreeSet<TargetId>,
 }
 
 impl AgentActivityState {
@@ -170,11 +185,55 @@ impl AgentActivity {
         can_read: bool,
         now: UnixMillis,
     ) -> bool {
-        let reported = &mut self.0.lock().unwrap_or_else(PoisonError::into_inner).reported;
+        let mut received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let reports = received.reports.entry(key).or_default();
+        reports.newest = now;
+        if can_read {
+            reports.unreadable.remove(target);
+        } else {
+            reports.unreadable.insert(target.clone());
+        }
+        let reported = &mut received.reported;
         if can_read {
             reported.insert(target.clone(), (key, now));
         }
         reported.get(target).is_none_or(|(reader, at)| *reader == key || now.since(*at) >= SILENCE_TIMEOUT)
+    }
+
+    /// Returns a fault for each bound agent that fails for a target which another agent serves. Without another, the
+    /// target has a fault of its own.
+    pub(crate) fn failing_agents(&self, state: &ReplicatedState, now: UnixMillis) -> Vec<Fault> {
+        let received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_recent = |time: UnixMillis| now.since(time) < SILENCE_TIMEOUT;
+        // An agent that cannot log in exits before its first report.
+        let is_silent =
+            |key: &KeyId| !is_recent(received.reports.get(key).map_or(received.started, |it| it.newest));
+        let mut failing = BTreeMap::<KeyId, Vec<&TargetId>>::new();
+        for (index, Target { id, .. }) in state.genesis().present_targets() {
+            let Some((reader, _)) = received.reported.get(id).filter(|(_, at)| is_recent(*at)) else {
+                continue;
+            };
+            let keys =
+                state.operator_state().target(index).into_iter().flat_map(TargetControls::bound_agent_keys);
+            for key in keys.map(PublicKey::id).filter(|key| key != reader) {
+                if is_silent(&key) || received.reports.get(&key).is_some_and(|it| it.unreadable.contains(id))
+                {
+                    failing.entry(key).or_default().push(id);
+                }
+            }
+        }
+        let fault = |(key, targets): (KeyId, Vec<&TargetId>)| {
+            let what = if is_silent(&key) { "does not report" } else { "cannot read" };
+            let cause = format!(
+                "the agent with keyid {:.12} {what} {}",
+                key.to_string(),
+                format_count(targets.len(), "target")
+            );
+            let error = received.engine_errors.get(targets[0]).filter(|_| !is_silent(&key));
+            let fault = Fault::new(ProblemKind::AgentFailing, Subject::Target(targets[0].to_string()), cause);
+            fault.details(error.map(|(error, _)| error.text.clone())).shown_after(FAILURE_DELAY)
+        };
+        failing.into_iter().map(fault).collect()
     }
 
     pub(super) fn record_engine_errors(&self, errors: BTreeMap<TargetId, EngineError>, now: UnixMillis) {
@@ -210,6 +269,7 @@ impl AgentActivity {
         let mut received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         received.named.retain(|target, _| is_present(target));
         received.reported.retain(|target, _| is_present(target));
+        received.reports.retain(|_, reports| now.since(reports.newest) < SILENCE_TIMEOUT);
         received.engine_errors.retain(|target, _| is_present(target));
         received.keys.retain(|_, last| now.since(*last) < SILENCE_TIMEOUT);
         received.outdated.retain(|_, last| now.since(*last) < SILENCE_TIMEOUT);

@@ -19,6 +19,7 @@ mod on_call;
 mod openapi;
 mod operator_requests;
 mod outdated_agents;
+pub(crate) mod paging;
 mod patterns;
 mod pending;
 mod plans;
@@ -148,6 +149,7 @@ pub fn router(api: AgentApi) -> Router {
         .merge(review::router())
         .merge(proposals::router())
         .merge(audit::router())
+        .merge(paging::router())
         .with_state(api)
         .merge(openapi::router())
 }

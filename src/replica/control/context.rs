@@ -16,7 +16,6 @@ use crate::{
     control::publisher::StatePublisher,
     observability::{
         event::ReplicaEvent, metrics::Metrics, recent_history::RecentHistory, tracing_cycle::CycleTimes,
-        webhook::WebhookQueue,
     },
     status::{builder::ReplicaStatusBuilder, external::ExternalState},
     storing::StoreChannels,
@@ -45,7 +44,6 @@ pub(crate) struct ControlContext {
     pub(crate) submissions: SubmissionReceiver,
     pub(crate) questions: mpsc::Receiver<Question>,
     pub(crate) recent: RecentHistory,
-    pub(crate) webhook: Option<WebhookQueue>,
     pub(crate) problems: ProblemHandle,
     pub(crate) store: Option<StoreChannels>,
     /// The number of blocks by which the database may lag before the replica stops signing plans.
@@ -91,13 +89,7 @@ impl ControlContext {
             status,
             events: ReplicaEventEmitter::new(me, committee, parameters.window, event_sender),
             store: StoreHandle(store),
-            on_call: OnCallRecorder::new(
-                driver.cycle(),
-                self.recent,
-                self.webhook,
-                self.problems,
-                outside.agents.clone(),
-            ),
+            on_call: OnCallRecorder::new(driver.cycle(), self.recent, self.problems, outside.agents.clone()),
             latest_time: clock::steady_clock(),
             oversight: DrillAndHealthTracker::new(
                 me,

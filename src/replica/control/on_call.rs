@@ -7,10 +7,7 @@ use std::{cell::LazyCell, collections::BTreeMap};
 use super::problems::ProblemHandle;
 use crate::{
     api::{AgentActivity, Question},
-    observability::{
-        recent_history::{RecentHistory, new_recorder},
-        webhook::WebhookQueue,
-    },
+    observability::recent_history::{RecentHistory, new_recorder},
     status::builder::ReplicaStatusBuilder,
 };
 use quorate_api::{
@@ -27,7 +24,6 @@ use quorate_types::TargetId;
 pub(super) struct OnCallRecorder {
     recorder: DecisionRecorder,
     recent: RecentHistory,
-    webhook: Option<WebhookQueue>,
     problems: ProblemHandle,
     agents: AgentActivity,
 }
@@ -36,11 +32,10 @@ impl OnCallRecorder {
     pub(super) fn new(
         cycle: &Cycle,
         recent: RecentHistory,
-        webhook: Option<WebhookQueue>,
         problems: ProblemHandle,
         agents: AgentActivity,
     ) -> Self {
-        Self { recorder: new_recorder(cycle), recent, webhook, problems, agents }
+        Self { recorder: new_recorder(cycle), recent, problems, agents }
     }
 
     pub(super) fn restore_from(&mut self, cycle: &Cycle) {
@@ -72,9 +67,7 @@ impl OnCallRecorder {
             }
         }
         if !is_replaying {
-            if let Some(webhook) = &self.webhook {
-                webhook.notify(&record.entries, state.genesis().parameters.window);
-            }
+            problems.post_entries(&record.entries, state.genesis());
             for mut entry in problems.entries.drain(..) {
                 entry.height = folded.block.height();
                 entry.ordinal = u32::try_from(record.entries.len()).unwrap_or(u32::MAX);
@@ -127,14 +120,15 @@ impl OnCallRecorder {
             engine_errors: self.agents.engine_errors(now.wall),
             removed: RemovedStops::new(state.operator_state(), state.operators()),
         };
-        let faults = list_faults(status.snapshot(), &state.genesis().parameters, &context);
+        let mut faults = list_faults(status.snapshot(), &state.genesis().parameters, &context);
+        faults.extend(problems.silence_faults(&status.snapshot().replica));
+        faults.extend(self.agents.failing_agents(state, now.wall));
         let list = problems.watch.assess(faults, state, now);
         status.show_problems(&list);
-        let new_errors = self.agents.take_new_engine_errors();
-        if let Some(webhook) = &self.webhook {
-            new_errors.iter().for_each(|(target, error)| webhook.notify_engine_error(target, error));
+        for (target, error) in self.agents.take_new_engine_errors() {
+            problems.post_engine_error(&target, &error, state.genesis());
         }
-        problems.publish(list, self.webhook.as_ref());
+        problems.publish(list, state);
     }
 
     pub(super) fn answer(&self, question: Question, cycle: &Cycle, status: &ReplicaStatusBuilder) {

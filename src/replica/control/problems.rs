@@ -1,23 +1,31 @@
-//! Keeps the replica's list of problems up to date, and passes the start and the end of each page to chat and to the
-//! history.
+//! Keeps the replica's list of problems up to date, and passes its pages to delivery and to the history.
 //!
-//! Invariant: its state outlives epochs, so a new epoch neither repeats a page nor restarts its delay.
+//! Invariant: its state outlives epochs and restarts, so neither repeats a page nor restarts its delay.
 
 use std::{
     collections::BTreeMap,
+    fs,
     path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use super::{names_file::NamesFile, reviews::ReviewSchedule};
-use crate::{observability::webhook::WebhookQueue, status::problems::SharedProblems};
+use super::reviews::ReviewSchedule;
+use crate::{observability::chat_events, status::problems::SharedProblems};
 use quorate_api::status::{NotReadyReason, ServiceLevel, StatusSnapshot};
+use quorate_config::OnCallSettings;
+use quorate_documents::genesis::Genesis;
 use quorate_explain::{
-    HistoryEntry,
-    problems::{Moment, Problem, ProblemKey, ProblemWatch, Severity},
+    HistoryEntry, HistoryKind,
+    problems::{
+        Fault, Incidents, Moment, PagingMemory, Problem, ProblemKey, ProblemKind, ProblemWatch, Severity,
+        Subject, service_level,
+    },
+    text::{escape_line, format_date},
 };
+use quorate_knowledge::fold::ReplicatedState;
+use quorate_pager::{Assessment, PageLinks, Pager, Sender, StateFile};
 use quorate_runtime::clock::{Stopwatch, steady_clock};
-use quorate_types::{Millis, SourceId};
+use quorate_types::{Digest, Millis, ReplicaIndex, TargetId};
 
 /// How often the list is renewed while nothing urgent changes. Renewing it visits every target.
 const RENEWAL_INTERVAL: Millis = Millis::from_secs(1);
@@ -31,10 +39,8 @@ pub(crate) struct ProblemHandle(Arc<Mutex<ProblemState>>);
 #[derive(Debug)]
 pub(super) struct ProblemState {
     pub(super) watch: ProblemWatch,
-    /// The sources that export periodically, so that one that does not return after a restart is missed.
-    sources_file: NamesFile,
-    pages_file: NamesFile,
-    blind_file: NamesFile,
+    pager: Pager,
+    settings: OnCallSettings,
     stopwatch: Stopwatch,
     shared: SharedProblems,
     pub(super) reviews: ReviewSchedule,
@@ -49,26 +55,48 @@ pub(super) struct ProblemState {
 type UrgentFacts = (Vec<NotReadyReason>, Vec<(bool, bool)>, usize);
 
 impl ProblemHandle {
-    pub(crate) fn new(page_after: Millis, data_dir: &Path, shared: SharedProblems) -> Self {
-        let sources_file = NamesFile::read(data_dir.join("steady-sources"));
-        let pages_file = NamesFile::read(data_dir.join("unconfirmed-pages"));
-        let blind_file = NamesFile::read(data_dir.join("blind-pages"));
-        let steady_sources = sources_file.names().filter_map(|name| SourceId::new(name).ok()).collect();
+    /// Continues from the state in `data_dir`, and starts to deliver its pages.
+    pub(crate) fn start(
+        settings: OnCallSettings,
+        (cluster, me): (Digest, ReplicaIndex),
+        data_dir: &Path,
+        shared: SharedProblems,
+    ) -> Self {
         let now = Moment { wall: steady_clock(), elapsed: Millis::ZERO };
-        let mut watch = ProblemWatch::new(page_after, steady_sources, now);
-        watch.restore_pages(pages_file.names(), blind_file.names());
+        let file = StateFile::read(data_dir);
+        let memory = match file.sender_state::<PagingMemory>() {
+            Some(memory) if file.is_restored() => memory.restored(),
+            Some(memory) => memory,
+            None => {
+                let read = |name: &str| fs::read_to_string(data_dir.join(name)).unwrap_or_default();
+                PagingMemory::from_name_lists(read, now.wall)
+            }
+        };
+        let paging = memory.pages().map(|page| (page.key(), page.clone())).collect();
+        let mut watch = ProblemWatch::new(&me.to_string(), settings.page_after, memory, now);
+        let cluster = format!("{:.8}", cluster.to_string());
+        let sender = Sender {
+            id: format!("quorate/{cluster}/{me}"),
+            name: format!("replica {me} of cluster {cluster}"),
+        };
+        let first = assess(&mut watch, &[], None, &settings.links, now);
+        let pager = Pager::start(settings.delivery.clone(), sender, file, first);
+        shared.set_has_destinations(pager.has_destinations());
         Self(Arc::new(Mutex::new(ProblemState {
             watch,
-            sources_file,
-            pages_file,
-            blind_file,
+            pager,
+            settings,
             stopwatch: Stopwatch::start(),
             shared,
             reviews: ReviewSchedule::default(),
             renewed: None,
-            paging: BTreeMap::new(),
+            paging,
             entries: Vec::new(),
         })))
+    }
+
+    pub(crate) fn pager(&self) -> Pager {
+        self.lock().pager.clone()
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, ProblemState> {
@@ -103,16 +131,44 @@ impl ProblemState {
         self.entries.extend(entries.into_iter().take(capacity));
     }
 
-    pub(super) fn publish(&mut self, problems: Vec<Problem>, webhook: Option<&WebhookQueue>) {
+    /// Posts the entries of a block that people should see.
+    pub(super) fn post_entries(&self, entries: &[HistoryEntry], genesis: &Genesis) {
+        let is_wanted = |entry: &&HistoryEntry| {
+            self.settings.webhook_shadow_plans || entry.kind != HistoryKind::ShadowPlan
+        };
+        for entry in entries.iter().filter(is_wanted) {
+            chat_events::for_entry(entry, genesis, steady_clock())
+                .inspect(|event| self.pager.push_event(event));
+        }
+    }
+
+    pub(super) fn post_engine_error(&self, target: &TargetId, error: &str, genesis: &Genesis) {
+        let error = (!self.settings.delivery.omits_error_text()).then_some(error);
+        self.pager.push_event(&chat_events::for_engine_error(target, error, genesis, steady_clock()));
+    }
+
+    /// Returns a note for each silence, so that every view of the problems shows it.
+    pub(super) fn silence_faults(&self, replica: &str) -> impl Iterator<Item = Fault> {
+        self.pager.silences().into_iter().map(move |silence| {
+            let name = if silence.name == "*" { "everything" } else { &silence.name };
+            let cause = format!(
+                "{name} is silenced until {} (reason given: {:?})",
+                format_date(silence.until),
+                silence.reason
+            );
+            Fault::new(ProblemKind::Silenced, Subject::Replica(replica.to_owned()), escape_line(&cause))
+        })
+    }
+
+    pub(super) fn publish(&mut self, problems: Vec<Problem>, state: &ReplicatedState) {
+        let now = self.now();
+        self.pager.publish(assess(&mut self.watch, &problems, Some(state), &self.settings.links, now));
         let pages = problems.iter().filter(|problem| problem.severity == Severity::Page);
         let mut ended =
             std::mem::replace(&mut self.paging, pages.map(|page| (page.key(), page.clone())).collect());
         let started = Vec::from_iter(
             self.paging.iter().filter(|(key, _)| ended.remove(key).is_none()).map(|(_, page)| page),
         );
-        if let Some(webhook) = webhook {
-            webhook.notify_pages(&started, &ended, &problems);
-        }
         // An outage has an entry of its own, and other replicas could not confirm a local problem.
         let changes =
             started.iter().map(|page| (*page, true)).chain(ended.values().map(|page| (page, false)));
@@ -122,8 +178,24 @@ impl ProblemState {
             Vec::from_iter(recorded.map(|(page, has_started)| HistoryEntry::for_page(page, has_started)));
         self.add_entries(entries);
         self.shared.publish(problems);
-        self.sources_file.save(self.watch.inputs().steady_sources().map(SourceId::as_str));
-        self.pages_file.save(self.watch.unconfirmed_pages());
-        self.blind_file.save(self.watch.blind_pages());
+    }
+}
+
+fn assess(
+    watch: &mut ProblemWatch,
+    problems: &[Problem],
+    state: Option<&ReplicatedState>,
+    links: &PageLinks,
+    now: Moment,
+) -> Assessment {
+    let Incidents { open: mut incidents, endings } = watch.incidents(problems, state, now);
+    for incident in &mut incidents {
+        incident.message.link = links.find(&incident.subjects);
+    }
+    Assessment {
+        incidents,
+        endings,
+        state: watch.take_memory_change().then(|| serde_json::to_value(watch.memory()).ok()).flatten(),
+        is_working: watch.is_watching(now) && service_level(problems) != ServiceLevel::Holding,
     }
 }

@@ -173,10 +173,11 @@ impl ControlFixture {
             submissions,
             questions: mpsc::channel(1).1,
             recent: Default::default(),
-            webhook: None,
-            problems: super::problems::ProblemHandle::new(
-                quorate_explain::problems::DEFAULT_PAGE_AFTER,
-                &std::env::temp_dir(),
+            problems: super::problems::ProblemHandle::start(
+                Default::default(),
+                (committee.cluster(), LOCAL_REPLICA),
+                // The directory is removed at once, so no state is shared between tests.
+                tempfile::tempdir().expect("a directory").path(),
                 Default::default(),
             ),
             store: None,

@@ -743,7 +743,9 @@ pub fn router(metrics: &Metrics, sources: MetricSources) -> Router {
     let problems = ProblemMetrics { problems: metrics.problems.clone(), status: sources.status.clone() };
     registry.register_collector(Box::new(problems));
     registry.register_collector(Box::new(sources));
-    Router::new().route(routes::METRICS, get(serve_metrics)).with_state(Arc::new(registry))
+    Router::new()
+        .route(routes::METRICS, get(serve_metrics))
+        .with_state((Arc::new(registry), metrics.problems.clone()))
 }
 
 #[cfg(test)]
@@ -756,7 +758,14 @@ pub(crate) fn describe(document: &mut crate::api::OpenApiBuilder) {
     );
 }
 
-async fn serve_metrics(State(registry): State<Arc<Registry>>) -> Response {
+async fn serve_metrics(
+    State((registry, problems)): State<(Arc<Registry>, SharedProblems)>,
+    headers: axum::http::HeaderMap,
+) -> Response {
+    // quorate's own commands read the metrics too, but raise no alerts.
+    if !headers.get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"quorate/")) {
+        problems.record_scrape();
+    }
     let mut body = String::new();
     match text::encode(&mut body, &registry) {
         Ok(()) => {

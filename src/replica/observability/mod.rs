@@ -2,8 +2,8 @@
 //!
 //! Invariant: no decision of the control loop depends on them.
 
+pub(crate) mod chat_events;
 pub(crate) mod event;
 pub mod metrics;
 pub(crate) mod recent_history;
 pub(crate) mod tracing_cycle;
-pub(crate) mod webhook;

@@ -20,7 +20,7 @@ use tokio::{
 
 use crate::{
     Membership, ReplicaError, ReplicaEvent, StoreStartError,
-    api::{self, AgentActivity, AgentApi, ClosedEpoch, OnCallSources},
+    api::{self, AgentActivity, AgentApi, ClosedEpoch, OnCallSources, paging::OwnPager},
     control::{
         ControlContext, ControlExit, ControlRecoveryData, ControlTask, problems::ProblemHandle,
         publisher::StatePublisher,
@@ -30,7 +30,6 @@ use crate::{
     observability::{
         metrics::{self, Metrics},
         recent_history::RecentHistory,
-        webhook::WebhookQueue,
     },
     process::{keyed_api::KeyedApi, lineage_file::LineageFile, servers::HttpServers},
     status,
@@ -58,6 +57,7 @@ use quorate_ingest::{
 };
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_monitor::{Monitor, MonitorParameters};
+use quorate_pager::Pager;
 use quorate_runtime::{causes::error_chain, clock, http::server, telemetry::CycleTracer};
 use quorate_store::{ArchiveReader, NewestDocuments, StoreIdentity, StoreWriter};
 use quorate_types::Height;
@@ -89,7 +89,7 @@ pub(crate) struct CrossEpochState {
     /// The feed of the newest epoch that this process has run in.
     feed: Option<watch::Receiver<Arc<Feed>>>,
     recent: RecentHistory,
-    webhook: Option<WebhookQueue>,
+    pub(crate) pager: Pager,
     problems: ProblemHandle,
     agents: AgentActivity,
     /// Whether the clock was set back, so that the monitor's windows lie in the future.
@@ -99,7 +99,7 @@ pub(crate) struct CrossEpochState {
 impl CrossEpochState {
     pub(crate) fn new(
         config: &ReplicaConfig,
-        on_call: OnCallSettings,
+        mut on_call: OnCallSettings,
         member: &Membership,
         tracer: CycleTracer,
         event_sender: mpsc::Sender<ReplicaEvent>,
@@ -112,8 +112,14 @@ impl CrossEpochState {
         let status = watch::Sender::new(initial_status(config, member));
         let monitor_parameters = monitor_parameters(&member.genesis);
         let metrics = Arc::new(Metrics::new());
+        if let Some(url) = &config.webhook {
+            on_call.delivery.add_webhook(url.reveal());
+        }
+        let identity = (member.root.committee().cluster(), member.me);
+        let problems = ProblemHandle::start(on_call, identity, &config.data_dir, metrics.problems.clone());
         Self {
-            problems: ProblemHandle::new(on_call.page_after, &config.data_dir, metrics.problems.clone()),
+            pager: problems.pager(),
+            problems,
             agents: AgentActivity::default(),
             needs_new_monitor: false,
             tracer,
@@ -130,13 +136,6 @@ impl CrossEpochState {
             event_sender,
             feed: None,
             recent: RecentHistory::default(),
-            webhook: config.webhook.as_ref().map(|url| {
-                WebhookQueue::start(
-                    url.reveal(),
-                    member.root.committee().cluster(),
-                    on_call.webhook_shadow_plans,
-                )
-            }),
         }
     }
 
@@ -269,16 +268,16 @@ impl ReplicaTasks {
         };
         let dependencies = store.as_ref().map(|store: &StoreChannels| store.breaker.clone()).into_iter();
         let outside = ExternalState::new(
-            dependencies
-                .chain(lasting.tracer.circuit_breaker())
-                .chain(lasting.webhook.as_ref().map(WebhookQueue::circuit_breaker)),
+            dependencies.chain(lasting.tracer.circuit_breaker()).chain(lasting.pager.circuit_breakers()),
             &agent_api,
             &listener,
             &member.root,
         );
         let recovery_alarm = Arc::clone(&outside.recovery_alarm);
         let keyed = KeyedApi::new(config, member, &agent_api, lasting.status.subscribe());
-        let mut router = epoch_routes(agent_api, &lasting.metrics, sources);
+        let owner = agent_api.members.operators.owner_of(me).unwrap_or_default().to_owned();
+        let mut router = epoch_routes(agent_api, &lasting.metrics, sources)
+            .layer(Extension(OwnPager { pager: lasting.pager.clone(), owner }));
         let (on_call, questions) = OnCallSources::new(
             lasting.recent.clone(),
             lasting.lineage.lineage.clone(),
@@ -301,7 +300,6 @@ impl ReplicaTasks {
             submissions,
             questions,
             recent: lasting.recent.clone(),
-            webhook: lasting.webhook.clone(),
             problems: lasting.problems.clone(),
             store,
             store_lag_max: config.database_lag_max_blocks.get(),

@@ -52,12 +52,13 @@ async fn serve_status(
     problems: Option<Extension<SharedProblems>>,
 ) -> Json<StatusReport> {
     let mut status = status.borrow().clone();
-    let problems = problems.unwrap_or_default().current(&status);
+    let shared = problems.unwrap_or_default();
+    let problems = shared.current(&status);
     // The control task sets the level, unless it hangs.
     if service_level(&problems) > status.works {
         show_problems(&mut status, &problems);
     }
-    Json(StatusReport { is_inferred: false, status, problems })
+    Json(StatusReport { is_inferred: false, can_page: Some(shared.can_page()), status, problems })
 }
 
 async fn serve_summary(State(status): State<watch::Receiver<StatusSnapshot>>) -> Json<StatusSnapshot> {

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a list that the control task has stopped updating is served with a problem that says so.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_api::status::{StatusSnapshot, infer_problems};
 use quorate_explain::problems::{Problem, ProblemKind, Severity, Subject};
@@ -12,20 +12,47 @@ use quorate_types::Millis;
 /// The age from which a list shows that the control task hangs, for example on a disk. It is renewed every second.
 const MAX_AGE: Millis = Millis::from_secs(120);
 
-/// The newest list with its age, once there is one.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct SharedProblems(Arc<Mutex<Option<PublishedList>>>);
+/// How long after a scrape the metrics count as watched. Prometheus drops a series that is scraped less often.
+const SCRAPE_LIFETIME: Millis = Millis::from_secs(300);
 
-type PublishedList = (Vec<Problem>, Stopwatch);
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SharedProblems(Arc<Mutex<Published>>);
+
+#[derive(Debug, Default)]
+struct Published {
+    /// The newest list with its age, once there is one.
+    list: Option<(Vec<Problem>, Stopwatch)>,
+    has_destinations: bool,
+    last_scrape: Option<Stopwatch>,
+}
 
 impl SharedProblems {
     pub(crate) fn publish(&self, problems: Vec<Problem>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((problems, Stopwatch::start()));
+        self.lock().list = Some((problems, Stopwatch::start()));
+    }
+
+    pub(crate) fn set_has_destinations(&self, has_destinations: bool) {
+        self.lock().has_destinations = has_destinations;
+    }
+
+    pub(crate) fn record_scrape(&self) {
+        self.lock().last_scrape = Some(Stopwatch::start());
+    }
+
+    /// Returns whether a page could reach anyone.
+    pub(crate) fn can_page(&self) -> bool {
+        let published = self.lock();
+        published.has_destinations
+            || published.last_scrape.is_some_and(|scrape| scrape.elapsed() <= SCRAPE_LIFETIME)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Published> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the newest list. Until there is one, the problems are taken from `status`.
     pub(crate) fn current(&self, status: &StatusSnapshot) -> Vec<Problem> {
-        let newest = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let newest = self.lock().list.clone();
         let Some((mut problems, published)) = newest else { return infer_problems(status) };
         if published.elapsed() > MAX_AGE {
             let mut hung =

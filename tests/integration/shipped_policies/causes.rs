@@ -33,7 +33,10 @@ fn cause_after(replica: &mut ScenarioReplica, at: ScenarioWindow, metrics: Vec<M
     }
     replica.close_window(WindowIndex::from_time(at.time(), WINDOW));
     let mut problems = replica.problems(at.time().plus(WINDOW)).into_iter();
-    problems.find(|problem| problem.kind == ProblemKind::Symptom).map(|page| page.cause).unwrap_or_default()
+    problems
+        .rfind(|problem| matches!(problem.kind, ProblemKind::Symptom | ProblemKind::UntrackedPause))
+        .map(|page| page.cause)
+        .unwrap_or_default()
 }
 
 fn assert_why_contains(replica: &ScenarioReplica, text: &str) {
@@ -103,7 +106,7 @@ fn why_explains_the_page_for_a_pause_of_unknown_origin() {
         let runs = ExportTimes::new(window).gauge("runs", &[], if has_planned { 0 } else { 9 });
         cause = cause_after(&mut replica, window, vec![runs]);
     }
-    assert!(cause.starts_with("found paused"), "{cause}");
+    assert!(cause.contains("a failed or lost plan"), "{cause}");
     let why = replica.explain(0);
     assert_eq!(why.reason, "found_paused");
     assert!(why.next.is_some_and(|next| next.contains("resume the target in the engine")));

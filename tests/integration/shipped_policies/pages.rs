@@ -57,7 +57,7 @@ fn paging_windows(backlog: impl Fn(u32) -> Option<u32>) -> Vec<bool> {
     pages(POLICY, |at| gauges(at, backlog(at.window))).iter().map(|pages| !pages.is_empty()).collect()
 }
 
-fn submit_request(
+pub(super) fn submit_request(
     replica: &mut ScenarioReplica,
     at: ScenarioWindow,
     key: &SecretKey,
@@ -150,7 +150,7 @@ fn a_page_outlasts_lost_data_and_ends_with_an_observed_recovery() {
         30..60 | 90..120 => None,
         120.. => Some(0),
     });
-    assert!(!pages[20..120].contains(&false) && !pages[122..].contains(&true), "{pages:?}");
+    assert!(!pages[20..126].contains(&false) && !pages[128..].contains(&true), "{pages:?}");
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn a_page_that_outlasts_lost_data_survives_a_restart() {
             replica.restart(at.time());
         }
         let pages = pages_after(&mut replica, at, gauges(at, backlog));
-        assert_eq!(pages == [ProblemKind::Symptom], (19..60).contains(&at.window), "{}", at.window);
+        assert_eq!(pages == [ProblemKind::Symptom], (19..66).contains(&at.window), "{}", at.window);
     }
 }
 
@@ -212,7 +212,7 @@ fn a_first_value_that_may_be_a_burst_pages_unless_it_makes_no_difference() {
         let mut kinds = pages.concat();
         kinds.dedup();
         assert_eq!(kinds, expected, "{what}");
-        assert_eq!(pages[100..].concat(), [], "{what}");
+        assert_eq!(pages[106..].concat(), [], "{what}");
     }
 }
 

@@ -17,7 +17,7 @@ use quorate_documents::{
 };
 use quorate_explain::{
     DecisionRecorder, Explanation, LocalFacts,
-    problems::{DEFAULT_PAGE_AFTER, Moment, Problem, ProblemWatch},
+    problems::{DEFAULT_PAGE_AFTER, Fault, Incidents, Moment, PagingMemory, Problem, ProblemWatch},
 };
 use quorate_ingest::body::MAX_BODY_BYTES;
 use quorate_knowledge::{
@@ -97,7 +97,7 @@ impl ScenarioReplica {
             tracker: Tracker::default(),
             driver,
             recorder,
-            watch: ProblemWatch::new(DEFAULT_PAGE_AFTER, Vec::new(), moment(start)),
+            watch: ProblemWatch::new("r0", DEFAULT_PAGE_AFTER, PagingMemory::default(), moment(start)),
             received_points: BTreeMap::new(),
             tip,
             submitted: Vec::new(),
@@ -177,6 +177,11 @@ impl ScenarioReplica {
 
     /// Reviews the policies, as a replica does after each window, and lists the problems.
     pub(super) fn problems(&mut self, now: UnixMillis) -> Vec<Problem> {
+        self.problems_with(Vec::new(), now)
+    }
+
+    /// Like [`Self::problems`], for a replica whose components have these faults.
+    pub(super) fn problems_with(&mut self, faults: Vec<Fault>, now: UnixMillis) -> Vec<Problem> {
         let (cycle, now) = (self.driver.cycle(), moment(now));
         let catalog = self.monitor.catalog();
         let points = self.received_points.iter().map(|(source, points)| (source, *points));
@@ -184,17 +189,27 @@ impl ScenarioReplica {
         self.watch.record_sources(points, catalog, &self.genesis.parameters, now);
         let local = LocalFacts { catalog: Some(catalog), ..LocalFacts::default() };
         self.watch.review_policies(&self.recorder, cycle, local, now);
-        self.watch.assess(Vec::new(), cycle.state(), now)
+        self.watch.assess(faults, cycle.state(), now)
     }
 
-    /// Forgets what a replica has only in memory: the monitor's streams, and most of the list of problems.
+    pub(super) fn incidents(&mut self, problems: &[Problem], now: UnixMillis) -> Incidents {
+        self.watch.incidents(problems, Some(self.driver.cycle().state()), moment(now))
+    }
+
+    /// Restarts as if from a backup of this moment.
+    pub(super) fn restore(&mut self, now: UnixMillis) {
+        self.restart(now);
+        self.watch =
+            ProblemWatch::new("r0", DEFAULT_PAGE_AFTER, self.watch.memory().clone().restored(), moment(now));
+    }
+
+    /// Forgets what a replica has only in memory: the monitor's streams, and what it has seen of its sources.
     pub(super) fn restart(&mut self, now: UnixMillis) {
         self.monitor = new_monitor(self.state(), now, now);
         self.received_points.clear();
-        let steady = self.watch.inputs().steady_sources().cloned().collect();
-        let mut watch = ProblemWatch::new(DEFAULT_PAGE_AFTER, steady, moment(now));
-        watch.restore_pages(self.watch.unconfirmed_pages(), self.watch.blind_pages());
-        self.watch = watch;
+        let stored = serde_json::to_value(self.watch.memory()).expect("it is valid JSON");
+        let memory = serde_json::from_value(stored).expect("it can be read again");
+        self.watch = ProblemWatch::new("r0", DEFAULT_PAGE_AFTER, memory, moment(now));
     }
 
     fn run_until_idle(&mut self, now: UnixMillis) {

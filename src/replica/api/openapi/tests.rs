@@ -47,6 +47,7 @@ fn generate_document() -> Value {
         api::offences::describe,
         api::engine_errors::describe,
         api::heads::describe,
+        api::paging::describe,
         api::operator_requests::describe,
         api::outdated_agents::describe,
         api::plans::describe,

@@ -30,7 +30,7 @@ use quorate_documents::{
 use quorate_execute::feed::Feed;
 use quorate_explain::{
     DecisionRecorder,
-    problems::{Moment, ProblemWatch},
+    problems::{Moment, PagingMemory, ProblemWatch},
 };
 use quorate_knowledge::log::change::FoldChange;
 use quorate_monitor::{LossCause, Monitor, MonitorParameters, Origins, RequestOrigin, heartbeat::Heartbeat};
@@ -151,7 +151,12 @@ impl LoopReplica {
             monitor: self.new_monitor(cycle.state().genesis()),
             feed: self.new_feed(&cycle),
             status: StatusBuilder::new(self.now.0),
-            watch: ProblemWatch::new(Millis::from_secs(PAGE_AFTER), Vec::new(), self.moment()),
+            watch: ProblemWatch::new(
+                "r",
+                Millis::from_secs(PAGE_AFTER),
+                PagingMemory::default(),
+                self.moment(),
+            ),
             origins: self.saved_origins.as_deref().and_then(Origins::restore).unwrap_or_default(),
             named: BTreeSet::new(),
             observed: None,

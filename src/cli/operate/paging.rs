@@ -1,0 +1,202 @@
+//! `quorate silence` and `quorate test-page`: control the delivery of pages.
+//!
+//! Each replica delivers its own pages, so each is asked by itself. Invariant: every replica gets its own line.
+
+use std::fmt;
+
+use anyhow::anyhow;
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{
+    ExitCode, Failure,
+    common::{connection::ClusterFlags, text::parse_reason},
+    output::CliOutput,
+};
+use quorate_api::{
+    paging::{SilenceRequest, SilenceResponse, TestPageRequest, TestPageResponse, TestPageResult},
+    routes,
+};
+use quorate_client::{
+    access::Connection,
+    paging::{PagingRefusal, post_to_all},
+};
+use quorate_explain::text::{escape_line, format_date};
+use quorate_types::{InvalidDuration, Millis, UnixMillis, parse_duration_within};
+
+const SILENCE_EXAMPLES: &str = "\
+Examples:
+  quorate silence etl --for 2h --reason \"the warehouse is being migrated\"
+  quorate silence 'airflow/dag/sales_*' --for 30m --reason deploy
+  quorate silence --all --for 1h --reason \"Airflow upgrade\"
+  quorate silence etl --end
+
+NAME is a name in the engine, or that of a target, a policy, a source or a replica. In it, * stands for any text.
+
+Open pages end as silenced, and whatever is still wrong when the silence ends pages again. quorate keeps acting; \
+`quorate stop` prevents that. Prometheus alerts are not silenced. Each replica stores its own silences, and one that \
+belongs to another party is skipped.
+
+Exit codes: 0 each of your replicas has stored the change, 3 only some have, 1 none has, 4 all belong to other parties.";
+
+const TEST_PAGE_EXAMPLES: &str = "\
+Examples:
+  quorate test-page
+
+This is a real page, which wakes the person on call. It ignores routes and silences, and ends by itself after two \
+minutes. A replica that belongs to another party is skipped.
+
+Exit codes: 0 every destination has accepted it, 3 only some have, 1 none has, 4 all replicas belong to other parties.";
+
+/// Hold back pages and warnings during maintenance
+#[derive(Debug, clap::Args)]
+#[command(after_help = SILENCE_EXAMPLES)]
+pub(crate) struct SilenceArgs {
+    /// What to silence
+    #[arg(required_unless_present = "all")]
+    name: Option<String>,
+    /// Silence everything, including the pages about quorate itself
+    #[arg(long, conflicts_with = "name")]
+    all: bool,
+    /// How long the silence lasts, such as 2h; at most 30d
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_silence_duration, required_unless_present = "end")]
+    lasts: Option<Millis>,
+    /// Why; `quorate status` shows it
+    #[arg(long, value_name = "TEXT", value_parser = parse_reason, required_unless_present = "end")]
+    reason: Option<String>,
+    /// End this silence now
+    #[arg(long, conflicts_with_all = ["lasts", "reason"])]
+    end: bool,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
+
+/// Send a test page to every destination
+#[derive(Debug, clap::Args)]
+#[command(after_help = TEST_PAGE_EXAMPLES)]
+pub(crate) struct TestPageArgs {
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
+
+/// The result for one replica, or for one of its destinations.
+#[derive(Default, Serialize)]
+struct ResultLine {
+    url: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    destination: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    until_ms: Option<UnixMillis>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+    /// Whether the replica is not expected to do this, so that its error does not count.
+    skipped: bool,
+    #[serde(skip)]
+    done: String,
+}
+
+impl fmt::Display for ResultLine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let place = self
+            .destination
+            .as_ref()
+            .map_or_else(|| self.url.clone(), |name| format!("{name} (from {})", self.url));
+        let line = match &self.error {
+            Some(error) if self.skipped => format!("skipped  {place}: {error}"),
+            Some(error) => format!("FAILED   {place}: {error}"),
+            None => format!("ok       {place}: {}", self.done),
+        };
+        f.write_str(&escape_line(&line))
+    }
+}
+
+fn parse_silence_duration(text: &str) -> Result<Millis, InvalidDuration> {
+    parse_duration_within(text, Millis::from_secs(1)..=quorate_pager::MAX_SILENCE)
+}
+
+pub(crate) async fn silence(arguments: SilenceArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    let shown = arguments.name.clone().unwrap_or_else(|| "everything".to_owned());
+    let request = SilenceRequest {
+        name: arguments.name.unwrap_or_else(|| "*".to_owned()),
+        duration_ms: arguments.lasts.unwrap_or(Millis::ZERO),
+        reason: arguments.reason.unwrap_or_default(),
+    };
+    let lines = ask(&arguments.cluster, routes::SILENCES, &request, |SilenceResponse { until_ms }| {
+        let done = if arguments.end {
+            format!("the silence of {shown} has ended")
+        } else {
+            format!("{shown} is silenced until {}", format_date(until_ms))
+        };
+        vec![ResultLine { until_ms: Some(until_ms), done, ..ResultLine::default() }]
+    });
+    report(&lines.await?, output, "no replica has changed its silences")
+}
+
+pub(crate) async fn test_page(arguments: TestPageArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    let lines = ask(
+        &arguments.cluster,
+        routes::TEST_PAGE,
+        &TestPageRequest {},
+        |TestPageResponse { destinations }| {
+            if destinations.is_empty() {
+                let error =
+                    "it has no destination; add a [[destination]] to its replica.toml (docs/paging.md)";
+                return vec![ResultLine {
+                    error: Some(error.to_owned()),
+                    skipped: true,
+                    ..ResultLine::default()
+                }];
+            }
+            let line = |TestPageResult { destination, error }| ResultLine {
+                destination: Some(destination),
+                error,
+                done: "accepted; check that it reaches a person".to_owned(),
+                ..ResultLine::default()
+            };
+            destinations.into_iter().map(line).collect()
+        },
+    );
+    report(&lines.await?, output, "the test page has not reached any destination")
+}
+
+/// The lines of all replicas, and whether each has refused the operator.
+struct Answers {
+    lines: Vec<ResultLine>,
+    are_all_refused: bool,
+}
+
+async fn ask<T: DeserializeOwned + Send + 'static>(
+    cluster: &ClusterFlags,
+    path: &str,
+    request: &impl Serialize,
+    describe: impl Fn(T) -> Vec<ResultLine>,
+) -> Result<Answers, Failure> {
+    let Connection { client, urls, .. } = cluster.to_access().connect().await?;
+    let responses = post_to_all(&client, &urls, path, request).await;
+    let are_all_refused =
+        responses.iter().all(|response| matches!(response, Err(PagingRefusal::Forbidden(_))));
+    let mut lines = Vec::new();
+    for (url, response) in urls.iter().zip(responses) {
+        let described = response.map_or_else(
+            |refusal| {
+                let skipped = matches!(refusal, PagingRefusal::Forbidden(_));
+                vec![ResultLine { error: Some(refusal.to_string()), skipped, ..ResultLine::default() }]
+            },
+            &describe,
+        );
+        lines.extend(described.into_iter().map(|line| ResultLine { url: url.clone(), ..line }));
+    }
+    Ok(Answers { lines, are_all_refused })
+}
+
+fn report(answers: &Answers, output: CliOutput, failure: &'static str) -> Result<ExitCode, Failure> {
+    answers.lines.iter().try_for_each(|line| output.event(line))?;
+    if answers.are_all_refused {
+        Err(Failure::refusal_error(anyhow!(failure)))
+    } else if answers.lines.iter().all(|line| line.error.is_some()) {
+        Err(Failure::operation_error(anyhow!(failure)))
+    } else if answers.lines.iter().any(|line| line.error.is_some() && !line.skipped) {
+        Ok(ExitCode::Degraded)
+    } else {
+        Ok(ExitCode::Done)
+    }
+}

@@ -1,0 +1,110 @@
+//! Judges what a policy's newest readings show, whatever its detector remembers.
+//!
+//! A gap in the data resets a detector, so the lack of a finding proves nothing. Invariant: only data that is there, or
+//! a counter without events, is evidence of health.
+
+use super::{ChainWalk, verdict::Demand};
+use quorate_documents::{
+    finding::Symptom,
+    policy::{Condition, Statistic, ThresholdSide},
+    reading::IndicatorReading,
+};
+use quorate_knowledge::windows::merge::selector_matches;
+use quorate_types::Millis;
+
+/// What one window shows of a policy's symptom.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Evidence {
+    /// The detector reports the symptom, which is this old.
+    Found {
+        age: Millis,
+    },
+    /// The condition holds, and the detector waits until it has done so for `hold`.
+    Pending {
+        hold: Millis,
+    },
+    /// The value is between the threshold and `until`, so it neither starts a symptom nor ends one.
+    Between {
+        is_certain: bool,
+    },
+    Clear,
+    /// A counter or a histogram has had no value for this long, which may only mean that it has no events.
+    Gap {
+        age: Millis,
+    },
+    Unknown,
+}
+
+impl ChainWalk<'_> {
+    pub(super) fn evidence(&self) -> Evidence {
+        let now = self.evaluation.window.closed_at;
+        if let Some(finding) = self.symptom().filter(|finding| finding.symptom != Symptom::Blind) {
+            // A model has a finding in every window, even if its pool has the right size.
+            let is_satisfied = finding.symptom == Symptom::Capacity
+                && self.goal_fault().is_none()
+                && self.policy.action.as_ref().is_none_or(|action| {
+                    matches!(self.demand(action, finding), Demand::Met | Demand::Optional)
+                });
+            if !is_satisfied {
+                return Evidence::Found { age: now.since(finding.since) };
+            }
+        }
+        if self.lacks_input() {
+            return Evidence::Unknown;
+        }
+        if let Some((_, hold)) = self.cycle.pending_symptom(self.index) {
+            return Evidence::Pending { hold };
+        }
+        let decides_on_new_samples = matches!(
+            self.policy.condition,
+            Condition::Capacity(_) | Condition::Goal(_) | Condition::Brake { .. }
+        );
+        let is_doubtful =
+            self.evaluation.finding(self.index).is_some() || self.cycle.symptom_start(self.index).is_some();
+        if self.symptom().is_none() && (is_doubtful || decides_on_new_samples && self.is_between_samples()) {
+            return Evidence::Unknown;
+        }
+        self.threshold_evidence().unwrap_or(Evidence::Clear)
+    }
+
+    fn threshold_evidence(&self) -> Option<Evidence> {
+        let Condition::Threshold { side, enter, leave, .. } = self.policy.condition else { return None };
+        if self.policy.calendar_condition().is_some() {
+            return None;
+        }
+        if let IndicatorReading::NoSamples { since: Some(since), .. } = self.reading() {
+            let is_gap =
+                self.policy.indicator.statistic != Statistic::Increase || self.counter_gap().is_some();
+            return is_gap.then(|| Evidence::Gap { age: self.evaluation.window.closed_at.since(since) });
+        }
+        let value = self.reading().value()?;
+        let is_unrecovered = |point| match side {
+            ThresholdSide::Above => point >= enter || point > leave,
+            ThresholdSide::Below => point <= enter || point < leave,
+        };
+        let ends = [value.low, value.high].map(is_unrecovered);
+        ends.contains(&true).then_some(Evidence::Between { is_certain: !ends.contains(&false) })
+    }
+
+    /// Returns whether the condition cannot be decided, because of its own inputs or those of a policy that it refers to.
+    fn lacks_input(&self) -> bool {
+        self.lost_input().is_some()
+            || self.referenced().any(|index| self.of_policy(index).lost_input().is_some())
+    }
+
+    /// Returns whether an input has no value because its sender has ended the last of its series. The monitor remembers
+    /// that only briefly.
+    pub(super) fn has_ended_input(&self) -> bool {
+        let Some(catalog) = self.local.catalog.filter(|_| !self.watches_silence()) else { return false };
+        let rules = self.cycle.state().genesis().rules;
+        self.inputs().any(|(indicator, reading)| {
+            let IndicatorReading::NoSamples { since: Some(since), .. } = reading else { return false };
+            let mut ended = catalog.ended_series(&indicator.selector);
+            ended.any(|(series, at)| at >= since && selector_matches(rules, &indicator.selector, series))
+        })
+    }
+
+    pub(super) fn has_input_without_value(&self) -> bool {
+        self.inputs().any(|(_, reading)| reading.value().is_none())
+    }
+}

@@ -1,0 +1,123 @@
+//! Gives the list of problems one view of a policy, from the same links that `why` shows.
+//!
+//! Invariant: it remembers nothing.
+
+use super::{ChainWalk, Evidence, Judgement, LocalFacts, Verdict};
+use crate::{
+    evaluation::Evaluation,
+    problems::{Fault, ProblemKind, Subject},
+    text::{describe_condition, escape_line},
+};
+use quorate_cycle::Cycle;
+use quorate_documents::policy::{ActionKind, Condition};
+
+/// One policy in the newest confirmed window.
+pub(crate) struct PolicyReview<'a> {
+    walk: ChainWalk<'a>,
+    pub(crate) evidence: Evidence,
+    pub(crate) judgement: Option<Judgement>,
+}
+
+/// Who has paused the target of a policy that pauses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pause {
+    None,
+    ByPolicy,
+    /// A person has paused it, or has stopped it after the policy did.
+    ByPerson {
+        has_taken_over: bool,
+    },
+}
+
+impl<'a> PolicyReview<'a> {
+    pub(crate) fn new(
+        cycle: &'a Cycle,
+        evaluation: &'a Evaluation,
+        index: usize,
+        local: LocalFacts<'a>,
+    ) -> Self {
+        let walk = ChainWalk::new(cycle, evaluation, index, local);
+        Self { evidence: walk.evidence(), judgement: walk.judge(), walk }
+    }
+
+    pub(crate) fn verdict(&self) -> Option<Verdict> {
+        self.judgement.as_ref().map(|judgement| judgement.verdict)
+    }
+
+    pub(crate) const fn has_action(&self) -> bool {
+        self.walk.policy.action.is_some()
+    }
+
+    /// Returns whether the policy pages as soon as it has its symptom.
+    pub(crate) fn would_page(&self) -> bool {
+        self.walk.would_page()
+            && !matches!(self.walk.policy.condition, Condition::Capacity(_) | Condition::Goal(_))
+    }
+
+    /// Returns whether a symptom would lead to a plan or a page.
+    pub(crate) fn would_respond(&self) -> bool {
+        self.walk.would_respond()
+    }
+
+    /// Returns whether shadow mode, a stop or a freeze keeps the policy from acting.
+    pub(crate) fn is_held(&self) -> bool {
+        self.walk.policy.action.as_ref().is_some_and(|action| self.walk.standing_hold(action).is_some())
+    }
+
+    pub(crate) fn pause(&self) -> Pause {
+        let Some(action) = &self.walk.policy.action else { return Pause::None };
+        let state = self.walk.cycle.state();
+        if self.walk.has_paused_its_target() {
+            let is_stopped =
+                state.genesis().target_index(&action.target).is_some_and(|it| state.is_taken_over(it));
+            if is_stopped { Pause::ByPerson { has_taken_over: true } } else { Pause::ByPolicy }
+        } else if action.change == ActionKind::Pause && self.walk.is_at_rest(action) {
+            Pause::ByPerson { has_taken_over: false }
+        } else {
+            Pause::None
+        }
+    }
+
+    /// Returns whether the sender has ended a series that the policy reads. `had_ended` is the previous answer.
+    pub(crate) fn has_ended(&self, had_ended: bool) -> bool {
+        had_ended && self.walk.has_input_without_value() || self.walk.has_ended_input()
+    }
+
+    /// Returns the fault of a policy that pages for its symptom or its pause.
+    pub(crate) fn symptom_fault(&self) -> Fault {
+        let walk = &self.walk;
+        let symptom = walk.symptom().map(|finding| walk.describe_finding(finding));
+        let cause = match (walk.has_paused_its_target(), symptom) {
+            (true, Some(symptom)) => format!("paused until you resume it in the engine; {symptom}"),
+            (true, None) => "paused until you resume it in the engine".to_owned(),
+            (false, symptom) => symptom.unwrap_or_else(|| describe_condition(walk.policy)),
+        };
+        Fault::new(ProblemKind::Symptom, self.subject(), escape_line(&cause))
+            .since(walk.cycle.symptom_start(walk.index))
+            .worded(walk.word_symptom(self.judgement.as_ref()))
+    }
+
+    /// Returns the judgement as a fault of this kind.
+    pub(crate) fn fault(&self, kind: ProblemKind) -> Fault {
+        let judgement = self.judgement.as_ref();
+        let obstacle = judgement.and_then(|judgement| judgement.obstacle.as_deref());
+        let mut fault = Fault::new(kind, self.subject(), obstacle.map_or("", |obstacle| &obstacle.summary))
+            .since(judgement.and_then(|judgement| judgement.since))
+            .details(obstacle.map(|obstacle| escape_line(&obstacle.step.detail).into_owned()));
+        if let Some(next) = obstacle.and_then(|obstacle| obstacle.next.as_ref()) {
+            fault = fault.next(format!("{next}; for details, run `quorate why {}`", self.walk.policy.name));
+        }
+        if let Some(judgement) = judgement {
+            fault = fault.caused_by(judgement.causes.clone()).causing(judgement.consequences.clone());
+        }
+        if matches!(kind, ProblemKind::PolicyBlind | ProblemKind::NoData) {
+            fault.worded(self.walk.word_blindness(obstacle))
+        } else {
+            fault.worded(self.walk.word_symptom(judgement))
+        }
+    }
+
+    pub(crate) fn subject(&self) -> Subject {
+        Subject::Policy(self.walk.policy.name.clone())
+    }
+}

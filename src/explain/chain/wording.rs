@@ -1,0 +1,276 @@
+//! Describes a policy's problem to someone who has never read its definition.
+//!
+//! Invariant: a title starts with the thing in the engine, and has no measured value.
+
+use super::{ChainWalk, Judgement, Verdict, losses::Loss};
+use crate::{
+    explanation::Obstacle,
+    text::{capitalize, describe_symptom, format_count, format_elapsed, format_time, name_target},
+};
+use quorate_documents::{
+    finding::{Interval, Symptom},
+    observation::time_unit::TimeUnit,
+    plan::DesiredState,
+    policy::{Condition, Indicator, Statistic, ThresholdSide, split_instance_name},
+};
+use quorate_paging::Message;
+use quorate_types::{Quantity, TargetId};
+
+impl ChainWalk<'_> {
+    /// Describes the symptom, and what the loop does about it.
+    pub(super) fn word_symptom(&self, judgement: Option<&Judgement>) -> Message {
+        let thing = self.thing();
+        let obstacle = judgement.and_then(|judgement| judgement.obstacle.as_deref());
+        let next = if self.has_paused_its_target() {
+            self.next_step(None, "fix the cause, then resume it in the engine")
+        } else {
+            self.next_step(obstacle, "find the cause in the engine")
+        };
+        Message {
+            title: format!("{thing}{}", self.what_is_wrong()),
+            thing,
+            seen: self.what_was_seen(),
+            action: self.what_was_done(judgement),
+            next,
+            errors: self.engine_errors(),
+            ..Message::default()
+        }
+    }
+
+    /// Describes the loss of an input.
+    pub(super) fn word_blindness(&self, obstacle: Option<&Obstacle>) -> Message {
+        let thing = self.thing();
+        let is_missing = self.lost_input().is_some_and(|lost| {
+            matches!(
+                lost.loss,
+                Loss::Stopped(_) | Loss::SourceSilent(_) | Loss::StoppedBeforeStart(_) | Loss::NeverRead
+            )
+        });
+        let state = if is_missing { "does not arrive" } else { "is incomplete" };
+        let metric = metric_name(self.lost_input().map_or(&self.policy.indicator, |lost| lost.indicator));
+        Message {
+            title: format!("{thing} is not being checked: the data for \"{metric}\" {state}"),
+            thing,
+            seen: obstacle.map_or_else(String::new, |obstacle| format!("quorate found: {}.", obstacle.step.detail)),
+            action: "It may be healthy or broken. Until the data is back, quorate cannot tell, and will not help it.".to_owned(),
+            next: self.next_step(obstacle, "check it in the engine yourself"),
+            ..Message::default()
+        }
+    }
+
+    fn next_step(&self, obstacle: Option<&Obstacle>, usual: &str) -> String {
+        let advice = obstacle.and_then(|obstacle| obstacle.next.as_deref()).unwrap_or(usual);
+        format!("{}. `quorate why {}` has the details.", capitalize(advice), self.policy.name)
+    }
+
+    fn target(&self) -> Option<TargetId> {
+        match &self.policy.action {
+            Some(action) => Some(action.target.clone()),
+            None => TargetId::new(split_instance_name(&self.policy.name)?.1).ok(),
+        }
+    }
+
+    /// Names the policy's target, or else the series that are wrong.
+    fn thing(&self) -> String {
+        if let Some(target) = self.target() {
+            return name_target(Some(self.cycle.state().genesis()), target.as_str());
+        }
+        let selector = &self.policy.indicator.selector;
+        let source = selector.source.as_ref().map(|source| capitalize(source.as_str()));
+        let selected = selector.attributes.iter().map(|(name, value)| format!("{} {value}", words(name)));
+        let worst = self.evaluation.worst_series.name(self.policy);
+        let part = worst.unwrap_or_else(|| Vec::from_iter(selected).join(", "));
+        match source {
+            Some(source) => format!("{source} {part}").trim_end().to_owned(),
+            None if part.is_empty() => self.policy.name.clone(),
+            None => part,
+        }
+    }
+
+    /// Returns the words that follow the thing. The name of a policy that only pages usually says what is wrong.
+    fn what_is_wrong(&self) -> String {
+        let name =
+            words(split_instance_name(&self.policy.name).map_or(&self.policy.name, |(template, _)| template));
+        let metric = metric_name(&self.policy.indicator);
+        let fact = match self.policy.condition {
+            Condition::Failing(_) => return " keeps failing".to_owned(),
+            Condition::Capacity(_) | Condition::Goal(_) | Condition::Brake { .. } => {
+                return " cannot keep up with its work".to_owned();
+            }
+            Condition::Expression { .. } | Condition::Conservation { .. } | Condition::Detection { .. } => {
+                return format!(": {name}");
+            }
+            Condition::Threshold { side: ThresholdSide::Above, .. } => format!("\"{metric}\" is too high"),
+            Condition::Threshold { side: ThresholdSide::Below, .. } => format!("\"{metric}\" is too low"),
+            Condition::Absence { .. } => format!("\"{metric}\" no longer arrives"),
+            Condition::Inactivity { .. } => format!("\"{metric}\" has stopped rising"),
+        };
+        if self.policy.action.is_some() || name == metric {
+            format!(": {fact}")
+        } else {
+            format!(": {name} ({fact})")
+        }
+    }
+
+    fn what_was_seen(&self) -> String {
+        let at = format_time(self.window_end());
+        let indicator = &self.policy.indicator;
+        match (&self.policy.condition, self.reading().value(), self.symptom()) {
+            (Condition::Threshold { enter, leave, .. }, Some(value), _) => {
+                let unit = self.unit();
+                let period = self.policy.over.map(|over| format!(" in the last {}", format_elapsed(over)));
+                format!(
+                    "At {at}, {} was {}{unit}{}. The limit is {enter}{unit}, and it is healthy again at {leave}{unit}.",
+                    describe_metric(indicator),
+                    describe_value(value),
+                    period.unwrap_or_default(),
+                )
+            }
+            (Condition::Failing(_), _, Some(finding)) => {
+                let count = finding.observed.and_then(|count| count.low.to_i64()).unwrap_or_default();
+                format!(
+                    "At {at}, it had failed {} in a row.",
+                    format_count(count.try_into().unwrap_or(0), "time")
+                )
+            }
+            (Condition::Expression { expression, .. }, ..) => {
+                let inputs = expression.names().iter().zip(self.inputs());
+                let values = inputs.filter_map(|(name, (_, reading))| {
+                    Some(format!("{}: {}", words(name), describe_value(reading.value()?)))
+                });
+                let values = Vec::from_iter(values).join(", ");
+                if values.is_empty() { values } else { format!("At {at}, the values were {values}.") }
+            }
+            (_, _, Some(finding)) if finding.symptom == Symptom::Absence => {
+                format!(
+                    "The metric {} has shown no activity since {}.",
+                    indicator.selector.name,
+                    format_time(finding.since)
+                )
+            }
+            (_, _, Some(finding)) => format!("At {at}, {}.", describe_symptom(self.policy, finding)),
+            (_, _, None) => String::new(),
+        }
+    }
+
+    /// Returns the unit of time that a histogram's sender states. Any other unit is at most in the metric's name.
+    fn unit(&self) -> &'static str {
+        let indicator = &self.policy.indicator;
+        let catalog = self.local.catalog.filter(|_| indicator.statistic != Statistic::Increase);
+        match catalog.and_then(|catalog| catalog.time_unit(indicator)) {
+            Some(TimeUnit::Nanoseconds) => " ns",
+            Some(TimeUnit::Microseconds) => " µs",
+            Some(TimeUnit::Milliseconds) => " ms",
+            Some(TimeUnit::Seconds) => " s",
+            Some(TimeUnit::Minutes) => " min",
+            Some(TimeUnit::Hours) => " h",
+            Some(TimeUnit::Mixed) | None => "",
+        }
+    }
+
+    fn what_was_done(&self, judgement: Option<&Judgement>) -> String {
+        if self.policy.action.is_none() {
+            return "quorate has changed nothing. It only reports this.".to_owned();
+        }
+        if self.has_paused_its_target() {
+            return "quorate has paused it, and will not resume it.".to_owned();
+        }
+        let plan = self
+            .newest_plan()
+            .map(|plan| plan.record)
+            .filter(|plan| plan.applied && plan.policy == self.policy.name);
+        let done = plan.map_or_else(String::new, |plan| match plan.to {
+            DesiredState::Told { .. } | DesiredState::Untold {} | DesiredState::Retried { .. } => {
+                format!("quorate last responded at {}. ", format_time(plan.at))
+            }
+            DesiredState::Slots { .. }
+            | DesiredState::Number { .. }
+            | DesiredState::Chosen { .. }
+            | DesiredState::Paused {}
+            | DesiredState::Running {} => {
+                format!(
+                    "quorate last changed it from {} to {}, at {}. ",
+                    plan.from,
+                    plan.to,
+                    format_time(plan.at)
+                )
+            }
+        });
+        let reason =
+            judgement.and_then(|judgement| Some((judgement.verdict, judgement.obstacle.as_deref()?)));
+        let now = match reason {
+            Some((Verdict::Held, obstacle)) => {
+                format!("quorate holds back on purpose: {}.", plain_reason(obstacle))
+            }
+            Some((Verdict::Pending, _)) => "quorate could not act, because its data has gaps.".to_owned(),
+            Some((Verdict::Unanswered | Verdict::Exhausted, obstacle)) => {
+                format!("quorate cannot fix this: {}.", plain_reason(obstacle))
+            }
+            None if !done.is_empty() => String::new(),
+            Some(_) | None => "quorate is trying to fix it.".to_owned(),
+        };
+        format!("{done}{now}").trim_end().to_owned()
+    }
+
+    fn engine_errors(&self) -> Vec<String> {
+        let error = self.target().zip(self.local.engine_error).and_then(|(target, look_up)| look_up(&target));
+        error.map(|error| error.text).into_iter().collect()
+    }
+}
+
+/// Replaces the most common reasons, which `quorate why` states in the terms of the policy file.
+fn plain_reason(obstacle: &Obstacle) -> &str {
+    match obstacle.reason {
+        "at_maximum" => "it is already as large as quorate may make it",
+        "at_set_size" => "that was all that it may do, and it has not helped",
+        "backoff" | "keeps_failing" => "its changes did not help, so it has stopped making them",
+        "target_budget" | "budget" | "slot_budget" => "it has made as many changes in this hour as it may",
+        "shadow" => "it may only watch",
+        _ => &obstacle.summary,
+    }
+}
+
+/// Returns the metric's name in words, without the name of its source.
+fn metric_name(indicator: &Indicator) -> String {
+    let name = indicator.selector.name.as_str();
+    let source = indicator.selector.source.as_ref().map_or("", |source| source.as_str());
+    words(name.strip_prefix(source).and_then(|rest| rest.strip_prefix(['.', '_'])).unwrap_or(name))
+}
+
+fn describe_metric(indicator: &Indicator) -> String {
+    let statistic = match indicator.statistic {
+        Statistic::Last => "the metric",
+        Statistic::Min => "the lowest value of",
+        Statistic::Max => "the highest value of",
+        Statistic::Mean => "the mean of",
+        Statistic::Increase => "the count of",
+        Statistic::P50 => "the median of",
+        Statistic::P90 => "the 90th percentile of",
+        Statistic::P99 => "the 99th percentile of",
+    };
+    format!("{statistic} {}", indicator.selector.name)
+}
+
+fn describe_value(value: Interval) -> String {
+    let round = |amount: Quantity| {
+        let text = amount.to_string();
+        // Two decimals are enough, unless they would hide a small value.
+        match text.split_once('.') {
+            Some((whole, fraction)) if whole != "0" && fraction.len() > 2 => {
+                format!("{whole}.{}", &fraction[..2])
+            }
+            Some(_) | None => text,
+        }
+    };
+    if value.is_unbounded() || value.is_unbounded_below() {
+        value.to_string()
+    } else if value.low == value.high {
+        round(value.low)
+    } else {
+        format!("between {} and {}", round(value.low), round(value.high))
+    }
+}
+
+fn words(name: &str) -> String {
+    name.replace(['-', '_', '.'], " ")
+}

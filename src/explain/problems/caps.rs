@@ -1,0 +1,54 @@
+//! Joins the pages of a template's targets into one while the template is at its cap on pauses.
+//!
+//! Invariant: a page that was once part of a template's page stays part of it. Otherwise, resuming the first target after an
+//! outage would start a page for each of the others.
+
+use std::collections::BTreeMap;
+
+use super::{Fault, ProblemKind, Subject, tracker::Tracker};
+use quorate_documents::{pattern::split_halt_name, policy::split_instance_name};
+use quorate_knowledge::fold::ReplicatedState;
+use quorate_types::TargetId;
+
+/// Makes the cap the cause of the symptoms that page, and returns the faults of the caps.
+pub(super) fn join_capped_pages(tracker: &mut Tracker, state: &ReplicatedState) -> Vec<Fault> {
+    let caps = reached_caps(state, tracker.paging_symptoms().map(|fault| fault.problem.subject.name()));
+    let mut causes = BTreeMap::new();
+    for fault in tracker.paging_symptoms_mut() {
+        let Some((template, _)) = split_instance_name(fault.problem.subject.name()) else { continue };
+        if caps.contains_key(template) || !fault.causes.is_empty() {
+            let left_over = "it is below its cap again, but some of the targets still need a person";
+            causes.insert(template.to_owned(), left_over.to_owned());
+            fault.causes = vec![ProblemKind::PauseCap.about(Subject::Policy(template.to_owned()))];
+        }
+    }
+    causes.extend(caps);
+    let fault = |(template, cause)| Fault::new(ProblemKind::PauseCap, Subject::Policy(template), cause);
+    causes.into_iter().map(fault).collect()
+}
+
+/// Returns the templates that are at their cap, with the cause. Targets that page count too, because their pauses are
+/// logged a moment later, and one outage must not page for each of them until then.
+fn reached_caps<'a>(
+    state: &ReplicatedState,
+    paging: impl Iterator<Item = &'a str>,
+) -> BTreeMap<String, String> {
+    let mut counts = BTreeMap::<String, usize>::new();
+    for (template, target) in paging.filter_map(split_instance_name) {
+        if let Some(target) = TargetId::new(target).ok().and_then(|id| state.genesis().target(&id)) {
+            *counts.entry(target.halt_name(template)).or_default() += 1;
+        }
+    }
+    let mut caps = BTreeMap::new();
+    for (name, quota) in state.pause_quotas() {
+        let affected = quota.held.max(counts.get(&name).copied().unwrap_or(0));
+        if affected >= quota.cap && quota.cap < quota.targets {
+            let cause = format!(
+                "{affected} of {} targets are paused or have the symptom, so look for a common cause",
+                quota.targets
+            );
+            caps.insert(split_halt_name(&name).0.to_owned(), cause);
+        }
+    }
+    caps
+}

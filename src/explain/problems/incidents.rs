@@ -1,0 +1,214 @@
+//! Groups the problems into what is delivered: one page for each cause, and the warnings that have lasted.
+//!
+//! Invariant: a problem stays in the page that it has joined, unless it outlasts that page's cause by `page_after`.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+use super::{
+    Problem, ProblemKey, ProblemKind, Severity, Subject,
+    summary::root_cause,
+    tracker::{Tracked, Tracker},
+    words::describe,
+};
+use crate::text::engine_name_of;
+use quorate_documents::{genesis::Genesis, policy::split_instance_name};
+use quorate_knowledge::fold::ReplicatedState;
+use quorate_paging::{Audience, Ending, Incident, Labels, Message, Urgency};
+use quorate_types::{Millis, TargetId, UnixMillis};
+
+/// The number of consequences that a page keeps. Messages show fewer.
+const MAX_RELATED: usize = 1_000;
+
+#[derive(Debug)]
+pub struct Incidents {
+    pub open: Vec<Incident>,
+    /// Why the pages that have just ended did so, by their keys.
+    pub endings: BTreeMap<String, Ending>,
+}
+
+/// The page that a problem is part of.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Membership {
+    /// The problem that the page is about, which may be the member itself.
+    cause: Problem,
+    /// Since when that problem has not been listed.
+    absent_since: Option<UnixMillis>,
+}
+
+impl Membership {
+    pub(super) fn key(&self) -> String {
+        key_of(&self.cause)
+    }
+}
+
+/// A policy's symptom, the lack of an answer and the lack of data are one incident.
+fn key_of(problem: &Problem) -> String {
+    match (problem.kind, problem.subject.name()) {
+        (ProblemKind::Symptom | ProblemKind::Unanswered | ProblemKind::PolicyBlind, name) => {
+            format!("policy/{name}")
+        }
+        (kind, "") => kind.as_str().to_owned(),
+        (kind, name) => format!("{}/{name}", kind.as_str()),
+    }
+}
+
+pub(super) fn pages(
+    tracker: &mut Tracker,
+    problems: &[Problem],
+    genesis: Option<&Genesis>,
+    now: UnixMillis,
+    page_after: Millis,
+) -> Vec<Incident> {
+    let listed = BTreeMap::from_iter(problems.iter().map(|problem| (problem.key(), problem)));
+    let mut members = BTreeMap::<String, Vec<(&Tracked, &Membership)>>::new();
+    for (key, entry) in tracker.entries.iter_mut().filter(|(_, entry)| entry.health.is_paging()) {
+        if let Some(page) = entry.page.as_mut().filter(|page| page.cause.key() != *key) {
+            let is_listed = listed.contains_key(&page.cause.key());
+            page.absent_since = (!is_listed).then(|| page.absent_since.unwrap_or(now));
+            if page.absent_since.is_some_and(|since| now.since(since) > page_after) {
+                tracker.endings.insert(page.key(), Ending::Recovered);
+                entry.page = None;
+            }
+        }
+        if entry.page.is_none() {
+            let root = listed.contains_key(key).then(|| root_cause(key, &listed)).flatten();
+            let cause = root.map_or(&entry.fault.problem, |root| listed[root]).clone();
+            entry.page = Some(Membership { cause, absent_since: None });
+            tracker.has_changed = true;
+        }
+        let entry = &*entry;
+        if let Some(page) = &entry.page {
+            members.entry(page.key()).or_default().push((entry, page));
+        }
+    }
+    let page = |(key, members): (String, Vec<(&Tracked, &Membership)>)| {
+        let cause = &members[0].1.cause;
+        let cause = listed.get(&cause.key()).copied().unwrap_or(cause);
+        let members = Vec::from_iter(members.into_iter().map(|(entry, _)| entry));
+        build_page(key, cause, &members, genesis)
+    };
+    members.into_iter().map(page).collect()
+}
+
+fn build_page(key: String, cause: &Problem, members: &[&Tracked], genesis: Option<&Genesis>) -> Incident {
+    let words = |entry: &Tracked| message(&entry.fault.problem, Some(&entry.fault.words), genesis);
+    let own = members.iter().position(|entry| key_of(&entry.fault.problem) == key);
+    let lead = own.or((members.len() == 1).then_some(0));
+    let mut message = lead.map_or_else(|| describe(cause, genesis), |lead| words(members[lead]));
+    if own.is_none() && lead.is_some() {
+        message.related.push(format!("Cause: {}", describe(cause, genesis).title));
+    }
+    let others = members.iter().enumerate().filter(|(index, _)| Some(*index) != lead);
+    for title in others.take(MAX_RELATED).map(|(_, entry)| words(entry).title) {
+        if title != message.title {
+            message.related.push(title);
+        }
+    }
+    let cause_labels = labels(&cause.subject, genesis);
+    let subjects = members.iter().map(|entry| {
+        let mut subject = labels(&entry.fault.problem.subject, genesis);
+        if entry.fault.problem.subject != cause.subject {
+            subject.names.extend_from_slice(&cause_labels.names);
+        }
+        subject
+    });
+    Incident {
+        key,
+        urgency: Urgency::Page,
+        audience: Audience::Routed,
+        subjects: subjects.collect(),
+        message,
+        is_confirmed: members.iter().any(|entry| !entry.is_restored),
+    }
+}
+
+/// Returns the warnings that no other problem causes.
+pub(super) fn warnings<'a>(
+    problems: &[Problem],
+    has_lasted: impl Fn(&Problem) -> bool,
+    words: impl Fn(&ProblemKey) -> Option<&'a Message>,
+    genesis: Option<&Genesis>,
+) -> Vec<Incident> {
+    let is_warning =
+        |problem: &&Problem| problem.severity == Severity::Warning && problem.caused_by.is_none();
+    let warning = |problem: &Problem| Incident {
+        key: format!("warning/{}/{}", problem.kind.as_str(), problem.subject.name()),
+        urgency: Urgency::Warning,
+        audience: Audience::Routed,
+        subjects: vec![labels(&problem.subject, genesis)],
+        message: message(problem, words(&problem.key()), genesis),
+        is_confirmed: true,
+    };
+    problems.iter().filter(is_warning).filter(|problem| has_lasted(problem)).map(warning).collect()
+}
+
+fn message(problem: &Problem, words: Option<&Message>, genesis: Option<&Genesis>) -> Message {
+    match words.filter(|words| !words.title.is_empty()) {
+        Some(words) => Message { since: problem.since_ms.unwrap_or_default(), ..words.clone() },
+        None => describe(problem, genesis),
+    }
+}
+
+/// Returns the names and the owner by which a subject is routed and silenced. The engine's own name comes first.
+#[must_use]
+pub fn labels(subject: &Subject, genesis: Option<&Genesis>) -> Labels {
+    let mut labels = Labels::default();
+    let policy =
+        genesis.filter(|_| matches!(subject, Subject::Policy(_))).and_then(|it| it.policy(subject.name()));
+    if let Some(id) = target_of(subject, genesis) {
+        labels.names.extend([engine_name_of(genesis, id.as_str()), id.to_string()]);
+        labels
+            .owners
+            .extend(genesis.and_then(|genesis| genesis.target(&id)).map(|target| target.owner.clone()));
+    }
+    match subject {
+        Subject::Cluster => labels.names.push("quorate".to_owned()),
+        Subject::Replica(name) => labels.names.extend([name.clone(), "quorate".to_owned()]),
+        Subject::Source(name) | Subject::Target(name) => labels.names.push(name.clone()),
+        Subject::Policy(name) => {
+            labels.names.push(name.clone());
+            labels.names.extend(split_instance_name(name).map(|(template, _)| template.to_owned()));
+            labels
+                .names
+                .extend(policy.and_then(|it| it.indicator.selector.source.as_ref()).map(ToString::to_string));
+        }
+    }
+    labels
+}
+
+fn target_of(subject: &Subject, genesis: Option<&Genesis>) -> Option<TargetId> {
+    match subject {
+        Subject::Target(name) => TargetId::new(name).ok(),
+        Subject::Policy(name) => match genesis.and_then(|genesis| genesis.policy(name)?.action.as_ref()) {
+            Some(action) => Some(action.target.clone()),
+            None => TargetId::new(split_instance_name(name)?.1).ok(),
+        },
+        Subject::Cluster | Subject::Replica(_) | Subject::Source(_) => None,
+    }
+}
+
+/// Returns why a fault that is no longer listed has ended, if that is not a recovery.
+pub(super) fn why_gone(key: &ProblemKey, state: &ReplicatedState) -> Option<Ending> {
+    let genesis = state.genesis();
+    match &key.subject {
+        Subject::Target(name) => {
+            let id = TargetId::new(name).ok()?;
+            match genesis.present_targets().find(|(_, target)| target.id == id) {
+                Some((index, _)) => state.is_taken_over(index).then_some(Ending::Paused),
+                None => Some(Ending::Removed),
+            }
+        }
+        Subject::Policy(name) => {
+            let is_template = || {
+                genesis
+                    .policies
+                    .iter()
+                    .any(|it| split_instance_name(&it.name).is_some_and(|(of, _)| of == name))
+            };
+            (genesis.policy(name).is_none() && (split_instance_name(name).is_some() || !is_template()))
+                .then_some(Ending::Removed)
+        }
+        Subject::Cluster | Subject::Replica(_) | Subject::Source(_) => None,
+    }
+}

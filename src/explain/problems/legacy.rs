@@ -1,0 +1,35 @@
+//! Converts the three lists of names that release 0.3.0 stored beside the journal.
+//!
+//! Invariant: a page that was open then is open afterwards.
+
+use super::{Fault, PagingMemory, ProblemKind, Subject, tracker::Observation};
+use quorate_paging::{Health, Input};
+use quorate_types::{Millis, SourceId, UnixMillis};
+
+impl PagingMemory {
+    /// `read` returns the text of a file in the data directory, which is empty if there is no such file.
+    #[must_use]
+    pub fn from_name_lists(read: impl Fn(&str) -> String, now: UnixMillis) -> Self {
+        let mut memory = Self::default();
+        memory.steady_sources =
+            read("steady-sources").lines().filter_map(|name| SourceId::new(name).ok()).collect();
+        let bad = Input::Bad { age: Millis::ZERO, page_after: Some(Millis::ZERO) };
+        for (file, kind, cause) in [
+            (
+                "unconfirmed-pages",
+                ProblemKind::Symptom,
+                "its data stopped during the symptom, and has shown no recovery",
+            ),
+            ("blind-pages", ProblemKind::PolicyBlind, "its data has stopped"),
+        ] {
+            for policy in read(file).lines() {
+                let fault = Fault::new(kind, Subject::Policy(policy.to_owned()), cause);
+                memory.faults.observe(&fault.problem.key(), Observation::of(bad, fault), true, now);
+                if kind == ProblemKind::Symptom {
+                    memory.readings.insert(policy.to_owned(), Health::Healthy.after(bad, now));
+                }
+            }
+        }
+        memory
+    }
+}

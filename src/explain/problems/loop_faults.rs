@@ -1,0 +1,99 @@
+//! The faults of the control loop as a whole, and those that the replicated state shows by itself.
+//!
+//! Invariant: each is a fact of one moment. How long it must last to page is decided elsewhere.
+
+use super::{
+    Fault, InputActivity, Moment, ProblemKind, Subject, limits::stranded_targets, patterns::pattern_faults,
+    progress_limit, proposals::overdue_rollbacks, watch::time_between,
+};
+use crate::text::format_date;
+use quorate_documents::pattern::split_halt_name;
+use quorate_knowledge::fold::ReplicatedState;
+use quorate_plan::HoldReason;
+use quorate_types::Millis;
+
+/// How far the agreed time may be ahead of this replica's clock. The loop pauses for that long.
+const MAX_TIME_AHEAD: Millis = Millis::from_secs(30);
+
+/// When the loop last made progress, or else when the process started.
+#[derive(Debug)]
+pub(super) struct Progress {
+    pub(super) last_window: Moment,
+    pub(super) last_head: Moment,
+}
+
+impl Progress {
+    pub(super) const fn new(now: Moment) -> Self {
+        Self { last_window: now, last_head: now }
+    }
+
+    /// Adds the faults of the loop and of its sources to those of the replica's components.
+    pub(super) fn add_faults(
+        &self,
+        mut faults: Vec<Fault>,
+        inputs: &InputActivity,
+        state: &ReplicatedState,
+        now: Moment,
+    ) -> Vec<Fault> {
+        let has_wrong_clock = faults.iter().any(|fault| fault.problem.kind == ProblemKind::WrongClock);
+        let own_causes = faults.iter().map(|fault| fault.problem.key());
+        let own_causes =
+            own_causes.filter(|key| matches!(key.kind, ProblemKind::WrongClock | ProblemKind::NotSigning));
+        let stall = self.stall(state, now).map(|stall| stall.caused_by(own_causes));
+        // The first fault with a key has the start time.
+        faults.splice(..0, stall);
+        if let Some(agreed) =
+            state.now().filter(|agreed| agreed.since(now.wall) > MAX_TIME_AHEAD && !has_wrong_clock)
+        {
+            let cause = format!("it never goes back, so the loop resumes at {}", format_date(agreed));
+            faults.push(Fault::new(ProblemKind::TimeAhead, Subject::Cluster, cause));
+        }
+        // Windows have only the series that are selected, and a counter without events may have none.
+        if inputs.has_sending_source() {
+            faults.retain(|fault| fault.problem.kind != ProblemKind::NoTelemetry);
+        }
+        faults.extend(inputs.silent_named_sources().map(|(source, since)| {
+            Fault::new(ProblemKind::SourceSilent, Subject::Source(source.to_string()), "").since(Some(since))
+        }));
+        faults
+    }
+
+    fn stall(&self, state: &ReplicatedState, now: Moment) -> Option<Fault> {
+        let parameters = &state.genesis().parameters;
+        let limit = progress_limit(parameters);
+        let needs_heads = state.genesis().present_targets().next().is_some();
+        let (last, cause) = if time_between(self.last_window.elapsed, now.elapsed) > limit {
+            (self.last_window, "no window closes with a quorum of reports")
+        } else if needs_heads
+            && time_between(self.last_head.elapsed, now.elapsed) > limit.plus(parameters.stale_after)
+        {
+            (self.last_head, "no head is certified, so agents apply nothing")
+        } else {
+            return None;
+        };
+        Some(Fault::new(ProblemKind::Stalled, Subject::Cluster, cause).since(Some(last.wall)))
+    }
+}
+
+pub(super) fn state_faults(state: &ReplicatedState) -> impl Iterator<Item = Fault> {
+    let halts = state.halted_templates().iter().map(|(name, halt)| {
+        let why = HoldReason::Halted { since: halt.since, targets: halt.targets.clone() };
+        let template = Subject::Policy(split_halt_name(name).0.to_owned());
+        Fault::new(ProblemKind::PolicyHalted, template, "its plans did not help or were undone")
+            .since(Some(halt.since))
+            .details([why.to_string()])
+    });
+    let untracked = state
+        .genesis()
+        .present_targets()
+        .filter(|(index, _)| state.has_pause_of_unknown_origin(*index) && !state.is_taken_over(*index));
+    let untracked = untracked.map(|(_, target)| {
+        let cause = "it may be the work of a failed or lost plan, so nothing will resume it";
+        Fault::new(ProblemKind::UntrackedPause, Subject::Target(target.id.to_string()), cause)
+    });
+    halts
+        .chain(untracked)
+        .chain(pattern_faults(state))
+        .chain(overdue_rollbacks(state))
+        .chain(stranded_targets(state))
+}

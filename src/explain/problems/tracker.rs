@@ -1,0 +1,144 @@
+//! Keeps the [`Health`] of everything that can page, with the newest description of what is wrong.
+//!
+//! Invariant: it has an entry for exactly the keys that are not healthy.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+use super::{Fault, ProblemKey, ProblemKind, incidents::Membership};
+use quorate_paging::{Ending, Health, Input};
+use quorate_types::{Millis, UnixMillis};
+
+/// One input, with the fault that it shows and the reason that it gives if it ends a page.
+#[derive(Debug)]
+pub(super) struct Observation {
+    input: Input,
+    fault: Option<Fault>,
+    ending: Ending,
+}
+
+impl From<Input> for Observation {
+    fn from(input: Input) -> Self {
+        Self { input, fault: None, ending: Ending::Recovered }
+    }
+}
+
+impl Observation {
+    pub(super) fn of(input: Input, fault: Fault) -> Self {
+        Self { fault: Some(fault), ..input.into() }
+    }
+
+    pub(super) fn gone(ending: Ending) -> Self {
+        Self::from(Input::Gone).ending_as(ending)
+    }
+
+    pub(super) fn ending_as(self, ending: Ending) -> Self {
+        Self { ending, ..self }
+    }
+
+    pub(super) fn shown_after(self, delay: Millis) -> Self {
+        Self { fault: self.fault.map(|fault| fault.shown_after(delay)), ..self }
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Tracked {
+    pub(super) health: Health,
+    pub(super) fault: Fault,
+    /// The page that it is part of, once it pages.
+    pub(super) page: Option<Membership>,
+    /// Whether it comes from a backup, and nothing has shown it since.
+    pub(super) is_restored: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(from = "Vec<Tracked>", into = "Vec<Tracked>")]
+pub(super) struct Tracker {
+    pub(super) entries: BTreeMap<ProblemKey, Tracked>,
+    /// Why the entries that have stopped paging did so, by the keys of their pages.
+    pub(super) endings: BTreeMap<String, Ending>,
+    pub(super) has_changed: bool,
+}
+
+impl From<Vec<Tracked>> for Tracker {
+    fn from(entries: Vec<Tracked>) -> Self {
+        Self {
+            entries: entries.into_iter().map(|entry| (entry.fault.problem.key(), entry)).collect(),
+            ..Self::default()
+        }
+    }
+}
+
+impl From<Tracker> for Vec<Tracked> {
+    fn from(tracker: Tracker) -> Self {
+        tracker.entries.into_values().collect()
+    }
+}
+
+impl Tracker {
+    pub(super) fn health(&self, key: &ProblemKey) -> Health {
+        self.entries.get(key).map_or(Health::Healthy, |entry| entry.health)
+    }
+
+    /// Applies an observation. Only one that `is_fresh` confirms a restored page. Returns its fault if that is not tracked.
+    pub(super) fn observe(
+        &mut self,
+        key: &ProblemKey,
+        seen: Observation,
+        is_fresh: bool,
+        now: UnixMillis,
+    ) -> Option<Fault> {
+        let Observation { input, fault, ending } = seen;
+        let before = self.health(key);
+        // One policy can cover many pipelines. The page of one that is recovering must not hide the next, which pages
+        // one review later.
+        let is_another = matches!(before, Health::Paging { good_since: Some(_), .. })
+            && key.kind == ProblemKind::Symptom
+            && fault.as_ref().is_some_and(|fault| fault.words.thing != self.entries[key].fault.words.thing);
+        let health = before.after(if is_another { Input::Gone } else { input }, now);
+        self.has_changed |= health != before;
+        if health == Health::Healthy {
+            let page = self.entries.remove(key).and_then(|entry| entry.page);
+            self.endings.extend(page.map(|page| (page.key(), ending)));
+            return fault;
+        }
+        let fault = fault.filter(|_| matches!(input, Input::Bad { .. }));
+        match (self.entries.get_mut(key), fault) {
+            (Some(entry), Some(mut fault)) => {
+                self.has_changed |=
+                    entry.is_restored && is_fresh || entry.fault.words.title != fault.words.title;
+                entry.is_restored &= !is_fresh;
+                entry.health = health;
+                fault.problem.since_ms = entry.fault.problem.since_ms.or(fault.problem.since_ms);
+                if key.kind == ProblemKind::Symptom {
+                    fault.causes = std::mem::take(&mut entry.fault.causes);
+                }
+                entry.fault = fault;
+            }
+            (Some(entry), None) => entry.health = health,
+            (None, Some(mut fault)) => {
+                fault.problem.since_ms = fault.problem.since_ms.or(health.since());
+                self.entries.insert(key.clone(), Tracked { health, fault, page: None, is_restored: false });
+            }
+            (None, None) => {}
+        }
+        None
+    }
+
+    /// Keeps only the pages, each of which then waits for fresh data. Nothing shows what happened after the backup.
+    pub(super) fn doubt_after_restore(&mut self) {
+        self.entries.retain(|_, entry| entry.health.is_paging());
+        self.entries.values_mut().for_each(|entry| entry.is_restored = true);
+    }
+
+    pub(super) fn paging_symptoms(&self) -> impl Iterator<Item = &Fault> {
+        self.entries.iter().filter(|(key, _)| key.kind == ProblemKind::Symptom).map(|(_, entry)| &entry.fault)
+    }
+
+    pub(super) fn paging_symptoms_mut(&mut self) -> impl Iterator<Item = &mut Fault> {
+        self.entries
+            .iter_mut()
+            .filter(|(key, _)| key.kind == ProblemKind::Symptom)
+            .map(|(_, entry)| &mut entry.fault)
+    }
+}

@@ -1,0 +1,141 @@
+//! `POST /v1/silences` and `POST /v1/test-page`: control this replica's own delivery of pages.
+//!
+//! Invariant: no party can silence the pages of another, or wake its people.
+
+use axum::{
+    Extension, Json, Router,
+    extract::{State, rejection::JsonRejection},
+    routing::post,
+};
+
+use super::{AgentApi, ApiError};
+use quorate_api::{
+    keys::AuthenticatedKey,
+    paging::{SilenceRequest, SilenceResponse, TestPageRequest, TestPageResponse, TestPageResult},
+    routes,
+};
+use quorate_explain::problems::{Subject, labels};
+use quorate_knowledge::proposal::check_reason;
+use quorate_pager::{Pager, SilenceError, TestResult};
+use quorate_runtime::config_file::suggestion_suffix;
+use quorate_types::{Millis, matches_wildcards};
+
+const LOG_TARGET: &str = "quorate::replica::api::paging";
+
+/// The longest name of a silence. It exceeds that of any policy's instance.
+const MAX_NAME_BYTES: usize = 512;
+
+/// This replica's delivery, and the party that it belongs to.
+#[derive(Clone, Debug)]
+pub(crate) struct OwnPager {
+    pub(crate) pager: Pager,
+    pub(crate) owner: String,
+}
+
+pub(super) fn router() -> Router<AgentApi> {
+    Router::new().route(routes::SILENCES, post(post_silence)).route(routes::TEST_PAGE, post(post_test_page))
+}
+
+#[cfg(test)]
+pub(super) fn describe(document: &mut super::OpenApiBuilder) {
+    let other_party = (403, "The key is not that of an operator of this replica's owner");
+    document
+        .post("/v1/silences", "Hold back this replica's pages and warnings for a time, or end a silence")
+        .json_request_body::<SilenceRequest>("The silence")
+        .json_response::<SilenceResponse>(200, "The silence is stored")
+        .error_responses(&[
+            (400, "The request is malformed, or nothing has that name"),
+            other_party,
+            (503, "The silence cannot be stored, or the replica is not running"),
+        ]);
+    document
+        .post("/v1/test-page", "Send a test page to each of this replica's destinations")
+        .json_request_body::<TestPageRequest>("An empty object")
+        .json_response::<TestPageResponse>(200, "The results")
+        .error_responses(&[
+            (400, "The request is malformed"),
+            other_party,
+            (503, "The replica is not running"),
+        ]);
+}
+
+async fn post_silence(
+    State(api): State<AgentApi>,
+    own: Option<Extension<OwnPager>>,
+    key: Option<Extension<AuthenticatedKey>>,
+    request: Result<Json<SilenceRequest>, JsonRejection>,
+) -> Result<Json<SilenceResponse>, ApiError> {
+    let Json(SilenceRequest { name, duration_ms, reason }) =
+        request.map_err(|error| ApiError::BadRequest(error.body_text()))?;
+    if name.is_empty() || name.len() > MAX_NAME_BYTES || name.contains(char::is_control) {
+        return Err(ApiError::BadRequest(format!("a name must be one line of 1 to {MAX_NAME_BYTES} bytes")));
+    }
+    let pager = authorize(&api, own, key)?;
+    if duration_ms == Millis::ZERO {
+        let known = Vec::from_iter(pager.silences().into_iter().map(|silence| silence.name));
+        if !known.contains(&name) {
+            let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+            return Err(ApiError::BadRequest(format!(
+                "no silence is called {name:?}; the silences are: {known}"
+            )));
+        }
+    } else {
+        check_reason(&reason).map_err(ApiError::BadRequest)?;
+        check_name_exists(&api, &pager, &name)?;
+    }
+    let until_ms = pager.silence(&name, duration_ms, &reason).await.map_err(|error| match error {
+        SilenceError::TooLong | SilenceError::TooMany => ApiError::BadRequest(error.to_string()),
+        SilenceError::NotStored => ApiError::Unavailable(error.to_string()),
+    })?;
+    tracing::info!(target: LOG_TARGET, name, duration_ms = duration_ms.as_millis(), reason, "a silence was changed");
+    Ok(Json(SilenceResponse { until_ms }))
+}
+
+async fn post_test_page(
+    State(api): State<AgentApi>,
+    own: Option<Extension<OwnPager>>,
+    key: Option<Extension<AuthenticatedKey>>,
+    request: Result<Json<TestPageRequest>, JsonRejection>,
+) -> Result<Json<TestPageResponse>, ApiError> {
+    let Json(TestPageRequest {}) = request.map_err(|error| ApiError::BadRequest(error.body_text()))?;
+    let results = authorize(&api, own, key)?.send_test().await.into_iter();
+    let destinations =
+        results.map(|TestResult { destination, error }| TestPageResult { destination, error }).collect();
+    Ok(Json(TestPageResponse { destinations }))
+}
+
+/// A client without a key has a token from this replica's owner, or runs on its machine.
+fn authorize(
+    api: &AgentApi,
+    own: Option<Extension<OwnPager>>,
+    key: Option<Extension<AuthenticatedKey>>,
+) -> Result<Pager, ApiError> {
+    let Extension(OwnPager { pager, owner }) = own.ok_or(ApiError::Stopping)?;
+    let Some(Extension(AuthenticatedKey(key))) = key else { return Ok(pager) };
+    let operators = &api.members.operators;
+    let party = operators.find_by_key(key).map(|operator| operator.owner.as_str());
+    if party.or_else(|| Some(operators.find_owner(key)?.0)) == Some(&owner) {
+        Ok(pager)
+    } else {
+        Err(ApiError::Refused(format!("this replica belongs to {owner}, whose operators control its pages")))
+    }
+}
+
+/// Refuses a mistyped name, which would let the pages through.
+fn check_name_exists(api: &AgentApi, pager: &Pager, name: &str) -> Result<(), ApiError> {
+    let in_force = api.in_force.borrow().clone();
+    let genesis = &in_force.genesis;
+    let policies = genesis.policies.iter().map(|policy| Subject::Policy(policy.name.clone()));
+    let targets = genesis.present_targets().map(|(_, target)| Subject::Target(target.id.to_string()));
+    let sources = genesis.named_sources().into_iter().map(|source| Subject::Source(source.to_string()));
+    let replicas =
+        (0..api.members.committee.size().replicas()).map(|index| Subject::Replica(format!("r{index}")));
+    let subjects = policies.chain(targets).chain(sources).chain(replicas);
+    let mut known = Vec::from_iter(subjects.flat_map(|subject| labels(&subject, Some(genesis)).names));
+    known.extend(pager.circuit_breakers().map(|breaker| breaker.status().name));
+    if known.iter().any(|known| matches_wildcards(name, known)) {
+        return Ok(());
+    }
+    let suggestion = suggestion_suffix(name, known.iter().map(String::as_str));
+    Err(ApiError::BadRequest(format!("no target, policy, source or replica is called {name:?}{suggestion}")))
+}

@@ -1,0 +1,214 @@
+//! Tests that a page starts when it should, and ends once, for the right reason.
+
+use opentelemetry_proto::tonic::metrics::v1::{Metric, metric::Data};
+
+use super::{bodies::ExportTimes, pages::gauges, phone::Phone, timeline::ScenarioWindow};
+use quorate_explain::problems::{Fault, ProblemKind, Subject};
+
+const HIGH: &str = "Engine: \"backlog\" is too high";
+const RECOVERED: &str = "Engine: recovered";
+const POOL: &str = "[[target]]\nid = 'pool'\npool = { initial = 3, min = 1, max = 5, max_step = 2 }\ncooldown = '1m'\nplans_per_hour = 9\n";
+const ROUTE: &str = "[[target]]\nid = 'route'\nchoice = { values = ['main', 'spare'], initial = 'main' }\ncooldown = '1m'\nplans_per_hour = 9\n";
+
+fn policy(when: &str, rest: &str) -> String {
+    format!(
+        "[[policy]]\nname = 'backlog'\nseries = {{ source = 'engine', name = 'backlog' }}\nstatistic = 'last'\nwhen = {{ {when} }}\n{rest}"
+    )
+}
+
+fn paging() -> Phone {
+    Phone::new(&policy("above = 20, until = 5, for = '1m'", "page = true"))
+}
+
+fn acting(when: &str, then: &str, more: &str) -> Phone {
+    Phone::new(&policy(
+        when,
+        &format!("{more}\nthen = {{ {then}, risk = 'low', mode = 'act' }}\n{POOL}{ROUTE}"),
+    ))
+}
+
+fn value(backlog: u32) -> impl Fn(ScenarioWindow) -> Vec<Metric> {
+    move |at| gauges(at, Some(backlog))
+}
+
+fn missing(at: ScenarioWindow) -> Vec<Metric> {
+    gauges(at, None)
+}
+
+/// Turns a gauge's sample into the marker that ends its series.
+pub(super) fn ended(mut metric: Metric) -> Metric {
+    let Some(Data::Gauge(gauge)) = &mut metric.data else { panic!("it is a gauge") };
+    gauge.data_points[0].flags = 1;
+    metric
+}
+
+fn end_marker(at: ScenarioWindow) -> Vec<Metric> {
+    vec![ended(ExportTimes::new(at).gauge("backlog", &[], 0))]
+}
+
+#[test]
+fn only_a_lasting_value_past_until_ends_a_page() {
+    for mut phone in [
+        paging(),
+        acting("above = 20, until = 5, for = '1m'", "target = 'pool', add_slots = 1", "page = true"),
+    ] {
+        phone.run(20, value(80)).run(30, missing).run(30, value(10)).run(5, value(0)).run(15, value(80));
+        assert_eq!(phone.pages().len(), 1, "{:?}", phone.pages());
+        phone.run(30, value(0));
+        let [(7, _), (106, end)] = phone.pages()[..] else { panic!("{:?}", phone.pages()) };
+        assert!(end.ends_with(": recovered"), "{end}");
+    }
+}
+
+#[test]
+fn a_restart_neither_repeats_a_page_nor_restarts_its_delay() {
+    let run = |restarts: &[u32]| {
+        let mut phone = acting("above = 20, until = 5", "target = 'pool', add_slots = 2", "");
+        for window in 0..140 {
+            if restarts.contains(&window) {
+                phone.restart();
+            }
+            phone.run(1, value(if window < 110 { 80 } else { 0 }));
+        }
+        Vec::from_iter(phone.pages().into_iter().map(|(window, _)| window))
+    };
+    assert_eq!(run(&[]), [61, 116]);
+    assert_eq!(run(&[20, 50, 80]), [61, 116]);
+}
+
+#[test]
+fn a_symptom_that_gaps_keep_from_its_detector_pages_and_says_so() {
+    let lossy = |at: ScenarioWindow| gauges(at, (at.window % 20 < 10).then_some(80));
+    let when = "above = 20, until = 5, for = '3m'";
+    assert_eq!(Phone::new(&policy(when, "page = true")).run(150, lossy).pages(), [(28, HIGH)]);
+    let mut phone = acting(when, "target = 'pool', add_slots = 1", "");
+    assert_eq!(phone.run(150, lossy).pages(), [(61, "pool: \"backlog\" is too high")]);
+    assert!(phone.messages.iter().any(|(.., text)| text.contains("quorate could not act")));
+}
+
+#[test]
+fn a_pipeline_that_is_recovering_does_not_hide_another_one() {
+    let mut phone = Phone::new(&policy("above = 20, until = 5", "page = true\ncombine = 'max'"));
+    let job =
+        |name, backlog| move |at| vec![ExportTimes::new(at).gauge("backlog", &[("job", name)], backlog)];
+    phone.run(5, job("a", 80)).run(3, job("a", 0)).run(5, job("b", 80));
+    let things = Vec::from_iter(phone.pages().into_iter().map(|(_, headline)| &headline[..16]));
+    assert_eq!(things, ["Engine job a: \"b", "Engine job a: re", "Engine job b: \"b"]);
+}
+
+#[test]
+fn spikes_and_values_below_the_threshold_do_not_add_up_to_a_symptom() {
+    for between in [0, 10] {
+        let spiky =
+            |at: ScenarioWindow| gauges(at, Some(if at.window.is_multiple_of(4) { 80 } else { between }));
+        assert_eq!(paging().run(150, spiky).pages(), []);
+    }
+}
+
+#[test]
+fn a_symptom_that_keeps_returning_pages_once() {
+    let mut phone = acting("above = 20, until = 5", "target = 'pool', add_slots = 2", "");
+    phone.run(200, |at| gauges(at, Some(if at.window.is_multiple_of(3) { 80 } else { 0 })));
+    assert_eq!(phone.pages().len(), 1, "{:?}", phone.pages());
+}
+
+#[test]
+fn a_symptom_that_outlasts_a_reduction_or_a_choice_pages_unless_it_is_expected_to() {
+    for (when, then, pages) in [
+        ("above = 20, until = 5", "target = 'pool', add_slots = -2", 1),
+        ("above = 20, until = 5", "target = 'pool', add_slots = -2, if_worse = 'keep'", 1),
+        ("above = 20, until = 5", "target = 'pool', set_slots = 1, if_worse = 'keep'", 1),
+        ("above = 20, until = 5", "target = 'route', choose = 'spare'", 1),
+        ("above = 20, until = 5", "target = 'pool', add_slots = -2, judged = false", 0),
+        ("above = 20, until = 5", "target = 'route', choose = 'spare', judged = false", 0),
+        ("below = 90, until = 95", "target = 'pool', add_slots = -2", 0),
+        ("below = 90, until = 95", "target = 'pool', set_slots = 1", 0),
+    ] {
+        assert_eq!(acting(when, then, "").run(150, value(80)).pages().len(), pages, "{when}, {then}");
+    }
+}
+
+#[test]
+fn a_series_that_its_sender_has_ended_is_gone_also_after_a_restart() {
+    let mut phone = paging();
+    phone.run(20, value(80)).run(1, end_marker).run(30, missing).restart().run(120, missing);
+    let [(7, HIGH), (_, "Engine: removed, so its page has ended")] = phone.pages()[..] else {
+        panic!("{:?}", phone.pages());
+    };
+    phone.run(20, value(0)).run(90, missing);
+    assert!(phone.pages()[2].1.contains("is not being checked"), "{:?}", phone.pages());
+}
+
+#[test]
+fn an_end_marker_does_not_excuse_a_failed_scrape_or_an_absent_series() {
+    let with_up = |mut metrics: Vec<Metric>, at, up| {
+        metrics.push(ExportTimes::new(at).gauge("up", &[], up));
+        metrics
+    };
+    let mut phone = paging();
+    phone.run(20, |at| with_up(gauges(at, Some(80)), at, 1)).run(1, |at| with_up(end_marker(at), at, 0));
+    assert_eq!(phone.run(120, |at| with_up(Vec::new(), at, 0)).pages(), [(7, HIGH)]);
+    let mut phone = Phone::new(&policy("absent = '2m'", "page = true"));
+    phone.run(20, value(1)).run(1, end_marker).run(120, missing);
+    assert!(
+        matches!(phone.pages()[..], [(_, "Engine: \"backlog\" no longer arrives")]),
+        "{:?}",
+        phone.pages()
+    );
+}
+
+#[test]
+fn repeated_restarts_page_until_a_process_keeps_running() {
+    let mut phone = paging();
+    for _ in 0..12 {
+        phone.run(4, value(0)).restart();
+    }
+    phone.run(40, value(0));
+    let [(16, "quorate's server r0 keeps restarting"), (_, "quorate's server r0: recovered")] =
+        phone.pages()[..]
+    else {
+        panic!("{:?}", phone.pages());
+    };
+}
+
+#[test]
+fn a_restored_page_waits_for_fresh_data() {
+    for (afterwards, expected) in [(80, HIGH), (0, RECOVERED)] {
+        let mut phone = paging();
+        phone.run(20, value(80));
+        phone.replica.restore(phone.at().time());
+        phone.run(40, missing).run(20, value(afterwards));
+        let [(7, HIGH), (60.., headline)] = phone.pages()[..] else { panic!("{:?}", phone.pages()) };
+        assert_eq!(headline, expected);
+    }
+}
+
+#[test]
+fn a_fault_of_a_component_pages_after_its_delay_and_ends_once() {
+    let mut phone = paging();
+    for (is_faulty, windows) in [(true, 5), (false, 5), (true, 10), (false, 3), (true, 2), (false, 10)] {
+        phone.faults =
+            Vec::from_iter(is_faulty.then(|| Fault::new(ProblemKind::QuorumLost, Subject::Cluster, "")));
+        phone.run(windows, value(0));
+    }
+    assert_eq!(Vec::from_iter(phone.pages().into_iter().map(|(window, _)| window)), [16, 31]);
+}
+
+#[test]
+fn an_outage_at_the_cap_on_pauses_stays_one_page() {
+    let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
+    let targets = String::from_iter(names.map(|name| {
+        format!("[[target]]\nid = 'airflow/dag/{name}'\nlabels.dag = '{name}'\nswitch.initially = 'running'\ncooldown = '1m'\nplans_per_hour = 9\n")
+    }));
+    let template = policy("above = 20, until = 5", "page = true\nfor_each = { target = 'airflow/dag/*' }\n")
+        .replace("name = 'backlog' }", "name = 'backlog', attributes = { dag = '{target.dag}' } }");
+    let mut phone =
+        Phone::new(&format!("{template}then = {{ pause = true, risk = 'low', mode = 'act' }}\n{targets}"));
+    let export = |backlog| {
+        move |at| {
+            Vec::from(names.map(|name| ExportTimes::new(at).gauge("backlog", &[("dag", name)], backlog)))
+        }
+    };
+    phone.run(30, export(80)).restart().run(120, export(0));
+    assert_eq!(phone.pages(), [(1, "Airflow DAGs are failing in large numbers")]);
+}
