@@ -1,6 +1,7 @@
 """A development cluster with a profile and a backlog, for the pages about incidents."""
 
 import contextlib
+import http.server
 import json
 import os
 import select
@@ -64,6 +65,37 @@ class IncidentTest(PageTest):
         self.addCleanup(os.close, handle)
         os.kill(process, signal.SIGTERM)
         rig.wait_until(lambda: select.select([handle], [], [], 0)[0], f"{name} to exit")
+
+    def restart_replica(self, name: str, before: str = "", after: str = "") -> None:
+        """Restarts a replica with more text in its configuration."""
+        self.stop_replica(name)
+        config = self.directory / f"cluster/replicas/{name}/replica.toml"
+        config.write_text(before + config.read_text() + after)
+        self.start(f"exec quorate run --config {config}", f"{name}.log")
+        url = REPLICA_URLS[int(name[1:])]
+        rig.wait_until(lambda: rig.fetch(f"{url}/readyz") is not None, f"{name} to be ready")
+
+    def receive_requests(self, port: int) -> list[tuple[str, bytes]]:
+        """Returns a list that collects the path and body of each request to the port."""
+        requests: list[tuple[str, bytes]] = []
+
+        class Handler(http.server.BaseHTTPRequestHandler):
+            def do_POST(self) -> None:
+                requests.append((self.path, self.rfile.read(int(self.headers.get("content-length", 0)))))
+                self.send_response(200)
+                self.send_header("content-length", "0")
+                self.end_headers()
+
+            def do_GET(self) -> None:
+                self.do_POST()
+
+            def log_message(self, *_: object) -> None:
+                pass
+
+        server = self.enterContext(http.server.HTTPServer(("127.0.0.1", port), Handler))
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        self.addCleanup(server.shutdown)
+        return requests
 
     def send_samples(self, ended: threading.Event) -> None:
         while not ended.wait(0.5):

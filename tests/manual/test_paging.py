@@ -1,0 +1,44 @@
+"""Follows docs/paging.md with one replica of a cluster whose pool cannot grow."""
+
+import rig
+from incident import REPLICA_URLS, IncidentTest
+
+SERVER = "http://127.0.0.1:14319"
+
+
+class Paging(IncidentTest):
+    page = "paging.md"
+
+    def test_page(self):
+        requests = self.receive_requests(14319)
+
+        def wait_for(path, text):
+            rig.wait_until(lambda: any(it == path and text in body for it, body in requests), text, 300)
+
+        self.start_cluster()
+        replica = self.directory / "cluster/replicas/r3"
+        (replica / "slack.url").write_text(f"{SERVER}/slack")
+        (replica / "heartbeat.url").write_text(f"{SERVER}/heartbeat")
+        (replica / "pagerduty.key").write_text("0" * 32)
+        keys = 'page_after = "5s"\n' + self.block("page_links").text + self.block("heartbeat_url_file").text
+        tables = self.block("[[destination]]").text + f'url = "{SERVER}"\n' + self.block("[[route]]").text
+        self.restart_replica("r3", before=keys, after=tables)
+        self.exports += f"export QUORATE_REPLICAS={REPLICA_URLS[3]}\n"
+
+        self.run_block("quorate test-page")
+        wait_for("/heartbeat", b"")
+        self.queued = 80
+        wait_for("/slack", b"Approval needed")
+        plan = self.shell("quorate review --list").split("\nplan ")[1].split()[0]
+        self.shell(f"QUORATE_REPLICAS={','.join(REPLICA_URLS)} quorate plan approve {plan}")
+        wait_for("/slack", b"*Applied*")
+        wait_for("/v2/enqueue", b"is too high")
+        wait_for("/slack", b"https://airflow.example")
+
+        self.run_block("quorate silence airflow --for")
+        wait_for("/slack", b"silenced, so its page has ended")
+        self.assertIn("Airflow upgrade", self.shell("quorate status", codes=(0, 3)))
+        requests.clear()
+        self.run_block("quorate silence airflow --end")
+        wait_for("/slack", b"Needs a person now")
+        self.finish()
