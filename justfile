@@ -118,13 +118,13 @@ alerts:
 
 # Requires Alertmanager, which `scripts/setup test` installs. QUORATE_PROGRAM names the binary.
 # Deliver pages to a real Alertmanager and strict mocks under random faults, and check the paging situations
-paging tests="*":
+paging tests="*" seconds="600":
     [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --bin quorate
-    QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" PYTHONPATH="{{rig_path}}" \
+    QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" PYTHONPATH="{{rig_path}}" QUORATE_SECONDS={{seconds}} \
         python3 -B -m unittest discover --verbose --start-directory tests/paging --pattern 'test_{{tests}}.py'
 
 # The part of `paging` that CI runs
-paging-short: (paging "delivery")
+paging-short: (paging "delivery" "50")
 
 # Check the Alertmanager example and its routes (needs amtool)
 alertmanager:

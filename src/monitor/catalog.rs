@@ -52,6 +52,10 @@ struct CatalogMetric {
     export_interval: Millis,
     /// The unit of a histogram's values, if its senders state one of time.
     time_unit: Option<TimeUnit>,
+    /// The end of the newest window in which a series of the metric had a value, or was exported without events.
+    last_reported: UnixMillis,
+    /// Whether no series of the metric was in the newest window, under rules 4.
+    is_missing: bool,
 }
 
 impl CatalogMetric {
@@ -127,11 +131,12 @@ impl Catalog {
         }
     }
 
-    /// Records the export intervals and units that a window's summaries state, under rules 4.
+    /// Records which metrics are in the window that ends at `now`, with their export intervals and units, under rules 4.
     pub(crate) fn record_export_intervals(
         &mut self,
         summaries: &[((SeriesKey, MetricKind), SeriesSummary)],
         window: Millis,
+        now: UnixMillis,
     ) {
         let stated = |(_, summary): &(_, SeriesSummary)| {
             let SeriesSummary::Combined(series) = summary else { return None };
@@ -142,13 +147,11 @@ impl Catalog {
         {
             let longest = series.iter().filter_map(stated).max();
             let unit = series.iter().find_map(|(_, summary)| time_unit_of(summary));
-            if longest.is_none() && unit.is_none() {
-                continue;
-            }
             let ((key, _), _) = &series[0];
             let metric =
                 self.sources.get_mut(&key.source).and_then(|source| source.metrics.get_mut(&key.name));
             let Some(metric) = metric else { continue };
+            metric.last_reported = now;
             let unit = unit.or(metric.time_unit);
             self.version += u64::from(std::mem::replace(&mut metric.time_unit, unit) != unit);
             let Some(longest) = longest else { continue };
@@ -157,6 +160,11 @@ impl Catalog {
             let interval = window.times(windows.max(1));
             self.version += u64::from(metric.export_interval != interval);
             metric.export_interval = interval;
+        }
+        let metrics = self.sources.values_mut().flat_map(|source| source.metrics.values_mut());
+        for metric in metrics.filter(|metric| metric.is_periodic) {
+            let is_missing = metric.last_reported != now;
+            self.version += u64::from(std::mem::replace(&mut metric.is_missing, is_missing) != is_missing);
         }
     }
 
@@ -215,6 +223,14 @@ impl Catalog {
     pub fn ended_series(&self, selector: &Selector) -> impl Iterator<Item = (&SeriesKey, UnixMillis)> {
         let ended = self.sources.values().filter_map(|source| source.ended.get(&selector.name));
         ended.flatten().map(|(series, at)| (series, *at))
+    }
+
+    /// Returns whether the indicator's metric should be exported even without events, but is not. That includes one that
+    /// has not arrived since the replica started.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_missed(&self, indicator: &Indicator) -> bool {
+        self.find_metric_for(indicator).is_none_or(|metric| metric.is_missing)
     }
 
     #[doc(hidden)]

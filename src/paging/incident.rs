@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use quorate_types::{UnixMillis, matches_wildcards};
 
 /// Something that is wrong now.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incident {
     pub key: String,
     pub urgency: Urgency,
@@ -19,7 +19,7 @@ pub struct Incident {
     pub is_confirmed: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Urgency {
     /// A person must act now.
     Page,
@@ -28,7 +28,7 @@ pub enum Urgency {
 }
 
 /// The destinations that get an incident.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Audience {
     Routed,
     /// All but this one, whatever the routes say.
@@ -38,7 +38,7 @@ pub enum Audience {
 }
 
 /// The values by which routes and silences select a subject.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Labels {
     /// The names under which people know it, such as its target's ID and its name in the engine.
     pub names: Vec<String>,

@@ -16,6 +16,8 @@ use quorate_types::{Millis, UnixMillis};
 /// The number of pages that a destination gets in [`FLOOD_PERIOD`]. Further ones share one summary.
 const MAX_NEW_PAGES: usize = 3;
 const FLOOD_PERIOD: Millis = Millis::from_secs(15 * 60);
+/// How long a destination must fail before the others report it.
+const FAILURE_DELAY: Millis = Millis::from_secs(300);
 
 /// One request to a destination.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +44,8 @@ pub enum Outcome {
 pub struct Failure {
     pub since: UnixMillis,
     pub error: String,
+    /// Whether attempts have failed for five minutes, or a page was rejected. Time without attempts proves nothing.
+    pub is_lasting: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,6 +96,11 @@ impl Outbox {
 
     /// A page counts from its arrival, so that the end of the destination's outage causes no flood either.
     fn admit(&mut self, incident: &Incident, now: UnixMillis) {
+        // An open summary must not go on saying that this incident has ended.
+        self.pages
+            .values_mut()
+            .filter(|page| page.ended.is_none())
+            .for_each(|page| drop(page.members.remove(&incident.key)));
         let waiting = self.pages.values().filter(|page| page.awaits_counted_arrival()).count();
         if incident.audience == Audience::Test || self.arrivals.len() + waiting < MAX_NEW_PAGES {
             let page = Page::for_incident(incident, self.pages.get(&incident.key), now);
@@ -106,8 +115,14 @@ impl Outbox {
 
     /// Returns the most urgent request. Pass its outcome to [`Self::finish`] before asking for another.
     pub(crate) fn next(&mut self, channel: Channel, now: UnixMillis) -> Option<Notification> {
-        let due = self.pages.values().filter(|page| page.is_due(channel, now));
-        if let Some(page) = due.min_by_key(|page| page.place_in_queue()) {
+        let mut due = Vec::from_iter(self.pages.values().filter(|page| page.is_due(channel, now)));
+        if channel == Channel::Chat {
+            // The newest message about an incident counts, so the end of its previous page goes first.
+            let ended = due.iter().copied().filter(|page| page.ended.is_some());
+            let ending = BTreeSet::from_iter(ended.flat_map(|page| page.members.keys().map(String::as_str)));
+            due.retain(|page| page.open_keys().all(|key| !ending.contains(key)));
+        }
+        if let Some(page) = due.into_iter().min_by_key(|page| page.place_in_queue()) {
             return Some(Notification::Page(page.clone()));
         }
         let needs_probe = channel == Channel::Chat && self.failure.is_some() && !self.has_rejected_page(now);
@@ -125,7 +140,10 @@ impl Outbox {
             Outcome::Delivered => self.failure = None,
             Outcome::Failed(error) | Outcome::Rejected(error) => {
                 let since = self.failure.as_ref().map_or(now, |failure| failure.since);
-                self.failure = Some(Failure { since, error });
+                let is_lasting = now.since(since) >= FAILURE_DELAY || self.has_rejected_page(now);
+                let is_lasting =
+                    is_lasting || self.failure.as_ref().is_some_and(|failure| failure.is_lasting);
+                self.failure = Some(Failure { since, error, is_lasting });
             }
         }
     }

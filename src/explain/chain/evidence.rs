@@ -19,17 +19,19 @@ pub(crate) enum Evidence {
     Found {
         age: Millis,
     },
-    /// The condition holds, and the detector waits until it has done so for `hold`.
+    /// The condition holds, and the detector waits until it has done so for `hold`. A histogram `is_sparse`: it has a
+    /// value only while it has events.
     Pending {
         hold: Millis,
+        is_sparse: bool,
     },
     /// The value is between the threshold and `until`, so it neither starts a symptom nor ends one.
     Between {
         is_certain: bool,
     },
     Clear,
-    /// A counter or a histogram has had no value for this long, which may only mean that it has no events.
-    Gap {
+    /// A histogram has had no events for this long.
+    Idle {
         age: Millis,
     },
     Unknown,
@@ -53,15 +55,14 @@ impl ChainWalk<'_> {
             return Evidence::Unknown;
         }
         if let Some((_, hold)) = self.cycle.pending_symptom(self.index) {
-            return Evidence::Pending { hold };
+            let indicator = &self.policy.indicator;
+            let is_sparse = indicator.statistic.quantile().is_some()
+                || indicator.statistic == Statistic::Mean && self.is_level(indicator) == Some(false);
+            return Evidence::Pending { hold, is_sparse };
         }
-        let decides_on_new_samples = matches!(
-            self.policy.condition,
-            Condition::Capacity(_) | Condition::Goal(_) | Condition::Brake { .. }
-        );
         let is_doubtful =
             self.evaluation.finding(self.index).is_some() || self.cycle.symptom_start(self.index).is_some();
-        if self.symptom().is_none() && (is_doubtful || decides_on_new_samples && self.is_between_samples()) {
+        if self.symptom().is_none() && (is_doubtful || self.awaits_new_samples()) {
             return Evidence::Unknown;
         }
         self.threshold_evidence().unwrap_or(Evidence::Clear)
@@ -73,9 +74,18 @@ impl ChainWalk<'_> {
             return None;
         }
         if let IndicatorReading::NoSamples { since: Some(since), .. } = self.reading() {
-            let is_gap =
-                self.policy.indicator.statistic != Statistic::Increase || self.counter_gap().is_some();
-            return is_gap.then(|| Evidence::Gap { age: self.evaluation.window.closed_at.since(since) });
+            let indicator = &self.policy.indicator;
+            return if indicator.statistic == Statistic::Increase {
+                self.counter_gap().map(|_| Evidence::Unknown)
+            } else if self
+                .local
+                .catalog
+                .is_some_and(|catalog| self.tracks_senders() && catalog.is_missed(indicator))
+            {
+                Some(Evidence::Unknown)
+            } else {
+                Some(Evidence::Idle { age: self.evaluation.window.closed_at.since(since) })
+            };
         }
         let value = self.reading().value()?;
         let is_unrecovered = |point| match side {
@@ -102,6 +112,12 @@ impl ChainWalk<'_> {
             let mut ended = catalog.ended_series(&indicator.selector);
             ended.any(|(series, at)| at >= since && selector_matches(rules, &indicator.selector, series))
         })
+    }
+
+    /// Returns whether the policy is a model, which decides only on new samples, and has none.
+    pub(super) fn awaits_new_samples(&self) -> bool {
+        matches!(self.policy.condition, Condition::Capacity(_) | Condition::Goal(_) | Condition::Brake { .. })
+            && self.is_between_samples()
     }
 
     pub(super) fn has_input_without_value(&self) -> bool {

@@ -315,7 +315,7 @@ impl<'a> ChainWalk<'a> {
         }
     }
 
-    fn is_level(&self, indicator: &Indicator) -> Option<bool> {
+    pub(super) fn is_level(&self, indicator: &Indicator) -> Option<bool> {
         self.local.catalog?.is_level(indicator)
     }
 

@@ -9,7 +9,11 @@ use crate::{
     text::{describe_condition, escape_line},
 };
 use quorate_cycle::Cycle;
-use quorate_documents::policy::{ActionKind, Condition};
+use quorate_documents::{
+    policy::{ActionKind, Condition},
+    reading::IndicatorReading,
+};
+use quorate_paging::Ending;
 
 /// One policy in the newest confirmed window.
 pub(crate) struct PolicyReview<'a> {
@@ -59,22 +63,38 @@ impl<'a> PolicyReview<'a> {
         self.walk.would_respond()
     }
 
-    /// Returns whether shadow mode, a stop or a freeze keeps the policy from acting.
+    /// Returns why the policy has no page to keep open: it is in shadow mode, or an operator has stopped its target.
+    pub(crate) fn release(&self) -> Option<Ending> {
+        let action = self.walk.policy.action.as_ref()?;
+        if self.walk.shadow_obstacle(action).is_some() {
+            return Some(Ending::Removed);
+        }
+        let state = self.walk.cycle.state();
+        state.is_taken_over(state.genesis().target_index(&action.target)?).then_some(Ending::Paused)
+    }
+
+    /// Returns whether a stop, a freeze or the like keeps the policy from acting.
     pub(crate) fn is_held(&self) -> bool {
         self.walk.policy.action.as_ref().is_some_and(|action| self.walk.standing_hold(action).is_some())
     }
 
+    /// Returns whether a value only repeats an earlier sample.
+    pub(crate) fn has_carried_value(&self) -> bool {
+        self.walk.inputs().any(|(_, reading)| matches!(reading, IndicatorReading::Held { .. }))
+    }
+
     pub(crate) fn pause(&self) -> Pause {
-        let Some(action) = &self.walk.policy.action else { return Pause::None };
         let state = self.walk.cycle.state();
-        if self.walk.has_paused_its_target() {
-            let is_stopped =
-                state.genesis().target_index(&action.target).is_some_and(|it| state.is_taken_over(it));
-            if is_stopped { Pause::ByPerson { has_taken_over: true } } else { Pause::ByPolicy }
-        } else if action.change == ActionKind::Pause && self.walk.is_at_rest(action) {
-            Pause::ByPerson { has_taken_over: false }
-        } else {
-            Pause::None
+        let Some(action) = &self.walk.policy.action else { return Pause::None };
+        let Some(target) = state.genesis().target_index(&action.target) else { return Pause::None };
+        match state.paused_by(target) {
+            Some(author) if author != self.walk.policy.name => Pause::None,
+            Some(_) if state.is_taken_over(target) => Pause::ByPerson { has_taken_over: true },
+            Some(_) => Pause::ByPolicy,
+            None if action.change == ActionKind::Pause && self.walk.is_at_rest(action) => {
+                Pause::ByPerson { has_taken_over: false }
+            }
+            None => Pause::None,
         }
     }
 

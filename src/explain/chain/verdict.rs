@@ -132,13 +132,9 @@ impl ChainWalk<'_> {
             {
                 return Some(Judgement::new(Verdict::Pending, Some(repeated_gaps())));
             }
-            let decides_on_new_samples = matches!(
-                self.policy.condition,
-                Condition::Capacity(_) | Condition::Goal(_) | Condition::Brake { .. }
-            );
-            let is_between_samples = decides_on_new_samples && self.is_between_samples();
             let is_doubtful = self.evaluation.finding(self.index).is_some();
-            return (is_between_samples || is_doubtful).then(|| Judgement::new(Verdict::Unchanged, None));
+            return (self.awaits_new_samples() || is_doubtful)
+                .then(|| Judgement::new(Verdict::Unchanged, None));
         };
         if matches!(self.demand(action, finding), Demand::Met | Demand::Optional)
             && self.goal_fault().is_none()
@@ -403,7 +399,28 @@ impl ChainWalk<'_> {
         let is_unjudged_expression = matches!(self.policy.condition, Condition::Expression { .. })
             && action.controls.judged == SuccessCriterion::ByNothing;
         let is_low = matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Below, .. });
-        lowers && (is_low || is_unjudged_expression) || is_low && self.is_reduction(action)
+        // A low value can also be a fault, such as a low rate of successes.
+        lowers && (self.acts_when_calm(action) || is_unjudged_expression)
+            || is_low && self.is_reduction(action) && self.is_raised_for_load(&action.target)
+    }
+
+    /// Returns whether another policy raises the target in order to end a symptom.
+    fn is_raised_for_load(&self, target: &TargetId) -> bool {
+        let genesis = self.cycle.state().genesis();
+        let initial = genesis.target(target).and_then(|target| target.kind.initial_state().numeric_value());
+        genesis.declarations().any(|(policy, instances)| {
+            let Some(action) = &policy.action else { return false };
+            let raises = matches!(action.change, ActionKind::AddSlots(1..) | ActionKind::Scale)
+                || matches!(action.change, ActionKind::SetSlots(wanted) if Some(wanted) > initial);
+            let is_for_target = || match &genesis.policies[instances] {
+                [only] => only.action.as_ref().is_some_and(|action| action.target == *target),
+                _ => genesis.policy(&format!("{}@{target}", policy.name)).is_some(),
+            };
+            raises
+                && (action.change == ActionKind::Scale
+                    || action.controls.judged != SuccessCriterion::ByNothing)
+                && is_for_target()
+        })
     }
 
     /// Returns whether the policy's condition is the absence of load, which its plans are not meant to end.

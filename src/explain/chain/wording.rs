@@ -4,7 +4,7 @@
 
 use super::{ChainWalk, Judgement, Verdict, losses::Loss};
 use crate::{
-    explanation::Obstacle,
+    explanation::{Link, Obstacle},
     text::{capitalize, describe_symptom, format_count, format_elapsed, format_time, name_target},
 };
 use quorate_documents::{
@@ -14,24 +14,27 @@ use quorate_documents::{
     policy::{Condition, Indicator, Statistic, ThresholdSide, split_instance_name},
 };
 use quorate_paging::Message;
-use quorate_types::{Quantity, TargetId};
+use quorate_types::{Quantity, SourceId, TargetId};
 
 impl ChainWalk<'_> {
     /// Describes the symptom, and what the loop does about it.
     pub(super) fn word_symptom(&self, judgement: Option<&Judgement>) -> Message {
         let thing = self.thing();
         let obstacle = judgement.and_then(|judgement| judgement.obstacle.as_deref());
-        let next = if self.has_paused_its_target() {
-            self.next_step(None, "fix the cause, then resume it in the engine")
-        } else {
-            self.next_step(obstacle, "find the cause in the engine")
+        let engine = self.engine();
+        // Other advice is about tuning the policy, which can wait for the morning.
+        let repair = obstacle.filter(|obstacle| matches!(obstacle.step.link, Link::Agent | Link::Target));
+        let next = match repair.and_then(|obstacle| obstacle.next.as_deref()) {
+            _ if self.has_paused_its_target() => format!("Fix the cause, then resume it in {engine}"),
+            Some(repair) => capitalize(repair),
+            None => format!("Find the cause in {engine}"),
         };
         Message {
             title: format!("{thing}{}", self.what_is_wrong()),
             thing,
             seen: self.what_was_seen(),
             action: self.what_was_done(judgement),
-            next,
+            next: self.next_step(&next),
             errors: self.engine_errors(),
             ..Message::default()
         }
@@ -51,16 +54,26 @@ impl ChainWalk<'_> {
         Message {
             title: format!("{thing} is not being checked: the data for \"{metric}\" {state}"),
             thing,
-            seen: obstacle.map_or_else(String::new, |obstacle| format!("quorate found: {}.", obstacle.step.detail)),
-            action: "It may be healthy or broken. Until the data is back, quorate cannot tell, and will not help it.".to_owned(),
-            next: self.next_step(obstacle, "check it in the engine yourself"),
+            seen: obstacle
+                .map_or_else(String::new, |obstacle| format!("{}.", capitalize(&obstacle.step.detail))),
+            action: "It may be healthy or broken. Until the data is back, quorate cannot tell.".to_owned(),
+            next: self.next_step(&format!(
+                "Check it in {} yourself, and then find out what happened to its metrics",
+                self.engine()
+            )),
             ..Message::default()
         }
     }
 
-    fn next_step(&self, obstacle: Option<&Obstacle>, usual: &str) -> String {
-        let advice = obstacle.and_then(|obstacle| obstacle.next.as_deref()).unwrap_or(usual);
-        format!("{}. `quorate why {}` has the details.", capitalize(advice), self.policy.name)
+    fn next_step(&self, advice: &str) -> String {
+        format!("{advice}. `quorate why {}` has the details.", self.policy.name)
+    }
+
+    fn engine(&self) -> String {
+        let target = self.target();
+        let of_target = target.as_ref().and_then(|target| Some(target.as_str().split_once('/')?.0));
+        let source = self.policy.indicator.selector.source.as_ref().map(SourceId::as_str);
+        of_target.or(source).map_or_else(|| "the engine".to_owned(), capitalize)
     }
 
     fn target(&self) -> Option<TargetId> {
@@ -103,7 +116,7 @@ impl ChainWalk<'_> {
             Condition::Threshold { side: ThresholdSide::Above, .. } => format!("\"{metric}\" is too high"),
             Condition::Threshold { side: ThresholdSide::Below, .. } => format!("\"{metric}\" is too low"),
             Condition::Absence { .. } => format!("\"{metric}\" no longer arrives"),
-            Condition::Inactivity { .. } => format!("\"{metric}\" has stopped rising"),
+            Condition::Inactivity { .. } => format!("\"{metric}\" has stopped"),
         };
         if self.policy.action.is_some() || name == metric {
             format!(": {fact}")
@@ -120,7 +133,7 @@ impl ChainWalk<'_> {
                 let unit = self.unit();
                 let period = self.policy.over.map(|over| format!(" in the last {}", format_elapsed(over)));
                 format!(
-                    "At {at}, {} was {}{unit}{}. The limit is {enter}{unit}, and it is healthy again at {leave}{unit}.",
+                    "At {at}, {} was {}{unit}{}. This alert starts at {enter}{unit} and clears at {leave}{unit}.",
                     describe_metric(indicator),
                     describe_value(value),
                     period.unwrap_or_default(),
@@ -189,7 +202,8 @@ impl ChainWalk<'_> {
             | DesiredState::Paused {}
             | DesiredState::Running {} => {
                 format!(
-                    "quorate last changed it from {} to {}, at {}. ",
+                    "quorate last changed {} from {} to {}, at {}. ",
+                    self.thing(),
                     plan.from,
                     plan.to,
                     format_time(plan.at)
@@ -221,8 +235,8 @@ impl ChainWalk<'_> {
 /// Replaces the most common reasons, which `quorate why` states in the terms of the policy file.
 fn plain_reason(obstacle: &Obstacle) -> &str {
     match obstacle.reason {
-        "at_maximum" => "it is already as large as quorate may make it",
-        "at_set_size" => "that was all that it may do, and it has not helped",
+        "at_maximum" => "that is the largest size that it may set",
+        "at_set_size" => "it may do no more, and the problem remains",
         "backoff" | "keeps_failing" => "its changes did not help, so it has stopped making them",
         "target_budget" | "budget" | "slot_budget" => "it has made as many changes in this hour as it may",
         "shadow" => "it may only watch",

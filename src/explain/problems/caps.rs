@@ -14,7 +14,7 @@ use quorate_types::TargetId;
 pub(super) fn join_capped_pages(tracker: &mut Tracker, state: &ReplicatedState) -> Vec<Fault> {
     let caps = reached_caps(state, tracker.paging_symptoms().map(|fault| fault.problem.subject.name()));
     let mut causes = BTreeMap::new();
-    for fault in tracker.paging_symptoms_mut() {
+    for fault in tracker.paging_symptoms() {
         let Some((template, _)) = split_instance_name(fault.problem.subject.name()) else { continue };
         if caps.contains_key(template) || !fault.causes.is_empty() {
             let left_over = "it is below its cap again, but some of the targets still need a person";

@@ -3,7 +3,7 @@
 //! Invariant: a problem stays in the page that it has joined, unless it outlasts that page's cause by `page_after`.
 
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Problem, ProblemKey, ProblemKind, Severity, Subject,
@@ -123,15 +123,20 @@ fn build_page(key: String, cause: &Problem, members: &[&Tracked], genesis: Optio
     }
 }
 
-/// Returns the warnings that no other problem causes.
+/// Returns the warnings that no other problem causes, and that none of the `pages` is about.
 pub(super) fn warnings<'a>(
     problems: &[Problem],
+    pages: &[Incident],
     has_lasted: impl Fn(&Problem) -> bool,
     words: impl Fn(&ProblemKey) -> Option<&'a Message>,
     genesis: Option<&Genesis>,
 ) -> Vec<Incident> {
-    let is_warning =
-        |problem: &&Problem| problem.severity == Severity::Warning && problem.caused_by.is_none();
+    let paged = BTreeSet::from_iter(pages.iter().map(|page| &page.key));
+    let is_warning = |problem: &&Problem| {
+        problem.severity == Severity::Warning
+            && problem.caused_by.is_none()
+            && !paged.contains(&key_of(problem))
+    };
     let warning = |problem: &Problem| Incident {
         key: format!("warning/{}/{}", problem.kind.as_str(), problem.subject.name()),
         urgency: Urgency::Warning,
@@ -157,10 +162,12 @@ pub fn labels(subject: &Subject, genesis: Option<&Genesis>) -> Labels {
     let policy =
         genesis.filter(|_| matches!(subject, Subject::Policy(_))).and_then(|it| it.policy(subject.name()));
     if let Some(id) = target_of(subject, genesis) {
+        let target = genesis.and_then(|genesis| genesis.target(&id));
+        labels.tags.extend(
+            target.iter().flat_map(|it| it.labels.iter()).map(|(key, value)| format!("{key}={value}")),
+        );
         labels.names.extend([engine_name_of(genesis, id.as_str()), id.to_string()]);
-        labels
-            .owners
-            .extend(genesis.and_then(|genesis| genesis.target(&id)).map(|target| target.owner.clone()));
+        labels.owners.extend(target.map(|target| target.owner.clone()));
     }
     match subject {
         Subject::Cluster => labels.names.push("quorate".to_owned()),

@@ -88,7 +88,7 @@ pub(super) fn state_faults(state: &ReplicatedState) -> impl Iterator<Item = Faul
         .present_targets()
         .filter(|(index, _)| state.has_pause_of_unknown_origin(*index) && !state.is_taken_over(*index));
     let untracked = untracked.map(|(_, target)| {
-        let cause = "it may be the work of a failed or lost plan, so nothing will resume it";
+        let cause = "it was found paused after a failed request or a recovery";
         Fault::new(ProblemKind::UntrackedPause, Subject::Target(target.id.to_string()), cause)
     });
     halts

@@ -30,12 +30,16 @@ impl Review<'_> {
         self.uptime > self.parameters.longest_hold.times(2)
     }
 
-    /// Returns the input for a reading that is good. It must last until a further export has confirmed it.
-    fn good(self) -> Input {
-        if self.uptime <= self.parameters.longest_hold {
-            return NO_NEWS;
+    /// Returns the input for a reading that is good. One sample is carried for `longest_hold`, and cannot end a page.
+    fn good(self, policy: &PolicyReview<'_>) -> Input {
+        let Parameters { longest_hold, window, .. } = *self.parameters;
+        if self.uptime <= longest_hold {
+            NO_NEWS
+        } else if policy.has_carried_value() {
+            Input::Good { lasts: longest_hold.plus(window) }
+        } else {
+            Input::Good { lasts: longest_export_interval(longest_hold).min(self.page_after) }
         }
-        Input::Good { lasts: longest_export_interval(self.parameters.longest_hold).min(self.page_after) }
     }
 
     /// Returns whether the readings show the symptom, which `Paging` stands for. Unlike the detector's, this state
@@ -43,13 +47,18 @@ impl Review<'_> {
     pub(super) fn readings_after(self, before: Health, evidence: Evidence) -> Health {
         let input = match evidence {
             Evidence::Found { age } => Input::Bad { age, page_after: Some(Millis::ZERO) },
-            Evidence::Pending { hold } => {
-                Input::Bad { age: Millis::ZERO, page_after: Some(hold.plus(self.parameters.longest_hold)) }
+            Evidence::Pending { hold, is_sparse } => {
+                // Two slow events with nothing in between are no lasting symptom.
+                let margin = if is_sparse { self.page_after } else { Millis::ZERO };
+                Input::Bad {
+                    age: Millis::ZERO,
+                    page_after: Some(hold.plus(self.parameters.longest_hold).plus(margin)),
+                }
             }
             Evidence::Between { .. } if before.is_paging() => NO_NEWS,
-            Evidence::Gap { age } if age < self.page_after => NO_NEWS,
+            Evidence::Idle { age } if age < self.page_after => NO_NEWS,
             Evidence::Unknown => NO_NEWS,
-            Evidence::Between { .. } | Evidence::Gap { .. } | Evidence::Clear => {
+            Evidence::Between { .. } | Evidence::Idle { .. } | Evidence::Clear => {
                 Input::Good { lasts: Millis::ZERO }
             }
         };
@@ -59,7 +68,7 @@ impl Review<'_> {
     /// Returns the input of a page that follows the symptom, if the newest window does not show that symptom.
     fn without_symptom(self, policy: &PolicyReview<'_>, readings: Health) -> Input {
         if readings == Health::Healthy && policy.evidence != Evidence::Unknown {
-            self.good()
+            self.good(policy)
         } else {
             NO_NEWS
         }
@@ -85,6 +94,11 @@ impl Review<'_> {
 
     /// Judges whether the loop can do nothing more about a symptom.
     pub(super) fn answer(self, policy: &PolicyReview<'_>, readings: Health, before: Health) -> Observation {
+        if before != Health::Healthy
+            && let Some(ending) = policy.release()
+        {
+            return Observation::gone(ending);
+        }
         let verdict = policy.verdict();
         // The delay counts from the start of the symptom, but a new obstacle gets a moment to clear.
         let page_after = Some(match verdict {
@@ -98,18 +112,21 @@ impl Review<'_> {
         };
         let is_shown = readings.is_paging() && shows_symptom(policy.evidence);
         match verdict {
-            _ if before != Health::Healthy && policy.is_held() => Observation::gone(Ending::Paused),
             Some(Verdict::Unanswered | Verdict::Exhausted) => bad(),
             Some(Verdict::Uncertified) => bad().shown_after(super::progress_limit(self.parameters)),
             Some(Verdict::Pending) if is_shown => bad(),
             Some(Verdict::InProgress) if before.is_paging() => bad(),
             Some(Verdict::InProgress) => Input::Good { lasts: Millis::ZERO }.into(),
-            Some(Verdict::Held) => Observation::from(self.good()).ending_as(Ending::Paused),
+            // A hold starts no page, but is no recovery either.
+            Some(Verdict::Held) if before.is_paging() => {
+                Input::Bad { age: Millis::ZERO, page_after: None }.into()
+            }
+            Some(Verdict::Held) => self.good(policy).into(),
             Some(Verdict::Blind { would_act: true }) if before != Health::Healthy && self.is_warm() => {
                 Input::Unknown { page_after }.into()
             }
             // The target is in a state that needs no further answer, such as paused.
-            None if matches!(policy.evidence, Evidence::Found { .. }) => self.good().into(),
+            None if matches!(policy.evidence, Evidence::Found { .. }) => self.good(policy).into(),
             Some(Verdict::Pending | Verdict::Unchanged | Verdict::Blind { .. } | Verdict::NoData) | None => {
                 self.without_symptom(policy, readings).into()
             }
@@ -121,8 +138,12 @@ impl Review<'_> {
         let brief = self.parameters.window.times(BRIEF_WINDOWS);
         let Some(judgement) = policy.judgement.as_ref().filter(|judgement| judgement.verdict.lacks_data())
         else {
-            let has_paged = before.is_paging() || self.good() == NO_NEWS;
-            return Observation::from(if has_paged { self.good() } else { Input::Good { lasts: brief } });
+            let good = self.good(policy);
+            return Observation::from(if before.is_paging() || good == NO_NEWS {
+                good
+            } else {
+                Input::Good { lasts: brief }
+            });
         };
         let usual_gap = if judgement.has_rare_samples {
             self.page_after
@@ -136,12 +157,13 @@ impl Review<'_> {
         let input = if judgement.verdict == (Verdict::Blind { would_act: true }) {
             let page_after = self.is_warm().then_some(self.page_after.max(judgement.hold));
             Input::Bad { age: Millis::ZERO, page_after }
-        } else if policy.would_respond() {
+        } else if policy.would_respond() || policy.is_held() && policy.release().is_none() {
             NO_NEWS
         } else {
             Input::Gone
         };
-        Observation::of(input, policy.fault(kind)).shown_after(usual_gap).ending_as(Ending::Paused)
+        let ending = policy.release().unwrap_or(Ending::Paused);
+        Observation::of(input, policy.fault(kind)).shown_after(usual_gap).ending_as(ending)
     }
 
     /// Judges a policy whose sender has ended its series. Only its pause can still page.

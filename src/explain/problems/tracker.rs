@@ -131,11 +131,7 @@ impl Tracker {
         self.entries.values_mut().for_each(|entry| entry.is_restored = true);
     }
 
-    pub(super) fn paging_symptoms(&self) -> impl Iterator<Item = &Fault> {
-        self.entries.iter().filter(|(key, _)| key.kind == ProblemKind::Symptom).map(|(_, entry)| &entry.fault)
-    }
-
-    pub(super) fn paging_symptoms_mut(&mut self) -> impl Iterator<Item = &mut Fault> {
+    pub(super) fn paging_symptoms(&mut self) -> impl Iterator<Item = &mut Fault> {
         self.entries
             .iter_mut()
             .filter(|(key, _)| key.kind == ProblemKind::Symptom)

@@ -27,7 +27,7 @@ use quorate_cycle::Cycle;
 use quorate_documents::genesis::Parameters;
 use quorate_knowledge::{fold::ReplicatedState, log::change::FoldChange, windows::snapshot::Finality};
 use quorate_monitor::{Catalog, UnselectedSeries};
-use quorate_paging::{Ending, Health, Input};
+use quorate_paging::{Ending, Health, Incident, Input};
 use quorate_types::{Millis, SourceId, UnixMillis};
 
 /// The kinds that a review of the policies judges. Their faults stay listed between two reviews.
@@ -54,6 +54,8 @@ pub struct PagingMemory {
     /// The sources that export periodically, so that one that does not return after a restart is missed.
     pub(super) steady_sources: Vec<SourceId>,
     starts: Starts,
+    /// The open pages. A new process needs them before it has the policies, which give their names and routes.
+    pages: Vec<Incident>,
 }
 
 impl PagingMemory {
@@ -62,10 +64,11 @@ impl PagingMemory {
     pub fn restored(mut self) -> Self {
         self.faults.doubt_after_restore();
         self.readings.retain(|_, readings| readings.is_paging());
+        self.pages.iter_mut().for_each(|page| page.is_confirmed = false);
         Self { starts: Starts::default(), ..self }
     }
 
-    pub fn pages(&self) -> impl Iterator<Item = &Problem> {
+    pub fn paging_problems(&self) -> impl Iterator<Item = &Problem> {
         self.faults
             .entries
             .values()
@@ -266,7 +269,14 @@ impl ProblemWatch {
         let clock = self.clock(now);
         let genesis = state.map(ReplicatedState::genesis);
         let mut open = incidents::pages(&mut self.memory.faults, problems, genesis, clock, self.page_after);
-        // A warning that is about to page, or that a start causes, is not worth a message.
+        if state.is_none() {
+            open.retain(|page| self.memory.pages.iter().all(|stored| stored.key != page.key));
+            open.extend_from_slice(&self.memory.pages);
+        }
+        if self.memory.faults.has_changed {
+            self.memory.pages.clone_from(&open);
+        }
+        // A brief warning, such as one that a start causes, is not worth a message.
         let has_lasted = |problem: &Problem| {
             let first = self.first_seen.get(&problem.key());
             first.is_some_and(|first| time_between(first.elapsed, now.elapsed).times(2) >= self.page_after)
@@ -280,7 +290,7 @@ impl ProblemWatch {
                 .or(self.notes.get(key))
                 .map(|it| &it.words)
         };
-        open.extend(incidents::warnings(problems, has_lasted, words, genesis));
+        open.extend(incidents::warnings(problems, &open, has_lasted, words, genesis));
         Incidents { open, endings: std::mem::take(&mut self.memory.faults.endings) }
     }
 

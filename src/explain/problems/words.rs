@@ -10,32 +10,37 @@ use quorate_paging::Message;
 const STOPPED: &str =
     "Until this ends, quorate notices no broken pipeline and changes nothing. Your pipelines keep running.";
 const UNWATCHED: &str =
-    "Until the data is back, quorate cannot tell whether these are healthy, and will not help them.";
-const NOT_FIXED: &str = "Until it is back, quorate cannot change anything there.";
+    "The pipelines may be healthy or broken. Until their metrics are back, quorate cannot tell.";
+const UNREACHABLE: &str = "Until this ends, quorate cannot make changes to it.";
+const CHECK_EXPORTER: &str = "Check that the engine is up, and then the program that exports its metrics";
+const DISTRUST: &str =
+    "Call the people who run quorate. If you doubt its changes, `quorate stop --all` prevents further ones";
 
 pub(super) fn describe(problem: &Problem, genesis: Option<&Genesis>) -> Message {
     let thing = name_thing(problem, genesis);
-    let (wrong, action) = wording(problem.kind);
+    let Words { title, action, next } = words(problem.kind);
     let mut errors = problem.details.clone();
-    let mut seen = problem.headline(None);
+    let mut seen =
+        if problem.cause.is_empty() { String::new() } else { format!("{}.", capitalize(&problem.cause)) };
+    // This cause can be an engine's error.
     if problem.kind == Kind::Unprotected {
-        // Its cause can be an engine's error.
-        errors.push(problem.cause.clone());
-        seen.clone_from(&problem.summary);
+        errors.push(std::mem::take(&mut seen));
     }
+    let next = next.map_or_else(|| problem.next.clone(), |next| next.replace("NAME", problem.subject.name()));
     Message {
-        title: if wrong.is_empty() {
+        title: if title.is_empty() {
             format!("{thing}: {}", problem.summary)
         } else {
-            format!("{thing} {wrong}")
+            format!("{thing} {title}")
         },
         thing,
         since: problem.since_ms.unwrap_or_default(),
-        seen: format!("quorate found: {seen}."),
+        seen,
         action: action.to_owned(),
-        next: match &problem.next {
+        next: match next {
             command if command.starts_with('`') => format!("Run {command}."),
-            advice => format!("{}. `quorate status` has the details.", capitalize(advice)),
+            advice if advice.contains("`quorate ") => format!("{}.", capitalize(&advice)),
+            advice => format!("{}. `quorate status` has the details.", capitalize(&advice)),
         },
         errors,
         ..Message::default()
@@ -62,69 +67,105 @@ fn name_thing(problem: &Problem, genesis: Option<&Genesis>) -> String {
     }
 }
 
-/// Returns the rest of the title, and what quorate does meanwhile. The other kinds only warn, with their summary.
+struct Words {
+    /// What follows the thing in the title. If it is empty, the problem's summary does.
+    title: &'static str,
+    /// What quorate does meanwhile.
+    action: &'static str,
+    /// The next step, if the kind's usual one needs the manual. `NAME` stands for the subject.
+    next: Option<&'static str>,
+}
+
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "only the kinds that page, or that cause pages, have words of their own"
+    reason = "only the kinds that page, or that cause pages, have their own words"
 )]
-const fn wording(kind: Kind) -> (&'static str, &'static str) {
-    match kind {
-        Kind::QuorumLost => ("has stopped: too few of its servers are running or connected", STOPPED),
-        Kind::TimeAhead => ("has stopped: its servers' clocks were ahead", STOPPED),
-        Kind::Stalled => ("has stopped watching your pipelines", STOPPED),
-        Kind::NotSigning => ("has stopped working", STOPPED),
-        Kind::WrongClock => ("has a wrong clock", STOPPED),
+const fn words(kind: Kind) -> Words {
+    let (title, action, next) = match kind {
+        Kind::QuorumLost => (
+            "has stopped: too few of its servers are running or connected",
+            STOPPED,
+            Some("Start or reconnect the servers that `quorate status` lists as down"),
+        ),
+        Kind::TimeAhead => (
+            "has stopped: its servers' clocks were ahead",
+            STOPPED,
+            Some("Check those clocks, and watch your pipelines yourself until that time"),
+        ),
+        Kind::Stalled => (
+            "has stopped watching your pipelines",
+            STOPPED,
+            Some("Check the clocks, disks and logs of its servers"),
+        ),
+        Kind::NotSigning => ("has stopped working", STOPPED, None),
+        Kind::WrongClock => ("has a wrong clock", STOPPED, None),
         Kind::Restarting => (
             "keeps restarting",
-            "It takes about two minutes after each start to see everything, so it may miss broken pipelines.",
+            "It needs about two minutes after each start to see everything, so it may miss broken pipelines.",
+            None,
         ),
-        Kind::DiskFull => {
-            ("has almost no disk space left", "It stops once the disk is full. Your pipelines keep running.")
-        }
-        Kind::ReplicaDown => {
-            ("is down", "quorate still works, but may stop if one more of its servers fails.")
-        }
+        Kind::DiskFull => (
+            "has almost no disk space left",
+            "It stops once the disk is full. Your pipelines keep running.",
+            Some("Free or add space on the disk of its data directory, but delete nothing in that directory"),
+        ),
+        Kind::ReplicaDown => (
+            "is down",
+            "If one more of its servers fails, quorate may stop watching your pipelines.",
+            Some("Have the people who run NAME start it, or open its port for the other servers"),
+        ),
         Kind::Evidence => (
-            "is faulty or compromised: it has signed something forbidden",
-            "The other servers keep working, and have the proof.",
+            "is faulty or compromised",
+            "It has signed messages that a correct server never signs. The other servers keep working.",
+            Some(
+                "Call the people who run NAME, and have them shut it down. `quorate evidence list` shows those messages",
+            ),
         ),
-        Kind::Alarm => (
-            "has detected an internal fault",
-            "It keeps running if it safely can. Your pipelines are not affected.",
-        ),
+        Kind::Alarm => {
+            ("has detected a serious fault in quorate", "It keeps running if it safely can.", Some(DISTRUST))
+        }
         Kind::Threat => (
             "may be unsafe: too many of its servers misbehave",
-            "It keeps running, but its changes may not be trustworthy.",
+            "It keeps running, but its changes to your pipelines may be wrong.",
+            Some(DISTRUST),
         ),
         Kind::Expiring => (
             "has a certificate or credential that is about to expire",
-            "What depends on it stops working at that time.",
+            "quorate or its clients stop working at that time.",
+            Some("Have the people who run quorate renew it before then"),
         ),
-        Kind::NoTelemetry => ("receives no metrics from your pipelines", UNWATCHED),
-        Kind::SourceSilent => ("has stopped sending metrics", UNWATCHED),
+        Kind::NoTelemetry => ("receives no metrics from your pipelines", UNWATCHED, Some(CHECK_EXPORTER)),
+        Kind::SourceSilent => ("has stopped sending metrics", UNWATCHED, Some(CHECK_EXPORTER)),
         Kind::SourceUnreadable | Kind::SourceLoss => {
-            ("is not being checked: its metrics get lost on their way", UNWATCHED)
+            ("is not being checked: its metrics get lost on their way", UNWATCHED, None)
         }
-        Kind::TargetUnreadable => ("cannot be read by quorate", NOT_FIXED),
-        Kind::NoAgent => ("is out of quorate's reach: its agent is not running", NOT_FIXED),
+        Kind::TargetUnreadable => ("cannot be read by quorate", UNREACHABLE, None),
+        Kind::NoAgent => ("cannot be changed: quorate's agent is not running", UNREACHABLE, None),
         Kind::PolicyHalted => (
-            "are no longer being fixed automatically",
-            "quorate has stopped its changes to them, because these did not help or were undone.",
+            "no longer get automatic changes",
+            "quorate has stopped its changes to them, so check them yourself.",
+            None,
         ),
         Kind::PauseCap => (
             "are failing in large numbers",
             "quorate has paused as many as it may. It pauses no others, and resumes none.",
+            Some("Fix the cause, then resume them. `quorate why NAME` lists them"),
         ),
         Kind::NotRestored => (
             "still has a temporary change that should have ended",
-            "quorate has not been able to undo that change.",
+            "quorate made that change, and has not been able to undo it.",
+            Some("Undo it yourself. `quorate why NAME` shows the change"),
         ),
         Kind::UntrackedPause => (
-            "is paused, perhaps by quorate, and will stay paused",
-            "quorate cannot tell whether a person paused it, so it leaves it alone.",
+            "is paused, perhaps by quorate",
+            "quorate cannot tell whether a person paused it, so it will not resume it.",
+            Some(
+                "Resume it, unless a colleague paused it. In that case, `quorate stop --target NAME` ends this page",
+            ),
         ),
-        Kind::Symptom | Kind::Unanswered => ("has a problem", ""),
-        Kind::PolicyBlind => ("is not being checked: its metrics are incomplete", ""),
-        _ => ("", ""),
-    }
+        Kind::Symptom | Kind::Unanswered => ("has a problem", "", None),
+        Kind::PolicyBlind => ("is not being checked: its metrics are incomplete", "", None),
+        _ => ("", "", None),
+    };
+    Words { title, action, next }
 }

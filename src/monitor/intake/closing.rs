@@ -39,7 +39,11 @@ impl Monitor {
         let mut incomplete = None;
         if self.parameters.rules.tracks_senders() {
             drop_replaced_series(&mut kinds);
-            self.catalog.record_export_intervals(&kinds, self.parameters.window);
+            self.catalog.record_export_intervals(
+                &kinds,
+                self.parameters.window,
+                window.end_time(self.parameters.window),
+            );
             let partitions = self.dedicated.values_mut().chain([&mut self.others]);
             self.catalog.record_large_first_values(
                 partitions.flat_map(SourcePartition::take_large_first_values),

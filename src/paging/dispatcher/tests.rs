@@ -162,13 +162,23 @@ fn the_end_of_an_outage_causes_no_flood() {
         world.open(name);
         world.run(1_000);
     }
-    assert!(
-        world.dispatcher.failure("pager").is_some_and(|it| world.now.since(it.since).as_millis() > 5_000_000)
-    );
+    assert!(world.dispatcher.failure("pager").is_some_and(|it| it.is_lasting));
     world.outcomes[PAGER] = Outcome::Delivered;
     world.run(10);
     assert_eq!(world.open_at(PAGER), ["a", "b", "c", "d e f"]);
     assert_eq!(world.dispatcher.failure("pager"), None);
+}
+
+#[test]
+fn a_failure_does_not_last_while_the_sender_is_down() {
+    let mut world = World::new(Vec::new());
+    world.outcomes[PAGER] = failed();
+    world.open("a");
+    world.run(290);
+    world.now = world.now.plus(Millis::from_secs(3_600));
+    world.restart();
+    world.tick();
+    assert!(world.dispatcher.failure("pager").is_some_and(|failure| !failure.is_lasting));
 }
 
 #[test]
@@ -354,6 +364,8 @@ proptest! {
         world.outcomes = [const { Outcome::Delivered }; 3];
         world.run(700);
         let open = BTreeSet::from_iter(world.incidents.keys().map(String::as_str));
+        let newest_in_chat = BTreeMap::from_iter(world.pages(CHAT).flat_map(|page| &page.members));
+        prop_assert!(open.iter().all(|name| newest_in_chat[&(*name).to_owned()].ending.is_none()));
         for index in [CHAT, PAGER, ALERTMANAGER] {
             let pages = world.open_at(index);
             let listed = BTreeSet::from_iter(pages.iter().flat_map(|page| page.split(' ')));

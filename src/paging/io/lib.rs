@@ -16,4 +16,4 @@ pub use links::PageLinks;
 pub use pager::{Assessment, MAX_SILENCE, Pager, SilenceError, TestResult};
 pub use settings::{DestinationText, PagerSettings, PagerText, RouteText};
 pub use state_file::{STATE_FILE, StateFile};
-pub use words::{Sender, Text};
+pub use words::{Sender, Text, host_name};

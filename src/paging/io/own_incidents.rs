@@ -20,7 +20,7 @@ pub fn failing_destination(name: &str, failure: &Failure) -> Incident {
         thing,
         since: failure.since,
         seen: format!("People who rely on {name} are not being notified. The last error was: {}", failure.error),
-        action: "quorate keeps trying, and sends what is still open once that works.".to_owned(),
+        action: "quorate keeps trying, so those pages will arrive late.".to_owned(),
         next: "Run `quorate status` to see what is being missed. Then check that service, and its URL or key in \
                quorate's configuration. `quorate test-page` tries it."
             .to_owned(),
@@ -37,7 +37,7 @@ pub fn hung_sender(sender: &Sender, since: UnixMillis) -> Incident {
         thing,
         since,
         seen: "Its process runs, but has not finished a check for two minutes.".to_owned(),
-        action: "Until this ends, it starts and ends no other pages.".to_owned(),
+        action: "Until this ends, it cannot page you for a broken pipeline.".to_owned(),
         next: "Check that machine's disk and the process's log. Then restart the process.".to_owned(),
         ..Message::default()
     };

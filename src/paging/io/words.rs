@@ -20,8 +20,15 @@ const MAX_DETAILS: usize = 5;
 pub struct Sender {
     /// The start of the keys of its pages. It differs between senders, so that one cannot end another's page.
     pub id: String,
-    /// Its name in a sentence, such as "replica r0 of cluster c2d4fef9".
+    /// Its name in a sentence, such as "server r0 on ops-1, in cluster c2d4fef9".
     pub name: String,
+}
+
+/// Returns this machine's name, which tells a reader where to log in.
+#[must_use]
+pub fn host_name() -> Option<String> {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
+    Some(escape_line(name.trim()).into_owned())
 }
 
 /// A notification as plain text.
@@ -113,15 +120,17 @@ impl Text {
         }
         let (state, meaning) = match ending {
             Ending::Recovered => ("recovered", "There is nothing to do."),
-            Ending::Paused => {
-                ("paused, so its page has ended", "A person has taken it over. It may still be broken.")
-            }
-            Ending::Removed => {
-                ("removed, so its page has ended", "quorate no longer watches this. It may still be broken.")
-            }
+            Ending::Paused => (
+                "paused, so its page has ended",
+                "A person has paused it, or has stopped quorate's changes to it. It may still be broken.",
+            ),
+            Ending::Removed => (
+                "removed, so its page has ended",
+                "Its metric was ended, or quorate is no longer set to watch it. If it still exists, it may still be broken.",
+            ),
             Ending::Silenced => (
                 "silenced, so its page has ended",
-                "It pages again if it is still broken when the silence ends.",
+                "It pages again if it is still broken when the silence ends. `quorate status` shows when, and why.",
             ),
         };
         self.headline = clip(&format!("{}: {state}", message.thing));
@@ -136,24 +145,27 @@ impl Text {
         members.sort_by_key(|member| (member.ending.is_some(), member.message.since));
         if let Some(ended) = page.ended {
             let things = list_things(members.iter().map(|member| &member.message));
-            self.headline = clip(&format!("{things}: the shared page has ended"));
+            self.headline = clip(&format!("{things}: their page has ended"));
             self.push("No longer paging", &format!(" at {}.", format_date(ended)), "");
         } else {
             let open = Vec::from_iter(members.iter().filter(|it| it.ending.is_none()).map(|it| &it.message));
             let problems = format_count(open.len(), "more problem");
             self.headline = clip(&format!("{}: {problems}", list_things(open.into_iter())));
-            let why = ": three pages have come within 15 minutes, so further problems share this one.";
+            let why = ": these come as one page, because three others came within 15 minutes.";
             self.push("Needs a person now", why, "");
         }
         for Member { message, ending, .. } in members.iter().take(MAX_LISTED) {
             let state = match ending {
-                None => format!("since {}", format_date(message.since)),
-                Some(Ending::Recovered) => "recovered".to_owned(),
-                Some(Ending::Paused) => "paused by a person".to_owned(),
-                Some(Ending::Removed) => "removed".to_owned(),
-                Some(Ending::Silenced) => "silenced".to_owned(),
+                None => {
+                    self.push_item(message);
+                    continue;
+                }
+                Some(Ending::Recovered) => "recovered",
+                Some(Ending::Paused) => "paused by a person",
+                Some(Ending::Removed) => "removed",
+                Some(Ending::Silenced) => "silenced",
             };
-            self.push_item(message, &state, ending.is_none());
+            self.push("", &format!("- {}: {state}", message.thing), "");
         }
         self.push_rest(members.len(), MAX_LISTED);
         if page.ended.is_none() {
@@ -182,7 +194,7 @@ impl Text {
         self.headline = clip(&format!("{}: {} warnings", list_things(warnings.values()), warnings.len()));
         self.push("Warnings", ": nobody has been paged for these.", "");
         for message in warnings.values().take(MAX_LISTED) {
-            self.push_item(message, &format!("since {}", format_date(message.since)), true);
+            self.push_item(message);
         }
         self.push_rest(warnings.len(), MAX_LISTED);
         let mut steps = warnings.values().map(|message| message.next.as_str());
@@ -202,9 +214,13 @@ impl Text {
         }
     }
 
-    fn push_item(&mut self, message: &Message, state: &str, has_link: bool) {
-        let link = message.link.as_deref().filter(|_| has_link).unwrap_or_default();
-        self.push("", format!("- {} ({state}) {link}", message.title).trim_end(), "");
+    fn push_item(&mut self, message: &Message) {
+        let link = message.link.as_deref().unwrap_or_default();
+        self.push(
+            "",
+            format!("- {} (since {}) {link}", message.title, format_date(message.since)).trim_end(),
+            "",
+        );
     }
 
     fn push_rest(&mut self, count: usize, listed: usize) {

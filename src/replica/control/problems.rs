@@ -23,9 +23,9 @@ use quorate_explain::{
     text::{escape_line, format_date},
 };
 use quorate_knowledge::fold::ReplicatedState;
-use quorate_pager::{Assessment, PageLinks, Pager, Sender, StateFile};
+use quorate_pager::{Assessment, PageLinks, Pager, Sender, StateFile, host_name};
 use quorate_runtime::clock::{Stopwatch, steady_clock};
-use quorate_types::{Digest, Millis, ReplicaIndex, TargetId};
+use quorate_types::{Digest, KeyId, Millis, ReplicaIndex, TargetId};
 
 /// How often the list is renewed while nothing urgent changes. Renewing it visits every target.
 const RENEWAL_INTERVAL: Millis = Millis::from_secs(1);
@@ -35,6 +35,15 @@ const MAX_WAITING_ENTRIES: usize = 16_384;
 /// The handle to the state, which only the control task of the current epoch uses.
 #[derive(Clone, Debug)]
 pub(crate) struct ProblemHandle(Arc<Mutex<ProblemState>>);
+
+/// The replica that sends the pages.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Identity {
+    pub(crate) cluster: Digest,
+    pub(crate) me: ReplicaIndex,
+    /// The keys of pages have this instead of the index, which changes when an earlier replica is removed.
+    pub(crate) key: KeyId,
+}
 
 #[derive(Debug)]
 pub(super) struct ProblemState {
@@ -58,7 +67,7 @@ impl ProblemHandle {
     /// Continues from the state in `data_dir`, and starts to deliver its pages.
     pub(crate) fn start(
         settings: OnCallSettings,
-        (cluster, me): (Digest, ReplicaIndex),
+        identity: Identity,
         data_dir: &Path,
         shared: SharedProblems,
     ) -> Self {
@@ -68,16 +77,23 @@ impl ProblemHandle {
             Some(memory) if file.is_restored() => memory.restored(),
             Some(memory) => memory,
             None => {
-                let read = |name: &str| fs::read_to_string(data_dir.join(name)).unwrap_or_default();
-                PagingMemory::from_name_lists(read, now.wall)
+                let take = |name: &str| {
+                    let text = fs::read_to_string(data_dir.join(name)).unwrap_or_default();
+                    // A list that stayed would be out of date if it were ever read again.
+                    drop(fs::remove_file(data_dir.join(name)));
+                    text
+                };
+                PagingMemory::from_name_lists(take, now.wall)
             }
         };
-        let paging = memory.pages().map(|page| (page.key(), page.clone())).collect();
-        let mut watch = ProblemWatch::new(&me.to_string(), settings.page_after, memory, now);
+        let paging = memory.paging_problems().map(|page| (page.key(), page.clone())).collect();
+        let mut watch = ProblemWatch::new(&identity.me.to_string(), settings.page_after, memory, now);
+        let Identity { cluster, me, key } = identity;
         let cluster = format!("{:.8}", cluster.to_string());
+        let host = host_name().map_or_else(String::new, |host| format!(" on {host}"));
         let sender = Sender {
-            id: format!("quorate/{cluster}/{me}"),
-            name: format!("replica {me} of cluster {cluster}"),
+            id: format!("quorate/{cluster}/{:.8}", key.to_string()),
+            name: format!("server {me}{host}, in cluster {cluster}"),
         };
         let first = assess(&mut watch, &[], None, &settings.links, now);
         let pager = Pager::start(settings.delivery.clone(), sender, file, first);

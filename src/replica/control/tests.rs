@@ -175,7 +175,11 @@ impl ControlFixture {
             recent: Default::default(),
             problems: super::problems::ProblemHandle::start(
                 Default::default(),
-                (committee.cluster(), LOCAL_REPLICA),
+                super::problems::Identity {
+                    cluster: committee.cluster(),
+                    me: LOCAL_REPLICA,
+                    key: quorate_types::KeyId::ZERO,
+                },
                 // The directory is removed at once, so no state is shared between tests.
                 tempfile::tempdir().expect("a directory").path(),
                 Default::default(),

@@ -22,7 +22,8 @@ use crate::{
     Membership, ReplicaError, ReplicaEvent, StoreStartError,
     api::{self, AgentActivity, AgentApi, ClosedEpoch, OnCallSources, paging::OwnPager},
     control::{
-        ControlContext, ControlExit, ControlRecoveryData, ControlTask, problems::ProblemHandle,
+        ControlContext, ControlExit, ControlRecoveryData, ControlTask,
+        problems::{Identity, ProblemHandle},
         publisher::StatePublisher,
     },
     drills::drill::reject_during_drill,
@@ -115,7 +116,11 @@ impl CrossEpochState {
         if let Some(url) = &config.webhook {
             on_call.delivery.add_webhook(url.reveal());
         }
-        let identity = (member.root.committee().cluster(), member.me);
+        let identity = Identity {
+            cluster: member.root.committee().cluster(),
+            me: member.me,
+            key: member.key.public().id(),
+        };
         let problems = ProblemHandle::start(on_call, identity, &config.data_dir, metrics.problems.clone());
         Self {
             pager: problems.pager(),

@@ -106,7 +106,7 @@ fn why_explains_the_page_for_a_pause_of_unknown_origin() {
         let runs = ExportTimes::new(window).gauge("runs", &[], if has_planned { 0 } else { 9 });
         cause = cause_after(&mut replica, window, vec![runs]);
     }
-    assert!(cause.contains("a failed or lost plan"), "{cause}");
+    assert!(cause.contains("found paused"), "{cause}");
     let why = replica.explain(0);
     assert_eq!(why.reason, "found_paused");
     assert!(why.next.is_some_and(|next| next.contains("resume the target in the engine")));

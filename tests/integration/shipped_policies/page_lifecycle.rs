@@ -4,6 +4,8 @@ use opentelemetry_proto::tonic::metrics::v1::{Metric, metric::Data};
 
 use super::{bodies::ExportTimes, pages::gauges, phone::Phone, timeline::ScenarioWindow};
 use quorate_explain::problems::{Fault, ProblemKind, Subject};
+use quorate_paging::Silence;
+use quorate_types::Millis;
 
 const HIGH: &str = "Engine: \"backlog\" is too high";
 const RECOVERED: &str = "Engine: recovered";
@@ -91,7 +93,7 @@ fn a_pipeline_that_is_recovering_does_not_hide_another_one() {
     let mut phone = Phone::new(&policy("above = 20, until = 5", "page = true\ncombine = 'max'"));
     let job =
         |name, backlog| move |at| vec![ExportTimes::new(at).gauge("backlog", &[("job", name)], backlog)];
-    phone.run(5, job("a", 80)).run(3, job("a", 0)).run(5, job("b", 80));
+    phone.run(15, job("a", 80)).run(3, job("a", 0)).run(5, job("b", 80));
     let things = Vec::from_iter(phone.pages().into_iter().map(|(_, headline)| &headline[..16]));
     assert_eq!(things, ["Engine job a: \"b", "Engine job a: re", "Engine job b: \"b"]);
 }
@@ -121,11 +123,57 @@ fn a_symptom_that_outlasts_a_reduction_or_a_choice_pages_unless_it_is_expected_t
         ("above = 20, until = 5", "target = 'route', choose = 'spare'", 1),
         ("above = 20, until = 5", "target = 'pool', add_slots = -2, judged = false", 0),
         ("above = 20, until = 5", "target = 'route', choose = 'spare', judged = false", 0),
-        ("below = 90, until = 95", "target = 'pool', add_slots = -2", 0),
-        ("below = 90, until = 95", "target = 'pool', set_slots = 1", 0),
+        ("below = 90, until = 95", "target = 'pool', add_slots = -2, if_worse = 'keep'", 1),
     ] {
         assert_eq!(acting(when, then, "").run(150, value(80)).pages().len(), pages, "{when}, {then}");
     }
+}
+
+#[test]
+fn giving_back_what_another_policy_adds_for_a_load_never_pages() {
+    let grows = policy(
+        "above = 500, until = 100",
+        "then = { target = 'pool', add_slots = 2, risk = 'low', mode = 'act' }\n",
+    );
+    let grows = grows.replacen("'backlog'", "'grow'", 1);
+    for change in ["add_slots = -2", "set_slots = 1", "add_slots = -2, if_worse = 'keep'"] {
+        let then = format!("then = {{ target = 'pool', {change}, risk = 'low', mode = 'act' }}\n{POOL}");
+        let mut phone = Phone::new(&format!("{grows}{}", policy("below = 90, until = 95", &then)));
+        assert_eq!(phone.run(150, value(80)).pages(), [], "{change}");
+    }
+}
+
+#[test]
+fn one_good_sample_before_a_gap_ends_no_page() {
+    let mut phone = paging();
+    let each_minute = |at: ScenarioWindow| gauges(at, at.window.is_multiple_of(6).then_some(80));
+    phone.run(30, each_minute).run(1, value(0)).run(90, missing);
+    assert_eq!(phone.pages().len(), 1, "{:?}", phone.pages());
+}
+
+#[test]
+fn a_histogram_without_events_recovers_and_one_that_is_no_longer_exported_does_not() {
+    let slow = || {
+        Phone::new(&policy("above = 1000, until = 500, for = '1m'", "page = true").replace("'last'", "'p90'"))
+    };
+    let events = |at: ScenarioWindow, count| {
+        [missing(at), vec![ExportTimes::new(at).timer("backlog", &[], count)]].concat()
+    };
+    let burst = |at: ScenarioWindow| events(at, at.window.min(20));
+    assert_eq!(slow().run(150, burst).pages()[1].1, RECOVERED);
+    assert_eq!(slow().run(20, burst).run(130, missing).pages().len(), 1);
+    assert_eq!(slow().run(150, |at| events(at, (at.window / 30).min(2))).pages(), []);
+}
+
+#[test]
+fn a_restart_keeps_a_page_silenced() {
+    let mut phone = acting("above = 20, until = 5", "target = 'pool', add_slots = 1", "page = true");
+    let until = phone.at().time().plus(Millis::from_secs(3_600));
+    phone
+        .dispatcher
+        .set_silence(Silence { name: "pool".to_owned(), until, reason: String::new() }, phone.at().time());
+    assert_eq!(phone.run(20, value(80)).restart().run(20, value(80)).pages(), []);
+    assert!(phone.problems.iter().any(|problem| problem.kind == ProblemKind::Symptom));
 }
 
 #[test]

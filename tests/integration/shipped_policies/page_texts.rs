@@ -161,7 +161,8 @@ fn faults() -> Vec<Fault> {
             "it never goes back, so the loop resumes at 2027-01-15 09:00:00 UTC",
         ),
         Fault::new(Kind::Stalled, Subject::Cluster, "no window closes with a quorum of reports"),
-        Fault::new(Kind::Restarting, replica(), "it has started 5 times in 160 s"),
+        Fault::new(Kind::Restarting, replica(), "it has started 5 times in 160 s")
+            .since(Some(START_TIME.minus(Millis::from_secs(150)))),
         Fault::new(Kind::DiskFull, replica(), "97 MiB are free"),
         Fault::new(Kind::ReplicaDown, replica(), "the cluster has no replica to spare")
             .details(["its peers cannot connect to r3 at 10.0.0.4:7100".to_owned()]),
@@ -183,7 +184,7 @@ fn faults() -> Vec<Fault> {
         Fault::new(
             Kind::UntrackedPause,
             dag("etl"),
-            "it may be the work of a failed or lost plan, so nothing will resume it",
+            "it was found paused after a failed request or a recovery",
         ),
     ]
 }
@@ -219,6 +220,7 @@ fn other_messages() -> Vec<Phone> {
     let mut own = with_faults(vec![agent, database]);
     let failure = Failure {
         since: START_TIME,
+        is_lasting: true,
         error: "it responded with 400 Bad Request: Invalid routing key".to_owned(),
     };
     own.own_incidents = vec![

@@ -12,7 +12,7 @@ use quorate_pager::{PageLinks, Sender, Text};
 use quorate_paging::{
     Channel, DeliveryState, Destination, Dispatcher, Ending, Incident, Notification, Outcome,
 };
-use quorate_types::WindowIndex;
+use quorate_types::{UnixMillis, WindowIndex};
 
 pub(super) struct Phone {
     pub(super) replica: ScenarioReplica,
@@ -30,7 +30,7 @@ pub(super) struct Phone {
 }
 
 pub(super) fn sender() -> Sender {
-    Sender { id: String::new(), name: "replica r0 of cluster c2d4fef9".to_owned() }
+    Sender { id: String::new(), name: "server r0 on ops-1, in cluster c2d4fef9".to_owned() }
 }
 
 fn chat() -> Destination {
@@ -75,14 +75,21 @@ impl Phone {
     }
 
     pub(super) fn restart(&mut self) -> &mut Self {
-        self.replica.restart(self.at().time());
+        let now = self.at().time();
+        self.replica.restart(now);
+        let first = self.replica.first_incidents(now);
+        self.send(first, now);
         self
     }
 
     fn deliver(&mut self) {
         let now = self.at().time().plus(WINDOW);
         self.problems = self.replica.problems_with(self.faults.clone(), now);
-        let Incidents { mut open, endings } = self.replica.incidents(&self.problems, now);
+        let incidents = self.replica.incidents(&self.problems, now);
+        self.send(incidents, now);
+    }
+
+    fn send(&mut self, Incidents { mut open, endings }: Incidents, now: UnixMillis) {
         let links = [
             ("airflow/dag/*", "https://airflow.example/dags/{name}"),
             ("airflow*", "https://airflow.example"),

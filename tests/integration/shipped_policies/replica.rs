@@ -45,6 +45,8 @@ pub(super) struct ScenarioReplica {
     driver: CycleDriver,
     recorder: DecisionRecorder,
     watch: ProblemWatch,
+    /// The watch's memory as of its last change, which is when a replica stores it.
+    stored: serde_json::Value,
     received_points: BTreeMap<SourceId, u64>,
     tip: QuorumCertificate,
     submitted: Vec<EncodedCommand>,
@@ -98,6 +100,7 @@ impl ScenarioReplica {
             driver,
             recorder,
             watch: ProblemWatch::new("r0", DEFAULT_PAGE_AFTER, PagingMemory::default(), moment(start)),
+            stored: serde_json::Value::Null,
             received_points: BTreeMap::new(),
             tip,
             submitted: Vec::new(),
@@ -193,7 +196,16 @@ impl ScenarioReplica {
     }
 
     pub(super) fn incidents(&mut self, problems: &[Problem], now: UnixMillis) -> Incidents {
-        self.watch.incidents(problems, Some(self.driver.cycle().state()), moment(now))
+        let incidents = self.watch.incidents(problems, Some(self.driver.cycle().state()), moment(now));
+        if self.watch.take_memory_change() {
+            self.stored = serde_json::to_value(self.watch.memory()).expect("it is valid JSON");
+        }
+        incidents
+    }
+
+    /// Returns what a new process delivers before it has read its journal.
+    pub(super) fn first_incidents(&mut self, now: UnixMillis) -> Incidents {
+        self.watch.incidents(&[], None, moment(now))
     }
 
     /// Restarts as if from a backup of this moment.
@@ -207,8 +219,10 @@ impl ScenarioReplica {
     pub(super) fn restart(&mut self, now: UnixMillis) {
         self.monitor = new_monitor(self.state(), now, now);
         self.received_points.clear();
-        let stored = serde_json::to_value(self.watch.memory()).expect("it is valid JSON");
-        let memory = serde_json::from_value(stored).expect("it can be read again");
+        if self.watch.take_memory_change() {
+            self.stored = serde_json::to_value(self.watch.memory()).expect("it is valid JSON");
+        }
+        let memory = serde_json::from_value(self.stored.clone()).expect("it can be read again");
         self.watch = ProblemWatch::new("r0", DEFAULT_PAGE_AFTER, memory, moment(now));
     }
 

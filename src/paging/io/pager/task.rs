@@ -21,14 +21,12 @@ use quorate_runtime::{
     dependencies::{InFlightAttempt, SharedCircuitBreaker},
     http::client::HttpClient,
 };
-use quorate_types::{Millis, UnixMillis};
+use quorate_types::Millis;
 
 const LOG_TARGET: &str = "quorate::pager";
 
 /// The time between two passes, and between two requests to one destination. Slack accepts one message a second.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How long a destination must fail before the others report it.
-const FAILURE_DELAY: Millis = Millis::from_secs(300);
 /// The age of the newest assessment from which the sender counts as hung.
 const MAX_ASSESSMENT_AGE: Duration = Duration::from_secs(120);
 /// How long a test page stays open. Alertmanager waits 30 s by default before it notifies anyone.
@@ -98,7 +96,7 @@ impl DeliveryTask {
         let (changes, sender_state, delivery_state) = {
             let shared = Arc::clone(&self.shared);
             let mut shared = lock(&shared);
-            let failures = self.lasting_failures(&shared, now);
+            let failures = self.lasting_failures(&shared);
             let age = shared.assessed.elapsed();
             if shared.assessment.is_working && age < HEARTBEAT_INTERVAL && failures.is_empty() {
                 self.call_heartbeat();
@@ -125,10 +123,10 @@ impl DeliveryTask {
         }
     }
 
-    fn lasting_failures(&self, shared: &Shared, now: UnixMillis) -> Vec<Incident> {
+    fn lasting_failures(&self, shared: &Shared) -> Vec<Incident> {
         let names = self.settings.receivers.iter().map(|receiver| &receiver.destination.name);
         let failures = names.filter_map(|name| Some((name, shared.dispatcher.failure(name)?)));
-        let lasting = failures.filter(|(_, failure)| now.since(failure.since) >= FAILURE_DELAY);
+        let lasting = failures.filter(|(_, failure)| failure.is_lasting);
         lasting.map(|(name, failure)| own_incidents::failing_destination(name, failure)).collect()
     }
 

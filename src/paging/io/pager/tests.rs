@@ -117,8 +117,7 @@ async fn a_destination_that_keeps_failing_pages_through_the_others_and_stops_the
     let text = fs::read_to_string(&path).unwrap();
     assert!(!text.contains(&server.url), "{text}");
     let mut stored: Value = serde_json::from_str(&text).unwrap();
-    stored["delivery"]["outboxes"]["down"]["failure"]["since"] =
-        json!(steady_clock().minus(Millis::from_secs(300)));
+    stored["delivery"]["outboxes"]["down"]["failure"]["is_lasting"] = json!(true);
     fs::write(&path, stored.to_string()).unwrap();
     let working = Assessment { is_working: true, ..Assessment::default() };
     let _pager = server.start_pager(&["down", "chat"], directory.path(), working);

@@ -31,6 +31,9 @@ const ROUTINE_EVENTS: [LoopFaultKind; 9] = [
     LoopFaultKind::HeartbeatFlood,
 ];
 
+/// The longest time for which a page outlasts its cause: a value that is only carried forward must be good for that long.
+pub(super) const RECOVERY: Seconds = LOOKBACK + WINDOW;
+
 /// Returns the problems that page in the merged list of the running replicas.
 pub(super) fn merged_pages(scenario: &LoopScenario, statuses: &[LoopStatus]) -> Vec<Problem> {
     let names = Vec::from_iter(statuses.iter().map(|status| format!("r{}", status.replica)));

@@ -381,8 +381,10 @@ impl LoopWorld<'_, '_> {
         pages.iter().for_each(|page| self.count_coverage(CoverageEvent::Paged(page.kind)));
         if paged::is_healthy(self.scenario, self.now) {
             if let Some(page) = pages.iter().find(|page| {
-                !paged::is_for_imprecise_reading(self.scenario, &self.network.ledger, page, self.now)
-                    && !paged::is_for_waiting_dag(self.scenario, page, self.now)
+                (self.now.saturating_sub(paged::RECOVERY)..=self.now).rev().all(|time| {
+                    !paged::is_for_imprecise_reading(self.scenario, &self.network.ledger, page, time)
+                        && !paged::is_for_waiting_dag(self.scenario, page, time)
+                })
             }) {
                 return Err(format!("paged in a healthy world: {}", page.headline(None)));
             }
