@@ -93,17 +93,25 @@ impl Review<'_> {
     }
 
     /// Judges whether the loop can do nothing more about a symptom.
-    pub(super) fn answer(self, policy: &PolicyReview<'_>, readings: Health, before: Health) -> Observation {
+    pub(super) fn answer(
+        self,
+        policy: &PolicyReview<'_>,
+        readings: Health,
+        before: Health,
+        was_blind: bool,
+    ) -> Observation {
         if before != Health::Healthy
             && let Some(ending) = policy.release()
         {
             return Observation::gone(ending);
         }
         let verdict = policy.verdict();
-        // The delay counts from the start of the symptom, but a new obstacle gets a moment to clear.
+        // The delay counts from the start of the symptom, but a new obstacle gets a moment to clear. One that
+        // missing data has hidden may not be new.
         let page_after = Some(match verdict {
             _ if self.age(readings) < self.page_after => self.page_after,
             Some(Verdict::Exhausted) => Millis::ZERO,
+            Some(Verdict::Unanswered) if was_blind => Millis::ZERO,
             Some(_) | None => SETTLING_TIME.min(self.page_after),
         });
         let bad = || {
@@ -157,7 +165,9 @@ impl Review<'_> {
         let input = if judgement.verdict == (Verdict::Blind { would_act: true }) {
             let page_after = self.is_warm().then_some(self.page_after.max(judgement.hold));
             Input::Bad { age: Millis::ZERO, page_after }
-        } else if policy.would_respond() || policy.is_held() && policy.release().is_none() {
+        } else if before.is_paging()
+            && (policy.would_respond() || policy.is_held() && policy.release().is_none())
+        {
             NO_NEWS
         } else {
             Input::Gone

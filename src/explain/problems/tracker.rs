@@ -80,7 +80,7 @@ impl Tracker {
         self.entries.get(key).map_or(Health::Healthy, |entry| entry.health)
     }
 
-    /// Applies an observation. Only one that `is_fresh` confirms a restored page. Returns its fault if that is not tracked.
+    /// Applies an observation. Only one that `is_fresh` confirms a restored page. Returns its fault unless that pages.
     pub(super) fn observe(
         &mut self,
         key: &ProblemKey,
@@ -102,7 +102,8 @@ impl Tracker {
             self.endings.extend(page.map(|page| (page.key(), ending)));
             return fault;
         }
-        let fault = fault.filter(|_| matches!(input, Input::Bad { .. }));
+        let is_bad = matches!(input, Input::Bad { .. });
+        let fault = fault.filter(|_| is_bad);
         match (self.entries.get_mut(key), fault) {
             (Some(entry), Some(mut fault)) => {
                 self.has_changed |=
@@ -122,7 +123,7 @@ impl Tracker {
             }
             (None, None) => {}
         }
-        None
+        self.entries.get(key).filter(|_| is_bad && !health.is_paging()).map(|entry| entry.fault.clone())
     }
 
     /// Keeps only the pages, each of which then waits for fresh data. Nothing shows what happened after the backup.

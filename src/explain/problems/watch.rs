@@ -90,7 +90,7 @@ pub struct ProblemWatch {
     inputs: InputActivity,
     missing_targets: MissingTargets,
     bursts: PossibleBursts,
-    /// The faults from the last review of the policies that have no state.
+    /// The faults from the last review of the policies that do not page.
     notes: BTreeMap<ProblemKey, Fault>,
 }
 
@@ -199,7 +199,9 @@ impl ProblemWatch {
             let mut notes =
                 self.memory.follow_policy(name, &policy, self.bursts.due(name, review.now), review);
             if policy.verdict() == Some(Verdict::Unchanged) {
-                notes.extend(earlier_notes.remove(&ProblemKind::Held.about(Subject::Policy(name.clone()))));
+                let keys =
+                    [ProblemKind::Held, ProblemKind::Unanswered].map(|kind| kind.about(policy.subject()));
+                notes.extend(keys.iter().filter_map(|key| earlier_notes.remove(key)));
             }
             self.notes.extend(notes.into_iter().map(|fault| (fault.problem.key(), fault)));
             let is_found = self.memory.readings.get(name).is_some_and(|readings| readings.is_paging());
@@ -225,11 +227,13 @@ impl ProblemWatch {
         faults.extend(self.restart_fault(now));
         faults.extend(state_faults(state).chain(missing_target_faults(&self.missing_targets)));
         faults.extend(self.notes.values().cloned());
-        let of_policies =
-            self.memory.faults.entries.iter().filter(|(key, _)| POLICY_KINDS.contains(&key.kind));
-        let listed = of_policies
-            .filter(|(_, entry)| !matches!(entry.health, Health::Unwell { good_since: Some(_), .. }));
-        faults.extend(listed.map(|(_, entry)| entry.fault.clone()));
+        let paging = self.memory.faults.entries.values().filter(|entry| entry.health.is_paging());
+        faults.extend(
+            paging
+                .map(|entry| &entry.fault)
+                .filter(|fault| POLICY_KINDS.contains(&fault.problem.kind))
+                .cloned(),
+        );
         faults.retain(|fault| match &fault.problem.subject {
             Subject::Policy(name) if POLICY_KINDS.contains(&fault.problem.kind) => {
                 state.genesis().policy(name).is_some()
@@ -346,7 +350,7 @@ impl ProblemWatch {
 }
 
 impl PagingMemory {
-    /// Applies the review of one policy. Returns its faults that have no state.
+    /// Applies the review of one policy. Returns its faults that do not page.
     fn follow_policy(
         &mut self,
         name: &str,
@@ -368,18 +372,16 @@ impl PagingMemory {
         let observations = if has_ended {
             review.ended(policy)
         } else {
+            let [_, answer, data] = keys.each_ref().map(|key| self.faults.health(key));
+            let was_blind = data != Health::Healthy;
             let data = match burst {
                 Some(burst) => Observation::of(
                     Input::Bad { age: Millis::ZERO, page_after: Some(Millis::ZERO) },
                     burst.clone(),
                 ),
-                None => review.data(policy, self.faults.health(&keys[2])),
+                None => review.data(policy, data),
             };
-            [
-                review.symptom(policy, readings),
-                review.answer(policy, readings, self.faults.health(&keys[1])),
-                data,
-            ]
+            [review.symptom(policy, readings), review.answer(policy, readings, answer, was_blind), data]
         };
         let observed = keys.iter().zip(observations);
         let notes =

@@ -166,6 +166,14 @@ fn a_histogram_without_events_recovers_and_one_that_is_no_longer_exported_does_n
 }
 
 #[test]
+fn a_brief_loss_of_data_is_listed_only_while_it_lasts() {
+    let mut phone = paging();
+    phone.run(20, value(0)).run(15, missing);
+    assert_eq!(phone.problems[0].kind, ProblemKind::PolicyBlind);
+    assert_eq!(phone.restart().run(5, value(0)).problems, []);
+}
+
+#[test]
 fn a_restart_keeps_a_page_silenced() {
     let mut phone = acting("above = 20, until = 5", "target = 'pool', add_slots = 1", "page = true");
     let until = phone.at().time().plus(Millis::from_secs(3_600));
