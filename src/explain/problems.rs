@@ -135,6 +135,8 @@ pub struct Fault {
     consequences: Vec<ProblemKey>,
     /// What a page says, unless the kind's usual words fit.
     words: Message,
+    /// Whether it is a pause. Its end shows only that someone has resumed the target.
+    is_pause: bool,
 }
 
 impl Subject {
@@ -193,6 +195,7 @@ impl Fault {
             causes: Vec::new(),
             consequences: Vec::new(),
             words: Message::default(),
+            is_pause: false,
         }
     }
 
@@ -258,6 +261,11 @@ impl Fault {
 
     pub(crate) fn worded(mut self, words: Message) -> Self {
         self.words = words;
+        self
+    }
+
+    pub(crate) const fn about_a_pause(mut self, is_pause: bool) -> Self {
+        self.is_pause = is_pause;
         self
     }
 

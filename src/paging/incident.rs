@@ -86,6 +86,8 @@ pub struct Message {
 #[serde(rename_all = "snake_case")]
 pub enum Ending {
     Recovered,
+    /// Its pause has ended, which does not show that it works.
+    Resumed,
     /// A person has paused the thing, or has stopped quorate's changes to it.
     Paused,
     Removed,

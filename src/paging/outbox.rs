@@ -64,7 +64,6 @@ impl Outbox {
     pub(crate) fn resume(&mut self, fingerprint: &str, now: UnixMillis) {
         if self.fingerprint != fingerprint {
             fingerprint.clone_into(&mut self.fingerprint);
-            self.failure = None;
             self.pages.values_mut().for_each(Page::forget_delivery);
         }
         self.chat.resume(now);

@@ -160,6 +160,14 @@ impl Replica {
         Ok(())
     }
 
+    /// Pages for the error with which the replica has stopped by itself. Call [`Self::stop`] afterwards.
+    #[doc(hidden)]
+    pub async fn page_for_exit(&self, error: &ReplicaError) {
+        if !matches!(error, ReplicaError::Left { .. }) {
+            self.lasting.pager.stop_for_error(quorate_runtime::causes::error_chain(error)).await;
+        }
+    }
+
     /// Stops all tasks in data-flow order, so that accepted work is finished.
     pub async fn stop(mut self) {
         // The servers wait for long polls, which end only when the epoch's tasks stop.

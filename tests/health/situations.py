@@ -23,6 +23,8 @@ class Situation:
     # Each is "SEVERITY KIND SUBJECT". Consequences are left out unless they page.
     problems: list[str] = field(default_factory=list)
     alerts: set[str] = field(default_factory=set)
+    # The alerts that may also fire for a time.
+    brief_alerts: set[str] = field(default_factory=set, kw_only=True)
     # The readings that are not 0. None is a series that is not sent.
     depths: dict[str, int | list[int | None] | None] = field(default_factory=dict)
     arrange: Callable[[World], object] = lambda _: None
@@ -257,7 +259,14 @@ SITUATIONS = [
     Situation("all clocks are an hour ahead for 8 s", arrange=step_clocks, then=check_reports),
     Situation("the only replica restarts", arrange=restart("r0"), then=check_reports, sizes=(1,)),
     unanswered("limited", "a pool is at its maximum again", sizes=(4,)),
-    unanswered("limited", "the replicas restart in turn", arrange=restart_in_turn, sizes=(4,)),
+    # They restart faster than the upgrade guide allows, so the readings are unknown for longer than `page_after`.
+    unanswered(
+        "limited",
+        "the replicas restart in turn",
+        arrange=restart_in_turn,
+        sizes=(4,),
+        brief_alerts={"QuoratePolicyBlind"},
+    ),
     Situation("that symptom is over", sizes=(4,)),
     Situation(
         "one replica of four is down",
@@ -323,6 +332,8 @@ SERIES_SITUATIONS = [
             [f"page unanswered {name}"],
             {"QuorateSymptomUnanswered"},
             {name: values},
+            # Under rules 1 to 3, one of these gaps is itself longer than `page_after`.
+            brief_alerts={"QuoratePolicyBlind"},
             then=lambda world, name=name: wait_for_text(lambda: world.run("why", name), "keep restarting"),
         )
         for name, values in [("gauge", WITH_GAPS), ("total", WITH_GAPS), ("rare", 900)]

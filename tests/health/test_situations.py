@@ -114,7 +114,7 @@ def check_situation(world, situation, before):
     fired = world.alert_names(
         f"sum by (alertname) (last_over_time({PAGES}[{int(time.monotonic() - started)}s]))"
     )
-    assert fired <= situation.alerts | before.alerts, f"Prometheus paged for {fired}"
+    assert fired <= situation.alerts | situation.brief_alerts | before.alerts, f"Prometheus paged for {fired}"
 
     def chat():
         return "\n".join(world.chat[chat_start:])

@@ -23,24 +23,20 @@ BASE_PORT = 24000
 GAUGES = [f"queue_{letter}" for letter in "abcde"]
 
 
-def subject(title):
-    """Returns the name of the policy or the kind of problem. Any other page keeps its title."""
-    if gauge := re.search(r'"queue (\w)"', title):
+def subject(text):
+    """Returns the name of the policy or the kind of problem. Any other page keeps its text."""
+    if gauge := re.search(r"queue (\w)", text):
         return f"queue_{gauge[1]}"
-    return "restarting" if "keeps restarting" in title else title
+    return "restarting" if text.startswith("quorate's server r0") else text
 
 
 def announced(text):
     """Returns the subjects that a message reports as broken, and those that it reports as ended."""
-    title, state, *lines = text.replace("*", "").splitlines()
-    members = [match for line in lines if (match := re.match(r"- (.*) \((since )?[^()]*\)", line))]
-    broken = [subject(member[1]) for member in members if member[2]]
-    ended = [subject(member[1]) for member in members if not member[2]]
-    if state.startswith("Needs a person now"):
-        return (broken, ended) if members else ([subject(title)], [])
-    if state.startswith("No longer paging"):
-        return [], ended + [subject(was) for was in re.findall("The page was: (.*)", text)]
-    return [], []
+    text = text.replace("*", "")
+    broken = re.findall(r"^(.*)\nNeeds a person now", text)
+    broken += re.findall(r"^- (.*) \(since ", text, re.MULTILINE) if broken else []
+    ended = re.findall(r"^(?:No longer paging|The page was): (.*)", text, re.MULTILINE)
+    return [subject(line) for line in broken], [subject(line) for line in ended]
 
 
 def open_in_pager(pager):
@@ -49,18 +45,12 @@ def open_in_pager(pager):
     return sorted(name for key, text in alerts for name in announced(text)[0] or [key])
 
 
-def open_in_chat(chat, paging):
-    """Returns the subjects whose newest message reports them as broken.
-
-    A chat is not notified when only some members of a shared page end. So a member that is no longer `paging`
-    is left out while another one keeps that page open.
-    """
-    pages = {}
+def open_in_chat(chat):
+    """Returns the subjects whose newest message reports them as broken."""
+    names = set()
     for broken, ended in map(announced, chat.messages):
-        pages = {name: page for name, page in pages.items() if name not in ended}
-        pages |= dict.fromkeys(broken, broken)
-    still_open = [page for name, page in pages.items() if name in paging]
-    return sorted(name for name, page in pages.items() if name in paging or page not in still_open)
+        names = names.difference(ended).union(broken)
+    return sorted(names)
 
 
 class Delivery(unittest.TestCase):
@@ -125,9 +115,7 @@ class Delivery(unittest.TestCase):
         pages = [page for page in self.cluster.status().get("problems", []) if page["severity"] == "page"]
         names = [page["subject"]["name"] if page["kind"] == "symptom" else page["kind"] for page in pages]
         return {"replica": sorted(names)} | {
-            type(service).__name__: open_in_chat(service, names)
-            if isinstance(service, Chat)
-            else open_in_pager(service)
+            type(service).__name__: open_in_chat(service) if isinstance(service, Chat) else open_in_pager(service)
             for service in self.cluster.services
         }
 

@@ -87,6 +87,9 @@ pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Fail
         failed = replica.forward_events(|event| output.timestamped_event(&event), &mut end) => failed?,
         () = reloads => None,
     };
+    if let Some(error) = &failed {
+        replica.page_for_exit(error).await;
+    }
     replica.stop().await;
     telemetry.shutdown().await;
     match failed {

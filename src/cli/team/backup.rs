@@ -179,6 +179,7 @@ impl fmt::Display for ReplicaRestored {
         let directory = directory.display();
         writeln!(f, "restored the backup of {} to {directory}", format_date(*backup_at_ms))?;
         writeln!(f, "It continues in epoch {epoch}, in which every target is stopped.")?;
+        writeln!(f, "It cannot end the pages that began after the backup, so resolve those in your pager.")?;
         if let Some(api) = api.as_ref().filter(|api| !api.starts_with("127.0.0.1:")) {
             writeln!(f, "Clients connect to {api}. If that is not this machine, restore again with --host.")?;
         }

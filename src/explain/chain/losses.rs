@@ -264,10 +264,10 @@ impl<'a> ChainWalk<'a> {
         let is_running_total = indicator.statistic == Statistic::Increase
             && catalog.is_metric_periodic(indicator)
             && learned_interval_ms > 0;
-        // The exports of a window are counted when it closes, so the next ones are counted after this time.
-        let last_counted = since.plus(parameters.grace).plus(parameters.window);
+        // Exports are counted whenever a window closes, so one that was counted after this window's end may be in the next.
+        let without_samples = since.plus(parameters.grace).plus(parameters.window)..self.window_end();
         let is_gap = is_short && is_running_total
-            || self.local.inputs?.awaits_export(indicator, catalog, last_counted);
+            || self.local.inputs?.awaits_export(indicator, catalog, without_samples);
         is_gap.then_some(since)
     }
 

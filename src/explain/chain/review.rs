@@ -113,6 +113,7 @@ impl<'a> PolicyReview<'a> {
             (false, symptom) => symptom.unwrap_or_else(|| describe_condition(walk.policy)),
         };
         Fault::new(ProblemKind::Symptom, self.subject(), escape_line(&cause))
+            .about_a_pause(walk.has_paused_its_target())
             .since(walk.cycle.symptom_start(walk.index))
             .worded(walk.word_symptom(self.judgement.as_ref()))
     }
@@ -131,7 +132,10 @@ impl<'a> PolicyReview<'a> {
             fault = fault.caused_by(judgement.causes.clone()).causing(judgement.consequences.clone());
         }
         if matches!(kind, ProblemKind::PolicyBlind | ProblemKind::NoData) {
-            fault.worded(self.walk.word_blindness(obstacle))
+            // A symptom that pages cannot be answered, or seen to end, until the data is back.
+            fault
+                .causing(vec![ProblemKind::Unanswered.about(self.subject())])
+                .worded(self.walk.word_blindness(obstacle))
         } else {
             fault.worded(self.walk.word_symptom(judgement))
         }

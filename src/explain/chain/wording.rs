@@ -11,7 +11,7 @@ use quorate_documents::{
     finding::{Interval, Symptom},
     observation::time_unit::TimeUnit,
     plan::DesiredState,
-    policy::{Condition, Indicator, Statistic, ThresholdSide, split_instance_name},
+    policy::{ActionKind, Condition, Indicator, Statistic, ThresholdSide, split_instance_name},
 };
 use quorate_paging::Message;
 use quorate_types::{Quantity, SourceId, TargetId};
@@ -23,15 +23,19 @@ impl ChainWalk<'_> {
         let obstacle = judgement.and_then(|judgement| judgement.obstacle.as_deref());
         let engine = self.engine();
         // Other advice is about tuning the policy, which can wait for the morning.
-        let repair = obstacle.filter(|obstacle| matches!(obstacle.step.link, Link::Agent | Link::Target));
+        let is_stuck = judgement.is_some_and(|judgement| judgement.verdict == Verdict::Unanswered);
+        let repair =
+            obstacle.filter(|obstacle| is_stuck && matches!(obstacle.step.link, Link::Agent | Link::Target));
         let next = match repair.and_then(|obstacle| obstacle.next.as_deref()) {
-            _ if self.has_paused_its_target() => format!("Fix the cause, then resume it in {engine}"),
+            _ if self.has_paused_its_target() || self.is_pausing(judgement) => {
+                format!("Fix the cause, then resume it in {engine}")
+            }
             Some(repair) => capitalize(repair),
             None => format!("Find the cause in {engine}"),
         };
         Message {
             title: format!("{thing}{}", self.what_is_wrong()),
-            thing,
+            thing: self.distinct(thing),
             seen: self.what_was_seen(),
             action: self.what_was_done(judgement),
             next: self.next_step(&next),
@@ -53,7 +57,7 @@ impl ChainWalk<'_> {
         let metric = metric_name(self.lost_input().map_or(&self.policy.indicator, |lost| lost.indicator));
         Message {
             title: format!("{thing} is not being checked: the data for \"{metric}\" {state}"),
-            thing,
+            thing: self.distinct(thing),
             seen: obstacle
                 .map_or_else(String::new, |obstacle| format!("{}.", capitalize(&obstacle.step.detail))),
             action: "It may be healthy or broken. Until the data is back, quorate cannot tell.".to_owned(),
@@ -62,6 +66,24 @@ impl ChainWalk<'_> {
                 self.engine()
             )),
             ..Message::default()
+        }
+    }
+
+    /// A page starts a moment before the plan that pauses its target is applied.
+    fn is_pausing(&self, judgement: Option<&Judgement>) -> bool {
+        let Some(Judgement { verdict, obstacle, .. }) = judgement else { return false };
+        self.policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause)
+            && matches!(verdict, Verdict::Uncertified | Verdict::InProgress)
+            && obstacle.as_ref().is_none_or(|obstacle| obstacle.step.link != Link::Cooldown)
+    }
+
+    /// Returns the thing for a list or a closing message. A source alone would not tell its policies apart.
+    fn distinct(&self, thing: String) -> String {
+        let source = self.policy.indicator.selector.source.as_ref();
+        if source.is_some_and(|source| capitalize(source.as_str()) == thing) {
+            format!("{thing} ({})", words(&self.policy.name))
+        } else {
+            thing
         }
     }
 
@@ -90,7 +112,9 @@ impl ChainWalk<'_> {
         }
         let selector = &self.policy.indicator.selector;
         let source = selector.source.as_ref().map(|source| capitalize(source.as_str()));
-        let selected = selector.attributes.iter().map(|(name, value)| format!("{} {value}", words(name)));
+        let selected = selector.attributes.iter().map(|(name, value)| {
+            format!("{} {value}", words(name.trim_end_matches("_name").trim_end_matches("_id")))
+        });
         let worst = self.evaluation.worst_series.name(self.policy);
         let part = worst.unwrap_or_else(|| Vec::from_iter(selected).join(", "));
         match source {
@@ -186,7 +210,10 @@ impl ChainWalk<'_> {
             return "quorate has changed nothing. It only reports this.".to_owned();
         }
         if self.has_paused_its_target() {
-            return "quorate has paused it, and will not resume it.".to_owned();
+            return "quorate has paused it.".to_owned();
+        }
+        if self.is_pausing(judgement) {
+            return "quorate is pausing it.".to_owned();
         }
         let plan = self
             .newest_plan()

@@ -20,6 +20,9 @@ use quorate_types::{Millis, TargetId, UnixMillis};
 /// The number of consequences that a page keeps. Messages show fewer.
 const MAX_RELATED: usize = 1_000;
 
+/// How long a page takes further consequences of its cause. An older one may have been acknowledged, and would hide them.
+const JOINING_TIME: Millis = Millis::from_secs(15 * 60);
+
 #[derive(Debug)]
 pub struct Incidents {
     pub open: Vec<Incident>,
@@ -32,6 +35,7 @@ pub struct Incidents {
 pub(super) struct Membership {
     /// The problem that the page is about, which may be the member itself.
     cause: Problem,
+    opened: UnixMillis,
     /// Since when that problem has not been listed.
     absent_since: Option<UnixMillis>,
 }
@@ -61,20 +65,37 @@ pub(super) fn pages(
     page_after: Millis,
 ) -> Vec<Incident> {
     let listed = BTreeMap::from_iter(problems.iter().map(|problem| (problem.key(), problem)));
-    let mut members = BTreeMap::<String, Vec<(&Tracked, &Membership)>>::new();
-    for (key, entry) in tracker.entries.iter_mut().filter(|(_, entry)| entry.health.is_paging()) {
-        if let Some(page) = entry.page.as_mut().filter(|page| page.cause.key() != *key) {
-            let is_listed = listed.contains_key(&page.cause.key());
-            page.absent_since = (!is_listed).then(|| page.absent_since.unwrap_or(now));
-            if page.absent_since.is_some_and(|since| now.since(since) > page_after) {
-                tracker.endings.insert(page.key(), Ending::Recovered);
-                entry.page = None;
-            }
+    let mut joined = Vec::from_iter(tracker.entries.iter_mut().filter(|(_, entry)| entry.health.is_paging()));
+    // The page of each incident, and when each page was opened.
+    let mut of_incident = BTreeMap::new();
+    let mut opened = BTreeMap::new();
+    for (_, entry) in &mut joined {
+        let Some(page) = &mut entry.page else { continue };
+        let is_explained =
+            page.key() == key_of(&entry.fault.problem) || listed.contains_key(&page.cause.key());
+        page.absent_since = (!is_explained).then(|| page.absent_since.unwrap_or(now));
+        if page.absent_since.is_some_and(|since| now.since(since) > page_after) {
+            tracker.endings.insert(page.key(), Ending::Recovered);
+            entry.page = None;
+        } else {
+            opened.insert(page.key(), page.opened);
+            of_incident.insert(key_of(&entry.fault.problem), page.clone());
         }
+    }
+    let mut members = BTreeMap::<String, Vec<(&Tracked, &Membership)>>::new();
+    for (key, entry) in joined {
         if entry.page.is_none() {
-            let root = listed.contains_key(key).then(|| root_cause(key, &listed)).flatten();
-            let cause = root.map_or(&entry.fault.problem, |root| listed[root]).clone();
-            entry.page = Some(Membership { cause, absent_since: None });
+            let own = &entry.fault.problem;
+            let page = of_incident.entry(key_of(own)).or_insert_with(|| {
+                let root = listed.contains_key(key).then(|| root_cause(key, &listed)).flatten();
+                let is_recent = |cause: &&Problem| {
+                    opened.get(&key_of(cause)).is_none_or(|at| now.since(*at) < JOINING_TIME)
+                };
+                let cause = root.map(|root| listed[root]).filter(is_recent).unwrap_or(own);
+                let opened = opened.get(&key_of(cause)).copied().unwrap_or(now);
+                Membership { cause: cause.clone(), opened, absent_since: None }
+            });
+            entry.page = Some(page.clone());
             tracker.has_changed = true;
         }
         let entry = &*entry;

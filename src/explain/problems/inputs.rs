@@ -1,7 +1,10 @@
 //! Remembers what shows that a missing counter should be there: whether its source still sends, and whether a model's
 //! other series show jobs that it should have counted.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use super::watch::{Moment, time_between};
 use quorate_documents::policy::Indicator;
@@ -35,6 +38,8 @@ struct SourceRun {
     accepted: u64,
     started: Millis,
     last: Moment,
+    /// The time of the export before the last.
+    previous: UnixMillis,
     /// Whether a periodic source has had a run of `page_after`. Silence is normal for a source that only reports events.
     is_steady: bool,
     is_paused: bool,
@@ -125,8 +130,14 @@ pub(super) struct Durations {
 impl InputActivity {
     /// Starts with the sources that were steady in an earlier process, so that they are missed if they never return.
     pub(super) fn new(steady: impl IntoIterator<Item = SourceId>, now: Moment) -> Self {
-        let run =
-            SourceRun { accepted: 0, started: now.elapsed, last: now, is_steady: true, is_paused: false };
+        let run = SourceRun {
+            accepted: 0,
+            started: now.elapsed,
+            last: now,
+            previous: UnixMillis::ZERO,
+            is_steady: true,
+            is_paused: false,
+        };
         Self {
             sources: steady.into_iter().take(MAX_SOURCES).map(|source| (source, run)).collect(),
             ..Self::default()
@@ -147,8 +158,14 @@ impl InputActivity {
         durations: Durations,
     ) {
         for (source, accepted) in counts.filter(|(_, accepted)| *accepted > 0) {
-            let first =
-                SourceRun { accepted, started: now.elapsed, last: now, is_steady: false, is_paused: false };
+            let first = SourceRun {
+                accepted,
+                started: now.elapsed,
+                last: now,
+                previous: UnixMillis::ZERO,
+                is_steady: false,
+                is_paused: false,
+            };
             let has_capacity = self.sources.len() < MAX_SOURCES;
             match self.sources.get_mut(source) {
                 Some(run) if run.accepted != accepted => {
@@ -156,7 +173,7 @@ impl InputActivity {
                     let is_steady = run.is_steady
                         || is_periodic(source)
                             && time_between(started, now.elapsed) >= durations.steady_after;
-                    *run = SourceRun { started, is_steady, ..first };
+                    *run = SourceRun { started, is_steady, previous: run.last.wall, ..first };
                 }
                 None if has_capacity => drop(self.sources.insert(source.clone(), first)),
                 Some(_) | None => {}
@@ -214,11 +231,16 @@ impl InputActivity {
         if senders.is_empty() { self.sources.iter().collect() } else { senders }
     }
 
-    /// Returns whether an input comes from a periodic source, and none of its sources has exported after `time`.
-    pub(crate) fn awaits_export(&self, input: &Indicator, catalog: &Catalog, time: UnixMillis) -> bool {
+    /// Returns whether an input comes from a periodic source, and none of its sources has exported in `period`.
+    pub(crate) fn awaits_export(
+        &self,
+        input: &Indicator,
+        catalog: &Catalog,
+        period: Range<UnixMillis>,
+    ) -> bool {
         let sources = self.sources_of(input, Some(catalog));
         sources.iter().any(|(source, _)| catalog.is_periodic(source))
-            && sources.iter().all(|(_, run)| run.last.wall <= time)
+            && sources.iter().all(|(_, run)| run.previous < period.start && !period.contains(&run.last.wall))
     }
 
     /// Records the policies whose readings show a symptom that gaps keep from their detector.

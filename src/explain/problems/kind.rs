@@ -220,7 +220,7 @@ kinds! {
     AgentFailing(Full, Never, Agents)
         "an agent of NAME has been failing" / "agents fail, although others serve their targets",
         lacks "a spare agent for NAME", next "run `quorate agent check` on that agent's machine, or revoke its key";
-    /// The target was found paused after a failed plan or a recovery, so quorate may have paused it.
+    /// The target was found paused after a failed plan, a recovery or its removal, so quorate may have paused it.
     UntrackedPause(Degraded, AtOnce, Agents)
         "NAME has had a pause of unknown origin" / "targets have a pause of unknown origin",
         lacks "the origin of the pause of NAME",

@@ -88,8 +88,9 @@ pub(super) fn state_faults(state: &ReplicatedState) -> impl Iterator<Item = Faul
         .present_targets()
         .filter(|(index, _)| state.has_pause_of_unknown_origin(*index) && !state.is_taken_over(*index));
     let untracked = untracked.map(|(_, target)| {
-        let cause = "it was found paused after a failed request or a recovery";
+        let cause = "it was found paused after a failed request, a recovery or a removal";
         Fault::new(ProblemKind::UntrackedPause, Subject::Target(target.id.to_string()), cause)
+            .about_a_pause(true)
     });
     halts
         .chain(untracked)

@@ -98,8 +98,10 @@ impl Tracker {
         let health = before.after(if is_another { Input::Gone } else { input }, now);
         self.has_changed |= health != before;
         if health == Health::Healthy {
-            let page = self.entries.remove(key).and_then(|entry| entry.page);
-            self.endings.extend(page.map(|page| (page.key(), ending)));
+            if let Some(Tracked { page: Some(page), fault, .. }) = self.entries.remove(key) {
+                let is_resumed = fault.is_pause && ending == Ending::Recovered;
+                self.endings.insert(page.key(), if is_resumed { Ending::Resumed } else { ending });
+            }
             return fault;
         }
         let is_bad = matches!(input, Input::Bad { .. });

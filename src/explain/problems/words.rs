@@ -28,10 +28,12 @@ pub(super) fn describe(problem: &Problem, genesis: Option<&Genesis>) -> Message 
     }
     let next = next.map_or_else(|| problem.next.clone(), |next| next.replace("NAME", problem.subject.name()));
     Message {
-        title: if title.is_empty() {
-            format!("{thing}: {}", problem.summary)
-        } else {
-            format!("{thing} {title}")
+        title: match &problem.subject {
+            _ if !title.is_empty() => format!("{thing} {title}"),
+            Subject::Replica(_) => problem.kind.summary(&thing),
+            Subject::Cluster | Subject::Source(_) | Subject::Target(_) | Subject::Policy(_) => {
+                format!("{thing}: {}", problem.summary)
+            }
         },
         thing,
         since: problem.since_ms.unwrap_or_default(),

@@ -369,9 +369,7 @@ proptest! {
         for index in [CHAT, PAGER, ALERTMANAGER] {
             let pages = world.open_at(index);
             let listed = BTreeSet::from_iter(pages.iter().flat_map(|page| page.split(' ')));
-            prop_assert!(pages.iter().all(|page| page.split(' ').any(|name| open.contains(name))), "{pages:?}");
-            // A chat is not sent the end of each member of a summary.
-            prop_assert!(listed == open || index == CHAT && listed.is_superset(&open), "{index}: {pages:?}");
+            prop_assert_eq!(&listed, &open, "{}", index);
         }
     }
 }

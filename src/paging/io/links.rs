@@ -38,7 +38,8 @@ impl PageLinks {
     #[must_use]
     pub fn find(&self, subjects: &[Labels]) -> Option<String> {
         let name = subjects.first()?.names.first()?;
-        let has_one_name = subjects.iter().all(|subject| subject.names.first() == Some(name));
+        let has_one_name =
+            !name.contains('*') && subjects.iter().all(|subject| subject.names.first() == Some(name));
         let (_, url) = self.0.iter().find(|(pattern, url)| {
             (has_one_name || !url.contains(PLACEHOLDER))
                 && subjects.iter().all(|subject| subject.has_name(pattern))

@@ -1,4 +1,4 @@
-//! The pages that delivery raises by itself: a destination that keeps failing, a sender that hangs, and a test.
+//! The pages that delivery raises by itself: a destination that keeps failing, a sender that hangs or exits, and a test.
 //!
 //! Invariant: they need nothing from the sender, which may be the thing that is broken.
 
@@ -45,6 +45,22 @@ pub fn hung_sender(sender: &Sender, since: UnixMillis) -> Incident {
 }
 
 #[must_use]
+pub fn failed_sender(sender: &Sender, error: String, now: UnixMillis) -> Incident {
+    let thing = format!("quorate itself ({})", sender.name);
+    let message = Message {
+        title: format!("{thing} has exited with an error"),
+        thing,
+        since: now,
+        action: "Until it runs again, it cannot page you for a broken pipeline. Your pipelines keep running."
+            .to_owned(),
+        next: "Read the end of its log, fix the cause, and start it again.".to_owned(),
+        errors: vec![error],
+        ..Message::default()
+    };
+    page("exited", "quorate", Audience::Routed, message)
+}
+
+#[must_use]
 pub fn test(now: UnixMillis) -> Incident {
     let message = Message {
         thing: "Test page".to_owned(),
@@ -62,7 +78,7 @@ fn page(key: &str, name: &str, audience: Audience, message: Message) -> Incident
         key: format!("{KEY_PREFIX}{key}"),
         urgency: Urgency::Page,
         audience,
-        subjects: vec![Labels::named(name)],
+        subjects: vec![Labels { names: vec![name.to_owned(), "quorate".to_owned()], ..Labels::default() }],
         message,
         is_confirmed: true,
     }

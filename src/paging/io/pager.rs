@@ -71,6 +71,7 @@ pub struct Pager {
     shared: Arc<Mutex<Shared>>,
     /// Wakes the task. It is true once the task should end.
     stop: watch::Sender<bool>,
+    sender: Sender,
     breakers: Vec<(String, SharedCircuitBreaker)>,
 }
 
@@ -80,6 +81,7 @@ struct Shared {
     assessment: Assessment,
     assessed: Instant,
     test: Option<Incident>,
+    exit: Option<Incident>,
     /// Counts the changes that must be stored, and how many of them are.
     changes: u64,
     stored_changes: u64,
@@ -105,11 +107,12 @@ impl Pager {
             assessment: first,
             assessed: Instant::now(),
             test: None,
+            exit: file.exit(),
             changes: 0,
             stored_changes: 0,
         };
         let (stop, stopping) = watch::channel(false);
-        let pager = Self { shared: Arc::new(Mutex::new(shared)), stop, breakers };
+        let pager = Self { shared: Arc::new(Mutex::new(shared)), stop, sender: sender.clone(), breakers };
         let task =
             DeliveryTask::new(settings, sender, file, Arc::clone(&pager.shared), pager.circuit_breakers());
         tokio::spawn(task.run(stopping));
@@ -128,6 +131,9 @@ impl Pager {
     /// Replaces the open incidents. Call it at least every few seconds: a sender that stops doing so pages.
     pub fn publish(&self, mut assessment: Assessment) {
         let mut shared = lock(&self.shared);
+        if assessment.is_working && !*self.stop.borrow() {
+            shared.exit = None;
+        }
         // The task may not have seen the previous assessment.
         let mut endings = std::mem::take(&mut shared.assessment.endings);
         endings.append(&mut assessment.endings);
@@ -200,6 +206,17 @@ impl Pager {
             }
         };
         self.breakers.iter().map(result).collect()
+    }
+
+    /// Pages for an error that ends the process, and stops. A supervisor may never start it again.
+    pub async fn stop_for_error(&self, error: String) {
+        {
+            let mut shared = lock(&self.shared);
+            shared.exit = Some(own_incidents::failed_sender(&self.sender, error, steady_clock()));
+            shared.changes += 1;
+            self.stop.send_replace(true);
+        }
+        self.stop().await;
     }
 
     /// Sends what is due and stores the state, for a few seconds at most.

@@ -12,7 +12,7 @@ use std::{
 };
 use tokio::task::JoinHandle;
 
-use quorate_paging::DeliveryState;
+use quorate_paging::{DeliveryState, Incident};
 use quorate_runtime::durable::replace_private_file;
 
 const LOG_TARGET: &str = "quorate::pager::state_file";
@@ -32,6 +32,9 @@ struct Contents {
     is_restored: bool,
     sender: Value,
     delivery: DeliveryState,
+    /// The page for a process that has exited with an error. It lasts until another one works.
+    #[serde(default)]
+    exit: Option<Incident>,
 }
 
 #[derive(Debug)]
@@ -77,14 +80,23 @@ impl StateFile {
         T::deserialize(&self.contents.sender).ok()
     }
 
+    pub(crate) fn exit(&self) -> Option<Incident> {
+        self.contents.exit.clone().filter(|_| !self.is_restored())
+    }
+
     pub(crate) fn take_delivery_state(&mut self) -> DeliveryState {
         std::mem::take(&mut self.contents.delivery)
     }
 
     /// Replaces the file, and returns whether that is done. `sender` is the sender's state if it has changed.
-    pub(crate) async fn save(&mut self, sender: Option<Value>, delivery: DeliveryState) -> bool {
+    pub(crate) async fn save(
+        &mut self,
+        sender: Option<Value>,
+        delivery: DeliveryState,
+        exit: Option<Incident>,
+    ) -> bool {
         let sender = sender.unwrap_or_else(|| self.contents.sender.take());
-        self.contents = Contents { version: VERSION, is_restored: false, sender, delivery };
+        self.contents = Contents { version: VERSION, is_restored: false, sender, delivery, exit };
         // An earlier write that hangs could otherwise finish last.
         if self.write.as_ref().is_some_and(|write| !write.is_finished()) {
             return false;

@@ -71,7 +71,7 @@ impl Text {
                 Some(Member { message, ending: Some(ending), .. }) if !page.is_summary() => {
                     text.describe_end(page, message, *ending);
                 }
-                Some(_) | None => text.describe_summary(page),
+                Some(_) | None => text.describe_summary(page, omits_error_text, now),
             },
             Notification::Warnings(warnings) => text.describe_warnings(warnings, omits_error_text, now),
             Notification::Events { listed, unlisted } => text.describe_events(listed, *unlisted),
@@ -120,6 +120,10 @@ impl Text {
         }
         let (state, meaning) = match ending {
             Ending::Recovered => ("recovered", "There is nothing to do."),
+            Ending::Resumed => (
+                "resumed, so its page has ended",
+                "That does not show that it works. It pages again if it keeps failing.",
+            ),
             Ending::Paused => (
                 "paused, so its page has ended",
                 "A person has paused it, or has stopped quorate's changes to it. It may still be broken.",
@@ -140,19 +144,21 @@ impl Text {
         self.push("", &format!("The page was: {}", message.title), "");
     }
 
-    fn describe_summary(&mut self, page: &Page) {
+    fn describe_summary(&mut self, page: &Page, omits_error_text: bool, now: UnixMillis) {
         let mut members = Vec::from_iter(page.members.values());
-        members.sort_by_key(|member| (member.ending.is_some(), member.message.since));
+        members.sort_by_key(|member| (member.ending.is_some(), std::cmp::Reverse(member.message.since)));
         if let Some(ended) = page.ended {
             let things = list_things(members.iter().map(|member| &member.message));
             self.headline = clip(&format!("{things}: their page has ended"));
-            self.push("No longer paging", &format!(" at {}.", format_date(ended)), "");
-        } else {
-            let open = Vec::from_iter(members.iter().filter(|it| it.ending.is_none()).map(|it| &it.message));
-            let problems = format_count(open.len(), "more problem");
-            self.headline = clip(&format!("{}: {problems}", list_things(open.into_iter())));
-            let why = ": these come as one page, because three others came within 15 minutes.";
-            self.push("Needs a person now", why, "");
+            self.push("", &format!("The last of them ended at {}.", format_date(ended)), "");
+        } else if let Some(Member { message: newest, .. }) = members.first() {
+            self.describe_page(page, newest, omits_error_text, now);
+            members.remove(0);
+            if let others @ 1.. = members.iter().filter(|member| member.ending.is_none()).count() {
+                self.headline += &format!(" (and {})", format_count(others, "more problem"));
+            }
+            let why = "Three other pages came within 15 minutes, so further problems share this one.";
+            self.push("", why, " `quorate status` lists them all.");
         }
         for Member { message, ending, .. } in members.iter().take(MAX_LISTED) {
             let state = match ending {
@@ -161,20 +167,14 @@ impl Text {
                     continue;
                 }
                 Some(Ending::Recovered) => "recovered",
+                Some(Ending::Resumed) => "resumed",
                 Some(Ending::Paused) => "paused by a person",
                 Some(Ending::Removed) => "removed",
                 Some(Ending::Silenced) => "silenced",
             };
-            self.push("", &format!("- {}: {state}", message.thing), "");
+            self.push("No longer paging", &format!(": {}, {state}", message.thing), "");
         }
         self.push_rest(members.len(), MAX_LISTED);
-        if page.ended.is_none() {
-            self.push(
-                "Next",
-                ": ",
-                "Look for a common cause. `quorate status` lists everything that is wrong.",
-            );
-        }
     }
 
     fn describe_warnings(
@@ -186,13 +186,13 @@ impl Text {
         if let [message] = Vec::from_iter(warnings.values())[..] {
             self.push(
                 "Warning",
-                &format!(": nobody has been paged. This began at {}.", describe_start(message, now)),
+                &format!(", not a page: this began at {}.", describe_start(message, now)),
                 "",
             );
             return self.describe_message(message, omits_error_text);
         }
         self.headline = clip(&format!("{}: {} warnings", list_things(warnings.values()), warnings.len()));
-        self.push("Warnings", ": nobody has been paged for these.", "");
+        self.push("Warnings", ", not a page:", "");
         for message in warnings.values().take(MAX_LISTED) {
             self.push_item(message);
         }

@@ -154,8 +154,7 @@ impl Page {
         for (key, member) in self.members.iter_mut().filter(|(_, member)| member.ending.is_none()) {
             let Some(incident) = open.get(key.as_str()) else {
                 member.ending = Some(ending(key));
-                // A summary in a chat is not posted again for each member that ends.
-                self.revision += u64::from(channel != Channel::Chat);
+                self.revision += 1;
                 has_changed = true;
                 continue;
             };
@@ -165,6 +164,7 @@ impl Page {
             }
             // A chat has its own messages about plans.
             let is_news = incident.message.title != member.message.title
+                || incident.message.related.len() > member.message.related.len()
                 || channel != Channel::Chat && incident.message.action != member.message.action;
             self.revision += u64::from(is_news);
             has_changed |= is_news || member.is_confirmed != incident.is_confirmed;

@@ -3,12 +3,13 @@
 use opentelemetry_proto::tonic::metrics::v1::{Metric, metric::Data};
 
 use super::{bodies::ExportTimes, pages::gauges, phone::Phone, timeline::ScenarioWindow};
+use quorate_documents::receipt::Refusal;
 use quorate_explain::problems::{Fault, ProblemKind, Subject};
 use quorate_paging::Silence;
 use quorate_types::Millis;
 
 const HIGH: &str = "Engine: \"backlog\" is too high";
-const RECOVERED: &str = "Engine: recovered";
+const RECOVERED: &str = "Engine (backlog): recovered";
 const POOL: &str = "[[target]]\nid = 'pool'\npool = { initial = 3, min = 1, max = 5, max_step = 2 }\ncooldown = '1m'\nplans_per_hour = 9\n";
 const ROUTE: &str = "[[target]]\nid = 'route'\nchoice = { values = ['main', 'spare'], initial = 'main' }\ncooldown = '1m'\nplans_per_hour = 9\n";
 
@@ -148,7 +149,7 @@ fn one_good_sample_before_a_gap_ends_no_page() {
     let mut phone = paging();
     let each_minute = |at: ScenarioWindow| gauges(at, at.window.is_multiple_of(6).then_some(80));
     phone.run(30, each_minute).run(1, value(0)).run(90, missing);
-    assert_eq!(phone.pages().len(), 1, "{:?}", phone.pages());
+    assert_eq!(phone.pages(), [(12, HIGH), (99, HIGH)]);
 }
 
 #[test]
@@ -188,7 +189,7 @@ fn a_restart_keeps_a_page_silenced() {
 fn a_series_that_its_sender_has_ended_is_gone_also_after_a_restart() {
     let mut phone = paging();
     phone.run(20, value(80)).run(1, end_marker).run(30, missing).restart().run(120, missing);
-    let [(7, HIGH), (_, "Engine: removed, so its page has ended")] = phone.pages()[..] else {
+    let [(7, HIGH), (_, "Engine (backlog): removed, so its page has ended")] = phone.pages()[..] else {
         panic!("{:?}", phone.pages());
     };
     phone.run(20, value(0)).run(90, missing);
@@ -203,7 +204,8 @@ fn an_end_marker_does_not_excuse_a_failed_scrape_or_an_absent_series() {
     };
     let mut phone = paging();
     phone.run(20, |at| with_up(gauges(at, Some(80)), at, 1)).run(1, |at| with_up(end_marker(at), at, 0));
-    assert_eq!(phone.run(120, |at| with_up(Vec::new(), at, 0)).pages(), [(7, HIGH)]);
+    // The second message adds that the data has stopped.
+    assert_eq!(phone.run(120, |at| with_up(Vec::new(), at, 0)).pages(), [(7, HIGH), (80, HIGH)]);
     let mut phone = Phone::new(&policy("absent = '2m'", "page = true"));
     phone.run(20, value(1)).run(1, end_marker).run(120, missing);
     assert!(
@@ -251,7 +253,7 @@ fn a_fault_of_a_component_pages_after_its_delay_and_ends_once() {
 }
 
 #[test]
-fn an_outage_at_the_cap_on_pauses_stays_one_page() {
+fn an_outage_at_the_cap_on_pauses_is_one_page_that_hides_no_later_failure() {
     let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
     let targets = String::from_iter(names.map(|name| {
         format!("[[target]]\nid = 'airflow/dag/{name}'\nlabels.dag = '{name}'\nswitch.initially = 'running'\ncooldown = '1m'\nplans_per_hour = 9\n")
@@ -260,11 +262,29 @@ fn an_outage_at_the_cap_on_pauses_stays_one_page() {
         .replace("name = 'backlog' }", "name = 'backlog', attributes = { dag = '{target.dag}' } }");
     let mut phone =
         Phone::new(&format!("{template}then = {{ pause = true, risk = 'low', mode = 'act' }}\n{targets}"));
-    let export = |backlog| {
+    let export = |broken: usize| {
         move |at| {
-            Vec::from(names.map(|name| ExportTimes::new(at).gauge("backlog", &[("dag", name)], backlog)))
+            let gauge = |(index, name)| {
+                ExportTimes::new(at).gauge("backlog", &[("dag", name)], if index < broken { 80 } else { 0 })
+            };
+            Vec::from_iter(names.into_iter().enumerate().map(gauge))
         }
     };
-    phone.run(30, export(80)).restart().run(120, export(0));
-    assert_eq!(phone.pages(), [(1, "Airflow DAGs are failing in large numbers")]);
+    phone.run(30, export(6)).restart().run(30, export(7)).run(60, export(7)).run(30, export(8));
+    let [(1, first), (30..40, again), (120.., later)] = phone.pages()[..] else {
+        panic!("{:?}", phone.pages())
+    };
+    assert_eq!([first, again], ["Airflow DAGs are failing in large numbers"; 2]);
+    assert!(later.starts_with("Airflow DAG h"), "{later}");
+}
+
+#[test]
+fn a_policy_has_one_page_whatever_keeps_it_from_acting() {
+    let mut phone = acting("above = 20, until = 5", "target = 'pool', add_slots = 2", "page = true");
+    phone.replica.silent_agent_since = Some(phone.at().time());
+    phone.faults = vec![Fault::new(ProblemKind::NoAgent, Subject::Target("pool".to_owned()), "")];
+    phone.replica.refusal = Some(Refusal::TargetFailed);
+    phone.run(90, value(80));
+    assert!(phone.problems.iter().any(|it| it.kind == ProblemKind::Unanswered && it.caused_by.is_some()));
+    assert_eq!(phone.pages().len(), 1, "{:?}", phone.pages());
 }

@@ -9,7 +9,7 @@ use super::{
     phone::{Phone, sender},
     timeline::{START_TIME, ScenarioWindow},
 };
-use quorate_documents::fixtures::operator_keys;
+use quorate_documents::{fixtures::operator_keys, plan::DesiredState};
 use quorate_explain::problems::{Fault, ProblemKind as Kind, Subject};
 use quorate_knowledge::operator_request::{OperatorAction, StopMode, TargetSelection};
 use quorate_pager::own_incidents;
@@ -99,7 +99,15 @@ fn acting_policies() -> Vec<Phone> {
         OperatorAction::Stop { targets, mode: StopMode::Hold },
     );
     paused.run(2, failures);
-    vec![at_maximum, with_gaps, reduced, paused]
+
+    let mut resumed = phone("airflow", FAILING);
+    resumed.run(40, failures);
+    let running =
+        [(TargetId::new("airflow/dag/etl").expect("a valid name"), DesiredState::Running {})].into();
+    let now = resumed.at().time();
+    resumed.replica.report(&running, now);
+    resumed.run(20, failures);
+    vec![at_maximum, with_gaps, reduced, paused, resumed]
 }
 
 fn paging_policies() -> Vec<Phone> {
@@ -184,7 +192,7 @@ fn faults() -> Vec<Fault> {
         Fault::new(
             Kind::UntrackedPause,
             dag("etl"),
-            "it was found paused after a failed request or a recovery",
+            "it was found paused after a failed request, a recovery or a removal",
         ),
     ]
 }
@@ -226,6 +234,11 @@ fn other_messages() -> Vec<Phone> {
     own.own_incidents = vec![
         own_incidents::failing_destination("pagerduty", &failure),
         own_incidents::hung_sender(&sender(), START_TIME.plus(Millis::from_secs(500))),
+        own_incidents::failed_sender(
+            &sender(),
+            "cannot write the journal: no space is left".to_owned(),
+            own.at().time(),
+        ),
         own_incidents::test(own.at().time()),
     ];
     own.dispatcher.push_event(&Event {

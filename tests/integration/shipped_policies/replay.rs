@@ -95,7 +95,7 @@ impl AllowedPeriod {
 
 impl ScenarioReplica {
     /// Signs the list of each pattern, and the state of each member.
-    fn report(&mut self, states: &BTreeMap<TargetId, DesiredState>, at: UnixMillis) {
+    pub(super) fn report(&mut self, states: &BTreeMap<TargetId, DesiredState>, at: UnixMillis) {
         let state = self.state();
         let cluster = Self::cluster();
         let genesis = state.genesis();

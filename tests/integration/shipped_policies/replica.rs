@@ -53,6 +53,7 @@ pub(super) struct ScenarioReplica {
     pub(super) agent: SecretKey,
     /// Why the agent refuses every plan, if it does.
     pub(super) refusal: Option<Refusal>,
+    pub(super) silent_agent_since: Option<UnixMillis>,
     receipts: u64,
     outcome: WindowOutcome,
 }
@@ -106,6 +107,7 @@ impl ScenarioReplica {
             submitted: Vec::new(),
             agent,
             refusal: None,
+            silent_agent_since: None,
             receipts: 0,
             outcome: WindowOutcome::default(),
         }
@@ -190,7 +192,12 @@ impl ScenarioReplica {
         let points = self.received_points.iter().map(|(source, points)| (source, *points));
         self.watch.record_head(now);
         self.watch.record_sources(points, catalog, &self.genesis.parameters, now);
-        let local = LocalFacts { catalog: Some(catalog), ..LocalFacts::default() };
+        let silent_since = |_: &quorate_types::TargetId| self.silent_agent_since;
+        let local = LocalFacts {
+            catalog: Some(catalog),
+            agent_silent_since: Some(&silent_since),
+            ..LocalFacts::default()
+        };
         self.watch.review_policies(&self.recorder, cycle, local, now);
         self.watch.assess(faults, cycle.state(), now)
     }

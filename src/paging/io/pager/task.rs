@@ -79,7 +79,8 @@ impl DeliveryTask {
             let is_stopping = *stop.borrow_and_update() || stop.has_changed().is_err();
             self.reconcile().await;
             self.start_requests();
-            if is_stopping && self.requests.is_empty() {
+            let must_wait = self.links.iter().any(|(_, not_before)| Instant::now() < *not_before);
+            if is_stopping && self.requests.is_empty() && !must_wait {
                 return;
             }
             tokio::select! {
@@ -93,7 +94,7 @@ impl DeliveryTask {
     /// Passes the open incidents to the dispatcher, and stores the state if it has changed.
     async fn reconcile(&mut self) {
         let now = steady_clock();
-        let (changes, sender_state, delivery_state) = {
+        let (changes, sender_state, delivery_state, exit) = {
             let shared = Arc::clone(&self.shared);
             let mut shared = lock(&shared);
             let failures = self.lasting_failures(&shared);
@@ -103,7 +104,7 @@ impl DeliveryTask {
             }
             let assessed = now.minus(Millis::from_secs(age.as_secs()));
             let hung = (age > MAX_ASSESSMENT_AGE).then(|| own_incidents::hung_sender(&self.sender, assessed));
-            let Shared { dispatcher, assessment, test, changes, stored_changes, .. } = &mut *shared;
+            let Shared { dispatcher, assessment, test, exit, changes, stored_changes, .. } = &mut *shared;
             test.take_if(|test| now.since(test.message.since) >= TEST_DURATION);
             let endings = std::mem::take(&mut assessment.endings);
             let ending = |key: &str| match endings.get(key) {
@@ -111,14 +112,14 @@ impl DeliveryTask {
                 None if own_incidents::is_own(key) => Ending::Recovered,
                 None => Ending::Removed,
             };
-            let open = assessment.incidents.iter().chain(&failures).chain(&hung).chain(&*test);
+            let open = assessment.incidents.iter().chain(&failures).chain(&hung).chain(&*test).chain(&*exit);
             *changes += u64::from(dispatcher.update(open, ending, now) || assessment.state.is_some());
             if changes == stored_changes {
                 return;
             }
-            (*changes, assessment.state.take(), dispatcher.state().clone())
+            (*changes, assessment.state.take(), dispatcher.state().clone(), exit.clone())
         };
-        if self.file.save(sender_state, delivery_state).await {
+        if self.file.save(sender_state, delivery_state, exit).await {
             lock(&self.shared).stored_changes = changes;
         }
     }

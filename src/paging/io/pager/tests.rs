@@ -93,6 +93,21 @@ async fn a_page_is_sent_although_its_state_can_be_neither_read_nor_written() {
 }
 
 #[tokio::test]
+async fn an_exit_with_an_error_pages_until_another_process_works() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut server = Server::start().await;
+    let pager = server.start_pager(&["chat"], directory.path(), Assessment::default());
+    pager.stop_for_error("no space is left".to_owned()).await;
+    assert!(server.next().await.1.contains("has exited with an error"));
+    pager.stop.closed().await;
+    let pager = server.start_pager(&["chat"], directory.path(), broken());
+    assert!(server.next().await.1.contains("has stopped checking"));
+    pager.publish(Assessment { is_working: true, ..broken() });
+    let requests = [server.next().await.1, server.next().await.1];
+    assert!(requests.iter().any(|body| body.contains("The page was") && body.contains("has exited")));
+}
+
+#[tokio::test]
 async fn the_heartbeat_is_called_only_while_the_sender_works() {
     let directory = tempfile::tempdir().unwrap();
     let mut server = Server::start().await;

@@ -77,6 +77,17 @@ pub(super) fn is_for_waiting_dag(scenario: &LoopScenario, page: &Problem, now: S
         && scenario.watches.iter().any(|watch| watch.is_subject(&page.subject) && waits(watch))
 }
 
+/// Returns whether a page is for the pause of a target that was removed, and has returned without its history.
+pub(super) fn is_for_returned_target(scenario: &LoopScenario, page: &Problem, now: Seconds) -> bool {
+    let has_returned =
+        |watch: &PolicyWithTarget| !watch.setup.removed.is_empty() && watch.setup.removed.end <= now;
+    page.kind == ProblemKind::UntrackedPause
+        && scenario
+            .watches
+            .iter()
+            .any(|watch| watch.target_id().as_str() == page.subject.name() && has_returned(watch))
+}
+
 /// Returns whether a page is for a policy that really is blind although nothing has failed.
 pub(super) fn is_for_imprecise_reading(
     scenario: &LoopScenario,

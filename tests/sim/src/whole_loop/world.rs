@@ -380,7 +380,9 @@ impl LoopWorld<'_, '_> {
         let pages = paged::merged_pages(self.scenario, statuses);
         pages.iter().for_each(|page| self.count_coverage(CoverageEvent::Paged(page.kind)));
         if paged::is_healthy(self.scenario, self.now) {
-            if let Some(page) = pages.iter().find(|page| {
+            let mut others =
+                pages.iter().filter(|page| !paged::is_for_returned_target(self.scenario, page, self.now));
+            if let Some(page) = others.find(|page| {
                 (self.now.saturating_sub(paged::RECOVERY)..=self.now).rev().all(|time| {
                     !paged::is_for_imprecise_reading(self.scenario, &self.network.ledger, page, time)
                         && !paged::is_for_waiting_dag(self.scenario, page, time)
