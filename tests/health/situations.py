@@ -259,7 +259,7 @@ SITUATIONS = [
     Situation("all clocks are an hour ahead for 8 s", arrange=step_clocks, then=check_reports),
     Situation("the only replica restarts", arrange=restart("r0"), then=check_reports, sizes=(1,)),
     unanswered("limited", "a pool is at its maximum again", sizes=(4,)),
-    # They restart faster than the upgrade guide allows, so the readings are unknown for longer than `page_after`.
+    # They restart faster than the upgrade guide allows, so the readings are unknown for too long.
     unanswered(
         "limited",
         "the replicas restart in turn",

@@ -115,7 +115,9 @@ class Delivery(unittest.TestCase):
         pages = [page for page in self.cluster.status().get("problems", []) if page["severity"] == "page"]
         names = [page["subject"]["name"] if page["kind"] == "symptom" else page["kind"] for page in pages]
         return {"replica": sorted(names)} | {
-            type(service).__name__: open_in_chat(service) if isinstance(service, Chat) else open_in_pager(service)
+            type(service).__name__: open_in_chat(service)
+            if isinstance(service, Chat)
+            else open_in_pager(service)
             for service in self.cluster.services
         }
 
