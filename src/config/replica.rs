@@ -457,6 +457,7 @@ fn pager_text<'a>(file: &'a ReplicaFileText, source: ConfigText<'a>) -> PagerTex
         routes: &file.route,
         webhook_url_file: file.webhook_url_file.as_deref(),
         heartbeat_url_file: file.heartbeat_url_file.as_deref(),
+        heartbeat_url_env: None,
         send_error_text: file.send_error_text,
     }
 }

@@ -35,7 +35,8 @@ pub struct Route {
 }
 
 impl Route {
-    fn matches(&self, subject: &Labels) -> bool {
+    #[must_use]
+    pub fn matches(&self, subject: &Labels) -> bool {
         self.name.as_ref().is_none_or(|name| subject.has_name(name))
             && self.owner.as_ref().is_none_or(|owner| subject.owners.contains(owner))
             && self.tag.as_ref().is_none_or(|tag| subject.tags.contains(tag))

@@ -1,6 +1,6 @@
 //! The settings that say where pages go. A sender's configuration file has them at its top level.
 //!
-//! Invariant: a secret is read only from a file, and is sent only over TLS or to this machine.
+//! Invariant: a secret is read only from a file or the environment, and is sent only over TLS or to this machine.
 
 use serde::Deserialize;
 use std::{
@@ -34,7 +34,16 @@ pub struct DestinationText {
     service: Service,
     url: Option<String>,
     url_file: Option<PathBuf>,
+    url_env: Option<String>,
     key_file: Option<PathBuf>,
+    key_env: Option<String>,
+}
+
+/// The place of a secret.
+#[derive(Clone, Copy, Debug)]
+enum SecretPlace<'a> {
+    File(&'a Path),
+    Environment(&'a str),
 }
 
 /// A `[[route]]` table.
@@ -64,6 +73,7 @@ pub struct PagerText<'a> {
     pub routes: &'a [RouteText],
     pub webhook_url_file: Option<&'a Path>,
     pub heartbeat_url_file: Option<&'a Path>,
+    pub heartbeat_url_env: Option<&'a str>,
     pub send_error_text: Option<bool>,
 }
 
@@ -92,6 +102,16 @@ impl PagerSettings {
         {
             self.receivers.insert(0, Receiver::new(WEBHOOK, Service::Slack, address, None));
         }
+    }
+
+    #[must_use]
+    pub const fn has_destinations(&self) -> bool {
+        !self.receivers.is_empty()
+    }
+
+    #[must_use]
+    pub fn routes(&self) -> &[Route] {
+        &self.routes
     }
 
     #[must_use]
@@ -155,25 +175,28 @@ impl PagerText<'_> {
             receivers.push(Receiver::new(
                 WEBHOOK,
                 Service::Slack,
-                read_address(&directory.join(file))?,
+                SecretPlace::File(file).read_address(directory)?,
                 None,
             ));
         }
         for table in self.destinations {
             receivers.push(table.get_ref().read(directory)?);
         }
-        let route = |text: &RouteText| Route {
-            name: text.name.clone(),
-            owner: text.owner.clone(),
-            tag: text.tag.clone(),
-            to: text.to.get_ref().clone(),
-        };
+        let heartbeat = SecretPlace::either(self.heartbeat_url_file, self.heartbeat_url_env);
         Ok(PagerSettings {
             receivers,
-            routes: self.routes.iter().map(route).collect(),
-            heartbeat: self.heartbeat_url_file.map(|file| read_address(&directory.join(file))).transpose()?,
+            routes: self.routes.iter().map(RouteText::to_route).collect(),
+            heartbeat: heartbeat.map(|place| place.read_address(directory)).transpose()?,
             omits_error_text: self.send_error_text == Some(false),
         })
+    }
+}
+
+impl RouteText {
+    #[must_use]
+    pub fn to_route(&self) -> Route {
+        let Self { name, owner, tag, to } = self;
+        Route { name: name.clone(), owner: owner.clone(), tag: tag.clone(), to: to.get_ref().clone() }
     }
 }
 
@@ -187,21 +210,35 @@ impl DestinationText {
         })
     }
 
+    fn secret_url(&self) -> Option<SecretPlace<'_>> {
+        SecretPlace::either(self.url_file.as_deref(), self.url_env.as_deref())
+    }
+
+    fn key(&self) -> Option<SecretPlace<'_>> {
+        SecretPlace::either(self.key_file.as_deref(), self.key_env.as_deref())
+    }
+
     fn problem(&self) -> Option<&'static str> {
         let is_name_character = |it: char| it.is_ascii_alphanumeric() || "-_.".contains(it);
         let address = self.url.as_deref().map(Address::parse);
         let is_pagerduty = self.service == Service::PagerDuty;
-        Some(match (self.service, address, &self.url_file) {
+        Some(match (self.service, address, self.secret_url()) {
             _ if !(1..=64).contains(&self.name().len()) || !self.name().chars().all(is_name_character) => {
                 "name: use up to 64 letters, digits, `-`, `_` and `.`"
             }
             _ if self.name() == "database" => {
                 "name: the status uses `database` for Postgres, so choose another"
             }
-            _ if is_pagerduty && self.key_file.is_none() => {
+            _ if self.url_file.is_some() && self.url_env.is_some() => {
+                "set either `url_file` or `url_env`, not both"
+            }
+            _ if self.key_file.is_some() && self.key_env.is_some() => {
+                "set either `key_file` or `key_env`, not both"
+            }
+            _ if is_pagerduty && self.key().is_none() => {
                 "set `key_file` to a file with the integration key of the Events API v2"
             }
-            _ if !is_pagerduty && self.key_file.is_some() => "only PagerDuty has a `key_file`",
+            _ if !is_pagerduty && self.key().is_some() => "only PagerDuty has a `key_file`",
             (Service::Slack | Service::Teams, Some(_), _) | (Service::Slack | Service::Teams, _, None) => {
                 "a webhook's URL is a secret: save it in a file, and set only `url_file`"
             }
@@ -221,8 +258,8 @@ impl DestinationText {
     }
 
     fn read(&self, directory: &Path) -> Result<Receiver, ConfigError> {
-        let mut address = match &self.url_file {
-            Some(file) => read_address(&directory.join(file))?,
+        let mut address = match self.secret_url() {
+            Some(place) => place.read_address(directory)?,
             None => {
                 Address::parse(self.url.as_deref().unwrap_or(PAGERDUTY_URL)).expect("the URL was checked")
             }
@@ -235,8 +272,7 @@ impl DestinationText {
         if let Some(path) = path {
             address.url = format!("{}{path}", address.url.trim_end_matches('/').trim_end_matches(path));
         }
-        let routing_key =
-            self.key_file.as_ref().map(|file| read_word(&directory.join(file), "the key")).transpose()?;
+        let routing_key = self.key().map(|place| place.read_word(directory, "the key")).transpose()?;
         Ok(Receiver::new(self.name(), self.service, address, routing_key))
     }
 }
@@ -265,19 +301,38 @@ impl fmt::Debug for Receiver {
     }
 }
 
-fn read_word(path: &Path, what: &str) -> Result<String, ConfigError> {
-    let error = |message: String| ConfigError::for_whole_file(&path.display().to_string(), message);
-    let text = text_file::read(path).map_err(|cause| error(format!("cannot be read: {cause}")))?;
-    let word = text.trim();
-    if word.is_empty() || word.contains(char::is_whitespace) {
-        return Err(error(format!("expected {what} alone")));
+impl<'a> SecretPlace<'a> {
+    fn either(file: Option<&'a Path>, variable: Option<&'a str>) -> Option<Self> {
+        file.map(Self::File).or(variable.map(Self::Environment))
     }
-    Ok(word.to_owned())
-}
 
-fn read_address(path: &Path) -> Result<Address, ConfigError> {
-    let address =
-        Address::parse(&read_word(path, "the URL")?).filter(|address| is_confidential(&address.url));
-    let expected = "expected the URL alone; it must start with https://, or with http:// for this machine";
-    address.ok_or_else(|| ConfigError::for_whole_file(&path.display().to_string(), expected))
+    fn error(self, directory: &Path, message: impl Into<String>) -> ConfigError {
+        let place = match self {
+            Self::File(file) => directory.join(file).display().to_string(),
+            Self::Environment(name) => format!("the variable {name}"),
+        };
+        ConfigError::for_whole_file(&place, message)
+    }
+
+    fn read_word(self, directory: &Path, what: &str) -> Result<String, ConfigError> {
+        let text = match self {
+            Self::File(file) => text_file::read(&directory.join(file))
+                .map_err(|cause| self.error(directory, format!("cannot be read: {cause}")))?,
+            Self::Environment(name) => {
+                std::env::var(name).map_err(|_| self.error(directory, "it is not set"))?
+            }
+        };
+        let word = text.trim();
+        if word.is_empty() || word.contains(char::is_whitespace) {
+            return Err(self.error(directory, format!("expected {what} alone")));
+        }
+        Ok(word.to_owned())
+    }
+
+    fn read_address(self, directory: &Path) -> Result<Address, ConfigError> {
+        let address = Address::parse(&self.read_word(directory, "the URL")?);
+        let expected =
+            "expected the URL alone; it must start with https://, or with http:// for this machine";
+        address.filter(|address| is_confidential(&address.url)).ok_or_else(|| self.error(directory, expected))
+    }
 }
