@@ -31,6 +31,8 @@ const BACKOFF: CircuitBreakerLimits = CircuitBreakerLimits {
 
 /// The longest silence. A forgotten one must not hide a pipeline for good.
 pub const MAX_SILENCE: Millis = Millis::from_secs(30 * 86_400);
+/// The longest name of a silence. It exceeds that of any policy's instance or pipeline.
+const MAX_NAME_BYTES: usize = 512;
 /// How long a request waits for its silence to be stored, and a process for its last requests.
 const FLUSH_WAIT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -57,6 +59,10 @@ pub struct TestResult {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SilenceError {
+    #[error("a name must be one line of 1 to {MAX_NAME_BYTES} bytes")]
+    InvalidName,
+    #[error("no silence is called {name:?}; the silences are: {known}")]
+    NotFound { name: String, known: String },
     #[error("a silence can last for at most 30 days")]
     TooLong,
     #[error("there are already {MAX_SILENCES} silences; end some, or use a name with `*`")]
@@ -159,6 +165,14 @@ impl Pager {
         duration: Millis,
         reason: &str,
     ) -> Result<UnixMillis, SilenceError> {
+        if name.is_empty() || name.len() > MAX_NAME_BYTES || name.contains(char::is_control) {
+            return Err(SilenceError::InvalidName);
+        }
+        let known = Vec::from_iter(self.silences().into_iter().map(|silence| silence.name));
+        if duration == Millis::ZERO && known.iter().all(|known| known != name) {
+            let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+            return Err(SilenceError::NotFound { name: name.to_owned(), known });
+        }
         if duration > MAX_SILENCE {
             return Err(SilenceError::TooLong);
         }

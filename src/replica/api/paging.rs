@@ -22,9 +22,6 @@ use quorate_types::{Millis, matches_wildcards};
 
 const LOG_TARGET: &str = "quorate::replica::api::paging";
 
-/// The longest name of a silence. It exceeds that of any policy's instance.
-const MAX_NAME_BYTES: usize = 512;
-
 /// This replica's delivery, and the party that it belongs to.
 #[derive(Clone, Debug)]
 pub(crate) struct OwnPager {
@@ -67,24 +64,16 @@ async fn post_silence(
 ) -> Result<Json<SilenceResponse>, ApiError> {
     let Json(SilenceRequest { name, duration_ms, reason }) =
         request.map_err(|error| ApiError::BadRequest(error.body_text()))?;
-    if name.is_empty() || name.len() > MAX_NAME_BYTES || name.contains(char::is_control) {
-        return Err(ApiError::BadRequest(format!("a name must be one line of 1 to {MAX_NAME_BYTES} bytes")));
-    }
     let pager = authorize(&api, own, key)?;
-    if duration_ms == Millis::ZERO {
-        let known = Vec::from_iter(pager.silences().into_iter().map(|silence| silence.name));
-        if !known.contains(&name) {
-            let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-            return Err(ApiError::BadRequest(format!(
-                "no silence is called {name:?}; the silences are: {known}"
-            )));
-        }
-    } else {
+    if duration_ms > Millis::ZERO {
         check_reason(&reason).map_err(ApiError::BadRequest)?;
         check_name_exists(&api, &pager, &name)?;
     }
     let until_ms = pager.silence(&name, duration_ms, &reason).await.map_err(|error| match error {
-        SilenceError::TooLong | SilenceError::TooMany => ApiError::BadRequest(error.to_string()),
+        SilenceError::InvalidName
+        | SilenceError::NotFound { .. }
+        | SilenceError::TooLong
+        | SilenceError::TooMany => ApiError::BadRequest(error.to_string()),
         SilenceError::NotStored => ApiError::Unavailable(error.to_string()),
     })?;
     tracing::info!(target: LOG_TARGET, name, duration_ms = duration_ms.as_millis(), reason, "a silence was changed");
