@@ -12,7 +12,7 @@ use quorate_types::UnixMillis;
 const MAX_PART_BYTES: usize = 400;
 /// The number of incidents that a summary or a batch of warnings lists.
 const MAX_LISTED: usize = 20;
-/// The number of related problems, and of errors, that one page has.
+/// The number of errors that one page has, and of related problems if it is part of a summary.
 const MAX_DETAILS: usize = 5;
 
 /// The process that sends pages.
@@ -93,17 +93,18 @@ impl Text {
                 "",
             );
         }
-        self.describe_message(message, omits_error_text);
+        let most_related = if page.is_summary() { MAX_DETAILS } else { MAX_LISTED };
+        self.describe_message(message, most_related, omits_error_text);
     }
 
-    fn describe_message(&mut self, message: &Message, omits_error_text: bool) {
+    fn describe_message(&mut self, message: &Message, most_related: usize, omits_error_text: bool) {
         self.headline = clip(&message.title);
         self.link.clone_from(&message.link);
         self.push("", &message.seen, "");
-        for related in message.related.iter().take(MAX_DETAILS) {
+        for related in message.related.iter().take(most_related) {
             self.push("", &format!("- {related}"), "");
         }
-        self.push_rest(message.related.len(), MAX_DETAILS);
+        self.push_rest(message.related.len(), most_related);
         self.push("", &message.action, "");
         for error in message.errors.iter().take(if omits_error_text { 0 } else { MAX_DETAILS }) {
             self.push("", &format!("Details: {error}"), "");
@@ -130,7 +131,7 @@ impl Text {
             ),
             Ending::Removed => (
                 "removed, so its page has ended",
-                "Its metric was ended, or quorate is no longer set to watch it. If it still exists, it may still be broken.",
+                "It is gone from its engine or its metrics, or quorate is no longer set to watch it. If it still exists, it may still be broken.",
             ),
             Ending::Silenced => (
                 "silenced, so its page has ended",
@@ -189,7 +190,7 @@ impl Text {
                 &format!(", not a page: this began at {}.", describe_start(message, now)),
                 "",
             );
-            return self.describe_message(message, omits_error_text);
+            return self.describe_message(message, MAX_LISTED, omits_error_text);
         }
         self.headline = clip(&format!("{}: {} warnings", list_things(warnings.values()), warnings.len()));
         self.push("Warnings", ", not a page:", "");
