@@ -32,7 +32,7 @@ from lab import Children, free_port, listens, tail
 from rig import HTTP_ERRORS, REPOSITORY, RigError, wait_until, work_directory
 
 T = TypeVar("T")
-Behaviour = Literal["succeed", "fail", "hang", "fail_first_try"]
+Behaviour = Literal["succeed", "fail", "hang", "fail_first_try", "fail_unless_manual"]
 
 HERE = Path(__file__).resolve().parent
 TOOLS = REPOSITORY / ".tools/airflow"
@@ -107,6 +107,13 @@ def install(version: str) -> Path:
     return environment
 
 
+def replace_file(path: Path, text: str) -> None:
+    """Writes a file atomically, because Airflow may read it at any time."""
+    draft = path.with_name(".draft")
+    draft.write_text(text)
+    draft.replace(path)
+
+
 def find_postgres() -> Path:
     """Returns the directory of the Postgres server's programs."""
     found = shutil.which("initdb") or max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None)
@@ -131,7 +138,13 @@ class Lab(contextlib.ExitStack):
     """One Airflow, whose files and logs are in `directory`. Add DAGs with `write_dags`, then call `start`."""
 
     def __init__(
-        self, version: str, directory: Path, *, fab: bool = False, settings: Mapping[str, object] = {}
+        self,
+        version: str,
+        directory: Path,
+        *,
+        fab: bool = False,
+        settings: Mapping[str, object] = {},
+        choose_port: Callable[[], int] = free_port,
     ) -> None:
         """`fab` selects the FAB auth manager. A key of `settings` looks like `CORE__PARALLELISM`."""
         super().__init__()
@@ -145,7 +158,7 @@ class Lab(contextlib.ExitStack):
         shutil.copy(HERE / "dag_factory.py", self.home / "config")
         self.children = Children(directory / "logs")
         self.callback(self._stop)
-        self.port, self.postgres_port = free_port(), free_port()
+        self.port, self.postgres_port, self._log_port = choose_port(), choose_port(), choose_port()
         self.url = f"http://127.0.0.1:{self.port}"
         self.api_path = "/api/v1" if self.is_airflow_2 else "/api/v2"
         self.passwords = {user: secrets.token_hex(12) for user in ("admin", "viewer", "postgres")}
@@ -170,7 +183,7 @@ class Lab(contextlib.ExitStack):
             "CORE__PARALLELISM": 12,
             "DATABASE__SQL_ALCHEMY_CONN": f"postgresql+psycopg2://{self.database}",
             # The API asks this port for a log that is not on disk, and must not reach another Airflow.
-            "LOGGING__WORKER_LOG_SERVER_PORT": free_port(),
+            "LOGGING__WORKER_LOG_SERVER_PORT": self._log_port,
         }
         if not self.is_airflow_2:
             settings |= {"API__BASE_URL": self.url, "API_AUTH__JWT_SECRET": secrets.token_hex(64)}
@@ -193,23 +206,22 @@ class Lab(contextlib.ExitStack):
         """Writes one DAG file."""
         specs = [dataclasses.asdict(dag) | {"start": dag.start.isoformat()} for dag in dags]
         for dag in dags:
-            (self.home / "behaviours" / dag.id).write_text(dag.task)
+            replace_file(self.home / "behaviours" / dag.id, dag.task)
         self.dag_ids |= {dag.id for dag in dags}
         # Airflow only parses files that contain the words "airflow" and "dag".
-        (self.home / f"dags/{name}.py").write_text(
+        replace_file(
+            self.home / f"dags/{name}.py",
             "# Generated airflow DAGs.\nimport dag_factory\n\n"
-            f"for spec in {specs!r}:\n    globals()[spec['id']] = dag_factory.build(spec)\n"
+            f"for spec in {specs!r}:\n    globals()[spec['id']] = dag_factory.build(spec)\n",
         )
 
     def break_file(self, name: str) -> None:
         """Gives a DAG file an import error."""
-        (self.home / f"dags/{name}.py").write_text("# An airflow DAG.\nimport missing_warehouse_client\n")
+        replace_file(self.home / f"dags/{name}.py", "# An airflow DAG.\nimport missing_warehouse_client\n")
 
     def set_behaviour(self, dag_id: str, behaviour: Behaviour) -> None:
         """Changes what the DAG's task does from now on. A hung task continues with the new behaviour."""
-        draft = self.home / "behaviours/.draft"
-        draft.write_text(behaviour)
-        draft.replace(draft.with_name(dag_id))
+        replace_file(self.home / "behaviours" / dag_id, behaviour)
 
     def start(self, *, scheduler: bool = True) -> None:
         """Returns once the admin is logged in and Airflow has stored every DAG."""
@@ -223,11 +235,8 @@ class Lab(contextlib.ExitStack):
                 names = [f"--username={user}", f"--firstname={user}", "--lastname=lab"]
                 login = [f"--email={user}@example.com", f"--password={self.passwords[user]}"]
                 self.cli("users", "create", f"--role={user.title()}", *names, *login)
-        address = [f"--port={self.port}", "--workers=1"]
-        if self.is_airflow_2:
-            self.start_component("webserver", "--hostname=127.0.0.1", *address)
-        else:
-            self.start_component("api-server", "--host=127.0.0.1", *address)
+        self.start_api()
+        if not self.is_airflow_2:
             self.start_component("dag-processor")
         if scheduler:
             self.start_scheduler()
@@ -241,6 +250,10 @@ class Lab(contextlib.ExitStack):
         if error := self.sql("SELECT stacktrace FROM import_error"):
             raise RigError(f"Airflow cannot load a DAG file:\n{error}")
         return self.dag_ids <= set(self.sql("SELECT dag_id FROM serialized_dag").split())
+
+    def start_api(self) -> None:
+        name, host = ("webserver", "--hostname") if self.is_airflow_2 else ("api-server", "--host")
+        self.start_component(name, f"{host}=127.0.0.1", f"--port={self.port}", "--workers=1")
 
     def start_scheduler(self) -> None:
         # The log server would listen on a fixed port of every interface. The API reads the logs from disk.

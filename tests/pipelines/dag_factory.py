@@ -30,6 +30,8 @@ def behave(dag_id: str, ti: Any) -> None:
     # A task has its own process group, so a hung one must notice by itself that the lab has exited.
     while (behaviour := (BEHAVIOURS / dag_id).read_text()) == "hang" and lab.exists():
         time.sleep(0.5)
+    if behaviour == "fail_unless_manual" and not ti.run_id.startswith("manual__"):
+        behaviour = "fail"
     if behaviour == "fail" or (behaviour == "fail_first_try" and ti.try_number == 1):
         raise ValueError(f"no rows for {dag_id}")
 
