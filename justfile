@@ -268,7 +268,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs demo console manual one-team slow-tests commit-seeds sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health paging soak threads fleet-life patterns pattern-churn scorecard airflow-reader airflow-situations bench-scan recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
+    for step in docs demo console manual one-team slow-tests commit-seeds sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health paging soak threads fleet-life patterns pattern-churn scorecard airflow-reader airflow-situations watch-soak bench-scan recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")
@@ -458,6 +458,15 @@ airflow-situations versions="3.3 2.11": (_pipeline-programs "debug")
     for version in {{versions}}; do \
         QUORATE_AIRFLOW=$version {{pipeline_python}} -m unittest discover --verbose --start-directory tests/pipelines; \
     done
+
+# Requires Postgres, Alertmanager and PyPI. Set QUORATE_PROGRAM to test an existing binary. `--help` lists the flags.
+# Check the pages of `quorate watch` for 100 real DAGs under random breakages, outages and kills (takes two hours)
+watch-soak *flags:
+    [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --bin quorate
+    {{pipeline_python}} tests/pipelines/watch_soak.py {{flags}}
+
+# Run the short, fixed scenario of `watch-soak` that is part of CI (takes two minutes)
+watch-short: (watch-soak "--short")
 
 # Requires Postgres and PyPI. `--serve` only starts the seeded Airflow.
 # Measure `quorate scan` and the reader on a real Airflow with 1,000 DAGs and 200,000 runs (takes 15 minutes)
