@@ -28,6 +28,7 @@ class KubernetesTest(PageTest):
         self.check_keda()
         self.not_tested("quorate-keda --from-file", "extraVolumes", "TriggerAuthentication", "metrics-api")
         trial = ("quorate cluster draft", "trial/values.yaml", "/v1/samples", "quorate history")
+        self.run_by("tests/external/helm", "extraSecret", "--from-file slack.url", "--watcher")
         self.run_by("tests/external/helm", *trial, "databaseSecret", "database-0.url", "openssl req")
         self.finish()
 

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: quorate
-description: Replica, relay and agent of quorate, a Byzantine fault-tolerant control loop for workflow engines
+description: Replica, relay, agent and watcher of quorate, a Byzantine fault-tolerant control loop for workflow engines
 type: application
 version: 0.3.0
 appVersion: 0.3.0

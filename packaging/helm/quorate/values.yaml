@@ -128,6 +128,34 @@ agent:
   affinity: {}
   priorityClassName: ""
 
+# `quorate watch`, which pages for broken pipelines. It uses `image`, `http` and `serviceMonitor`.
+watch:
+  # If true, the release has only the watcher, and `cluster`, `replica`, `relay` and `agent` have no effect.
+  enabled: false
+  # Required. The text of watch.toml; see `quorate config example --watch`.
+  # The chart overrides state_dir, http, tls_certificate, tls_key and tokens.
+  config: ""
+  # The volume holds the open incidents and silences.
+  storage: {size: 1Gi, className: ""}
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+    limits: {memory: 512Mi}
+  extraArgs: []
+  # A Secret with the files that `config` names, such as passwords and webhook URLs, mounted at /etc/quorate/extra.
+  extraSecret: ""
+  # The variables that `password_env` and the other `_env` keys name. Set them with `valueFrom.secretKeyRef`.
+  extraEnv: []
+  extraContainers: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  serviceAccountAnnotations: {}
+  podAnnotations: {}
+  podLabels: {}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  priorityClassName: ""
+
 # The next two need the Prometheus Operator. Set `labels` to what your Prometheus selects.
 serviceMonitor:
   enabled: false
@@ -136,6 +164,7 @@ serviceMonitor:
   interval: 30s
   labels: {}
 
+# The alerts and the dashboards are about replicas, so neither can be combined with `watch.enabled`.
 alerts:
   enabled: false
   labels: {}

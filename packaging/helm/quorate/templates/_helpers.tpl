@@ -1,4 +1,13 @@
-{{/* The templates in this file take a dict with `top` (the chart's context) and `component` (replica, relay or agent). */}}
+{{/* The templates in this file take a dict with `top` (the chart's context) and `component` (replica, relay, agent or watch). */}}
+
+{{/* Returns "true" if the release has the component, or else nothing. After `--reuse-values`, `watch` may be missing. */}}
+{{- define "quorate.enabled" -}}
+{{- if (.top.Values.watch).enabled }}
+  {{- if eq .component "watch" }}true{{ end }}
+{{- else if ne .component "watch" }}
+  {{- if (get .top.Values .component).enabled }}true{{ end }}
+{{- end }}
+{{- end }}
 
 {{- define "quorate.selector" -}}
 app.kubernetes.io/name: quorate

@@ -1,21 +1,22 @@
 {{/*
-The StatefulSet of a replica, relay or agent. Each of them has state that must survive a restart, and a key
+The StatefulSet of a replica, relay, agent or watcher. Each of them has state that must survive a restart, and
 that two processes must never use at the same time. Parameters, besides `top` and `component`:
 
   args     the command's arguments
   ports    the container's ports by name; probes use `http`
-  secrets  the Secrets to mount: {DIRECTORY: {name: SECRET, files: [FILE, ...]}}
+  secrets  the Secrets to mount: {DIRECTORY: {name: SECRET, files: [FILE, ...]}}, if it has any of its own
   config   the data of the component's own ConfigMap, if it has one
   token    whether the pod gets a service account token
 */}}
 {{- define "quorate.statefulset" -}}
 {{- $all := .top.Values }}
 {{- $own := get $all .component }}
+{{- $inCluster := ne .component "watch" }}
 {{- $name := printf "%s-%s" .top.Release.Name .component }}
 {{- if gt (len .top.Release.Name) 44 }}
   {{- fail "the release name must have at most 44 characters, or Kubernetes cannot label the pods" }}
 {{- end }}
-{{- $secrets := merge .secrets (dict
+{{- $secrets := merge (dict) (.secrets | default dict) (dict
   "tls" (dict "name" $all.http.tlsSecret "files" (list "tls.crt" "tls.key"))
   "tokens" (dict "name" $all.http.tokensSecret "files" (list "tokens.json"))) }}
 {{- with $own.extraSecret }}
@@ -131,7 +132,9 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           volumeMounts:
             - {name: data, mountPath: /var/lib/quorate}
+            {{- if $inCluster }}
             - {name: cluster, mountPath: /etc/quorate/cluster, readOnly: true}
+            {{- end }}
             {{- if .config }}
             - {name: config, mountPath: /etc/quorate/config, readOnly: true}
             {{- end }}
@@ -148,8 +151,10 @@ spec:
         {{- with $own.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+        {{- if $inCluster }}
         - name: cluster
           configMap: {name: {{ quote $all.cluster.configMap }}}
+        {{- end }}
         {{- if .config }}
         - name: config
           configMap: {name: {{ $name }}}

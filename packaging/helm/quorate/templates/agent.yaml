@@ -5,7 +5,7 @@ state_dir = "/var/lib/quorate/agent"
 {{ .Values.agent.config }}
 {{- end }}
 
-{{- if .Values.agent.enabled }}
+{{- if include "quorate.enabled" (dict "top" . "component" "agent") }}
 {{- $agent := .Values.agent }}
 {{- $this := dict "top" . "component" "agent" }}
 {{- $config := merge (dict "agent.toml" (include "quorate.agent.toml" .)) $agent.files }}

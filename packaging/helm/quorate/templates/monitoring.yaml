@@ -1,7 +1,7 @@
 {{- $monitor := .Values.serviceMonitor }}
 {{- /* The alert rules count the targets of the job `quorate` as replicas. */}}
-{{- range $component, $job := dict "replica" "quorate" "relay" "quorate-relay" "agent" "quorate-agent" }}
-{{- if and $monitor.enabled (get $.Values $component).enabled }}
+{{- range $component, $job := dict "replica" "quorate" "relay" "quorate-relay" "agent" "quorate-agent" "watch" "quorate-watch" }}
+{{- if and $monitor.enabled (include "quorate.enabled" (dict "top" $ "component" $component)) }}
 {{- $this := dict "top" $ "component" $component "labels" $monitor.labels }}
 ---
 apiVersion: monitoring.coreos.com/v1

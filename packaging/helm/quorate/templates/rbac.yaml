@@ -1,4 +1,4 @@
-{{- if .Values.agent.enabled }}
+{{- if include "quorate.enabled" (dict "top" . "component" "agent") }}
 {{- $this := dict "top" . "component" "agent" }}
 {{- /* Releases in different namespaces may have the same name and the same target namespace. */}}
 {{- $name := printf "%s:%s-agent" .Release.Namespace .Release.Name }}

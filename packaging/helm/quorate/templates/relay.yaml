@@ -1,4 +1,4 @@
-{{- if .Values.relay.enabled }}
+{{- if include "quorate.enabled" (dict "top" . "component" "relay") }}
 {{- $this := dict "top" . "component" "relay" }}
 {{- $args := list "relay"
   (printf "--root=/etc/quorate/cluster/%s" .Values.cluster.clientRoot)

@@ -1,4 +1,4 @@
-{{- if .Values.replica.enabled }}
+{{- if include "quorate.enabled" (dict "top" . "component" "replica") }}
 {{- $replica := .Values.replica }}
 {{- $this := dict "top" . "component" "replica" }}
 {{- $args := list "run"
