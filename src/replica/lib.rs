@@ -15,6 +15,7 @@ mod process;
 pub mod status;
 mod storing;
 
+use std::{fs, path::Path};
 use tokio::sync::{mpsc, watch};
 
 pub use epochs::{
@@ -30,7 +31,9 @@ pub use storing::StoreStartError;
 use self::process::running::{CrossEpochState, ExitReason, ReplicaTasks, initial_status};
 use quorate_api::status::StatusSnapshot;
 use quorate_config::{OnCallSettings, ReplicaConfig};
+use quorate_consensus_io::task::StartError;
 use quorate_cycle::{EpochEndProofError, FinalState};
+use quorate_disk::{FileDiskError, FileLock};
 use quorate_runtime::telemetry::CycleTracer;
 
 const LOG_TARGET: &str = "quorate::replica";
@@ -48,6 +51,7 @@ pub struct Replica {
     pub status: watch::Receiver<StatusSnapshot>,
     /// The tasks of the current epoch, or `None` once the replica has stopped by itself.
     running: Option<ReplicaTasks>,
+    _lock: Option<FileLock>,
 }
 
 impl Replica {
@@ -67,6 +71,7 @@ impl Replica {
         mut member: Membership,
         tracer: CycleTracer,
     ) -> Result<Self, ReplicaError> {
+        let lock = lock_data_directory(&config.data_dir)?;
         let (reported, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let mut lasting = CrossEpochState::new(config, on_call, &member, tracer, reported);
         let started = ReplicaTasks::start(config, &mut member, &mut lasting, None).await;
@@ -76,7 +81,7 @@ impl Replica {
         }
         let running = Some(started?);
         let status = lasting.status.subscribe();
-        Ok(Self { config: config.clone(), member, lasting, events, status, running })
+        Ok(Self { config: config.clone(), member, lasting, events, status, running, _lock: lock })
     }
 
     /// Passes each event to `tell` until `end` resolves or the replica stops by itself. Returns `None` if
@@ -177,5 +182,16 @@ impl Replica {
             }
         });
         tokio::join!(self.lasting.lineage.close(), self.lasting.pager.stop());
+    }
+}
+
+/// Keeps a second process from changing the stored pages before it finds the journal locked. Opening the journal reports
+/// any other problem with the directory.
+fn lock_data_directory(path: &Path) -> Result<Option<FileLock>, ReplicaError> {
+    let directory = fs::create_dir_all(path).and_then(|()| fs::File::open(path));
+    match directory.and_then(|directory| FileLock::try_acquire(&directory)) {
+        Ok(None) => Err(StartError::Folder(FileDiskError::InUse { path: path.to_owned() }).into()),
+        Ok(lock) => Ok(lock),
+        Err(_) => Ok(None),
     }
 }

@@ -195,6 +195,18 @@ class Replica(Situation):
                 return
         self.fail(f"no page about the restarts: {slack.messages}")
 
+    def test_a_second_process_changes_no_page(self):
+        self.cluster.create(gauge_policies("depth"))
+        slack = self.cluster.add_destination(Slack)
+        self.cluster.start_replica()
+        for _ in range(6):
+            refusal = self.assert_exit(4, "run", f"--config={self.cluster.config}")
+            self.assertIn("is in use by another process", refusal)
+        self.cluster.kill_and_restart()
+        self.wait_for_status("replica")
+        self.assertEqual(self.cluster.problems("restarting"), [])
+        self.assertEqual(slack.messages, [])
+
     def add_heartbeat(self):
         heartbeat = self.cluster.add_service(Heartbeat)
         self.cluster.write(self.cluster.config.with_name("heartbeat.url"), heartbeat.origin + heartbeat.path)
