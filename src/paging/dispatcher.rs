@@ -97,6 +97,12 @@ impl Dispatcher {
         has_changed
     }
 
+    /// Makes every change that has not arrived due at once, for a sender that is about to exit.
+    pub fn hurry(&mut self) {
+        let outboxes = self.state.outboxes.values_mut();
+        outboxes.flat_map(|outbox| outbox.pages.values_mut()).for_each(Page::skip_update_wait);
+    }
+
     pub fn push_event(&mut self, event: &Event) {
         for name in self.routing.for_chat(&event.subject) {
             if let Some(outbox) = self.state.outboxes.get_mut(name) {

@@ -11,6 +11,8 @@ use quorate_types::{Millis, UnixMillis};
 
 /// The interval between two requests about an open page, and between repetitions.
 const UPDATE_INTERVAL: Millis = Millis::from_secs(60);
+/// The interval before a pager is sent a change. It shows no new message, and a change can be a new member.
+const PAGER_UPDATE_INTERVAL: Millis = Millis::from_secs(15);
 /// How long a rejected request waits. The refusal may have come from a proxy, so the page is not given up.
 const REJECTED_WAIT: Millis = Millis::from_secs(15 * 60);
 /// How often a state is repeated after a failure, because the failed request may still arrive and undo it.
@@ -130,6 +132,12 @@ impl Page {
         self.delivery = None;
     }
 
+    pub(crate) fn skip_update_wait(&mut self) {
+        if let Some(delivery) = self.delivery.as_mut().filter(|delivery| delivery.revision != self.revision) {
+            delivery.last = UnixMillis::ZERO;
+        }
+    }
+
     /// Corrects the times that a clock which was set back has left in the future.
     fn limit_times(&mut self, now: UnixMillis) {
         self.attempted = self.attempted.min(now);
@@ -190,8 +198,10 @@ impl Page {
         let Some(delivery) = self.delivery else { return true };
         let is_outdated = delivery.revision != self.revision;
         let is_repeated = self.repeats > 0 || channel == Channel::Alertmanager;
+        let interval =
+            if is_outdated && channel != Channel::Chat { PAGER_UPDATE_INTERVAL } else { UPDATE_INTERVAL };
         is_outdated && self.ended.is_some()
-            || (is_outdated || is_repeated) && now.since(delivery.last) >= UPDATE_INTERVAL
+            || (is_outdated || is_repeated) && now.since(delivery.last) >= interval
     }
 
     /// Orders the pages so that one which always fails cannot starve the others, and new ones come before ends.

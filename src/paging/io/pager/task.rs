@@ -78,6 +78,9 @@ impl DeliveryTask {
         loop {
             let is_stopping = *stop.borrow_and_update() || stop.has_changed().is_err();
             self.reconcile().await;
+            if is_stopping {
+                lock(&self.shared).dispatcher.hurry();
+            }
             self.start_requests();
             let must_wait = self.links.iter().any(|(_, not_before)| Instant::now() < *not_before);
             if is_stopping && self.requests.is_empty() && !must_wait {

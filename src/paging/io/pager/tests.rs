@@ -108,6 +108,21 @@ async fn an_exit_with_an_error_pages_until_another_process_works() {
 }
 
 #[tokio::test]
+async fn an_exit_that_joins_a_summary_is_sent_before_the_process_ends() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut server = Server::start().await;
+    let incident = |key: &str| Incident { key: key.to_owned(), ..broken().incidents.remove(0) };
+    let flood = Assessment { incidents: Vec::from(["a", "b", "c", "d"].map(incident)), ..broken() };
+    let pager = server.start_pager(&["chat"], directory.path(), flood);
+    for _ in 0..4 {
+        server.next().await;
+    }
+    pager.stop_for_error("no space is left".to_owned()).await;
+    pager.stop.closed().await;
+    assert!(server.requests.try_recv().unwrap().1.contains("has exited with an error"));
+}
+
+#[tokio::test]
 async fn the_heartbeat_is_called_only_while_the_sender_works() {
     let directory = tempfile::tempdir().unwrap();
     let mut server = Server::start().await;
