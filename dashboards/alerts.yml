@@ -161,7 +161,7 @@ groups:
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quorateremovalproposed'
 
       - alert: QuorateThreatCritical
-        expr: max(quorate:paging{kind="threat"}) unless on () quorate:stopped{kind="quorum_lost"}
+        expr: max(quorate:paging{kind="threat"}) unless on () quorate:stopped{kind!="stalled"}
         labels:
           severity: page
         annotations:

@@ -90,6 +90,8 @@ pub enum Ending {
     Resumed,
     /// A person has paused the thing, or has stopped quorate's changes to it.
     Paused,
+    /// Its cause has gone, and what is still wrong has a page of its own.
+    Moved,
     Removed,
     Silenced,
 }

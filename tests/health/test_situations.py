@@ -119,7 +119,9 @@ def check_situation(world, situation, before):
     def chat():
         return "\n".join(world.chat[chat_start:])
 
-    if situation.alerts:
+    if situation.alerts and list(situation.problems) == list(before.problems):
+        assert "*No longer paging*" not in chat(), chat()
+    elif situation.alerts:
         wait_for_text(chat, "*Needs a person now*")
     else:
         assert "*Needs a person now*" not in chat(), chat()

@@ -83,6 +83,11 @@ impl<'a> PolicyReview<'a> {
         self.walk.inputs().any(|(_, reading)| matches!(reading, IndicatorReading::Held { .. }))
     }
 
+    /// Returns whether the value is a sum over a period, which also falls if its source has stopped.
+    pub(crate) fn is_sum(&self) -> bool {
+        self.walk.policy.summed_period().is_some()
+    }
+
     pub(crate) fn pause(&self) -> Pause {
         let state = self.walk.cycle.state();
         let Some(action) = &self.walk.policy.action else { return Pause::None };

@@ -27,8 +27,9 @@ impl ChainWalk<'_> {
         let repair =
             obstacle.filter(|obstacle| is_stuck && matches!(obstacle.step.link, Link::Agent | Link::Target));
         let next = match repair.and_then(|obstacle| obstacle.next.as_deref()) {
-            _ if self.has_paused_its_target() || self.is_pausing(judgement) => {
-                format!("Fix the cause, then resume it in {engine}")
+            _ if self.has_paused_its_target() => format!("Fix the cause, then resume it in {engine}"),
+            _ if self.is_pausing(judgement) => {
+                format!("Fix the cause, then resume it in {engine} if it is paused")
             }
             Some(repair) => capitalize(repair),
             None => format!("Find the cause in {engine}"),
@@ -213,7 +214,7 @@ impl ChainWalk<'_> {
             return "quorate has paused it.".to_owned();
         }
         if self.is_pausing(judgement) {
-            return "quorate is pausing it.".to_owned();
+            return "quorate is trying to pause it. `quorate status` shows whether it has.".to_owned();
         }
         let plan = self
             .newest_plan()

@@ -1,6 +1,7 @@
 //! Groups the problems into what is delivered: one page for each cause, and the warnings that have lasted.
 //!
-//! Invariant: a problem stays in the page that it has joined, unless it outlasts that page's cause by `page_after`.
+//! Invariant: a problem stays in the page that it has joined, unless it outlasts that page's cause by `page_after`, or
+//! gets worse without it.
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,13 +70,17 @@ pub(super) fn pages(
     // The page of each incident, and when each page was opened.
     let mut of_incident = BTreeMap::new();
     let mut opened = BTreeMap::new();
+    let new = joined.iter().filter(|(_, entry)| entry.page.is_none());
+    let worsened = BTreeSet::from_iter(new.map(|(_, entry)| key_of(&entry.fault.problem)));
     for (_, entry) in &mut joined {
         let Some(page) = &mut entry.page else { continue };
         let is_explained =
             page.key() == key_of(&entry.fault.problem) || listed.contains_key(&page.cause.key());
         page.absent_since = (!is_explained).then(|| page.absent_since.unwrap_or(now));
-        if page.absent_since.is_some_and(|since| now.since(since) > page_after) {
-            tracker.endings.insert(page.key(), Ending::Recovered);
+        // A new problem cannot be the consequence of a cause that has gone.
+        let has_worsened = worsened.contains(&key_of(&entry.fault.problem));
+        if page.absent_since.is_some_and(|since| has_worsened || now.since(since) > page_after) {
+            tracker.endings.insert(page.key(), Ending::Moved);
             entry.page = None;
         } else {
             opened.insert(page.key(), page.opened);

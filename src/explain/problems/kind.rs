@@ -406,8 +406,9 @@ impl ProblemKind {
     #[expect(clippy::wildcard_enum_match_arm, reason = "most kinds have no such cause")]
     pub(super) const fn cluster_causes(self) -> &'static [Self] {
         match self {
-            Self::ReplicaDown | Self::Threat | Self::BadLink | Self::NoAgent => &[Self::QuorumLost],
-            Self::Stalled => &[Self::QuorumLost, Self::TimeAhead],
+            Self::ReplicaDown | Self::BadLink | Self::NoAgent => &[Self::QuorumLost],
+            // The threat level falls only when windows close.
+            Self::Stalled | Self::Threat => &[Self::QuorumLost, Self::TimeAhead],
             Self::NoTelemetry | Self::NoReceipt | Self::NotRestored | Self::Unanswered => {
                 &[Self::QuorumLost, Self::TimeAhead, Self::Stalled]
             }

@@ -67,10 +67,13 @@ impl Review<'_> {
 
     /// Returns the input of a page that follows the symptom, if the newest window does not show that symptom.
     fn without_symptom(self, policy: &PolicyReview<'_>, readings: Health) -> Input {
-        if readings == Health::Healthy && policy.evidence != Evidence::Unknown {
-            self.good(policy)
-        } else {
-            NO_NEWS
+        match self.good(policy) {
+            _ if readings != Health::Healthy || policy.evidence == Evidence::Unknown => NO_NEWS,
+            // It takes this long to notice that the source has stopped.
+            Input::Good { .. } if policy.is_sum() => {
+                Input::Good { lasts: self.parameters.longest_hold.plus(self.parameters.window) }
+            }
+            good @ (Input::Good { .. } | Input::Bad { .. } | Input::Unknown { .. } | Input::Gone) => good,
         }
     }
 

@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-use super::{Fault, ProblemKey, ProblemKind, incidents::Membership};
+use super::{Fault, ProblemKey, ProblemKind, incidents::Membership, watch::POLICY_KINDS};
 use quorate_paging::{Ending, Health, Input};
 use quorate_types::{Millis, UnixMillis};
 
@@ -99,8 +99,19 @@ impl Tracker {
         self.has_changed |= health != before;
         if health == Health::Healthy {
             if let Some(Tracked { page: Some(page), fault, .. }) = self.entries.remove(key) {
-                let is_resumed = fault.is_pause && ending == Ending::Recovered;
-                self.endings.insert(page.key(), if is_resumed { Ending::Resumed } else { ending });
+                // A later ending replaces this one, so the last member of a page decides.
+                let is_still_paging =
+                    POLICY_KINDS.iter().any(|kind| self.health(&kind.about(key.subject.clone())).is_paging());
+                let ending = if ending != Ending::Recovered {
+                    ending
+                } else if is_still_paging {
+                    Ending::Moved
+                } else if fault.is_pause {
+                    Ending::Resumed
+                } else {
+                    ending
+                };
+                self.endings.insert(page.key(), ending);
             }
             return fault;
         }

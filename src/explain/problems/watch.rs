@@ -31,7 +31,7 @@ use quorate_paging::{Ending, Health, Incident, Input};
 use quorate_types::{Millis, SourceId, UnixMillis};
 
 /// The kinds that a review of the policies judges. Their faults stay listed between two reviews.
-const POLICY_KINDS: [ProblemKind; 3] =
+pub(super) const POLICY_KINDS: [ProblemKind; 3] =
     [ProblemKind::Symptom, ProblemKind::Unanswered, ProblemKind::PolicyBlind];
 
 /// One moment on both of a replica's clocks.

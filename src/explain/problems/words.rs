@@ -82,6 +82,7 @@ struct Words {
     clippy::wildcard_enum_match_arm,
     reason = "only the kinds that page, or that cause pages, have their own words"
 )]
+#[expect(clippy::too_many_lines, reason = "one arm for each kind")]
 const fn words(kind: Kind) -> Words {
     let (title, action, next) = match kind {
         Kind::QuorumLost => (

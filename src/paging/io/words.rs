@@ -27,8 +27,7 @@ pub struct Sender {
 /// Returns this machine's name, which tells a reader where to log in.
 #[must_use]
 pub fn host_name() -> Option<String> {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
-    Some(escape_line(name.trim()).into_owned())
+    Some(escape_line(rustix::system::uname().nodename().to_str().ok()?).into_owned())
 }
 
 /// A notification as plain text.
@@ -129,6 +128,10 @@ impl Text {
                 "paused, so its page has ended",
                 "A person has paused it, or has stopped quorate's changes to it. It may still be broken.",
             ),
+            Ending::Moved => (
+                "moved to another page",
+                "The first cause has gone, but it is still broken. Follow its new page.",
+            ),
             Ending::Removed => (
                 "removed, so its page has ended",
                 "It is gone from its engine or its metrics, or quorate is no longer set to watch it. If it still exists, it may still be broken.",
@@ -170,6 +173,7 @@ impl Text {
                 Some(Ending::Recovered) => "recovered",
                 Some(Ending::Resumed) => "resumed",
                 Some(Ending::Paused) => "paused by a person",
+                Some(Ending::Moved) => "still broken, and moved to another page",
                 Some(Ending::Removed) => "removed",
                 Some(Ending::Silenced) => "silenced",
             };

@@ -288,3 +288,14 @@ fn a_policy_has_one_page_whatever_keeps_it_from_acting() {
     assert!(phone.problems.iter().any(|it| it.kind == ProblemKind::Unanswered && it.caused_by.is_some()));
     assert_eq!(phone.pages().len(), 1, "{:?}", phone.pages());
 }
+
+#[test]
+fn a_source_that_returns_with_a_symptom_pages_again_and_is_not_called_recovered() {
+    let mut phone = paging();
+    phone.run(90, value(0)).run(90, |_| Vec::new());
+    assert_eq!(phone.pages().len(), 1, "{:?}", phone.pages());
+    phone.run(90, value(80));
+    let later = &phone.pages()[1..];
+    assert!(later.iter().any(|(window, title)| *title == HIGH && *window < 195), "{later:?}");
+    assert!(later.iter().all(|(_, title)| *title != RECOVERED), "{later:?}");
+}
