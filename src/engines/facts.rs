@@ -1,4 +1,4 @@
-//! What a reader reports besides runs: the state of the engine's components, and why a run failed or waits.
+//! What a reader reports besides runs: the state of the engine's components and pools, and why a run failed or waits.
 //!
 //! These are facts from the engine, in a form that is the same for every engine. Invariant: their text has a bounded length.
 
@@ -15,8 +15,30 @@ pub struct Component {
     pub name: &'static str,
     /// Whether no run starts without it.
     pub is_scheduler: bool,
+    /// Whether pipelines depend on it now. It is true for every component that is healthy.
+    pub is_needed: bool,
     pub is_healthy: bool,
     pub last_heartbeat: Option<UnixMillis>,
+}
+
+/// A limit on the tasks that run at once.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PoolLoad {
+    pub name: String,
+    /// `None` if the pool is unlimited.
+    pub slots: Option<u64>,
+    pub used_slots: u64,
+    /// `None` if it could not be determined.
+    pub backlog: Option<Backlog>,
+}
+
+/// The work that waits because a pool is full.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Backlog {
+    /// The number of waiting tasks of pipelines that are not paused. A large one is a lower bound.
+    pub waiting: u64,
+    /// Whether tasks wait, and none of the pool's tasks has ended recently.
+    pub is_stalled: bool,
 }
 
 /// A file of pipelines that the engine cannot load.

@@ -6,6 +6,7 @@ mod causes;
 mod dag;
 mod history;
 mod logs;
+mod pools;
 mod schedule;
 mod wire;
 
@@ -14,9 +15,9 @@ pub use history::History;
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::IgnoredAny};
 
-use self::wire::{DagRun, DagVersion, Health, ImportError, ListedDag};
+use self::wire::{DagRun, DagVersion, Health, ImportError, ListedDag, TRIGGERER};
 use super::{AirflowApi, DAG_LIST, Generation, PAGE_SIZE, Page};
 use crate::{RequestError, connection::Request, facts::Component, percent_encode_value};
 use quorate_pipelines::{Pipeline, Run};
@@ -55,7 +56,22 @@ impl AirflowReader {
     /// Returns the state of each component that this Airflow has.
     pub async fn read_health(&self) -> Result<Vec<Component>, RequestError> {
         let path = self.by_generation("/api/v1/health", "/api/v2/monitor/health");
-        Ok(self.api.read::<Health>(&Request::get(path)).await?.into_components())
+        let mut components = self.api.read::<Health>(&Request::get(path)).await?.into_components();
+        // Airflow reports a triggerer as unhealthy for ever after it was removed. Only deferred tasks need one.
+        if let Some(triggerer) = components.iter_mut().find(|it| it.name == TRIGGERER && !it.is_healthy) {
+            triggerer.is_needed = self.has_tasks("state=deferred").await.unwrap_or(true);
+        }
+        Ok(components)
+    }
+
+    /// Returns whether any DAG has a task that matches `filter`.
+    async fn has_tasks(&self, filter: &str) -> Result<bool, RequestError> {
+        let request = Request::get(format!("{}?{filter}&limit=1", self.all_tasks_path()));
+        Ok(!self.api.read::<Page<IgnoredAny>>(&request).await?.entries.is_empty())
+    }
+
+    fn all_tasks_path(&self) -> String {
+        format!("{}/dags/~/dagRuns/~/taskInstances", self.base())
     }
 
     pub async fn list_dags(&self, now: UnixMillis) -> Result<DagList, RequestError> {

@@ -98,6 +98,8 @@ pub(super) struct Pool {
     pub(super) occupied_slots: i64,
 }
 
+pub(super) const TRIGGERER: &str = "triggerer";
+
 #[derive(Debug, Deserialize)]
 pub(super) struct Health {
     scheduler: ComponentHealth,
@@ -173,13 +175,14 @@ impl Health {
         let reported = [
             ("scheduler", Some(self.scheduler)),
             ("DAG processor", self.dag_processor),
-            ("triggerer", self.triggerer),
+            (TRIGGERER, self.triggerer),
         ];
         let to_component = |(name, health): (&'static str, Option<ComponentHealth>)| {
             let ComponentHealth { status, heartbeat } = health?;
             Some(Component {
                 name,
                 is_scheduler: name == "scheduler",
+                is_needed: true,
                 is_healthy: status? == "healthy",
                 last_heartbeat: heartbeat.map(|time| time.0),
             })
