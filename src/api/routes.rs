@@ -8,10 +8,13 @@ use crate::tokens::TokenScope;
 /// The scope list of a route that needs no token, such as a health check. Process supervisors have no token,
 /// and these responses contain nothing sensitive.
 const NO_TOKEN_NEEDED: &[TokenScope] = &[];
-const READER_SCOPES: &[TokenScope] = &[TokenScope::Read, TokenScope::Operator];
+pub(crate) const READER_SCOPES: &[TokenScope] = &[TokenScope::Read, TokenScope::Operator];
 const AGENT_AND_READER_SCOPES: &[TokenScope] = &[TokenScope::Agent, TokenScope::Read, TokenScope::Operator];
 const AGENT_SCOPES: &[TokenScope] = &[TokenScope::Agent];
 const OPERATOR_SCOPES: &[TokenScope] = &[TokenScope::Operator];
+
+/// A watcher's page, which readers may GET. A POST to the same path is telemetry.
+pub const WATCH_PAGE: &str = "/";
 
 macro_rules! routes {
     ($($name:ident = $path:literal, $scopes:ident;)*) => {
@@ -28,6 +31,8 @@ routes! {
     STATUS = "/v1/status", READER_SCOPES;
     STATUS_SUMMARY = "/v1/status/summary", READER_SCOPES;
     STATUS_TARGETS = "/v1/status/targets", READER_SCOPES;
+    INCIDENTS = "/v1/incidents", READER_SCOPES;
+    PIPELINES = "/v1/pipelines", READER_SCOPES;
     ADVICE = "/v1/advice", READER_SCOPES;
     AUDIT = "/v1/audit/{kind}", READER_SCOPES;
     KEDA = "/v1/keda", READER_SCOPES;

@@ -16,6 +16,7 @@ use axum::{
     middleware::{Next, from_fn_with_state},
     response::{IntoResponse as _, Response},
 };
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use strum::IntoStaticStr;
 use tokio::sync::watch;
 
@@ -142,8 +143,13 @@ impl TokenGuard {
 }
 
 async fn authorize_request(State(guard): State<TokenGuard>, mut request: Request, next: Next) -> Response {
-    let access = PathAccess::for_path(request.uri().path());
-    let admitted = match (access, bearer_token(request.headers())) {
+    let path = request.uri().path();
+    let is_page = path == routes::WATCH_PAGE && request.method().is_safe();
+    let access = if is_page { PathAccess::Needs(routes::READER_SCOPES) } else { PathAccess::for_path(path) };
+    // A browser cannot be given a bearer token, but asks for a password. Nothing else accepts one, so the browser's
+    // stored login cannot be used to change anything.
+    let password = if is_page { basic_password(request.headers()) } else { None };
+    let admitted = match (access, bearer_token(request.headers()).or(password.as_deref())) {
         (PathAccess::Open, _) => Ok(None),
         (PathAccess::Telemetry(_) | PathAccess::Needs(_), None) => Err(Denial::Missing),
         (PathAccess::Telemetry(_) | PathAccess::Needs(_), Some(token)) => {
@@ -165,7 +171,12 @@ async fn authorize_request(State(guard): State<TokenGuard>, mut request: Request
         }
         Err(denial) => {
             guard.counters.record_denial(denial);
-            denial_response(access, denial, request.headers())
+            let mut response = denial_response(access, denial, request.headers());
+            if is_page {
+                let challenge = HeaderValue::from_static("Basic realm=\"quorate: the password is a token\"");
+                response.headers_mut().append(header::WWW_AUTHENTICATE, challenge);
+            }
+            response
         }
     }
 }
@@ -174,6 +185,12 @@ async fn authorize_request(State(guard): State<TokenGuard>, mut request: Request
 fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+}
+
+fn basic_password(headers: &HeaderMap) -> Option<String> {
+    let encoded = headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Basic ")?;
+    let login = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
+    Some(login.split_once(':')?.1.to_owned())
 }
 
 fn denial_response(access: PathAccess, denial: Denial, headers: &HeaderMap) -> Response {
@@ -226,11 +243,12 @@ mod tests {
         http::{Extensions, Request, StatusCode, header},
         routing::any,
     };
+    use base64::Engine as _;
     use http_body_util::BodyExt as _;
     use tokio::sync::watch;
     use tower::ServiceExt as _;
 
-    use super::{Denial, GuardCounters, TokenGuard};
+    use super::{Denial, GuardCounters, STANDARD, TokenGuard};
     use crate::tokens::{ListedToken, Token, TokenName, TokenScope, Tokens};
     use quorate_runtime::clock::wall_clock;
     use quorate_types::{Millis, UnixMillis};
@@ -279,6 +297,25 @@ mod tests {
             let challenge = challenge.map_or("", |value| value.to_str().expect("it is text")).to_owned();
             let body = response.into_body().collect().await.expect("it is in memory").to_bytes();
             (status, challenge, String::from_utf8_lossy(&body).into_owned())
+        }
+    }
+
+    #[tokio::test]
+    async fn only_the_page_takes_a_readers_token_as_a_password() {
+        let guarded = GuardedRouter::new();
+        let token = Token::generate().expect("random");
+        for (scope, method, path, expected) in [
+            (TokenScope::Read, "GET", "/", StatusCode::OK),
+            (TokenScope::Ingest, "GET", "/", StatusCode::FORBIDDEN),
+            (TokenScope::Ingest, "POST", "/", StatusCode::UNAUTHORIZED),
+            (TokenScope::Operator, "POST", "/v1/silences", StatusCode::UNAUTHORIZED),
+        ] {
+            guarded.tokens.send_replace(Tokens(vec![listed_token("browser", &token, &[scope], None)]));
+            let login = format!("Basic {}", STANDARD.encode(format!("anyone:{}", token.reveal())));
+            let request = Request::builder().method(method).uri(path).header(header::AUTHORIZATION, login);
+            let response =
+                guarded.router.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
+            assert_eq!(response.status(), expected, "{method} {path}");
         }
     }
 
