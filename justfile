@@ -468,6 +468,9 @@ watch-soak *flags:
 # Run the short, fixed scenario of `watch-soak` that is part of CI (takes two minutes)
 watch-short: (watch-soak "--short")
 
+# Follow docs/watch.md, which is the part of `manual` that CI runs (takes three minutes)
+watch-guide: (manual "watch")
+
 # Requires Postgres and PyPI. `--serve` only starts the seeded Airflow.
 # Measure `quorate scan` and the reader on a real Airflow with 1,000 DAGs and 200,000 runs (takes 15 minutes)
 bench-scan *flags: (_pipeline-programs "release")

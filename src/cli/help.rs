@@ -17,7 +17,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 8] = [
         "Everyday commands",
         &["status", "scan", "why", "history", "policy", "proposal", "stop", "resume", "silence"],
     ),
-    ("Go live and recover", &["init", "backtest", "up", "test-page", "backup", "restore"]),
+    ("Go live and recover", &["watch", "init", "backtest", "up", "test-page", "backup", "restore"]),
     ("Review and adjust", &["console", "review", "plan", "check", "relearn", "targets"]),
     ("Try it out", &["dev", "hazards", "analyze", "replay-otlp", "inspect-otlp"]),
     ("Run services", &["run", "relay", "agent"]),

@@ -23,7 +23,7 @@ use inspect::{
     api, audit, debug, doctor, evidence, history, plan, plans, scan, status, verify, version, why,
 };
 use operate::{console, drill, operator, policy, replica, resume, review, stop, targets};
-use services::{agent, dev, relay, run};
+use services::{agent, dev, relay, run, watch};
 use setup::{config, init, join, key, profile, root, token};
 use tools::{analyze, backtest, bench, hazards, inspect_otlp, replay_otlp};
 
@@ -36,6 +36,9 @@ const HELP_EXAMPLES: &str = "\
 Examples:
   quorate scan --engine airflow --url https://airflow.example --user viewer --password-file password
       list the pipelines that are broken now; it needs no setup, and changes nothing
+  quorate watch --engine airflow --url https://airflow.example --user viewer --password-file password \\
+      --webhook-url-file slack.url
+      page for each pipeline that breaks
   quorate init --engine airflow --url https://airflow.example --user quorate --password-file password
   quorate up
       go live on this machine, with policies that only watch at first
@@ -83,6 +86,7 @@ enum CliCommand {
     Run(Box<run::RunArgs>),
     Agent(agent::AgentArgs),
     Scan(Box<scan::ScanArgs>),
+    Watch(Box<watch::WatchArgs>),
     Status(status::StatusArgs),
     Console(Box<console::ConsoleArgs>),
     Why(Box<why::WhyArgs>),
@@ -173,6 +177,7 @@ fn dispatch(command: CliCommand, output: CliOutput) -> Result<ExitCode, Failure>
         CliCommand::Run(arguments) => run_async(run::run(*arguments, output)),
         CliCommand::Agent(arguments) => run_async(agent::run(arguments, output)),
         CliCommand::Scan(arguments) => run_async(scan::run(*arguments, output)),
+        CliCommand::Watch(arguments) => run_async(watch::run(*arguments, output)),
         CliCommand::Status(arguments) => run_async(status::run(arguments, output)),
         CliCommand::Console(arguments) => run_async(console::run(*arguments, output)),
         CliCommand::Why(arguments) => run_async(why::run(*arguments, output)),

@@ -2,6 +2,7 @@
 //!
 //! This crate reads no plans and makes no decisions. Invariant: no error or log contains a secret.
 
+mod access;
 pub mod airflow;
 mod command;
 mod connection;
@@ -14,6 +15,7 @@ mod secret;
 #[cfg(test)]
 mod testing;
 
+pub use access::{AccessError, EngineAccess, web_address};
 pub use command::run_command;
 pub use connection::{Endpoint, HeaderFile, Login, LoginBackoff, RequestError, StoredSecret};
 pub use error::ActuatorError;

@@ -86,12 +86,23 @@ pub fn document(title: &str, head: &Markup, body: &Markup) -> String {
 /// Returns a report: a document that needs no other file.
 #[must_use]
 pub fn report(title: &str, content: &Markup) -> String {
+    standalone_page(title, "report", None, content)
+}
+
+/// Returns a document like [`report`], which the browser loads again every `refresh_seconds`.
+#[must_use]
+pub fn live_page(title: &str, refresh_seconds: u64, content: &Markup) -> String {
+    standalone_page(title, "watch", Some(refresh_seconds), content)
+}
+
+fn standalone_page(title: &str, kind: &str, refresh_seconds: Option<u64>, content: &Markup) -> String {
     let head = html! {
+        @if let Some(seconds) = refresh_seconds { meta http-equiv="refresh" content=(seconds); }
         meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'";
         style { (PreEscaped(STYLE_SHEET)) }
     };
     let body = html! {
-        header.bar { span.brand { "quorate" } span.muted { "report" } }
+        header.bar { span.brand { "quorate" } span.muted { (kind) } }
         main { h1 { (title) } (content) }
     };
     document(title, &head, &body)

@@ -2,19 +2,20 @@
 //!
 //! It delivers nothing. Invariant: pages and their ends alternate.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::{DAY, Reason, Status, Verdict, verdict::Progress};
 use quorate_types::UnixMillis;
 
 /// What has been sent about one pipeline.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alerts {
     phase: Phase,
     last_warning: Option<UnixMillis>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 enum Phase {
     #[default]
     Well,
@@ -74,6 +75,12 @@ impl Alerts {
     #[must_use]
     pub const fn is_paging(&self) -> bool {
         matches!(self.phase, Phase::Paging { .. })
+    }
+
+    /// Returns whether a new `Alerts` would send the same notices from now on.
+    #[must_use]
+    pub fn is_spent(&self, now: UnixMillis) -> bool {
+        self.phase == Phase::Well && self.last_warning.is_none_or(|sent| now >= sent.plus(DAY))
     }
 
     /// Returns when a warning that is held back can be sent.

@@ -2,7 +2,7 @@
 //!
 //! Invariant: at most one repair applies between two automatic successes, so repairs cannot put off a page for ever.
 
-use crate::{Pipeline, Run, RunState};
+use crate::{Interval, Pipeline, Run, RunState, clock::Stopwatch};
 use quorate_types::{Millis, UnixMillis};
 
 /// A summary of the runs that a pipeline owes.
@@ -19,6 +19,14 @@ pub struct Debt {
     pub first_failure: Option<UnixMillis>,
     /// The ID of the newest failed run that is owed.
     pub newest_failed_run: Option<String>,
+}
+
+impl Debt {
+    /// Returns the clock's reading (term 7).
+    #[must_use]
+    pub fn clock(&self, pipeline: &Pipeline, outages: &[Interval], now: UnixMillis) -> Millis {
+        Stopwatch::new(pipeline, outages, now).since(self.clock_start)
+    }
 }
 
 /// The automatic runs since a pipeline's newest automatic success.

@@ -2,7 +2,7 @@
 //!
 //! It remembers nothing, so [`Alerts`](crate::Alerts) keeps a page open. Invariant: problems are listed worst first.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     DAY, Debt, Interval, Norms, Pause, Pipeline, Run, RunState, Settings, Trigger, clock::Stopwatch,
@@ -35,7 +35,7 @@ pub struct Verdict {
 }
 
 /// The events that end a page: the newest automatic success, and the repair since then.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Progress {
     /// The due time and the ID, because several runs can be due at once.
     pub(crate) success: Option<(UnixMillis, String)>,
@@ -43,7 +43,7 @@ pub(crate) struct Progress {
 }
 
 /// A pipeline's state in one word. The worst sorts first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Status {
     Page,

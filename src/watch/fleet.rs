@@ -3,12 +3,15 @@
 //! A history is read only where it can matter. Bulk reads are hints: they can show that a pipeline is well, but
 //! nothing else. Invariant: a verdict gets worse only on records from a read of that one pipeline.
 
+mod causes;
 pub(crate) mod entry;
 mod gather;
+mod memory;
 mod polling;
 mod screening;
 
 pub use entry::Entry;
+pub(crate) use memory::FleetMemory;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,7 +21,7 @@ use quorate_engines::{
     airflow::reader::{AirflowReader, DagList},
     facts::{Component, LoadError},
 };
-use quorate_pipelines::{Interval, Override, Status};
+use quorate_pipelines::Override;
 use quorate_runtime::{causes::error_chain, clock::wall_clock};
 use quorate_types::{Millis, UnixMillis};
 
@@ -26,10 +29,8 @@ use quorate_types::{Millis, UnixMillis};
 const SCHEDULER_CHECK_INTERVAL: Millis = Millis::from_secs(4);
 /// The time after a run was due for which the scheduler may be busy with the runs of other pipelines.
 const SCHEDULER_LAG: Millis = Millis::from_secs(60);
-/// The most outages to remember. Older ones matter only to a pipeline that has paged long ago.
-const MAX_OUTAGES: usize = 1_000;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Fleet {
     pub(crate) reader: AirflowReader,
     pub(crate) overrides: Vec<Override>,
@@ -41,7 +42,7 @@ pub struct Fleet {
     pub(crate) vanished: Vec<String>,
     /// Why the latest poll could not read the runs that have changed.
     pub(crate) changes_error: Option<String>,
-    outages: Vec<Interval>,
+    pub(crate) memory: FleetMemory,
     /// When the latest list of pipelines was requested.
     pub(crate) listed_at: UnixMillis,
     /// The time on the engine's clock up to which changes have been read.
@@ -82,13 +83,24 @@ impl Fleet {
         depth: Depth,
         progress: &dyn Fn(Progress),
     ) -> Result<Self, RequestError> {
+        Self::resume(reader, overrides, FleetMemory::default(), depth, progress).await
+    }
+
+    /// Like [`Self::read`], with what an earlier fleet has seen.
+    pub(crate) async fn resume(
+        reader: AirflowReader,
+        overrides: Vec<Override>,
+        memory: FleetMemory,
+        depth: Depth,
+        progress: &dyn Fn(Progress),
+    ) -> Result<Self, RequestError> {
         let mut fleet = Self {
             reader,
             overrides,
             entries: BTreeMap::new(),
             components: Ok(Vec::new()),
             load_errors: Ok(Vec::new()),
-            outages: Vec::new(),
+            memory,
             listed_at: wall_clock(),
             vanished: Vec::new(),
             changes_error: None,
@@ -129,20 +141,21 @@ impl Fleet {
         self.components = components.map_err(|error| error_chain(&error));
         self.load_errors = load_errors.map_err(|error| error_chain(&error));
         let mut earlier = std::mem::take(&mut self.entries);
+        let previous = std::mem::replace(&mut self.memory.listed_at, started);
         for dag in dags {
             let entry = match earlier.remove(&dag.id) {
-                Some(entry) => entry.with_listing(dag, &self.overrides, self.listed_at, started),
-                None => Entry::new(dag, &self.overrides, started),
+                Some(entry) => entry.with_listing(dag, &self.overrides, previous, started),
+                None => self.memory.recall(Entry::new(dag, &self.overrides, started), previous, started),
             };
             self.entries.insert(entry.dag.id.clone(), entry);
         }
         self.listed_at = started;
         let heartbeat = self.scheduler().and_then(|scheduler| scheduler.last_heartbeat);
         if self.is_scheduler_down() {
-            self.start_outage(heartbeat.unwrap_or_default());
+            self.memory.start_outage(heartbeat.unwrap_or(previous));
         } else {
             // Also if its state is unknown. An outage that nothing confirms could hold back every page for ever.
-            self.end_outage(started);
+            self.memory.end_outage(started);
         }
         Ok(heartbeat.map_or(started, |beat| beat.min(started)))
     }
@@ -151,23 +164,8 @@ impl Fleet {
         self.components.iter().flatten().find(|component| component.is_scheduler)
     }
 
-    fn is_scheduler_down(&self) -> bool {
+    pub(crate) fn is_scheduler_down(&self) -> bool {
         self.scheduler().is_some_and(|scheduler| !scheduler.is_healthy)
-    }
-
-    fn start_outage(&mut self, start: UnixMillis) {
-        if self.outages.last().is_none_or(|latest| latest.end.is_some()) {
-            self.outages.push(Interval { start, end: None });
-        }
-        if self.outages.len() > MAX_OUTAGES {
-            self.outages.remove(0);
-        }
-    }
-
-    fn end_outage(&mut self, end: UnixMillis) {
-        if let Some(latest) = self.outages.last_mut() {
-            latest.end.get_or_insert(end);
-        }
     }
 
     /// Reads and judges each of these pipelines by itself. A run counts as missed only once the scheduler has had its chance.
@@ -224,20 +222,6 @@ impl Fleet {
             // Without it, the verdict says what is unknown.
             entry.records.created = self.reader.read_creation_time(&entry.dag.id).await.unwrap_or(None);
         }
-        Ok(entry.with_history(history, since, &self.outages, now))
-    }
-
-    /// Asks the engine for the cause of each problem.
-    pub async fn find_causes(&mut self, progress: &dyn Fn(Progress)) {
-        let unwell =
-            Vec::from_iter(self.entries.values_mut().filter(|entry| entry.status() <= Status::Warning));
-        let total = unwell.len();
-        let reads = unwell
-            .iter()
-            .map(|entry| self.reader.find_cause(&entry.dag, &entry.records.runs, entry.run_to_inspect()));
-        let causes = gather(reads, |done| progress(Progress { stage: Stage::Causes, done, total })).await;
-        for (entry, cause) in unwell.into_iter().zip(causes) {
-            entry.cause = cause;
-        }
+        Ok(entry.with_history(history, since, &self.memory.outages, now))
     }
 }

@@ -1,11 +1,22 @@
-//! Applies the rule for pipelines to a whole engine: decides what to read, keeps the verdicts current, and describes them.
+//! Applies the rule for pipelines to whole engines: decides what to read, keeps the verdicts current, describes them, and
+//! pages for them.
 //!
-//! It changes nothing in the engine, and prints nothing. Invariant: what could not be read is unknown, never well.
+//! It changes nothing in an engine, and prints nothing. Invariant: what could not be read is unknown, never well.
 
+mod check;
+mod config;
 mod fleet;
+mod gauges;
+mod incidents;
 mod report;
-mod settings_file;
+mod status;
+mod unmatched;
+mod watcher;
 
+pub use check::check_names;
+pub use config::{EngineName, EngineSettings, WATCH_EXAMPLE, WatchFile};
 pub use fleet::{Depth, Entry, Fleet, Progress, Stage};
-pub use report::{EngineProblem, PipelineReport, Report, Summary};
-pub use settings_file::{parse_overrides, read_overrides};
+pub use gauges::gauge_names;
+pub use report::{EngineProblem, PipelineExplanation, PipelineReport, Report, Summary};
+pub use status::{EngineStatus, ListedIncident, WatchStatus};
+pub use watcher::{DEFAULT_WATCH_ADDRESS, MetricsTarget, StartError, WatchSettings, Watcher};

@@ -2,20 +2,30 @@
 //!
 //! It reads nothing. Invariant: every link starts with the configured URL, whatever the engine has sent.
 
+mod explanation;
+mod message;
 mod page;
 mod text;
 mod words;
 
+pub use explanation::PipelineExplanation;
+pub(crate) use message::{EngineMessages, thing_name};
+pub(crate) use page::tone;
+pub(crate) use text::heading;
+
 use serde::Serialize;
 
-use crate::{Entry, Fleet, fleet::entry::Knowledge};
+use crate::{Entry, Fleet, fleet::entry::Knowledge, unmatched::list_unmatched_tables};
 use quorate_engines::facts::{Component, LoadError};
 use quorate_explain::text::{format_date, format_elapsed};
-use quorate_pipelines::{Labels, Norms, Notice, Override, Reason, SentNotice, Status};
+use quorate_pipelines::{Labels, Norms, Notice, Reason, SentNotice, Status};
 use quorate_types::{Millis, UnixMillis};
 
 /// How long a component must be down for a page. A restart takes less.
-const MIN_PAGING_OUTAGE: Millis = Millis::from_secs(3 * 60);
+pub(crate) const MIN_PAGING_OUTAGE: Millis = Millis::from_secs(3 * 60);
+
+const NO_PIPELINES: &str =
+    "Airflow lists no DAGs that it can load; check its DAG directory, and this login's permissions";
 
 #[derive(Debug)]
 pub struct Report<'a> {
@@ -129,23 +139,8 @@ impl<'a> Report<'a> {
     /// Describes each setting that has no effect.
     #[must_use]
     pub fn ineffective_settings(&self) -> Vec<String> {
-        let mut notes = Vec::new();
-        for entry in self.fleet.entries() {
-            notes
-                .extend(entry.invalid_tags.iter().map(|error| format!("{}: {error}", entry.dag.labels.name)));
-        }
-        let matches_nothing =
-            |table: &&Override| !self.fleet.entries().any(|entry| table.matches(&entry.dag.labels));
-        for Override { name, tag, owner, .. } in self.fleet.overrides.iter().filter(matches_nothing) {
-            let keys = [("name", name), ("tag", tag), ("owner", owner)];
-            let given =
-                keys.into_iter().filter_map(|(key, value)| Some(format!("{key} = {:?}", value.as_ref()?)));
-            notes.push(format!(
-                "no pipeline matches the [[pipeline]] table with {}",
-                Vec::from_iter(given).join(", ")
-            ));
-        }
-        notes
+        let labels = Vec::from_iter(self.fleet.entries().map(|entry| &entry.dag.labels));
+        list_invalid_tags(self.fleet).chain(list_unmatched_tables(&self.fleet.overrides, &labels)).collect()
     }
 
     fn unwell(&self) -> impl Iterator<Item = &PipelineReport<'a>> {
@@ -205,6 +200,12 @@ impl<'a> PipelineReport<'a> {
     }
 }
 
+pub(crate) fn list_invalid_tags(fleet: &Fleet) -> impl Iterator<Item = String> {
+    fleet.entries().flat_map(|entry| {
+        entry.invalid_tags.iter().map(|error| format!("{}: {error}", entry.dag.labels.name))
+    })
+}
+
 fn list_engine_problems(fleet: &Fleet) -> Vec<EngineProblem> {
     let unknown = |summary| EngineProblem { status: Status::Unknown, summary };
     let mut problems = Vec::new();
@@ -216,11 +217,8 @@ fn list_engine_problems(fleet: &Fleet) -> Vec<EngineProblem> {
         Err(error) => problems.push(unknown(format!("the scheduler's state could not be read: {error}"))),
     }
     match &fleet.load_errors {
-        Ok(errors) => {
-            let unwell = Vec::from_iter(fleet.entries().filter(|entry| entry.status() <= Status::Warning));
-            let is_shown =
-                |error: &&LoadError| unwell.iter().any(|entry| entry.dag.load_error.as_ref() == Some(error));
-            problems.extend(errors.iter().filter(|error| !is_shown(error)).map(|error| EngineProblem {
+        Ok(_) => {
+            problems.extend(list_other_load_errors(fleet).map(|error| EngineProblem {
                 status: Status::Warning,
                 summary: words::describe_load_error(error),
             }));
@@ -233,32 +231,35 @@ fn list_engine_problems(fleet: &Fleet) -> Vec<EngineProblem> {
         )));
     }
     if fleet.entries.is_empty() {
-        problems.push(unknown(
-            "Airflow lists no DAGs that it can load; check its DAG directory, and this login's permissions"
-                .to_owned(),
-        ));
+        problems.push(unknown(NO_PIPELINES.to_owned()));
     }
     problems
 }
 
+/// Returns the files that do not load, unless a pipeline's own problem shows that.
+fn list_other_load_errors(fleet: &Fleet) -> impl Iterator<Item = &LoadError> {
+    let unwell = fleet.entries().filter(|entry| entry.status() <= Status::Warning);
+    let shown = Vec::from_iter(unwell.filter_map(|entry| entry.dag.load_error.as_ref()));
+    fleet.load_errors.iter().flatten().filter(move |error| !shown.contains(error))
+}
+
 fn describe_outage(component: &Component, now: UnixMillis) -> EngineProblem {
-    let Component { name, is_scheduler, last_heartbeat, .. } = *component;
+    let Component { name, is_scheduler, is_needed, last_heartbeat, .. } = *component;
     let has_lasted = last_heartbeat.is_none_or(|last| now.since(last) >= MIN_PAGING_OUTAGE);
     let since = last_heartbeat.map(|last| format!(" since {}", format_past(last, now))).unwrap_or_default();
     let effect =
         if is_scheduler { "; no run starts, and this time does not count against any pipeline" } else { "" };
     EngineProblem {
-        // Whether pipelines need the other components shows in their runs.
-        status: if is_scheduler && has_lasted { Status::Page } else { Status::Warning },
+        status: if is_needed && has_lasted { Status::Page } else { Status::Warning },
         summary: format!("Airflow's {name} is down{since}{effect}"),
     }
 }
 
-fn format_past(time: UnixMillis, now: UnixMillis) -> String {
+pub(crate) fn format_past(time: UnixMillis, now: UnixMillis) -> String {
     format!("{} ({} ago)", format_date(time), format_elapsed(now.since(time)))
 }
 
-const fn status_word(status: Status) -> &'static str {
+pub(crate) const fn status_word(status: Status) -> &'static str {
     match status {
         Status::Page => "page",
         Status::Warning => "warning",

@@ -115,24 +115,25 @@ class Oracle:
         runs: dict[str, Run] = {}
         pipeline: Pipeline | None = None
         opened: float | None = None
-        for now in range(math.floor(self.recording.start), math.ceil(min(self.recording.end, dag.removed))):
-            known = [outage.during for outage in outages if outage.noticed <= now]
-            if any(outage.covers(now) for outage in known):
+        end = min(self.recording.end, dag.removed)
+        for second in range(math.floor(self.recording.start), math.ceil(end)):
+            known = [outage.during for outage in outages if outage.noticed <= second]
+            if any(outage.covers(second) for outage in known):
                 continue
-            while changes and changes[-1][0] <= now:
+            while changes and changes[-1][0] <= second:
                 _, run = changes.pop()
                 runs[run.id], pipeline = run, None
             pipeline = pipeline or Pipeline(runs.values(), dag.settings)
             # A pause may be dated earlier than it was made, but cannot end a page before that.
             is_paused = any(
-                pause.covers(now) and any(pause.start <= made.start <= now for made in dag.pauses)
+                pause.covers(second) and any(pause.start <= made.start <= second for made in dag.pauses)
                 for pause in pauses
             )
-            is_open = sender.is_page_open(pipeline.judge(now, pauses, known, is_paused))
+            is_open = sender.is_page_open(pipeline.judge(second, pauses, known, is_paused))
             if is_open and opened is None:
-                opened = now
+                opened = second
             elif opened is not None and not is_open:
-                yield Interval(opened, now)
+                yield Interval(opened, second)
                 opened = None
         if opened is not None:
             yield Interval(opened, removal)

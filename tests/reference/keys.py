@@ -29,14 +29,14 @@ def render_policy() -> list[str]:
 def render_settings(program: Command) -> list[str]:
     blocks = [
         "# Settings",
-        "These settings belong to one process. `quorate config example --replica` and `--agent` print "
-        "annotated files, and `quorate check FILE` validates yours. The [policy file](policy.md) has the "
-        "settings that all replicas share, and the syntax of durations.",
+        "These settings belong to one process. `quorate config example --replica`, `--agent` and `--watch` "
+        "print annotated files, and `quorate check FILE` validates yours. The [policy file](policy.md) has "
+        "the settings that all replicas share, and the syntax of durations.",
     ]
     for title, crate, struct, example in [
         ("Replica file", "src/config", "ReplicaFileText", "src/config/replica.example.toml"),
         ("Agent file", "src/agent/config", "RawAgentFile", "src/agent/config/agent.example.toml"),
-        ("Pipelines file", "src/watch", "RawFile", "src/watch/pipelines.example.toml"),
+        ("Watcher file", "src/watch", "RawFile", "src/watch/watch.example.toml"),
     ]:
         opening, root = read_file(crate, struct, example)
         blocks += [f"## {title}", prose(opening), *sections(root, "###")]

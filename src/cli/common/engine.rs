@@ -1,14 +1,13 @@
 //! The flags that say how to reach an engine and log in to it.
 //!
-//! Invariant: no secret is sent to another machine unencrypted unless the user allows it.
+//! Invariant: a secret is never an argument, which other users of the machine could read.
 
 use std::path::PathBuf;
 
 use anyhow::anyhow;
 
 use crate::Failure;
-use quorate_engines::{Endpoint, HeaderFile, Login, SecretSource};
-use quorate_runtime::http::client::{HttpClient, is_confidential};
+use quorate_engines::{AccessError, Endpoint, EngineAccess, Login, SecretSource};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct EngineLoginArgs {
@@ -41,19 +40,40 @@ impl EngineLoginArgs {
         self.password_file.clone().or_else(|| self.engine_token_file.clone())
     }
 
+    pub(crate) fn access(&self, url: &str, proxy: &ProxyArgs) -> EngineAccess {
+        EngineAccess {
+            url: url.to_owned(),
+            user: self.user.clone(),
+            secret: self.secret_file().map(SecretSource::File),
+            ca_file: self.engine_ca.clone(),
+            header_file: proxy.header_file.clone(),
+            allows_http: self.in_clear,
+        }
+    }
+
     /// Checks the URL, and reads the files that the flags name. Sends no request.
     pub(crate) fn open(&self, url: &str, proxy: &ProxyArgs) -> Result<(Endpoint, Login), Failure> {
-        let client = HttpClient::with_ca(self.engine_ca.as_deref()).map_err(Failure::config_error)?;
-        client.check_address(url).map_err(Failure::usage_error)?;
-        let has_secret = self.secret_file().is_some() || proxy.header_file.is_some();
-        if has_secret && !self.in_clear && !is_confidential(url) {
-            return Err(Failure::usage_error(anyhow!("the credentials would be sent to {url} unencrypted"))
-                .with_hint("use https://, or pass --allow-http if you trust the network"));
-        }
-        let login = Login::new(self.user.clone(), self.secret_file().map(SecretSource::File));
-        login.check().map_err(Failure::config_error)?;
-        let header_file = proxy.header_file.as_deref().map(HeaderFile::open).transpose();
-        let header_file = header_file.map_err(Failure::config_error)?;
-        Ok((Endpoint { header_file, ..Endpoint::new(client, url) }, login))
+        self.access(url, proxy).open().map_err(|error| match error {
+            AccessError::Address(_) => Failure::usage_error(error),
+            AccessError::Unencrypted(_) => Failure::usage_error(error)
+                .with_hint("use https://, or pass --allow-http if you trust the network"),
+            AccessError::Authorities(_) | AccessError::Secret(_) | AccessError::Headers(_) => {
+                Failure::config_error(error)
+            }
+        })
     }
+}
+
+/// The engines whose runs quorate can read.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(crate) enum ReadableEngine {
+    Airflow,
+}
+
+/// Returns the URL that links start with, given the value of `--url`.
+pub(crate) fn web_address(url: &str) -> Result<&str, Failure> {
+    quorate_engines::web_address(url).ok_or_else(|| {
+        Failure::usage_error(anyhow!("--url contains a login, which every link would show"))
+            .with_hint("remove it, and pass --user with --password-file")
+    })
 }

@@ -17,3 +17,4 @@ pub(super) mod runtime;
 pub(crate) mod signing;
 pub(super) mod text;
 pub(super) mod time;
+pub(crate) mod watcher;

@@ -17,8 +17,8 @@ use quorate_team::TeamDirectory;
 pub(crate) const POLICY_VARIABLE: &str = "QUORATE_POLICY_FILE";
 
 /// The commands that have keys and configuration files of their own.
-const SERVICES: [&str; 8] =
-    ["init", "run", "relay", "dev", "replay-otlp", "agent run", "agent check", "agent clear"];
+const SERVICES: [&str; 9] =
+    ["init", "run", "watch", "relay", "dev", "replay-otlp", "agent run", "agent check", "agent clear"];
 
 /// The commands that work on a team's directory.
 const TEAM_COMMANDS: [&str; 3] = ["up", "backup", "restore"];

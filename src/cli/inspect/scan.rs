@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::{
     ExitCode, Failure,
     common::{
-        engine::{EngineLoginArgs, ProxyArgs},
+        engine::{EngineLoginArgs, ProxyArgs, ReadableEngine, web_address},
         report::{parse_report_path, write_report},
         time::{TypedTime, parse_time},
     },
@@ -27,7 +27,7 @@ use quorate_engines::{
 };
 use quorate_pipelines::Status;
 use quorate_runtime::{clock::wall_clock, http::client::HttpError};
-use quorate_watch::{Depth, Fleet, Progress, Report, Stage, read_overrides};
+use quorate_watch::{Depth, Fleet, Progress, Report, Stage, WatchFile};
 
 const HELP_EXAMPLES: &str = "\
 Examples:
@@ -51,7 +51,7 @@ const PROGRESS_INTERVALS: (Duration, Duration) = (Duration::from_secs(2), Durati
 pub(crate) struct ScanArgs {
     /// The engine to read
     #[arg(long, value_name = "NAME")]
-    engine: ScannedEngine,
+    engine: ReadableEngine,
     /// URL of the engine's web interface, with its path prefix if it has one
     #[arg(long, value_name = "URL")]
     url: String,
@@ -70,21 +70,16 @@ pub(crate) struct ScanArgs {
     proxy: ProxyArgs,
 }
 
-#[derive(Clone, Copy, Debug, clap::ValueEnum)]
-enum ScannedEngine {
-    Airflow,
-}
-
 pub(crate) async fn run(arguments: ScanArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let since = arguments.since.as_ref().map(|since| since.at);
     if since.is_some_and(|since| since > wall_clock()) {
         return Err(Failure::usage_error(anyhow!("--since is in the future")));
     }
-    let overrides =
-        arguments.config.as_deref().map(read_overrides).transpose().map_err(Failure::config_error)?;
+    let file = arguments.config.as_deref().map(WatchFile::read).transpose().map_err(Failure::config_error)?;
+    let overrides = file.map(|file| file.overrides);
     let url = web_address(&arguments.url)?;
     let (endpoint, login) = arguments.login.open(url, &arguments.proxy)?;
-    let ScannedEngine::Airflow = arguments.engine;
+    let ReadableEngine::Airflow = arguments.engine;
     let failure = |error| read_failure(error, &arguments.login);
     let (api, version) = AirflowApi::detect(endpoint, login).await.map_err(failure)?;
     let depth = match (since, &arguments.html) {
@@ -113,17 +108,6 @@ pub(crate) async fn run(arguments: ScanArgs, output: CliOutput) -> Result<ExitCo
     output.record(&report.summary)?;
     written.transpose()?;
     Ok(if report.summary.status == Status::Well { ExitCode::Done } else { ExitCode::Degraded })
-}
-
-/// Returns the URL that links start with, given that or the API's.
-fn web_address(url: &str) -> Result<&str, Failure> {
-    let authority = url.split_once("://").map_or(url, |(_, rest)| rest).split('/').next();
-    if authority.is_some_and(|authority| authority.contains('@')) {
-        return Err(Failure::usage_error(anyhow!("--url contains a login, which every link would show"))
-            .with_hint("remove it, and pass --user with --password-file"));
-    }
-    let url = url.split(['?', '#']).next().unwrap_or(url).trim_end_matches('/');
-    Ok(["/api/v2", "/api/v1"].iter().find_map(|api| url.strip_suffix(api)).unwrap_or(url))
 }
 
 /// Returns a receiver that prints a line of progress now and then, to standard error.

@@ -15,7 +15,10 @@ use serde::Serialize;
 use self::{dependencies::DependencyList, summary::StatusSummary, table::StatusTable};
 use crate::{
     ExitCode, Failure,
-    common::connection::ClusterFlags,
+    common::{
+        connection::ClusterFlags,
+        watcher::{WatcherClient, WatcherFlag},
+    },
     output::{CliOutput, OutputFormat, print_error},
 };
 use quorate_api::status::{ServiceLevel, StatusSnapshot};
@@ -30,11 +33,13 @@ use quorate_client::{
 use quorate_explain::problems::{MergedProblem, Problem};
 use quorate_runtime::clock::Stopwatch;
 use quorate_types::Millis;
+use quorate_watch::WatchStatus;
 
 const HELP_EXAMPLES: &str = "\
 Examples:
   quorate status
   quorate status --details
+  quorate status --watcher https://watch.example:7400 --token-file token
   quorate status --dependencies --also http://127.0.0.1:4318
   quorate status --replica http://10.0.0.1:8100 --replica http://10.0.0.2:8100
   quorate status -o jsonl | jq 'select(.ready | not)'
@@ -44,12 +49,13 @@ arrive, or too few replicas receive them) or holding (nothing new is certified).
 needs a person now, warn needs one soon, and note is on purpose.
 
 Exit codes: 0 the health is full, even if there are warnings or notes, 3 a problem pages or the health is not full, 1 no \
-replica responds. With --wait-ready, only the replicas themselves count.";
+replica responds. With --wait-ready, only the replicas themselves count. For a watcher, 3 also means that something is \
+unknown, or that a destination is failing.";
 
 /// The polling interval for `--wait-ready`.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Show the health of the cluster, its problems and their next steps
+/// Show the health of the cluster or the watcher, its problems and their next steps
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP_EXAMPLES)]
 pub struct StatusArgs {
@@ -67,11 +73,20 @@ pub struct StatusArgs {
     #[arg(long = "wait-ready", alias = "wait-whole", value_name = "SECONDS", num_args = 0..=1, default_missing_value = "300")]
     wait_whole: Option<u64>,
     #[command(flatten)]
+    watcher: WatcherFlag,
+    #[command(flatten)]
     cluster: ClusterFlags,
 }
 
 /// Queries all replicas and prints their status.
 pub async fn run(arguments: StatusArgs, reported: CliOutput) -> Result<ExitCode, Failure> {
+    // The other flags are about replicas.
+    if !arguments.dependencies
+        && arguments.wait_whole.is_none()
+        && let Some(watcher) = arguments.watcher.connect(&arguments.cluster).await?
+    {
+        return show_watcher(&watcher, reported).await;
+    }
     let Connection { client, urls, .. } = arguments.cluster.to_access().connect().await?;
     arguments.beside.iter().try_for_each(|url| client.check_address(url)).map_err(Failure::usage_error)?;
     let mut lines = fetch_all_statuses(&client, &urls).await;
@@ -121,6 +136,12 @@ pub async fn run(arguments: StatusArgs, reported: CliOutput) -> Result<ExitCode,
         return Ok(ExitCode::Degraded);
     }
     Ok(verdict)
+}
+
+async fn show_watcher(watcher: &WatcherClient, output: CliOutput) -> Result<ExitCode, Failure> {
+    let status: WatchStatus = watcher.get(quorate_api::routes::INCIDENTS).await?;
+    output.event(&status)?;
+    Ok(if status.is_healthy() { ExitCode::Done } else { ExitCode::Degraded })
 }
 
 /// During a rollout, the state of policies, agents and sources must not keep the next replica from restarting.

@@ -1,4 +1,4 @@
-//! `quorate why`: shows why a policy does not act, or how far its plan has come.
+//! `quorate why`: shows when a pipeline pages, why a policy does not act, or how far its plan has come.
 //!
 //! Invariant: a reason that too few replicas share is marked as unconfirmed.
 
@@ -11,6 +11,7 @@ use crate::{
         connection::ClusterFlags,
         proposals::ProposalEvent,
         time::{TypedTime, parse_time},
+        watcher::WatcherFlag,
     },
     output::{CliOutput, Printed},
 };
@@ -21,6 +22,7 @@ use quorate_client::{
     why::{WhyLine, fetch_all, merge},
 };
 use quorate_documents::genesis::format_truncated_names;
+use quorate_engines::percent_encode_value;
 use quorate_explain::{
     Explanation, Step,
     text::{format_count, format_date, format_elapsed, format_time},
@@ -28,10 +30,12 @@ use quorate_explain::{
 use quorate_knowledge::proposal::ProposalState;
 use quorate_runtime::clock::wall_clock;
 use quorate_types::TargetId;
+use quorate_watch::PipelineExplanation;
 
 const HELP_EXAMPLES: &str = "\
 Examples:
   quorate why extract-backlog
+  quorate why nightly_etl --watcher http://127.0.0.1:7400
   quorate why airflow/extract_pool --at '2h ago'
   quorate why extract-backlog --at 03:00
 
@@ -43,16 +47,18 @@ Exit codes: 0 explained, 1 no replica responds, the name is unknown, or nothing 
 /// The number of policies above which the output groups them by reason.
 const MAX_SHOWN_IN_FULL: usize = 5;
 
-/// Show why a policy does not act, or how far its plan has come
+/// Show when a pipeline pages, why a policy does not act, or how far its plan has come
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP_EXAMPLES)]
 pub(crate) struct WhyArgs {
-    /// A policy, or a target to explain all its policies
-    #[arg(value_name = "POLICY|TARGET")]
+    /// A policy, a target to explain all its policies, or for a watcher a pipeline
+    #[arg(value_name = "NAME")]
     name: String,
     /// Explain an earlier time, such as "2h ago", 03:00 or 2026-03-01T03:00:00Z
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     at: Option<TypedTime>,
+    #[command(flatten)]
+    watcher: WatcherFlag,
     #[command(flatten)]
     replicas: ClusterFlags,
 }
@@ -61,6 +67,18 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
     // Chat messages may have a zero-width space after `@`.
     let name = &arguments.name.replace('\u{200b}', "");
     let at = arguments.at.as_ref().map(|time| time.at);
+    if let Some(watcher) = arguments.watcher.connect(&arguments.replicas).await? {
+        if at.is_some() {
+            let error = anyhow::anyhow!("a watcher keeps no history, so --at needs a replica");
+            return Err(
+                Failure::usage_error(error).with_hint("`quorate scan --since` estimates earlier pages")
+            );
+        }
+        let path = format!("{}?name={}", quorate_api::routes::PIPELINES, percent_encode_value(name));
+        let pipelines: Vec<PipelineExplanation> = watcher.get(&path).await?;
+        pipelines.iter().try_for_each(|pipeline| output.event(pipeline))?;
+        return Ok(ExitCode::Done);
+    }
     if let Some(time) = &arguments.at {
         if time.at > wall_clock() {
             return Err(Failure::usage_error(anyhow::anyhow!("{time} is in the future")));

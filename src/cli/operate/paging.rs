@@ -1,6 +1,6 @@
 //! `quorate silence` and `quorate test-page`: control the delivery of pages.
 //!
-//! Each replica delivers its own pages, so each is asked by itself. Invariant: every replica gets its own line.
+//! Each replica and each watcher delivers its own pages, so each is asked by itself. Invariant: every replica gets its own line.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     ExitCode, Failure,
-    common::{connection::ClusterFlags, text::parse_reason},
+    common::{connection::ClusterFlags, text::parse_reason, watcher::WatcherFlag},
     output::CliOutput,
 };
 use quorate_api::{
@@ -67,13 +67,22 @@ pub(crate) struct SilenceArgs {
     #[arg(long, conflicts_with_all = ["lasts", "reason"])]
     end: bool,
     #[command(flatten)]
-    cluster: ClusterFlags,
+    senders: SenderFlags,
 }
 
 /// Send a test page to every destination
 #[derive(Debug, clap::Args)]
 #[command(after_help = TEST_PAGE_EXAMPLES)]
 pub(crate) struct TestPageArgs {
+    #[command(flatten)]
+    senders: SenderFlags,
+}
+
+/// The flags that say whose pages a command is about.
+#[derive(Debug, clap::Args)]
+struct SenderFlags {
+    #[command(flatten)]
+    watcher: WatcherFlag,
     #[command(flatten)]
     cluster: ClusterFlags,
 }
@@ -120,7 +129,7 @@ pub(crate) async fn silence(arguments: SilenceArgs, output: CliOutput) -> Result
         duration_ms: arguments.lasts.unwrap_or(Millis::ZERO),
         reason: arguments.reason.unwrap_or_default(),
     };
-    let lines = ask(&arguments.cluster, routes::SILENCES, &request, |SilenceResponse { until_ms }| {
+    let lines = ask(&arguments.senders, routes::SILENCES, &request, |SilenceResponse { until_ms }| {
         let done = if arguments.end {
             format!("the silence of {shown} has ended")
         } else {
@@ -128,18 +137,18 @@ pub(crate) async fn silence(arguments: SilenceArgs, output: CliOutput) -> Result
         };
         vec![ResultLine { until_ms: Some(until_ms), done, ..ResultLine::default() }]
     });
-    report(&lines.await?, output, "no replica has changed its silences")
+    report(&lines.await?, output, "no silence was changed")
 }
 
 pub(crate) async fn test_page(arguments: TestPageArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let lines = ask(
-        &arguments.cluster,
+        &arguments.senders,
         routes::TEST_PAGE,
         &TestPageRequest {},
         |TestPageResponse { destinations }| {
             if destinations.is_empty() {
                 let error =
-                    "it has no destination; add a [[destination]] to its replica.toml (docs/paging.md)";
+                    "it has no destination; add a [[destination]] to its configuration file (docs/paging.md)";
                 return vec![ResultLine {
                     error: Some(error.to_owned()),
                     skipped: true,
@@ -165,12 +174,17 @@ struct Answers {
 }
 
 async fn ask<T: DeserializeOwned + Send + 'static>(
-    cluster: &ClusterFlags,
+    senders: &SenderFlags,
     path: &str,
     request: &impl Serialize,
     describe: impl Fn(T) -> Vec<ResultLine>,
 ) -> Result<Answers, Failure> {
-    let Connection { client, urls, .. } = cluster.to_access().connect().await?;
+    let (client, urls) = if let Some(watcher) = senders.watcher.connect(&senders.cluster).await? {
+        (watcher.client, vec![watcher.url])
+    } else {
+        let Connection { client, urls, .. } = senders.cluster.to_access().connect().await?;
+        (client, urls)
+    };
     let responses = post_to_all(&client, &urls, path, request).await;
     let are_all_refused =
         responses.iter().all(|response| matches!(response, Err(PagingRefusal::Forbidden(_))));

@@ -4,3 +4,4 @@ pub mod agent;
 pub mod dev;
 pub mod relay;
 pub mod run;
+pub(crate) mod watch;

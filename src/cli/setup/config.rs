@@ -24,6 +24,7 @@ use quorate_config::{
     coverage::CoverageReport,
 };
 use quorate_runtime::{causes::error_chain, telemetry};
+use quorate_watch::{DEFAULT_WATCH_ADDRESS, WATCH_EXAMPLE, WatchFile, check_names};
 
 /// Check a configuration file, or print an example
 #[derive(Debug, clap::Args)]
@@ -60,6 +61,9 @@ struct ConfigExampleArgs {
     /// Print an agent file: engines and their targets
     #[arg(long)]
     agent: bool,
+    /// Print a watcher's file: engines, destinations, routes and deadlines
+    #[arg(long)]
+    watch: bool,
 }
 
 /// Runs `quorate config`.
@@ -72,6 +76,7 @@ pub fn run(arguments: &ConfigArgs, output: CliOutput) -> Result<ExitCode, Failur
             return exit_code(file, check_offline(file, output)? && *strict);
         }
         ConfigSubcommand::Example(ConfigExampleArgs { agent: true, .. }) => output.document(AGENT_EXAMPLE)?,
+        ConfigSubcommand::Example(ConfigExampleArgs { watch: true, .. }) => output.document(WATCH_EXAMPLE)?,
         ConfigSubcommand::Example(ConfigExampleArgs { replica: true, .. }) => {
             output.document(REPLICA_EXAMPLE)?;
         }
@@ -82,7 +87,7 @@ pub fn run(arguments: &ConfigArgs, output: CliOutput) -> Result<ExitCode, Failur
     Ok(ExitCode::Done)
 }
 
-/// Check a policy file against the cluster's series, or a replica's or an agent's file
+/// Check a policy file against the cluster's series, or a service's file
 #[derive(Debug, clap::Args)]
 pub(crate) struct CheckArgs {
     #[command(flatten)]
@@ -94,6 +99,9 @@ pub(crate) struct CheckArgs {
 
 pub(crate) fn check(CheckArgs { policy, strict }: CheckArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let file = policy.file.clone();
+    if WatchFile::is_watch_file(&file) {
+        return exit_code(&file, print_report(&check_watch_file(&file, true)?, output)? && strict);
+    }
     let is_policy = !AgentFile::is_config_file(&file)
         && matches!(check_file(&file).map_err(Failure::config_error)?, ValidatedFile::Policy(_));
     let has_warnings = if is_policy {
@@ -106,9 +114,19 @@ pub(crate) fn check(CheckArgs { policy, strict }: CheckArgs, output: CliOutput) 
 
 /// Prints the result, and returns whether it has warnings.
 fn check_offline(file: &Path, output: CliOutput) -> Result<bool, Failure> {
-    let report =
-        if AgentFile::is_config_file(file) { check_agent_config(file)? } else { check_config_file(file)? };
-    output.event(&report)?;
+    let report = if WatchFile::is_watch_file(file) {
+        check_watch_file(file, false)?
+    } else if AgentFile::is_config_file(file) {
+        check_agent_config(file)?
+    } else {
+        check_config_file(file)?
+    };
+    print_report(&report, output)
+}
+
+/// Returns whether the report has warnings.
+fn print_report(report: &ConfigCheckReport, output: CliOutput) -> Result<bool, Failure> {
+    output.event(report)?;
     Ok(!report.warnings.is_empty())
 }
 
@@ -148,6 +166,40 @@ fn check_agent_config(path: &Path) -> Result<ConfigCheckReport, Failure> {
         format!("`quorate agent run` would refuse this file on this machine: {}", error.message())
     });
     Ok(ConfigCheckReport::new(path, "agent", Vec::new(), Vec::from_iter(warning)))
+}
+
+/// Checks a watcher's file. If it `asks_engines`, it also looks for names that match none of their pipelines.
+fn check_watch_file(path: &Path, asks_engines: bool) -> Result<ConfigCheckReport, Failure> {
+    let file = WatchFile::read(path).map_err(Failure::config_error)?;
+    file.check_delivery().map_err(Failure::config_error)?;
+    let refused = |error: &(dyn std::error::Error + 'static)| {
+        format!("`quorate watch` would refuse this file on this machine: {}", error_chain(error))
+    };
+    let mut notes = Vec::new();
+    let mut warnings = Vec::new();
+    match file.read_delivery() {
+        Ok(delivery) if delivery.has_destinations() || file.engines.is_empty() => {}
+        Ok(_) => warnings
+            .push("it has no destination, so a page reaches nobody without --webhook-url-file".to_owned()),
+        Err(error) => warnings.push(refused(&error)),
+    }
+    if file.engines.is_empty() {
+        notes.push(
+            "it has no [[engine]], so its names were not checked; `quorate scan --config` does that"
+                .to_owned(),
+        );
+    }
+    runtime::run_async(async {
+        let listener = ApiListener::open(&file.listener, file.http.unwrap_or(DEFAULT_WATCH_ADDRESS));
+        warnings.extend(listener.err().map(|error| refused(&error)));
+        let logins = Vec::from_iter(file.engines.iter().filter_map(|engine| engine.access.open().err()));
+        warnings.extend(logins.iter().map(|error| refused(error)));
+        if asks_engines && logins.is_empty() {
+            warnings.extend(check_names(&file).await);
+        }
+        Ok(())
+    })?;
+    Ok(ConfigCheckReport::new(path, "watcher", notes, warnings))
 }
 
 /// Returns the problems that a valid replica file has on this machine. It opens neither the journal nor a

@@ -2,12 +2,13 @@
 //!
 //! It sends no request. Invariant: without a verdict, the pipeline is unknown.
 
+use super::causes::Symptom;
 use quorate_engines::{
     airflow::reader::{Dag, History},
     facts::Cause,
 };
 use quorate_pipelines::{
-    Interval, InvalidTag, Override, Pause, Pipeline, Run, SentNotice, Settings, Status, Verdict,
+    Interval, InvalidTag, Override, Pause, Pipeline, Reason, Run, SentNotice, Settings, Status, Verdict,
     is_certainly_well, judge, replay,
 };
 use quorate_types::{Millis, UnixMillis};
@@ -28,6 +29,10 @@ pub struct Entry {
     pub(crate) read_at: UnixMillis,
     /// The cause of the problem, or why it could not be read.
     pub(crate) cause: Result<Option<Cause>, String>,
+    /// The problem for which the cause was last requested, and when.
+    pub(super) cause_read: Option<(Symptom, UnixMillis)>,
+    /// The newest success that was seen earlier. It counts once the engine has deleted it and everything before it.
+    pub(super) remembered_success: Option<Run>,
     pub(crate) omits_owed_runs: bool,
     pub(crate) past_notices: Vec<SentNotice>,
     /// The time from which `past_notices` are known, if that is later than was asked for.
@@ -58,6 +63,8 @@ impl Entry {
             knowledge: Knowledge::Unread,
             read_at: now,
             cause: Ok(None),
+            cause_read: None,
+            remembered_success: None,
             omits_owed_runs: false,
             past_notices: Vec::new(),
             past_cut_at: None,
@@ -76,20 +83,29 @@ impl Entry {
         previous: UnixMillis,
         now: UnixMillis,
     ) -> Self {
-        let pauses = &mut self.records.pauses;
-        match (self.dag.is_paused, dag.is_paused) {
-            (false, true) => pauses.push(pause_since(previous)),
+        self.record_pause_change(self.dag.is_paused, dag.is_paused, previous, now);
+        let oldest_run = self.records.runs.iter().next().map(|run| run.due);
+        self.records.pauses.retain(|pause| pause.during.end.is_none() || pause.during.end >= oldest_run);
+        (self.settings, self.invalid_tags) = Settings::for_pipeline(&dag.labels, overrides);
+        Self { dag, ..self }
+    }
+
+    pub(super) fn record_pause_change(
+        &mut self,
+        was_paused: bool,
+        is_paused: bool,
+        previous: UnixMillis,
+        now: UnixMillis,
+    ) {
+        match (was_paused, is_paused) {
+            (false, true) => self.records.pauses.push(pause_since(previous)),
             (true, false) => {
-                for pause in pauses.iter_mut() {
+                for pause in &mut self.records.pauses {
                     pause.during.end.get_or_insert(now);
                 }
             }
             (true, true) | (false, false) => {}
         }
-        let oldest_run = self.records.runs.iter().next().map(|run| run.due);
-        pauses.retain(|pause| pause.during.end.is_none() || pause.during.end >= oldest_run);
-        (self.settings, self.invalid_tags) = Settings::for_pipeline(&dag.labels, overrides);
-        Self { dag, ..self }
     }
 
     #[must_use]
@@ -103,6 +119,16 @@ impl Entry {
     #[must_use]
     pub fn status(&self) -> Status {
         self.verdict().map_or(Status::Unknown, |verdict| verdict.status)
+    }
+
+    /// Returns since when the records show the worst problem. A failure counts from the start of the clock, as its page will.
+    pub(crate) fn problem_start(&self) -> Option<UnixMillis> {
+        let verdict = self.verdict()?;
+        let dated = verdict.problems.iter().find(|problem| problem.since.is_some())?;
+        match &verdict.debt {
+            Some(debt) if dated.reason == Reason::Failed => Some(debt.clock_start),
+            Some(_) | None => dated.since,
+        }
     }
 
     pub(super) const fn needs_history(&self) -> bool {
@@ -166,6 +192,11 @@ impl Entry {
         now: UnixMillis,
     ) -> Self {
         self.records.runs = history.runs;
+        if let Some(success) = &self.remembered_success
+            && self.records.runs.iter().all(|run| run.due > success.due && run.succeeded_at().is_none())
+        {
+            self.records.runs.insert(success.clone());
+        }
         self.records = self.described(now);
         self.knowledge = Knowledge::Read(judge(&self.records, &self.settings, outages, now));
         self.read_at = now;

@@ -25,7 +25,7 @@ impl Fleet {
     /// Brings the verdicts up to date. If the pipelines cannot be listed, the verdicts stay, and the time counts as an outage.
     pub async fn poll(&mut self, refresh_interval: Millis) -> Result<(), RequestError> {
         let previous = self.listed_at;
-        let engine_time = self.list().await.inspect_err(|_| self.start_outage(previous))?;
+        let engine_time = self.list().await.inspect_err(|_| self.memory.start_outage(previous))?;
         self.changes_error =
             self.read_changes(self.changes_read_until).await.err().map(|error| error_chain(&error));
         if self.changes_error.is_none() {
@@ -51,7 +51,7 @@ impl Fleet {
         let mut ids = Vec::new();
         let mut current = Vec::new();
         for (id, entry) in &mut self.entries {
-            if entry.rejudge(&self.outages, now) {
+            if entry.rejudge(&self.memory.outages, now) {
                 current.extend((!entry.settings.ignore).then_some((entry.read_at, id)));
             } else if entry.next_attempt_at() <= now {
                 ids.push(id.clone());

@@ -39,7 +39,7 @@ impl Fleet {
                     let is_decisive = is_complete || newest.len() >= DECISIVE_RUNS;
                     // Runs from an earlier round are as new as these, so together they still have no gap.
                     newest.into_iter().for_each(|run| entry.records.runs.insert(run));
-                    if !entry.accept_if_well(is_complete, &self.outages, now) && !is_decisive {
+                    if !entry.accept_if_well(is_complete, &self.memory.outages, now) && !is_decisive {
                         crowded_out.push((*id).to_owned());
                     }
                 }

@@ -115,7 +115,7 @@ impl Report<'_> {
     }
 }
 
-fn describe_run(run: &Run) -> String {
+pub(super) fn describe_run(run: &Run) -> String {
     let trigger = if run.is_automatic() { "" } else { "manual run, " };
     let took =
         run.ended_at().map(|ended| format!(" after {}", format_elapsed(ended.since(run.ready_since()))));
@@ -131,7 +131,7 @@ const fn state_word(run: &Run) -> &'static str {
     }
 }
 
-const fn tone(status: Status) -> Tone {
+pub(crate) const fn tone(status: Status) -> Tone {
     match status {
         Status::Page => Tone::Bad,
         Status::Warning | Status::Unknown => Tone::Warning,

@@ -85,7 +85,7 @@ impl Report<'_> {
     }
 }
 
-fn heading(status: Status) -> String {
+pub(crate) fn heading(status: Status) -> String {
     status_word(status).to_uppercase()
 }
 

@@ -7,17 +7,15 @@ use serde_json::json;
 use crate::seeds::{Seed, seed};
 use quorate_engines::airflow::reader::translate_responses;
 use quorate_pipelines::{Notice, Settings, Status, judge, replay};
-use quorate_runtime::config_file::ConfigText;
 use quorate_types::UnixMillis;
-use quorate_watch::parse_overrides;
+use quorate_watch::WatchFile;
 
 /// 2026-03-10.
 const NOW: UnixMillis = UnixMillis::new(1_773_100_800_000);
 
 pub fn fuzz_pipelines(bytes: &[u8]) {
-    if let Err(error) =
-        parse_overrides(ConfigText { file: "fuzz.toml", text: &String::from_utf8_lossy(bytes) })
-    {
+    let file = WatchFile::parse("fuzz.toml".as_ref(), &String::from_utf8_lossy(bytes));
+    if let Err(error) = file.and_then(|file| file.check_delivery()) {
         assert!(error.to_string().starts_with("fuzz.toml"), "an error names its file: {error}");
     }
     for (dag, records) in translate_responses(bytes, NOW) {

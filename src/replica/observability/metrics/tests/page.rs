@@ -23,7 +23,7 @@ const PAGE_INTRODUCTION: &str = "\
 # Metrics
 
 `/metrics` serves these metrics in the OpenMetrics text format. See [On call](on-call.md#set-up-alerts) for what to alert on. Counters
-start at zero in each process. A replica's counters include the blocks that it replays from its journal.
+start at zero in each process. A replica's counters include the blocks that it replays from its journal. A watcher has [gauges of pipelines](watch.md#gauges).
 ";
 
 /// The page's table rows, keyed by metric name.
@@ -100,6 +100,12 @@ async fn the_page_lists_every_metric_and_the_docs_mention_no_others() {
     }
     let committed = fs::read_to_string(root.join(METRICS_PAGE_PATH)).expect("it is committed");
     assert!(committed == page, "{METRICS_PAGE_PATH} is out of date: run `just references` to regenerate it");
+
+    let watch_guide = fs::read_to_string(root.join("docs/watch.md")).expect("it is committed");
+    for name in quorate_watch::gauge_names().map(|name| format!("`{name}`")) {
+        assert!(watch_guide.contains(&name), "docs/watch.md does not list {name}");
+        page.push_str(&name);
+    }
 
     let manual =
         fs::read_dir(root.join("docs")).expect("it is there").map(|page| page.expect("it is listed").path());

@@ -1,0 +1,96 @@
+//! Decides whether a command asks a watcher instead of replicas, and sends its requests.
+//!
+//! Invariant: without `--watcher`, a command asks a watcher only if it would otherwise find no replica.
+
+use std::time::Duration;
+
+use anyhow::anyhow;
+use serde::{Deserialize, de::DeserializeOwned};
+
+use crate::{Failure, common::connection::ClusterFlags};
+use quorate_client::access::{DEV_REPLICA_URLS, DIRECTORY_VARIABLE};
+use quorate_explain::text::escape_line;
+use quorate_runtime::http::client::{HttpClient, ResponseLimits};
+use quorate_watch::DEFAULT_WATCH_ADDRESS;
+
+const PROBE_LIMITS: ResponseLimits = ResponseLimits { timeout: Duration::from_secs(3), body_bytes: 4_096 };
+/// The size is enough for an incident of each of 10,000 pipelines.
+const LIMITS: ResponseLimits =
+    ResponseLimits { timeout: Duration::from_secs(20), body_bytes: 32 * 1024 * 1024 };
+
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(crate) struct WatcherFlag {
+    /// Ask the `quorate watch` at this URL instead of replicas [default: the one at 127.0.0.1:7400, if no cluster is set up]
+    #[arg(long, env = "QUORATE_WATCHER", hide_env_values = true, value_name = "URL")]
+    watcher: Option<String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct WatcherClient {
+    pub(crate) client: HttpClient,
+    pub(crate) url: String,
+}
+
+impl WatcherFlag {
+    pub(crate) async fn connect(&self, cluster: &ClusterFlags) -> Result<Option<WatcherClient>, Failure> {
+        let url = match &self.watcher {
+            Some(url) => url.trim_end_matches('/').to_owned(),
+            None if is_only_local_service(cluster).await => format!("http://{DEFAULT_WATCH_ADDRESS}"),
+            None => return Ok(None),
+        };
+        Ok(Some(WatcherClient { client: cluster.access.reach.client(std::slice::from_ref(&url))?, url }))
+    }
+}
+
+/// Returns whether a watcher runs at its default address, and the user has neither named a cluster nor started `quorate dev`.
+async fn is_only_local_service(cluster: &ClusterFlags) -> bool {
+    #[derive(Deserialize)]
+    struct Liveness {
+        service: String,
+    }
+
+    let names_team = std::env::var_os(DIRECTORY_VARIABLE).is_some_and(|path| !path.is_empty());
+    if names_team || !cluster.replicas.is_empty() || cluster.access.root.is_some() {
+        return false;
+    }
+    let client = HttpClient::new();
+    let Ok(response) = client.get(&format!("http://{DEFAULT_WATCH_ADDRESS}/livez"), PROBE_LIMITS).await
+    else {
+        return false;
+    };
+    if !serde_json::from_slice(&response.body).is_ok_and(|Liveness { service }| service == "watch") {
+        return false;
+    }
+    for url in DEV_REPLICA_URLS {
+        if client.get(&format!("{url}/livez"), PROBE_LIMITS).await.is_ok() {
+            return false;
+        }
+    }
+    true
+}
+
+impl WatcherClient {
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
+        #[derive(Deserialize)]
+        struct ErrorBody {
+            error: String,
+        }
+
+        let response = self.client.get(&format!("{}{path}", self.url), LIMITS).await.map_err(|error| {
+            Failure::operation_error(error)
+                .with_hint("check that `quorate watch` is running, and listens at this address")
+        })?;
+        let not_a_watcher =
+            || anyhow!("{} responded with {}, but not as a watcher does", self.url, response.status);
+        if response.status.is_success() {
+            return serde_json::from_slice(&response.body)
+                .map_err(|_| Failure::operation_error(not_a_watcher()));
+        }
+        let error = serde_json::from_slice(&response.body)
+            .map_or_else(|_| not_a_watcher(), |ErrorBody { error }| anyhow!("{}", escape_line(&error)));
+        Err(match response.status.as_u16() {
+            401 | 403 => Failure::refusal_error(error).with_hint("pass the token with --token-file"),
+            _ => Failure::operation_error(error),
+        })
+    }
+}

@@ -1,0 +1,150 @@
+//! `quorate watch`: keeps the verdicts of `quorate scan` current, and pages for the pipelines that are broken.
+//!
+//! This module only passes the flags and the file to the watcher. Invariant: it exits with code 0 only after a shutdown request.
+
+use std::{net::SocketAddr, path::PathBuf};
+
+use anyhow::anyhow;
+
+use crate::{
+    ClientFlags, ExitCode, Failure,
+    common::engine::{EngineLoginArgs, ProxyArgs, ReadableEngine, web_address},
+    output::CliOutput,
+};
+use quorate_api::listener::{ListenerConfig, ListenerFlags};
+use quorate_runtime::{
+    lifecycle::{notify_ready, wait_for_shutdown_request},
+    telemetry::{self, TelemetryConfig},
+};
+use quorate_watch::{
+    DEFAULT_WATCH_ADDRESS, EngineName, EngineSettings, MetricsTarget, StartError, WatchFile, WatchSettings,
+    Watcher,
+};
+
+const HELP_EXAMPLES: &str = "\
+Examples:
+  quorate watch --engine airflow --url https://airflow.example --user viewer --password-file password \\
+      --webhook-url-file slack.url
+  quorate config example --watch > watch.toml
+  quorate watch --config watch.toml
+      several engines, PagerDuty or Alertmanager, routes and deadlines
+
+It reads Airflow 2.10 or later with a Viewer's login every 30 s, and changes nothing. `quorate status`, `why`, `silence` \
+and `test-page` work against it. docs/watch.md is the guide.
+
+Exit codes: 0 shut down on request, 1 its state or its address is in use, 2 usage error, 78 a file is invalid. An engine \
+that cannot be read causes a page, and no exit.";
+
+/// Page for each broken pipeline in an engine, with a read-only login
+#[derive(Debug, clap::Args)]
+#[command(after_help = HELP_EXAMPLES)]
+pub(crate) struct WatchArgs {
+    /// The engine to watch
+    #[arg(long, value_name = "NAME", requires = "url", required_unless_present = "config")]
+    engine: Option<ReadableEngine>,
+    /// URL of the engine's web interface, with its path prefix if it has one
+    #[arg(long, value_name = "URL", requires = "engine")]
+    url: Option<String>,
+    /// File with the URL of a Slack-compatible webhook, which gets the pages and warnings
+    #[arg(long, value_name = "FILE")]
+    webhook_url_file: Option<PathBuf>,
+    /// TOML file with engines, destinations, routes and deadlines; flags override its settings
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Directory for the open incidents and silences [default: ~/.local/state/quorate/watch]
+    #[arg(long, value_name = "DIR")]
+    state_dir: Option<PathBuf>,
+    /// Address on which to serve the page, the API and /metrics [default: 127.0.0.1:7400]
+    #[arg(long, value_name = "ADDRESS")]
+    http: Option<SocketAddr>,
+    /// Also post the gauges to this replica or relay; --ca and --token-file apply to it
+    #[arg(long, value_name = "URL")]
+    metrics_to: Option<String>,
+    #[command(flatten)]
+    listener: ListenerFlags,
+    #[command(flatten, next_help_heading = "Engine connection")]
+    login: EngineLoginArgs,
+    #[command(flatten)]
+    proxy: ProxyArgs,
+    #[command(flatten)]
+    reach: ClientFlags,
+}
+
+pub(crate) async fn run(arguments: WatchArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    let settings = arguments.into_settings()?;
+    let config = TelemetryConfig { service_instance: "watch".to_owned(), ..TelemetryConfig::default() };
+    let telemetry = telemetry::init(&config).map_err(Failure::usage_error)?;
+    let watcher = Watcher::start(settings).await.map_err(|error| match error {
+        StartError::InUse(_) | StartError::Listen(_) => Failure::operation_error(error),
+        StartError::Engine { .. } | StartError::StateDirectory { .. } | StartError::Listener(_) => {
+            Failure::config_error(error)
+        }
+    })?;
+    // A closed terminal must not stop the pages.
+    drop(output.human_line(format_args!("watching, and listening on {}", watcher.url())));
+    if !watcher.has_destinations() {
+        drop(output.warn(
+            "no destination is set, so a page reaches nobody; pass --webhook-url-file, or see docs/paging.md",
+        ));
+    }
+    notify_ready();
+    watcher.run(wait_for_shutdown_request()).await;
+    telemetry.shutdown().await;
+    Ok(ExitCode::Done)
+}
+
+impl WatchArgs {
+    fn into_settings(self) -> Result<WatchSettings, Failure> {
+        let file = self.config.as_deref().map(WatchFile::read).transpose().map_err(Failure::config_error)?;
+        let mut file = file.unwrap_or_default();
+        let engines = self.choose_engines(&file)?;
+        if let Some(path) = &self.webhook_url_file {
+            file.webhook_url_file = Some(std::path::absolute(path).map_err(Failure::usage_error)?);
+        }
+        let delivery = file.read_delivery().map_err(Failure::config_error)?;
+        let own_directory =
+            || Some(quorate_client::user_directory("XDG_STATE_HOME", ".local/state")?.join("watch"));
+        let state_dir = self.state_dir.or(file.state_dir).or_else(own_directory);
+        let state_dir = state_dir.ok_or_else(|| {
+            Failure::usage_error(anyhow!("there is no home directory, so pass --state-dir"))
+        })?;
+        let reach = self.reach.with_defaults(file.metrics_ca_file, file.metrics_token_file);
+        let metrics_to = match self.metrics_to.or(file.metrics_to) {
+            Some(url) => Some(MetricsTarget { client: reach.client(std::slice::from_ref(&url))?, url }),
+            None => None,
+        };
+        let listener = ListenerConfig {
+            tls: self.listener.tls_files().or(file.listener.tls),
+            tokens: self.listener.tokens.or(file.listener.tokens),
+        };
+        let http = self.http.or(file.http).unwrap_or(DEFAULT_WATCH_ADDRESS);
+        Ok(WatchSettings {
+            engines,
+            overrides: file.overrides,
+            delivery,
+            state_dir,
+            http,
+            listener,
+            metrics_to,
+        })
+    }
+
+    fn choose_engines(&self, file: &WatchFile) -> Result<Vec<EngineSettings>, Failure> {
+        match (&self.url, file.engines.is_empty()) {
+            (Some(url), true) => {
+                let url = web_address(url)?;
+                // This reports a mistake in terms of the flags.
+                self.login.open(url, &self.proxy)?;
+                Ok(vec![EngineSettings {
+                    name: EngineName::default(),
+                    access: self.login.access(url, &self.proxy),
+                }])
+            }
+            (None, false) => Ok(file.engines.clone()),
+            (Some(_), false) => Err(Failure::usage_error(anyhow!("both --url and the file name an engine"))
+                .with_hint("remove the flags, and add an [[engine]] table for each engine")),
+            (None, true) => Err(Failure::config_error(anyhow!("the file has no [[engine]] table"))
+                .with_hint("add one, or pass --engine and --url")),
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! A watcher's file: its engines, where its pages go, and what a team needs from its pipelines.
+//!
+//! `quorate scan` reads only the last from it. Invariant: an unknown key, and a table that sets nothing, are errors.
+
+mod engine;
+#[cfg(test)]
+mod tests;
+
+pub use engine::{EngineName, EngineSettings};
+
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
+
+use serde::Deserialize;
+use toml::Spanned;
+
+use self::engine::{RawEngine, read_engines};
+use quorate_api::listener::ListenerConfig;
+use quorate_pager::{DestinationText, PagerSettings, PagerText, RouteText};
+use quorate_pipelines::{Override, Settings};
+use quorate_runtime::{
+    config_file::{ConfigError, ConfigText, DurationText},
+    http::server::TlsFiles,
+    text_file,
+};
+
+/// A file with every key, its default and the reason for it.
+pub const WATCH_EXAMPLE: &str = include_str!("watch.example.toml");
+
+/// A file that has been checked. The files that it names have not been read, and their paths are complete.
+#[derive(Debug, Default)]
+pub struct WatchFile {
+    pub engines: Vec<EngineSettings>,
+    pub overrides: Vec<Override>,
+    pub state_dir: Option<PathBuf>,
+    pub http: Option<SocketAddr>,
+    pub listener: ListenerConfig,
+    pub metrics_to: Option<String>,
+    pub metrics_ca_file: Option<PathBuf>,
+    pub metrics_token_file: Option<PathBuf>,
+    pub webhook_url_file: Option<PathBuf>,
+    path: PathBuf,
+    text: String,
+    raw: RawFile,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawFile {
+    state_dir: Option<PathBuf>,
+    http: Option<SocketAddr>,
+    tls_certificate: Option<PathBuf>,
+    tls_key: Option<PathBuf>,
+    tokens: Option<PathBuf>,
+    metrics_to: Option<String>,
+    metrics_ca_file: Option<PathBuf>,
+    metrics_token_file: Option<PathBuf>,
+    webhook_url_file: Option<PathBuf>,
+    heartbeat_url_file: Option<PathBuf>,
+    heartbeat_url_env: Option<String>,
+    send_error_text: Option<bool>,
+    #[serde(default)]
+    engine: Vec<Spanned<RawEngine>>,
+    #[serde(default)]
+    destination: Vec<Spanned<DestinationText>>,
+    #[serde(default)]
+    route: Vec<RouteText>,
+    #[serde(default)]
+    pipeline: Vec<Spanned<RawOverride>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawOverride {
+    name: Option<String>,
+    tag: Option<String>,
+    owner: Option<String>,
+    deadline: Option<Spanned<DurationText>>,
+    every: Option<Spanned<DurationText>>,
+    ignore: Option<bool>,
+    min_allowance: Option<Spanned<DurationText>>,
+    min_period: Option<Spanned<DurationText>>,
+}
+
+impl WatchFile {
+    /// Returns whether a file has keys that only a watcher's file has. An agent's engines have no `type` or `url`.
+    #[must_use]
+    pub fn is_watch_file(path: &Path) -> bool {
+        let Ok(text) = text_file::read(path) else { return false };
+        let has_table = |name: &str| text.lines().any(|line| line.replace([' ', '\t'], "").starts_with(name));
+        if !has_table("[[engine]]") && !has_table("[[pipeline]]") {
+            return false;
+        }
+        // Any reader reports a syntax error in the same way.
+        let table = toml::from_str::<toml::Table>(&text).unwrap_or_default();
+        let mut engines = table.get("engine").and_then(toml::Value::as_array).into_iter().flatten();
+        table.contains_key("pipeline")
+            || engines.any(|engine| engine.get("type").or(engine.get("url")).is_some())
+    }
+
+    pub fn read(path: &Path) -> Result<Self, ConfigError> {
+        let text = text_file::read(path).map_err(|error| {
+            ConfigError::for_whole_file(&path.display().to_string(), format!("cannot be read: {error}"))
+        })?;
+        Self::parse(path, &text)
+    }
+
+    /// Checks the text of the file at `path`. Relative paths in it start at its directory.
+    pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
+        let name = path.display().to_string();
+        let source = ConfigText { file: &name, text };
+        let raw = source.parse::<RawFile>()?;
+        let directory = path.with_file_name("");
+        let beside = |file: &Option<PathBuf>| file.as_ref().map(|file| directory.join(file));
+        if raw.tls_certificate.is_some() != raw.tls_key.is_some() {
+            return Err(ConfigError::for_whole_file(
+                &name,
+                "set both `tls_certificate` and `tls_key`, or neither",
+            ));
+        }
+        if raw.heartbeat_url_file.is_some() && raw.heartbeat_url_env.is_some() {
+            return Err(ConfigError::for_whole_file(
+                &name,
+                "set either `heartbeat_url_file` or `heartbeat_url_env`, not both",
+            ));
+        }
+        let tls = beside(&raw.tls_certificate).zip(beside(&raw.tls_key));
+        Ok(Self {
+            engines: read_engines(&raw.engine, source, &directory)?,
+            overrides: raw
+                .pipeline
+                .iter()
+                .map(|table| read_override(table, source))
+                .collect::<Result<_, _>>()?,
+            state_dir: beside(&raw.state_dir),
+            http: raw.http,
+            listener: ListenerConfig {
+                tls: tls.map(|(certificate, key)| TlsFiles { certificate, key }),
+                tokens: beside(&raw.tokens),
+            },
+            metrics_to: raw.metrics_to.clone(),
+            metrics_ca_file: beside(&raw.metrics_ca_file),
+            metrics_token_file: beside(&raw.metrics_token_file),
+            webhook_url_file: raw.webhook_url_file.clone(),
+            path: path.to_owned(),
+            text: text.to_owned(),
+            raw,
+        })
+    }
+
+    /// Checks the destinations and routes, without reading their secrets.
+    pub fn check_delivery(&self) -> Result<(), ConfigError> {
+        self.pager_text(&self.path.display().to_string()).check()
+    }
+
+    /// Checks the destinations and routes, and reads their secrets.
+    pub fn read_delivery(&self) -> Result<PagerSettings, ConfigError> {
+        self.pager_text(&self.path.display().to_string()).read(&self.path.with_file_name(""))
+    }
+
+    pub(crate) fn routes(&self) -> Vec<quorate_paging::Route> {
+        self.raw.route.iter().map(RouteText::to_route).collect()
+    }
+
+    fn pager_text<'a>(&'a self, file: &'a str) -> PagerText<'a> {
+        PagerText {
+            source: ConfigText { file, text: &self.text },
+            destinations: &self.raw.destination,
+            routes: &self.raw.route,
+            webhook_url_file: self.webhook_url_file.as_deref(),
+            heartbeat_url_file: self.raw.heartbeat_url_file.as_deref(),
+            heartbeat_url_env: self.raw.heartbeat_url_env.as_deref(),
+            send_error_text: self.raw.send_error_text,
+        }
+    }
+}
+
+fn read_override(table: &Spanned<RawOverride>, source: ConfigText<'_>) -> Result<Override, ConfigError> {
+    let duration = |text: &Option<Spanned<DurationText>>| match text {
+        Some(text) if text.get_ref().0 < Settings::MIN_DURATION => {
+            Err(source.error(text.span(), "the duration must be at least 1s"))
+        }
+        Some(_) | None => Ok(text.as_ref().map(|text| text.get_ref().0)),
+    };
+    let RawOverride { name, tag, owner, deadline, every, ignore, min_allowance, min_period } =
+        table.get_ref();
+    let settings = Override {
+        deadline: duration(deadline)?,
+        every: duration(every)?,
+        ignore: *ignore,
+        min_allowance: duration(min_allowance)?,
+        min_period: duration(min_period)?,
+        ..Override::default()
+    };
+    if settings == Override::default() {
+        return Err(
+            source.error(table.span(), "this table sets nothing; add `deadline`, `every` or `ignore`")
+        );
+    }
+    Ok(Override { name: name.clone(), tag: tag.clone(), owner: owner.clone(), ..settings })
+}

@@ -1,0 +1,143 @@
+//! The `[[engine]]` tables of a watcher's file.
+//!
+//! Invariant: names are unique and plain, because they are part of the keys of pages.
+
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+};
+
+use serde::Deserialize;
+use toml::Spanned;
+
+use quorate_engines::{EngineAccess, SecretSource, web_address};
+use quorate_runtime::{
+    config_file::{ConfigError, ConfigText},
+    http::client::is_confidential,
+};
+
+/// The name of an engine that is given none.
+const DEFAULT_NAME: &str = "airflow";
+/// The most engines of one watcher. One task reads them all.
+const MAX_ENGINES: usize = 64;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EngineSettings {
+    pub name: EngineName,
+    pub access: EngineAccess,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EngineName(String);
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawEngine {
+    name: Option<String>,
+    #[serde(rename = "type")]
+    kind: RawKind,
+    url: String,
+    user: Option<String>,
+    password_file: Option<PathBuf>,
+    password_env: Option<String>,
+    token_file: Option<PathBuf>,
+    token_env: Option<String>,
+    ca_file: Option<PathBuf>,
+    header_file: Option<PathBuf>,
+    #[serde(default)]
+    allow_http: bool,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum RawKind {
+    Airflow,
+}
+
+impl EngineName {
+    /// Returns the name unless it is the default, which would tell a reader nothing.
+    pub(crate) fn qualifier(&self) -> Option<&str> {
+        (self.0 != DEFAULT_NAME).then_some(&self.0)
+    }
+
+    pub(crate) fn pipeline_key(&self, id: &str) -> String {
+        format!("pipeline/{self}/{id}")
+    }
+}
+
+impl Default for EngineName {
+    fn default() -> Self {
+        Self(DEFAULT_NAME.to_owned())
+    }
+}
+
+impl fmt::Display for EngineName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+pub(super) fn read_engines(
+    tables: &[Spanned<RawEngine>],
+    source: ConfigText<'_>,
+    directory: &Path,
+) -> Result<Vec<EngineSettings>, ConfigError> {
+    let mut engines: Vec<EngineSettings> = Vec::new();
+    for table in tables {
+        let error = |message: &str| source.error(table.span(), message);
+        let engine = table.get_ref().read(directory).map_err(error)?;
+        if engines.iter().any(|known| known.name == engine.name) {
+            return Err(error(&format!(
+                "two engines are called {}; give this one another `name`",
+                engine.name
+            )));
+        }
+        if engines.len() == MAX_ENGINES {
+            return Err(error(&format!("there can be at most {MAX_ENGINES} engines")));
+        }
+        engines.push(engine);
+    }
+    Ok(engines)
+}
+
+impl RawEngine {
+    fn read(&self, directory: &Path) -> Result<EngineSettings, &'static str> {
+        let RawKind::Airflow = self.kind;
+        let name = self.name.clone().map(EngineName).unwrap_or_default();
+        let is_plain = |character: char| character.is_ascii_alphanumeric() || "-_.".contains(character);
+        if !(1..=64).contains(&name.0.len()) || !name.0.chars().all(is_plain) {
+            return Err("name: use up to 64 letters, digits, `-`, `_` and `.`");
+        }
+        let url = web_address(&self.url)
+            .ok_or("url: it has a login, which every link would show; use `user` and `password_file`")?;
+        if !url.starts_with("https://") && !url.starts_with("http://") {
+            return Err("url: it must start with https:// or http://");
+        }
+        let beside = |file: &Option<PathBuf>| file.as_ref().map(|file| directory.join(file));
+        let files =
+            [&self.password_file, &self.token_file].into_iter().filter_map(beside).map(SecretSource::File);
+        let variables =
+            self.password_env.iter().chain(&self.token_env).cloned().map(SecretSource::Environment);
+        let mut secrets = Vec::from_iter(files.chain(variables));
+        if secrets.len() > 1 {
+            return Err("set only one of `password_file`, `password_env`, `token_file` and `token_env`");
+        }
+        if self.user.is_some() != (self.password_file.is_some() || self.password_env.is_some()) {
+            return Err("set `user` together with `password_file` or `password_env`");
+        }
+        if (!secrets.is_empty() || self.header_file.is_some()) && !self.allow_http && !is_confidential(url) {
+            return Err(
+                "the credentials would be sent unencrypted; use https://, or set `allow_http = true` if you trust the network",
+            );
+        }
+        let access = EngineAccess {
+            url: url.to_owned(),
+            user: self.user.clone(),
+            secret: secrets.pop(),
+            ca_file: beside(&self.ca_file),
+            header_file: beside(&self.header_file),
+            allows_http: self.allow_http,
+        };
+        Ok(EngineSettings { name, access })
+    }
+}

@@ -1,0 +1,51 @@
+//! Tests the watcher's file.
+
+use std::path::Path;
+
+use super::{WATCH_EXAMPLE, WatchFile};
+use quorate_engines::SecretSource;
+use quorate_runtime::config_file::ConfigError;
+use quorate_types::Millis;
+
+const ENGINE: &str = "[[engine]]\ntype = 'airflow'\nurl = 'https://airflow.example'\n";
+
+fn parse(text: &str) -> Result<WatchFile, ConfigError> {
+    let file = WatchFile::parse(Path::new("etc/watch.toml"), text)?;
+    file.check_delivery()?;
+    Ok(file)
+}
+
+#[test]
+fn the_example_is_read_with_paths_that_start_at_its_directory() {
+    let example = parse(WATCH_EXAMPLE).unwrap();
+    assert_eq!(example.overrides[0].every, Some(Millis::from_secs(93_600)));
+    assert_eq!(example.state_dir, Some("etc/watch-state".into()));
+    assert_eq!(example.engines[0].access.secret, Some(SecretSource::File("etc/airflow.password".into())));
+}
+
+#[test]
+fn a_mistake_is_named_with_its_line() {
+    let engine = |more: &str| format!("{ENGINE}{more}");
+    for (text, expected) in [
+        (
+            "[[pipeline]]\ndedline = '2h'".to_owned(),
+            ":2:1: `dedline` is not known here; did you mean `deadline`?",
+        ),
+        ("[[pipeline]]\nevery = '0'".to_owned(), ":2:9: the duration must be at least 1s"),
+        ("[[pipeline]]\nname = 'etl'".to_owned(), ":1:1: this table sets nothing"),
+        (engine(ENGINE), ":4:1: two engines are called airflow"),
+        (engine("name = 'a/b'"), ":1:1: name: use up to 64 letters"),
+        (engine("user = 'viewer'"), ":1:1: set `user` together with"),
+        (engine("token_file = 'a'\ntoken_env = 'B'"), ":1:1: set only one of"),
+        (
+            engine("token_env = 'B'").replace("https", "http"),
+            ":1:1: the credentials would be sent unencrypted",
+        ),
+        (engine("").replace("//", "//me:secret@"), ":1:1: url: it has a login"),
+        (engine("[[route]]\nto = ['pager']"), ":5:6: to: no destination is called \"pager\""),
+        ("tls_key = 'key'".to_owned(), "set both `tls_certificate` and `tls_key`"),
+    ] {
+        let error = parse(&text).expect_err(&text).to_string();
+        assert!(error.contains(expected) && !error.contains("secret@"), "{error}");
+    }
+}

@@ -1,0 +1,77 @@
+//! Asks the engine for the causes of problems.
+//!
+//! Invariant: a cause only improves a message, so a watcher spends a bounded time on them.
+
+use std::time::Duration;
+
+use super::{Entry, Fleet, Progress, Stage, gather::gather};
+use quorate_pipelines::{Reason, Status};
+use quorate_types::Millis;
+
+/// The most causes that a watcher reads in one poll. Each takes two requests.
+const MAX_CAUSES_PER_POLL: usize = 8;
+/// How long a watcher waits for one cause.
+const CAUSE_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long a cause is kept while the problem stays the same.
+const CAUSE_LIFETIME: Millis = Millis::from_secs(10 * 60);
+
+/// The properties of a problem whose change calls for a new look at its cause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Symptom {
+    reason: Reason,
+    has_failed_run: bool,
+    has_load_error: bool,
+}
+
+impl Symptom {
+    fn of(entry: &Entry) -> Option<Self> {
+        Some(Self {
+            reason: entry.verdict()?.problems.first()?.reason,
+            has_failed_run: entry.run_to_inspect().is_some_and(|run| run.failed_at().is_some()),
+            has_load_error: entry.dag.load_error.is_some(),
+        })
+    }
+}
+
+impl Fleet {
+    /// Asks the engine for the cause of each problem.
+    pub async fn find_causes(&mut self, progress: &dyn Fn(Progress)) {
+        let unwell = self.entries().filter(|entry| entry.status() <= Status::Warning);
+        let ids = Vec::from_iter(unwell.map(|entry| entry.dag.id.clone()));
+        self.read_causes(&ids, Duration::MAX, progress).await;
+    }
+
+    /// Asks for a few causes: first those of new problems, and of these the worst and most recent.
+    pub(crate) async fn refresh_causes(&mut self) {
+        let mut wanted = Vec::new();
+        for (id, entry) in &mut self.entries {
+            let symptom = Symptom::of(entry);
+            if entry.cause_read.take_if(|(read_for, _)| Some(*read_for) != symptom).is_some() {
+                entry.cause = Ok(None);
+            }
+            let read_at = entry.cause_read.map(|(_, at)| at);
+            if symptom.is_some() && read_at.is_none_or(|at| self.listed_at.since(at) >= CAUSE_LIFETIME) {
+                let newest_first = std::cmp::Reverse(entry.problem_start());
+                wanted.push((read_at, entry.status(), newest_first, id.clone()));
+            }
+        }
+        wanted.sort_unstable();
+        let ids = Vec::from_iter(wanted.into_iter().take(MAX_CAUSES_PER_POLL).map(|(.., id)| id));
+        self.read_causes(&ids, CAUSE_TIMEOUT, &|_| ()).await;
+    }
+
+    async fn read_causes(&mut self, ids: &[String], timeout: Duration, progress: &dyn Fn(Progress)) {
+        let read = async |id: &String| {
+            let entry = &self.entries[id];
+            let cause = self.reader.find_cause(&entry.dag, &entry.records.runs, entry.run_to_inspect());
+            tokio::time::timeout(timeout, cause).await.unwrap_or(Ok(None))
+        };
+        let on_done = |done| progress(Progress { stage: Stage::Causes, done, total: ids.len() });
+        let causes = gather(ids.iter().map(read), on_done).await;
+        for (id, cause) in ids.iter().zip(causes) {
+            let entry = self.entries.get_mut(id).expect("the IDs come from the entries");
+            entry.cause = cause;
+            entry.cause_read = Symptom::of(entry).map(|symptom| (symptom, self.listed_at));
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! What a fleet has seen, and the engine forgets or does not tell: pauses, outages, missed runs and the last successes.
+//!
+//! Invariant: it has no verdicts, and at most one run of each pipeline.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Entry, Fleet};
+use quorate_pipelines::{Interval, Pause, Run, Status};
+use quorate_types::UnixMillis;
+
+/// The most outages to remember. Older ones matter only to a pipeline that has paged long ago.
+const MAX_OUTAGES: usize = 1_000;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct FleetMemory {
+    /// When the latest list of pipelines was requested. It is zero before the first.
+    pub(super) listed_at: UnixMillis,
+    pub(crate) outages: Vec<Interval>,
+    pipelines: BTreeMap<String, PipelineMemory>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct PipelineMemory {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pauses: Vec<Pause>,
+    /// The due time of a run that the engine has not created. Airflow moves its own forward.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    missed: Option<UnixMillis>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    created: Option<UnixMillis>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    success: Option<Run>,
+}
+
+impl FleetMemory {
+    pub(crate) fn start_outage(&mut self, start: UnixMillis) {
+        if self.outages.last().is_none_or(|latest| latest.end.is_some()) {
+            self.outages.push(Interval { start, end: None });
+        }
+        if self.outages.len() > MAX_OUTAGES {
+            self.outages.remove(0);
+        }
+    }
+
+    pub(super) fn end_outage(&mut self, end: UnixMillis) {
+        if let Some(latest) = self.outages.last_mut() {
+            latest.end.get_or_insert(end);
+        }
+    }
+
+    /// Completes a new entry. A pause or resume that is not remembered happened between `previous` and `now`.
+    pub(super) fn recall(&self, mut entry: Entry, previous: UnixMillis, now: UnixMillis) -> Entry {
+        let Some(known) = self.pipelines.get(&entry.dag.id) else { return entry };
+        entry.records.pauses.clone_from(&known.pauses);
+        entry.records.next_due = known.missed;
+        entry.records.created = known.created;
+        entry.remembered_success.clone_from(&known.success);
+        let was_paused = known.pauses.iter().any(|pause| pause.during.end.is_none());
+        entry.record_pause_change(was_paused, entry.dag.is_paused, previous, now);
+        entry
+    }
+}
+
+impl Fleet {
+    /// Brings the memory up to date. `may_return` says whether to keep a pipeline that the engine no longer lists.
+    pub(crate) fn remember(&mut self, may_return: impl Fn(&str) -> bool) {
+        let now = self.listed_at;
+        self.memory.pipelines.retain(|id, _| may_return(id));
+        for (id, entry) in &mut self.entries {
+            if let Some(verdict) = entry.verdict() {
+                let lacks_creation_time = verdict.status == Status::Unknown;
+                let runs = &entry.records.runs;
+                let manual = runs.iter().rfind(|run| run.succeeded_at().is_some());
+                entry.remembered_success = runs.automatic_successes().next_back().or(manual).cloned();
+                // The pipeline has existed at least since now.
+                if lacks_creation_time {
+                    entry.records.created = Some(now);
+                    entry.rejudge(&self.memory.outages, now);
+                }
+            }
+            let known = PipelineMemory {
+                pauses: entry.records.pauses.clone(),
+                missed: entry.records.next_due.filter(|due| *due <= now),
+                created: entry.records.created,
+                success: entry.remembered_success.clone(),
+            };
+            self.memory.pipelines.insert(id.clone(), known);
+        }
+    }
+}

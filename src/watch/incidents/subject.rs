@@ -1,0 +1,145 @@
+//! The one incident of a pipeline, and how people were notified of it.
+//!
+//! [`Alerts`] decides when it warns and pages. Invariant: a pipeline that cannot be read keeps its incident.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Finding, MIN_PAGING_UNKNOWN, Sighting};
+use quorate_paging::{Ending, Health, Input, Labels, Message, Urgency};
+use quorate_pipelines::{Alerts, Notice, Status, Verdict};
+use quorate_types::{Millis, UnixMillis};
+
+/// How long a pipeline must be missing from its engine to count as removed. A deploy can hide it briefly.
+const MIN_ABSENCE: Millis = Millis::from_secs(5 * 60);
+/// A pipeline that has been broken for this long, and for [`DORMANT_PERIODS`], is taken to be abandoned.
+const MIN_DORMANCY: Millis = Millis::from_secs(30 * 86_400);
+const DORMANT_PERIODS: u64 = 3;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Tracked {
+    alerts: Alerts,
+    /// Whether its records can be read.
+    reads: Health,
+    was_paused: bool,
+    absent_since: Option<UnixMillis>,
+    pub(super) open: Option<Open>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Open {
+    pub(super) urgency: Urgency,
+    pub(super) announcement: Announcement,
+    pub(super) subject: Labels,
+    pub(super) message: Message,
+}
+
+/// How people are notified of an incident at its present urgency.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Announcement {
+    Page,
+    Warning {
+        at: UnixMillis,
+    },
+    /// It is part of the first start's summary.
+    InSummary,
+    /// The first start's summary lists it, but does not page for it.
+    Dormant,
+    /// It is a warning that follows a page, or waits for the daily limit.
+    None,
+}
+
+impl Tracked {
+    /// Takes the newest sighting. Returns why the page has ended, if it has.
+    pub(super) fn observe(
+        &mut self,
+        sighting: Sighting<'_>,
+        is_first_start: bool,
+        now: UnixMillis,
+    ) -> Option<Ending> {
+        self.absent_since = None;
+        let verdict = match sighting.finding {
+            Finding::Judged(verdict) if verdict.status != Status::Unknown => verdict,
+            Finding::Judged(_) | Finding::Unreadable => {
+                self.observe_unknown(sighting, now);
+                return None;
+            }
+            Finding::Warning => {
+                let new =
+                    if is_first_start { Announcement::InSummary } else { Announcement::Warning { at: now } };
+                let announcement = self.open.as_ref().map_or(new, |open| open.announcement);
+                self.set_open(Urgency::Warning, announcement, sighting);
+                return None;
+            }
+        };
+        let had_page = self.has_page();
+        let was_unknown = std::mem::take(&mut self.reads).is_paging();
+        let was_paused = std::mem::replace(&mut self.was_paused, verdict.is_paused);
+        let notice = self.alerts.update(verdict, now);
+        let announcement = match (notice, &self.open) {
+            (Some(_), _) if is_first_start && is_dormant(verdict, now) => Announcement::Dormant,
+            (Some(_), _) if is_first_start => Announcement::InSummary,
+            (Some(Notice::Page), _) => Announcement::Page,
+            (Some(Notice::Warning), _) => Announcement::Warning { at: now },
+            (None, Some(open)) if self.alerts.is_paging() || !was_unknown => open.announcement,
+            (Some(Notice::PageEnded) | None, _) => Announcement::None,
+        };
+        if !self.alerts.is_paging() && verdict.status != Status::Warning {
+            self.open = None;
+        } else if !self.alerts.is_paging() {
+            self.set_open(Urgency::Warning, announcement, sighting);
+        } else if verdict.status == Status::Page {
+            self.set_open(Urgency::Page, announcement, sighting);
+        }
+        // Otherwise a person has cleared the failed run. The page stays as it is until a run succeeds.
+        (had_page && !self.has_page()).then_some(match verdict.status {
+            Status::Manual | Status::Ignored => Ending::Removed,
+            _ if verdict.is_paused => Ending::Paused,
+            _ if was_paused => Ending::Resumed,
+            Status::Page | Status::Warning | Status::Unknown | Status::Well => Ending::Recovered,
+        })
+    }
+
+    fn observe_unknown(&mut self, mut sighting: Sighting<'_>, now: UnixMillis) {
+        self.reads = self.reads.after(Input::Unknown { page_after: Some(MIN_PAGING_UNKNOWN) }, now);
+        if self.reads.is_paging() && !self.alerts.is_paging() {
+            sighting.message.since = self.reads.since().unwrap_or(now);
+            self.set_open(Urgency::Page, Announcement::Page, sighting);
+        }
+    }
+
+    /// Takes a listing without this subject. Returns why the page has ended, if it has.
+    pub(super) fn observe_absence(&mut self, now: UnixMillis) -> Option<Ending> {
+        let had_page = self.has_page();
+        let since = *self.absent_since.get_or_insert(now);
+        if now.since(since) >= MIN_ABSENCE {
+            *self = Self::default();
+            return had_page.then_some(Ending::Removed);
+        }
+        self.open.take_if(|open| open.urgency == Urgency::Warning);
+        None
+    }
+
+    /// Returns whether forgetting this subject changes nothing.
+    pub(super) fn is_spent(&self, now: UnixMillis) -> bool {
+        self.open.is_none() && self.reads == Health::Healthy && self.alerts.is_spent(now)
+    }
+
+    fn has_page(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| open.urgency == Urgency::Page)
+    }
+
+    fn set_open(&mut self, urgency: Urgency, announcement: Announcement, sighting: Sighting<'_>) {
+        let Sighting { subject, mut message, .. } = sighting;
+        // Some problems have no time in the records, and clearing a run moves that of others forward.
+        if let Some(open) = self.open.as_ref().filter(|open| open.urgency == urgency) {
+            message.since = message.since.min(open.message.since);
+        }
+        self.open = Some(Open { urgency, announcement, subject, message });
+    }
+}
+
+fn is_dormant(verdict: &Verdict, now: UnixMillis) -> bool {
+    let limit = MIN_DORMANCY.max(verdict.norms.period.times(DORMANT_PERIODS));
+    verdict.debt.as_ref().is_some_and(|debt| now.since(debt.clock_start) > limit)
+}

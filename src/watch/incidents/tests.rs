@@ -1,0 +1,229 @@
+//! Tests the incidents on real verdicts, with a restart after every read.
+
+use std::collections::BTreeMap;
+
+use super::{Endings, EngineName, EngineState, Finding, Incidents, Sighting};
+use quorate_paging::{Ending, Labels, Message, Urgency};
+use quorate_pipelines::{Interval, Pause, Pipeline, Run, RunState, Settings, Trigger, judge};
+use quorate_types::UnixMillis;
+
+const SUMMARY: &str = "engine/airflow/first-start";
+const DOWN: &str = "engine/airflow/down";
+const ETL: &str = "pipeline/airflow/etl";
+
+/// Pipelines whose runs are five minutes apart, and so page after 25 minutes.
+#[derive(Default)]
+struct World {
+    incidents: Incidents,
+    pipelines: BTreeMap<&'static str, Pipeline>,
+    unreadable: Vec<&'static str>,
+    endings: Endings,
+}
+
+const fn at(minute: u64) -> UnixMillis {
+    UnixMillis::new(1_800_000_000_000 + minute * 60_000)
+}
+
+impl World {
+    fn with(names: &[&'static str]) -> Self {
+        let mut world = Self::default();
+        for name in names {
+            (0..6).for_each(|index| world.run(name, index * 5, true));
+        }
+        world
+    }
+
+    fn run(&mut self, name: &'static str, minute: u64, succeeds: bool) {
+        let ended = at(minute);
+        let state = if succeeds { RunState::Succeeded { ended } } else { RunState::Failed { ended } };
+        let run =
+            Run { id: minute.to_string(), trigger: Trigger::Schedule, due: ended, queued: ended, state };
+        let pipeline = self.pipelines.entry(name).or_default();
+        pipeline.has_own_trigger = true;
+        pipeline.runs.insert(run);
+    }
+
+    /// Reads the pipelines, and returns the keys to deliver. A warning's key ends in `?`.
+    fn read(&mut self, minute: u64) -> Vec<String> {
+        let judged = |pipeline| judge(pipeline, &Settings::default(), &[], at(minute));
+        let verdicts =
+            BTreeMap::from_iter(self.pipelines.iter().map(|(name, pipeline)| (*name, judged(pipeline))));
+        let sightings = verdicts.iter().map(|(name, verdict)| Sighting {
+            key: EngineName::default().pipeline_key(name),
+            finding: if self.unreadable.contains(name) {
+                Finding::Unreadable
+            } else {
+                Finding::Judged(verdict)
+            },
+            subject: Labels::named(*name),
+            message: message(name, verdict.debt.as_ref().map_or(at(minute), |debt| debt.clock_start)),
+        });
+        self.endings =
+            self.incidents.observe_subjects(&EngineName::default(), sightings.collect(), at(minute));
+        self.restart()
+    }
+
+    fn read_engine(&mut self, minute: u64, state: EngineState) -> Vec<String> {
+        self.endings = self.incidents.observe_engine(&EngineName::default(), state, at(minute));
+        self.restart()
+    }
+
+    fn restart(&mut self) -> Vec<String> {
+        self.incidents = serde_json::from_str(&serde_json::to_string(&self.incidents).unwrap()).unwrap();
+        let incidents = self.incidents.to_deliver(&EngineName::default()).into_iter();
+        let key = |key: &str| key.split('@').next().unwrap().to_owned();
+        incidents.map(|it| key(&it.key) + if it.urgency == Urgency::Page { "" } else { "?" }).collect()
+    }
+
+    fn first_message(&self) -> Message {
+        self.incidents.to_deliver(&EngineName::default()).remove(0).message
+    }
+
+    fn listed(&self) -> Vec<(String, Urgency)> {
+        self.incidents.list(&EngineName::default()).into_iter().map(|it| (it.key, it.urgency)).collect()
+    }
+
+    /// Returns a world in which `etl` has paged at minute 55.
+    fn paging() -> Self {
+        let mut world = Self::with(&["etl"]);
+        assert_eq!(world.read(26), NONE);
+        world.run("etl", 30, false);
+        assert_eq!(world.read(54), [format!("{ETL}?")]);
+        assert_eq!(world.read(55), [ETL]);
+        world
+    }
+}
+
+const NONE: [&str; 0] = [];
+
+fn message(title: &str, since: UnixMillis) -> Message {
+    Message { title: title.to_owned(), since, ..Message::default() }
+}
+
+#[test]
+fn a_warning_becomes_a_page_with_the_same_key_and_start_and_ends_with_a_success() {
+    let mut world = World::paging();
+    assert_eq!(world.listed(), [(ETL.to_owned(), Urgency::Page)]);
+    assert_eq!(world.first_message().since, at(30));
+    world.run("etl", 60, true);
+    assert_eq!(world.read(60), NONE);
+    assert_eq!(world.endings[ETL], Ending::Recovered);
+    // The second warning of a day is listed, and not sent.
+    world.run("etl", 65, false);
+    assert_eq!(world.read(66), NONE);
+    assert_eq!(world.listed(), [(ETL.to_owned(), Urgency::Warning)]);
+    assert_eq!(world.read(90), [ETL]);
+}
+
+#[test]
+fn a_pause_ends_the_page_and_leaves_a_warning_that_is_not_sent() {
+    let mut world = World::paging();
+    let pause = Pause { during: Interval { start: at(56), end: None }, is_by_quorate: false };
+    world.pipelines.get_mut("etl").unwrap().pauses.push(pause);
+    assert_eq!(world.read(57), NONE);
+    assert_eq!(world.endings[ETL], Ending::Paused);
+    assert_eq!(world.listed(), [(ETL.to_owned(), Urgency::Warning)]);
+}
+
+#[test]
+fn clearing_the_failed_run_changes_neither_the_page_nor_its_start() {
+    let mut world = World::paging();
+    let cleared = Run {
+        id: "30".to_owned(),
+        trigger: Trigger::Schedule,
+        due: at(30),
+        queued: at(56),
+        state: RunState::Open,
+    };
+    world.pipelines.get_mut("etl").unwrap().runs.insert(cleared);
+    for minute in [57, 70, 90] {
+        assert_eq!(world.read(minute), [ETL]);
+        assert_eq!(world.first_message().since, at(30));
+    }
+}
+
+#[test]
+fn a_page_outlasts_unreadable_records_and_a_brief_absence_but_not_a_removal() {
+    let mut world = World::paging();
+    world.unreadable.push("etl");
+    assert_eq!(world.read(100), [ETL]);
+    let records = world.pipelines.remove("etl").unwrap();
+    assert_eq!(world.read(101), [ETL]);
+    world.pipelines.insert("etl", records);
+    assert_eq!(world.read(105), [ETL]);
+    world.pipelines.clear();
+    assert_eq!(world.read(106), [ETL]);
+    assert_eq!(world.read(111), NONE);
+    assert_eq!(world.endings[ETL], Ending::Removed);
+    assert!(!world.incidents.is_tracked(ETL));
+}
+
+#[test]
+fn one_unreadable_pipeline_pages_after_ten_minutes_and_no_other_does() {
+    let mut world = World::with(&["etl", "other"]);
+    world.unreadable.push("etl");
+    assert_eq!(world.read(26), NONE);
+    assert_eq!(world.read(35), NONE);
+    assert_eq!(world.read(36), [ETL]);
+    world.unreadable.clear();
+    assert_eq!(world.read(37), NONE);
+    assert_eq!(world.endings[ETL], Ending::Recovered);
+}
+
+#[test]
+fn the_first_start_is_one_page_that_hides_no_later_incident() {
+    let mut world = World::with(&["a", "b", "etl", "well"]);
+    world.run("a", 30, false);
+    world.run("b", 35, false);
+    world.run("etl", 60, false);
+    assert_eq!(world.read(61), [SUMMARY]);
+    let Message { title, related, .. } = world.first_message();
+    assert_eq!(title, "b (and 1 more problem)");
+    assert!(related[0].starts_with("a (since") && related[1].ends_with("; a warning)"), "{related:?}");
+    world.run("a", 65, true);
+    world.run("a", 66, false);
+    world.run("b", 66, false);
+    assert_eq!(world.read(66), [SUMMARY]);
+    assert_eq!(world.read(85), [SUMMARY, ETL]);
+    assert_eq!(world.read(91), [SUMMARY, "pipeline/airflow/a", ETL]);
+    world.run("b", 92, true);
+    assert_eq!(world.read(92), ["pipeline/airflow/a", ETL]);
+    assert_eq!(world.endings[SUMMARY], Ending::Recovered);
+}
+
+#[test]
+fn a_pipeline_that_was_broken_a_month_before_the_first_start_is_only_listed() {
+    let month = 30 * 24 * 60;
+    let mut world = World::with(&["etl"]);
+    world.run("etl", 30, false);
+    assert_eq!(World { pipelines: world.pipelines.clone(), ..World::default() }.read(month + 30), [SUMMARY]);
+    for minute in [month + 31, month + 5_000] {
+        assert_eq!(world.read(minute), [format!("{SUMMARY}?")]);
+        assert_eq!(world.listed(), [(ETL.to_owned(), Urgency::Warning)]);
+    }
+    world.run("etl", month + 5_005, true);
+    assert_eq!(world.read(month + 5_005), NONE);
+    world.run("etl", month + 5_010, false);
+    assert_eq!(world.read(month + 5_010), [format!("{ETL}?")]);
+    assert_eq!(world.read(month + 5_035), [ETL]);
+}
+
+#[test]
+fn an_engine_pages_once_after_three_minutes_whatever_is_down() {
+    let mut world = World::default();
+    let unreadable = |minute| EngineState::Unreadable(message("API", at(minute)));
+    assert_eq!(world.read_engine(10, unreadable(10)), NONE);
+    // One good read among failed ones lets no clock advance, so it is no recovery.
+    assert_eq!(world.read_engine(11, EngineState::Working), NONE);
+    assert_eq!(world.read_engine(12, unreadable(12)), NONE);
+    assert_eq!(world.read_engine(13, unreadable(13)), [DOWN]);
+    assert_eq!(world.read_engine(14, EngineState::ComponentDown(message("scheduler", at(9)))), [DOWN]);
+    for minute in [15, 16] {
+        assert_eq!(world.read_engine(minute, EngineState::ComponentsUnknown), [DOWN]);
+    }
+    assert_eq!(world.read_engine(17, EngineState::Working), [DOWN]);
+    assert_eq!(world.read_engine(18, EngineState::Working), NONE);
+    assert_eq!(world.endings[DOWN], Ending::Recovered);
+    // A scheduler's outage counts from its last heartbeat.
+    assert_eq!(world.read_engine(30, EngineState::ComponentDown(message("scheduler", at(27)))), [DOWN]);
+}

@@ -1,0 +1,157 @@
+//! The answer to `quorate why` for one pipeline: its last runs, what is normal for it, and when it will warn and page.
+//!
+//! Invariant: it describes the watcher's latest read, and sends no request.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::{PipelineReport, format_past, page::describe_run, status_word};
+use crate::{Entry, Fleet};
+use quorate_explain::text::{escape_line, format_date, format_elapsed};
+use quorate_pipelines::{Reason, Run, Status, Verdict};
+use quorate_types::{Millis, UnixMillis};
+
+/// The number of runs to show.
+const SHOWN_RUNS: usize = 10;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(tag = "event", rename = "pipeline")]
+pub struct PipelineExplanation {
+    pub engine: String,
+    pub name: String,
+    /// The verdict, or `page` while an earlier page stays open.
+    pub status: Status,
+    pub is_paused: bool,
+    pub read_at_ms: UnixMillis,
+    pub url: String,
+    pub allowance_ms: Option<Millis>,
+    /// When the pipeline will be late, if no run ends. A failure warns at once.
+    pub warns_at_ms: Option<UnixMillis>,
+    /// When the pipeline will page, if no run succeeds.
+    pub pages_at_ms: Option<UnixMillis>,
+    /// Sentences for people, each with a label.
+    pub details: Vec<(String, String)>,
+    /// The last runs, newest first.
+    pub runs: Vec<Run>,
+}
+
+impl PipelineExplanation {
+    pub(crate) fn new(engine: &str, fleet: &Fleet, entry: &Entry, is_paging: bool) -> Self {
+        let report = PipelineReport::new(fleet, entry);
+        let mut explanation = Self {
+            engine: engine.to_owned(),
+            name: entry.dag.labels.name.clone(),
+            status: if is_paging { Status::Page } else { report.status },
+            is_paused: report.is_paused,
+            read_at_ms: fleet.listed_at,
+            url: report.url.clone(),
+            allowance_ms: None,
+            warns_at_ms: None,
+            pages_at_ms: None,
+            details: Vec::new(),
+            runs: entry.records.runs.iter().rev().take(SHOWN_RUNS).cloned().collect(),
+        };
+        if let Some(summary) = &report.summary {
+            explanation.add("problem", summary);
+        }
+        for (label, text) in report.details(fleet.listed_at) {
+            explanation.add(label, &text);
+        }
+        for error in &entry.invalid_tags {
+            explanation.add("warning", &error.to_string());
+        }
+        match (report.status, entry.verdict()) {
+            (Status::Manual, _) => explanation.add(
+                "to change",
+                "only people or scripts start it; to expect runs, give it a tag such as quorate:every=26h",
+            ),
+            (Status::Ignored, _) => {
+                explanation
+                    .add("to change", "remove its tag quorate:ignore, or `ignore` from the watcher's file");
+            }
+            (_, Some(verdict)) => explanation.add_outlook(fleet, entry, verdict),
+            (_, None) => {}
+        }
+        explanation
+    }
+
+    pub(crate) fn add(&mut self, label: &str, text: &str) {
+        self.details.push((label.to_owned(), text.to_owned()));
+    }
+
+    fn add_outlook(&mut self, fleet: &Fleet, entry: &Entry, verdict: &Verdict) {
+        let now = fleet.listed_at;
+        let allowance = verdict.norms.allowance;
+        let limit = entry.settings.deadline.unwrap_or(verdict.norms.page_limit);
+        self.allowance_ms = Some(allowance);
+        let schedule = entry.dag.schedule.as_deref().unwrap_or("none");
+        self.add(
+            "schedule",
+            &format!("{schedule}; its runs are usually {} apart", format_elapsed(verdict.norms.period)),
+        );
+        self.add("allowance", &format!("{} for a run to succeed", format_elapsed(allowance)));
+        let clock = verdict.debt.as_ref().map(|debt| debt.clock(&entry.records, &fleet.memory.outages, now));
+        let next_due = entry.records.next_due.filter(|due| clock.is_none() && *due > now);
+        let is_stopped = verdict.is_paused || fleet.is_scheduler_down();
+        if !is_stopped {
+            let late_at =
+                clock.filter(|clock| *clock < allowance).map(|clock| now.plus(allowance).minus(clock));
+            self.warns_at_ms = late_at.or(next_due.map(|due| due.plus(allowance)));
+            self.pages_at_ms = verdict.pages_at.into_iter().chain(next_due.map(|due| due.plus(limit))).min();
+        }
+        let has_warned = verdict.problems.iter().any(|it| matches!(it.reason, Reason::Failed | Reason::Late));
+        let warns = match self.warns_at_ms {
+            _ if has_warned => "its warning applies already".to_owned(),
+            Some(at) => format!("when a run fails, or at {} without a success", format_date(at)),
+            None => format!("when a run fails, or has not succeeded after {}", format_elapsed(allowance)),
+        };
+        self.add("warns", &warns);
+        let pages = match self.pages_at_ms {
+            _ if self.status == Status::Page => "its page is open, and ends when a run succeeds".to_owned(),
+            Some(at) => format!("at {} without a success", format_date(at)),
+            None if verdict.is_paused => "not while it is paused".to_owned(),
+            None if is_stopped => "not while the scheduler is down".to_owned(),
+            None => format!("when a run has had no success for {}", format_elapsed(limit)),
+        };
+        self.add("pages", &pages);
+        let change = format!(
+            "the tag quorate:deadline={} pages that long after a run was due; quorate:min_allowance={} warns later",
+            whole_minutes(limit),
+            whole_minutes(allowance.times(2)),
+        );
+        self.add("to change", &change);
+    }
+}
+
+/// Returns a duration as a tag can have it.
+fn whole_minutes(duration: Millis) -> String {
+    match duration.as_millis().div_ceil(60_000) {
+        minutes if minutes.is_multiple_of(60) => format!("{}h", minutes / 60),
+        minutes => format!("{minutes}m"),
+    }
+}
+
+impl fmt::Display for PipelineExplanation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let paused = if self.is_paused { ", paused" } else { "" };
+        write!(
+            f,
+            "{} in {}: {}{paused}",
+            escape_line(&self.name),
+            escape_line(&self.engine),
+            status_word(self.status)
+        )?;
+        for (label, text) in &self.details {
+            write!(f, "\n  {:<11}{}", escape_line(label), escape_line(text))?;
+        }
+        for (index, run) in self.runs.iter().enumerate() {
+            write!(f, "\n  {:<11}{}", if index == 0 { "last runs" } else { "" }, describe_run(run))?;
+        }
+        if self.runs.is_empty() {
+            write!(f, "\n  {:<11}none", "last runs")?;
+        }
+        let now = quorate_runtime::clock::wall_clock();
+        write!(f, "\n  {:<11}{}\n  {}", "read at", format_past(self.read_at_ms, now), escape_line(&self.url))
+    }
+}

@@ -1,0 +1,41 @@
+//! Finds the tables of a watcher's file that select no pipeline, which usually have a mistyped name.
+//!
+//! Invariant: a table without selectors is never reported.
+
+use quorate_paging::{Labels as Subject, Route};
+use quorate_pipelines::{Labels, Override};
+use quorate_runtime::config_file::suggestion_suffix;
+
+pub(crate) fn list_unmatched_tables(overrides: &[Override], pipelines: &[&Labels]) -> Vec<String> {
+    let subjects = Vec::from_iter(pipelines.iter().map(|labels| to_subject(labels, None)));
+    let unmatched = overrides.iter().filter(|table| !pipelines.iter().any(|labels| table.matches(labels)));
+    unmatched.filter_map(|it| describe("pipeline", [&it.name, &it.tag, &it.owner], &subjects)).collect()
+}
+
+pub(crate) fn list_unmatched_routes(routes: &[Route], subjects: &[Subject]) -> Vec<String> {
+    let unmatched = routes.iter().filter(|route| !subjects.iter().any(|subject| route.matches(subject)));
+    unmatched.filter_map(|it| describe("route", [&it.name, &it.tag, &it.owner], subjects)).collect()
+}
+
+/// Returns the values by which routes and silences select a pipeline. `engine` is its engine's name, if there are several.
+pub(crate) fn to_subject(labels: &Labels, engine: Option<&str>) -> Subject {
+    let mut names = vec![labels.name.clone()];
+    names.extend(engine.map(|engine| format!("{engine}/{}", labels.name)));
+    Subject { names, owners: labels.owners.clone(), tags: labels.tags.clone() }
+}
+
+fn describe(table: &str, [name, tag, owner]: [&Option<String>; 3], known: &[Subject]) -> Option<String> {
+    let mut selectors = Vec::new();
+    let mut add = |key: &str, given: &Option<String>, values: fn(&Subject) -> &[String]| {
+        let Some(given) = given else { return };
+        let values = known.iter().flat_map(values).map(String::as_str);
+        let exists = values.clone().any(|value| value == given);
+        let suggestion = if exists { String::new() } else { suggestion_suffix(given, values) };
+        selectors.push(format!("{key} = {given:?}{suggestion}"));
+    };
+    add("name", name, |subject| &subject.names);
+    add("tag", tag, |subject| &subject.tags);
+    add("owner", owner, |subject| &subject.owners);
+    (!selectors.is_empty())
+        .then(|| format!("no pipeline matches the [[{table}]] table with {}", selectors.join(", ")))
+}

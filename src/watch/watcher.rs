@@ -1,0 +1,146 @@
+//! A running watcher: it reads each engine in turn with the others, passes the incidents to the pager, and serves them.
+//!
+//! Invariant: no error of an engine, a destination or the disk stops it once it has started.
+
+mod board;
+mod engine;
+mod export;
+mod server;
+mod state;
+
+use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use tokio::{net::TcpListener, sync::watch};
+
+pub use self::export::MetricsTarget;
+use self::{board::Board, engine::EngineReader, state::WatchState};
+use crate::config::EngineSettings;
+use quorate_api::listener::{ApiListener, ListenerConfig, ListenerSetupError};
+use quorate_disk::FileLock;
+use quorate_engines::AccessError;
+use quorate_pager::PagerSettings;
+use quorate_pipelines::Override;
+use quorate_runtime::http::server::{ListenError, listen};
+
+const LOG_TARGET: &str = "quorate::watch";
+
+/// The address of a watcher that is given none.
+pub const DEFAULT_WATCH_ADDRESS: SocketAddr =
+    SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 7400);
+/// The time between the starts of two reads of an engine.
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
+/// How often the pager is shown that this process still works.
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub struct WatchSettings {
+    pub engines: Vec<EngineSettings>,
+    pub overrides: Vec<Override>,
+    pub delivery: PagerSettings,
+    pub state_dir: PathBuf,
+    pub http: SocketAddr,
+    pub listener: ListenerConfig,
+    pub metrics_to: Option<MetricsTarget>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error("cannot use the login for the engine {name}")]
+    Engine { name: String, source: Box<AccessError> },
+    #[error("cannot write to the state directory {}", path.display())]
+    StateDirectory { path: PathBuf, source: std::io::Error },
+    #[error("another watcher is using {}; stop it, or give this one its own --state-dir and --http", .0.display())]
+    InUse(PathBuf),
+    #[error(transparent)]
+    Listener(#[from] ListenerSetupError),
+    #[error(transparent)]
+    Listen(#[from] ListenError),
+}
+
+#[derive(Debug)]
+pub struct Watcher {
+    board: Arc<Board>,
+    readers: Vec<EngineReader>,
+    api: ApiListener,
+    socket: TcpListener,
+    url: String,
+    metrics_to: Option<MetricsTarget>,
+    _lock: FileLock,
+}
+
+impl Watcher {
+    /// Takes the state directory and the address, and continues to deliver the pages that were open. Reads no engine.
+    pub async fn start(settings: WatchSettings) -> Result<Self, StartError> {
+        let WatchSettings { engines, overrides, delivery, state_dir, http, listener, metrics_to } = settings;
+        let mut logins = Vec::new();
+        for EngineSettings { name, access } in &engines {
+            let failure = |error| StartError::Engine { name: name.to_string(), source: Box::new(error) };
+            logins.push(access.open().map_err(failure)?);
+        }
+        let api = ApiListener::open(&listener, http)?;
+        let lock = state::lock(&state_dir)?;
+        let socket = listen(http).await?;
+        let url = listener.url(socket.local_addr().unwrap_or(http));
+        let (file, state) = WatchState::read(&state_dir, &engines);
+        let mut readers = Vec::new();
+        for (engine, (endpoint, login)) in engines.into_iter().zip(logins) {
+            let memory = state.engines.get(&engine.name.to_string()).cloned().unwrap_or_default();
+            readers.push(EngineReader::new(engine.name, endpoint, login, overrides.clone(), memory));
+        }
+        let snapshots = readers.iter().map(EngineReader::snapshot).collect();
+        let board = Arc::new(Board::start(snapshots, state.sender_id, delivery, file));
+        Ok(Self { board, readers, api, socket, url, metrics_to, _lock: lock })
+    }
+
+    /// Returns the URL of the watcher's page.
+    #[must_use]
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    #[must_use]
+    pub fn has_destinations(&self) -> bool {
+        self.board.pager.has_destinations()
+    }
+
+    /// Runs until `shutdown` completes, and then sends what is due. Open pages stay open.
+    pub async fn run(self, shutdown: impl Future<Output = ()>) {
+        let Self { board, readers, api, socket, metrics_to, _lock, .. } = self;
+        let (stop, stopped) = watch::channel(false);
+        let routes = server::routes(Arc::clone(&board), api.metrics());
+        let server = tokio::spawn(api.serve(socket, routes, stopped));
+        let reading = readers
+            .into_iter()
+            .enumerate()
+            .map(|(index, reader)| follow(reader, index, &board, metrics_to.as_ref()));
+        tokio::select! {
+            () = shutdown => {}
+            _ = join_all(reading) => {}
+            () = keep_publishing(&board) => {}
+        }
+        stop.send_replace(true);
+        board.pager.stop().await;
+        drop(server.await);
+    }
+}
+
+async fn follow(mut reader: EngineReader, index: usize, board: &Board, metrics_to: Option<&MetricsTarget>) {
+    loop {
+        // After a slow read, the next one still waits a moment, so that an engine that struggles is not read without a break.
+        let next = tokio::time::Instant::now() + POLL_INTERVAL;
+        let news = reader.read().await;
+        let snapshot = board.update(index, reader.snapshot(), news);
+        if let Some(target) = metrics_to {
+            board.set_export_error(target.post(&snapshot.gauges()).await.err());
+        }
+        tokio::time::sleep_until(next.max(tokio::time::Instant::now() + POLL_INTERVAL / 6)).await;
+    }
+}
+
+async fn keep_publishing(board: &Board) {
+    loop {
+        tokio::time::sleep(PUBLISH_INTERVAL).await;
+        board.publish();
+    }
+}

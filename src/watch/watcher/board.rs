@@ -1,0 +1,242 @@
+//! The newest state of every engine, which the pager and the HTTP handlers share.
+//!
+//! Invariant: the pager always gets the incidents together with the state that they came from.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use super::{
+    LOG_TARGET,
+    engine::News,
+    state::{EngineMemory, WatchState},
+};
+use crate::{
+    Fleet, PipelineExplanation, Report,
+    config::EngineName,
+    gauges::{Gauge, list_gauges},
+    status::{EngineStatus, ListedIncident, WatchStatus},
+    unmatched::{list_unmatched_routes, list_unmatched_tables, to_subject},
+};
+use quorate_engines::facts::PoolLoad;
+use quorate_pager::{Assessment, Pager, PagerSettings, Sender, StateFile, host_name};
+use quorate_paging::{Incident, Labels, Route, Urgency};
+use quorate_runtime::clock::{Stopwatch, wall_clock};
+use quorate_types::Millis;
+
+/// The age from which a read no longer confirms a gauge. It is three polls.
+const MAX_READ_AGE: Millis = Millis::from_secs(90);
+
+/// One engine after one read.
+#[derive(Debug)]
+pub(super) struct Snapshot {
+    pub(super) name: EngineName,
+    pub(super) memory: EngineMemory,
+    /// The latest pipelines that could be read.
+    pub(super) fleet: Option<Fleet>,
+    pub(super) pools: Vec<PoolLoad>,
+    /// When the latest read ended, and whether it could list the pipelines.
+    pub(super) latest: Option<(Stopwatch, bool)>,
+}
+
+#[derive(Debug)]
+pub(super) struct Board {
+    pub(super) pager: Pager,
+    sender_id: String,
+    routes: Vec<Route>,
+    engines: Mutex<Vec<Arc<Snapshot>>>,
+    /// Why the latest gauges could not be posted.
+    export_error: Mutex<Option<String>>,
+}
+
+impl Snapshot {
+    pub(super) fn incidents(&self) -> Vec<Incident> {
+        self.memory.incidents.list(&self.name)
+    }
+
+    pub(super) fn gauges(&self) -> Vec<Gauge> {
+        let Some((ended, is_readable)) = self.latest else { return Vec::new() };
+        let is_current = is_readable && ended.elapsed() < MAX_READ_AGE;
+        let fleet = self.fleet.as_ref().filter(|_| is_current);
+        let is_paging =
+            |entry: &crate::Entry| self.memory.incidents.is_paging(&self.name.pipeline_key(&entry.dag.id));
+        list_gauges(&self.name.to_string(), fleet, &self.pools, is_paging)
+    }
+
+    fn subjects(&self) -> impl Iterator<Item = Labels> {
+        let entries = self.fleet.iter().flat_map(Fleet::entries);
+        let pipelines = entries.map(|entry| to_subject(&entry.dag.labels, self.name.qualifier()));
+        let others = self.incidents().into_iter().flat_map(|incident| incident.subjects);
+        pipelines.chain(others).chain([Labels::named(self.name.to_string())])
+    }
+}
+
+impl Board {
+    pub(super) fn start(
+        engines: Vec<Arc<Snapshot>>,
+        sender_id: String,
+        delivery: PagerSettings,
+        file: StateFile,
+    ) -> Self {
+        let host = host_name().map_or_else(String::new, |host| format!(" on {host}"));
+        let sender = Sender { id: sender_id.clone(), name: format!("the watcher{host}") };
+        let routes = delivery.routes().to_vec();
+        let first = Assessment { state: store(&sender_id, &engines), ..assess(&engines) };
+        let pager = Pager::start(delivery, sender, file, first);
+        Self { pager, sender_id, routes, engines: Mutex::new(engines), export_error: Mutex::default() }
+    }
+
+    /// Takes the result of a read, and returns the same snapshot.
+    pub(super) fn update(&self, index: usize, snapshot: Arc<Snapshot>, news: News) -> Arc<Snapshot> {
+        let mut engines = lock(&self.engines);
+        log_changes(&engines[index].incidents(), &snapshot.incidents());
+        engines[index] = Arc::clone(&snapshot);
+        self.pager.publish(Assessment {
+            endings: news.endings,
+            state: store(&self.sender_id, &engines),
+            ..assess(&engines)
+        });
+        news.events.iter().for_each(|event| self.pager.push_event(event));
+        snapshot
+    }
+
+    pub(super) fn publish(&self) {
+        self.pager.publish(assess(&lock(&self.engines)));
+    }
+
+    pub(super) fn set_export_error(&self, error: Option<String>) {
+        let mut latest = lock(&self.export_error);
+        match (&*latest, &error) {
+            (None, Some(error)) => {
+                tracing::warn!(target: LOG_TARGET, error, "cannot post the gauges; retrying after each read");
+            }
+            (Some(_), None) => tracing::info!(target: LOG_TARGET, "posting the gauges works again"),
+            (None, None) | (Some(_), Some(_)) => {}
+        }
+        *latest = error;
+    }
+
+    pub(super) fn engines(&self) -> Vec<Arc<Snapshot>> {
+        lock(&self.engines).clone()
+    }
+
+    /// Returns everything that a route or a silence can select, or `None` while an engine has not been read.
+    pub(super) fn subjects(&self) -> Option<Vec<Labels>> {
+        let engines = self.engines();
+        let destinations = self.pager.circuit_breakers().map(|breaker| Labels::named(breaker.status().name));
+        let own = destinations.chain([Labels::named("quorate")]);
+        let are_all_read = engines.iter().all(|engine| engine.fleet.is_some());
+        are_all_read.then(|| engines.iter().flat_map(|engine| engine.subjects()).chain(own).collect())
+    }
+
+    pub(super) fn status(&self) -> WatchStatus {
+        let engines = self.engines();
+        let silences = self.pager.silences();
+        let mut incidents = Vec::new();
+        for engine in &engines {
+            let listed = engine.incidents().into_iter();
+            incidents.extend(listed.map(|incident| ListedIncident::new(&engine.name, incident, &silences)));
+        }
+        incidents.sort_by_key(|incident| (incident.level, incident.since_ms));
+        let to_status = |engine: &Arc<Snapshot>| {
+            let summary = engine.fleet.as_ref().map(|fleet| Report::new(fleet, None).summary);
+            EngineStatus {
+                name: engine.name.to_string(),
+                url: engine.memory.url.clone(),
+                read_at_ms: summary.as_ref().map(|summary| summary.at_ms),
+                pipelines: summary.as_ref().map(|summary| summary.pipelines),
+                unknown: summary.as_ref().map(|summary| summary.unknown),
+                not_judged: summary.as_ref().map(|summary| summary.manual + summary.ignored),
+                vanished: summary.map(|summary| summary.vanished).unwrap_or_default(),
+            }
+        };
+        WatchStatus {
+            at_ms: wall_clock(),
+            engines: engines.iter().map(to_status).collect(),
+            incidents,
+            silences,
+            destinations: self.pager.circuit_breakers().map(|breaker| breaker.status()).collect(),
+            notes: self.list_notes(&engines),
+        }
+    }
+
+    fn list_notes(&self, engines: &[Arc<Snapshot>]) -> Vec<String> {
+        let mut notes = Vec::from_iter(
+            lock(&self.export_error).iter().map(|error| format!("the gauges cannot be posted: {error}")),
+        );
+        let fleets = engines.iter().filter_map(|engine| engine.fleet.as_ref());
+        if let (Some(subjects), Some(first)) = (self.subjects(), fleets.clone().next()) {
+            let pipelines = Vec::from_iter(fleets.flat_map(Fleet::entries).map(|entry| &entry.dag.labels));
+            notes.extend(list_unmatched_tables(&first.overrides, &pipelines));
+            notes.extend(list_unmatched_routes(&self.routes, &subjects));
+        }
+        notes
+    }
+
+    /// Explains each pipeline that has this name, alone or after its engine's.
+    pub(super) fn explain(&self, name: &str) -> Vec<PipelineExplanation> {
+        let status = self.status();
+        let mut explanations = Vec::new();
+        for engine in self.engines() {
+            let Some(fleet) = &engine.fleet else { continue };
+            let own_name = name.strip_prefix(&format!("{}/", engine.name)).unwrap_or(name);
+            for entry in fleet.entries().filter(|entry| [name, own_name].contains(&&*entry.dag.labels.name)) {
+                let key = engine.name.pipeline_key(&entry.dag.id);
+                let is_paging = engine.memory.incidents.is_paging(&key);
+                let mut explanation =
+                    PipelineExplanation::new(&engine.name.to_string(), fleet, entry, is_paging);
+                let engine_key = format!("engine/{}/", engine.name);
+                for incident in &status.incidents {
+                    if incident.key.starts_with(&engine_key) {
+                        explanation.add("engine", &incident.title);
+                    } else if incident.key == key {
+                        explanation.add("incident", &incident.describe_delivery(&status));
+                    }
+                }
+                explanations.push(explanation);
+            }
+        }
+        explanations
+    }
+}
+
+fn assess(engines: &[Arc<Snapshot>]) -> Assessment {
+    Assessment {
+        incidents: engines
+            .iter()
+            .flat_map(|engine| engine.memory.incidents.to_deliver(&engine.name))
+            .collect(),
+        // An engine that cannot be read has its own page, so the heartbeat goes on.
+        is_working: engines.iter().all(|engine| engine.latest.is_some()),
+        ..Assessment::default()
+    }
+}
+
+fn store(sender_id: &str, engines: &[Arc<Snapshot>]) -> Option<serde_json::Value> {
+    let engines = engines.iter().map(|engine| (engine.name.to_string(), engine.memory.clone())).collect();
+    serde_json::to_value(WatchState { sender_id: sender_id.to_owned(), engines }).ok()
+}
+
+fn log_changes(before: &[Incident], after: &[Incident]) {
+    let mut before = BTreeMap::from_iter(before.iter().map(|incident| (&incident.key, incident)));
+    for Incident { key, urgency, message, .. } in after {
+        match (before.remove(key).map(|earlier| earlier.urgency), urgency) {
+            (None | Some(Urgency::Warning), Urgency::Page) => {
+                tracing::warn!(target: LOG_TARGET, key, "page: {}", message.title);
+            }
+            (None, Urgency::Warning) => tracing::info!(target: LOG_TARGET, key, "warning: {}", message.title),
+            (Some(Urgency::Page), Urgency::Warning) => {
+                tracing::info!(target: LOG_TARGET, key, "now only a warning: {}", message.title);
+            }
+            (Some(Urgency::Page), Urgency::Page) | (Some(Urgency::Warning), Urgency::Warning) => {}
+        }
+    }
+    for Incident { key, message, .. } in before.into_values() {
+        tracing::info!(target: LOG_TARGET, key, "ended: {}", message.title);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

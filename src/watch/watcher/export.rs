@@ -1,0 +1,85 @@
+//! Gives the gauges to Prometheus, and posts them to a replica or a relay.
+//!
+//! Invariant: gauges that could not be posted are not posted later, because they may no longer be true.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, EncodeMetric as _},
+    metrics::{MetricType, gauge::ConstGauge},
+};
+use serde_json::{Map, Value, json};
+
+use super::board::Board;
+use crate::gauges::Gauge;
+use quorate_engines::response_excerpt;
+use quorate_runtime::{
+    causes::error_chain,
+    clock::wall_clock,
+    http::client::{HttpClient, ResponseLimits},
+};
+
+/// The source under which replicas file the gauges.
+const SOURCE: &str = "watch";
+/// The number of gauges in one request, which then has about 200 KB.
+const GAUGES_PER_REQUEST: usize = 1_000;
+const LIMITS: ResponseLimits = ResponseLimits { timeout: Duration::from_secs(5), body_bytes: 64 * 1024 };
+
+/// The ingest endpoint of a replica or a relay.
+#[derive(Debug)]
+pub struct MetricsTarget {
+    pub client: HttpClient,
+    pub url: String,
+}
+
+impl MetricsTarget {
+    /// Posts the gauges. The error is text for people.
+    pub(super) async fn post(&self, gauges: &[Gauge]) -> Result<(), String> {
+        let url = format!("{}/v1/samples", self.url.trim_end_matches('/').trim_end_matches("/v1/samples"));
+        let now = wall_clock();
+        let to_sample = |Gauge { metric, labels, value }: &Gauge| {
+            let attributes =
+                Map::from_iter(labels.iter().map(|(key, value)| ((*key).to_owned(), json!(value))));
+            let name = metric.full_name();
+            json!({ "name": name, "kind": "gauge", "value": value, "at_ms": now, "attributes": attributes })
+        };
+        for part in gauges.chunks(GAUGES_PER_REQUEST) {
+            let body = json!({ "source": SOURCE, "samples": Value::from_iter(part.iter().map(to_sample)) });
+            let response = self.client.post(&url, "application/json", body.to_string(), LIMITS).await;
+            let response = response.map_err(|error| error_chain(&error))?;
+            if !response.status.is_success() {
+                return Err(format!(
+                    "{url} returned {}: {}",
+                    response.status,
+                    response_excerpt(&response, [])
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct GaugeCollector(pub(super) Arc<Board>);
+
+impl Collector for GaugeCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut gauges = Vec::from_iter(self.0.engines().iter().flat_map(|engine| engine.gauges()));
+        gauges.sort_unstable();
+        for family in gauges.chunk_by(|one, other| one.metric == other.metric) {
+            let metric = family[0].metric;
+            let mut encoder = encoder.encode_descriptor(metric.name, metric.help, None, MetricType::Gauge)?;
+            for Gauge { labels, value, .. } in family {
+                let labels = Vec::from_iter(labels.iter().map(|(key, value)| (*key, escape_label(value))));
+                ConstGauge::new(*value).encode(encoder.encode_family(&labels)?)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The encoder writes a label's value as it is, and a pool's name can be any text.
+fn escape_label(value: &str) -> String {
+    value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
+}

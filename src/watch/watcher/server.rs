@@ -1,0 +1,160 @@
+//! A watcher's HTTP routes: its page, its incidents, one pipeline's explanation, its gauges, silences and test pages.
+//!
+//! Invariant: no request reaches an engine.
+
+use std::sync::Arc;
+
+use axum::{
+    Json, Router,
+    extract::{
+        Query, State,
+        rejection::{JsonRejection, QueryRejection},
+    },
+    http::{StatusCode, header},
+    response::{Html, IntoResponse, Response},
+    routing::{get, post},
+};
+use maud::html;
+use prometheus_client::{encoding::text, registry::Registry};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::{LOG_TARGET, POLL_INTERVAL, board::Board, export::GaugeCollector};
+use crate::{PipelineExplanation, Report, WatchStatus};
+use quorate_api::{
+    listener::ListenerMetrics,
+    paging::{SilenceRequest, SilenceResponse, TestPageRequest, TestPageResponse, TestPageResult},
+    routes,
+};
+use quorate_knowledge::proposal::check_reason;
+use quorate_pager::{SilenceError, TestResult};
+use quorate_paging::Labels;
+use quorate_runtime::config_file::suggestion_suffix;
+use quorate_types::Millis;
+
+struct Refusal(StatusCode, String);
+
+#[derive(Deserialize)]
+struct PipelineQuery {
+    name: String,
+}
+
+pub(super) fn routes(board: Arc<Board>, listener: ListenerMetrics) -> Router {
+    let mut registry = Registry::with_prefix("quorate");
+    registry.register_collector(Box::new(listener));
+    registry.register_collector(Box::new(GaugeCollector(Arc::clone(&board))));
+    let metrics = Router::new().route(routes::METRICS, get(serve_metrics)).with_state(Arc::new(registry));
+    Router::new()
+        .route(routes::WATCH_PAGE, get(serve_page))
+        .route(routes::INCIDENTS, get(serve_incidents))
+        .route(routes::PIPELINES, get(serve_pipelines))
+        .route(routes::SILENCES, post(post_silence))
+        .route(routes::TEST_PAGE, post(post_test_page))
+        .route(routes::LIVE, get(async || Json(json!({"live": true, "service": "watch"}))))
+        // The page and the silences are needed most while an engine is down.
+        .route(routes::READY, get(async || Json(json!({"ready": true}))))
+        .with_state(board)
+        .merge(metrics)
+}
+
+async fn serve_page(State(board): State<Arc<Board>>) -> Html<String> {
+    let engines = board.engines();
+    let content = html! {
+        (board.status().to_html())
+        @for engine in &engines {
+            @if engines.len() > 1 { h2 { (engine.name) " at " (engine.memory.url) } }
+            @if let Some(fleet) = &engine.fleet { (Report::new(fleet, None).to_html()) }
+        }
+    };
+    Html(quorate_html::live_page("Pipelines", POLL_INTERVAL.as_secs(), &content))
+}
+
+async fn serve_incidents(State(board): State<Arc<Board>>) -> Json<WatchStatus> {
+    Json(board.status())
+}
+
+async fn serve_pipelines(
+    State(board): State<Arc<Board>>,
+    query: Result<Query<PipelineQuery>, QueryRejection>,
+) -> Result<Json<Vec<PipelineExplanation>>, Refusal> {
+    let Query(PipelineQuery { name }) = query.map_err(|error| Refusal::bad_request(error.body_text()))?;
+    let explanations = board.explain(&name);
+    if !explanations.is_empty() {
+        return Ok(Json(explanations));
+    }
+    Err(match board.subjects() {
+        Some(subjects) => {
+            Refusal(StatusCode::NOT_FOUND, describe_unknown_name("no pipeline", &name, &subjects))
+        }
+        None => Refusal(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the watcher has not read every engine yet; `quorate status` shows why".to_owned(),
+        ),
+    })
+}
+
+async fn serve_metrics(State(registry): State<Arc<Registry>>) -> Result<Response, Refusal> {
+    let mut body = String::new();
+    text::encode(&mut body, &registry)
+        .map_err(|error| Refusal(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+    Ok(([(header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")], body)
+        .into_response())
+}
+
+async fn post_silence(
+    State(board): State<Arc<Board>>,
+    request: Result<Json<SilenceRequest>, JsonRejection>,
+) -> Result<Json<SilenceResponse>, Refusal> {
+    let Json(SilenceRequest { name, duration_ms, reason }) =
+        request.map_err(|error| Refusal::bad_request(error.body_text()))?;
+    if duration_ms > Millis::ZERO {
+        check_reason(&reason).map_err(Refusal::bad_request)?;
+        // A mistyped name would let the pages through.
+        if let Some(subjects) = board.subjects()
+            && !subjects.iter().any(|subject| subject.has_name(&name))
+        {
+            return Err(Refusal::bad_request(describe_unknown_name(
+                "no pipeline or engine",
+                &name,
+                &subjects,
+            )));
+        }
+    }
+    let until_ms = board.pager.silence(&name, duration_ms, &reason).await.map_err(|error| {
+        let is_ours = error == SilenceError::NotStored;
+        Refusal(
+            if is_ours { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::BAD_REQUEST },
+            error.to_string(),
+        )
+    })?;
+    tracing::info!(target: LOG_TARGET, name, duration_ms = duration_ms.as_millis(), reason, "a silence was changed");
+    Ok(Json(SilenceResponse { until_ms }))
+}
+
+async fn post_test_page(
+    State(board): State<Arc<Board>>,
+    request: Result<Json<TestPageRequest>, JsonRejection>,
+) -> Result<Json<TestPageResponse>, Refusal> {
+    let Json(TestPageRequest {}) = request.map_err(|error| Refusal::bad_request(error.body_text()))?;
+    let results = board.pager.send_test().await.into_iter();
+    let destinations =
+        results.map(|TestResult { destination, error }| TestPageResult { destination, error }).collect();
+    Ok(Json(TestPageResponse { destinations }))
+}
+
+fn describe_unknown_name(nothing: &str, name: &str, subjects: &[Labels]) -> String {
+    let known = subjects.iter().flat_map(|subject| &subject.names).map(String::as_str);
+    format!("{nothing} is called {name:?}{}", suggestion_suffix(name, known.filter(|known| *known != name)))
+}
+
+impl Refusal {
+    const fn bad_request(error: String) -> Self {
+        Self(StatusCode::BAD_REQUEST, error)
+    }
+}
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        (self.0, Json(json!({"error": self.1}))).into_response()
+    }
+}

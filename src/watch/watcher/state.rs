@@ -1,0 +1,75 @@
+//! What a watcher stores: its part of the pager's file, in a directory that it has to itself.
+//!
+//! Invariant: the state of one engine is never used for another.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io,
+    path::Path,
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::{LOG_TARGET, StartError};
+use crate::{config::EngineSettings, fleet::FleetMemory, incidents::Incidents};
+use quorate_disk::FileLock;
+use quorate_pager::{STATE_FILE, StateFile, host_name};
+use quorate_types::Digest;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct WatchState {
+    /// The start of the keys of this watcher's pages. It is stored, because a container's host name changes.
+    pub(super) sender_id: String,
+    pub(super) engines: BTreeMap<String, EngineMemory>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct EngineMemory {
+    pub(super) url: String,
+    pub(super) fleet: FleetMemory,
+    pub(super) incidents: Incidents,
+}
+
+impl WatchState {
+    /// Reads the state of these engines, and logs for which of them there is none.
+    pub(super) fn read(directory: &Path, engines: &[EngineSettings]) -> (StateFile, Self) {
+        let file = StateFile::read(directory);
+        let path = directory.join(STATE_FILE);
+        let Some(mut state) = file.sender_state::<Self>() else {
+            tracing::info!(
+                target: LOG_TARGET, path = %path.display(),
+                "no usable state was found, so this is a first start: one summary will list what is already broken; \
+                 resolve any pages of an earlier watcher by hand"
+            );
+            let first_url = engines.first().map(|engine| &engine.access.url);
+            let identity = format!("{:?} {} {first_url:?}", host_name(), path.display());
+            let sender_id = format!("quorate/watch/{:.8}", Digest::of(identity.as_bytes()).to_string());
+            return (file, Self { sender_id, engines: BTreeMap::new() });
+        };
+        for EngineSettings { name, access } in engines {
+            let name = name.to_string();
+            if state.engines.get(&name).is_none_or(|memory| memory.url != access.url) {
+                tracing::info!(target: LOG_TARGET, engine = name, "this engine or its URL is new, so one summary will list what is already broken");
+                state.engines.remove(&name);
+            }
+        }
+        (file, state)
+    }
+}
+
+/// Creates the directory if needed, checks that it can be written, and keeps other processes out of it.
+pub(super) fn lock(directory: &Path) -> Result<FileLock, StartError> {
+    let acquire = || -> io::Result<_> {
+        fs::create_dir_all(directory)?;
+        let file = File::options()
+            .create(true)
+            .write(true)
+            .truncate(false)
+            .open(directory.join(quorate_disk::LOCK_FILE))?;
+        FileLock::try_acquire(&file)
+    };
+    let lock =
+        acquire().map_err(|source| StartError::StateDirectory { path: directory.to_owned(), source })?;
+    lock.ok_or_else(|| StartError::InUse(directory.to_owned()))
+}
