@@ -9,6 +9,8 @@ mod gather;
 mod memory;
 mod polling;
 mod screening;
+#[cfg(test)]
+mod tests;
 
 pub use entry::Entry;
 pub(crate) use memory::FleetMemory;

@@ -271,6 +271,9 @@ fn every_kind_of_message_leads_with_the_broken_thing_and_equals_the_snapshot() {
             }
         }
     }
+    // A test of `quorate-watch` writes the rest.
+    let stored = fs::read_to_string(SNAPSHOT).expect("the snapshot exists");
+    snapshot.push_str(&stored[stored.find("\n=== ").unwrap_or(stored.len())..]);
     if env::var_os("QUORATE_WRITE_REFERENCES").is_some() {
         fs::write(SNAPSHOT, &snapshot).expect("the snapshot can be written");
     }

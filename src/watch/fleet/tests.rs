@@ -1,0 +1,219 @@
+//! Tests what a fleet remembers, and compares a watcher's messages with the last part of `tests/data/pages.txt`.
+
+use std::{collections::BTreeMap, env, fmt::Write as _, fs, time::Duration};
+
+use serde_json::{Value, json};
+
+use super::{Entry, Fleet, FleetMemory};
+use crate::{EngineName, incidents::Incidents, report::EngineMessages};
+use quorate_engines::{
+    Endpoint, Login,
+    airflow::{
+        AirflowApi,
+        reader::{AirflowReader, History, translate_responses},
+    },
+    facts::{Cause, Component, LoadError},
+};
+use quorate_pager::{Sender, Text};
+use quorate_paging::{Channel, DeliveryState, Destination, Dispatcher, Ending, Incident, Urgency};
+use quorate_pipelines::Status;
+use quorate_runtime::http::client::HttpClient;
+use quorate_types::{UnixMillis, Utc};
+
+const SNAPSHOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/pages.txt");
+const SNAPSHOT_HEADING: &str = "\n=== A watcher's messages\n";
+const URL: &str = "https://airflow.example";
+const DAY: u64 = 24 * 60;
+/// The minute of most reads. Earlier records need room before it.
+const NOW: u64 = 100 * DAY;
+
+const fn at(minute: u64) -> UnixMillis {
+    UnixMillis::new(1_791_360_000_000 + minute * 60_000)
+}
+
+fn time(minute: u64) -> String {
+    Utc(at(minute)).to_rfc_3339()
+}
+
+/// Returns Airflow's responses about an hourly DAG. `runs` has a letter for each hour up to `last`: succeeded, failed or running.
+fn dag(id: &str, settings: &Value, runs: &str, last: u64) -> Value {
+    let mut dag = json!({"dag_id": id, "timetable_summary": "@hourly"});
+    dag.as_object_mut().unwrap().extend(settings.as_object().unwrap().clone());
+    let runs = runs.chars().rev().zip(0..).map(|(letter, age)| {
+        let due = last - 60 * age;
+        let state = ["success", "failed", "running"].into_iter().find(|state| state.starts_with(letter));
+        json!({
+            "dag_id": id, "dag_run_id": format!("run-{due}"), "run_type": "scheduled", "state": state,
+            "run_after": time(due), "end_date": (letter != 'r').then(|| time(due + 2)),
+        })
+    });
+    json!({"dags": [dag], "dag_runs": Value::from_iter(runs)})
+}
+
+/// Returns the fleet that a new process has after reading these responses, with the memory that it has stored.
+fn read(memory: &FleetMemory, responses: &[Value], minute: u64) -> Fleet {
+    let mut memory: FleetMemory = serde_json::from_value(json!(memory)).unwrap();
+    let now = at(minute);
+    let mut entries = BTreeMap::new();
+    for (dag, records) in responses.iter().flat_map(|it| translate_responses(it.to_string().as_bytes(), now))
+    {
+        let history = History { runs: records.runs, omits_owed_runs: false, period_cut_at: None };
+        let entry = memory.recall(Entry::new(dag, &[], now), memory.listed_at, now);
+        entries.insert(entry.dag.id.clone(), entry.with_history(history, None, &memory.outages, now));
+    }
+    memory.listed_at = now;
+    let api = AirflowApi::new(Endpoint::new(HttpClient::new(), URL), Login::Anonymous, Duration::ZERO);
+    let mut fleet = Fleet {
+        reader: AirflowReader::new(api),
+        overrides: Vec::new(),
+        entries,
+        components: Ok(Vec::new()),
+        load_errors: Ok(Vec::new()),
+        vanished: Vec::new(),
+        changes_error: None,
+        memory,
+        listed_at: now,
+        changes_read_until: now,
+        knows_open_runs: true,
+    };
+    fleet.remember(|_| false);
+    fleet
+}
+
+fn status(memory: &FleetMemory, response: &Value, minute: u64) -> Status {
+    read(memory, std::slice::from_ref(response), minute).entries["etl"].status()
+}
+
+#[test]
+fn a_pause_and_an_outage_stop_the_clock_across_restarts() {
+    let hung = |is_paused| dag("etl", &json!({"is_paused": is_paused}), "ssssr", NOW);
+    let running = read(&FleetMemory::default(), &[hung(false)], NOW + 5).memory;
+    assert_eq!(status(&running, &hung(false), NOW + 200), Status::Page);
+
+    let paused = read(&running, &[hung(true)], NOW + 6).memory;
+    let resumed = read(&paused, &[hung(false)], NOW + 200).memory;
+    assert_eq!(status(&resumed, &hung(false), NOW + 204), Status::Well);
+    assert_eq!(status(&resumed, &hung(false), NOW + 265), Status::Page);
+
+    let mut interrupted = running;
+    interrupted.start_outage(at(NOW + 5));
+    interrupted.end_outage(at(NOW + 200));
+    assert_eq!(status(&interrupted, &hung(false), NOW + 204), Status::Well);
+}
+
+#[test]
+fn a_success_still_counts_after_the_engine_has_deleted_it_but_not_after_it_was_cleared() {
+    let settings =
+        json!({"tags": [{"name": "quorate:every=30d"}], "next_dagrun_run_after": time(NOW + 90 * DAY)});
+    let memory = read(&FleetMemory::default(), &[dag("etl", &settings, "s", NOW)], NOW + 5).memory;
+    let purged = dag("etl", &settings, "", NOW);
+    assert_eq!(status(&memory, &purged, NOW + 29 * DAY), Status::Well);
+    assert_eq!(status(&memory, &purged, NOW + 31 * DAY), Status::Page);
+    assert_eq!(status(&memory, &dag("etl", &settings, "f", NOW), NOW + 9), Status::Warning);
+}
+
+#[test]
+fn a_pipeline_of_unknown_age_counts_from_when_it_was_first_seen() {
+    let never_run = dag("etl", &json!({"tags": [{"name": "quorate:every=1h"}]}), "", NOW);
+    assert_eq!(status(&FleetMemory::default(), &never_run, NOW), Status::Well);
+    let memory = read(&FleetMemory::default(), std::slice::from_ref(&never_run), NOW).memory;
+    assert_eq!(status(&memory, &never_run, NOW + 60), Status::Page);
+}
+
+fn broken_fleet() -> Fleet {
+    let none = json!({});
+    let mut fleet = read(
+        &FleetMemory::default(),
+        &[
+            dag("orders", &none, "ssssff", NOW - 20),
+            dag("invoices", &none, "ssssr", NOW - 120),
+            dag("exports", &json!({"next_dagrun_run_after": time(NOW - 180)}), "ssss", NOW - 240),
+            dag(
+                "ledger",
+                &json!({"is_paused": true, "max_consecutive_failed_dag_runs": 2}),
+                "sssff",
+                NOW - 300,
+            ),
+            dag("partners", &json!({"tags": [{"name": "quorate:every=6h"}]}), "ssss", NOW - 420),
+            dag("clicks", &none, "ssssf", NOW - 10),
+            dag("legacy", &none, "ssssf", NOW - 60 * DAY),
+            dag("billing", &json!({"tags": [{"name": "quorate:dedline=2h"}]}), "ssss", NOW - 10),
+        ],
+        NOW,
+    );
+    let failure =
+        Cause::TaskFailed { task: "load".to_owned(), error: Some("ValueError: no rows".to_owned()) };
+    fleet.entries.get_mut("orders").unwrap().cause = Ok(Some(failure));
+    let wait = Cause::PoolFull { task: "copy".to_owned(), pool: "warehouse".to_owned() };
+    fleet.entries.get_mut("invoices").unwrap().cause = Ok(Some(wait));
+    let error = "ModuleNotFoundError: No module named 'pandas'".to_owned();
+    fleet.load_errors = Ok(vec![LoadError { file: "reports.py".to_owned(), error }]);
+    fleet
+}
+
+/// Returns the first start's summary, and each kind of incident by itself.
+fn sample_incidents() -> Vec<Incident> {
+    let name = EngineName::default();
+    let messages = EngineMessages { name: &name, url: URL, now: at(NOW) };
+    let mut fleet = broken_fleet();
+    let mut first_start = Incidents::default();
+    first_start.observe_subjects(&name, messages.sightings(&fleet), at(NOW));
+    let mut later = Incidents::default();
+    later.observe_subjects(&name, Vec::new(), at(NOW));
+    fleet.entries.remove("legacy");
+    later.observe_subjects(&name, messages.sightings(&fleet), at(NOW));
+    let mut incidents = [first_start.to_deliver(&name), later.to_deliver(&name)].concat();
+
+    let last_heartbeat = Some(at(NOW - 3));
+    let scheduler = Component {
+        name: "scheduler",
+        is_scheduler: true,
+        is_needed: true,
+        is_healthy: false,
+        last_heartbeat,
+    };
+    fleet.components = Ok(vec![scheduler]);
+    fleet.entries.get_mut("orders").unwrap().mark_unreadable("it returned 500".to_owned(), at(NOW));
+    let mut sightings = messages.sightings(&fleet).into_iter();
+    let others = [
+        messages.about_outage(&fleet),
+        Some(messages.about_unreadable_engine("the connection was refused".to_owned(), None)),
+        messages.about_failed_queries(&fleet, Some(&"it returned 403 Forbidden".to_owned())),
+        sightings.find(|sighting| sighting.key.ends_with("orders")).map(|sighting| sighting.message),
+    ];
+    let page = incidents[0].clone();
+    incidents.extend(others.map(|message| Incident { message: message.unwrap(), ..page.clone() }));
+    incidents
+}
+
+fn chat_text(incident: &Incident, omits_error_text: bool) -> String {
+    let chat = Destination { name: "chat".to_owned(), channel: Channel::Chat, fingerprint: String::new() };
+    let mut dispatcher = Dispatcher::new(vec![chat.clone()], Vec::new(), DeliveryState::default(), at(NOW));
+    dispatcher.update([incident], |_| Ending::Recovered, at(NOW));
+    let now = if incident.urgency == Urgency::Page { at(NOW) } else { at(NOW + 1) };
+    let notification = dispatcher.next(&chat, now).unwrap();
+    let sender = Sender { id: String::new(), name: "the watcher on ops-1".to_owned() };
+    Text::new(&notification, &sender, omits_error_text, now).to_string()
+}
+
+#[test]
+fn each_message_leads_with_the_broken_thing_and_equals_the_snapshot() {
+    let mut expected = String::new();
+    for incident in sample_incidents() {
+        let text = chat_text(&incident, false);
+        assert!(text.starts_with("Airflow"), "{text}");
+        writeln!(expected, "\n---\n{text}").unwrap();
+        let without_errors = chat_text(&incident, true);
+        assert!(
+            !without_errors.contains("Error") && !without_errors.contains("returned"),
+            "{without_errors}"
+        );
+    }
+    let stored = fs::read_to_string(SNAPSHOT).unwrap();
+    let (others, own) = stored.split_once(SNAPSHOT_HEADING).unwrap_or((&stored, ""));
+    if env::var_os("QUORATE_WRITE_REFERENCES").is_some() {
+        fs::write(SNAPSHOT, [others, SNAPSHOT_HEADING, &expected].concat()).unwrap();
+    } else {
+        assert_eq!(own, expected);
+    }
+}
