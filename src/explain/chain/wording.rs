@@ -214,7 +214,7 @@ impl ChainWalk<'_> {
             return "quorate has paused it.".to_owned();
         }
         if self.is_pausing(judgement) {
-            return "quorate is trying to pause it. `quorate status` shows whether it has.".to_owned();
+            return "quorate is trying to pause it.".to_owned();
         }
         let plan = self
             .newest_plan()

@@ -15,7 +15,7 @@ use super::{
 use crate::text::engine_name_of;
 use quorate_documents::{genesis::Genesis, policy::split_instance_name};
 use quorate_knowledge::fold::ReplicatedState;
-use quorate_paging::{Audience, Ending, Incident, Labels, Message, Urgency};
+use quorate_paging::{Audience, Ending, Health, Incident, Labels, Message, Urgency};
 use quorate_types::{Millis, TargetId, UnixMillis};
 
 /// The number of consequences that a page keeps. Messages show fewer.
@@ -126,6 +126,7 @@ fn build_page(key: String, cause: &Problem, members: &[&Tracked], genesis: Optio
         message.related.push(format!("Cause: {}", describe(cause, genesis).title));
     }
     let others = members.iter().enumerate().filter(|(index, _)| Some(*index) != lead);
+    let others = others.filter(|(_, entry)| matches!(entry.health, Health::Paging { good_since: None, .. }));
     for title in others.take(MAX_RELATED).map(|(_, entry)| words(entry).title) {
         if title != message.title {
             message.related.push(title);

@@ -53,7 +53,7 @@ pub fn failed_sender(sender: &Sender, error: String, now: UnixMillis) -> Inciden
         since: now,
         action: "Until it runs again, it cannot page you for a broken pipeline. Your pipelines keep running."
             .to_owned(),
-        next: "Read the end of its log, fix the cause, and start it again. If its disk was full, also resolve this page by hand.".to_owned(),
+        next: "Read the end of its log, fix the cause, and start it again.".to_owned(),
         errors: vec![error],
         ..Message::default()
     };
