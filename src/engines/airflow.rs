@@ -132,6 +132,14 @@ impl AirflowApi {
         Ok((Self { connection, generation }, version))
     }
 
+    /// Returns the same client, which waits less for each response.
+    pub(crate) fn with_timeout(&self, timeout: Duration) -> Self {
+        Self {
+            connection: self.connection.with_limits(ResponseLimits { timeout, ..READER_LIMITS }),
+            generation: self.generation,
+        }
+    }
+
     /// Makes later requests wait, so that no minute has more than `per_minute` of them.
     pub async fn set_budget(&self, per_minute: Option<NonZeroU16>) {
         self.connection.transport().set_budget(per_minute).await;

@@ -67,6 +67,15 @@ impl Health {
         }
     }
 
+    /// Leaves `gap` out of the delay before a page, for a sender that has not looked at the subject in that time.
+    #[must_use]
+    pub const fn without_time(self, gap: Millis) -> Self {
+        match self {
+            Self::Unwell { since, good_since } => Self::Unwell { since: since.plus(gap), good_since },
+            Self::Healthy | Self::Paging { .. } => self,
+        }
+    }
+
     #[must_use]
     pub const fn is_paging(self) -> bool {
         matches!(self, Self::Paging { .. })

@@ -89,8 +89,12 @@ impl WatchFile {
     #[must_use]
     pub fn is_watch_file(path: &Path) -> bool {
         let Ok(text) = text_file::read(path) else { return false };
-        let has_table = |name: &str| text.lines().any(|line| line.replace([' ', '\t'], "").starts_with(name));
-        if !has_table("[[engine]]") && !has_table("[[pipeline]]") {
+        let has_line = |name: &str| text.lines().any(|line| line.replace([' ', '\t'], "").starts_with(name));
+        let has_destination = has_line("[[destination]]") || has_line("webhook_url_file=");
+        if has_line("metrics_to=") || has_line("state_dir=") && has_destination {
+            return true;
+        }
+        if !has_line("[[engine]]") && !has_line("[[pipeline]]") {
             return false;
         }
         // Any reader reports a syntax error in the same way.

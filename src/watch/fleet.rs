@@ -13,11 +13,11 @@ mod screening;
 mod tests;
 
 pub use entry::Entry;
-pub(crate) use memory::FleetMemory;
+pub(crate) use memory::{FleetMemory, MAX_READ_GAP};
 
 use std::{collections::BTreeMap, time::Duration};
 
-use self::gather::gather;
+use self::{entry::Knowledge, gather::gather};
 use quorate_engines::{
     RequestError,
     airflow::reader::{AirflowReader, DagList},
@@ -152,14 +152,21 @@ impl Fleet {
             self.entries.insert(entry.dag.id.clone(), entry);
         }
         self.listed_at = started;
+        self.memory.record_vanished(&self.vanished, previous);
         let heartbeat = self.scheduler().and_then(|scheduler| scheduler.last_heartbeat);
         if self.is_scheduler_down() {
-            self.memory.start_outage(heartbeat.unwrap_or(previous));
+            self.memory.record_outage(heartbeat.unwrap_or(previous), started);
         } else {
             // Also if its state is unknown. An outage that nothing confirms could hold back every page for ever.
             self.memory.end_outage(started);
         }
         Ok(heartbeat.map_or(started, |beat| beat.min(started)))
+    }
+
+    /// Returns whether some pipeline could not be read, and will be tried again in the next poll.
+    pub(crate) fn awaits_retry(&self) -> bool {
+        self.entries()
+            .any(|entry| matches!(entry.knowledge, Knowledge::Unreadable { is_repeated: false, .. }))
     }
 
     fn scheduler(&self) -> Option<&Component> {

@@ -89,13 +89,16 @@ pub(crate) fn list_gauges(
         gauges.push(Gauge { metric, labels, value });
     };
     let fleet = fleet.filter(|fleet| !fleet.is_scheduler_down());
-    add(ENGINE_UP, None, fleet.is_some().into());
+    if fleet.is_none_or(|fleet| fleet.components.is_ok()) {
+        add(ENGINE_UP, None, fleet.is_some().into());
+    }
     let Some(fleet) = fleet else { return gauges };
     for entry in fleet.entries() {
         let pipeline = Some(("pipeline", &entry.dag.labels.name));
         add(PAUSED, pipeline, entry.dag.is_paused.into());
         // Without the list of changes, a run may have ended unnoticed.
-        let is_current = fleet.changes_error.is_none() && entry.status() != Status::Unknown;
+        let is_current =
+            fleet.changes_error.is_none() && !matches!(entry.status(), Status::Unknown | Status::Ignored);
         let Some(verdict) = entry.verdict().filter(|_| is_current) else { continue };
         let status = if is_paging(entry) { 2 } else { u64::from(verdict.status <= Status::Warning) };
         let clock = verdict

@@ -1,4 +1,4 @@
-//! The incidents of one engine: at most one for each pipeline, one for the engine's outage, and one for its failing queries.
+//! The incidents of one engine: at most one for each pipeline, and one for each kind of fault of the engine itself.
 //!
 //! It has no clock and sends nothing. Invariants: all of it can be stored, so a restart changes no incident; and while the
 //! engine is down, no pipeline's incident opens or ends.
@@ -12,8 +12,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::subject::MIN_ABSENCE;
 use self::subject::{Announcement, Tracked};
-use crate::{config::EngineName, report::MIN_PAGING_OUTAGE};
+use crate::{config::EngineName, fleet::MAX_READ_GAP, report::MIN_PAGING_OUTAGE};
 use quorate_paging::{Audience, Ending, Health, Incident, Input, Labels, Message, Urgency};
 use quorate_pipelines::Verdict;
 use quorate_types::{Millis, UnixMillis};
@@ -23,12 +24,15 @@ const MIN_PAGING_UNKNOWN: Millis = Millis::from_secs(10 * 60);
 /// How long an engine must work again. That takes two reads in a row, without which no pipeline's clock advances.
 const LASTING_GOOD: Millis = Millis::from_secs(20);
 
+/// The start of the keys of incidents that are about a whole engine.
+pub(crate) const ENGINE_KEY_PREFIX: &str = "engine/";
+
 /// Why the pages that have just ended did so, by their keys.
 pub(crate) type Endings = BTreeMap<String, Ending>;
 
 /// What one read shows about a pipeline, or about something else that can warn.
 #[derive(Clone, Debug)]
-pub(crate) struct Sighting<'a> {
+pub(crate) struct Observation<'a> {
     pub(crate) key: String,
     pub(crate) finding: Finding<'a>,
     pub(crate) subject: Labels,
@@ -44,25 +48,38 @@ pub(crate) enum Finding<'a> {
     Warning,
 }
 
-/// What one read shows about the engine itself.
+/// What one read shows about whether runs can start and be seen.
 #[derive(Clone, Debug)]
 pub(crate) enum EngineState {
     Working,
-    /// Its pipelines can be listed, but the state of its components cannot be read.
-    ComponentsUnknown,
-    ComponentDown(Message),
+    /// Its pipelines can be listed, but the state of its scheduler cannot be read.
+    SchedulerUnknown,
+    SchedulerDown(Message),
     Unreadable(Message),
 }
 
+/// The faults of an engine that can page. Each has its own key, so that an acknowledged one cannot hide a worse one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FaultKind {
+    /// It cannot be read, or its scheduler is down.
+    Outage,
+    /// Another needed component is down.
+    Component,
+    FailedQueries,
+}
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Incidents {
     outage: EngineFault,
-    /// Whether a needed component was down when their state was last known.
-    has_component_down: bool,
+    /// Whether the scheduler was down when its state was last known.
+    pub(crate) was_scheduler_down: bool,
+    component: EngineFault,
     failed_queries: EngineFault,
     /// The urgency of the first start's summary. It is `None` until the pipelines have been judged once.
     first_summary: Option<Urgency>,
     subjects: BTreeMap<String, Tracked>,
+    subjects_seen_at: Option<UnixMillis>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -70,6 +87,7 @@ struct EngineFault {
     health: Health,
     /// The newest description, while it is not healthy.
     message: Option<Message>,
+    seen_at: Option<UnixMillis>,
 }
 
 impl Incidents {
@@ -80,48 +98,62 @@ impl Incidents {
         now: UnixMillis,
     ) -> Endings {
         let fault = match state {
-            EngineState::ComponentsUnknown if self.has_component_down => return Endings::new(),
-            EngineState::ComponentsUnknown => None,
+            EngineState::SchedulerUnknown if self.was_scheduler_down => return Endings::new(),
+            EngineState::SchedulerUnknown => None,
             EngineState::Unreadable(message) => Some(message),
             EngineState::Working => {
-                self.has_component_down = false;
+                self.was_scheduler_down = false;
                 None
             }
-            EngineState::ComponentDown(message) => {
-                self.has_component_down = true;
+            EngineState::SchedulerDown(message) => {
+                self.was_scheduler_down = true;
                 Some(message)
             }
         };
-        self.outage.observe(outage_key(name), fault, MIN_PAGING_OUTAGE, now)
+        self.observe_fault(name, FaultKind::Outage, fault, now)
     }
 
-    /// Takes the queries that have failed in a read that could list the pipelines.
-    pub(crate) fn observe_queries(
+    /// Takes the description of a fault, or `None` if a read has shown that there is none.
+    pub(crate) fn observe_fault(
         &mut self,
         name: &EngineName,
+        kind: FaultKind,
         fault: Option<Message>,
         now: UnixMillis,
     ) -> Endings {
-        self.failed_queries.observe(failed_queries_key(name), fault, MIN_PAGING_UNKNOWN, now)
+        let has_ended = match kind {
+            FaultKind::Outage => self.outage.observe(fault, MIN_PAGING_OUTAGE, now),
+            FaultKind::Component => self.component.observe(fault, MIN_PAGING_OUTAGE, now),
+            FaultKind::FailedQueries => self.failed_queries.observe(fault, MIN_PAGING_UNKNOWN, now),
+        };
+        Endings::from_iter(has_ended.then(|| (kind.key(name), Ending::Recovered)))
     }
 
-    /// Takes everything that a working engine lists.
+    pub(crate) const fn is_first_start(&self) -> bool {
+        self.first_summary.is_none()
+    }
+
+    /// Takes everything that a working engine lists. `is_unknown` says whether a key is missing only because a query failed.
     pub(crate) fn observe_subjects(
         &mut self,
         name: &EngineName,
-        sightings: Vec<Sighting<'_>>,
+        observations: Vec<Observation<'_>>,
+        is_unknown: impl Fn(&str) -> bool,
         now: UnixMillis,
     ) -> Endings {
-        let is_first_start = self.first_summary.is_none();
-        let mut sightings = BTreeMap::from_iter(sightings.into_iter().map(|it| (it.key.clone(), it)));
-        for key in sightings.keys() {
+        let is_first_start = self.is_first_start();
+        let unobserved = measure_unobserved(&mut self.subjects_seen_at, now);
+        let mut observations = BTreeMap::from_iter(observations.into_iter().map(|it| (it.key.clone(), it)));
+        for key in observations.keys() {
             self.subjects.entry(key.clone()).or_default();
         }
         let mut endings = Endings::new();
         for (key, tracked) in &mut self.subjects {
+            tracked.skip_time(unobserved);
             let announced_in = tracked.open.as_ref().map(|open| open.announcement);
-            let ending = match sightings.remove(key) {
-                Some(sighting) => tracked.observe(sighting, is_first_start, now),
+            let ending = match observations.remove(key) {
+                Some(observation) => tracked.observe(observation, is_first_start, now),
+                None if is_unknown(key) => None,
                 None => tracked.observe_absence(now),
             };
             let key =
@@ -184,41 +216,58 @@ impl Incidents {
     }
 
     fn list_engine_faults(&self, name: &EngineName) -> Vec<Incident> {
-        let faults = [(outage_key(name), &self.outage), (failed_queries_key(name), &self.failed_queries)];
-        let to_incident = |(key, fault): (String, &EngineFault)| {
+        let faults = [
+            (FaultKind::Outage, &self.outage),
+            (FaultKind::Component, &self.component),
+            (FaultKind::FailedQueries, &self.failed_queries),
+        ];
+        let to_incident = |(kind, fault): (FaultKind, &EngineFault)| {
             let urgency = if fault.health.is_paging() { Urgency::Page } else { Urgency::Warning };
-            Some(incident(key, urgency, vec![Labels::named(name.to_string())], fault.message.clone()?))
+            Some(incident(
+                kind.key(name),
+                urgency,
+                vec![Labels::named(name.to_string())],
+                fault.message.clone()?,
+            ))
         };
         faults.into_iter().filter_map(to_incident).collect()
     }
 }
 
+impl FaultKind {
+    fn key(self, name: &EngineName) -> String {
+        let fault = match self {
+            Self::Outage => "down",
+            Self::Component => "component",
+            Self::FailedQueries => "partly-unknown",
+        };
+        format!("{ENGINE_KEY_PREFIX}{name}/{fault}")
+    }
+}
+
 impl EngineFault {
-    fn observe(
-        &mut self,
-        key: String,
-        fault: Option<Message>,
-        page_after: Millis,
-        now: UnixMillis,
-    ) -> Endings {
+    /// Returns whether its page has ended.
+    fn observe(&mut self, fault: Option<Message>, page_after: Millis, now: UnixMillis) -> bool {
         let was_paging = self.health.is_paging();
         let input = match &fault {
             Some(message) => Input::Bad { age: now.since(message.since), page_after: Some(page_after) },
             None => Input::Good { lasts: LASTING_GOOD },
         };
-        self.health = self.health.after(input, now);
-        let message = fault.or(self.message.take());
-        self.message = self.health.since().zip(message).map(|(since, message)| Message { since, ..message });
-        Endings::from_iter((was_paging && !self.health.is_paging()).then_some((key, Ending::Recovered)))
+        self.health = self.health.without_time(measure_unobserved(&mut self.seen_at, now)).after(input, now);
+        let earlier = self.message.take();
+        let since = earlier.as_ref().map(|message| message.since).or(self.health.since());
+        if let Some((since, message)) =
+            since.zip(fault.or(earlier)).filter(|_| self.health != Health::Healthy)
+        {
+            self.message = Some(Message { since, ..message });
+        }
+        was_paging && !self.health.is_paging()
     }
 }
 
-fn outage_key(name: &EngineName) -> String {
-    format!("engine/{name}/down")
-}
-
-fn failed_queries_key(name: &EngineName) -> String {
-    format!("engine/{name}/partly-unknown")
+/// Returns the part of the time since the last observation that counts towards no delay, and records this one.
+fn measure_unobserved(seen_at: &mut Option<UnixMillis>, now: UnixMillis) -> Millis {
+    seen_at.replace(now).map_or(Millis::ZERO, |previous| now.since(previous.plus(MAX_READ_GAP)))
 }
 
 fn incident(key: String, urgency: Urgency, subjects: Vec<Labels>, message: Message) -> Incident {

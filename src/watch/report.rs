@@ -9,7 +9,7 @@ mod text;
 mod words;
 
 pub use explanation::PipelineExplanation;
-pub(crate) use message::{EngineMessages, thing_name};
+pub(crate) use message::EngineMessages;
 pub(crate) use page::tone;
 pub(crate) use text::heading;
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     config::EngineName,
+    incidents::ENGINE_KEY_PREFIX,
     report::{format_past, heading, tone},
 };
 use quorate_explain::text::{escape_line, format_count, format_date};
@@ -82,6 +83,10 @@ impl ListedIncident {
         }
     }
 
+    pub(crate) fn is_about_engine(&self) -> bool {
+        self.key.starts_with(ENGINE_KEY_PREFIX)
+    }
+
     pub(crate) fn describe_delivery(&self, status: &WatchStatus) -> String {
         let level = if self.level == Status::Page { "a page" } else { "a warning" };
         let state = match self.silenced_until_ms {
@@ -97,8 +102,7 @@ impl WatchStatus {
     /// Returns whether nothing pages, every engine has been read, and no destination is failing.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
-        let is_engine_fault = |incident: &ListedIncident| incident.key.starts_with("engine/");
-        self.incidents.iter().all(|incident| incident.level != Status::Page && !is_engine_fault(incident))
+        self.incidents.iter().all(|incident| incident.level != Status::Page && !incident.is_about_engine())
             && self.engines.iter().all(|engine| engine.unknown == Some(0))
             && self.failing_destinations().next().is_none()
     }
@@ -155,7 +159,7 @@ impl WatchStatus {
         let overall = worst.unwrap_or(if is_well { Status::Well } else { Status::Unknown });
         html! {
             p.notice.(tone(overall).class()) { "Now: " (self.headline()) }
-            @for incident in self.incidents.iter().filter(|incident| incident.key.starts_with("engine/")) {
+            @for incident in self.incidents.iter().filter(|incident| incident.is_about_engine()) {
                 p.notice.(tone(incident.level).class()) {
                     (incident.title) " since " (format_past(incident.since_ms, self.at_ms)) ". " (incident.seen)
                     @for error in &incident.errors { " " (error) }

@@ -1,11 +1,12 @@
-//! A running watcher: it reads each engine in turn with the others, passes the incidents to the pager, and serves them.
+//! A running watcher: it reads its engines concurrently, passes the incidents to the pager, and serves them.
 //!
 //! Invariant: no error of an engine, a destination or the disk stops it once it has started.
 
-mod board;
 mod engine;
 mod export;
 mod server;
+mod shared;
+mod snapshot;
 mod state;
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
@@ -14,7 +15,7 @@ use futures_util::future::join_all;
 use tokio::{net::TcpListener, sync::watch};
 
 pub use self::export::MetricsTarget;
-use self::{board::Board, engine::EngineReader, state::WatchState};
+use self::{engine::EngineReader, shared::SharedState, state::WatchState};
 use crate::config::EngineSettings;
 use quorate_api::listener::{ApiListener, ListenerConfig, ListenerSetupError};
 use quorate_disk::FileLock;
@@ -60,7 +61,7 @@ pub enum StartError {
 
 #[derive(Debug)]
 pub struct Watcher {
-    board: Arc<Board>,
+    shared: Arc<SharedState>,
     readers: Vec<EngineReader>,
     api: ApiListener,
     socket: TcpListener,
@@ -89,8 +90,8 @@ impl Watcher {
             readers.push(EngineReader::new(engine.name, endpoint, login, overrides.clone(), memory));
         }
         let snapshots = readers.iter().map(EngineReader::snapshot).collect();
-        let board = Arc::new(Board::start(snapshots, state.sender_id, delivery, file));
-        Ok(Self { board, readers, api, socket, url, metrics_to, _lock: lock })
+        let shared = Arc::new(SharedState::start(snapshots, state.sender_id, delivery, file));
+        Ok(Self { shared, readers, api, socket, url, metrics_to, _lock: lock })
     }
 
     /// Returns the URL of the watcher's page.
@@ -101,46 +102,51 @@ impl Watcher {
 
     #[must_use]
     pub fn has_destinations(&self) -> bool {
-        self.board.pager.has_destinations()
+        self.shared.pager.has_destinations()
     }
 
     /// Runs until `shutdown` completes, and then sends what is due. Open pages stay open.
     pub async fn run(self, shutdown: impl Future<Output = ()>) {
-        let Self { board, readers, api, socket, metrics_to, _lock, .. } = self;
+        let Self { shared, readers, api, socket, metrics_to, _lock, .. } = self;
         let (stop, stopped) = watch::channel(false);
-        let routes = server::routes(Arc::clone(&board), api.metrics());
+        let routes = server::routes(Arc::clone(&shared), api.metrics());
         let server = tokio::spawn(api.serve(socket, routes, stopped));
         let reading = readers
             .into_iter()
             .enumerate()
-            .map(|(index, reader)| follow(reader, index, &board, metrics_to.as_ref()));
+            .map(|(index, reader)| follow(reader, index, &shared, metrics_to.as_ref()));
         tokio::select! {
             () = shutdown => {}
             _ = join_all(reading) => {}
-            () = keep_publishing(&board) => {}
+            () = keep_publishing(&shared) => {}
         }
         stop.send_replace(true);
-        board.pager.stop().await;
+        shared.pager.stop().await;
         drop(server.await);
     }
 }
 
-async fn follow(mut reader: EngineReader, index: usize, board: &Board, metrics_to: Option<&MetricsTarget>) {
+async fn follow(
+    mut reader: EngineReader,
+    index: usize,
+    shared: &SharedState,
+    metrics_to: Option<&MetricsTarget>,
+) {
     loop {
         // After a slow read, the next one still waits a moment, so that an engine that struggles is not read without a break.
         let next = tokio::time::Instant::now() + POLL_INTERVAL;
-        let news = reader.read().await;
-        let snapshot = board.update(index, reader.snapshot(), news);
+        let endings = reader.read().await;
+        let snapshot = shared.update(index, reader.snapshot(), endings);
         if let Some(target) = metrics_to {
-            board.set_export_error(target.post(&snapshot.gauges()).await.err());
+            shared.set_export_error(target.post(&snapshot.gauges()).await.err());
         }
         tokio::time::sleep_until(next.max(tokio::time::Instant::now() + POLL_INTERVAL / 6)).await;
     }
 }
 
-async fn keep_publishing(board: &Board) {
+async fn keep_publishing(shared: &SharedState) {
     loop {
         tokio::time::sleep(PUBLISH_INTERVAL).await;
-        board.publish();
+        shared.publish();
     }
 }

@@ -61,7 +61,8 @@ def list_pages(alert: dict[str, Any]) -> Iterator[tuple[str, str]]:
     """Yields the label and the title of each open page in an alert."""
     label, title = alert["labels"]["page"], alert["annotations"]["summary"]
     if not label.startswith("summary/"):
-        yield label, title
+        # The DAG processor has its own key. The scenario never stops it together with another program.
+        yield ENGINE_DOWN if label == "engine/airflow/component" else label, title
         return
     for member in [
         title,

@@ -21,7 +21,7 @@ const LIMITS: ResponseLimits =
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct WatcherFlag {
     /// Ask the `quorate watch` at this URL instead of replicas [default: the one at 127.0.0.1:7400, if no cluster is set up]
-    #[arg(long, env = "QUORATE_WATCHER", hide_env_values = true, value_name = "URL")]
+    #[arg(long, value_name = "URL")]
     watcher: Option<String>,
 }
 

@@ -63,14 +63,14 @@ pub struct StatusArgs {
     #[arg(long, conflicts_with = "dependencies")]
     details: bool,
     /// Show each replica's dependencies and whether they are reachable
-    #[arg(long = "dependencies", alias = "edges")]
+    #[arg(long = "dependencies", alias = "edges", conflicts_with = "watcher")]
     dependencies: bool,
     /// With --dependencies: also query this relay, or this agent that runs with --http; repeat for each one
     #[arg(long = "also", alias = "beside", value_name = "URL", requires = "dependencies")]
     beside: Vec<String>,
     /// For rolling restarts: before printing the status, wait up to SECONDS (300 if omitted) until every replica
     /// is ready and has reported a complete window
-    #[arg(long = "wait-ready", alias = "wait-whole", value_name = "SECONDS", num_args = 0..=1, default_missing_value = "300")]
+    #[arg(long = "wait-ready", alias = "wait-whole", value_name = "SECONDS", num_args = 0..=1, default_missing_value = "300", conflicts_with = "watcher")]
     wait_whole: Option<u64>,
     #[command(flatten)]
     watcher: WatcherFlag,

@@ -110,6 +110,10 @@ impl WatchArgs {
         })?;
         let reach = self.reach.with_defaults(file.metrics_ca_file, file.metrics_token_file);
         let metrics_to = match self.metrics_to.or(file.metrics_to) {
+            Some(url) if quorate_engines::web_address(&url).is_none() => {
+                let error = anyhow!("the URL for the gauges contains a login, which errors would show");
+                return Err(Failure::usage_error(error).with_hint("remove it, and pass --token-file"));
+            }
             Some(url) => Some(MetricsTarget { client: reach.client(std::slice::from_ref(&url))?, url }),
             None => None,
         };
@@ -139,6 +143,12 @@ impl WatchArgs {
                     name: EngineName::default(),
                     access: self.login.access(url, &self.proxy),
                 }])
+            }
+            (None, false) if self.login.engine_ca.is_some() || self.login.in_clear => {
+                Err(Failure::usage_error(anyhow!(
+                    "--engine-ca and --allow-http apply only to the engine in --url"
+                ))
+                .with_hint("set `ca_file` or `allow_http` in the [[engine]] table"))
             }
             (None, false) => Ok(file.engines.clone()),
             (Some(_), false) => Err(Failure::usage_error(anyhow!("both --url and the file name an engine"))

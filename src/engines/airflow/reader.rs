@@ -13,7 +13,7 @@ mod wire;
 pub use dag::{Dag, DagList};
 pub use history::History;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 
@@ -23,6 +23,8 @@ use crate::{RequestError, connection::Request, facts::Component, percent_encode_
 use quorate_pipelines::{Pipeline, Run};
 use quorate_types::{UnixMillis, Utc};
 
+/// How long to wait for a query without which the DAGs can still be judged. One that hangs must not delay their pages.
+const SIDE_QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// The filter for runs that have not ended.
 const OPEN_STATES: &str = "state=queued&state=running";
 
@@ -56,10 +58,12 @@ impl AirflowReader {
     /// Returns the state of each component that this Airflow has.
     pub async fn read_health(&self) -> Result<Vec<Component>, RequestError> {
         let path = self.by_generation("/api/v1/health", "/api/v2/monitor/health");
-        let mut components = self.api.read::<Health>(&Request::get(path)).await?.into_components();
+        let health: Health = self.api.with_timeout(SIDE_QUERY_TIMEOUT).read(&Request::get(path)).await?;
+        let mut components = health.into_components();
+        let has_scheduler = components.iter().all(|it| it.is_healthy || !it.is_scheduler);
         // Airflow reports a triggerer as unhealthy for ever after it was removed. Only deferred tasks need one.
         if let Some(triggerer) = components.iter_mut().find(|it| it.name == TRIGGERER && !it.is_healthy) {
-            triggerer.is_needed = self.has_tasks("state=deferred").await.unwrap_or(true);
+            triggerer.is_needed = has_scheduler && self.has_tasks("state=deferred").await?;
         }
         Ok(components)
     }
@@ -67,7 +71,13 @@ impl AirflowReader {
     /// Returns whether any DAG has a task that matches `filter`.
     async fn has_tasks(&self, filter: &str) -> Result<bool, RequestError> {
         let request = Request::get(format!("{}?{filter}&limit=1", self.all_tasks_path()));
-        Ok(!self.api.read::<Page<IgnoredAny>>(&request).await?.entries.is_empty())
+        Ok(!self
+            .api
+            .with_timeout(SIDE_QUERY_TIMEOUT)
+            .read::<Page<IgnoredAny>>(&request)
+            .await?
+            .entries
+            .is_empty())
     }
 
     fn all_tasks_path(&self) -> String {
@@ -78,7 +88,11 @@ impl AirflowReader {
         let list = self.by_generation("/api/v1/dags?order_by=dag_id&only_active=false", DAG_LIST);
         let dags = self.api.list(list, |dag: &ListedDag| dag.dag_id.clone()).await?;
         let errors = format!("{}/importErrors?order_by=import_error_id", self.base());
-        let errors = self.api.list(&errors, |error: &ImportError| error.import_error_id).await;
+        let errors = self
+            .api
+            .with_timeout(SIDE_QUERY_TIMEOUT)
+            .list(&errors, |error: &ImportError| error.import_error_id)
+            .await;
         Ok(DagList::new(
             dags.into_values().collect(),
             errors.map(|errors| errors.into_values().collect()),
@@ -95,7 +109,8 @@ impl AirflowReader {
 
     /// Returns the runs that were created or changed since a time on Airflow's clock. Deleted runs do not show.
     pub async fn read_changed_runs(&self, since: UnixMillis) -> Result<RunsByDag, RequestError> {
-        self.list_runs_of_all(&format!("updated_at_gte={}", query_time(since))).await
+        let impatient = Self::new(self.api.with_timeout(SIDE_QUERY_TIMEOUT));
+        impatient.list_runs_of_all(&format!("updated_at_gte={}", query_time(since))).await
     }
 
     async fn list_runs_of_all(&self, filter: &str) -> Result<RunsByDag, RequestError> {

@@ -167,6 +167,7 @@ impl Entry {
     /// Judges the records again after hints have changed them. Returns `false` if the history must be read first.
     pub(super) fn rejudge(&mut self, outages: &[Interval], now: UnixMillis) -> bool {
         let earlier = match &self.knowledge {
+            _ if self.settings.ignore => return self.accept_if_well(true, outages, now),
             Knowledge::Read(earlier) => earlier,
             Knowledge::Screened(_) => return self.accept_if_well(false, outages, now),
             Knowledge::Unread | Knowledge::Unreadable { .. } => return false,

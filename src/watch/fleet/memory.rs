@@ -8,16 +8,24 @@ use serde::{Deserialize, Serialize};
 
 use super::{Entry, Fleet};
 use quorate_pipelines::{Interval, Pause, Run, Status};
-use quorate_types::UnixMillis;
+use quorate_types::{Millis, UnixMillis};
 
+/// The longest time between two reads in which the engine is assumed to have stayed as it was. A watcher that is down
+/// for longer learns nothing about the rest.
+pub(crate) const MAX_READ_GAP: Millis = Millis::from_secs(2 * 60);
 /// The most outages to remember. Older ones matter only to a pipeline that has paged long ago.
 const MAX_OUTAGES: usize = 1_000;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct FleetMemory {
     /// When the latest list of pipelines was requested. It is zero before the first.
     pub(super) listed_at: UnixMillis,
     pub(crate) outages: Vec<Interval>,
+    /// When a read last showed that the latest outage lasts.
+    outage_seen_at: UnixMillis,
+    /// When each pipeline that the engine has stopped loading was first missed. It is zero for those before the first list.
+    pub(crate) vanished: BTreeMap<String, UnixMillis>,
     pipelines: BTreeMap<String, PipelineMemory>,
 }
 
@@ -36,7 +44,8 @@ struct PipelineMemory {
 }
 
 impl FleetMemory {
-    pub(crate) fn start_outage(&mut self, start: UnixMillis) {
+    pub(crate) fn record_outage(&mut self, start: UnixMillis, now: UnixMillis) {
+        self.outage_seen_at = now;
         if self.outages.last().is_none_or(|latest| latest.end.is_some()) {
             self.outages.push(Interval { start, end: None });
         }
@@ -45,10 +54,17 @@ impl FleetMemory {
         }
     }
 
-    pub(super) fn end_outage(&mut self, end: UnixMillis) {
+    pub(super) fn end_outage(&mut self, now: UnixMillis) {
         if let Some(latest) = self.outages.last_mut() {
-            latest.end.get_or_insert(end);
+            latest.end.get_or_insert(now.min(self.outage_seen_at.max(latest.start).plus(MAX_READ_GAP)));
         }
+    }
+
+    /// Takes the pipelines that have vanished by now. `previous` is the time of the list before.
+    pub(super) fn record_vanished(&mut self, names: &[String], previous: UnixMillis) {
+        let now = if previous == UnixMillis::ZERO { previous } else { self.listed_at };
+        let first_missed = |name: &String| self.vanished.get(name).copied().unwrap_or(now);
+        self.vanished = names.iter().map(|name| (name.clone(), first_missed(name))).collect();
     }
 
     /// Completes a new entry. A pause or resume that is not remembered happened between `previous` and `now`.

@@ -8,7 +8,7 @@ use std::num::NonZeroU16;
 use super::{Entry, Fleet, entry::Knowledge};
 use quorate_engines::RequestError;
 use quorate_pipelines::Run;
-use quorate_runtime::causes::error_chain;
+use quorate_runtime::{causes::error_chain, clock::wall_clock};
 use quorate_types::{Millis, UnixMillis};
 
 /// How far each list of changes reaches back before the last one. A change gets its time before it is committed.
@@ -25,7 +25,8 @@ impl Fleet {
     /// Brings the verdicts up to date. If the pipelines cannot be listed, the verdicts stay, and the time counts as an outage.
     pub async fn poll(&mut self, refresh_interval: Millis) -> Result<(), RequestError> {
         let previous = self.listed_at;
-        let engine_time = self.list().await.inspect_err(|_| self.memory.start_outage(previous))?;
+        let engine_time =
+            self.list().await.inspect_err(|_| self.memory.record_outage(previous, wall_clock()))?;
         self.changes_error =
             self.read_changes(self.changes_read_until).await.err().map(|error| error_chain(&error));
         if self.changes_error.is_none() {
@@ -34,6 +35,11 @@ impl Fleet {
         let ids = self.choose_reads(previous, refresh_interval);
         self.read_histories(ids, None, &|_| ()).await;
         Ok(())
+    }
+
+    /// Returns whether the list of changes has failed for so long that reading everything again is easier.
+    pub(crate) fn is_far_behind(&self) -> bool {
+        self.changes_error.is_some() && self.listed_at.since(self.changes_read_until) > Self::REFRESH_INTERVAL
     }
 
     async fn read_changes(&mut self, since: UnixMillis) -> Result<(), RequestError> {

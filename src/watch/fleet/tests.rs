@@ -96,9 +96,14 @@ fn a_pause_and_an_outage_stop_the_clock_across_restarts() {
     assert_eq!(status(&resumed, &hung(false), NOW + 265), Status::Page);
 
     let mut interrupted = running;
-    interrupted.start_outage(at(NOW + 5));
+    interrupted.record_outage(at(NOW + 5), at(NOW + 6));
+    let mut unobserved = interrupted.clone();
+    interrupted.record_outage(at(NOW + 5), at(NOW + 199));
     interrupted.end_outage(at(NOW + 200));
     assert_eq!(status(&interrupted, &hung(false), NOW + 204), Status::Well);
+    // The watcher itself was down from the first failed read.
+    unobserved.end_outage(at(NOW + 200));
+    assert_eq!(status(&unobserved, &hung(false), NOW + 204), Status::Page);
 }
 
 #[test]
@@ -147,6 +152,7 @@ fn broken_fleet() -> Fleet {
     let wait = Cause::PoolFull { task: "copy".to_owned(), pool: "warehouse".to_owned() };
     fleet.entries.get_mut("invoices").unwrap().cause = Ok(Some(wait));
     let error = "ModuleNotFoundError: No module named 'pandas'".to_owned();
+    fleet.memory.vanished.insert("refunds".to_owned(), at(NOW - 5));
     fleet.load_errors = Ok(vec![LoadError { file: "reports.py".to_owned(), error }]);
     fleet
 }
@@ -157,11 +163,11 @@ fn sample_incidents() -> Vec<Incident> {
     let messages = EngineMessages { name: &name, url: URL, now: at(NOW) };
     let mut fleet = broken_fleet();
     let mut first_start = Incidents::default();
-    first_start.observe_subjects(&name, messages.sightings(&fleet), at(NOW));
+    first_start.observe_subjects(&name, messages.observations(&fleet), |_| false, at(NOW));
     let mut later = Incidents::default();
-    later.observe_subjects(&name, Vec::new(), at(NOW));
+    later.observe_subjects(&name, Vec::new(), |_| false, at(NOW));
     fleet.entries.remove("legacy");
-    later.observe_subjects(&name, messages.sightings(&fleet), at(NOW));
+    later.observe_subjects(&name, messages.observations(&fleet), |_| false, at(NOW));
     let mut incidents = [first_start.to_deliver(&name), later.to_deliver(&name)].concat();
 
     let last_heartbeat = Some(at(NOW - 3));
@@ -174,12 +180,14 @@ fn sample_incidents() -> Vec<Incident> {
     };
     fleet.components = Ok(vec![scheduler]);
     fleet.entries.get_mut("orders").unwrap().mark_unreadable("it returned 500".to_owned(), at(NOW));
-    let mut sightings = messages.sightings(&fleet).into_iter();
+    let mut observations = messages.observations(&fleet).into_iter();
     let others = [
-        messages.about_outage(&fleet),
+        messages.about_scheduler(&fleet),
         Some(messages.about_unreadable_engine("the connection was refused".to_owned(), None)),
         messages.about_failed_queries(&fleet, Some(&"it returned 403 Forbidden".to_owned())),
-        sightings.find(|sighting| sighting.key.ends_with("orders")).map(|sighting| sighting.message),
+        observations
+            .find(|observation| observation.key.ends_with("orders"))
+            .map(|observation| observation.message),
     ];
     let page = incidents[0].clone();
     incidents.extend(others.map(|message| Incident { message: message.unwrap(), ..page.clone() }));

@@ -4,23 +4,26 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Finding, MIN_PAGING_UNKNOWN, Sighting};
+use super::{Finding, MIN_PAGING_UNKNOWN, Observation};
 use quorate_paging::{Ending, Health, Input, Labels, Message, Urgency};
 use quorate_pipelines::{Alerts, Notice, Status, Verdict};
 use quorate_types::{Millis, UnixMillis};
 
 /// How long a pipeline must be missing from its engine to count as removed. A deploy can hide it briefly.
-const MIN_ABSENCE: Millis = Millis::from_secs(5 * 60);
+pub(crate) const MIN_ABSENCE: Millis = Millis::from_secs(5 * 60);
 /// A pipeline that has been broken for this long, and for [`DORMANT_PERIODS`], is taken to be abandoned.
 const MIN_DORMANCY: Millis = Millis::from_secs(30 * 86_400);
 const DORMANT_PERIODS: u64 = 3;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct Tracked {
     alerts: Alerts,
     /// Whether its records can be read.
     reads: Health,
     was_paused: bool,
+    /// Whether it could not be read at the first start, and has had no verdict since.
+    awaits_first_verdict: bool,
     absent_since: Option<UnixMillis>,
     pub(super) open: Option<Open>,
 }
@@ -50,34 +53,37 @@ pub(super) enum Announcement {
 }
 
 impl Tracked {
-    /// Takes the newest sighting. Returns why the page has ended, if it has.
+    /// Takes the newest observation. Returns why the page has ended, if it has.
     pub(super) fn observe(
         &mut self,
-        sighting: Sighting<'_>,
+        observation: Observation<'_>,
         is_first_start: bool,
         now: UnixMillis,
     ) -> Option<Ending> {
         self.absent_since = None;
-        let verdict = match sighting.finding {
+        let verdict = match observation.finding {
             Finding::Judged(verdict) if verdict.status != Status::Unknown => verdict,
             Finding::Judged(_) | Finding::Unreadable => {
-                self.observe_unknown(sighting, now);
+                self.awaits_first_verdict |= is_first_start;
+                self.observe_unknown(observation, now);
                 return None;
             }
             Finding::Warning => {
-                let new =
-                    if is_first_start { Announcement::InSummary } else { Announcement::Warning { at: now } };
+                // With a constant key, the chat itself posts it at most once a day.
+                let constant = Announcement::Warning { at: UnixMillis::ZERO };
+                let new = if is_first_start { Announcement::InSummary } else { constant };
                 let announcement = self.open.as_ref().map_or(new, |open| open.announcement);
-                self.set_open(Urgency::Warning, announcement, sighting);
+                self.set_open(Urgency::Warning, announcement, observation);
                 return None;
             }
         };
         let had_page = self.has_page();
         let was_unknown = std::mem::take(&mut self.reads).is_paging();
         let was_paused = std::mem::replace(&mut self.was_paused, verdict.is_paused);
+        let is_first_verdict = std::mem::take(&mut self.awaits_first_verdict) || is_first_start;
         let notice = self.alerts.update(verdict, now);
         let announcement = match (notice, &self.open) {
-            (Some(_), _) if is_first_start && is_dormant(verdict, now) => Announcement::Dormant,
+            (Some(_), _) if is_first_verdict && is_dormant(verdict, now) => Announcement::Dormant,
             (Some(_), _) if is_first_start => Announcement::InSummary,
             (Some(Notice::Page), _) => Announcement::Page,
             (Some(Notice::Warning), _) => Announcement::Warning { at: now },
@@ -87,9 +93,9 @@ impl Tracked {
         if !self.alerts.is_paging() && verdict.status != Status::Warning {
             self.open = None;
         } else if !self.alerts.is_paging() {
-            self.set_open(Urgency::Warning, announcement, sighting);
+            self.set_open(Urgency::Warning, announcement, observation);
         } else if verdict.status == Status::Page {
-            self.set_open(Urgency::Page, announcement, sighting);
+            self.set_open(Urgency::Page, announcement, observation);
         }
         // Otherwise a person has cleared the failed run. The page stays as it is until a run succeeds.
         (had_page && !self.has_page()).then_some(match verdict.status {
@@ -100,11 +106,11 @@ impl Tracked {
         })
     }
 
-    fn observe_unknown(&mut self, mut sighting: Sighting<'_>, now: UnixMillis) {
+    fn observe_unknown(&mut self, mut observation: Observation<'_>, now: UnixMillis) {
         self.reads = self.reads.after(Input::Unknown { page_after: Some(MIN_PAGING_UNKNOWN) }, now);
         if self.reads.is_paging() && !self.alerts.is_paging() {
-            sighting.message.since = self.reads.since().unwrap_or(now);
-            self.set_open(Urgency::Page, Announcement::Page, sighting);
+            observation.message.since = self.reads.since().unwrap_or(now);
+            self.set_open(Urgency::Page, Announcement::Page, observation);
         }
     }
 
@@ -120,6 +126,12 @@ impl Tracked {
         None
     }
 
+    /// Leaves a time in which nothing was read out of the delays.
+    pub(super) fn skip_time(&mut self, gap: Millis) {
+        self.reads = self.reads.without_time(gap);
+        self.absent_since = self.absent_since.map(|since| since.plus(gap));
+    }
+
     /// Returns whether forgetting this subject changes nothing.
     pub(super) fn is_spent(&self, now: UnixMillis) -> bool {
         self.open.is_none() && self.reads == Health::Healthy && self.alerts.is_spent(now)
@@ -129,8 +141,8 @@ impl Tracked {
         self.open.as_ref().is_some_and(|open| open.urgency == Urgency::Page)
     }
 
-    fn set_open(&mut self, urgency: Urgency, announcement: Announcement, sighting: Sighting<'_>) {
-        let Sighting { subject, mut message, .. } = sighting;
+    fn set_open(&mut self, urgency: Urgency, announcement: Announcement, observation: Observation<'_>) {
+        let Observation { subject, mut message, .. } = observation;
         // Some problems have no time in the records, and clearing a run moves that of others forward.
         if let Some(open) = self.open.as_ref().filter(|open| open.urgency == urgency) {
             message.since = message.since.min(open.message.since);

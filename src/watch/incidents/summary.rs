@@ -3,7 +3,7 @@
 //! Invariant: nothing joins it later, so it cannot hide a new incident.
 
 use super::{
-    incident,
+    ENGINE_KEY_PREFIX, incident,
     subject::{Announcement, Open, Tracked},
 };
 use crate::config::EngineName;
@@ -14,7 +14,7 @@ pub(super) const DORMANT: &str =
     "It had been broken for over 30 days when quorate first started, so it does not page.";
 
 pub(super) fn key(name: &EngineName) -> String {
-    format!("engine/{name}/first-start")
+    format!("{ENGINE_KEY_PREFIX}{name}/first-start")
 }
 
 pub(super) fn urgency<'a>(subjects: impl Iterator<Item = &'a Tracked>) -> Urgency {

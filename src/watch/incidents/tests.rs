@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Endings, EngineName, EngineState, Finding, Incidents, Sighting};
+use super::{Endings, EngineName, EngineState, Finding, Incidents, Observation};
 use quorate_paging::{Ending, Labels, Message, Urgency};
 use quorate_pipelines::{Interval, Pause, Pipeline, Run, RunState, Settings, Trigger, judge};
 use quorate_types::UnixMillis;
@@ -48,7 +48,7 @@ impl World {
         let judged = |pipeline| judge(pipeline, &Settings::default(), &[], at(minute));
         let verdicts =
             BTreeMap::from_iter(self.pipelines.iter().map(|(name, pipeline)| (*name, judged(pipeline))));
-        let sightings = verdicts.iter().map(|(name, verdict)| Sighting {
+        let observations = verdicts.iter().map(|(name, verdict)| Observation {
             key: EngineName::default().pipeline_key(name),
             finding: if self.unreadable.contains(name) {
                 Finding::Unreadable
@@ -58,8 +58,12 @@ impl World {
             subject: Labels::named(*name),
             message: message(name, verdict.debt.as_ref().map_or(at(minute), |debt| debt.clock_start)),
         });
-        self.endings =
-            self.incidents.observe_subjects(&EngineName::default(), sightings.collect(), at(minute));
+        self.endings = self.incidents.observe_subjects(
+            &EngineName::default(),
+            observations.collect(),
+            |_| false,
+            at(minute),
+        );
         self.restart()
     }
 
@@ -152,8 +156,11 @@ fn a_page_outlasts_unreadable_records_and_a_brief_absence_but_not_a_removal() {
     world.pipelines.insert("etl", records);
     assert_eq!(world.read(105), [ETL]);
     world.pipelines.clear();
-    assert_eq!(world.read(106), [ETL]);
-    assert_eq!(world.read(111), NONE);
+    // The engine is down in between, which counts for two minutes.
+    for minute in [106, 120, 122] {
+        assert_eq!(world.read(minute), [ETL]);
+    }
+    assert_eq!(world.read(123), NONE);
     assert_eq!(world.endings[ETL], Ending::Removed);
     assert!(!world.incidents.is_tracked(ETL));
 }
@@ -162,8 +169,9 @@ fn a_page_outlasts_unreadable_records_and_a_brief_absence_but_not_a_removal() {
 fn one_unreadable_pipeline_pages_after_ten_minutes_and_no_other_does() {
     let mut world = World::with(&["etl", "other"]);
     world.unreadable.push("etl");
-    assert_eq!(world.read(26), NONE);
-    assert_eq!(world.read(35), NONE);
+    for minute in 26..36 {
+        assert_eq!(world.read(minute), NONE);
+    }
     assert_eq!(world.read(36), [ETL]);
     world.unreadable.clear();
     assert_eq!(world.read(37), NONE);
@@ -217,13 +225,30 @@ fn an_engine_pages_once_after_three_minutes_whatever_is_down() {
     assert_eq!(world.read_engine(11, EngineState::Working), NONE);
     assert_eq!(world.read_engine(12, unreadable(12)), NONE);
     assert_eq!(world.read_engine(13, unreadable(13)), [DOWN]);
-    assert_eq!(world.read_engine(14, EngineState::ComponentDown(message("scheduler", at(9)))), [DOWN]);
+    assert_eq!(world.read_engine(14, EngineState::SchedulerDown(message("scheduler", at(9)))), [DOWN]);
     for minute in [15, 16] {
-        assert_eq!(world.read_engine(minute, EngineState::ComponentsUnknown), [DOWN]);
+        assert_eq!(world.read_engine(minute, EngineState::SchedulerUnknown), [DOWN]);
     }
     assert_eq!(world.read_engine(17, EngineState::Working), [DOWN]);
     assert_eq!(world.read_engine(18, EngineState::Working), NONE);
     assert_eq!(world.endings[DOWN], Ending::Recovered);
+    // Two failed reads with the watcher's own downtime between them are no outage of three minutes.
+    for (minute, state) in
+        [(20, unreadable(20)), (25, unreadable(25)), (26, EngineState::Working), (27, EngineState::Working)]
+    {
+        assert_eq!(world.read_engine(minute, state), NONE);
+    }
     // A scheduler's outage counts from its last heartbeat.
-    assert_eq!(world.read_engine(30, EngineState::ComponentDown(message("scheduler", at(27)))), [DOWN]);
+    assert_eq!(world.read_engine(30, EngineState::SchedulerDown(message("scheduler", at(27)))), [DOWN]);
+}
+
+#[test]
+fn an_old_failure_does_not_page_because_it_could_not_be_read_at_the_first_start() {
+    let later = 40 * 24 * 60;
+    let mut world = World::with(&["etl"]);
+    world.run("etl", 30, false);
+    world.unreadable.push("etl");
+    assert_eq!(world.read(later), NONE);
+    world.unreadable.clear();
+    assert_eq!(world.read(later + 1), [format!("{SUMMARY}?")]);
 }

@@ -20,7 +20,7 @@ const SHOWN_RUNS: usize = 10;
 pub struct PipelineExplanation {
     pub engine: String,
     pub name: String,
-    /// The verdict, or `page` while an earlier page stays open.
+    /// The verdict, except that it is `page` exactly while the pipeline has one.
     pub status: Status,
     pub is_paused: bool,
     pub read_at_ms: UnixMillis,
@@ -42,7 +42,7 @@ impl PipelineExplanation {
         let mut explanation = Self {
             engine: engine.to_owned(),
             name: entry.dag.labels.name.clone(),
-            status: if is_paging { Status::Page } else { report.status },
+            status: if is_paging { Status::Page } else { report.status.max(Status::Warning) },
             is_paused: report.is_paused,
             read_at_ms: fleet.listed_at,
             url: report.url.clone(),
@@ -109,6 +109,9 @@ impl PipelineExplanation {
         self.add("warns", &warns);
         let pages = match self.pages_at_ms {
             _ if self.status == Status::Page => "its page is open, and ends when a run succeeds".to_owned(),
+            _ if verdict.status == Status::Page => {
+                "it is past its limit, and has no page; see below".to_owned()
+            }
             Some(at) => format!("at {} without a success", format_date(at)),
             None if verdict.is_paused => "not while it is paused".to_owned(),
             None if is_stopped => "not while the scheduler is down".to_owned(),

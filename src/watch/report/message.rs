@@ -6,8 +6,8 @@ use super::{NO_PIPELINES, list_other_load_errors, words};
 use crate::{
     Entry, Fleet,
     config::EngineName,
-    fleet::entry::Knowledge,
-    incidents::{Finding, Sighting},
+    fleet::{MAX_READ_GAP, entry::Knowledge},
+    incidents::{Finding, MIN_ABSENCE, Observation},
     unmatched::to_subject,
 };
 use quorate_engines::{
@@ -18,8 +18,10 @@ use quorate_explain::text::{capitalize, format_date};
 use quorate_paging::{Labels, Message};
 use quorate_pipelines::{Reason, Status};
 use quorate_runtime::http::client::HttpError;
-use quorate_types::UnixMillis;
+use quorate_types::{Millis, UnixMillis};
 
+/// How long a pipeline that has vanished stays a warning. Most were removed on purpose.
+const VANISHED_WARNING_TIME: Millis = Millis::from_secs(86_400);
 const ONLY_WATCHES: &str = "quorate only watches, and has changed nothing.";
 
 /// Writes the messages about one engine.
@@ -30,15 +32,10 @@ pub(crate) struct EngineMessages<'a> {
     pub(crate) now: UnixMillis,
 }
 
-/// Returns how a message calls a part of an engine, such as "Airflow DAG etl in prod".
-pub(crate) fn thing_name(thing: &str, engine: &EngineName) -> String {
-    engine.qualifier().map_or_else(|| thing.to_owned(), |name| format!("{thing} in {name}"))
-}
-
 impl EngineMessages<'_> {
     /// Returns every pipeline, and everything else that deserves a warning.
-    pub(crate) fn sightings<'a>(&self, fleet: &'a Fleet) -> Vec<Sighting<'a>> {
-        let mut sightings = Vec::from_iter(fleet.entries().map(|entry| Sighting {
+    pub(crate) fn observations<'a>(&self, fleet: &'a Fleet) -> Vec<Observation<'a>> {
+        let mut observations = Vec::from_iter(fleet.entries().map(|entry| Observation {
             key: self.name.pipeline_key(&entry.dag.id),
             finding: entry.verdict().map_or(Finding::Unreadable, Finding::Judged),
             subject: to_subject(&entry.dag.labels, self.name.qualifier()),
@@ -46,7 +43,7 @@ impl EngineMessages<'_> {
         }));
         let mut warn = |key: &str, subject: Labels, message: Message| {
             let key = format!("warning/{}/{key}", self.name);
-            sightings.push(Sighting { key, finding: Finding::Warning, subject, message });
+            observations.push(Observation { key, finding: Finding::Warning, subject, message });
         };
         for LoadError { file, error } in list_other_load_errors(fleet) {
             let message = Message {
@@ -75,13 +72,34 @@ impl EngineMessages<'_> {
                 message,
             );
         }
+        for (name, since) in &fleet.memory.vanished {
+            if (MIN_ABSENCE..VANISHED_WARNING_TIME).contains(&self.now.since(*since)) {
+                warn(&format!("vanished/{name}"), Labels::named(name), self.about_vanished(name, *since));
+            }
+        }
         for component in fleet.components.iter().flatten().filter(|component| !component.is_needed) {
             warn(&format!("component/{}", component.name), self.subject(), self.about_component(component));
         }
-        sightings
+        observations
     }
 
-    pub(crate) fn subject(&self) -> Labels {
+    /// Returns whether the subject with this key can be missing from the observations only because a query has failed.
+    pub(crate) fn is_unknown(&self, fleet: &Fleet, key: &str) -> bool {
+        let is_about = |kind: &str| key.starts_with(&format!("warning/{}/{kind}/", self.name));
+        fleet.load_errors.is_err() && is_about("file") || fleet.components.is_err() && is_about("component")
+    }
+
+    fn about_vanished(&self, name: &str, since: UnixMillis) -> Message {
+        Message {
+            since,
+            seen: "It was removed, or its file crashes or hangs the parser. Airflow reports no error.".to_owned(),
+            action: "It no longer runs, and quorate no longer watches it.".to_owned(),
+            next: "If it was not removed on purpose, read the DAG processor's log. This warning ends after a day.".to_owned(),
+            ..self.message(&format!("Airflow DAG {name}"), "is no longer loaded")
+        }
+    }
+
+    fn subject(&self) -> Labels {
         Labels::named(self.name.to_string())
     }
 
@@ -113,12 +131,24 @@ impl EngineMessages<'_> {
         message
     }
 
-    /// Describes the needed component that is down, if any. The scheduler comes first.
-    pub(crate) fn about_outage(&self, fleet: &Fleet) -> Option<Message> {
+    /// Describes the scheduler, if it is down.
+    pub(crate) fn about_scheduler(&self, fleet: &Fleet) -> Option<Message> {
+        let mut components = fleet.components.iter().flatten();
+        components
+            .find(|it| it.is_scheduler && !it.is_healthy)
+            .map(|scheduler| self.about_component(scheduler))
+    }
+
+    /// Describes the needed components that are down, if any.
+    pub(crate) fn about_needed_components(&self, fleet: &Fleet) -> Option<Message> {
         let components = fleet.components.iter().flatten();
         let mut down = components.filter(|component| component.is_needed && !component.is_healthy);
         let mut message = self.about_component(down.next()?);
         message.related.extend(down.map(|component| self.about_component(component).title));
+        // Nothing may have needed it until now, or it may be starting after an outage of the whole engine.
+        if self.now.since(message.since) > MAX_READ_GAP {
+            message.since = self.now;
+        }
         Some(message)
     }
 
@@ -200,7 +230,8 @@ impl EngineMessages<'_> {
     }
 
     fn message(&self, thing: &str, state: &str) -> Message {
-        let thing = thing_name(thing, self.name);
+        let thing =
+            self.name.qualifier().map_or_else(|| thing.to_owned(), |name| format!("{thing} in {name}"));
         let title = format!("{thing} {state}");
         Message { thing, title, since: self.now, link: Some(self.url.to_owned()), ..Message::default() }
     }

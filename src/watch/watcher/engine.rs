@@ -2,21 +2,23 @@
 //!
 //! Invariant: every read ends, and its result is either the engine's pipelines or the reason why there are none.
 
-use std::{num::NonZeroU16, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, num::NonZeroU16, sync::Arc, time::Duration};
 
-use super::{LOG_TARGET, board::Snapshot, state::EngineMemory};
+use super::{
+    LOG_TARGET,
+    snapshot::{LatestRead, Snapshot},
+    state::EngineMemory,
+};
 use crate::{
     Depth, Fleet, Report,
     config::EngineName,
-    incidents::{Endings, EngineState},
-    report::{EngineMessages, thing_name},
+    incidents::{Endings, EngineState, FaultKind},
+    report::EngineMessages,
 };
 use quorate_engines::{
     Endpoint, Login, RequestError,
     airflow::{AirflowApi, reader::AirflowReader},
-    facts::PoolLoad,
 };
-use quorate_paging::{Event, Labels};
 use quorate_pipelines::Override;
 use quorate_runtime::{
     causes::error_chain,
@@ -24,9 +26,9 @@ use quorate_runtime::{
 };
 use quorate_types::UnixMillis;
 
-/// The most requests in a minute after the first read. It is needed only when many pipelines break at once, because each
+/// The most requests in a minute after the first read. It is reached only when many pipelines break at once, because each
 /// is then read by itself.
-const REQUESTS_PER_MINUTE: NonZeroU16 = NonZeroU16::new(240).expect("not zero");
+const MAX_REQUESTS_PER_MINUTE: NonZeroU16 = NonZeroU16::new(240).expect("not zero");
 /// The longest read. It is enough for 2,000 pipelines that break together.
 const READ_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// How long the pools may delay a page.
@@ -34,24 +36,12 @@ const POOLS_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug)]
 pub(super) struct EngineReader {
-    name: EngineName,
     endpoint: Endpoint,
     login: Login,
     overrides: Vec<Override>,
     /// It is kept through failures, because it limits the attempts with a wrong password.
     api: Option<AirflowApi>,
-    fleet: Option<Fleet>,
-    pools: Vec<PoolLoad>,
-    memory: EngineMemory,
-    /// When the latest read ended, and whether it could list the pipelines.
-    latest: Option<(Stopwatch, bool)>,
-}
-
-/// What a read has to report once.
-#[derive(Debug, Default)]
-pub(super) struct News {
-    pub(super) endings: Endings,
-    pub(super) events: Vec<Event>,
+    current: Snapshot,
 }
 
 impl EngineReader {
@@ -63,150 +53,126 @@ impl EngineReader {
         memory: EngineMemory,
     ) -> Self {
         let memory = EngineMemory { url: endpoint.url.clone(), ..memory };
-        Self {
-            name,
-            endpoint,
-            login,
-            overrides,
-            api: None,
-            fleet: None,
-            pools: Vec::new(),
-            memory,
-            latest: None,
-        }
+        let current = Snapshot { name, memory, fleet: None, pools: Vec::new(), latest: LatestRead::None };
+        Self { endpoint, login, overrides, api: None, current }
     }
 
     pub(super) fn snapshot(&self) -> Arc<Snapshot> {
-        Arc::new(Snapshot {
-            name: self.name.clone(),
-            memory: self.memory.clone(),
-            fleet: self.fleet.clone(),
-            pools: self.pools.clone(),
-            latest: self.latest,
-        })
+        Arc::new(self.current.clone())
     }
 
-    pub(super) async fn read(&mut self) -> News {
+    /// Reads the engine once. Returns why the pages that have ended did so.
+    pub(super) async fn read(&mut self) -> Endings {
         let started = wall_clock();
-        let vanished_before = self.fleet.as_ref().map(|fleet| fleet.vanished.clone());
-        let result = tokio::time::timeout(READ_TIMEOUT, self.read_pipelines()).await;
-        let was_readable = self.latest.map(|(_, is_readable)| is_readable);
-        let is_readable = matches!(result, Ok(Ok(())));
-        let mut news = News::default();
-        if is_readable {
-            let pools_error = self.read_details().await;
-            news.endings = self.judge(pools_error.as_ref());
-            news.events = self.list_newly_vanished(vanished_before.as_deref());
-        } else {
-            news.endings = self.record_failure(result.ok().and_then(Result::err).as_ref(), started);
+        match tokio::time::timeout(READ_TIMEOUT, self.read_pipelines()).await {
+            Ok(Ok(())) => {
+                let pools_error = self.read_details().await;
+                self.record_success(pools_error.as_ref())
+            }
+            Ok(Err(error)) => self.record_failure(Some(&error), started),
+            Err(_) => self.record_failure(None, started),
         }
-        if let Some(fleet) = self.fleet.as_ref().filter(|_| is_readable && was_readable != Some(true)) {
-            tracing::info!(target: LOG_TARGET, engine = %self.name, "read {}", Report::new(fleet, None).summary);
-        }
-        self.latest = Some((Stopwatch::start(), is_readable));
-        news
     }
 
     async fn read_pipelines(&mut self) -> Result<(), RequestError> {
-        if let Some(fleet) = &mut self.fleet {
+        if let Some(fleet) = self.current.fleet.as_mut().filter(|fleet| !fleet.is_far_behind()) {
             return fleet.poll(Fleet::REFRESH_INTERVAL).await;
         }
+        self.current.fleet = None;
         let api = if let Some(api) = &self.api {
             api.clone()
         } else {
             let (api, version) = AirflowApi::detect(self.endpoint.clone(), self.login.clone()).await?;
-            tracing::info!(target: LOG_TARGET, engine = %self.name, "reading Airflow {version} at {}", self.endpoint.url);
+            tracing::info!(target: LOG_TARGET, engine = %self.current.name, "reading Airflow {version} at {}", self.endpoint.url);
             self.api.insert(api).clone()
         };
+        api.set_budget(None).await;
         let reader = AirflowReader::new(api.clone());
-        let memory = self.memory.fleet.clone();
-        self.fleet =
-            Some(Fleet::resume(reader, self.overrides.clone(), memory, Depth::RecentRuns, &|_| ()).await?);
-        api.set_budget(Some(REQUESTS_PER_MINUTE)).await;
+        let memory = self.current.memory.fleet.clone();
+        let fleet = Fleet::resume(reader, self.overrides.clone(), memory, Depth::RecentRuns, &|_| ()).await?;
+        self.current.fleet = Some(fleet);
+        api.set_budget(Some(MAX_REQUESTS_PER_MINUTE)).await;
         Ok(())
     }
 
     /// Reads the causes and the pools. Returns why the pools could not be read, if so.
     async fn read_details(&mut self) -> Option<String> {
-        let fleet = self.fleet.as_mut()?;
-        fleet.refresh_causes().await;
-        let can_run = |id: &str| fleet.entries.get(id).is_some_and(|entry| !entry.dag.is_paused);
-        let pools =
-            tokio::time::timeout(POOLS_TIMEOUT, fleet.reader.read_pools(can_run, fleet.listed_at)).await;
-        self.pools.clear();
+        let fleet = self.current.fleet.as_mut()?;
+        let reader = fleet.reader.clone();
+        let unpaused = fleet.entries().filter(|entry| !entry.dag.is_paused);
+        let unpaused = BTreeSet::from_iter(unpaused.map(|entry| entry.dag.id.clone()));
+        let pools = reader.read_pools(|id| unpaused.contains(id), fleet.listed_at);
+        let (pools, ()) = tokio::join!(tokio::time::timeout(POOLS_TIMEOUT, pools), fleet.refresh_causes());
+        self.current.pools.clear();
         match pools {
-            Ok(Ok(pools)) => self.pools = pools,
+            Ok(Ok(pools)) => self.current.pools = pools,
             Ok(Err(error)) => return Some(error_chain(&error)),
             Err(_) => return Some(format!("reading the pools took over {} s", POOLS_TIMEOUT.as_secs())),
         }
         None
     }
 
-    fn judge(&mut self, pools_error: Option<&String>) -> Endings {
-        let Self { name, fleet: Some(fleet), memory: EngineMemory { url, fleet: stored, incidents }, .. } =
-            self
-        else {
+    fn record_success(&mut self, pools_error: Option<&String>) -> Endings {
+        let Snapshot { name, fleet: Some(fleet), memory, latest, .. } = &mut self.current else {
             return Endings::new();
         };
+        let incidents = &mut memory.incidents;
         fleet.remember(|id| incidents.is_tracked(&name.pipeline_key(id)));
-        stored.clone_from(&fleet.memory);
+        memory.fleet.clone_from(&fleet.memory);
+        if !matches!(latest, LatestRead::Succeeded(_)) {
+            tracing::info!(target: LOG_TARGET, engine = %name, "read {}", Report::new(fleet, None).summary);
+        }
+        *latest = LatestRead::Succeeded(Stopwatch::start());
         // A component is known to have been down only when it was asked, however long the other reads took.
         let now = fleet.listed_at;
-        let messages = EngineMessages { name, url, now };
-        let mut endings =
-            incidents.observe_queries(name, messages.about_failed_queries(fleet, pools_error), now);
-        let state = match messages.about_outage(fleet) {
-            Some(message) => EngineState::ComponentDown(message),
+        let messages = EngineMessages { name, url: &memory.url, now };
+        let state = match messages.about_scheduler(fleet) {
+            Some(message) => EngineState::SchedulerDown(message),
             None if fleet.components.is_ok() => EngineState::Working,
-            None => EngineState::ComponentsUnknown,
+            None => EngineState::SchedulerUnknown,
         };
-        endings.append(&mut incidents.observe_engine(name, state, now));
+        let mut endings = incidents.observe_engine(name, state, now);
+        if fleet.is_scheduler_down() {
+            return endings;
+        }
+        let failed_queries = messages.about_failed_queries(fleet, pools_error);
+        endings.extend(incidents.observe_fault(name, FaultKind::FailedQueries, failed_queries, now));
+        if fleet.components.is_ok() {
+            let down = messages.about_needed_components(fleet);
+            endings.extend(incidents.observe_fault(name, FaultKind::Component, down, now));
+        }
         // An empty list more likely means a lost permission or a failed deploy than that every pipeline was removed.
-        if !fleet.is_scheduler_down() && !fleet.entries.is_empty() {
-            endings.append(&mut incidents.observe_subjects(name, messages.sightings(fleet), now));
+        // A brief error must not keep pipelines out of the first summary.
+        let is_incomplete = fleet.entries.is_empty() || incidents.is_first_start() && fleet.awaits_retry();
+        if !is_incomplete {
+            let is_unknown = |key: &str| messages.is_unknown(fleet, key);
+            endings.extend(incidents.observe_subjects(name, messages.observations(fleet), is_unknown, now));
         }
         endings
     }
 
     /// Records a read that began at `started`, and could not list the pipelines. Without a `cause`, it took too long.
     fn record_failure(&mut self, cause: Option<&RequestError>, started: UnixMillis) -> Endings {
+        let Snapshot { name, fleet, memory, latest, .. } = &mut self.current;
         let too_slow =
             || format!("reading its DAGs and their runs took over {} minutes", READ_TIMEOUT.as_secs() / 60);
         let error = cause.map_or_else(too_slow, |cause| error_chain(cause));
-        let messages = EngineMessages { name: &self.name, url: &self.memory.url, now: started };
-        let message = messages.about_unreadable_engine(error.clone(), cause);
-        if self.latest.is_none_or(|(_, was_readable)| was_readable) {
-            tracing::warn!(target: LOG_TARGET, engine = %self.name, error, next = message.next, "cannot read the engine; this pages after 3 minutes");
+        let message = EngineMessages { name, url: &memory.url, now: started }
+            .about_unreadable_engine(error.clone(), cause);
+        if !matches!(latest, LatestRead::Failed) {
+            tracing::warn!(target: LOG_TARGET, engine = %name, error, next = message.next, "cannot read the engine; this pages after 3 minutes");
         }
-        match &self.fleet {
-            Some(fleet) => self.memory.fleet.outages.clone_from(&fleet.memory.outages),
-            None => self.memory.fleet.start_outage(started),
+        *latest = LatestRead::Failed;
+        let now = wall_clock();
+        if let Some(fleet) = fleet {
+            memory.fleet.outages.clone_from(&fleet.memory.outages);
         }
+        memory.fleet.record_outage(started, now);
         // An upgrade from Airflow 2 to 3 removes the routes.
-        if cause
-            .and_then(RequestError::status)
-            .is_some_and(|status| matches!(status.as_u16(), 404 | 405 | 410))
-        {
+        if matches!(cause.and_then(RequestError::status).map(u16::from), Some(404 | 405 | 410)) {
             self.api = None;
-            self.fleet = None;
+            *fleet = None;
         }
-        self.memory.incidents.observe_engine(&self.name, EngineState::Unreadable(message), wall_clock())
-    }
-
-    /// The engine does not say whether such a pipeline was removed or is broken, so a person must look once.
-    fn list_newly_vanished(&self, before: Option<&[String]>) -> Vec<Event> {
-        let (Some(fleet), Some(before)) = (&self.fleet, before) else { return Vec::new() };
-        let to_event = |name: &String| Event {
-            subject: Labels::named(name),
-            is_routine: false,
-            time: fleet.listed_at,
-            title: "No longer loaded",
-            text: format!(
-                "{} was removed, or its file crashes or hangs the parser. It is no longer watched.",
-                thing_name(&format!("Airflow DAG {name}"), &self.name)
-            ),
-            command: "quorate status".to_owned(),
-        };
-        fleet.vanished.iter().filter(|name| !before.contains(name)).map(to_event).collect()
+        memory.incidents.observe_engine(name, EngineState::Unreadable(message), now)
     }
 }

@@ -11,7 +11,7 @@ use prometheus_client::{
 };
 use serde_json::{Map, Value, json};
 
-use super::board::Board;
+use super::shared::SharedState;
 use crate::gauges::Gauge;
 use quorate_engines::response_excerpt;
 use quorate_runtime::{
@@ -61,7 +61,7 @@ impl MetricsTarget {
 }
 
 #[derive(Debug)]
-pub(super) struct GaugeCollector(pub(super) Arc<Board>);
+pub(super) struct GaugeCollector(pub(super) Arc<SharedState>);
 
 impl Collector for GaugeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {

@@ -19,7 +19,7 @@ use prometheus_client::{encoding::text, registry::Registry};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{LOG_TARGET, POLL_INTERVAL, board::Board, export::GaugeCollector};
+use super::{LOG_TARGET, POLL_INTERVAL, export::GaugeCollector, shared::SharedState};
 use crate::{PipelineExplanation, Report, WatchStatus};
 use quorate_api::{
     listener::ListenerMetrics,
@@ -39,10 +39,10 @@ struct PipelineQuery {
     name: String,
 }
 
-pub(super) fn routes(board: Arc<Board>, listener: ListenerMetrics) -> Router {
+pub(super) fn routes(shared: Arc<SharedState>, listener: ListenerMetrics) -> Router {
     let mut registry = Registry::with_prefix("quorate");
     registry.register_collector(Box::new(listener));
-    registry.register_collector(Box::new(GaugeCollector(Arc::clone(&board))));
+    registry.register_collector(Box::new(GaugeCollector(Arc::clone(&shared))));
     let metrics = Router::new().route(routes::METRICS, get(serve_metrics)).with_state(Arc::new(registry));
     Router::new()
         .route(routes::WATCH_PAGE, get(serve_page))
@@ -53,14 +53,14 @@ pub(super) fn routes(board: Arc<Board>, listener: ListenerMetrics) -> Router {
         .route(routes::LIVE, get(async || Json(json!({"live": true, "service": "watch"}))))
         // The page and the silences are needed most while an engine is down.
         .route(routes::READY, get(async || Json(json!({"ready": true}))))
-        .with_state(board)
+        .with_state(shared)
         .merge(metrics)
 }
 
-async fn serve_page(State(board): State<Arc<Board>>) -> Html<String> {
-    let engines = board.engines();
+async fn serve_page(State(shared): State<Arc<SharedState>>) -> Html<String> {
+    let engines = shared.engines();
     let content = html! {
-        (board.status().to_html())
+        (shared.status().to_html())
         @for engine in &engines {
             @if engines.len() > 1 { h2 { (engine.name) " at " (engine.memory.url) } }
             @if let Some(fleet) = &engine.fleet { (Report::new(fleet, None).to_html()) }
@@ -69,20 +69,20 @@ async fn serve_page(State(board): State<Arc<Board>>) -> Html<String> {
     Html(quorate_html::live_page("Pipelines", POLL_INTERVAL.as_secs(), &content))
 }
 
-async fn serve_incidents(State(board): State<Arc<Board>>) -> Json<WatchStatus> {
-    Json(board.status())
+async fn serve_incidents(State(shared): State<Arc<SharedState>>) -> Json<WatchStatus> {
+    Json(shared.status())
 }
 
 async fn serve_pipelines(
-    State(board): State<Arc<Board>>,
+    State(shared): State<Arc<SharedState>>,
     query: Result<Query<PipelineQuery>, QueryRejection>,
 ) -> Result<Json<Vec<PipelineExplanation>>, Refusal> {
     let Query(PipelineQuery { name }) = query.map_err(|error| Refusal::bad_request(error.body_text()))?;
-    let explanations = board.explain(&name);
+    let explanations = shared.explain(&name);
     if !explanations.is_empty() {
         return Ok(Json(explanations));
     }
-    Err(match board.subjects() {
+    Err(match shared.subjects() {
         Some(subjects) => {
             Refusal(StatusCode::NOT_FOUND, describe_unknown_name("no pipeline", &name, &subjects))
         }
@@ -102,7 +102,7 @@ async fn serve_metrics(State(registry): State<Arc<Registry>>) -> Result<Response
 }
 
 async fn post_silence(
-    State(board): State<Arc<Board>>,
+    State(shared): State<Arc<SharedState>>,
     request: Result<Json<SilenceRequest>, JsonRejection>,
 ) -> Result<Json<SilenceResponse>, Refusal> {
     let Json(SilenceRequest { name, duration_ms, reason }) =
@@ -110,7 +110,7 @@ async fn post_silence(
     if duration_ms > Millis::ZERO {
         check_reason(&reason).map_err(Refusal::bad_request)?;
         // A mistyped name would let the pages through.
-        if let Some(subjects) = board.subjects()
+        if let Some(subjects) = shared.subjects()
             && !subjects.iter().any(|subject| subject.has_name(&name))
         {
             return Err(Refusal::bad_request(describe_unknown_name(
@@ -120,7 +120,7 @@ async fn post_silence(
             )));
         }
     }
-    let until_ms = board.pager.silence(&name, duration_ms, &reason).await.map_err(|error| {
+    let until_ms = shared.pager.silence(&name, duration_ms, &reason).await.map_err(|error| {
         let is_ours = error == SilenceError::NotStored;
         Refusal(
             if is_ours { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::BAD_REQUEST },
@@ -132,11 +132,11 @@ async fn post_silence(
 }
 
 async fn post_test_page(
-    State(board): State<Arc<Board>>,
+    State(shared): State<Arc<SharedState>>,
     request: Result<Json<TestPageRequest>, JsonRejection>,
 ) -> Result<Json<TestPageResponse>, Refusal> {
     let Json(TestPageRequest {}) = request.map_err(|error| Refusal::bad_request(error.body_text()))?;
-    let results = board.pager.send_test().await.into_iter();
+    let results = shared.pager.send_test().await.into_iter();
     let destinations =
         results.map(|TestResult { destination, error }| TestPageResult { destination, error }).collect();
     Ok(Json(TestPageResponse { destinations }))

@@ -9,39 +9,21 @@ use std::{
 
 use super::{
     LOG_TARGET,
-    engine::News,
-    state::{EngineMemory, WatchState},
+    snapshot::{LatestRead, Snapshot},
+    state::WatchState,
 };
 use crate::{
     Fleet, PipelineExplanation, Report,
-    config::EngineName,
-    gauges::{Gauge, list_gauges},
+    incidents::Endings,
     status::{EngineStatus, ListedIncident, WatchStatus},
-    unmatched::{list_unmatched_routes, list_unmatched_tables, to_subject},
+    unmatched::{list_unmatched_routes, list_unmatched_tables},
 };
-use quorate_engines::facts::PoolLoad;
 use quorate_pager::{Assessment, Pager, PagerSettings, Sender, StateFile, host_name};
 use quorate_paging::{Incident, Labels, Route, Urgency};
-use quorate_runtime::clock::{Stopwatch, wall_clock};
-use quorate_types::Millis;
-
-/// The age from which a read no longer confirms a gauge. It is three polls.
-const MAX_READ_AGE: Millis = Millis::from_secs(90);
-
-/// One engine after one read.
-#[derive(Debug)]
-pub(super) struct Snapshot {
-    pub(super) name: EngineName,
-    pub(super) memory: EngineMemory,
-    /// The latest pipelines that could be read.
-    pub(super) fleet: Option<Fleet>,
-    pub(super) pools: Vec<PoolLoad>,
-    /// When the latest read ended, and whether it could list the pipelines.
-    pub(super) latest: Option<(Stopwatch, bool)>,
-}
+use quorate_runtime::clock::wall_clock;
 
 #[derive(Debug)]
-pub(super) struct Board {
+pub(super) struct SharedState {
     pub(super) pager: Pager,
     sender_id: String,
     routes: Vec<Route>,
@@ -50,29 +32,7 @@ pub(super) struct Board {
     export_error: Mutex<Option<String>>,
 }
 
-impl Snapshot {
-    pub(super) fn incidents(&self) -> Vec<Incident> {
-        self.memory.incidents.list(&self.name)
-    }
-
-    pub(super) fn gauges(&self) -> Vec<Gauge> {
-        let Some((ended, is_readable)) = self.latest else { return Vec::new() };
-        let is_current = is_readable && ended.elapsed() < MAX_READ_AGE;
-        let fleet = self.fleet.as_ref().filter(|_| is_current);
-        let is_paging =
-            |entry: &crate::Entry| self.memory.incidents.is_paging(&self.name.pipeline_key(&entry.dag.id));
-        list_gauges(&self.name.to_string(), fleet, &self.pools, is_paging)
-    }
-
-    fn subjects(&self) -> impl Iterator<Item = Labels> {
-        let entries = self.fleet.iter().flat_map(Fleet::entries);
-        let pipelines = entries.map(|entry| to_subject(&entry.dag.labels, self.name.qualifier()));
-        let others = self.incidents().into_iter().flat_map(|incident| incident.subjects);
-        pipelines.chain(others).chain([Labels::named(self.name.to_string())])
-    }
-}
-
-impl Board {
+impl SharedState {
     pub(super) fn start(
         engines: Vec<Arc<Snapshot>>,
         sender_id: String,
@@ -88,16 +48,15 @@ impl Board {
     }
 
     /// Takes the result of a read, and returns the same snapshot.
-    pub(super) fn update(&self, index: usize, snapshot: Arc<Snapshot>, news: News) -> Arc<Snapshot> {
+    pub(super) fn update(&self, index: usize, snapshot: Arc<Snapshot>, endings: Endings) -> Arc<Snapshot> {
         let mut engines = lock(&self.engines);
         log_changes(&engines[index].incidents(), &snapshot.incidents());
         engines[index] = Arc::clone(&snapshot);
         self.pager.publish(Assessment {
-            endings: news.endings,
+            endings,
             state: store(&self.sender_id, &engines),
             ..assess(&engines)
         });
-        news.events.iter().for_each(|event| self.pager.push_event(event));
         snapshot
     }
 
@@ -183,12 +142,11 @@ impl Board {
             let own_name = name.strip_prefix(&format!("{}/", engine.name)).unwrap_or(name);
             for entry in fleet.entries().filter(|entry| [name, own_name].contains(&&*entry.dag.labels.name)) {
                 let key = engine.name.pipeline_key(&entry.dag.id);
-                let is_paging = engine.memory.incidents.is_paging(&key);
+                let is_paging = engine.is_paging(entry);
                 let mut explanation =
                     PipelineExplanation::new(&engine.name.to_string(), fleet, entry, is_paging);
-                let engine_key = format!("engine/{}/", engine.name);
                 for incident in &status.incidents {
-                    if incident.key.starts_with(&engine_key) {
+                    if incident.is_about_engine() && incident.engine == explanation.engine {
                         explanation.add("engine", &incident.title);
                     } else if incident.key == key {
                         explanation.add("incident", &incident.describe_delivery(&status));
@@ -208,7 +166,7 @@ fn assess(engines: &[Arc<Snapshot>]) -> Assessment {
             .flat_map(|engine| engine.memory.incidents.to_deliver(&engine.name))
             .collect(),
         // An engine that cannot be read has its own page, so the heartbeat goes on.
-        is_working: engines.iter().all(|engine| engine.latest.is_some()),
+        is_working: engines.iter().all(|engine| !matches!(engine.latest, LatestRead::None)),
         ..Assessment::default()
     }
 }
