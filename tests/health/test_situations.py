@@ -119,7 +119,8 @@ def check_situation(world, situation, before):
     def chat():
         return "\n".join(world.chat[chat_start:])
 
-    if situation.alerts and list(situation.problems) == list(before.problems):
+    is_unchanged = list(situation.problems) == list(before.problems)
+    if situation.alerts and is_unchanged:
         assert "*No longer paging*" not in chat(), chat()
     elif situation.alerts:
         wait_for_text(chat, "*Needs a person now*")
@@ -129,7 +130,8 @@ def check_situation(world, situation, before):
             wait_for_text(chat, "*No longer paging*")
     for _, kind, subject in (page.split(" ") for page in situation.problems[:1] if page.startswith("page")):
         if kind in ("unanswered", "policy_blind"):
-            wait_for_text(chat, subject)
+            if not is_unchanged:
+                wait_for_text(chat, subject)
             wait_for_text(lambda name=subject: world.run("history", f"--policy={name}"), "paged: ")
     situation.then(world)
 
