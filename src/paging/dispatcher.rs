@@ -92,7 +92,7 @@ impl Dispatcher {
             let Some(outbox) = self.state.outboxes.get_mut(name) else { continue };
             has_changed |=
                 outbox.update(*channel, &pages.remove(name.as_str()).unwrap_or_default(), ending, now);
-            outbox.chat.update(&warnings.remove(name.as_str()).unwrap_or_default(), now);
+            outbox.update_warnings(&warnings.remove(name.as_str()).unwrap_or_default(), now);
         }
         has_changed
     }
@@ -160,7 +160,9 @@ fn destinations_of<'a>(routing: &'a Routing, incident: &Incident) -> BTreeSet<&'
     let subjects = incident.subjects.iter();
     match (&incident.audience, incident.urgency) {
         (_, Urgency::Warning) => subjects.flat_map(|subject| routing.for_chat(subject)).collect(),
-        (Audience::Routed, Urgency::Page) => subjects.flat_map(|subject| routing.for_page(subject)).collect(),
+        (Audience::Routed | Audience::FirstStart(_), Urgency::Page) => {
+            subjects.flat_map(|subject| routing.for_page(subject)).collect()
+        }
         (Audience::AllExcept(failing), Urgency::Page) => {
             routing.names().filter(|name| name != failing).collect()
         }

@@ -31,6 +31,9 @@ pub enum Urgency {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Audience {
     Routed,
+    /// The same, but it was already wrong when the sender first looked. A destination gets one page, with this key, for
+    /// all such incidents. That page also lists those that are warnings.
+    FirstStart(String),
     /// All but this one, whatever the routes say.
     AllExcept(String),
     /// All, whatever the routes, the silences and the limit on new pages say.

@@ -93,6 +93,19 @@ impl Outbox {
         has_changed
     }
 
+    /// Takes the open warnings. Those of a first start are listed in its page, if that has not been sent yet.
+    pub(crate) fn update_warnings(&mut self, open: &BTreeMap<&str, &Incident>, now: UnixMillis) {
+        for warning in open.values() {
+            if let Audience::FirstStart(key) = &warning.audience
+                && let Some(page) = self.pages.get_mut(key).filter(|page| page.awaits_counted_arrival())
+                && self.chat.mark_as_posted(&warning.key, now)
+            {
+                page.warnings.push(warning.message.clone());
+            }
+        }
+        self.chat.update(open, now);
+    }
+
     /// A page counts from its arrival, so that the end of the destination's outage causes no flood either.
     fn admit(&mut self, incident: &Incident, now: UnixMillis) {
         // An open summary must not go on saying that this incident has ended.
@@ -101,9 +114,14 @@ impl Outbox {
             .filter(|page| page.ended.is_none())
             .for_each(|page| drop(page.members.remove(&incident.key)));
         let waiting = self.pages.values().filter(|page| page.awaits_counted_arrival()).count();
-        if incident.audience == Audience::Test || self.arrivals.len() + waiting < MAX_NEW_PAGES {
-            let page = Page::for_incident(incident, self.pages.get(&incident.key), now);
-            self.pages.insert(incident.key.clone(), page);
+        let key = if let Audience::FirstStart(key) = &incident.audience { key } else { &incident.key };
+        if let Some(shared) =
+            self.pages.get_mut(key).filter(|page| page.is_first_start() && page.ended.is_none())
+        {
+            shared.join(incident);
+        } else if incident.audience == Audience::Test || self.arrivals.len() + waiting < MAX_NEW_PAGES {
+            let page = Page::for_incident(key, incident, self.pages.get(key), now);
+            self.pages.insert(key.clone(), page);
         } else if let Some(summary) = self.pages.values_mut().find(|page| page.can_be_joined(now)) {
             summary.join(incident);
         } else {

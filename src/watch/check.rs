@@ -33,7 +33,7 @@ pub async fn check_names(file: &WatchFile) -> Vec<String> {
             Ok(listed) => {
                 subjects.push(Subject::named(engine.name.to_string()));
                 subjects.extend(listed.iter().map(|labels| to_subject(labels, engine.name.qualifier())));
-                pipelines.extend(listed);
+                pipelines.extend(listed.into_iter().map(|labels| (&engine.name, labels)));
             }
             Err(error) => warnings.push(format!(
                 "the engine {} cannot be read, so no names were checked: {}",
@@ -43,7 +43,8 @@ pub async fn check_names(file: &WatchFile) -> Vec<String> {
         }
     }
     if warnings.is_empty() && !file.engines.is_empty() {
-        warnings.extend(list_unmatched_tables(&file.overrides, &Vec::from_iter(&pipelines)));
+        let pipelines = Vec::from_iter(pipelines.iter().map(|(engine, labels)| (*engine, labels)));
+        warnings.extend(list_unmatched_tables(&file.overrides, &pipelines));
         warnings.extend(list_unmatched_routes(&file.routes(), &subjects));
     }
     warnings

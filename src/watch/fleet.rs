@@ -17,7 +17,7 @@ pub(crate) use memory::{FleetMemory, MAX_READ_GAP};
 
 use std::{collections::BTreeMap, time::Duration};
 
-use self::{entry::Knowledge, gather::gather};
+use self::gather::gather;
 use quorate_engines::{
     RequestError,
     airflow::reader::{AirflowReader, DagList},
@@ -165,8 +165,7 @@ impl Fleet {
 
     /// Returns whether some pipeline could not be read, and will be tried again in the next poll.
     pub(crate) fn awaits_retry(&self) -> bool {
-        self.entries()
-            .any(|entry| matches!(entry.knowledge, Knowledge::Unreadable { is_repeated: false, .. }))
+        self.entries().any(|entry| entry.unreadable_since() == Some(entry.read_at))
     }
 
     fn scheduler(&self) -> Option<&Component> {

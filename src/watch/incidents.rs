@@ -4,7 +4,6 @@
 //! engine is down, no pipeline's incident opens or ends.
 
 mod subject;
-mod summary;
 #[cfg(test)]
 mod tests;
 
@@ -12,14 +11,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::subject::MIN_ABSENCE;
-use self::subject::{Announcement, Tracked};
+use self::subject::Tracked;
+pub(crate) use self::subject::{DORMANT_SUFFIX, MIN_ABSENCE};
 use crate::{config::EngineName, fleet::MAX_READ_GAP, report::MIN_PAGING_OUTAGE};
 use quorate_paging::{Audience, Ending, Health, Incident, Input, Labels, Message, Urgency};
 use quorate_pipelines::Verdict;
 use quorate_types::{Millis, UnixMillis};
 
-/// How long one pipeline or one query must be unreadable for a page. A pipeline is tried three times in it.
+/// How long one pipeline or one query must be unreadable for a page.
 const MIN_PAGING_UNKNOWN: Millis = Millis::from_secs(10 * 60);
 /// How long an engine must work again. That takes two reads in a row, without which no pipeline's clock advances.
 const LASTING_GOOD: Millis = Millis::from_secs(20);
@@ -76,9 +75,8 @@ pub(crate) struct Incidents {
     pub(crate) was_scheduler_down: bool,
     component: EngineFault,
     failed_queries: EngineFault,
-    /// The urgency of the first start's summary. It is `None` until the pipelines have been judged once.
-    first_summary: Option<Urgency>,
     subjects: BTreeMap<String, Tracked>,
+    /// It is `None` until the pipelines have been judged once.
     subjects_seen_at: Option<UnixMillis>,
 }
 
@@ -130,13 +128,12 @@ impl Incidents {
     }
 
     pub(crate) const fn is_first_start(&self) -> bool {
-        self.first_summary.is_none()
+        self.subjects_seen_at.is_none()
     }
 
     /// Takes everything that a working engine lists. `is_unknown` says whether a key is missing only because a query failed.
     pub(crate) fn observe_subjects(
         &mut self,
-        name: &EngineName,
         observations: Vec<Observation<'_>>,
         is_unknown: impl Fn(&str) -> bool,
         now: UnixMillis,
@@ -150,20 +147,14 @@ impl Incidents {
         let mut endings = Endings::new();
         for (key, tracked) in &mut self.subjects {
             tracked.skip_time(unobserved);
-            let announced_in = tracked.open.as_ref().map(|open| open.announcement);
             let ending = match observations.remove(key) {
                 Some(observation) => tracked.observe(observation, is_first_start, now),
                 None if is_unknown(key) => None,
                 None => tracked.observe_absence(now),
             };
-            let key =
-                if announced_in == Some(Announcement::InSummary) { summary::key(name) } else { key.clone() };
-            endings.extend(ending.map(|ending| (key, ending)));
+            endings.extend(ending.map(|ending| (key.clone(), ending)));
         }
         self.subjects.retain(|_, tracked| !tracked.is_spent(now));
-        if is_first_start {
-            self.first_summary = Some(summary::urgency(self.subjects.values()));
-        }
         endings
     }
 
@@ -171,47 +162,25 @@ impl Incidents {
         self.subjects.contains_key(key)
     }
 
-    /// Returns whether a pipeline has a page of its own, or is a reason why the summary is one.
     pub(crate) fn is_paging(&self, key: &str) -> bool {
-        let open = self.subjects.get(key).and_then(|tracked| tracked.open.as_ref());
-        open.is_some_and(|open| open.urgency == Urgency::Page && open.announcement != Announcement::Dormant)
+        let incident = self.subjects.get(key).and_then(|tracked| tracked.to_incident(key));
+        incident.is_some_and(|incident| incident.urgency == Urgency::Page)
     }
 
     /// Returns what the destinations should have.
     pub(crate) fn to_deliver(&self, name: &EngineName) -> Vec<Incident> {
         let mut incidents = self.list_engine_faults(name);
         incidents.retain(|incident| incident.urgency == Urgency::Page);
-        incidents.extend(
-            self.first_summary.and_then(|urgency| summary::build(name, urgency, self.subjects.values())),
-        );
-        for (key, open) in
-            self.subjects.iter().filter_map(|(key, tracked)| Some((key, tracked.open.as_ref()?)))
-        {
-            let key = match open.announcement {
-                Announcement::Page => key.clone(),
-                // A chat posts a key only once, so each warning that the rule allows has its own.
-                Announcement::Warning { at } => format!("{key}@{}", at.as_millis()),
-                Announcement::InSummary | Announcement::Dormant | Announcement::None => continue,
-            };
-            incidents.push(incident(key, open.urgency, vec![open.subject.clone()], open.message.clone()));
-        }
+        let first_start = format!("{ENGINE_KEY_PREFIX}{name}/first-start");
+        incidents
+            .extend(self.subjects.iter().filter_map(|(key, tracked)| tracked.to_deliver(key, &first_start)));
         incidents
     }
 
-    /// Returns every incident by itself, also those that are part of the summary or were not announced.
+    /// Returns every incident, also those that are not sent.
     pub(crate) fn list(&self, name: &EngineName) -> Vec<Incident> {
         let mut incidents = self.list_engine_faults(name);
-        for (key, open) in
-            self.subjects.iter().filter_map(|(key, tracked)| Some((key, tracked.open.as_ref()?)))
-        {
-            let mut listed =
-                incident(key.clone(), open.urgency, vec![open.subject.clone()], open.message.clone());
-            if open.announcement == Announcement::Dormant {
-                listed.urgency = Urgency::Warning;
-                listed.message.action = summary::DORMANT.to_owned();
-            }
-            incidents.push(listed);
-        }
+        incidents.extend(self.subjects.iter().filter_map(|(key, tracked)| tracked.to_incident(key)));
         incidents
     }
 
@@ -223,12 +192,7 @@ impl Incidents {
         ];
         let to_incident = |(kind, fault): (FaultKind, &EngineFault)| {
             let urgency = if fault.health.is_paging() { Urgency::Page } else { Urgency::Warning };
-            Some(incident(
-                kind.key(name),
-                urgency,
-                vec![Labels::named(name.to_string())],
-                fault.message.clone()?,
-            ))
+            Some(incident(kind.key(name), urgency, Labels::named(name.to_string()), fault.message.clone()?))
         };
         faults.into_iter().filter_map(to_incident).collect()
     }
@@ -270,6 +234,13 @@ fn measure_unobserved(seen_at: &mut Option<UnixMillis>, now: UnixMillis) -> Mill
     seen_at.replace(now).map_or(Millis::ZERO, |previous| now.since(previous.plus(MAX_READ_GAP)))
 }
 
-fn incident(key: String, urgency: Urgency, subjects: Vec<Labels>, message: Message) -> Incident {
-    Incident { key, urgency, audience: Audience::Routed, subjects, message, is_confirmed: true }
+fn incident(key: String, urgency: Urgency, subject: Labels, message: Message) -> Incident {
+    Incident {
+        key,
+        urgency,
+        audience: Audience::Routed,
+        subjects: vec![subject],
+        message,
+        is_confirmed: true,
+    }
 }

@@ -15,7 +15,7 @@ pub(crate) use text::heading;
 
 use serde::Serialize;
 
-use crate::{Entry, Fleet, fleet::entry::Knowledge, unmatched::list_unmatched_tables};
+use crate::{EngineName, Entry, Fleet, fleet::entry::Knowledge, unmatched::list_unmatched_tables};
 use quorate_engines::facts::{Component, LoadError};
 use quorate_explain::text::{format_date, format_elapsed};
 use quorate_pipelines::{Labels, Norms, Notice, Reason, SentNotice, Status};
@@ -139,7 +139,8 @@ impl<'a> Report<'a> {
     /// Describes each setting that has no effect.
     #[must_use]
     pub fn ineffective_settings(&self) -> Vec<String> {
-        let labels = Vec::from_iter(self.fleet.entries().map(|entry| &entry.dag.labels));
+        let engine = EngineName::default();
+        let labels = Vec::from_iter(self.fleet.entries().map(|entry| (&engine, &entry.dag.labels)));
         list_invalid_tags(self.fleet).chain(list_unmatched_tables(&self.fleet.overrides, &labels)).collect()
     }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     config::EngineName,
-    incidents::ENGINE_KEY_PREFIX,
+    incidents::{DORMANT_SUFFIX, ENGINE_KEY_PREFIX},
     report::{format_past, heading, tone},
 };
 use quorate_explain::text::{escape_line, format_count, format_date};
@@ -26,7 +26,7 @@ pub struct WatchStatus {
     pub incidents: Vec<ListedIncident>,
     pub silences: Vec<Silence>,
     pub destinations: Vec<DependencyStatus>,
-    /// Settings that have no effect, and a failure to post the gauges.
+    /// Settings that have no effect, and failures to save the state or to post the gauges.
     pub notes: Vec<String>,
 }
 
@@ -164,6 +164,10 @@ impl WatchStatus {
                     (incident.title) " since " (format_past(incident.since_ms, self.at_ms)) ". " (incident.seen)
                     @for error in &incident.errors { " " (error) }
                 }
+            }
+            // The report shows these as the rule judges them.
+            @for incident in self.incidents.iter().filter(|incident| incident.title.ends_with(DORMANT_SUFFIX)) {
+                p.notice.quiet { (incident.title) }
             }
             @for (status, remark) in self.remarks() { p.notice.(tone(status).class()) { (remark) } }
         }

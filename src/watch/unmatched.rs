@@ -2,13 +2,20 @@
 //!
 //! Invariant: a table without selectors is never reported.
 
+use crate::EngineName;
 use quorate_paging::{Labels as Subject, Route};
 use quorate_pipelines::{Labels, Override};
 use quorate_runtime::config_file::suggestion_suffix;
 
-pub(crate) fn list_unmatched_tables(overrides: &[Override], pipelines: &[&Labels]) -> Vec<String> {
-    let subjects = Vec::from_iter(pipelines.iter().map(|labels| to_subject(labels, None)));
-    let unmatched = overrides.iter().filter(|table| !pipelines.iter().any(|labels| table.matches(labels)));
+pub(crate) fn list_unmatched_tables(
+    overrides: &[Override],
+    pipelines: &[(&EngineName, &Labels)],
+) -> Vec<String> {
+    let subjects =
+        Vec::from_iter(pipelines.iter().map(|(engine, labels)| to_subject(labels, engine.qualifier())));
+    let is_matched =
+        |table: &Override| pipelines.iter().any(|(engine, labels)| engine.localize(table).matches(labels));
+    let unmatched = overrides.iter().filter(|table| !is_matched(table));
     unmatched.filter_map(|it| describe("pipeline", [&it.name, &it.tag, &it.owner], &subjects)).collect()
 }
 
@@ -17,7 +24,7 @@ pub(crate) fn list_unmatched_routes(routes: &[Route], subjects: &[Subject]) -> V
     unmatched.filter_map(|it| describe("route", [&it.name, &it.tag, &it.owner], subjects)).collect()
 }
 
-/// Returns the values by which routes and silences select a pipeline. `engine` is its engine's name, if there are several.
+/// Returns the values by which routes and silences select a pipeline. `engine` is its engine's name, unless that is the default.
 pub(crate) fn to_subject(labels: &Labels, engine: Option<&str>) -> Subject {
     let mut names = vec![labels.name.clone()];
     names.extend(engine.map(|engine| format!("{engine}/{}", labels.name)));

@@ -87,10 +87,11 @@ impl Watcher {
         let mut readers = Vec::new();
         for (engine, (endpoint, login)) in engines.into_iter().zip(logins) {
             let memory = state.engines.get(&engine.name.to_string()).cloned().unwrap_or_default();
-            readers.push(EngineReader::new(engine.name, endpoint, login, overrides.clone(), memory));
+            let overrides = overrides.iter().map(|table| engine.name.localize(table)).collect();
+            readers.push(EngineReader::new(engine.name, endpoint, login, overrides, memory));
         }
         let snapshots = readers.iter().map(EngineReader::snapshot).collect();
-        let shared = Arc::new(SharedState::start(snapshots, state.sender_id, delivery, file));
+        let shared = Arc::new(SharedState::start(snapshots, state.sender_id, overrides, delivery, file));
         Ok(Self { shared, readers, api, socket, url, metrics_to, _lock: lock })
     }
 

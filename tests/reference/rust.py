@@ -80,6 +80,8 @@ def variants(enum: Declaration) -> list[Variant]:
         if member["fields"] or "#[serde" in member["preamble"]:
             raise SourceError(f"cannot describe {enum.name}::{member['name']}")
         name = snake_case(member["name"])
+        if 'rename_all = "lowercase"' in enum.attributes:
+            name = member["name"].lower()
         if 'rename_all = "kebab-case"' in enum.attributes:
             name = name.replace("_", "-")
         found.append(Variant(name, doc_comment(member)))

@@ -26,7 +26,7 @@ use quorate_types::{InvalidDuration, Millis, UnixMillis, parse_duration_within};
 const SILENCE_EXAMPLES: &str = "\
 Examples:
   quorate silence etl --for 2h --reason \"the warehouse is being migrated\"
-  quorate silence 'airflow/dag/sales_*' --for 30m --reason deploy
+  quorate silence 'sales_*' --for 30m --reason deploy
   quorate silence --all --for 1h --reason \"Airflow upgrade\"
   quorate silence etl --end
 
@@ -137,7 +137,7 @@ pub(crate) async fn silence(arguments: SilenceArgs, output: CliOutput) -> Result
         };
         vec![ResultLine { until_ms: Some(until_ms), done, ..ResultLine::default() }]
     });
-    report(&lines.await?, output, "no silence was changed")
+    report(&lines.await?, output, "the change was not confirmed")
 }
 
 pub(crate) async fn test_page(arguments: TestPageArgs, output: CliOutput) -> Result<ExitCode, Failure> {

@@ -224,6 +224,33 @@ fn a_silence_ends_a_page_and_what_is_still_wrong_pages_afterwards() {
 }
 
 #[test]
+fn each_destination_gets_one_page_with_its_own_part_of_a_first_start() {
+    let to_chat = Route { name: Some("sales*".to_owned()), to: vec!["chat".to_owned()], ..Route::default() };
+    let mut world = World::new(vec![to_chat]);
+    for name in ["a", "b", "c", "d", "sales", "late"] {
+        world.open(name).audience = Audience::FirstStart("first".to_owned());
+    }
+    world.open("late").urgency = Urgency::Warning;
+    world.silence("d", 1_000);
+    world.run(400);
+    assert_eq!(world.open_at(PAGER), ["a b c"]);
+    assert_eq!(world.open_at(CHAT), ["a b c sales"]);
+    assert!(
+        matches!(&world.received[CHAT][..], [Notification::Page(page)] if page.warnings[0].title == "late")
+    );
+
+    world.restart();
+    world.open("new");
+    world.incidents.remove("a");
+    world.run(400);
+    assert_eq!(world.open_at(PAGER), ["b c", "new"]);
+    assert_eq!(world.received[CHAT].len(), 3);
+    world.incidents.clear();
+    world.run(5);
+    assert_eq!(world.open_at(CHAT), [""; 0]);
+}
+
+#[test]
 fn a_restored_page_is_neither_sent_nor_ended_until_it_is_confirmed() {
     let mut world = World::new(Vec::new());
     world.open("a");

@@ -61,6 +61,22 @@ pub fn failed_sender(sender: &Sender, error: String, now: UnixMillis) -> Inciden
 }
 
 #[must_use]
+pub fn unsaved_state(sender: &Sender, error: String, since: UnixMillis) -> Incident {
+    let thing = format!("quorate itself ({})", sender.name);
+    let message = Message {
+        title: format!("{thing} cannot save its open pages"),
+        thing,
+        since,
+        seen: "Pages still arrive, but a restart would repeat them, leave them open or lose silences."
+            .to_owned(),
+        next: "Check the free space and the permissions of its directory.".to_owned(),
+        errors: vec![error],
+        ..Message::default()
+    };
+    Incident { urgency: Urgency::Warning, ..page("unsaved", "quorate", Audience::Routed, message) }
+}
+
+#[must_use]
 pub fn test(now: UnixMillis) -> Incident {
     let message = Message {
         thing: "Test page".to_owned(),

@@ -88,6 +88,8 @@ struct Shared {
     assessed: Instant,
     test: Option<Incident>,
     exit: Option<Incident>,
+    /// The warning that the state cannot be saved.
+    unsaved: Option<Incident>,
     /// Counts the changes that must be stored, and how many of them are.
     changes: u64,
     stored_changes: u64,
@@ -114,6 +116,7 @@ impl Pager {
             assessed: Instant::now(),
             test: None,
             exit: file.exit(),
+            unsaved: None,
             changes: 0,
             stored_changes: 0,
         };
@@ -150,6 +153,12 @@ impl Pager {
 
     pub fn push_event(&self, event: &Event) {
         lock(&self.shared).dispatcher.push_event(event);
+    }
+
+    /// Returns why the state could not be saved at the latest attempt.
+    #[must_use]
+    pub fn save_error(&self) -> Option<String> {
+        lock(&self.shared).unsaved.as_ref()?.message.errors.first().cloned()
     }
 
     #[must_use]

@@ -42,7 +42,8 @@ pub struct StateFile {
     path: PathBuf,
     contents: Contents,
     write: Option<JoinHandle<io::Result<()>>>,
-    has_failed: bool,
+    /// Why the latest save has failed.
+    pub(crate) error: Option<String>,
 }
 
 impl StateFile {
@@ -52,6 +53,8 @@ impl StateFile {
         let path = directory.join(STATE_FILE);
         let contents = read_contents(&path).unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
+                // The first save replaces the file, which a later release may have written.
+                drop(fs::copy(&path, path.with_extension("unreadable")));
                 tracing::warn!(
                     target: LOG_TARGET, path = %path.display(), %error,
                     "cannot read this file, so silences are lost, and open pages are sent again or stay open"
@@ -59,7 +62,7 @@ impl StateFile {
             }
             Contents::default()
         });
-        Self { path, contents, write: None, has_failed: false }
+        Self { path, contents, write: None, error: None }
     }
 
     /// Marks the file in a restored directory, whose pages may have ended since the backup.
@@ -107,14 +110,14 @@ impl StateFile {
             self.write.insert(tokio::task::spawn_blocking(move || replace_private_file(&path, &bytes)));
         let Ok(Ok(result)) = tokio::time::timeout(WRITE_WAIT, write).await else { return false };
         if let Err(error) = &result
-            && !self.has_failed
+            && self.error.is_none()
         {
             tracing::warn!(
                 target: LOG_TARGET, path = %self.path.display(), %error,
                 "cannot save this file, so a restart may repeat pages, leave them open or lose silences"
             );
         }
-        self.has_failed = result.is_err();
+        self.error = result.as_ref().err().map(|error| format!("{}: {error}", self.path.display()));
         result.is_ok()
     }
 }

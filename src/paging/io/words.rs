@@ -12,7 +12,7 @@ use quorate_types::UnixMillis;
 const MAX_PART_BYTES: usize = 400;
 /// The number of incidents that a summary or a batch of warnings lists.
 const MAX_LISTED: usize = 20;
-/// The number of errors that one page has, and of related problems if it is part of a summary.
+/// The number of related problems, and of errors, that one page has.
 const MAX_DETAILS: usize = 5;
 
 /// The process that sends pages.
@@ -62,12 +62,13 @@ impl Text {
             link: None,
             footer: format!("Sent by quorate, {}.", sender.name),
         };
+        let is_about_one = |page: &Page| !page.is_summary() && page.members.len() + page.warnings.len() == 1;
         match notification {
             Notification::Page(page) => match page.members.values().next() {
-                Some(Member { message, ending: None, .. }) if !page.is_summary() => {
+                Some(Member { message, ending: None, .. }) if is_about_one(page) => {
                     text.describe_page(page, message, omits_error_text, now);
                 }
-                Some(Member { message, ending: Some(ending), .. }) if !page.is_summary() => {
+                Some(Member { message, ending: Some(ending), .. }) if is_about_one(page) => {
                     text.describe_end(page, message, *ending);
                 }
                 Some(_) | None => text.describe_summary(page, omits_error_text, now),
@@ -92,18 +93,17 @@ impl Text {
                 "",
             );
         }
-        let most_related = if page.is_summary() { MAX_DETAILS } else { MAX_LISTED };
-        self.describe_message(message, most_related, omits_error_text);
+        self.describe_message(message, omits_error_text);
     }
 
-    fn describe_message(&mut self, message: &Message, most_related: usize, omits_error_text: bool) {
+    fn describe_message(&mut self, message: &Message, omits_error_text: bool) {
         self.headline = clip(&message.title);
         self.link.clone_from(&message.link);
         self.push("", &message.seen, "");
-        for related in message.related.iter().take(most_related) {
+        for related in message.related.iter().take(MAX_DETAILS) {
             self.push("", &format!("- {related}"), "");
         }
-        self.push_rest(message.related.len(), most_related);
+        self.push_rest(message.related.len(), MAX_DETAILS);
         self.push("", &message.action, "");
         for error in message.errors.iter().take(if omits_error_text { 0 } else { MAX_DETAILS }) {
             self.push("", &format!("Details: {error}"), "");
@@ -155,6 +155,12 @@ impl Text {
             let things = list_things(members.iter().map(|member| &member.message));
             self.headline = clip(&format!("{things}: their page has ended"));
             self.push("", &format!("The last of them ended at {}.", format_date(ended)), "");
+        } else if page.is_first_start() {
+            let open = members.iter().filter(|member| member.ending.is_none());
+            let things = list_things(open.map(|member| &member.message));
+            self.headline = clip(&format!("{things}: already broken when quorate started"));
+            let advice = "`quorate status` has the cause and the next step for each.";
+            self.push("Needs a person now", ". This page ends with the last of them. ", advice);
         } else if let Some(Member { message: newest, .. }) = members.first() {
             self.describe_page(page, newest, omits_error_text, now);
             members.remove(0);
@@ -180,6 +186,11 @@ impl Text {
             self.push("No longer paging", &format!(": {}, {state}", message.thing), "");
         }
         self.push_rest(members.len(), MAX_LISTED);
+        if !page.warnings.is_empty() {
+            self.push("", "These are only warnings:", "");
+            page.warnings.iter().take(MAX_LISTED).for_each(|warning| self.push_item(warning));
+            self.push_rest(page.warnings.len(), MAX_LISTED);
+        }
     }
 
     fn describe_warnings(
@@ -194,7 +205,7 @@ impl Text {
                 &format!(", not a page: this began at {}.", describe_start(message, now)),
                 "",
             );
-            return self.describe_message(message, MAX_LISTED, omits_error_text);
+            return self.describe_message(message, omits_error_text);
         }
         self.headline = clip(&format!("{}: {} warnings", list_things(warnings.values()), warnings.len()));
         self.push("Warnings", ", not a page:", "");

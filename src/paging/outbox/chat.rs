@@ -62,6 +62,13 @@ impl ChatQueue {
         self.warnings = new.map(|warning| (warning.key.clone(), warning.message.clone())).collect();
     }
 
+    /// Records that another message has a warning. Returns `false` if the warning was posted before.
+    pub(super) fn mark_as_posted(&mut self, key: &str, now: UnixMillis) -> bool {
+        let is_new = !self.posted.contains_key(key);
+        self.posted.entry(key.to_owned()).or_insert(PostedWarning { at: now, last_open: now });
+        is_new
+    }
+
     /// Queues an event. In a burst, the oldest routine event is dropped first.
     pub(crate) fn push(&mut self, event: Event) {
         self.events.push(event);

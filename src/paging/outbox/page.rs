@@ -24,8 +24,11 @@ const ALERTMANAGER_END_REPEATS: u8 = 5;
 pub struct Page {
     pub key: String,
     kind: PageKind,
-    /// The incidents, by their keys. Only a summary has several.
+    /// The incidents, by their keys. Only a summary or a first start has several.
     pub members: BTreeMap<String, Member>,
+    /// The warnings that the first message about a first start also lists.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<Message>,
     pub opened: UnixMillis,
     pub ended: Option<UnixMillis>,
     /// Counts the changes that the destination must be sent.
@@ -45,6 +48,7 @@ pub struct Page {
 enum PageKind {
     Single,
     Summary,
+    FirstStart,
     Test,
 }
 
@@ -64,10 +68,19 @@ struct Delivery {
 
 impl Page {
     /// `earlier` is an ended page with the same key, whose failed requests may still arrive.
-    pub(super) fn for_incident(incident: &Incident, earlier: Option<&Self>, now: UnixMillis) -> Self {
-        let kind = if incident.audience == Audience::Test { PageKind::Test } else { PageKind::Single };
+    pub(super) fn for_incident(
+        key: &str,
+        incident: &Incident,
+        earlier: Option<&Self>,
+        now: UnixMillis,
+    ) -> Self {
+        let kind = match incident.audience {
+            Audience::Routed | Audience::AllExcept(_) => PageKind::Single,
+            Audience::FirstStart(_) => PageKind::FirstStart,
+            Audience::Test => PageKind::Test,
+        };
         let repeats = earlier.map_or(0, |earlier| earlier.repeats);
-        Self { repeats, ..Self::new(incident.key.clone(), kind, incident, now) }
+        Self { repeats, ..Self::new(key.to_owned(), kind, incident, now) }
     }
 
     pub(super) fn summary(first: &Incident, now: UnixMillis) -> Self {
@@ -79,6 +92,7 @@ impl Page {
             key,
             kind,
             members: BTreeMap::new(),
+            warnings: Vec::new(),
             opened: now,
             ended: None,
             revision: 0,
@@ -94,6 +108,11 @@ impl Page {
     #[must_use]
     pub fn is_summary(&self) -> bool {
         self.kind == PageKind::Summary
+    }
+
+    #[must_use]
+    pub fn is_first_start(&self) -> bool {
+        self.kind == PageKind::FirstStart
     }
 
     #[must_use]
@@ -121,7 +140,9 @@ impl Page {
     }
 
     pub(super) fn awaits_counted_arrival(&self) -> bool {
-        self.kind == PageKind::Single && self.delivery.is_none() && self.ended.is_none()
+        matches!(self.kind, PageKind::Single | PageKind::FirstStart)
+            && self.delivery.is_none()
+            && self.ended.is_none()
     }
 
     pub(super) fn open_keys(&self) -> impl Iterator<Item = &str> {
@@ -223,6 +244,7 @@ impl Page {
                 if self.is_current() {
                     self.repeats = self.repeats.saturating_sub(1);
                 }
+                self.warnings.clear();
                 let first = self.delivery.map_or(now, |delivery| delivery.first);
                 self.delivery = Some(Delivery { first, last: now, revision: sent.revision });
             }

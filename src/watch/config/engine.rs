@@ -11,6 +11,7 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use quorate_engines::{EngineAccess, SecretSource, web_address};
+use quorate_pipelines::Override;
 use quorate_runtime::{
     config_file::{ConfigError, ConfigText},
     http::client::is_confidential,
@@ -58,6 +59,12 @@ impl EngineName {
     /// Returns the name unless it is the default, which would tell a reader nothing.
     pub(crate) fn qualifier(&self) -> Option<&str> {
         (self.0 != DEFAULT_NAME).then_some(&self.0)
+    }
+
+    /// Returns a table as it applies to this engine's pipelines. Its name may start with that of the engine.
+    pub(crate) fn localize(&self, table: &Override) -> Override {
+        let own_name = table.name.as_ref().and_then(|name| name.strip_prefix(&format!("{self}/")));
+        Override { name: own_name.map(str::to_owned).or(table.name.clone()), ..table.clone() }
     }
 
     pub(crate) fn pipeline_key(&self, id: &str) -> String {

@@ -15,8 +15,8 @@ use quorate_types::{Millis, UnixMillis};
 
 /// The number of runs above which those that no verdict needs are dropped. It bounds memory, and leaves enough to show.
 const MAX_KEPT_RUNS: usize = 120;
-/// The wait after a history could not be read twice in a row. A read that fails can cost 20 requests.
-const RETRY_WAIT: Millis = Millis::from_secs(5 * 60);
+/// The longest wait after a history could not be read. A read that fails can cost 20 requests.
+const MAX_RETRY_WAIT: Millis = Millis::from_secs(5 * 60);
 
 #[derive(Clone, Debug)]
 pub struct Entry {
@@ -42,10 +42,10 @@ pub struct Entry {
 #[derive(Clone, Debug)]
 pub(crate) enum Knowledge {
     Unread,
-    /// `is_repeated` says that the read before has failed too.
+    /// `since` is the time of the first failed read in a row.
     Unreadable {
         error: String,
-        is_repeated: bool,
+        since: UnixMillis,
     },
     /// The newest runs show that the pipeline has no problem. The verdict's norms are not reliable.
     Screened(Verdict),
@@ -211,18 +211,18 @@ impl Entry {
     }
 
     pub(super) fn mark_unreadable(&mut self, error: String, now: UnixMillis) {
-        let is_repeated = matches!(self.knowledge, Knowledge::Unreadable { .. });
-        self.knowledge = Knowledge::Unreadable { error, is_repeated };
+        self.knowledge = Knowledge::Unreadable { error, since: self.unreadable_since().unwrap_or(now) };
         self.read_at = now;
     }
 
-    /// Returns when the history may be read again.
-    pub(super) const fn next_attempt_at(&self) -> UnixMillis {
-        if matches!(self.knowledge, Knowledge::Unreadable { is_repeated: true, .. }) {
-            self.read_at.plus(RETRY_WAIT)
-        } else {
-            UnixMillis::ZERO
-        }
+    pub(super) const fn unreadable_since(&self) -> Option<UnixMillis> {
+        if let Knowledge::Unreadable { since, .. } = self.knowledge { Some(since) } else { None }
+    }
+
+    /// Returns when the history may be read again. After failures, the wait doubles.
+    pub(super) fn next_attempt_at(&self) -> UnixMillis {
+        let after_wait = |since| self.read_at.plus(self.read_at.since(since).min(MAX_RETRY_WAIT));
+        self.unreadable_since().map_or(UnixMillis::ZERO, after_wait)
     }
 
     /// Returns whether the pipeline's problem may only be that the scheduler has not yet created a run.

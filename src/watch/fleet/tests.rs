@@ -157,18 +157,18 @@ fn broken_fleet() -> Fleet {
     fleet
 }
 
-/// Returns the first start's summary, and each kind of incident by itself.
-fn sample_incidents() -> Vec<Incident> {
+/// Returns the incidents of a first start, and each kind of incident by itself.
+fn sample_incidents() -> Vec<Vec<Incident>> {
     let name = EngineName::default();
     let messages = EngineMessages { name: &name, url: URL, now: at(NOW) };
     let mut fleet = broken_fleet();
     let mut first_start = Incidents::default();
-    first_start.observe_subjects(&name, messages.observations(&fleet), |_| false, at(NOW));
+    first_start.observe_subjects(messages.observations(&fleet), |_| false, at(NOW));
     let mut later = Incidents::default();
-    later.observe_subjects(&name, Vec::new(), |_| false, at(NOW));
+    later.observe_subjects(Vec::new(), |_| false, at(NOW));
     fleet.entries.remove("legacy");
-    later.observe_subjects(&name, messages.observations(&fleet), |_| false, at(NOW));
-    let mut incidents = [first_start.to_deliver(&name), later.to_deliver(&name)].concat();
+    later.observe_subjects(messages.observations(&fleet), |_| false, at(NOW));
+    let mut incidents = later.to_deliver(&name);
 
     let last_heartbeat = Some(at(NOW - 3));
     let scheduler = Component {
@@ -189,16 +189,17 @@ fn sample_incidents() -> Vec<Incident> {
             .find(|observation| observation.key.ends_with("orders"))
             .map(|observation| observation.message),
     ];
-    let page = incidents[0].clone();
+    let page = Incident { urgency: Urgency::Page, ..incidents[0].clone() };
     incidents.extend(others.map(|message| Incident { message: message.unwrap(), ..page.clone() }));
-    incidents
+    [first_start.to_deliver(&name)].into_iter().chain(incidents.into_iter().map(|one| vec![one])).collect()
 }
 
-fn chat_text(incident: &Incident, omits_error_text: bool) -> String {
+fn chat_text(incidents: &[Incident], omits_error_text: bool) -> String {
     let chat = Destination { name: "chat".to_owned(), channel: Channel::Chat, fingerprint: String::new() };
     let mut dispatcher = Dispatcher::new(vec![chat.clone()], Vec::new(), DeliveryState::default(), at(NOW));
-    dispatcher.update([incident], |_| Ending::Recovered, at(NOW));
-    let now = if incident.urgency == Urgency::Page { at(NOW) } else { at(NOW + 1) };
+    dispatcher.update(incidents, |_| Ending::Recovered, at(NOW));
+    let has_page = incidents.iter().any(|incident| incident.urgency == Urgency::Page);
+    let now = if has_page { at(NOW) } else { at(NOW + 1) };
     let notification = dispatcher.next(&chat, now).unwrap();
     let sender = Sender { id: String::new(), name: "the watcher on ops-1".to_owned() };
     Text::new(&notification, &sender, omits_error_text, now).to_string()
@@ -207,11 +208,11 @@ fn chat_text(incident: &Incident, omits_error_text: bool) -> String {
 #[test]
 fn each_message_leads_with_the_broken_thing_and_equals_the_snapshot() {
     let mut expected = String::new();
-    for incident in sample_incidents() {
-        let text = chat_text(&incident, false);
+    for incidents in sample_incidents() {
+        let text = chat_text(&incidents, false);
         assert!(text.starts_with("Airflow"), "{text}");
         writeln!(expected, "\n---\n{text}").unwrap();
-        let without_errors = chat_text(&incident, true);
+        let without_errors = chat_text(&incidents, true);
         assert!(
             !without_errors.contains("Error") && !without_errors.contains("returned"),
             "{without_errors}"

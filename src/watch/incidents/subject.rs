@@ -4,8 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Finding, MIN_PAGING_UNKNOWN, Observation};
-use quorate_paging::{Ending, Health, Input, Labels, Message, Urgency};
+use super::{Finding, MIN_PAGING_UNKNOWN, Observation, incident};
+use quorate_paging::{Audience, Ending, Health, Incident, Input, Labels, Message, Urgency};
 use quorate_pipelines::{Alerts, Notice, Status, Verdict};
 use quorate_types::{Millis, UnixMillis};
 
@@ -14,6 +14,7 @@ pub(crate) const MIN_ABSENCE: Millis = Millis::from_secs(5 * 60);
 /// A pipeline that has been broken for this long, and for [`DORMANT_PERIODS`], is taken to be abandoned.
 const MIN_DORMANCY: Millis = Millis::from_secs(30 * 86_400);
 const DORMANT_PERIODS: u64 = 3;
+pub(crate) const DORMANT_SUFFIX: &str = ", and has been broken for too long to page";
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -25,21 +26,21 @@ pub(super) struct Tracked {
     /// Whether it could not be read at the first start, and has had no verdict since.
     awaits_first_verdict: bool,
     absent_since: Option<UnixMillis>,
-    pub(super) open: Option<Open>,
+    open: Option<Open>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Open {
-    pub(super) urgency: Urgency,
-    pub(super) announcement: Announcement,
-    pub(super) subject: Labels,
-    pub(super) message: Message,
+struct Open {
+    urgency: Urgency,
+    announcement: Announcement,
+    subject: Labels,
+    message: Message,
 }
 
 /// How people are notified of an incident at its present urgency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Announcement {
+enum Announcement {
     Page,
     Warning {
         at: UnixMillis,
@@ -124,6 +125,33 @@ impl Tracked {
         }
         self.open.take_if(|open| open.urgency == Urgency::Warning);
         None
+    }
+
+    pub(super) fn to_incident(&self, key: &str) -> Option<Incident> {
+        let open = self.open.as_ref()?;
+        let mut incident = incident(key.to_owned(), open.urgency, open.subject.clone(), open.message.clone());
+        if open.announcement == Announcement::Dormant {
+            incident.urgency = Urgency::Warning;
+            incident.message.title += DORMANT_SUFFIX;
+            "It had been broken for over 30 days when quorate first started. It can page again once it has recovered."
+                .clone_into(&mut incident.message.action);
+        }
+        Some(incident)
+    }
+
+    /// Returns the incident as it is sent, if it is. `first_start` is the key of the first start's summary.
+    pub(super) fn to_deliver(&self, key: &str, first_start: &str) -> Option<Incident> {
+        let mut incident = self.to_incident(key)?;
+        match self.open.as_ref()?.announcement {
+            Announcement::Page => {}
+            // A chat posts a key only once, so each warning that the rule allows has its own.
+            Announcement::Warning { at } => incident.key = format!("{key}@{}", at.as_millis()),
+            Announcement::InSummary | Announcement::Dormant => {
+                incident.audience = Audience::FirstStart(first_start.to_owned());
+            }
+            Announcement::None => return None,
+        }
+        Some(incident)
     }
 
     /// Leaves a time in which nothing was read out of the delays.

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::{Endings, EngineName, EngineState, Finding, Incidents, Observation};
-use quorate_paging::{Ending, Labels, Message, Urgency};
+use quorate_paging::{Audience, Ending, Incident, Labels, Message, Urgency};
 use quorate_pipelines::{Interval, Pause, Pipeline, Run, RunState, Settings, Trigger, judge};
 use quorate_types::UnixMillis;
 
-const SUMMARY: &str = "engine/airflow/first-start";
 const DOWN: &str = "engine/airflow/down";
 const ETL: &str = "pipeline/airflow/etl";
 
@@ -43,7 +42,7 @@ impl World {
         pipeline.runs.insert(run);
     }
 
-    /// Reads the pipelines, and returns the keys to deliver. A warning's key ends in `?`.
+    /// Reads the pipelines, and returns the keys to deliver. A warning's key ends in `?`, and one of the first start begins with `+`.
     fn read(&mut self, minute: u64) -> Vec<String> {
         let judged = |pipeline| judge(pipeline, &Settings::default(), &[], at(minute));
         let verdicts =
@@ -58,12 +57,7 @@ impl World {
             subject: Labels::named(*name),
             message: message(name, verdict.debt.as_ref().map_or(at(minute), |debt| debt.clock_start)),
         });
-        self.endings = self.incidents.observe_subjects(
-            &EngineName::default(),
-            observations.collect(),
-            |_| false,
-            at(minute),
-        );
+        self.endings = self.incidents.observe_subjects(observations.collect(), |_| false, at(minute));
         self.restart()
     }
 
@@ -75,8 +69,12 @@ impl World {
     fn restart(&mut self) -> Vec<String> {
         self.incidents = serde_json::from_str(&serde_json::to_string(&self.incidents).unwrap()).unwrap();
         let incidents = self.incidents.to_deliver(&EngineName::default()).into_iter();
-        let key = |key: &str| key.split('@').next().unwrap().to_owned();
-        incidents.map(|it| key(&it.key) + if it.urgency == Urgency::Page { "" } else { "?" }).collect()
+        let describe = |incident: Incident| {
+            let first_start = if incident.audience == Audience::Routed { "" } else { "+" };
+            let warning = if incident.urgency == Urgency::Page { "" } else { "?" };
+            format!("{first_start}{}{warning}", incident.key.split('@').next().unwrap())
+        };
+        incidents.map(describe).collect()
     }
 
     fn first_message(&self) -> Message {
@@ -179,24 +177,16 @@ fn one_unreadable_pipeline_pages_after_ten_minutes_and_no_other_does() {
 }
 
 #[test]
-fn the_first_start_is_one_page_that_hides_no_later_incident() {
-    let mut world = World::with(&["a", "b", "etl", "well"]);
+fn only_what_was_broken_at_the_first_start_shares_its_summary() {
+    let mut world = World::with(&["a", "etl", "well"]);
     world.run("a", 30, false);
-    world.run("b", 35, false);
     world.run("etl", 60, false);
-    assert_eq!(world.read(61), [SUMMARY]);
-    let Message { title, related, .. } = world.first_message();
-    assert_eq!(title, "b (and 1 more problem)");
-    assert!(related[0].starts_with("a (since") && related[1].ends_with("; a warning)"), "{related:?}");
-    world.run("a", 65, true);
-    world.run("a", 66, false);
-    world.run("b", 66, false);
-    assert_eq!(world.read(66), [SUMMARY]);
-    assert_eq!(world.read(85), [SUMMARY, ETL]);
-    assert_eq!(world.read(91), [SUMMARY, "pipeline/airflow/a", ETL]);
-    world.run("b", 92, true);
-    assert_eq!(world.read(92), ["pipeline/airflow/a", ETL]);
-    assert_eq!(world.endings[SUMMARY], Ending::Recovered);
+    assert_eq!(world.read(61), ["+pipeline/airflow/a", "+pipeline/airflow/etl?"]);
+    assert_eq!(world.read(85), ["+pipeline/airflow/a", ETL]);
+    world.run("a", 86, true);
+    world.run("a", 87, false);
+    assert_eq!(world.read(87), [ETL]);
+    assert_eq!(world.read(112), ["pipeline/airflow/a", ETL]);
 }
 
 #[test]
@@ -204,9 +194,12 @@ fn a_pipeline_that_was_broken_a_month_before_the_first_start_is_only_listed() {
     let month = 30 * 24 * 60;
     let mut world = World::with(&["etl"]);
     world.run("etl", 30, false);
-    assert_eq!(World { pipelines: world.pipelines.clone(), ..World::default() }.read(month + 30), [SUMMARY]);
+    assert_eq!(
+        World { pipelines: world.pipelines.clone(), ..World::default() }.read(month + 30),
+        [format!("+{ETL}")]
+    );
     for minute in [month + 31, month + 5_000] {
-        assert_eq!(world.read(minute), [format!("{SUMMARY}?")]);
+        assert_eq!(world.read(minute), [format!("+{ETL}?")]);
         assert_eq!(world.listed(), [(ETL.to_owned(), Urgency::Warning)]);
     }
     world.run("etl", month + 5_005, true);
@@ -250,5 +243,5 @@ fn an_old_failure_does_not_page_because_it_could_not_be_read_at_the_first_start(
     world.unreadable.push("etl");
     assert_eq!(world.read(later), NONE);
     world.unreadable.clear();
-    assert_eq!(world.read(later + 1), [format!("{SUMMARY}?")]);
+    assert_eq!(world.read(later + 1), [format!("+{ETL}?")]);
 }

@@ -86,10 +86,14 @@ impl PipelineExplanation {
         let limit = entry.settings.deadline.unwrap_or(verdict.norms.page_limit);
         self.allowance_ms = Some(allowance);
         let schedule = entry.dag.schedule.as_deref().unwrap_or("none");
-        self.add(
-            "schedule",
-            &format!("{schedule}; its runs are usually {} apart", format_elapsed(verdict.norms.period)),
-        );
+        if entry.records.runs.automatic().nth(1).is_some() {
+            self.add(
+                "schedule",
+                &format!("{schedule}; its runs are usually {} apart", format_elapsed(verdict.norms.period)),
+            );
+        } else {
+            self.add("schedule", schedule);
+        }
         self.add("allowance", &format!("{} for a run to succeed", format_elapsed(allowance)));
         let clock = verdict.debt.as_ref().map(|debt| debt.clock(&entry.records, &fleet.memory.outages, now));
         let next_due = entry.records.next_due.filter(|due| clock.is_none() && *due > now);
@@ -108,7 +112,7 @@ impl PipelineExplanation {
         };
         self.add("warns", &warns);
         let pages = match self.pages_at_ms {
-            _ if self.status == Status::Page => "its page is open, and ends when a run succeeds".to_owned(),
+            _ if self.status == Status::Page => "its page is open".to_owned(),
             _ if verdict.status == Status::Page => {
                 "it is past its limit, and has no page; see below".to_owned()
             }
@@ -120,17 +124,23 @@ impl PipelineExplanation {
         self.add("pages", &pages);
         let change = format!(
             "the tag quorate:deadline={} pages that long after a run was due; quorate:min_allowance={} warns later",
-            whole_minutes(limit),
-            whole_minutes(allowance.times(2)),
+            round_up(limit),
+            round_up(allowance.times(2)),
         );
         self.add("to change", &change);
+        if let Some(every) = entry.settings.every {
+            self.add(
+                "",
+                &format!("quorate:every={} also pages after that long without any success", round_up(every)),
+            );
+        }
     }
 }
 
 /// Returns a duration as a tag can have it.
-fn whole_minutes(duration: Millis) -> String {
+fn round_up(duration: Millis) -> String {
     match duration.as_millis().div_ceil(60_000) {
-        minutes if minutes.is_multiple_of(60) => format!("{}h", minutes / 60),
+        minutes if minutes.is_multiple_of(60) || minutes > 180 => format!("{}h", minutes.div_ceil(60)),
         minutes => format!("{minutes}m"),
     }
 }

@@ -22,6 +22,8 @@ use quorate_types::{Millis, UnixMillis};
 
 /// How long a pipeline that has vanished stays a warning. Most were removed on purpose.
 const VANISHED_WARNING_TIME: Millis = Millis::from_secs(86_400);
+const WRONG_URL: &str =
+    "Check that the link is where Airflow's web interface starts, and any proxy in front of it.";
 const ONLY_WATCHES: &str = "quorate only watches, and has changed nothing.";
 
 /// Writes the messages about one engine.
@@ -182,6 +184,8 @@ impl EngineMessages<'_> {
             Some(RequestError::Http(HttpError::Untrusted { .. })) => {
                 "Check Airflow's certificate, and the CA that quorate is given for it."
             }
+            Some(RequestError::Malformed { .. }) => WRONG_URL,
+            Some(cause) if cause.status().is_some_and(|status| !status.is_server_error()) => WRONG_URL,
             Some(_) | None => {
                 "Check that Airflow's web server and database are running, and that the link opens."
             }
@@ -271,10 +275,10 @@ fn next_step(entry: &Entry) -> &'static str {
 
 /// Returns the cause in quorate's words, and the engine's error text, which can hold secrets.
 fn split_cause(entry: &Entry) -> (Option<String>, Option<String>) {
+    if let Some(LoadError { file, error }) = &entry.dag.load_error {
+        return (Some(format!("the file {file} has an import error")), Some(error.clone()));
+    }
     match &entry.cause {
-        Ok(Some(Cause::LoadError(LoadError { file, error }))) => {
-            (Some(format!("the file {file} does not load")), Some(error.clone()))
-        }
         Ok(Some(Cause::TaskFailed { task, error })) => (Some(format!("task {task} failed")), error.clone()),
         Ok(Some(_)) => (words::describe_cause(entry), None),
         Ok(None) | Err(_) => (None, None),

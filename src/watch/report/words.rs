@@ -21,7 +21,7 @@ pub(super) fn describe_problem(entry: &Entry) -> Option<String> {
         Reason::Overdue | Reason::PastDeadline | Reason::Failed | Reason::Late => {
             describe_debt(verdict.debt.as_ref()?, entry.omits_owed_runs)
         }
-        Reason::NoSuccess => "no run has succeeded for too long".to_owned(),
+        Reason::NoSuccess => "it has gone too long without a successful run".to_owned(),
         Reason::PausedByQuorate => return Some("quorate has paused it".to_owned()),
         Reason::FailureLimit => {
             let failures = format_count(limit, "failed run");
@@ -53,7 +53,9 @@ fn describe_debt(debt: &Debt, is_lower_bound: bool) -> String {
 /// Says what would have been normal, and when a warning becomes a page.
 pub(super) fn describe_expectation(entry: &Entry) -> Option<String> {
     let verdict = entry.verdict()?;
-    let allowance = format_elapsed(verdict.norms.allowance);
+    let allowance = verdict.norms.allowance;
+    let allowance =
+        format_elapsed(entry.settings.deadline.map_or(allowance, |deadline| deadline.min(allowance)));
     let expected = match verdict.problems.first()?.reason {
         Reason::Overdue => format!("a success within {}", format_elapsed(verdict.norms.page_limit)),
         Reason::PastDeadline => {

@@ -146,7 +146,7 @@ impl EngineReader {
         let is_incomplete = fleet.entries.is_empty() || incidents.is_first_start() && fleet.awaits_retry();
         if !is_incomplete {
             let is_unknown = |key: &str| messages.is_unknown(fleet, key);
-            endings.extend(incidents.observe_subjects(name, messages.observations(fleet), is_unknown, now));
+            endings.extend(incidents.observe_subjects(messages.observations(fleet), is_unknown, now));
         }
         endings
     }

@@ -71,15 +71,9 @@ impl Collector for GaugeCollector {
             let metric = family[0].metric;
             let mut encoder = encoder.encode_descriptor(metric.name, metric.help, None, MetricType::Gauge)?;
             for Gauge { labels, value, .. } in family {
-                let labels = Vec::from_iter(labels.iter().map(|(key, value)| (*key, escape_label(value))));
-                ConstGauge::new(*value).encode(encoder.encode_family(&labels)?)?;
+                ConstGauge::new(*value).encode(encoder.encode_family(labels)?)?;
             }
         }
         Ok(())
     }
-}
-
-/// The encoder writes a label's value as it is, and a pool's name can be any text.
-fn escape_label(value: &str) -> String {
-    value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
 }

@@ -82,15 +82,18 @@ async fn serve_pipelines(
     if !explanations.is_empty() {
         return Ok(Json(explanations));
     }
-    Err(match shared.subjects() {
-        Some(subjects) => {
-            Refusal(StatusCode::NOT_FOUND, describe_unknown_name("no pipeline", &name, &subjects))
-        }
-        None => Refusal(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "the watcher has not read every engine yet; `quorate status` shows why".to_owned(),
-        ),
-    })
+    let engines = shared.engines();
+    Err(
+        match shared.subjects().map(|_| Vec::from_iter(engines.iter().flat_map(|engine| engine.subjects()))) {
+            Some(subjects) => {
+                Refusal(StatusCode::NOT_FOUND, describe_unknown_name("no pipeline", &name, &subjects))
+            }
+            None => Refusal(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "the watcher has not read every engine yet; `quorate status` shows why".to_owned(),
+            ),
+        },
+    )
 }
 
 async fn serve_metrics(State(registry): State<Arc<Registry>>) -> Result<Response, Refusal> {

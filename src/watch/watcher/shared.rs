@@ -20,13 +20,20 @@ use crate::{
 };
 use quorate_pager::{Assessment, Pager, PagerSettings, Sender, StateFile, host_name};
 use quorate_paging::{Incident, Labels, Route, Urgency};
-use quorate_runtime::clock::wall_clock;
+use quorate_pipelines::Override;
+use quorate_runtime::clock::{Stopwatch, wall_clock};
+use quorate_types::Millis;
+
+/// How long a process must have run before it calls the heartbeat, so that a crash loop does not look alive.
+const MIN_WORKING_TIME: Millis = Millis::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct SharedState {
     pub(super) pager: Pager,
     sender_id: String,
     routes: Vec<Route>,
+    overrides: Vec<Override>,
+    started: Stopwatch,
     engines: Mutex<Vec<Arc<Snapshot>>>,
     /// Why the latest gauges could not be posted.
     export_error: Mutex<Option<String>>,
@@ -36,15 +43,24 @@ impl SharedState {
     pub(super) fn start(
         engines: Vec<Arc<Snapshot>>,
         sender_id: String,
+        overrides: Vec<Override>,
         delivery: PagerSettings,
         file: StateFile,
     ) -> Self {
         let host = host_name().map_or_else(String::new, |host| format!(" on {host}"));
         let sender = Sender { id: sender_id.clone(), name: format!("the watcher{host}") };
         let routes = delivery.routes().to_vec();
-        let first = Assessment { state: store(&sender_id, &engines), ..assess(&engines) };
+        let first = Assessment { state: store(&sender_id, &engines), ..assess(&engines, Millis::ZERO) };
         let pager = Pager::start(delivery, sender, file, first);
-        Self { pager, sender_id, routes, engines: Mutex::new(engines), export_error: Mutex::default() }
+        Self {
+            pager,
+            sender_id,
+            routes,
+            overrides,
+            started: Stopwatch::start(),
+            engines: Mutex::new(engines),
+            export_error: Mutex::default(),
+        }
     }
 
     /// Takes the result of a read, and returns the same snapshot.
@@ -55,13 +71,13 @@ impl SharedState {
         self.pager.publish(Assessment {
             endings,
             state: store(&self.sender_id, &engines),
-            ..assess(&engines)
+            ..assess(&engines, self.started.elapsed())
         });
         snapshot
     }
 
     pub(super) fn publish(&self) {
-        self.pager.publish(assess(&lock(&self.engines)));
+        self.pager.publish(assess(&lock(&self.engines), self.started.elapsed()));
     }
 
     pub(super) fn set_export_error(&self, error: Option<String>) {
@@ -124,10 +140,14 @@ impl SharedState {
         let mut notes = Vec::from_iter(
             lock(&self.export_error).iter().map(|error| format!("the gauges cannot be posted: {error}")),
         );
-        let fleets = engines.iter().filter_map(|engine| engine.fleet.as_ref());
-        if let (Some(subjects), Some(first)) = (self.subjects(), fleets.clone().next()) {
-            let pipelines = Vec::from_iter(fleets.flat_map(Fleet::entries).map(|entry| &entry.dag.labels));
-            notes.extend(list_unmatched_tables(&first.overrides, &pipelines));
+        notes.extend(self.pager.save_error().map(|error| format!("the state cannot be saved: {error}")));
+        if let Some(subjects) = self.subjects() {
+            let mut pipelines = Vec::new();
+            for engine in engines {
+                let entries = engine.fleet.iter().flat_map(Fleet::entries);
+                pipelines.extend(entries.map(|entry| (&engine.name, &entry.dag.labels)));
+            }
+            notes.extend(list_unmatched_tables(&self.overrides, &pipelines));
             notes.extend(list_unmatched_routes(&self.routes, &subjects));
         }
         notes
@@ -159,14 +179,15 @@ impl SharedState {
     }
 }
 
-fn assess(engines: &[Arc<Snapshot>]) -> Assessment {
+fn assess(engines: &[Arc<Snapshot>], uptime: Millis) -> Assessment {
     Assessment {
         incidents: engines
             .iter()
             .flat_map(|engine| engine.memory.incidents.to_deliver(&engine.name))
             .collect(),
         // An engine that cannot be read has its own page, so the heartbeat goes on.
-        is_working: engines.iter().all(|engine| !matches!(engine.latest, LatestRead::None)),
+        is_working: uptime >= MIN_WORKING_TIME
+            && engines.iter().all(|engine| !matches!(engine.latest, LatestRead::None)),
         ..Assessment::default()
     }
 }

@@ -9,7 +9,7 @@ use crate::{
     RequestError,
     airflow::{Page, page_path},
     connection::Request,
-    facts::{Backlog, PoolLoad, bounded_text},
+    facts::{Backlog, PoolLoad},
     percent_encode_value,
 };
 use quorate_types::{Millis, UnixMillis};
@@ -42,7 +42,13 @@ impl AirflowReader {
         now: UnixMillis,
     ) -> Result<Vec<PoolLoad>, RequestError> {
         let list = format!("{}/pools?order_by=id", self.base());
-        let listed = self.api.list(&list, |pool: &ListedPool| pool.name.clone()).await?;
+        let listed = match self.api.list(&list, |pool: &ListedPool| pool.name.clone()).await {
+            // Airflow 2 cannot list its pools while one is unlimited. That is permanent, and no fault to page for.
+            Err(RequestError::Refused { excerpt, .. }) if excerpt.contains("inf is not of type") => {
+                return Ok(Vec::new());
+            }
+            other => other?,
+        };
         let mut listed = Vec::from_iter(listed.into_values());
         listed.sort_by_key(|pool| std::cmp::Reverse(pool.scheduled_slots));
         let mut backlogs_read = 0;
@@ -58,12 +64,7 @@ impl AirflowReader {
             } else {
                 None
             };
-            pools.push(PoolLoad {
-                name: bounded_text(&pool.name),
-                slots,
-                used_slots: pool.occupied_slots,
-                backlog,
-            });
+            pools.push(PoolLoad { name: pool.name, slots, used_slots: pool.occupied_slots, backlog });
         }
         Ok(pools)
     }

@@ -107,7 +107,8 @@ impl DeliveryTask {
             }
             let assessed = now.minus(Millis::from_secs(age.as_secs()));
             let hung = (age > MAX_ASSESSMENT_AGE).then(|| own_incidents::hung_sender(&self.sender, assessed));
-            let Shared { dispatcher, assessment, test, exit, changes, stored_changes, .. } = &mut *shared;
+            let Shared { dispatcher, assessment, test, exit, unsaved, changes, stored_changes, .. } =
+                &mut *shared;
             test.take_if(|test| now.since(test.message.since) >= TEST_DURATION);
             let endings = std::mem::take(&mut assessment.endings);
             let ending = |key: &str| match endings.get(key) {
@@ -115,16 +116,28 @@ impl DeliveryTask {
                 None if own_incidents::is_own(key) => Ending::Recovered,
                 None => Ending::Removed,
             };
-            let open = assessment.incidents.iter().chain(&failures).chain(&hung).chain(&*test).chain(&*exit);
+            let open = assessment
+                .incidents
+                .iter()
+                .chain(&failures)
+                .chain(&hung)
+                .chain(&*test)
+                .chain(&*exit)
+                .chain(&*unsaved);
             *changes += u64::from(dispatcher.update(open, ending, now) || assessment.state.is_some());
             if changes == stored_changes {
                 return;
             }
             (*changes, assessment.state.take(), dispatcher.state().clone(), exit.clone())
         };
-        if self.file.save(sender_state, delivery_state, exit).await {
-            lock(&self.shared).stored_changes = changes;
+        let is_saved = self.file.save(sender_state, delivery_state, exit).await;
+        let mut shared = lock(&self.shared);
+        if is_saved {
+            shared.stored_changes = changes;
         }
+        let since = shared.unsaved.as_ref().map_or(now, |warning| warning.message.since);
+        shared.unsaved =
+            self.file.error.clone().map(|error| own_incidents::unsaved_state(&self.sender, error, since));
     }
 
     fn lasting_failures(&self, shared: &Shared) -> Vec<Incident> {

@@ -90,6 +90,7 @@ async fn a_page_is_sent_although_its_state_can_be_neither_read_nor_written() {
     let pager = server.start_pager(&["chat"], directory.path(), broken());
     assert_eq!(server.next().await.0, "/chat");
     assert_eq!(pager.silence("*", Millis::from_secs(60), "x").await, Err(SilenceError::NotStored));
+    assert!(pager.save_error().is_some_and(|error| error.contains(STATE_FILE)));
 }
 
 #[tokio::test]
