@@ -129,9 +129,8 @@ def check_situation(world, situation, before):
         if before.alerts:
             wait_for_text(chat, "*No longer paging*")
     for _, kind, subject in (page.split(" ") for page in situation.problems[:1] if page.startswith("page")):
-        if kind in ("unanswered", "policy_blind"):
-            if not is_unchanged:
-                wait_for_text(chat, subject)
+        if kind in ("unanswered", "policy_blind") and not is_unchanged:
+            wait_for_text(chat, subject)
             wait_for_text(lambda name=subject: world.run("history", f"--policy={name}"), "paged: ")
     situation.then(world)
 

@@ -5,7 +5,7 @@
 use super::{ChainWalk, Evidence, Judgement, LocalFacts, Verdict};
 use crate::{
     evaluation::Evaluation,
-    problems::{Fault, ProblemKind, Subject},
+    problems::{Fault, ProblemKind, SourceState, Subject},
     text::{describe_condition, escape_line},
 };
 use quorate_cycle::Cycle;
@@ -83,9 +83,14 @@ impl<'a> PolicyReview<'a> {
         self.walk.inputs().any(|(_, reading)| matches!(reading, IndicatorReading::Held { .. }))
     }
 
-    /// Returns whether the value is a sum over a period, which also falls if its source has stopped.
+    /// Returns whether the value is a sum over a period.
     pub(crate) fn is_sum(&self) -> bool {
         self.walk.policy.summed_period().is_some()
+    }
+
+    pub(crate) fn has_silent_source(&self) -> bool {
+        let LocalFacts { inputs: Some(inputs), catalog, .. } = self.walk.local else { return false };
+        matches!(inputs.source_state(&self.walk.policy.indicator, catalog), SourceState::SilentSince(_))
     }
 
     pub(crate) fn pause(&self) -> Pause {

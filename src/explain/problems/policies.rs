@@ -67,13 +67,23 @@ impl Review<'_> {
 
     /// Returns the input of a page that follows the symptom, if the newest window does not show that symptom.
     fn without_symptom(self, policy: &PolicyReview<'_>, readings: Health) -> Input {
-        match self.good(policy) {
-            _ if readings != Health::Healthy || policy.evidence == Evidence::Unknown => NO_NEWS,
+        if readings == Health::Healthy && policy.evidence != Evidence::Unknown {
+            self.recovered(policy)
+        } else {
+            NO_NEWS
+        }
+    }
+
+    /// Returns the input for a symptom that is over. A sum over a period also falls when its source has stopped.
+    fn recovered(self, policy: &PolicyReview<'_>) -> Input {
+        let good = self.good(policy);
+        if !policy.is_sum() || good == NO_NEWS {
+            good
+        } else if policy.has_silent_source() {
+            NO_NEWS
+        } else {
             // It takes this long to notice that the source has stopped.
-            Input::Good { .. } if policy.is_sum() => {
-                Input::Good { lasts: self.parameters.longest_hold.plus(self.parameters.window) }
-            }
-            good @ (Input::Good { .. } | Input::Bad { .. } | Input::Unknown { .. } | Input::Gone) => good,
+            Input::Good { lasts: self.parameters.longest_hold.plus(self.parameters.window) }
         }
     }
 
@@ -132,12 +142,12 @@ impl Review<'_> {
             Some(Verdict::Held) if before.is_paging() => {
                 Input::Bad { age: Millis::ZERO, page_after: None }.into()
             }
-            Some(Verdict::Held) => self.good(policy).into(),
+            Some(Verdict::Held) => self.recovered(policy).into(),
             Some(Verdict::Blind { would_act: true }) if before != Health::Healthy && self.is_warm() => {
                 Input::Unknown { page_after }.into()
             }
             // The target is in a state that needs no further answer, such as paused.
-            None if matches!(policy.evidence, Evidence::Found { .. }) => self.good(policy).into(),
+            None if matches!(policy.evidence, Evidence::Found { .. }) => self.recovered(policy).into(),
             Some(Verdict::Pending | Verdict::Unchanged | Verdict::Blind { .. } | Verdict::NoData) | None => {
                 self.without_symptom(policy, readings).into()
             }
