@@ -76,7 +76,8 @@ impl Dispatcher {
         let mut pages = BTreeMap::<&str, BTreeMap<&str, &Incident>>::new();
         let mut warnings = pages.clone();
         for incident in incidents {
-            if incident.audience != Audience::Test && incident.subjects.iter().all(|it| self.is_silenced(it))
+            if incident.audience != Audience::Test
+                && incident.subjects.iter().all(|subject| self.is_silenced(subject))
             {
                 silenced.insert(incident.key.as_str());
                 continue;

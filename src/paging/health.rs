@@ -120,9 +120,10 @@ mod tests {
         let mut from = 0;
         let start = |from: usize, to: usize| (from..to).find(|step| "b?".contains(history[*step]));
         for (step, letter) in history.iter().enumerate() {
-            let since_bad =
-                (start(from, step).unwrap_or(step)..=step).rev().take_while(|it| history[*it] != 'b');
-            let first_good = since_bad.filter(|it| history[*it] == 'g').last();
+            let since_bad = (start(from, step).unwrap_or(step)..=step)
+                .rev()
+                .take_while(|earlier| history[*earlier] != 'b');
+            let first_good = since_bad.filter(|earlier| history[*earlier] == 'g').last();
             if *letter == 'x'
                 || *letter == 'g' && first_good.is_some_and(|first| step - first >= LASTING_STEPS)
             {

@@ -108,7 +108,7 @@ impl Outbox {
 
     /// A page counts from its arrival, so that the end of the destination's outage causes no flood either.
     fn admit(&mut self, incident: &Incident, now: UnixMillis) {
-        // An open summary must not go on saying that this incident has ended.
+        // An open summary must not keep saying that this incident has ended.
         self.pages
             .values_mut()
             .filter(|page| page.ended.is_none())

@@ -99,7 +99,10 @@ pub(crate) fn list_gauges(
         // Without the list of changes, a run may have ended unnoticed.
         let is_current =
             fleet.changes_error.is_none() && !matches!(entry.status(), Status::Unknown | Status::Ignored);
-        let Some(verdict) = entry.verdict().filter(|_| is_current) else { continue };
+        if !is_current {
+            continue;
+        }
+        let Some(verdict) = entry.verdict() else { continue };
         let status = if is_paging(entry) { 2 } else { u64::from(verdict.status <= Status::Warning) };
         let clock = verdict
             .debt

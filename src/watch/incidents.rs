@@ -140,7 +140,8 @@ impl Incidents {
     ) -> Endings {
         let is_first_start = self.is_first_start();
         let unobserved = measure_unobserved(&mut self.subjects_seen_at, now);
-        let mut observations = BTreeMap::from_iter(observations.into_iter().map(|it| (it.key.clone(), it)));
+        let mut observations =
+            BTreeMap::from_iter(observations.into_iter().map(|seen| (seen.key.clone(), seen)));
         for key in observations.keys() {
             self.subjects.entry(key.clone()).or_default();
         }
@@ -220,8 +221,8 @@ impl EngineFault {
         self.health = self.health.without_time(measure_unobserved(&mut self.seen_at, now)).after(input, now);
         let earlier = self.message.take();
         let since = earlier.as_ref().map(|message| message.since).or(self.health.since());
-        if let Some((since, message)) =
-            since.zip(fault.or(earlier)).filter(|_| self.health != Health::Healthy)
+        if self.health != Health::Healthy
+            && let Some((since, message)) = since.zip(fault.or(earlier))
         {
             self.message = Some(Message { since, ..message });
         }

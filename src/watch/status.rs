@@ -108,9 +108,9 @@ impl WatchStatus {
     }
 
     fn failing_destinations(&self) -> impl Iterator<Item = &DependencyStatus> {
-        self.destinations
-            .iter()
-            .filter(|it| matches!(it.state, DependencyState::Away | DependencyState::Probing))
+        self.destinations.iter().filter(|destination| {
+            matches!(destination.state, DependencyState::Away | DependencyState::Probing)
+        })
     }
 
     fn headline(&self) -> String {
@@ -125,7 +125,10 @@ impl WatchStatus {
         let mut parts = Vec::from_iter(counts.map(|(count, noun)| format_count(count, noun)));
         let unread = self.engines.iter().filter(|engine| engine.read_at_ms.is_none());
         parts.extend(unread.map(|engine| format!("{} has not been read yet", engine.name)));
-        parts.extend(self.failing_destinations().map(|it| format!("delivery to {} is failing", it.name)));
+        parts.extend(
+            self.failing_destinations()
+                .map(|destination| format!("delivery to {} is failing", destination.name)),
+        );
         if self.destinations.is_empty() {
             parts.push("no destination, so a page would reach nobody".to_owned());
         }

@@ -16,12 +16,16 @@ pub(crate) fn list_unmatched_tables(
     let is_matched =
         |table: &Override| pipelines.iter().any(|(engine, labels)| engine.localize(table).matches(labels));
     let unmatched = overrides.iter().filter(|table| !is_matched(table));
-    unmatched.filter_map(|it| describe("pipeline", [&it.name, &it.tag, &it.owner], &subjects)).collect()
+    unmatched
+        .filter_map(|table| describe("pipeline", [&table.name, &table.tag, &table.owner], &subjects))
+        .collect()
 }
 
 pub(crate) fn list_unmatched_routes(routes: &[Route], subjects: &[Subject]) -> Vec<String> {
     let unmatched = routes.iter().filter(|route| !subjects.iter().any(|subject| route.matches(subject)));
-    unmatched.filter_map(|it| describe("route", [&it.name, &it.tag, &it.owner], subjects)).collect()
+    unmatched
+        .filter_map(|route| describe("route", [&route.name, &route.tag, &route.owner], subjects))
+        .collect()
 }
 
 /// Returns the values by which routes and silences select a pipeline. `engine` is its engine's name, unless that is the default.

@@ -22,7 +22,10 @@ use quorate_disk::FileLock;
 use quorate_engines::AccessError;
 use quorate_pager::PagerSettings;
 use quorate_pipelines::Override;
-use quorate_runtime::http::server::{ListenError, listen};
+use quorate_runtime::{
+    causes::error_chain,
+    http::server::{ListenError, listen},
+};
 
 const LOG_TARGET: &str = "quorate::watch";
 
@@ -139,7 +142,9 @@ async fn follow(
         let endings = reader.read().await;
         let snapshot = shared.update(index, reader.snapshot(), endings);
         if let Some(target) = metrics_to {
-            shared.set_export_error(target.post(&snapshot.gauges()).await.err());
+            shared.set_export_error(
+                target.post(&snapshot.gauges()).await.err().map(|error| error_chain(&error)),
+            );
         }
         tokio::time::sleep_until(next.max(tokio::time::Instant::now() + POLL_INTERVAL / 6)).await;
     }

@@ -60,9 +60,12 @@ impl AirflowReader {
         let path = self.by_generation("/api/v1/health", "/api/v2/monitor/health");
         let health: Health = self.api.with_timeout(SIDE_QUERY_TIMEOUT).read(&Request::get(path)).await?;
         let mut components = health.into_components();
-        let has_scheduler = components.iter().all(|it| it.is_healthy || !it.is_scheduler);
+        let has_scheduler =
+            components.iter().all(|component| component.is_healthy || !component.is_scheduler);
         // Airflow reports a triggerer as unhealthy for ever after it was removed. Only deferred tasks need one.
-        if let Some(triggerer) = components.iter_mut().find(|it| it.name == TRIGGERER && !it.is_healthy) {
+        if let Some(triggerer) =
+            components.iter_mut().find(|component| component.name == TRIGGERER && !component.is_healthy)
+        {
             triggerer.is_needed = has_scheduler && self.has_tasks("state=deferred").await?;
         }
         Ok(components)

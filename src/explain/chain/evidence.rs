@@ -105,7 +105,10 @@ impl ChainWalk<'_> {
     /// Returns whether an input has no value because its sender has ended the last of its series. The monitor remembers
     /// that only briefly.
     pub(super) fn has_ended_input(&self) -> bool {
-        let Some(catalog) = self.local.catalog.filter(|_| !self.watches_silence()) else { return false };
+        if self.watches_silence() {
+            return false; // An ended series is what it looks for.
+        }
+        let Some(catalog) = self.local.catalog else { return false };
         let rules = self.cycle.state().genesis().rules;
         self.inputs().any(|(indicator, reading)| {
             let IndicatorReading::NoSamples { since: Some(since), .. } = reading else { return false };

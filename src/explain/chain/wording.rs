@@ -194,8 +194,10 @@ impl ChainWalk<'_> {
     /// Returns the unit of time that a histogram's sender states. Any other unit is at most in the metric's name.
     fn unit(&self) -> &'static str {
         let indicator = &self.policy.indicator;
-        let catalog = self.local.catalog.filter(|_| indicator.statistic != Statistic::Increase);
-        match catalog.and_then(|catalog| catalog.time_unit(indicator)) {
+        if indicator.statistic == Statistic::Increase {
+            return ""; // It counts events, whatever they measure.
+        }
+        match self.local.catalog.and_then(|catalog| catalog.time_unit(indicator)) {
             Some(TimeUnit::Nanoseconds) => " ns",
             Some(TimeUnit::Microseconds) => " µs",
             Some(TimeUnit::Milliseconds) => " ms",

@@ -186,12 +186,13 @@ fn message(problem: &Problem, words: Option<&Message>, genesis: Option<&Genesis>
 #[must_use]
 pub fn labels(subject: &Subject, genesis: Option<&Genesis>) -> Labels {
     let mut labels = Labels::default();
-    let policy =
-        genesis.filter(|_| matches!(subject, Subject::Policy(_))).and_then(|it| it.policy(subject.name()));
     if let Some(id) = target_of(subject, genesis) {
         let target = genesis.and_then(|genesis| genesis.target(&id));
         labels.tags.extend(
-            target.iter().flat_map(|it| it.labels.iter()).map(|(key, value)| format!("{key}={value}")),
+            target
+                .iter()
+                .flat_map(|target| target.labels.iter())
+                .map(|(key, value)| format!("{key}={value}")),
         );
         labels.names.extend([engine_name_of(genesis, id.as_str()), id.to_string()]);
         labels.owners.extend(target.map(|target| target.owner.clone()));
@@ -201,11 +202,12 @@ pub fn labels(subject: &Subject, genesis: Option<&Genesis>) -> Labels {
         Subject::Replica(name) => labels.names.extend([name.clone(), "quorate".to_owned()]),
         Subject::Source(name) | Subject::Target(name) => labels.names.push(name.clone()),
         Subject::Policy(name) => {
+            let policy = genesis.and_then(|genesis| genesis.policy(name));
             labels.names.push(name.clone());
             labels.names.extend(split_instance_name(name).map(|(template, _)| template.to_owned()));
-            labels
-                .names
-                .extend(policy.and_then(|it| it.indicator.selector.source.as_ref()).map(ToString::to_string));
+            labels.names.extend(
+                policy.and_then(|policy| policy.indicator.selector.source.as_ref()).map(ToString::to_string),
+            );
         }
     }
     labels
@@ -238,7 +240,7 @@ pub(super) fn why_gone(key: &ProblemKey, state: &ReplicatedState) -> Option<Endi
                 genesis
                     .policies
                     .iter()
-                    .any(|it| split_instance_name(&it.name).is_some_and(|(of, _)| of == name))
+                    .any(|policy| split_instance_name(&policy.name).is_some_and(|(of, _)| of == name))
             };
             (genesis.policy(name).is_none() && (split_instance_name(name).is_some() || !is_template()))
                 .then_some(Ending::Removed)

@@ -116,7 +116,7 @@ impl Tracker {
             return fault;
         }
         let is_bad = matches!(input, Input::Bad { .. });
-        let fault = fault.filter(|_| is_bad);
+        let fault = if is_bad { fault } else { None };
         match (self.entries.get_mut(key), fault) {
             (Some(entry), Some(mut fault)) => {
                 self.has_changed |=
@@ -136,7 +136,10 @@ impl Tracker {
             }
             (None, None) => {}
         }
-        self.entries.get(key).filter(|_| is_bad && !health.is_paging()).map(|entry| entry.fault.clone())
+        if !is_bad || health.is_paging() {
+            return None;
+        }
+        self.entries.get(key).map(|entry| entry.fault.clone())
     }
 
     /// Keeps only the pages, each of which then waits for fresh data. Nothing shows what happened after the backup.

@@ -292,7 +292,7 @@ impl ProblemWatch {
                 .get(key)
                 .map(|entry| &entry.fault)
                 .or(self.notes.get(key))
-                .map(|it| &it.words)
+                .map(|fault| &fault.words)
         };
         open.extend(incidents::warnings(problems, &open, has_lasted, words, genesis));
         Incidents { open, endings: std::mem::take(&mut self.memory.faults.endings) }
@@ -309,8 +309,8 @@ impl ProblemWatch {
         for fault in faults.iter().filter(|fault| fault.may_page) {
             let key = fault.problem.key();
             absent.remove(&key);
-            if let Some(delay) =
-                key.kind.paging().delay(self.page_after).filter(|_| !POLICY_KINDS.contains(&key.kind))
+            if !POLICY_KINDS.contains(&key.kind)
+                && let Some(delay) = key.kind.paging().delay(self.page_after)
             {
                 let page_after = (is_settled || delay == Millis::ZERO)
                     .then_some(delay.plus(fault.shown_after).plus(fault.extra_delay));

@@ -166,8 +166,9 @@ impl SenderStreams {
                 self.cut_off.extend(combiner.was_reset.then(|| source.clone()));
                 overdue.extend(combiner.newly_overdue(closing).map(|(sender, at)| (source, sender, at)));
             }
-            self.ended
-                .extend(entry.filter(|_| combiner.has_ended()).map(|entry| SeriesKey::clone(&entry.key)));
+            if combiner.has_ended() {
+                self.ended.extend(entry.map(|entry| SeriesKey::clone(&entry.key)));
+            }
             combiner.clear();
         }
         turnover.mark(index, export_spread(closing.length), &mut summaries);

@@ -124,7 +124,9 @@ fn a_page_and_its_end_are_each_sent_once_across_restarts() {
     }
     let ends = world.pages(ALERTMANAGER).filter(|page| page.ended.is_some()).count();
     assert_eq!((world.pages(ALERTMANAGER).count() - ends, ends), (10, 6));
-    assert!(world.destinations.iter().all(|it| world.dispatcher.page(&it.name, "a").is_none()));
+    assert!(
+        world.destinations.iter().all(|destination| world.dispatcher.page(&destination.name, "a").is_none())
+    );
 }
 
 #[test]
@@ -162,7 +164,7 @@ fn the_end_of_an_outage_causes_no_flood() {
         world.open(name);
         world.run(1_000);
     }
-    assert!(world.dispatcher.failure("pager").is_some_and(|it| it.is_lasting));
+    assert!(world.dispatcher.failure("pager").is_some_and(|failure| failure.is_lasting));
     world.outcomes[PAGER] = Outcome::Delivered;
     world.run(10);
     assert_eq!(world.open_at(PAGER), ["a", "b", "c", "d e f"]);

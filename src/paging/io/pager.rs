@@ -101,8 +101,9 @@ impl Pager {
     pub fn start(settings: PagerSettings, sender: Sender, mut file: StateFile, first: Assessment) -> Self {
         let destinations =
             Vec::from_iter(settings.receivers.iter().map(|receiver| receiver.destination.clone()));
-        let breakers =
-            destinations.iter().map(|it| (it.name.clone(), SharedCircuitBreaker::new(&it.name, BACKOFF)));
+        let breakers = destinations.iter().map(|destination| {
+            (destination.name.clone(), SharedCircuitBreaker::new(&destination.name, BACKOFF))
+        });
         let breakers = Vec::from_iter(breakers);
         let dispatcher = Dispatcher::new(
             destinations,

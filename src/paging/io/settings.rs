@@ -219,7 +219,8 @@ impl DestinationText {
     }
 
     fn problem(&self) -> Option<&'static str> {
-        let is_name_character = |it: char| it.is_ascii_alphanumeric() || "-_.".contains(it);
+        let is_name_character =
+            |character: char| character.is_ascii_alphanumeric() || "-_.".contains(character);
         let address = self.url.as_deref().map(Address::parse);
         let is_pagerduty = self.service == Service::PagerDuty;
         Some(match (self.service, address, self.secret_url()) {

@@ -84,7 +84,7 @@ impl StateFile {
     }
 
     pub(crate) fn exit(&self) -> Option<Incident> {
-        self.contents.exit.clone().filter(|_| !self.is_restored())
+        if self.is_restored() { None } else { self.contents.exit.clone() }
     }
 
     pub(crate) fn take_delivery_state(&mut self) -> DeliveryState {

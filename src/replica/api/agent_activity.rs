@@ -206,8 +206,9 @@ impl AgentActivity {
         let received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_recent = |time: UnixMillis| now.since(time) < SILENCE_TIMEOUT;
         // An agent that cannot log in exits before its first report.
-        let is_silent =
-            |key: &KeyId| !is_recent(received.reports.get(key).map_or(received.started, |it| it.newest));
+        let is_silent = |key: &KeyId| {
+            !is_recent(received.reports.get(key).map_or(received.started, |reports| reports.newest))
+        };
         let mut failing = BTreeMap::<KeyId, Vec<&TargetId>>::new();
         for (index, Target { id, .. }) in state.genesis().present_targets() {
             let Some((reader, _)) = received.reported.get(id).filter(|(_, at)| is_recent(*at)) else {
@@ -216,7 +217,8 @@ impl AgentActivity {
             let keys =
                 state.operator_state().target(index).into_iter().flat_map(TargetControls::bound_agent_keys);
             for key in keys.map(PublicKey::id).filter(|key| key != reader) {
-                if is_silent(&key) || received.reports.get(&key).is_some_and(|it| it.unreadable.contains(id))
+                if is_silent(&key)
+                    || received.reports.get(&key).is_some_and(|reports| reports.unreadable.contains(id))
                 {
                     failing.entry(key).or_default().push(id);
                 }
@@ -229,7 +231,7 @@ impl AgentActivity {
                 key.to_string(),
                 format_count(targets.len(), "target")
             );
-            let error = received.engine_errors.get(targets[0]).filter(|_| !is_silent(&key));
+            let error = if is_silent(&key) { None } else { received.engine_errors.get(targets[0]) };
             let fault = Fault::new(ProblemKind::AgentFailing, Subject::Target(targets[0].to_string()), cause);
             fault.details(error.map(|(error, _)| error.text.clone())).shown_after(FAILURE_DELAY)
         };

@@ -55,7 +55,8 @@ fn read(memory: &FleetMemory, responses: &[Value], minute: u64) -> Fleet {
     let mut memory: FleetMemory = serde_json::from_value(json!(memory)).unwrap();
     let now = at(minute);
     let mut entries = BTreeMap::new();
-    for (dag, records) in responses.iter().flat_map(|it| translate_responses(it.to_string().as_bytes(), now))
+    for (dag, records) in
+        responses.iter().flat_map(|response| translate_responses(response.to_string().as_bytes(), now))
     {
         let history = History { runs: records.runs, omits_owed_runs: false, period_cut_at: None };
         let entry = memory.recall(Entry::new(dag, &[], now), memory.listed_at, now);

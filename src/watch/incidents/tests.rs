@@ -82,7 +82,11 @@ impl World {
     }
 
     fn listed(&self) -> Vec<(String, Urgency)> {
-        self.incidents.list(&EngineName::default()).into_iter().map(|it| (it.key, it.urgency)).collect()
+        self.incidents
+            .list(&EngineName::default())
+            .into_iter()
+            .map(|incident| (incident.key, incident.urgency))
+            .collect()
     }
 
     /// Returns a world in which `etl` has paged at minute 55.

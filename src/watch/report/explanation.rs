@@ -104,7 +104,8 @@ impl PipelineExplanation {
             self.warns_at_ms = late_at.or(next_due.map(|due| due.plus(allowance)));
             self.pages_at_ms = verdict.pages_at.into_iter().chain(next_due.map(|due| due.plus(limit))).min();
         }
-        let has_warned = verdict.problems.iter().any(|it| matches!(it.reason, Reason::Failed | Reason::Late));
+        let has_warned =
+            verdict.problems.iter().any(|problem| matches!(problem.reason, Reason::Failed | Reason::Late));
         let warns = match self.warns_at_ms {
             _ if has_warned => "its warning applies already".to_owned(),
             Some(at) => format!("when a run fails, or at {} without a success", format_date(at)),

@@ -127,7 +127,8 @@ impl EngineMessages<'_> {
         message.seen = Vec::from_iter(parts.map(|part| format!("{}.", capitalize(&part)))).join(" ");
         message.errors.extend(error);
         ONLY_WATCHES.clone_into(&mut message.action);
-        let is_plain = name.chars().all(|it| it.is_ascii_alphanumeric() || "-_.".contains(it));
+        let is_plain =
+            name.chars().all(|character| character.is_ascii_alphanumeric() || "-_.".contains(character));
         let name = if is_plain && !name.starts_with('-') { name } else { "NAME" };
         message.next = format!("{} `quorate why {name}` shows its last runs.", next_step(entry));
         message
@@ -137,7 +138,7 @@ impl EngineMessages<'_> {
     pub(crate) fn about_scheduler(&self, fleet: &Fleet) -> Option<Message> {
         let mut components = fleet.components.iter().flatten();
         components
-            .find(|it| it.is_scheduler && !it.is_healthy)
+            .find(|component| component.is_scheduler && !component.is_healthy)
             .map(|scheduler| self.about_component(scheduler))
     }
 

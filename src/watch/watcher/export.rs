@@ -4,6 +4,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
+use axum::http::StatusCode;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric as _},
@@ -15,9 +16,8 @@ use super::shared::SharedState;
 use crate::gauges::Gauge;
 use quorate_engines::response_excerpt;
 use quorate_runtime::{
-    causes::error_chain,
     clock::wall_clock,
-    http::client::{HttpClient, ResponseLimits},
+    http::client::{HttpClient, HttpError, ResponseLimits},
 };
 
 /// The source under which replicas file the gauges.
@@ -33,9 +33,16 @@ pub struct MetricsTarget {
     pub url: String,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ExportError {
+    #[error(transparent)]
+    Http(#[from] HttpError),
+    #[error("{url} returned {status}: {excerpt}")]
+    Refused { url: String, status: StatusCode, excerpt: String },
+}
+
 impl MetricsTarget {
-    /// Posts the gauges. The error is text for people.
-    pub(super) async fn post(&self, gauges: &[Gauge]) -> Result<(), String> {
+    pub(super) async fn post(&self, gauges: &[Gauge]) -> Result<(), ExportError> {
         let url = format!("{}/v1/samples", self.url.trim_end_matches('/').trim_end_matches("/v1/samples"));
         let now = wall_clock();
         let to_sample = |Gauge { metric, labels, value }: &Gauge| {
@@ -46,14 +53,10 @@ impl MetricsTarget {
         };
         for part in gauges.chunks(GAUGES_PER_REQUEST) {
             let body = json!({ "source": SOURCE, "samples": Value::from_iter(part.iter().map(to_sample)) });
-            let response = self.client.post(&url, "application/json", body.to_string(), LIMITS).await;
-            let response = response.map_err(|error| error_chain(&error))?;
+            let response = self.client.post(&url, "application/json", body.to_string(), LIMITS).await?;
             if !response.status.is_success() {
-                return Err(format!(
-                    "{url} returned {}: {}",
-                    response.status,
-                    response_excerpt(&response, [])
-                ));
+                let excerpt = response_excerpt(&response, []);
+                return Err(ExportError::Refused { url, status: response.status, excerpt });
             }
         }
         Ok(())

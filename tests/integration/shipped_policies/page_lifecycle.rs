@@ -285,7 +285,12 @@ fn a_policy_has_one_page_whatever_keeps_it_from_acting() {
     phone.faults = vec![Fault::new(ProblemKind::NoAgent, Subject::Target("pool".to_owned()), "")];
     phone.replica.refusal = Some(Refusal::TargetFailed);
     phone.run(90, value(80));
-    assert!(phone.problems.iter().any(|it| it.kind == ProblemKind::Unanswered && it.caused_by.is_some()));
+    assert!(
+        phone
+            .problems
+            .iter()
+            .any(|problem| problem.kind == ProblemKind::Unanswered && problem.caused_by.is_some())
+    );
     assert_eq!(phone.pages().len(), 1, "{:?}", phone.pages());
 }
 
