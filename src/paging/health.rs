@@ -81,6 +81,12 @@ impl Health {
         matches!(self, Self::Paging { .. })
     }
 
+    /// Returns whether the subject pages, but has been good since it was last bad.
+    #[must_use]
+    pub const fn is_recovering(self) -> bool {
+        matches!(self, Self::Paging { good_since: Some(_), .. })
+    }
+
     /// Returns the time at which the subject became unwell.
     #[must_use]
     pub const fn since(self) -> Option<UnixMillis> {

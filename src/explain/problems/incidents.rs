@@ -15,7 +15,7 @@ use super::{
 use crate::text::engine_name_of;
 use quorate_documents::{genesis::Genesis, policy::split_instance_name};
 use quorate_knowledge::fold::ReplicatedState;
-use quorate_paging::{Audience, Ending, Health, Incident, Labels, Message, Urgency};
+use quorate_paging::{Audience, Ending, Incident, Labels, Message, Urgency};
 use quorate_types::{Millis, TargetId, UnixMillis};
 
 /// The number of consequences that a page keeps. Messages show fewer.
@@ -79,7 +79,8 @@ pub(super) fn pages(
         page.absent_since = (!is_explained).then(|| page.absent_since.unwrap_or(now));
         // A new problem cannot be the consequence of a cause that has gone.
         let has_worsened = worsened.contains(&key_of(&entry.fault.problem));
-        if page.absent_since.is_some_and(|since| has_worsened || now.since(since) > page_after) {
+        let has_outlasted = |since| now.since(since) > page_after && !entry.health.is_recovering();
+        if page.absent_since.is_some_and(|since| has_worsened || has_outlasted(since)) {
             tracker.endings.insert(page.key(), Ending::Moved);
             entry.page = None;
         } else {
@@ -126,7 +127,7 @@ fn build_page(key: String, cause: &Problem, members: &[&Tracked], genesis: Optio
         message.related.push(format!("Cause: {}", describe(cause, genesis).title));
     }
     let others = members.iter().enumerate().filter(|(index, _)| Some(*index) != lead);
-    let others = others.filter(|(_, entry)| matches!(entry.health, Health::Paging { good_since: None, .. }));
+    let others = others.filter(|(_, entry)| !entry.health.is_recovering());
     for title in others.take(MAX_RELATED).map(|(_, entry)| words(entry).title) {
         if title != message.title {
             message.related.push(title);

@@ -92,7 +92,7 @@ impl Tracker {
         let before = self.health(key);
         // One policy can cover many pipelines. The page of one that is recovering must not hide the next, which pages
         // one review later.
-        let is_another = matches!(before, Health::Paging { good_since: Some(_), .. })
+        let is_another = before.is_recovering()
             && key.kind == ProblemKind::Symptom
             && fault.as_ref().is_some_and(|fault| fault.words.thing != self.entries[key].fault.words.thing);
         let health = before.after(if is_another { Input::Gone } else { input }, now);
