@@ -120,13 +120,16 @@ pub(super) fn pages(
 
 fn build_page(key: String, cause: &Problem, members: &[&Tracked], genesis: Option<&Genesis>) -> Incident {
     let words = |entry: &Tracked| message(&entry.fault.problem, Some(&entry.fault.words), genesis);
-    let own = members.iter().position(|entry| key_of(&entry.fault.problem) == key);
-    let lead = own.or((members.len() == 1).then_some(0));
-    let mut message = lead.map_or_else(|| describe(cause, genesis), |lead| words(members[lead]));
+    let is_confirmed = members.iter().any(|entry| !entry.is_restored);
+    // A page that is sent must not repeat what only a backup has shown.
+    let described = Vec::from_iter(members.iter().filter(|entry| !is_confirmed || !entry.is_restored));
+    let own = described.iter().position(|entry| key_of(&entry.fault.problem) == key);
+    let lead = own.or((described.len() == 1).then_some(0));
+    let mut message = lead.map_or_else(|| describe(cause, genesis), |lead| words(described[lead]));
     if own.is_none() && lead.is_some() {
         message.related.push(format!("Cause: {}", describe(cause, genesis).title));
     }
-    let others = members.iter().enumerate().filter(|(index, _)| Some(*index) != lead);
+    let others = described.iter().enumerate().filter(|(index, _)| Some(*index) != lead);
     let others = others.filter(|(_, entry)| !entry.health.is_recovering());
     for title in others.take(MAX_RELATED).map(|(_, entry)| words(entry).title) {
         if title != message.title {
@@ -147,7 +150,7 @@ fn build_page(key: String, cause: &Problem, members: &[&Tracked], genesis: Optio
         audience: Audience::Routed,
         subjects: subjects.collect(),
         message,
-        is_confirmed: members.iter().any(|entry| !entry.is_restored),
+        is_confirmed,
     }
 }
 
