@@ -15,8 +15,8 @@ pub struct Component {
     pub name: &'static str,
     /// Whether no run starts without it.
     pub is_scheduler: bool,
-    /// Whether pipelines depend on it now. It is true for every component that is healthy.
-    pub is_needed: bool,
+    /// Whether pipelines depend on it now. It is `None` if that could not be read, and true while it is healthy.
+    pub is_needed: Option<bool>,
     pub is_healthy: bool,
     pub last_heartbeat: Option<UnixMillis>,
 }

@@ -114,12 +114,18 @@ impl Outbox {
             .filter(|page| page.ended.is_none())
             .for_each(|page| drop(page.members.remove(&incident.key)));
         let waiting = self.pages.values().filter(|page| page.awaits_counted_arrival()).count();
-        let key = if let Audience::FirstStart(key) = &incident.audience { key } else { &incident.key };
-        if let Some(shared) =
-            self.pages.get_mut(key).filter(|page| page.is_first_start() && page.ended.is_none())
-        {
-            shared.join(incident);
-        } else if incident.audience == Audience::Test || self.arrivals.len() + waiting < MAX_NEW_PAGES {
+        let mut key = &incident.key;
+        if let Audience::FirstStart(shared_key) = &incident.audience {
+            match self.pages.get_mut(shared_key) {
+                None => key = shared_key,
+                Some(shared) if shared.awaits_counted_arrival() => return shared.join(incident),
+                // Its silence has ended. A page that has arrived may have been acknowledged, and would hide it.
+                Some(_) => {
+                    return self.admit(&Incident { audience: Audience::Routed, ..incident.clone() }, now);
+                }
+            }
+        }
+        if incident.audience == Audience::Test || self.arrivals.len() + waiting < MAX_NEW_PAGES {
             let page = Page::for_incident(key, incident, self.pages.get(key), now);
             self.pages.insert(key.clone(), page);
         } else if let Some(summary) = self.pages.values_mut().find(|page| page.can_be_joined(now)) {

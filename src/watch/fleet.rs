@@ -163,9 +163,9 @@ impl Fleet {
         Ok(heartbeat.map_or(started, |beat| beat.min(started)))
     }
 
-    /// Returns whether some pipeline could not be read, and will be tried again in the next poll.
-    pub(crate) fn awaits_retry(&self) -> bool {
-        self.entries().any(|entry| entry.unreadable_since() == Some(entry.read_at))
+    /// Returns whether it is known which components are down, and whether they are needed.
+    pub(crate) fn knows_components(&self) -> bool {
+        self.components.as_ref().is_ok_and(|all| all.iter().all(|component| component.is_needed.is_some()))
     }
 
     fn scheduler(&self) -> Option<&Component> {

@@ -251,7 +251,7 @@ fn describe_outage(component: &Component, now: UnixMillis) -> EngineProblem {
     let effect =
         if is_scheduler { "; no run starts, and this time does not count against any pipeline" } else { "" };
     EngineProblem {
-        status: if is_needed && has_lasted { Status::Page } else { Status::Warning },
+        status: if is_needed == Some(true) && has_lasted { Status::Page } else { Status::Warning },
         summary: format!("Airflow's {name} is down{since}{effect}"),
     }
 }

@@ -60,13 +60,11 @@ impl AirflowReader {
         let path = self.by_generation("/api/v1/health", "/api/v2/monitor/health");
         let health: Health = self.api.with_timeout(SIDE_QUERY_TIMEOUT).read(&Request::get(path)).await?;
         let mut components = health.into_components();
-        let has_scheduler =
-            components.iter().all(|component| component.is_healthy || !component.is_scheduler);
         // Airflow reports a triggerer as unhealthy for ever after it was removed. Only deferred tasks need one.
         if let Some(triggerer) =
             components.iter_mut().find(|component| component.name == TRIGGERER && !component.is_healthy)
         {
-            triggerer.is_needed = has_scheduler && self.has_tasks("state=deferred").await?;
+            triggerer.is_needed = self.has_tasks("state=deferred").await.ok();
         }
         Ok(components)
     }
@@ -112,13 +110,13 @@ impl AirflowReader {
 
     /// Returns the runs that were created or changed since a time on Airflow's clock. Deleted runs do not show.
     pub async fn read_changed_runs(&self, since: UnixMillis) -> Result<RunsByDag, RequestError> {
-        let impatient = Self::new(self.api.with_timeout(SIDE_QUERY_TIMEOUT));
-        impatient.list_runs_of_all(&format!("updated_at_gte={}", query_time(since))).await
+        self.list_runs_of_all(&format!("updated_at_gte={}", query_time(since))).await
     }
 
     async fn list_runs_of_all(&self, filter: &str) -> Result<RunsByDag, RequestError> {
         let list = format!("{}/dags/~/dagRuns?order_by=id&{filter}", self.base());
-        let runs = self.api.list(&list, |run: &DagRun| (run.dag_id.clone(), run.dag_run_id.clone())).await?;
+        let api = self.api.with_timeout(SIDE_QUERY_TIMEOUT);
+        let runs = api.list(&list, |run: &DagRun| (run.dag_id.clone(), run.dag_run_id.clone())).await?;
         Ok(group_by_dag(runs.into_values()))
     }
 

@@ -247,6 +247,8 @@ fn each_destination_gets_one_page_with_its_own_part_of_a_first_start() {
     world.run(400);
     assert_eq!(world.open_at(PAGER), ["b c", "new"]);
     assert_eq!(world.received[CHAT].len(), 3);
+    world.run(300);
+    assert_eq!(world.open_at(PAGER), ["d", "b c", "new"]);
     world.incidents.clear();
     world.run(5);
     assert_eq!(world.open_at(CHAT), [""; 0]);

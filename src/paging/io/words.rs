@@ -155,6 +155,9 @@ impl Text {
             let things = list_things(members.iter().map(|member| &member.message));
             self.headline = clip(&format!("{things}: their page has ended"));
             self.push("", &format!("The last of them ended at {}.", format_date(ended)), "");
+        } else if let ([only], true) = (&members[..], page.is_first_start()) {
+            self.describe_page(page, &only.message, omits_error_text, now);
+            members.clear();
         } else if page.is_first_start() {
             let open = members.iter().filter(|member| member.ending.is_none());
             let things = list_things(open.map(|member| &member.message));
@@ -170,27 +173,32 @@ impl Text {
             let why = "Three other pages came within 15 minutes, so further problems share this one.";
             self.push("", why, " `quorate status` lists them all.");
         }
-        for Member { message, ending, .. } in members.iter().take(MAX_LISTED) {
-            let state = match ending {
-                None => {
-                    self.push_item(message);
-                    continue;
-                }
-                Some(Ending::Recovered) => "recovered",
-                Some(Ending::Resumed) => "resumed",
-                Some(Ending::Paused) => "paused by a person",
-                Some(Ending::Moved) => "still broken, and moved to another page",
-                Some(Ending::Removed) => "removed",
-                Some(Ending::Silenced) => "silenced",
-            };
-            self.push("No longer paging", &format!(": {}, {state}", message.thing), "");
-        }
-        self.push_rest(members.len(), MAX_LISTED);
+        self.list_members(&members);
         if !page.warnings.is_empty() {
             self.push("", "These are only warnings:", "");
             page.warnings.iter().take(MAX_LISTED).for_each(|warning| self.push_item(warning));
             self.push_rest(page.warnings.len(), MAX_LISTED);
         }
+    }
+
+    fn list_members(&mut self, members: &[&Member]) {
+        let open = Vec::from_iter(members.iter().filter(|member| member.ending.is_none()));
+        open.iter().take(MAX_LISTED).for_each(|member| self.push_item(&member.message));
+        self.push_rest(open.len(), MAX_LISTED);
+        let ended =
+            Vec::from_iter(members.iter().filter_map(|member| Some((&member.message, member.ending?))));
+        for (message, ending) in ended.iter().take(MAX_LISTED) {
+            let state = match ending {
+                Ending::Recovered => "recovered",
+                Ending::Resumed => "resumed",
+                Ending::Paused => "paused by a person",
+                Ending::Moved => "still broken, and moved to another page",
+                Ending::Removed => "removed",
+                Ending::Silenced => "silenced",
+            };
+            self.push("No longer paging", &format!(": {}, {state}", message.thing), "");
+        }
+        self.push_rest(ended.len(), MAX_LISTED);
     }
 
     fn describe_warnings(

@@ -215,7 +215,7 @@ impl Entry {
         self.read_at = now;
     }
 
-    pub(super) const fn unreadable_since(&self) -> Option<UnixMillis> {
+    pub(crate) const fn unreadable_since(&self) -> Option<UnixMillis> {
         if let Knowledge::Unreadable { since, .. } = self.knowledge { Some(since) } else { None }
     }
 

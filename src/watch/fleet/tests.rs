@@ -175,7 +175,7 @@ fn sample_incidents() -> Vec<Vec<Incident>> {
     let scheduler = Component {
         name: "scheduler",
         is_scheduler: true,
-        is_needed: true,
+        is_needed: Some(true),
         is_healthy: false,
         last_heartbeat,
     };

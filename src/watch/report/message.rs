@@ -16,7 +16,7 @@ use quorate_engines::{
 };
 use quorate_explain::text::{capitalize, format_date};
 use quorate_paging::{Labels, Message};
-use quorate_pipelines::{Reason, Status};
+use quorate_pipelines::{Labels as PipelineLabels, Reason, Status};
 use quorate_runtime::http::client::HttpError;
 use quorate_types::{Millis, UnixMillis};
 
@@ -55,7 +55,7 @@ impl EngineMessages<'_> {
                 errors: vec![error.clone()],
                 ..self.message(&format!("Airflow file {file}"), "does not load")
             };
-            warn(&format!("file/{file}"), Labels::named(file), message);
+            warn(&format!("file/{file}"), self.subject_named(file), message);
         }
         for entry in fleet.entries() {
             let Some(error) = entry.invalid_tags.first() else { continue };
@@ -76,10 +76,16 @@ impl EngineMessages<'_> {
         }
         for (name, since) in &fleet.memory.vanished {
             if (MIN_ABSENCE..VANISHED_WARNING_TIME).contains(&self.now.since(*since)) {
-                warn(&format!("vanished/{name}"), Labels::named(name), self.about_vanished(name, *since));
+                warn(
+                    &format!("vanished/{name}"),
+                    self.subject_named(name),
+                    self.about_vanished(name, *since),
+                );
             }
         }
-        for component in fleet.components.iter().flatten().filter(|component| !component.is_needed) {
+        for component in
+            fleet.components.iter().flatten().filter(|component| component.is_needed == Some(false))
+        {
             warn(&format!("component/{}", component.name), self.subject(), self.about_component(component));
         }
         observations
@@ -88,7 +94,7 @@ impl EngineMessages<'_> {
     /// Returns whether the subject with this key can be missing from the observations only because a query has failed.
     pub(crate) fn is_unknown(&self, fleet: &Fleet, key: &str) -> bool {
         let is_about = |kind: &str| key.starts_with(&format!("warning/{}/{kind}/", self.name));
-        fleet.load_errors.is_err() && is_about("file") || fleet.components.is_err() && is_about("component")
+        fleet.load_errors.is_err() && is_about("file") || !fleet.knows_components() && is_about("component")
     }
 
     fn about_vanished(&self, name: &str, since: UnixMillis) -> Message {
@@ -99,6 +105,13 @@ impl EngineMessages<'_> {
             next: "If it was not removed on purpose, read the DAG processor's log. This warning ends after a day.".to_owned(),
             ..self.message(&format!("Airflow DAG {name}"), "is no longer loaded")
         }
+    }
+
+    fn subject_named(&self, name: &str) -> Labels {
+        to_subject(
+            &PipelineLabels { name: name.to_owned(), ..PipelineLabels::default() },
+            self.name.qualifier(),
+        )
     }
 
     fn subject(&self) -> Labels {
@@ -145,7 +158,8 @@ impl EngineMessages<'_> {
     /// Describes the needed components that are down, if any.
     pub(crate) fn about_needed_components(&self, fleet: &Fleet) -> Option<Message> {
         let components = fleet.components.iter().flatten();
-        let mut down = components.filter(|component| component.is_needed && !component.is_healthy);
+        let mut down =
+            components.filter(|component| component.is_needed == Some(true) && !component.is_healthy);
         let mut message = self.about_component(down.next()?);
         message.related.extend(down.map(|component| self.about_component(component).title));
         // Nothing may have needed it until now, or it may be starting after an outage of the whole engine.
@@ -164,7 +178,7 @@ impl EngineMessages<'_> {
             Component { is_scheduler: true, .. } => {
                 "No run starts. Until it is back, no DAG gets a page of its own."
             }
-            Component { is_needed: true, .. } => "DAGs that depend on it will be late or out of date.",
+            Component { is_needed: Some(true), .. } => "DAGs that depend on it will be late or out of date.",
             Component { .. } => "No task waits for it now.",
         };
         Message {
@@ -206,7 +220,10 @@ impl EngineMessages<'_> {
         fleet: &Fleet,
         pools_error: Option<&String>,
     ) -> Option<Message> {
+        let no_details = (fleet.components.is_ok() && !fleet.knows_components())
+            .then(|| "the query for deferred tasks failed".to_owned());
         let queries = [
+            ("whether its triggerer is needed", no_details.as_ref()),
             ("the state of its scheduler", fleet.components.as_ref().err()),
             ("its import errors", fleet.load_errors.as_ref().err()),
             ("its newest runs", fleet.changes_error.as_ref()),

@@ -119,7 +119,8 @@ impl EngineReader {
         let incidents = &mut memory.incidents;
         fleet.remember(|id| incidents.is_tracked(&name.pipeline_key(id)));
         memory.fleet.clone_from(&fleet.memory);
-        if !matches!(latest, LatestRead::Succeeded(_)) {
+        let is_first_success = !matches!(latest, LatestRead::Succeeded(_));
+        if is_first_success {
             tracing::info!(target: LOG_TARGET, engine = %name, "read {}", Report::new(fleet, None).summary);
         }
         *latest = LatestRead::Succeeded(Stopwatch::start());
@@ -137,14 +138,15 @@ impl EngineReader {
         }
         let failed_queries = messages.about_failed_queries(fleet, pools_error);
         endings.extend(incidents.observe_fault(name, FaultKind::FailedQueries, failed_queries, now));
-        if fleet.components.is_ok() {
+        if fleet.knows_components() {
             let down = messages.about_needed_components(fleet);
             endings.extend(incidents.observe_fault(name, FaultKind::Component, down, now));
         }
+        // A brief error must not keep pipelines out of the first summary, so that waits for one more read.
+        let has_unreadable = fleet.entries().any(|entry| entry.unreadable_since().is_some());
+        let awaits_retry = incidents.is_first_start() && is_first_success && has_unreadable;
         // An empty list more likely means a lost permission or a failed deploy than that every pipeline was removed.
-        // A brief error must not keep pipelines out of the first summary.
-        let is_incomplete = fleet.entries.is_empty() || incidents.is_first_start() && fleet.awaits_retry();
-        if !is_incomplete {
+        if !awaits_retry && !fleet.entries.is_empty() {
             let is_unknown = |key: &str| messages.is_unknown(fleet, key);
             endings.extend(incidents.observe_subjects(messages.observations(fleet), is_unknown, now));
         }

@@ -182,7 +182,7 @@ impl Health {
             Some(Component {
                 name,
                 is_scheduler: name == "scheduler",
-                is_needed: true,
+                is_needed: Some(true),
                 is_healthy: status? == "healthy",
                 last_heartbeat: heartbeat.map(|time| time.0),
             })
