@@ -466,7 +466,7 @@ watch-soak *flags:
     {{pipeline_python}} tests/pipelines/watch_soak.py {{flags}}
 
 # Run the short, fixed scenario of `watch-soak` that is part of CI (takes two minutes)
-watch-short: (watch-soak "--short")
+watch-short: (watch-soak "--short" "--base-port=25010")
 
 # Follow docs/watch.md, which is the part of `manual` that CI runs (takes three minutes)
 watch-guide: (manual "watch")
