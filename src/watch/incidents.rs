@@ -127,6 +127,10 @@ impl Incidents {
         Endings::from_iter(has_ended.then(|| (kind.key(name), Ending::Recovered)))
     }
 
+    pub(crate) const fn component_fault(&self) -> Option<&Message> {
+        self.component.message.as_ref()
+    }
+
     pub(crate) const fn is_first_start(&self) -> bool {
         self.subjects_seen_at.is_none()
     }

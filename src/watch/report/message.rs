@@ -97,6 +97,13 @@ impl EngineMessages<'_> {
         fleet.load_errors.is_err() && is_about("file") || !fleet.knows_components() && is_about("component")
     }
 
+    /// Returns whether it is unknown if the component that messages call `thing` is down and needed.
+    pub(crate) fn is_unknown_component(&self, fleet: &Fleet, thing: &str) -> bool {
+        let Ok(components) = &fleet.components else { return true };
+        let mut undecided = components.iter().filter(|component| component.is_needed.is_none());
+        undecided.any(|component| self.about_component(component).thing == thing)
+    }
+
     fn about_vanished(&self, name: &str, since: UnixMillis) -> Message {
         Message {
             since,

@@ -19,6 +19,7 @@ use quorate_engines::{
     Endpoint, Login, RequestError,
     airflow::{AirflowApi, reader::AirflowReader},
 };
+use quorate_paging::Message;
 use quorate_pipelines::Override;
 use quorate_runtime::{
     causes::error_chain,
@@ -42,6 +43,7 @@ pub(super) struct EngineReader {
     /// It is kept through failures, because it limits the attempts with a wrong password.
     api: Option<AirflowApi>,
     current: Snapshot,
+    has_awaited_retry: bool,
 }
 
 impl EngineReader {
@@ -54,7 +56,7 @@ impl EngineReader {
     ) -> Self {
         let memory = EngineMemory { url: endpoint.url.clone(), ..memory };
         let current = Snapshot { name, memory, fleet: None, pools: Vec::new(), latest: LatestRead::None };
-        Self { endpoint, login, overrides, api: None, current }
+        Self { endpoint, login, overrides, api: None, current, has_awaited_retry: false }
     }
 
     pub(super) fn snapshot(&self) -> Arc<Snapshot> {
@@ -119,8 +121,7 @@ impl EngineReader {
         let incidents = &mut memory.incidents;
         fleet.remember(|id| incidents.is_tracked(&name.pipeline_key(id)));
         memory.fleet.clone_from(&fleet.memory);
-        let is_first_success = !matches!(latest, LatestRead::Succeeded(_));
-        if is_first_success {
+        if !matches!(latest, LatestRead::Succeeded(_)) {
             tracing::info!(target: LOG_TARGET, engine = %name, "read {}", Report::new(fleet, None).summary);
         }
         *latest = LatestRead::Succeeded(Stopwatch::start());
@@ -138,13 +139,15 @@ impl EngineReader {
         }
         let failed_queries = messages.about_failed_queries(fleet, pools_error);
         endings.extend(incidents.observe_fault(name, FaultKind::FailedQueries, failed_queries, now));
-        if fleet.knows_components() {
-            let down = messages.about_needed_components(fleet);
+        let down = messages.about_needed_components(fleet);
+        let is_unknown = |open: &Message| messages.is_unknown_component(fleet, &open.thing);
+        if down.is_some() || !incidents.component_fault().is_some_and(is_unknown) {
             endings.extend(incidents.observe_fault(name, FaultKind::Component, down, now));
         }
         // A brief error must not keep pipelines out of the first summary, so that waits for one more read.
         let has_unreadable = fleet.entries().any(|entry| entry.unreadable_since().is_some());
-        let awaits_retry = incidents.is_first_start() && is_first_success && has_unreadable;
+        let awaits_retry = incidents.is_first_start() && has_unreadable && !self.has_awaited_retry;
+        self.has_awaited_retry |= awaits_retry;
         // An empty list more likely means a lost permission or a failed deploy than that every pipeline was removed.
         if !awaits_retry && !fleet.entries.is_empty() {
             let is_unknown = |key: &str| messages.is_unknown(fleet, key);
