@@ -284,7 +284,7 @@ class Replica(Situation):
         self.wait_for_message(slack, "Needs a person now", '"lasting" is too high', seconds=300)
         for pager in (pagerduty, alertmanager):
             cluster.wait_until(lambda p=pager: "passing" not in str(p.open_alerts()), "the recovery", 300)
-            self.assertIn('"lasting" is too high', str(pager.open_alerts()))
+            cluster.wait_until(lambda p=pager: '"lasting" is too high' in str(p.open_alerts()), "the update")
         pages = [text for text in slack.messages if "Needs a person now" in text]
         self.assertNotIn('"passing" is too high', "".join(pages))
 
