@@ -1,4 +1,4 @@
-"""What the tests of the readers need from a real engine. Each engine has one implementation, in `NAME_lab.py`."""
+"""What the tests of the readers need from a real engine. Each engine implements it in `NAME_lab.py`."""
 
 import abc
 import contextlib
@@ -54,6 +54,8 @@ class EngineLab(contextlib.ExitStack, abc.ABC):
 
     # The value of `--engine`.
     engine: ClassVar[str]
+    # Whether the engine deletes all but its newest few runs. A reader may then hold runs that it saw earlier.
+    keeps_few_runs: ClassVar[bool] = False
 
     def __init__(self, directory: Path, port: int) -> None:
         """`port` is the first of 20 that the lab may use."""
