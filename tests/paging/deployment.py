@@ -17,6 +17,8 @@ from rig import HTTP_ERRORS, Cluster, fetch, make_directory, post_json
 
 S = TypeVar("S", bound=Service)
 
+# Resolved on import, because a test can change the current directory.
+PROGRAM = Path(os.environ["QUORATE_PROGRAM"]).resolve()
 CYCLE = '[cycle]\nwindow = "1s"\nstale_after = "15s"\n'
 GOOD, BAD = 0, 100
 
@@ -34,7 +36,7 @@ class Deployment(Cluster):
     """Uses 20 ports from `base_port`. The mocks and Alertmanager get the second ten."""
 
     def __init__(self, directory: Path, base_port: int) -> None:
-        super().__init__(Path(os.environ["QUORATE_PROGRAM"]).resolve(), directory, base_port)
+        super().__init__(PROGRAM, directory, base_port)
         self.spare_ports = iter(range(base_port + 10, base_port + 19))
         self.config = self.data / "replicas/r0/replica.toml"
         self.ingest_url = self.url("r0")
