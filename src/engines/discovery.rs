@@ -23,9 +23,10 @@ use self::kubernetes::KubernetesSearch;
 use crate::{
     Endpoint, Login, RequestError,
     airflow::{AirflowApi, DAG_LIST, POOL_LIST},
-    connection::{Connection, Reply, Request, StoredCredentials, Transport},
+    connection::{Connection, Credentials, Reply, Request, StoredCredentials, Transport},
     http::MAX_PAGES,
     kubernetes::KubernetesApi,
+    prefect::PrefectCredentials,
 };
 use quorate_config::{DiscoveredState, EngineListing};
 use quorate_documents::pattern::ObjectKind;
@@ -113,7 +114,7 @@ impl ListError {
 #[derive(Clone, Debug)]
 pub struct EngineClient {
     engine: EngineKind,
-    connection: Connection,
+    pub(crate) connection: Connection,
 }
 
 #[derive(Deserialize)]
@@ -154,15 +155,18 @@ impl EngineClient {
     #[must_use]
     pub fn open(engine: EngineKind, endpoint: Endpoint, login: Login) -> Self {
         let endpoint = Endpoint { url: engine.api_url(&endpoint.url), ..endpoint };
-        let token_header = match engine {
+        let credentials: Arc<dyn Credentials> = match engine {
             EngineKind::Airflow => {
                 return Self::for_airflow(&AirflowApi::new(endpoint, login, REQUEST_LIMITS.timeout));
             }
+            EngineKind::Prefect => Arc::new(PrefectCredentials::new(login)),
             // Dagster+ reads this header, and a proxy in front of a self-hosted Dagster reads the usual one.
-            EngineKind::Dagster => Some(HeaderName::from_static("dagster-cloud-api-token")),
-            EngineKind::Prefect | EngineKind::Kubernetes => None,
+            EngineKind::Dagster => Arc::new(StoredCredentials::new(
+                login,
+                Some(HeaderName::from_static("dagster-cloud-api-token")),
+            )),
+            EngineKind::Kubernetes => Arc::new(StoredCredentials::new(login, None)),
         };
-        let credentials = Arc::new(StoredCredentials::new(login, token_header));
         Self { engine, connection: Connection::new(Transport::new(endpoint, REQUEST_LIMITS), credentials) }
     }
 
@@ -302,7 +306,7 @@ impl EngineClient {
 }
 
 /// Refuses a response with GraphQL errors, which come with status 200 and partial data.
-fn without_graphql_errors(reply: Reply) -> Result<Reply, RequestError> {
+pub(crate) fn without_graphql_errors(reply: Reply) -> Result<Reply, RequestError> {
     let is_object = reply.body().trim_ascii_start().starts_with(b"{");
     match serde_json::from_slice::<GraphQlResponse<IgnoredAny>>(reply.body()) {
         Ok(response) if is_object && !response.errors.is_empty() => Err(reply.into_refusal()),

@@ -1,4 +1,4 @@
-//! Clients for the engines that quorate controls, shared by the agent's actuators, discovery and `quorate scan`.
+//! Clients for the engines that quorate controls, shared by the agent's actuators, discovery and the readers of runs.
 //!
 //! This crate reads no plans and makes no decisions. Invariant: no error or log contains a secret.
 
@@ -11,6 +11,7 @@ mod error;
 pub mod facts;
 mod http;
 pub mod kubernetes;
+mod prefect;
 mod secret;
 #[cfg(test)]
 mod testing;
