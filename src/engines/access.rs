@@ -4,7 +4,9 @@
 
 use std::path::PathBuf;
 
-use crate::{Endpoint, HeaderFile, Login, RequestError, SecretError, SecretSource};
+use crate::{
+    Endpoint, HeaderFile, Login, RequestError, SecretError, SecretSource, kubernetes::KubeconfigError,
+};
 use quorate_runtime::http::client::{ClientSettingsError, HttpClient, HttpError, is_confidential};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +32,8 @@ pub enum AccessError {
     Secret(#[from] SecretError),
     #[error(transparent)]
     Headers(#[from] RequestError),
+    #[error(transparent)]
+    Kubeconfig(#[from] KubeconfigError),
 }
 
 impl EngineAccess {

@@ -6,7 +6,7 @@
 mod login;
 pub mod reader;
 
-use std::{collections::BTreeMap, fmt, num::NonZeroU16, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use axum::http::{Method, StatusCode};
 use serde::{Deserialize, de::DeserializeOwned};
@@ -138,11 +138,6 @@ impl AirflowApi {
             connection: self.connection.with_limits(ResponseLimits { timeout, ..READER_LIMITS }),
             generation: self.generation,
         }
-    }
-
-    /// Makes later requests wait, so that no minute has more than `per_minute` of them.
-    pub async fn set_budget(&self, per_minute: Option<NonZeroU16>) {
-        self.connection.transport().set_budget(per_minute).await;
     }
 
     /// Sends an actuator's request once, and parses the response. `doing` describes the request in errors.

@@ -2,7 +2,7 @@
 //!
 //! These are facts from the engine, in a form that is the same for every engine. Invariant: their text has a bounded length.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use quorate_types::UnixMillis;
 
@@ -41,8 +41,25 @@ pub struct Backlog {
     pub is_stalled: bool,
 }
 
-/// A file of pipelines that the engine cannot load.
+/// A fault that is certain and needs a person, but is not one pipeline's.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Blocker {
+    /// A run is dead, and keeps other work from using its slot. `command` frees the slot.
+    HeldSlot { run: String, pool: Option<String>, command: String },
+    /// A sensor that targets no job fails.
+    FailingSensor { name: String, error: String },
+}
+
+/// An amount of work that has no schedule or sensor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Unscheduled {
+    pub count: u64,
+    /// What was counted, in the plural.
+    pub what: &'static str,
+}
+
+/// A file or another unit of code that the engine cannot load.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoadError {
     pub file: String,
     /// The last line of the error.
@@ -76,6 +93,11 @@ pub enum Cause {
     },
     /// The engine creates no run while this one is open.
     BlockedByRun(String),
+    /// `summary` has only names from the engine. `error` is the engine's own text, which can hold secrets.
+    Reported {
+        summary: String,
+        error: Option<String>,
+    },
 }
 
 /// Returns text from an engine on one line, shortened to the limit.

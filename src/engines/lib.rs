@@ -12,6 +12,7 @@ pub mod facts;
 mod http;
 pub mod kubernetes;
 mod prefect;
+pub mod reader;
 mod secret;
 #[cfg(test)]
 mod testing;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a tag that starts with `quorate:` either takes effect or is reported.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use quorate_types::{InvalidDuration, Millis, matches_wildcards, parse_duration_within};
 
@@ -21,7 +21,7 @@ pub struct Settings {
 }
 
 /// The texts by which people know a pipeline, and by which settings select it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Labels {
     pub name: String,
     pub owners: Vec<String>,

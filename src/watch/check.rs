@@ -7,10 +7,7 @@ use crate::{
     config::EngineSettings,
     unmatched::{list_unmatched_routes, list_unmatched_tables, to_subject},
 };
-use quorate_engines::{
-    AccessError, RequestError,
-    airflow::{AirflowApi, reader::AirflowReader},
-};
+use quorate_engines::{AccessError, RequestError, reader::Purpose};
 use quorate_paging::Labels as Subject;
 use quorate_pipelines::Labels;
 use quorate_runtime::{causes::error_chain, clock::wall_clock};
@@ -51,8 +48,7 @@ pub async fn check_names(file: &WatchFile) -> Vec<String> {
 }
 
 async fn list_pipelines(engine: &EngineSettings) -> Result<Vec<Labels>, ListingError> {
-    let (endpoint, login) = engine.access.open()?;
-    let (api, _) = AirflowApi::detect(endpoint, login).await?;
-    let list = AirflowReader::new(api).list_dags(wall_clock()).await?;
-    Ok(list.dags.into_iter().map(|dag| dag.labels).collect())
+    let (reader, _) = engine.source.open()?.connect(Purpose::Scan).await?;
+    let listing = reader.list(wall_clock()).await?;
+    Ok(listing.pipelines.into_iter().map(|pipeline| pipeline.labels).collect())
 }

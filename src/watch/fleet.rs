@@ -15,13 +15,13 @@ mod tests;
 pub use entry::Entry;
 pub(crate) use memory::{FleetMemory, MAX_READ_GAP};
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use self::gather::gather;
 use quorate_engines::{
     RequestError,
-    airflow::reader::{AirflowReader, DagList},
-    facts::{Component, LoadError},
+    facts::{Blocker, Component, LoadError, Unscheduled},
+    reader::{Definition, EngineType, Listing, Reader},
 };
 use quorate_pipelines::Override;
 use quorate_runtime::{causes::error_chain, clock::wall_clock};
@@ -34,12 +34,15 @@ const SCHEDULER_LAG: Millis = Millis::from_secs(60);
 
 #[derive(Clone, Debug)]
 pub struct Fleet {
-    pub(crate) reader: AirflowReader,
+    pub(crate) reader: Arc<dyn Reader>,
     pub(crate) overrides: Vec<Override>,
     pub(crate) entries: BTreeMap<String, Entry>,
     /// The engine's components, or why their state could not be read.
     pub(crate) components: Result<Vec<Component>, String>,
     pub(crate) load_errors: Result<Vec<LoadError>, String>,
+    pub(crate) blockers: Result<Vec<Blocker>, String>,
+    /// The work that belongs to no pipeline. It is empty until it has been counted.
+    pub(crate) unscheduled: Result<Vec<Unscheduled>, String>,
     /// The names of scheduled pipelines that the engine has recently stopped loading without an error.
     pub(crate) vanished: Vec<String>,
     /// Why the latest poll could not read the runs that have changed.
@@ -80,7 +83,7 @@ pub enum Stage {
 impl Fleet {
     /// Reads an engine for the first time. It fails only if the pipelines cannot be listed.
     pub async fn read(
-        reader: AirflowReader,
+        reader: Arc<dyn Reader>,
         overrides: Vec<Override>,
         depth: Depth,
         progress: &dyn Fn(Progress),
@@ -90,7 +93,7 @@ impl Fleet {
 
     /// Like [`Self::read`], with what an earlier fleet has seen.
     pub(crate) async fn resume(
-        reader: AirflowReader,
+        reader: Arc<dyn Reader>,
         overrides: Vec<Override>,
         memory: FleetMemory,
         depth: Depth,
@@ -102,6 +105,8 @@ impl Fleet {
             entries: BTreeMap::new(),
             components: Ok(Vec::new()),
             load_errors: Ok(Vec::new()),
+            blockers: Ok(Vec::new()),
+            unscheduled: Ok(Vec::new()),
             memory,
             listed_at: wall_clock(),
             vanished: Vec::new(),
@@ -111,7 +116,7 @@ impl Fleet {
         };
         fleet.changes_read_until = fleet.list().await?;
         // Without this list, each pipeline is asked for its own open runs.
-        if let Ok(open_runs) = fleet.reader.read_open_runs(fleet.listed_at).await {
+        if let Ok(Some(open_runs)) = fleet.reader.read_open_runs(fleet.listed_at).await {
             fleet.knows_open_runs = true;
             for (id, runs) in open_runs {
                 fleet.entries.entry(id).and_modify(|entry| entry.records.runs = runs.into());
@@ -121,10 +126,30 @@ impl Fleet {
             fleet.screen(progress).await;
         }
         let unread = fleet.entries.values().filter(|entry| entry.needs_history());
-        let ids = Vec::from_iter(unread.map(|entry| entry.dag.id.clone()));
+        let ids = Vec::from_iter(unread.map(|entry| entry.definition.id.clone()));
         let since = if let Depth::Since(since) = depth { Some(since) } else { None };
         fleet.read_histories(ids, since, progress).await;
         Ok(fleet)
+    }
+
+    /// Asks the engine how much work belongs to no pipeline.
+    pub async fn count_unscheduled(&mut self) {
+        let counts = self.reader.count_unscheduled(self.listed_at).await.map_err(|error| error_chain(&error));
+        self.unscheduled = counts.map(|counts| counts.into_iter().filter(|work| work.count > 0).collect());
+    }
+
+    pub(crate) fn engine(&self) -> EngineType {
+        self.reader.engine()
+    }
+
+    /// Returns the address of a pipeline's page, or of one of its runs if the engine has a record of that.
+    pub(crate) fn link(&self, entry: &Entry, run: Option<&str>) -> Option<String> {
+        self.reader.link(&entry.definition, run.filter(|run| Definition::is_recorded(run)))
+    }
+
+    /// Like [`Self::link`], for an engine that has only a command line.
+    pub(crate) fn command(&self, entry: &Entry, run: Option<&str>) -> Option<String> {
+        self.reader.command(&entry.definition, run.filter(|run| Definition::is_recorded(run)))
     }
 
     pub fn entries(&self) -> impl Iterator<Item = &Entry> {
@@ -134,22 +159,27 @@ impl Fleet {
     /// Reads the engine's health and its list of pipelines. Returns a time that the engine's clock had reached before.
     async fn list(&mut self) -> Result<UnixMillis, RequestError> {
         let started = wall_clock();
-        let components = match self.reader.read_health().await {
+        let components = match self.reader.read_health(started).await {
             Err(error @ RequestError::LoginRefused { .. }) => return Err(error),
             other => other,
         };
-        let DagList { dags, vanished, load_errors } = self.reader.list_dags(started).await?;
+        let Listing { mut pipelines, vanished, load_errors, blockers } = self.reader.list(started).await?;
         self.vanished = vanished;
         self.components = components.map_err(|error| error_chain(&error));
         self.load_errors = load_errors.map_err(|error| error_chain(&error));
+        self.blockers = blockers.map_err(|error| error_chain(&error));
+        pipelines
+            .extend(self.load_errors.iter().flatten().flat_map(|error| self.memory.list_hidden_by(error)));
         let mut earlier = std::mem::take(&mut self.entries);
         let previous = std::mem::replace(&mut self.memory.listed_at, started);
-        for dag in dags {
-            let entry = match earlier.remove(&dag.id) {
-                Some(entry) => entry.with_listing(dag, &self.overrides, previous, started),
-                None => self.memory.recall(Entry::new(dag, &self.overrides, started), previous, started),
+        for definition in pipelines {
+            let entry = match earlier.remove(&definition.id) {
+                Some(entry) => entry.with_listing(definition, &self.overrides, previous, started),
+                None => {
+                    self.memory.recall(Entry::new(definition, &self.overrides, started), previous, started)
+                }
             };
-            self.entries.insert(entry.dag.id.clone(), entry);
+            self.entries.insert(entry.definition.id.clone(), entry);
         }
         self.listed_at = started;
         self.memory.record_vanished(&self.vanished, previous);
@@ -184,7 +214,7 @@ impl Fleet {
         progress: &dyn Fn(Progress),
     ) {
         // Those with an overdue run come first, so that the scheduler's time passes while the others are read.
-        ids.sort_by_key(|id| self.entries[id].dag.next_run.is_none_or(|due| due > self.listed_at));
+        ids.sort_by_key(|id| self.entries[id].definition.next_run().is_none_or(|due| due > self.listed_at));
         let earlier = BTreeMap::from_iter(ids.iter().map(|id| (id.clone(), self.entries[id].status())));
         self.read_each(&ids, since, progress).await;
         let mut awaited_before = usize::MAX;
@@ -194,7 +224,7 @@ impl Fleet {
             });
             let awaiting = ids.iter().map(|id| &self.entries[id]);
             let Some(read_at) = awaiting.clone().map(|entry| entry.read_at).max() else { return };
-            let due = awaiting.filter_map(|entry| entry.dag.next_run).max().unwrap_or_default();
+            let due = awaiting.filter_map(|entry| entry.definition.next_run()).max().unwrap_or_default();
             let is_making_progress = ids.len() < awaited_before;
             let has_had_time = read_at.since(due.min(self.listed_at)) >= SCHEDULER_LAG;
             if self.is_scheduler_down() || (has_had_time && !is_making_progress) {
@@ -225,10 +255,11 @@ impl Fleet {
     async fn read_history(&self, mut entry: Entry, since: Option<UnixMillis>) -> Result<Entry, RequestError> {
         let now = wall_clock();
         let known = self.knows_open_runs.then_some(&entry.records.runs);
-        let history = self.reader.read_history(&entry.dag, known, since, now).await?;
+        let history = self.reader.read_history(&entry.definition, known, since, now).await?;
         if history.runs.automatic().next().is_none() && entry.needs_creation_time() {
             // Without it, the verdict says what is unknown.
-            entry.records.created = self.reader.read_creation_time(&entry.dag.id).await.unwrap_or(None);
+            entry.records.created =
+                self.reader.read_creation_time(&entry.definition.id).await.unwrap_or(None);
         }
         Ok(entry.with_history(history, since, &self.memory.outages, now))
     }

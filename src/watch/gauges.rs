@@ -94,8 +94,8 @@ pub(crate) fn list_gauges(
     }
     let Some(fleet) = fleet else { return gauges };
     for entry in fleet.entries() {
-        let pipeline = Some(("pipeline", &entry.dag.labels.name));
-        add(PAUSED, pipeline, entry.dag.is_paused.into());
+        let pipeline = Some(("pipeline", &entry.definition.labels.name));
+        add(PAUSED, pipeline, entry.definition.is_paused.into());
         // Without the list of changes, a run may have ended unnoticed.
         let is_current =
             fleet.changes_error.is_none() && !matches!(entry.status(), Status::Unknown | Status::Ignored);

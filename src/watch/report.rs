@@ -16,16 +16,16 @@ pub(crate) use text::heading;
 use serde::Serialize;
 
 use crate::{EngineName, Entry, Fleet, fleet::entry::Knowledge, unmatched::list_unmatched_tables};
-use quorate_engines::facts::{Component, LoadError};
+use quorate_engines::{
+    facts::{Component, LoadError, Unscheduled},
+    reader::EngineType,
+};
 use quorate_explain::text::{format_date, format_elapsed};
 use quorate_pipelines::{Labels, Norms, Notice, Reason, SentNotice, Status};
 use quorate_types::{Millis, UnixMillis};
 
 /// How long a component must be down for a page. A restart takes less.
 pub(crate) const MIN_PAGING_OUTAGE: Millis = Millis::from_secs(3 * 60);
-
-const NO_PIPELINES: &str =
-    "Airflow lists no DAGs that it can load; check its DAG directory, and this login's permissions";
 
 #[derive(Debug)]
 pub struct Report<'a> {
@@ -59,7 +59,10 @@ pub struct PipelineReport<'a> {
     pub expected: Option<String>,
     pub cause: Option<String>,
     pub run: Option<&'a str>,
-    pub url: String,
+    pub url: Option<String>,
+    /// A command that shows the problem, for an engine without a web interface.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
     pub pages_at_ms: Option<UnixMillis>,
     /// Absent if the pipeline's newest runs were enough to show that it is well.
     #[serde(flatten)]
@@ -87,6 +90,8 @@ pub struct Summary {
     pub ignored: usize,
     /// The names of scheduled pipelines that the engine has recently stopped loading without an error. They are not counted.
     pub vanished: Vec<String>,
+    /// The work that has no schedule or sensor, or `None` if it could not be counted.
+    pub unscheduled: Option<Vec<Unscheduled>>,
     pub past: Option<PastNotices>,
 }
 
@@ -127,6 +132,7 @@ impl<'a> Report<'a> {
             manual: count(Status::Manual),
             ignored: count(Status::Ignored),
             vanished: fleet.vanished.clone(),
+            unscheduled: fleet.unscheduled.clone().ok(),
             past: since.map(|since_ms| PastNotices {
                 since_ms,
                 pages: sent(Notice::Page),
@@ -139,8 +145,8 @@ impl<'a> Report<'a> {
     /// Describes each setting that has no effect.
     #[must_use]
     pub fn ineffective_settings(&self) -> Vec<String> {
-        let engine = EngineName::default();
-        let labels = Vec::from_iter(self.fleet.entries().map(|entry| (&engine, &entry.dag.labels)));
+        let engine = EngineName::of_type(self.fleet.engine());
+        let labels = Vec::from_iter(self.fleet.entries().map(|entry| (&engine, &entry.definition.labels)));
         list_invalid_tags(self.fleet).chain(list_unmatched_tables(&self.fleet.overrides, &labels)).collect()
     }
 
@@ -166,17 +172,18 @@ impl<'a> PipelineReport<'a> {
         let run = entry.run_to_inspect().map(|run| run.id.as_str());
         let read = if let Knowledge::Read(verdict) = &entry.knowledge { Some(verdict) } else { None };
         Self {
-            id: &entry.dag.id,
-            labels: &entry.dag.labels,
+            id: &entry.definition.id,
+            labels: &entry.definition.labels,
             status: entry.status(),
             reasons: problems.iter().map(|problem| problem.reason).collect(),
-            is_paused: entry.dag.is_paused,
+            is_paused: entry.definition.is_paused,
             since_ms: problems.iter().find_map(|problem| problem.since),
             summary: words::describe_problem(entry),
-            expected: words::describe_expectation(entry),
+            expected: words::describe_expectation(entry, fleet.engine()),
             cause: words::describe_cause(entry),
             run,
-            url: fleet.reader.link(&entry.dag.id, run),
+            url: fleet.link(entry, run),
+            command: fleet.command(entry, run),
             pages_at_ms: read.and_then(|verdict| verdict.pages_at),
             norms: read.map(|verdict| verdict.norms),
             past_notices: &entry.past_notices,
@@ -196,6 +203,7 @@ impl<'a> PipelineReport<'a> {
             ("expected", self.expected.clone()),
             ("cause", self.cause.clone()),
             ("owner", owners),
+            ("to look", self.command.clone()),
         ];
         details.into_iter().filter_map(|(label, text)| Some((label, text?))).collect()
     }
@@ -203,7 +211,7 @@ impl<'a> PipelineReport<'a> {
 
 pub(crate) fn list_invalid_tags(fleet: &Fleet) -> impl Iterator<Item = String> {
     fleet.entries().flat_map(|entry| {
-        entry.invalid_tags.iter().map(|error| format!("{}: {error}", entry.dag.labels.name))
+        entry.invalid_tags.iter().map(|error| format!("{}: {error}", entry.definition.labels.name))
     })
 }
 
@@ -213,7 +221,8 @@ fn list_engine_problems(fleet: &Fleet) -> Vec<EngineProblem> {
     match &fleet.components {
         Ok(components) => {
             let down = components.iter().filter(|component| !component.is_healthy);
-            problems.extend(down.map(|component| describe_outage(component, fleet.listed_at)));
+            problems
+                .extend(down.map(|component| describe_outage(fleet.engine(), component, fleet.listed_at)));
         }
         Err(error) => problems.push(unknown(format!("the scheduler's state could not be read: {error}"))),
     }
@@ -226,13 +235,20 @@ fn list_engine_problems(fleet: &Fleet) -> Vec<EngineProblem> {
         }
         Err(error) => problems.push(unknown(format!("the list of import errors could not be read: {error}"))),
     }
+    match &fleet.blockers {
+        Ok(blockers) => problems.extend(blockers.iter().map(|blocker| EngineProblem {
+            status: Status::Warning,
+            summary: words::describe_blocker(blocker),
+        })),
+        Err(error) => problems.push(unknown(format!("the slots of dead runs could not be read: {error}"))),
+    }
     if let Some(error) = &fleet.changes_error {
         problems.push(unknown(format!(
             "the newest runs could not be read, so verdicts may be out of date: {error}"
         )));
     }
     if fleet.entries.is_empty() {
-        problems.push(unknown(NO_PIPELINES.to_owned()));
+        problems.push(unknown(words::describe_empty_engine(fleet.engine())));
     }
     problems
 }
@@ -240,11 +256,11 @@ fn list_engine_problems(fleet: &Fleet) -> Vec<EngineProblem> {
 /// Returns the files that do not load, unless a pipeline's own problem shows that.
 fn list_other_load_errors(fleet: &Fleet) -> impl Iterator<Item = &LoadError> {
     let unwell = fleet.entries().filter(|entry| entry.status() <= Status::Warning);
-    let shown = Vec::from_iter(unwell.filter_map(|entry| entry.dag.load_error.as_ref()));
+    let shown = Vec::from_iter(unwell.filter_map(|entry| entry.definition.load_error.as_ref()));
     fleet.load_errors.iter().flatten().filter(move |error| !shown.contains(error))
 }
 
-fn describe_outage(component: &Component, now: UnixMillis) -> EngineProblem {
+fn describe_outage(engine: EngineType, component: &Component, now: UnixMillis) -> EngineProblem {
     let Component { name, is_scheduler, is_needed, last_heartbeat, .. } = *component;
     let has_lasted = last_heartbeat.is_none_or(|last| now.since(last) >= MIN_PAGING_OUTAGE);
     let since = last_heartbeat.map(|last| format!(" since {}", format_past(last, now))).unwrap_or_default();
@@ -252,7 +268,7 @@ fn describe_outage(component: &Component, now: UnixMillis) -> EngineProblem {
         if is_scheduler { "; no run starts, and this time does not count against any pipeline" } else { "" };
     EngineProblem {
         status: if is_needed == Some(true) && has_lasted { Status::Page } else { Status::Warning },
-        summary: format!("Airflow's {name} is down{since}{effect}"),
+        summary: format!("{}'s {name} is down{since}{effect}", engine.product()),
     }
 }
 

@@ -77,21 +77,22 @@ impl Watcher {
     /// Takes the state directory and the address, and continues to deliver the pages that were open. Reads no engine.
     pub async fn start(settings: WatchSettings) -> Result<Self, StartError> {
         let WatchSettings { engines, overrides, delivery, state_dir, http, listener, metrics_to } = settings;
-        let mut logins = Vec::new();
-        for EngineSettings { name, access } in &engines {
+        let mut connected = Vec::new();
+        for EngineSettings { name, source } in engines {
             let failure = |error| StartError::Engine { name: name.to_string(), source: Box::new(error) };
-            logins.push(access.open().map_err(failure)?);
+            let connector = source.open().map_err(failure)?;
+            connected.push((name, connector));
         }
         let api = ApiListener::open(&listener, http)?;
         let lock = state::lock(&state_dir)?;
         let socket = listen(http).await?;
         let url = listener.url(socket.local_addr().unwrap_or(http));
-        let (file, state) = WatchState::read(&state_dir, &engines);
+        let (file, state) = WatchState::read(&state_dir, &connected);
         let mut readers = Vec::new();
-        for (engine, (endpoint, login)) in engines.into_iter().zip(logins) {
-            let memory = state.engines.get(&engine.name.to_string()).cloned().unwrap_or_default();
-            let overrides = overrides.iter().map(|table| engine.name.localize(table)).collect();
-            readers.push(EngineReader::new(engine.name, endpoint, login, overrides, memory));
+        for (name, connector) in connected {
+            let memory = state.engines.get(&name.to_string()).cloned().unwrap_or_default();
+            let overrides = overrides.iter().map(|table| name.localize(table)).collect();
+            readers.push(EngineReader::new(name, connector, overrides, memory));
         }
         let snapshots = readers.iter().map(EngineReader::snapshot).collect();
         let shared = Arc::new(SharedState::start(snapshots, state.sender_id, overrides, delivery, file));

@@ -1,4 +1,4 @@
-//! Exposes the production reader and rule as JSON lines, so that the Python tests can compare them with Airflow's database.
+//! Exposes the production reader and rule as JSON lines, so that the Python tests can compare them with an engine's own records.
 //!
 //! It adds no logic of its own. Invariant: each line of input gets one line of output.
 
@@ -6,6 +6,7 @@ use std::{
     io::{BufRead as _, Write as _, stdin, stdout},
     num::NonZeroU16,
     path::PathBuf,
+    sync::Arc,
 };
 
 use clap::Parser;
@@ -14,18 +15,18 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use quorate_engines::{
-    Endpoint, Login, RequestError, SecretSource,
-    airflow::{AirflowApi, reader::AirflowReader},
+    EngineAccess, SecretSource,
+    reader::{EngineRoute, EngineSource, EngineType, Purpose},
 };
 use quorate_pipelines::{Labels, Pipeline, Settings, judge, replay};
-use quorate_runtime::{causes::error_chain, http::client::HttpClient};
+use quorate_runtime::causes::error_chain;
 use quorate_types::{Millis, UnixMillis};
 use quorate_watch::{Depth, Entry, Fleet};
 
 #[derive(Parser)]
 enum Command {
-    /// Poll an Airflow for each line `poll`, or `poll quiet`, and print what the reader then holds
-    Follow(FollowArgs),
+    /// Poll an engine for each line `poll`, or `poll quiet`, and print what the reader then holds
+    Follow(Box<FollowArgs>),
     /// Print the notices for each line's records
     Replay,
     /// Print the verdict on each line's records
@@ -35,11 +36,19 @@ enum Command {
 #[derive(clap::Args)]
 struct FollowArgs {
     #[arg(long)]
-    url: String,
+    url: Option<String>,
+    #[arg(long, default_value = "airflow")]
+    engine: EngineType,
     #[arg(long)]
-    user: String,
+    namespace: Option<String>,
     #[arg(long)]
-    password_file: PathBuf,
+    kubeconfig: Option<PathBuf>,
+    #[arg(long)]
+    user: Option<String>,
+    #[arg(long, alias = "engine-token-file")]
+    password_file: Option<PathBuf>,
+    #[arg(long)]
+    engine_ca: Option<PathBuf>,
     #[arg(long)]
     refresh_seconds: Option<u64>,
     /// The budget after the first read; 0 means none
@@ -86,23 +95,33 @@ async fn follow(arguments: &FollowArgs) -> anyhow::Result<()> {
         print(&match poll(arguments, &mut fleet).await {
             Ok(fleet) if line.ends_with("quiet") => json!({ "count": fleet.entries().count() }),
             Ok(fleet) => json!({ "pipelines": Vec::from_iter(fleet.entries().map(describe)) }),
-            Err(error) => json!({ "error": error_chain(&error) }),
+            Err(error) => json!({ "error": error_chain(&*error) }),
         })?;
     }
     Ok(())
 }
 
-async fn poll<'a>(arguments: &FollowArgs, fleet: &'a mut Option<Fleet>) -> Result<&'a Fleet, RequestError> {
+async fn poll<'a>(arguments: &FollowArgs, fleet: &'a mut Option<Fleet>) -> anyhow::Result<&'a Fleet> {
     if let Some(fleet) = fleet {
         fleet.poll(arguments.refresh_seconds.map_or(Fleet::REFRESH_INTERVAL, Millis::from_secs)).await?;
         return Ok(fleet);
     }
-    let login =
-        Login::new(Some(arguments.user.clone()), Some(SecretSource::File(arguments.password_file.clone())));
-    let endpoint = Endpoint::new(HttpClient::new(), &arguments.url);
-    let (api, _) = AirflowApi::detect(endpoint, login).await?;
-    let read = Fleet::read(AirflowReader::new(api.clone()), Vec::new(), Depth::Problems, &|_| ()).await?;
-    api.set_budget(NonZeroU16::new(arguments.requests_per_minute)).await;
+    let ca_file = arguments.engine_ca.clone();
+    let route = match &arguments.url {
+        Some(url) => EngineRoute::Url(EngineAccess {
+            url: url.clone(),
+            user: arguments.user.clone(),
+            secret: arguments.password_file.clone().map(SecretSource::File),
+            ca_file,
+            header_file: None,
+            allows_http: false,
+        }),
+        None => EngineRoute::Kubeconfig { file: arguments.kubeconfig.clone(), context: None, ca_file },
+    };
+    let source = EngineSource { engine: arguments.engine, route, namespace: arguments.namespace.clone() };
+    let (reader, _) = source.open()?.connect(Purpose::Scan).await?;
+    let read = Fleet::read(Arc::clone(&reader), Vec::new(), Depth::Problems, &|_| ()).await?;
+    reader.set_budget(NonZeroU16::new(arguments.requests_per_minute)).await;
     Ok(fleet.insert(read))
 }
 
@@ -113,7 +132,7 @@ fn describe(entry: &Entry) -> Value {
         .flat_map(|verdict| &verdict.problems)
         .map(|problem| problem.reason)
         .collect::<Vec<_>>();
-    json!({ "id": entry.dag.id, "status": entry.status(), "reasons": problems, "records": entry.records })
+    json!({ "id": entry.definition.id, "name": entry.definition.labels.name, "status": entry.status(), "reasons": problems, "records": entry.records })
 }
 
 fn print(line: &Value) -> anyhow::Result<()> {

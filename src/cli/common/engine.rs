@@ -7,7 +7,33 @@ use std::path::PathBuf;
 use anyhow::anyhow;
 
 use crate::Failure;
-use quorate_engines::{AccessError, Endpoint, EngineAccess, Login, SecretSource};
+use quorate_engines::{
+    AccessError, Endpoint, EngineAccess, Login, SecretSource,
+    reader::{EngineRoute, EngineSource, EngineType},
+};
+
+/// The engine that `scan` or `watch` reads.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Engine connection")]
+pub(crate) struct EngineSourceArgs {
+    /// URL of the engine's web interface, with its path prefix if it has one [default for Kubernetes and Argo: the API
+    /// server in the kubeconfig]
+    #[arg(long, value_name = "URL")]
+    url: Option<String>,
+    /// Namespace of Temporal, Kubernetes or Argo [default: Temporal's `default`, or all of a cluster]
+    #[arg(long, value_name = "NAME")]
+    namespace: Option<String>,
+    /// Kubeconfig file [default: $KUBECONFIG, the pod's service account, or ~/.kube/config]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["url", "user", "engine_token_file", "header_file"])]
+    kubeconfig: Option<PathBuf>,
+    /// Context in the kubeconfig file [default: its current context]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["url", "user", "engine_token_file", "header_file"])]
+    kube_context: Option<String>,
+    #[command(flatten)]
+    pub(crate) login: EngineLoginArgs,
+    #[command(flatten)]
+    proxy: ProxyArgs,
+}
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct EngineLoginArgs {
@@ -53,25 +79,55 @@ impl EngineLoginArgs {
 
     /// Checks the URL, and reads the files that the flags name. Sends no request.
     pub(crate) fn open(&self, url: &str, proxy: &ProxyArgs) -> Result<(Endpoint, Login), Failure> {
-        self.access(url, proxy).open().map_err(|error| match error {
-            AccessError::Address(_) => Failure::usage_error(error),
-            AccessError::Unencrypted(_) => Failure::usage_error(error)
-                .with_hint("use https://, or pass --allow-http if you trust the network"),
-            AccessError::Authorities(_) | AccessError::Secret(_) | AccessError::Headers(_) => {
-                Failure::config_error(error)
-            }
-        })
+        self.access(url, proxy).open().map_err(access_failure)
     }
 }
 
-/// The engines whose runs quorate can read.
-#[derive(Clone, Copy, Debug, clap::ValueEnum)]
-pub(crate) enum ReadableEngine {
-    Airflow,
+impl EngineSourceArgs {
+    /// Returns whether any flag is set that needs `--engine`.
+    pub(crate) const fn has_flags(&self) -> bool {
+        self.url.is_some()
+            || self.namespace.is_some()
+            || self.kubeconfig.is_some()
+            || self.kube_context.is_some()
+            || self.login.engine_ca.is_some()
+            || self.login.in_clear
+    }
+
+    pub(crate) fn to_source(&self, engine: EngineType) -> Result<EngineSource, Failure> {
+        let usage = |text: &str| Err(Failure::usage_error(anyhow!("{text}")));
+        if self.namespace.is_some() && !engine.has_namespaces() {
+            return usage("--namespace applies only to Temporal, Kubernetes and Argo");
+        }
+        let route = match &self.url {
+            Some(url) => EngineRoute::Url(self.login.access(web_address(url)?, &self.proxy)),
+            None if engine.is_in_cluster() => EngineRoute::Kubeconfig {
+                file: self.kubeconfig.clone(),
+                context: self.kube_context.clone(),
+                ca_file: self.login.engine_ca.clone(),
+            },
+            None => {
+                return usage(&format!("{} needs --url, which is {}", engine.product(), engine.address()));
+            }
+        };
+        Ok(EngineSource { engine, route, namespace: self.namespace.clone() })
+    }
+}
+
+pub(crate) fn access_failure(error: AccessError) -> Failure {
+    match error {
+        AccessError::Address(_) => Failure::usage_error(error),
+        AccessError::Unencrypted(_) => Failure::usage_error(error)
+            .with_hint("use https://, or pass --allow-http if you trust the network"),
+        AccessError::Authorities(_)
+        | AccessError::Secret(_)
+        | AccessError::Headers(_)
+        | AccessError::Kubeconfig(_) => Failure::config_error(error),
+    }
 }
 
 /// Returns the URL that links start with, given the value of `--url`.
-pub(crate) fn web_address(url: &str) -> Result<&str, Failure> {
+fn web_address(url: &str) -> Result<&str, Failure> {
     quorate_engines::web_address(url).ok_or_else(|| {
         Failure::usage_error(anyhow!("--url contains a login, which every link would show"))
             .with_hint("remove it, and pass --user with --password-file")

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::{
     ExitCode, Failure,
     common::{
-        engine::{EngineLoginArgs, ProxyArgs, ReadableEngine, web_address},
+        engine::{EngineLoginArgs, EngineSourceArgs, access_failure},
         report::{parse_report_path, write_report},
         time::{TypedTime, parse_time},
     },
@@ -23,7 +23,7 @@ use crate::{
 };
 use quorate_engines::{
     RequestError,
-    airflow::{AirflowApi, reader::AirflowReader},
+    reader::{EngineType, Purpose},
 };
 use quorate_pipelines::Status;
 use quorate_runtime::{clock::wall_clock, http::client::HttpError};
@@ -36,8 +36,10 @@ Examples:
   quorate scan --engine airflow --url https://airflow.example --user viewer --password-file password \\
       --since 30d --html pipelines.html
       also estimate last month's warnings and pages, and write a page with each pipeline's recent runs
+  quorate scan --engine kubernetes --namespace data
+      the same for the CronJobs in one namespace
 
-It reads Airflow 2.10 or later with a Viewer's login, and changes nothing. docs/scan.md explains the verdicts.
+It needs only a login that may read, and changes nothing. docs/scan.md explains the verdicts.
 
 Exit codes: 0 nothing is wrong, 1 the engine could not be read, 2 usage error, 3 something is wrong or unknown, \
 4 the login was refused, 78 a file is invalid.";
@@ -51,10 +53,7 @@ const PROGRESS_INTERVALS: (Duration, Duration) = (Duration::from_secs(2), Durati
 pub(crate) struct ScanArgs {
     /// The engine to read
     #[arg(long, value_name = "NAME")]
-    engine: ReadableEngine,
-    /// URL of the engine's web interface, with its path prefix if it has one
-    #[arg(long, value_name = "URL")]
-    url: String,
+    engine: EngineType,
     /// Also estimate the warnings and pages since this time, such as 30d or 2026-03-01
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     since: Option<TypedTime>,
@@ -64,10 +63,8 @@ pub(crate) struct ScanArgs {
     /// TOML file with deadlines and other settings for pipelines [default: only their tags]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    #[command(flatten, next_help_heading = "Engine connection")]
-    login: EngineLoginArgs,
     #[command(flatten)]
-    proxy: ProxyArgs,
+    source: EngineSourceArgs,
 }
 
 pub(crate) async fn run(arguments: ScanArgs, output: CliOutput) -> Result<ExitCode, Failure> {
@@ -77,21 +74,21 @@ pub(crate) async fn run(arguments: ScanArgs, output: CliOutput) -> Result<ExitCo
     }
     let file = arguments.config.as_deref().map(WatchFile::read).transpose().map_err(Failure::config_error)?;
     let overrides = file.map(|file| file.overrides);
-    let url = web_address(&arguments.url)?;
-    let (endpoint, login) = arguments.login.open(url, &arguments.proxy)?;
-    let ReadableEngine::Airflow = arguments.engine;
-    let failure = |error| read_failure(error, &arguments.login);
-    let (api, version) = AirflowApi::detect(endpoint, login).await.map_err(failure)?;
+    let connector = arguments.source.to_source(arguments.engine)?.open().map_err(access_failure)?;
+    let url = connector.url();
+    let failure = |error| read_failure(error, arguments.engine, &arguments.source.login);
+    let (reader, product) = connector.connect(Purpose::Scan).await.map_err(failure)?;
     let depth = match (since, &arguments.html) {
         (Some(since), _) => Depth::Since(since),
         (None, Some(_)) => Depth::RecentRuns,
         (None, None) => Depth::Problems,
     };
-    output.beside_document().human_line(format_args!("reading Airflow {version} at {url}"))?;
+    output.beside_document().human_line(format_args!("reading {product} at {url}"))?;
     let progress = progress_printer(output);
-    let read = Fleet::read(AirflowReader::new(api), overrides.unwrap_or_default(), depth, &progress).await;
+    let read = Fleet::read(reader, overrides.unwrap_or_default(), depth, &progress).await;
     let mut fleet = read.map_err(failure)?;
     fleet.find_causes(&progress).await;
+    fleet.count_unscheduled().await;
 
     let report = Report::new(&fleet, since);
     for note in report.ineffective_settings() {
@@ -121,33 +118,38 @@ fn progress_printer(output: CliOutput) -> impl Fn(Progress) {
             let what = match stage {
                 Stage::NewestRuns => "the newest runs",
                 Stage::Histories => "the history",
-                Stage::Causes => "the failed tasks",
+                Stage::Causes => "the cause",
             };
             print_error(format_args!("read {what} of {done} of {total} pipelines"));
         }
     }
 }
 
-fn read_failure(error: RequestError, login: &EngineLoginArgs) -> Failure {
+fn read_failure(error: RequestError, engine: EngineType, login: &EngineLoginArgs) -> Failure {
     if error.is_denied() {
-        let hint = if login.secret_file().is_some() {
-            "check the login, and that it has the role Viewer; a proxy's own credentials go in --header-file"
+        let hint = if engine.is_in_cluster() {
+            format!("check that the account {}, or pass a --namespace in which it may", engine.permission())
+        } else if login.secret_file().is_some() {
+            format!(
+                "check the login, and that it {}; a proxy's own credentials go in --header-file",
+                engine.permission()
+            )
         } else {
-            "pass --user with --password-file, or --engine-token-file"
+            "pass --user with --password-file, or --engine-token-file".to_owned()
         };
         return Failure::refusal_error(error).with_hint(hint);
     }
+    let wrong_url =
+        || format!("check that the address is {}; a sign-on proxy needs --header-file", engine.address());
     let hint = match &error {
         RequestError::Http(HttpError::Untrusted { .. }) => {
-            "pass the CA that signed its certificate with --engine-ca"
+            "pass the CA that signed its certificate with --engine-ca".to_owned()
         }
-        RequestError::Http(_) => "check --url, and that Airflow's web server is running",
-        RequestError::Refused { is_from_api: false, status, .. } if !status.is_server_error() => {
-            "check that --url is where Airflow's web interface starts; a sign-on proxy needs --header-file"
+        RequestError::Http(_) => {
+            format!("check that the address is {}, and that {} is running", engine.address(), engine.server())
         }
-        RequestError::Malformed { .. } => {
-            "check that --url is where Airflow's web interface starts; a sign-on proxy needs --header-file"
-        }
+        RequestError::Refused { is_from_api: false, status, .. } if !status.is_server_error() => wrong_url(),
+        RequestError::Malformed { .. } => wrong_url(),
         RequestError::Secret(_)
         | RequestError::Credentials(_)
         | RequestError::Header(_)
@@ -156,7 +158,8 @@ fn read_failure(error: RequestError, login: &EngineLoginArgs) -> Failure {
         | RequestError::OldAirflow { .. }
         | RequestError::ListChanged
         | RequestError::TooManyPages(_)
-        | RequestError::TooManyManualRuns(_) => return Failure::operation_error(error),
+        | RequestError::TooManyManualRuns(_)
+        | RequestError::UnknownSchedule(_) => return Failure::operation_error(error),
     };
     Failure::operation_error(error).with_hint(hint)
 }

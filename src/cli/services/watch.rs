@@ -8,10 +8,11 @@ use anyhow::anyhow;
 
 use crate::{
     ClientFlags, ExitCode, Failure,
-    common::engine::{EngineLoginArgs, ProxyArgs, ReadableEngine, web_address},
+    common::engine::{EngineSourceArgs, access_failure},
     output::CliOutput,
 };
 use quorate_api::listener::{ListenerConfig, ListenerFlags};
+use quorate_engines::reader::EngineType;
 use quorate_runtime::{
     lifecycle::{notify_ready, wait_for_shutdown_request},
     telemetry::{self, TelemetryConfig},
@@ -29,7 +30,7 @@ Examples:
   quorate watch --config watch.toml
       several engines, PagerDuty or Alertmanager, routes and deadlines
 
-It reads Airflow 2.10 or later with a Viewer's login every 30 s, and changes nothing. `quorate status`, `why`, `silence` \
+It reads the engine every 30 s with a login that may only read, and changes nothing. `quorate status`, `why`, `silence` \
 and `test-page` work against it. docs/watch.md is the guide.
 
 Exit codes: 0 shut down on request, 1 its state or its address is in use, 2 usage error, 78 a file is invalid. An engine \
@@ -40,11 +41,8 @@ that cannot be read causes a page, and no exit.";
 #[command(after_help = HELP_EXAMPLES)]
 pub(crate) struct WatchArgs {
     /// The engine to watch
-    #[arg(long, value_name = "NAME", requires = "url", required_unless_present = "config")]
-    engine: Option<ReadableEngine>,
-    /// URL of the engine's web interface, with its path prefix if it has one
-    #[arg(long, value_name = "URL", requires = "engine")]
-    url: Option<String>,
+    #[arg(long, value_name = "NAME", required_unless_present = "config")]
+    engine: Option<EngineType>,
     /// File with the URL of a Slack-compatible webhook, which gets the pages and warnings
     #[arg(long, value_name = "FILE")]
     webhook_url_file: Option<PathBuf>,
@@ -62,10 +60,8 @@ pub(crate) struct WatchArgs {
     metrics_to: Option<String>,
     #[command(flatten)]
     listener: ListenerFlags,
-    #[command(flatten, next_help_heading = "Engine connection")]
-    login: EngineLoginArgs,
     #[command(flatten)]
-    proxy: ProxyArgs,
+    source: EngineSourceArgs,
     #[command(flatten)]
     reach: ClientFlags,
 }
@@ -134,25 +130,22 @@ impl WatchArgs {
     }
 
     fn choose_engines(&self, file: &WatchFile) -> Result<Vec<EngineSettings>, Failure> {
-        match (&self.url, file.engines.is_empty()) {
-            (Some(url), true) => {
-                let url = web_address(url)?;
+        match (self.engine, file.engines.is_empty()) {
+            (Some(engine), true) => {
+                let source = self.source.to_source(engine)?;
                 // This reports a mistake in terms of the flags.
-                self.login.open(url, &self.proxy)?;
-                Ok(vec![EngineSettings {
-                    name: EngineName::default(),
-                    access: self.login.access(url, &self.proxy),
-                }])
+                source.open().map_err(access_failure)?;
+                Ok(vec![EngineSettings { name: EngineName::of_type(engine), source }])
             }
-            (None, false) if self.login.engine_ca.is_some() || self.login.in_clear => {
-                Err(Failure::usage_error(anyhow!(
-                    "--engine-ca and --allow-http apply only to the engine in --url"
-                ))
-                .with_hint("set `ca_file` or `allow_http` in the [[engine]] table"))
+            (None, _) if self.source.has_flags() => {
+                Err(Failure::usage_error(anyhow!("the flags for an engine's connection need --engine"))
+                    .with_hint("for an engine in the file, set the keys of its [[engine]] table"))
             }
             (None, false) => Ok(file.engines.clone()),
-            (Some(_), false) => Err(Failure::usage_error(anyhow!("both --url and the file name an engine"))
-                .with_hint("remove the flags, and add an [[engine]] table for each engine")),
+            (Some(_), false) => {
+                Err(Failure::usage_error(anyhow!("both --engine and the file name an engine"))
+                    .with_hint("remove the flags, and add an [[engine]] table for each engine"))
+            }
             (None, true) => Err(Failure::config_error(anyhow!("the file has no [[engine]] table"))
                 .with_hint("add one, or pass --engine and --url")),
         }

@@ -192,7 +192,7 @@ fn check_watch_file(path: &Path, asks_engines: bool) -> Result<ConfigCheckReport
     runtime::run_async(async {
         let listener = ApiListener::open(&file.listener, file.http.unwrap_or(DEFAULT_WATCH_ADDRESS));
         warnings.extend(listener.err().map(|error| refused(&error)));
-        let logins = Vec::from_iter(file.engines.iter().filter_map(|engine| engine.access.open().err()));
+        let logins = Vec::from_iter(file.engines.iter().filter_map(|engine| engine.source.open().err()));
         warnings.extend(logins.iter().map(|error| refused(error)));
         if asks_engines && logins.is_empty() {
             warnings.extend(check_names(&file).await);

@@ -10,17 +10,27 @@ mod pools;
 mod schedule;
 mod wire;
 
-pub use dag::{Dag, DagList};
-pub use history::History;
+pub(crate) use dag::find_next_due;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{num::NonZeroU16, time::Duration};
 
+use futures_util::{TryFutureExt as _, future::LocalBoxFuture};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 
+use self::dag::to_listing;
 use self::wire::{DagRun, DagVersion, Health, ImportError, ListedDag, TRIGGERER};
 use super::{AirflowApi, DAG_LIST, Generation, PAGE_SIZE, Page};
-use crate::{RequestError, connection::Request, facts::Component, percent_encode_value};
-use quorate_pipelines::{Pipeline, Run};
+use crate::{
+    RequestError,
+    connection::Request,
+    facts::{Cause, Component, PoolLoad},
+    percent_encode_value,
+    reader::{
+        Changes, Definition, EngineType, History, Known, Listing, NewestRuns, Read, Reader, RunsByPipeline,
+        answer,
+    },
+};
+use quorate_pipelines::{Pipeline, Run, Runs};
 use quorate_types::{UnixMillis, Utc};
 
 /// How long to wait for a query without which the DAGs can still be judged. One that hangs must not delay their pages.
@@ -33,15 +43,76 @@ pub struct AirflowReader {
     api: AirflowApi,
 }
 
-/// Runs of several DAGs, by the DAG's ID.
-pub type RunsByDag = BTreeMap<String, Vec<Run>>;
+impl Reader for AirflowReader {
+    fn engine(&self) -> EngineType {
+        EngineType::Airflow
+    }
 
-/// The newest runs of a group of DAGs. Each DAG's runs have no gap, but a busy DAG can leave few for the others.
-#[derive(Debug)]
-pub struct NewestRuns {
-    pub runs: RunsByDag,
-    /// Whether these are all runs of the group.
-    pub is_complete: bool,
+    fn set_budget(&self, per_minute: Option<NonZeroU16>) -> LocalBoxFuture<'_, ()> {
+        Box::pin(self.api.connection.transport().set_budget(per_minute))
+    }
+
+    fn read_health(&self, _: UnixMillis) -> Read<'_, Vec<Component>> {
+        Box::pin(self.list_components())
+    }
+
+    fn list(&self, now: UnixMillis) -> Read<'_, Listing> {
+        Box::pin(self.list_dags(now))
+    }
+
+    fn read_open_runs(&self, now: UnixMillis) -> Read<'_, Option<RunsByPipeline>> {
+        // Paging notices runs that leave the list, unless as many join it. A fixed end keeps new scheduled runs out.
+        let until = format!("{}_lte={}", self.sort_field(), query_time(now));
+        Box::pin(self.list_runs_of_all(format!("{OPEN_STATES}&{until}")).map_ok(Some))
+    }
+
+    fn read_newest_runs<'a>(&'a self, ids: &'a [&'a str], _: UnixMillis) -> Read<'a, NewestRuns> {
+        Box::pin(self.list_newest_runs(ids))
+    }
+
+    fn read_changes<'a>(&'a self, _: &'a [Known<'a>], since: UnixMillis, _: UnixMillis) -> Read<'a, Changes> {
+        let changed = self.list_runs_of_all(format!("updated_at_gte={}", query_time(since)));
+        Box::pin(changed.map_ok(|runs| Changes { runs, stale: Vec::new() }))
+    }
+
+    fn read_history<'a>(
+        &'a self,
+        dag: &'a Definition,
+        known: Option<&'a Runs>,
+        since: Option<UnixMillis>,
+        now: UnixMillis,
+    ) -> Read<'a, History> {
+        Box::pin(self.read_dag_history(dag, known, since, now))
+    }
+
+    fn read_creation_time<'a>(&'a self, id: &'a str) -> Read<'a, Option<UnixMillis>> {
+        Box::pin(self.read_first_version(id))
+    }
+
+    fn find_cause<'a>(&'a self, dag: &'a Definition, run: Option<&'a Run>) -> Read<'a, Option<Cause>> {
+        match run {
+            Some(run) => Box::pin(self.explain_run(&dag.id, run)),
+            None => answer(None),
+        }
+    }
+
+    fn read_pools<'a>(
+        &'a self,
+        can_run: &'a dyn Fn(&str) -> bool,
+        now: UnixMillis,
+    ) -> Read<'a, Vec<PoolLoad>> {
+        Box::pin(self.list_pools(can_run, now))
+    }
+
+    fn link(&self, dag: &Definition, run: Option<&str>) -> Option<String> {
+        let dag = format!("{}/dags/{}", self.api.connection.url(), percent_encode_value(&dag.id));
+        Some(match (self.api.generation, run.map(percent_encode_value)) {
+            (Generation::Three, None) => dag,
+            (Generation::Three, Some(run)) => format!("{dag}/runs/{run}"),
+            (Generation::Two, None) => format!("{dag}/grid"),
+            (Generation::Two, Some(run)) => format!("{dag}/grid?dag_run_id={run}"),
+        })
+    }
 }
 
 impl AirflowReader {
@@ -50,13 +121,8 @@ impl AirflowReader {
         Self { api }
     }
 
-    #[must_use]
-    pub const fn api(&self) -> &AirflowApi {
-        &self.api
-    }
-
     /// Returns the state of each component that this Airflow has.
-    pub async fn read_health(&self) -> Result<Vec<Component>, RequestError> {
+    async fn list_components(&self) -> Result<Vec<Component>, RequestError> {
         let path = self.by_generation("/api/v1/health", "/api/v2/monitor/health");
         let health: Health = self.api.with_timeout(SIDE_QUERY_TIMEOUT).read(&Request::get(path)).await?;
         let mut components = health.into_components();
@@ -85,7 +151,7 @@ impl AirflowReader {
         format!("{}/dags/~/dagRuns/~/taskInstances", self.base())
     }
 
-    pub async fn list_dags(&self, now: UnixMillis) -> Result<DagList, RequestError> {
+    async fn list_dags(&self, now: UnixMillis) -> Result<Listing, RequestError> {
         let list = self.by_generation("/api/v1/dags?order_by=dag_id&only_active=false", DAG_LIST);
         let dags = self.api.list(list, |dag: &ListedDag| dag.dag_id.clone()).await?;
         let errors = format!("{}/importErrors?order_by=import_error_id", self.base());
@@ -94,26 +160,10 @@ impl AirflowReader {
             .with_timeout(SIDE_QUERY_TIMEOUT)
             .list(&errors, |error: &ImportError| error.import_error_id)
             .await;
-        Ok(DagList::new(
-            dags.into_values().collect(),
-            errors.map(|errors| errors.into_values().collect()),
-            now,
-        ))
+        Ok(to_listing(dags.into_values().collect(), errors.map(|errors| errors.into_values().collect()), now))
     }
 
-    /// Returns the runs that are open, of those that were due by `now`.
-    pub async fn read_open_runs(&self, now: UnixMillis) -> Result<RunsByDag, RequestError> {
-        // Paging notices runs that leave the list, unless as many join it. A fixed end keeps new scheduled runs out.
-        let until = format!("{}_lte={}", self.sort_field(), query_time(now));
-        self.list_runs_of_all(&format!("{OPEN_STATES}&{until}")).await
-    }
-
-    /// Returns the runs that were created or changed since a time on Airflow's clock. Deleted runs do not show.
-    pub async fn read_changed_runs(&self, since: UnixMillis) -> Result<RunsByDag, RequestError> {
-        self.list_runs_of_all(&format!("updated_at_gte={}", query_time(since))).await
-    }
-
-    async fn list_runs_of_all(&self, filter: &str) -> Result<RunsByDag, RequestError> {
+    async fn list_runs_of_all(&self, filter: String) -> Result<RunsByPipeline, RequestError> {
         let list = format!("{}/dags/~/dagRuns?order_by=id&{filter}", self.base());
         let api = self.api.with_timeout(SIDE_QUERY_TIMEOUT);
         let runs = api.list(&list, |run: &DagRun| (run.dag_id.clone(), run.dag_run_id.clone())).await?;
@@ -121,7 +171,7 @@ impl AirflowReader {
     }
 
     /// Reads one page of the newest runs of these DAGs together.
-    pub async fn read_newest_runs(&self, dag_ids: &[&str]) -> Result<NewestRuns, RequestError> {
+    async fn list_newest_runs(&self, dag_ids: &[&str]) -> Result<NewestRuns, RequestError> {
         #[derive(Serialize)]
         struct Filter<'a> {
             dag_ids: &'a [&'a str],
@@ -136,25 +186,13 @@ impl AirflowReader {
     }
 
     /// Returns when Airflow first loaded a DAG. Airflow 2 does not record it.
-    pub async fn read_creation_time(&self, dag_id: &str) -> Result<Option<UnixMillis>, RequestError> {
+    async fn read_first_version(&self, dag_id: &str) -> Result<Option<UnixMillis>, RequestError> {
         if self.api.generation == Generation::Two {
             return Ok(None);
         }
         let path = format!("{}/dagVersions?order_by=version_number&limit=1", self.dag_path(dag_id));
         let versions: Page<DagVersion> = self.api.read(&Request::get(path)).await?;
         Ok(versions.entries.first().map(|first| first.created_at.0))
-    }
-
-    /// Returns the address of a DAG's page, or of one of its runs, in Airflow's web interface.
-    #[must_use]
-    pub fn link(&self, dag_id: &str, run_id: Option<&str>) -> String {
-        let dag = format!("{}/dags/{}", self.api.connection.url(), percent_encode_value(dag_id));
-        match (self.api.generation, run_id.map(percent_encode_value)) {
-            (Generation::Three, None) => dag,
-            (Generation::Three, Some(run)) => format!("{dag}/runs/{run}"),
-            (Generation::Two, None) => format!("{dag}/grid"),
-            (Generation::Two, Some(run)) => format!("{dag}/grid?dag_run_id={run}"),
-        }
     }
 
     const fn base(&self) -> &'static str {
@@ -182,8 +220,8 @@ fn query_time(time: UnixMillis) -> String {
     percent_encode_value(&Utc(time).to_rfc_3339())
 }
 
-fn group_by_dag(runs: impl IntoIterator<Item = DagRun>) -> RunsByDag {
-    let mut by_dag = RunsByDag::new();
+fn group_by_dag(runs: impl IntoIterator<Item = DagRun>) -> RunsByPipeline {
+    let mut by_dag = RunsByPipeline::new();
     for run in runs {
         let translated = run.to_run();
         by_dag.entry(run.dag_id).or_default().push(translated);
@@ -194,7 +232,7 @@ fn group_by_dag(runs: impl IntoIterator<Item = DagRun>) -> RunsByDag {
 /// Translates one JSON object that has the fields of several of Airflow's responses. It is for the fuzz target.
 #[doc(hidden)]
 #[must_use]
-pub fn translate_responses(json: &[u8], now: UnixMillis) -> Vec<(Dag, Pipeline)> {
+pub fn translate_responses(json: &[u8], now: UnixMillis) -> Vec<(Definition, Pipeline)> {
     #[derive(Default, Deserialize)]
     #[serde(default)]
     struct Lists {
@@ -207,11 +245,11 @@ pub fn translate_responses(json: &[u8], now: UnixMillis) -> Vec<(Dag, Pipeline)>
     drop(serde_json::from_slice(json).map(|log: logs::StructuredLog| log.last_error()));
     let Lists { dags, dag_runs, import_errors } = serde_json::from_slice(json).unwrap_or_default();
     let mut runs = group_by_dag(dag_runs);
-    let translate = |dag: Dag| {
+    let translate = |dag: Definition| {
         let mut records =
             Pipeline { runs: runs.remove(&dag.id).unwrap_or_default().into(), ..Pipeline::default() };
-        dag.describe(&mut records, now);
+        dag.describe(&mut records, None, now);
         (dag, records)
     };
-    DagList::new(dags, Ok(import_errors), now).dags.into_iter().map(translate).collect()
+    to_listing(dags, Ok(import_errors), now).pipelines.into_iter().map(translate).collect()
 }

@@ -42,6 +42,8 @@ pub enum RequestError {
     TooManyPages(usize),
     #[error("its newest {0} runs are all manual, so its scheduled runs were not found")]
     TooManyManualRuns(usize),
+    #[error("its schedule `{0}` cannot be evaluated; check that this machine knows its time zone")]
+    UnknownSchedule(String),
 }
 
 impl RequestError {
@@ -102,7 +104,8 @@ impl RequestError {
             | Self::OldAirflow { .. }
             | Self::ListChanged
             | Self::TooManyPages(_)
-            | Self::TooManyManualRuns(_) => ActuatorError::WrongAnswer { doing, problem: error_chain(&self) },
+            | Self::TooManyManualRuns(_)
+            | Self::UnknownSchedule(_) => ActuatorError::WrongAnswer { doing, problem: error_chain(&self) },
         }
     }
 }

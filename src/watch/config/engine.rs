@@ -10,34 +10,42 @@ use std::{
 use serde::Deserialize;
 use toml::Spanned;
 
-use quorate_engines::{EngineAccess, SecretSource, web_address};
+use quorate_engines::{
+    EngineAccess, SecretSource,
+    reader::{EngineRoute, EngineSource, EngineType},
+    web_address,
+};
 use quorate_pipelines::Override;
 use quorate_runtime::{
     config_file::{ConfigError, ConfigText},
     http::client::is_confidential,
 };
 
-/// The name of an engine that is given none.
-const DEFAULT_NAME: &str = "airflow";
 /// The most engines of one watcher. One task reads them all.
 const MAX_ENGINES: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EngineSettings {
     pub name: EngineName,
-    pub access: EngineAccess,
+    pub source: EngineSource,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EngineName(String);
+pub struct EngineName {
+    text: String,
+    pub(crate) engine: EngineType,
+}
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RawEngine {
     name: Option<String>,
     #[serde(rename = "type")]
-    kind: RawKind,
-    url: String,
+    engine: EngineType,
+    url: Option<String>,
+    kubeconfig: Option<PathBuf>,
+    context: Option<String>,
+    namespace: Option<String>,
     user: Option<String>,
     password_file: Option<PathBuf>,
     password_env: Option<String>,
@@ -49,16 +57,16 @@ pub(super) struct RawEngine {
     allow_http: bool,
 }
 
-#[derive(Clone, Copy, Debug, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum RawKind {
-    Airflow,
-}
-
 impl EngineName {
+    /// Returns the name of an engine that is given none.
+    #[must_use]
+    pub fn of_type(engine: EngineType) -> Self {
+        Self { text: <&str>::from(engine).to_owned(), engine }
+    }
+
     /// Returns the name unless it is the default, which would tell a reader nothing.
     pub(crate) fn qualifier(&self) -> Option<&str> {
-        (self.0 != DEFAULT_NAME).then_some(&self.0)
+        (self.text != <&str>::from(self.engine)).then_some(&self.text)
     }
 
     /// Returns a table as it applies to this engine's pipelines. Its name may start with that of the engine.
@@ -74,13 +82,13 @@ impl EngineName {
 
 impl Default for EngineName {
     fn default() -> Self {
-        Self(DEFAULT_NAME.to_owned())
+        Self::of_type(EngineType::default())
     }
 }
 
 impl fmt::Display for EngineName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.text)
     }
 }
 
@@ -93,7 +101,7 @@ pub(super) fn read_engines(
     for table in tables {
         let error = |message: &str| source.error(table.span(), message);
         let engine = table.get_ref().read(directory).map_err(error)?;
-        if engines.iter().any(|known| known.name == engine.name) {
+        if engines.iter().any(|known| known.name.text == engine.name.text) {
             return Err(error(&format!(
                 "two engines are called {}; give this one another `name`",
                 engine.name
@@ -109,13 +117,45 @@ pub(super) fn read_engines(
 
 impl RawEngine {
     fn read(&self, directory: &Path) -> Result<EngineSettings, &'static str> {
-        let RawKind::Airflow = self.kind;
-        let name = self.name.clone().map(EngineName).unwrap_or_default();
+        let engine = self.engine;
+        let name =
+            self.name.clone().map_or_else(|| EngineName::of_type(engine), |text| EngineName { text, engine });
         let is_plain = |character: char| character.is_ascii_alphanumeric() || "-_.".contains(character);
-        if !(1..=64).contains(&name.0.len()) || !name.0.chars().all(is_plain) {
+        if !(1..=64).contains(&name.text.len()) || !name.text.chars().all(is_plain) {
             return Err("name: use up to 64 letters, digits, `-`, `_` and `.`");
         }
-        let url = web_address(&self.url)
+        if self.namespace.is_some() && !engine.has_namespaces() {
+            return Err("namespace: it applies only to the types `temporal`, `kubernetes` and `argo`");
+        }
+        let route = match &self.url {
+            Some(_) if self.kubeconfig.is_some() || self.context.is_some() => {
+                return Err("set either `url`, or `kubeconfig` and `context`");
+            }
+            Some(url) => EngineRoute::Url(self.read_access(url, directory)?),
+            None => self.read_kubeconfig(directory)?,
+        };
+        Ok(EngineSettings { name, source: EngineSource { engine, route, namespace: self.namespace.clone() } })
+    }
+
+    fn read_kubeconfig(&self, directory: &Path) -> Result<EngineRoute, &'static str> {
+        if !self.engine.is_in_cluster() {
+            return Err("`url` is missing");
+        }
+        let files = [&self.password_file, &self.token_file, &self.header_file];
+        let texts = [&self.user, &self.password_env, &self.token_env];
+        if files.iter().any(|file| file.is_some()) || texts.iter().any(|text| text.is_some()) {
+            return Err("a login or a header file needs `url`; without it, the kubeconfig has the login");
+        }
+        let beside = |file: &Option<PathBuf>| file.as_ref().map(|file| directory.join(file));
+        Ok(EngineRoute::Kubeconfig {
+            file: beside(&self.kubeconfig),
+            context: self.context.clone(),
+            ca_file: beside(&self.ca_file),
+        })
+    }
+
+    fn read_access(&self, url: &str, directory: &Path) -> Result<EngineAccess, &'static str> {
+        let url = web_address(url)
             .ok_or("url: it has a login, which every link would show; use `user` and `password_file`")?;
         if !url.starts_with("https://") && !url.starts_with("http://") {
             return Err("url: it must start with https:// or http://");
@@ -137,14 +177,13 @@ impl RawEngine {
                 "the credentials would be sent unencrypted; use https://, or set `allow_http = true` if you trust the network",
             );
         }
-        let access = EngineAccess {
+        Ok(EngineAccess {
             url: url.to_owned(),
             user: self.user.clone(),
             secret: secrets.pop(),
             ca_file: beside(&self.ca_file),
             header_file: beside(&self.header_file),
             allows_http: self.allow_http,
-        };
-        Ok(EngineSettings { name, access })
+        })
     }
 }

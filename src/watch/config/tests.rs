@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::{WATCH_EXAMPLE, WatchFile};
-use quorate_engines::SecretSource;
+use quorate_engines::{SecretSource, reader::EngineRoute};
 use quorate_runtime::config_file::ConfigError;
 use quorate_types::Millis;
 
@@ -20,7 +20,8 @@ fn the_example_is_read_with_paths_that_start_at_its_directory() {
     let example = parse(WATCH_EXAMPLE).unwrap();
     assert_eq!(example.overrides[0].every, Some(Millis::from_secs(93_600)));
     assert_eq!(example.state_dir, Some("etc/watch-state".into()));
-    assert_eq!(example.engines[0].access.secret, Some(SecretSource::File("etc/airflow.password".into())));
+    let EngineRoute::Url(access) = &example.engines[0].source.route else { panic!("it has a URL") };
+    assert_eq!(access.secret, Some(SecretSource::File("etc/airflow.password".into())));
 }
 
 #[test]
@@ -34,6 +35,13 @@ fn a_mistake_is_named_with_its_line() {
         ("[[pipeline]]\nevery = '0'".to_owned(), ":2:9: the duration must be at least 1s"),
         ("[[pipeline]]\nname = 'etl'".to_owned(), ":1:1: this table sets nothing"),
         (engine(ENGINE), ":4:1: two engines are called airflow"),
+        (engine("namespace = 'data'"), ":1:1: namespace: it applies only to"),
+        ("[[engine]]\ntype = 'prefect'".to_owned(), ":1:1: `url` is missing"),
+        (
+            "[[engine]]\ntype = 'argo'\ntoken_env = 'A'".to_owned(),
+            ":1:1: a login or a header file needs `url`",
+        ),
+        (engine("context = 'a'"), ":1:1: set either `url`, or `kubeconfig`"),
         (engine("name = 'a/b'"), ":1:1: name: use up to 64 letters"),
         (engine("user = 'viewer'"), ":1:1: set `user` together with"),
         (engine("token_file = 'a'\ntoken_env = 'B'"), ":1:1: set only one of"),

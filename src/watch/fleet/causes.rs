@@ -10,6 +10,8 @@ use quorate_types::Millis;
 
 /// The most causes that a watcher reads in one poll. Each takes two requests.
 const MAX_CAUSES_PER_POLL: usize = 8;
+/// The same for an engine whose rate limit the watcher shares.
+const MAX_CAUSES_WITH_QUOTA: usize = 2;
 /// How long a watcher waits for one cause.
 const CAUSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a cause is kept while the problem stays the same.
@@ -28,7 +30,7 @@ impl Symptom {
         Some(Self {
             reason: entry.verdict()?.problems.first()?.reason,
             has_failed_run: entry.run_to_inspect().is_some_and(|run| run.failed_at().is_some()),
-            has_load_error: entry.dag.load_error.is_some(),
+            has_load_error: entry.definition.load_error.is_some(),
         })
     }
 }
@@ -37,7 +39,7 @@ impl Fleet {
     /// Asks the engine for the cause of each problem.
     pub async fn find_causes(&mut self, progress: &dyn Fn(Progress)) {
         let unwell = self.entries().filter(|entry| entry.status() <= Status::Warning);
-        let ids = Vec::from_iter(unwell.map(|entry| entry.dag.id.clone()));
+        let ids = Vec::from_iter(unwell.map(|entry| entry.definition.id.clone()));
         self.read_causes(&ids, Duration::MAX, progress).await;
     }
 
@@ -56,14 +58,19 @@ impl Fleet {
             }
         }
         wanted.sort_unstable();
-        let ids = Vec::from_iter(wanted.into_iter().take(MAX_CAUSES_PER_POLL).map(|(.., id)| id));
+        let limit = if self.reader.quota().is_some() { MAX_CAUSES_WITH_QUOTA } else { MAX_CAUSES_PER_POLL };
+        let ids = Vec::from_iter(wanted.into_iter().take(limit).map(|(.., id)| id));
         self.read_causes(&ids, CAUSE_TIMEOUT, &|_| ()).await;
     }
 
     async fn read_causes(&mut self, ids: &[String], timeout: Duration, progress: &dyn Fn(Progress)) {
         let read = async |id: &String| {
             let entry = &self.entries[id];
-            let cause = self.reader.find_cause(&entry.dag, &entry.records.runs, entry.run_to_inspect());
+            let run = entry.run_to_inspect();
+            if let Some(cause) = entry.definition.known_cause(&entry.records.runs, run) {
+                return Ok(Some(cause));
+            }
+            let cause = self.reader.find_cause(&entry.definition, run);
             tokio::time::timeout(timeout, cause).await.unwrap_or(Ok(None))
         };
         let on_done = |done| progress(Progress { stage: Stage::Causes, done, total: ids.len() });

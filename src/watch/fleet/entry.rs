@@ -4,12 +4,12 @@
 
 use super::causes::Symptom;
 use quorate_engines::{
-    airflow::reader::{Dag, History},
     facts::Cause,
+    reader::{Definition, History, Retention},
 };
 use quorate_pipelines::{
-    Interval, InvalidTag, Override, Pause, Pipeline, Reason, Run, SentNotice, Settings, Status, Verdict,
-    is_certainly_well, judge, replay,
+    Interval, InvalidTag, Override, Pause, Pipeline, Reason, Run, Runs, SentNotice, Settings, Status,
+    Verdict, is_certainly_well, judge, replay,
 };
 use quorate_types::{Millis, UnixMillis};
 
@@ -20,7 +20,7 @@ const MAX_RETRY_WAIT: Millis = Millis::from_secs(5 * 60);
 
 #[derive(Clone, Debug)]
 pub struct Entry {
-    pub dag: Dag,
+    pub definition: Definition,
     pub records: Pipeline,
     pub(crate) settings: Settings,
     pub(crate) invalid_tags: Vec<InvalidTag>,
@@ -33,6 +33,12 @@ pub struct Entry {
     pub(super) cause_read: Option<(Symptom, UnixMillis)>,
     /// The newest success that was seen earlier. It counts once the engine has deleted it and everything before it.
     pub(super) remembered_success: Option<Run>,
+    /// The oldest failed run that was owed earlier, and the engine's retention at that time.
+    pub(super) remembered_failure: Option<(Run, Retention)>,
+    /// The due time of a run that the engine had created in advance when the history was read.
+    planned: Option<UnixMillis>,
+    /// Whether the pipeline has changed in a way that only its history shows.
+    pub(super) is_stale: bool,
     pub(crate) omits_owed_runs: bool,
     pub(crate) past_notices: Vec<SentNotice>,
     /// The time from which `past_notices` are known, if that is later than was asked for.
@@ -53,10 +59,10 @@ pub(crate) enum Knowledge {
 }
 
 impl Entry {
-    pub(super) fn new(dag: Dag, overrides: &[Override], now: UnixMillis) -> Self {
-        let (settings, invalid_tags) = Settings::for_pipeline(&dag.labels, overrides);
+    pub(super) fn new(definition: Definition, overrides: &[Override], now: UnixMillis) -> Self {
+        let (settings, invalid_tags) = Settings::for_pipeline(&definition.labels, overrides);
         let mut entry = Self {
-            dag,
+            definition,
             records: Pipeline::default(),
             settings,
             invalid_tags,
@@ -65,6 +71,9 @@ impl Entry {
             cause: Ok(None),
             cause_read: None,
             remembered_success: None,
+            remembered_failure: None,
+            planned: None,
+            is_stale: false,
             omits_owed_runs: false,
             past_notices: Vec::new(),
             past_cut_at: None,
@@ -78,16 +87,24 @@ impl Entry {
     /// Takes a newer listing. A pause or resume happened between the `previous` listing and `now`.
     pub(super) fn with_listing(
         mut self,
-        dag: Dag,
+        definition: Definition,
         overrides: &[Override],
         previous: UnixMillis,
         now: UnixMillis,
     ) -> Self {
-        self.record_pause_change(self.dag.is_paused, dag.is_paused, previous, now);
+        self.record_pause_change(self.definition.is_paused, definition.is_paused, previous, now);
+        if definition.infers_missed_runs() && definition.schedule != self.definition.schedule {
+            self.record_new_schedule(now);
+        }
         let oldest_run = self.records.runs.iter().next().map(|run| run.due);
         self.records.pauses.retain(|pause| pause.during.end.is_none() || pause.during.end >= oldest_run);
-        (self.settings, self.invalid_tags) = Settings::for_pipeline(&dag.labels, overrides);
-        Self { dag, ..self }
+        (self.settings, self.invalid_tags) = Settings::for_pipeline(&definition.labels, overrides);
+        Self { definition, ..self }
+    }
+
+    /// Excuses the times at which the new schedule would have been due before now.
+    pub(super) const fn record_new_schedule(&mut self, now: UnixMillis) {
+        self.records.created = Some(now);
     }
 
     pub(super) fn record_pause_change(
@@ -136,7 +153,9 @@ impl Entry {
     }
 
     pub(super) const fn needs_creation_time(&self) -> bool {
-        self.records.created.is_none() && (self.dag.schedule.is_some() || self.settings.every.is_some())
+        self.records.created.is_none()
+            && !self.definition.has_creation_time()
+            && (self.definition.schedule.is_some() || self.settings.every.is_some())
     }
 
     /// Judges the pipeline by its newest runs, if they show that it has no problem. `is_complete` says that it has no others.
@@ -193,11 +212,9 @@ impl Entry {
         now: UnixMillis,
     ) -> Self {
         self.records.runs = history.runs;
-        if let Some(success) = &self.remembered_success
-            && self.records.runs.iter().all(|run| run.due > success.due && run.succeeded_at().is_none())
-        {
-            self.records.runs.insert(success.clone());
-        }
+        self.add_deleted_runs(history.omits_owed_runs);
+        self.planned = history.planned;
+        self.is_stale = false;
         self.records = self.described(now);
         self.knowledge = Knowledge::Read(judge(&self.records, &self.settings, outages, now));
         self.read_at = now;
@@ -208,6 +225,35 @@ impl Entry {
         }
         self.limit_runs(now);
         self
+    }
+
+    /// Adds the remembered runs that a history lacks only because they are old.
+    fn add_deleted_runs(&mut self, omits_owed_runs: bool) {
+        let runs = &mut self.records.runs;
+        let is_older_than_all = |runs: &Runs, old: &Run| runs.iter().all(|run| run.due > old.due);
+        if let Some((failure, retention)) = &self.remembered_failure {
+            let has_expired = match retention {
+                Retention::Sufficient => false,
+                Retention::Days => is_older_than_all(runs, failure),
+                Retention::Brief { .. } => *retention == self.definition.retention,
+            };
+            let is_owed = runs.automatic_successes().all(|run| run.due < failure.due);
+            if is_owed && (has_expired || omits_owed_runs) && runs.iter().all(|run| run.id != failure.id) {
+                runs.insert(failure.clone());
+            }
+        }
+        if let Some(success) = &self.remembered_success
+            && is_older_than_all(runs, success)
+            && runs.iter().all(|run| run.succeeded_at().is_none())
+        {
+            runs.insert(success.clone());
+        }
+    }
+
+    /// Returns a key by which the pipelines that may page come first, and then those that have waited longest.
+    pub(super) fn rank_for_reading(&self, outages: &[Interval], now: UnixMillis) -> (Status, UnixMillis) {
+        let hinted = judge(&self.described(now), &self.settings, outages, now).status;
+        (if hinted < self.status() { hinted } else { self.status().max(Status::Warning) }, self.read_at)
     }
 
     pub(super) fn mark_unreadable(&mut self, error: String, now: UnixMillis) {
@@ -228,9 +274,10 @@ impl Entry {
     /// Returns whether the pipeline's problem may only be that the scheduler has not yet created a run.
     pub(super) fn may_await_scheduler(&self) -> bool {
         let debt = self.verdict().and_then(|verdict| verdict.debt.as_ref());
-        let has_explanation =
-            self.dag.load_error.is_some() || self.dag.blocking_run(&self.records.runs).is_some();
+        let has_explanation = self.definition.load_error.is_some()
+            || self.definition.blocking_run(&self.records.runs).is_some();
         self.status() <= Status::Warning
+            && self.definition.next_run().is_some()
             && debt.is_some_and(|debt| debt.oldest_run.is_none())
             && !has_explanation
     }
@@ -244,8 +291,8 @@ impl Entry {
     /// Returns the records, completed with what the latest listing says.
     fn described(&self, now: UnixMillis) -> Pipeline {
         let mut records = self.records.clone();
-        self.dag.describe(&mut records, now);
-        if self.dag.is_paused && records.pauses.iter().all(|pause| pause.during.end.is_some()) {
+        self.definition.describe(&mut records, self.planned, now);
+        if self.definition.is_paused && records.pauses.iter().all(|pause| pause.during.end.is_some()) {
             // The engine does not say when the pause began. It was after the last automatic run was created.
             let newest = records.runs.automatic().next_back();
             records.pauses.push(pause_since(newest.map_or(UnixMillis::ZERO, |run| run.due).min(now)));

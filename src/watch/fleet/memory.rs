@@ -1,12 +1,18 @@
-//! What a fleet has seen, and the engine forgets or does not tell: pauses, outages, missed runs and the last successes.
+//! What a fleet has seen, and the engine forgets or does not tell: pauses, outages, missed runs, the last successes
+//! and the first failures.
 //!
-//! Invariant: it has no verdicts, and at most one run of each pipeline.
+//! Invariant: it has no verdicts, and at most two runs of each pipeline.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::{Entry, Fleet};
+use crate::incidents::MIN_ABSENCE;
+use quorate_engines::{
+    facts::LoadError,
+    reader::{Definition, Retention},
+};
 use quorate_pipelines::{Interval, Pause, Run, Status};
 use quorate_types::{Millis, UnixMillis};
 
@@ -41,6 +47,13 @@ struct PipelineMemory {
     created: Option<UnixMillis>,
     #[serde(skip_serializing_if = "Option::is_none")]
     success: Option<Run>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    failure: Option<(Run, Retention)>,
+    /// The latest listing, if the engine can hide the pipeline, or a change of its schedule would go unnoticed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    definition: Option<Definition>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    absent_since: Option<UnixMillis>,
 }
 
 impl FleetMemory {
@@ -67,15 +80,32 @@ impl FleetMemory {
         self.vanished = names.iter().map(|name| (name.clone(), first_missed(name))).collect();
     }
 
+    /// Returns the pipelines that the engine has stopped listing because of this error.
+    pub(super) fn list_hidden_by(&self, error: &LoadError) -> Vec<Definition> {
+        let definitions = self.pipelines.values().filter_map(|known| known.definition.as_ref());
+        let mut hidden =
+            Vec::from_iter(definitions.filter(|known| known.source.as_ref() == Some(&error.file)).cloned());
+        for definition in &mut hidden {
+            definition.load_error = Some(error.clone());
+        }
+        hidden
+    }
+
     /// Completes a new entry. A pause or resume that is not remembered happened between `previous` and `now`.
     pub(super) fn recall(&self, mut entry: Entry, previous: UnixMillis, now: UnixMillis) -> Entry {
-        let Some(known) = self.pipelines.get(&entry.dag.id) else { return entry };
+        let Some(known) = self.pipelines.get(&entry.definition.id) else { return entry };
         entry.records.pauses.clone_from(&known.pauses);
         entry.records.next_due = known.missed;
         entry.records.created = known.created;
         entry.remembered_success.clone_from(&known.success);
+        entry.remembered_failure.clone_from(&known.failure);
+        let has_new_schedule =
+            known.definition.as_ref().is_some_and(|known| known.schedule != entry.definition.schedule);
+        if has_new_schedule && entry.definition.infers_missed_runs() {
+            entry.record_new_schedule(now);
+        }
         let was_paused = known.pauses.iter().any(|pause| pause.during.end.is_none());
-        entry.record_pause_change(was_paused, entry.dag.is_paused, previous, now);
+        entry.record_pause_change(was_paused, entry.definition.is_paused, previous, now);
         entry
     }
 }
@@ -84,24 +114,37 @@ impl Fleet {
     /// Brings the memory up to date. `may_return` says whether to keep a pipeline that the engine no longer lists.
     pub(crate) fn remember(&mut self, may_return: impl Fn(&str) -> bool) {
         let now = self.listed_at;
-        self.memory.pipelines.retain(|id, _| may_return(id));
+        // An engine that starts can list a code location for a while before it reports that it does not load.
+        self.memory.pipelines.retain(|id, known| {
+            may_return(id)
+                || (known.definition.is_some()
+                    && now.since(*known.absent_since.get_or_insert(now)) < MIN_ABSENCE)
+        });
         for (id, entry) in &mut self.entries {
             if let Some(verdict) = entry.verdict() {
                 let lacks_creation_time = verdict.status == Status::Unknown;
                 let runs = &entry.records.runs;
                 let manual = runs.iter().rfind(|run| run.succeeded_at().is_some());
                 entry.remembered_success = runs.automatic_successes().next_back().or(manual).cloned();
+                let owed = runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
+                let failure =
+                    owed.filter(|run| run.failed_at().is_some() && Definition::is_recorded(&run.id)).last();
+                entry.remembered_failure = failure.map(|run| (run.clone(), entry.definition.retention));
                 // The pipeline has existed at least since now.
                 if lacks_creation_time {
                     entry.records.created = Some(now);
                     entry.rejudge(&self.memory.outages, now);
                 }
             }
+            let is_needed_later = entry.definition.source.is_some() || entry.definition.infers_missed_runs();
             let known = PipelineMemory {
                 pauses: entry.records.pauses.clone(),
                 missed: entry.records.next_due.filter(|due| *due <= now),
                 created: entry.records.created,
                 success: entry.remembered_success.clone(),
+                failure: entry.remembered_failure.clone(),
+                definition: is_needed_later.then(|| entry.definition.clone()),
+                absent_since: None,
             };
             self.memory.pipelines.insert(id.clone(), known);
         }

@@ -6,7 +6,10 @@
 use std::num::NonZeroU16;
 
 use super::{Entry, Fleet, entry::Knowledge};
-use quorate_engines::RequestError;
+use quorate_engines::{
+    RequestError,
+    reader::{Changes, Known},
+};
 use quorate_pipelines::Run;
 use quorate_runtime::{causes::error_chain, clock::wall_clock};
 use quorate_types::{Millis, UnixMillis};
@@ -15,6 +18,9 @@ use quorate_types::{Millis, UnixMillis};
 const CHANGE_OVERLAP: Millis = Millis::from_secs(60);
 /// The most routine reads in one poll. With a poll every 30 s, they cover 2,400 pipelines an hour.
 const MAX_ROUTINE_READS: usize = 20;
+
+/// The part of a minute's quota that allows one history in each poll. There are two polls, and each has other requests.
+const QUOTA_PER_READ: u16 = 4;
 
 impl Fleet {
     /// The budget for staying current. A poll every 30 s of 1,000 pipelines fits in it.
@@ -43,7 +49,15 @@ impl Fleet {
     }
 
     async fn read_changes(&mut self, since: UnixMillis) -> Result<(), RequestError> {
-        for (id, runs) in self.reader.read_changed_runs(since.minus(CHANGE_OVERLAP)).await? {
+        let known = Vec::from_iter(
+            self.entries().map(|entry| Known { pipeline: &entry.definition, runs: &entry.records.runs }),
+        );
+        let Changes { runs, stale } =
+            self.reader.read_changes(&known, since.minus(CHANGE_OVERLAP), self.listed_at).await?;
+        for id in stale {
+            self.entries.entry(id).and_modify(|entry| entry.is_stale = !entry.settings.ignore);
+        }
+        for (id, runs) in runs {
             if let Some(entry) = self.entries.get_mut(&id) {
                 runs.into_iter().for_each(|run| apply_change(entry, run));
             }
@@ -57,7 +71,7 @@ impl Fleet {
         let mut ids = Vec::new();
         let mut current = Vec::new();
         for (id, entry) in &mut self.entries {
-            if entry.rejudge(&self.memory.outages, now) {
+            if !entry.is_stale && entry.rejudge(&self.memory.outages, now) {
                 current.extend((!entry.settings.ignore).then_some((entry.read_at, id)));
             } else if entry.next_attempt_at() <= now {
                 ids.push(id.clone());
@@ -72,6 +86,11 @@ impl Fleet {
             if position < share || now.since(read_at) >= refresh_interval {
                 ids.push(id.clone());
             }
+        }
+        if let Some(quota) = self.reader.quota() {
+            // The others wait for later polls, so that a page never waits for the reads of many warnings.
+            ids.sort_by_cached_key(|id| self.entries[id].rank_for_reading(&self.memory.outages, now));
+            ids.truncate((quota.get() / QUOTA_PER_READ).into());
         }
         ids
     }

@@ -3,10 +3,10 @@
 //! Invariant: a pipeline that this cannot clear stays unread, so a failed or crowded request costs only time.
 
 use super::{Fleet, Progress, Stage, gather::gather};
-use quorate_engines::airflow::reader::NewestRuns;
+use quorate_engines::reader::NewestRuns;
 use quorate_runtime::clock::wall_clock;
 
-/// The number of pipelines in one request, in each round. A page has 100 runs, and a pipeline that is well usually
+/// The number of pipelines in one request, in each round. A page has 100 runs or more, and a pipeline that is well usually
 /// needs six. Later rounds take the pipelines that busier ones have crowded out.
 const GROUP_SIZES: [usize; 4] = [16, 10, 8, 4];
 /// The number of a pipeline's runs after which more of them would not clear it.
@@ -17,14 +17,14 @@ impl Fleet {
         let mut unread = Vec::from_iter(self.entries.values().filter(|entry| entry.needs_history()));
         // Pipelines that run equally often share a page evenly.
         unread.sort_by_cached_key(|entry| {
-            (entry.dag.is_paused, entry.dag.schedule.as_deref().map(frequency_key))
+            (entry.definition.is_paused, entry.definition.schedule.as_deref().map(frequency_key))
         });
-        let mut undecided = Vec::from_iter(unread.into_iter().map(|entry| entry.dag.id.clone()));
+        let mut undecided = Vec::from_iter(unread.into_iter().map(|entry| entry.definition.id.clone()));
         let total = undecided.len();
         for size in GROUP_SIZES {
             let ids = Vec::from_iter(undecided.iter().map(String::as_str));
             let now = wall_clock();
-            let reads = ids.chunks(size).map(|group| self.reader.read_newest_runs(group));
+            let reads = ids.chunks(size).map(|group| self.reader.read_newest_runs(group, now));
             let on_done = |groups: usize| {
                 let done = (total - ids.len() + groups * size).min(total);
                 progress(Progress { stage: Stage::NewestRuns, done, total });

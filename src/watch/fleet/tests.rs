@@ -10,7 +10,7 @@ use quorate_engines::{
     Endpoint, Login,
     airflow::{
         AirflowApi,
-        reader::{AirflowReader, History, translate_responses},
+        reader::{AirflowReader, translate_responses},
     },
     facts::{Cause, Component, LoadError},
 };
@@ -58,14 +58,16 @@ fn read(memory: &FleetMemory, responses: &[Value], minute: u64) -> Fleet {
     for (dag, records) in
         responses.iter().flat_map(|response| translate_responses(response.to_string().as_bytes(), now))
     {
-        let history = History { runs: records.runs, omits_owed_runs: false, period_cut_at: None };
+        let history = quorate_engines::reader::History { runs: records.runs, ..Default::default() };
         let entry = memory.recall(Entry::new(dag, &[], now), memory.listed_at, now);
-        entries.insert(entry.dag.id.clone(), entry.with_history(history, None, &memory.outages, now));
+        entries.insert(entry.definition.id.clone(), entry.with_history(history, None, &memory.outages, now));
     }
     memory.listed_at = now;
     let api = AirflowApi::new(Endpoint::new(HttpClient::new(), URL), Login::Anonymous, Duration::ZERO);
     let mut fleet = Fleet {
-        reader: AirflowReader::new(api),
+        reader: std::sync::Arc::new(AirflowReader::new(api)),
+        blockers: Ok(Vec::new()),
+        unscheduled: Ok(Vec::new()),
         overrides: Vec::new(),
         entries,
         components: Ok(Vec::new()),

@@ -24,7 +24,7 @@ pub struct PipelineExplanation {
     pub status: Status,
     pub is_paused: bool,
     pub read_at_ms: UnixMillis,
-    pub url: String,
+    pub url: Option<String>,
     pub allowance_ms: Option<Millis>,
     /// When the pipeline will be late, if no run ends. A failure warns at once.
     pub warns_at_ms: Option<UnixMillis>,
@@ -41,7 +41,7 @@ impl PipelineExplanation {
         let report = PipelineReport::new(fleet, entry);
         let mut explanation = Self {
             engine: engine.to_owned(),
-            name: entry.dag.labels.name.clone(),
+            name: entry.definition.labels.name.clone(),
             status: if is_paging { Status::Page } else { report.status.max(Status::Warning) },
             is_paused: report.is_paused,
             read_at_ms: fleet.listed_at,
@@ -64,11 +64,16 @@ impl PipelineExplanation {
         match (report.status, entry.verdict()) {
             (Status::Manual, _) => explanation.add(
                 "to change",
-                "only people or scripts start it; to expect runs, give it a tag such as quorate:every=26h",
+                &format!(
+                    "only people or scripts start it; to expect runs, give it the {}",
+                    fleet.engine().setting("every", "26h")
+                ),
             ),
             (Status::Ignored, _) => {
-                explanation
-                    .add("to change", "remove its tag quorate:ignore, or `ignore` from the watcher's file");
+                explanation.add(
+                    "to change",
+                    "remove its setting `ignore` in the engine, or `ignore` from the watcher's file",
+                );
             }
             (_, Some(verdict)) => explanation.add_outlook(fleet, entry, verdict),
             (_, None) => {}
@@ -85,7 +90,7 @@ impl PipelineExplanation {
         let allowance = verdict.norms.allowance;
         let limit = entry.settings.deadline.unwrap_or(verdict.norms.page_limit);
         self.allowance_ms = Some(allowance);
-        let schedule = entry.dag.schedule.as_deref().unwrap_or("none");
+        let schedule = entry.definition.schedule.as_deref().unwrap_or("none");
         if entry.records.runs.automatic().nth(1).is_some() {
             self.add(
                 "schedule",
@@ -124,15 +129,18 @@ impl PipelineExplanation {
         };
         self.add("pages", &pages);
         let change = format!(
-            "the tag quorate:deadline={} pages that long after a run was due; quorate:min_allowance={} warns later",
-            round_up(limit),
-            round_up(allowance.times(2)),
+            "the {} pages that long after a run was due; the {} warns later",
+            fleet.engine().setting("deadline", &round_up(limit)),
+            fleet.engine().setting("min_allowance", &round_up(allowance.times(2))),
         );
         self.add("to change", &change);
         if let Some(every) = entry.settings.every {
             self.add(
                 "",
-                &format!("quorate:every={} also pages after that long without any success", round_up(every)),
+                &format!(
+                    "the {} also pages after that long without any success",
+                    fleet.engine().setting("every", &round_up(every))
+                ),
             );
         }
     }
@@ -166,6 +174,7 @@ impl fmt::Display for PipelineExplanation {
             write!(f, "\n  {:<11}none", "last runs")?;
         }
         let now = quorate_runtime::clock::wall_clock();
-        write!(f, "\n  {:<11}{}\n  {}", "read at", format_past(self.read_at_ms, now), escape_line(&self.url))
+        write!(f, "\n  {:<11}{}", "read at", format_past(self.read_at_ms, now))?;
+        self.url.iter().try_for_each(|url| write!(f, "\n  {}", escape_line(url)))
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariants: a title has no measured value, and text that the engine's users wrote is only in `errors`, or is a name.
 
-use super::{NO_PIPELINES, list_other_load_errors, words};
+use super::{list_other_load_errors, words};
 use crate::{
     Entry, Fleet,
     config::EngineName,
@@ -12,7 +12,8 @@ use crate::{
 };
 use quorate_engines::{
     RequestError,
-    facts::{Cause, Component, LoadError},
+    facts::{Blocker, Cause, Component, LoadError},
+    reader::{Definition, EngineType},
 };
 use quorate_explain::text::{capitalize, format_date};
 use quorate_paging::{Labels, Message};
@@ -22,8 +23,6 @@ use quorate_types::{Millis, UnixMillis};
 
 /// How long a pipeline that has vanished stays a warning. Most were removed on purpose.
 const VANISHED_WARNING_TIME: Millis = Millis::from_secs(86_400);
-const WRONG_URL: &str =
-    "Check that the link is where Airflow's web interface starts, and any proxy in front of it.";
 const ONLY_WATCHES: &str = "quorate only watches, and has changed nothing.";
 
 /// Writes the messages about one engine.
@@ -38,41 +37,36 @@ impl EngineMessages<'_> {
     /// Returns every pipeline, and everything else that deserves a warning.
     pub(crate) fn observations<'a>(&self, fleet: &'a Fleet) -> Vec<Observation<'a>> {
         let mut observations = Vec::from_iter(fleet.entries().map(|entry| Observation {
-            key: self.name.pipeline_key(&entry.dag.id),
+            key: self.name.pipeline_key(&entry.definition.id),
             finding: entry.verdict().map_or(Finding::Unreadable, Finding::Judged),
-            subject: to_subject(&entry.dag.labels, self.name.qualifier()),
+            subject: to_subject(&entry.definition.labels, self.name.qualifier()),
             message: self.about_pipeline(entry, fleet),
         }));
         let mut warn = |key: &str, subject: Labels, message: Message| {
             let key = format!("warning/{}/{key}", self.name);
             observations.push(Observation { key, finding: Finding::Warning, subject, message });
         };
-        for LoadError { file, error } in list_other_load_errors(fleet) {
-            let message = Message {
-                seen: "Airflow cannot create or update the DAGs in it.".to_owned(),
-                next: "Fix the file, or delete it. Airflow's list of import errors has the whole error."
-                    .to_owned(),
-                errors: vec![error.clone()],
-                ..self.message(&format!("Airflow file {file}"), "does not load")
-            };
-            warn(&format!("file/{file}"), self.subject_named(file), message);
+        for error in list_other_load_errors(fleet) {
+            warn(
+                &format!("file/{}", error.file),
+                self.subject_named(&error.file),
+                self.about_load_error(error),
+            );
+        }
+        for blocker in fleet.blockers.iter().flatten() {
+            let (name, message) = self.about_blocker(blocker);
+            warn(&format!("blocker/{name}"), self.subject_named(name), message);
         }
         for entry in fleet.entries() {
             let Some(error) = entry.invalid_tags.first() else { continue };
             let message = Message {
                 seen: format!("{}.", capitalize(&error.to_string())),
-                next: "Correct the tag. Until then, the DAG may page at the wrong time.".to_owned(),
-                link: Some(fleet.reader.link(&entry.dag.id, None)),
-                ..self.message(
-                    &format!("Airflow DAG {}", entry.dag.labels.name),
-                    "has a tag that has no effect",
-                )
+                next: format!("Correct the tag. Until then, the {} may page at the wrong time.", self.noun()),
+                link: fleet.link(entry, None),
+                ..self.about_named(&entry.definition.labels.name, "has a tag that has no effect")
             };
-            warn(
-                &format!("tag/{}", entry.dag.id),
-                to_subject(&entry.dag.labels, self.name.qualifier()),
-                message,
-            );
+            let subject = to_subject(&entry.definition.labels, self.name.qualifier());
+            warn(&format!("tag/{}", entry.definition.id), subject, message);
         }
         for (name, since) in &fleet.memory.vanished {
             if (MIN_ABSENCE..VANISHED_WARNING_TIME).contains(&self.now.since(*since)) {
@@ -94,7 +88,9 @@ impl EngineMessages<'_> {
     /// Returns whether the subject with this key can be missing from the observations only because a query has failed.
     pub(crate) fn is_unknown(&self, fleet: &Fleet, key: &str) -> bool {
         let is_about = |kind: &str| key.starts_with(&format!("warning/{}/{kind}/", self.name));
-        fleet.load_errors.is_err() && is_about("file") || !fleet.knows_components() && is_about("component")
+        fleet.load_errors.is_err() && is_about("file")
+            || fleet.blockers.is_err() && is_about("blocker")
+            || !fleet.knows_components() && is_about("component")
     }
 
     /// Returns whether it is unknown if the component that messages call `thing` is down and needed.
@@ -104,13 +100,62 @@ impl EngineMessages<'_> {
         undecided.any(|component| self.about_component(component).thing == thing)
     }
 
+    const fn product(&self) -> &'static str {
+        self.name.engine.product()
+    }
+
+    const fn noun(&self) -> &'static str {
+        self.name.engine.pipeline()
+    }
+
+    /// Starts a message about the pipeline with this name.
+    fn about_named(&self, name: &str, state: &str) -> Message {
+        self.message(&format!("{} {} {name}", self.product(), self.noun()), state)
+    }
+
+    fn about_load_error(&self, LoadError { file, error }: &LoadError) -> Message {
+        let product = self.product();
+        let code = self.name.engine.code();
+        Message {
+            seen: format!("{product} cannot create or update the {}s in it.", self.noun()),
+            next: format!("Fix the {code}, or delete it. {product}'s web interface has the whole error."),
+            errors: vec![error.clone()],
+            ..self.message(&format!("{product} {code} {file}"), "does not load")
+        }
+    }
+
+    /// Returns the name of the run or the sensor, and the message.
+    fn about_blocker<'a>(&self, blocker: &'a Blocker) -> (&'a str, Message) {
+        let product = self.product();
+        match blocker {
+            Blocker::HeldSlot { run, pool, command } => {
+                let state = format!("is dead, and holds a slot{}", words::in_pool(pool.as_ref()));
+                let message = Message {
+                    seen: "Other work cannot use that slot.".to_owned(),
+                    next: format!("Free it with: {command}"),
+                    ..self.message(&format!("{product} run {run}"), &state)
+                };
+                (run, message)
+            }
+            Blocker::FailingSensor { name, error } => {
+                let message = Message {
+                    seen: "Its newest tick has failed.".to_owned(),
+                    next: "Read the error of that tick.".to_owned(),
+                    errors: vec![error.clone()],
+                    ..self.message(&format!("{product} sensor {name}"), "is failing")
+                };
+                (name, message)
+            }
+        }
+    }
+
     fn about_vanished(&self, name: &str, since: UnixMillis) -> Message {
         Message {
             since,
             seen: "It was removed, or its file crashes or hangs the parser. Airflow reports no error.".to_owned(),
             action: "It no longer runs, and quorate no longer watches it.".to_owned(),
             next: "If it was not removed on purpose, read the DAG processor's log. This warning ends after a day.".to_owned(),
-            ..self.message(&format!("Airflow DAG {name}"), "is no longer loaded")
+            ..self.about_named(name, "is no longer loaded")
         }
     }
 
@@ -129,28 +174,39 @@ impl EngineMessages<'_> {
         if entry.status() >= Status::Well {
             return Message::default();
         }
-        let name = &entry.dag.labels.name;
-        let mut message = self.message(&format!("Airflow DAG {name}"), state_of(entry));
-        message.link = Some(fleet.reader.link(&entry.dag.id, entry.run_to_inspect().map(|run| &*run.id)));
+        let name = &entry.definition.labels.name;
+        let noun = self.noun();
+        let product = self.product();
+        let run = entry.run_to_inspect().map(|run| &*run.id);
+        let mut message = self.about_named(name, state_of(entry));
+        message.link = fleet.link(entry, run);
         if let Knowledge::Unreadable { error, .. } = &entry.knowledge {
-            "Airflow answers, but does not return this DAG's runs. The DAG may be broken."
-                .clone_into(&mut message.seen);
-            "Look at its runs in Airflow. Then check the error, and that quorate's login may read this DAG."
-                .clone_into(&mut message.next);
+            message.seen = format!(
+                "{product} answers, but does not return this {noun}'s runs. The {noun} may be broken."
+            );
+            message.next = format!(
+                "Look at its runs in {product}. Then check the error, and that quorate's login may read this {noun}."
+            );
             message.errors.push(error.clone());
             return message;
         }
         message.since = entry.problem_start().unwrap_or(self.now);
-        let (cause, error) = split_cause(entry);
-        let expected = words::describe_expectation(entry).map(|expected| format!("expected {expected}"));
+        let (cause, error) = split_cause(entry, self.name.engine);
+        let expected = words::describe_expectation(entry, self.name.engine)
+            .map(|expected| format!("expected {expected}"));
         let parts = [words::describe_problem(entry), cause, expected].into_iter().flatten();
         message.seen = Vec::from_iter(parts.map(|part| format!("{}.", capitalize(&part)))).join(" ");
         message.errors.extend(error);
         ONLY_WATCHES.clone_into(&mut message.action);
         let is_plain =
-            name.chars().all(|character| character.is_ascii_alphanumeric() || "-_.".contains(character));
+            name.chars().all(|character| character.is_ascii_alphanumeric() || "-_./".contains(character));
         let name = if is_plain && !name.starts_with('-') { name } else { "NAME" };
-        message.next = format!("{} `quorate why {name}` shows its last runs.", next_step(entry));
+        let command =
+            fleet.command(entry, run).map(|command| format!(" `{command}` shows it.")).unwrap_or_default();
+        message.next = format!(
+            "{}{command} `quorate why {name}` shows its last runs.",
+            next_step(entry, self.name.engine)
+        );
         message
     }
 
@@ -179,45 +235,59 @@ impl EngineMessages<'_> {
     fn about_component(&self, component: &Component) -> Message {
         let last_sign = match component.last_heartbeat {
             Some(time) => format!("Its last heartbeat was at {}.", format_date(time)),
-            None => "Airflow reports it as unhealthy.".to_owned(),
+            None => format!("{} reports it as unhealthy.", self.product()),
         };
         let effect = match component {
             Component { is_scheduler: true, .. } => {
-                "No run starts. Until it is back, no DAG gets a page of its own."
+                format!("No run starts. Until it is back, no {} gets a page of its own.", self.noun())
             }
-            Component { is_needed: Some(true), .. } => "DAGs that depend on it will be late or out of date.",
-            Component { .. } => "No task waits for it now.",
+            Component { is_needed: Some(true), .. } => {
+                format!("{}s that depend on it will be late or out of date.", capitalize(self.noun()))
+            }
+            Component { .. } => "No task waits for it now.".to_owned(),
         };
         Message {
             since: component.last_heartbeat.unwrap_or(self.now).min(self.now),
             seen: format!("{last_sign} {effect}"),
             action: ONLY_WATCHES.to_owned(),
             next: format!("Read the {}'s log, and start it again.", component.name),
-            ..self.message(&format!("Airflow's {}", component.name), "is down")
+            ..self.message(&format!("{}'s {}", self.product(), component.name), "is down")
         }
     }
 
     /// Describes an engine whose pipelines cannot be listed. `cause` is absent if the requests only took too long.
     pub(crate) fn about_unreadable_engine(&self, error: String, cause: Option<&RequestError>) -> Message {
+        let engine = self.name.engine;
+        let wrong_url =
+            || format!("Check that the link is {}, and any proxy in front of it.", engine.address());
         let next = match cause {
             Some(cause) if cause.is_denied() => {
-                "Check the login that quorate uses, and that it has the role Viewer."
+                format!("Check the login that quorate uses, and that it {}.", engine.permission())
             }
             Some(RequestError::Http(HttpError::Untrusted { .. })) => {
-                "Check Airflow's certificate, and the CA that quorate is given for it."
+                format!("Check {}'s certificate, and the CA that quorate is given for it.", self.product())
             }
-            Some(RequestError::Malformed { .. }) => WRONG_URL,
-            Some(cause) if cause.status().is_some_and(|status| !status.is_server_error()) => WRONG_URL,
+            Some(RequestError::Malformed { .. }) => wrong_url(),
+            Some(cause)
+                if cause
+                    .status()
+                    .is_some_and(|status| status.is_client_error() || status.is_redirection()) =>
+            {
+                wrong_url()
+            }
             Some(_) | None => {
-                "Check that Airflow's web server and database are running, and that the link opens."
+                format!("Check that {} and database are running, and that the link opens.", engine.server())
             }
         };
         Message {
-            seen: "quorate cannot list its DAGs. Until it can, no DAG gets a page of its own.".to_owned(),
+            seen: format!(
+                "quorate cannot list its {0}s. Until it can, no {0} gets a page of its own.",
+                self.noun()
+            ),
             action: "quorate keeps trying.".to_owned(),
-            next: next.to_owned(),
+            next,
             errors: vec![error],
-            ..self.message("Airflow", "cannot be read")
+            ..self.message(self.product(), "cannot be read")
         }
     }
 
@@ -233,28 +303,33 @@ impl EngineMessages<'_> {
             ("whether its triggerer is needed", no_details.as_ref()),
             ("the state of its scheduler", fleet.components.as_ref().err()),
             ("its import errors", fleet.load_errors.as_ref().err()),
+            ("which dead runs hold slots", fleet.blockers.as_ref().err()),
             ("its newest runs", fleet.changes_error.as_ref()),
             ("its pools", pools_error),
         ];
         let (unknown, errors): (Vec<_>, Vec<_>) =
             queries.into_iter().filter_map(|(what, error)| Some((what, error?.clone()))).unzip();
         let seen = if fleet.entries.is_empty() {
-            format!("{NO_PIPELINES}.")
+            format!("{}.", words::describe_empty_engine(self.name.engine))
         } else if unknown.is_empty() {
             return None;
         } else {
             format!(
-                "quorate cannot read {}, so it can miss problems. It still judges the DAGs.",
-                unknown.join(" or ")
+                "quorate cannot read {}, so it can miss problems. It still judges the {}s.",
+                unknown.join(" or "),
+                self.noun()
             )
         };
         Some(Message {
             seen,
             action: "quorate keeps trying.".to_owned(),
-            next: "Check the log of Airflow's web server, and that quorate's login has the role Viewer."
-                .to_owned(),
+            next: format!(
+                "Check the log of {}, and that quorate's login {}.",
+                self.name.engine.server(),
+                self.name.engine.permission()
+            ),
             errors,
-            ..self.message("Airflow", "can be read only in part")
+            ..self.message(self.product(), "can be read only in part")
         })
     }
 
@@ -286,25 +361,31 @@ fn state_of(entry: &Entry) -> &'static str {
     }
 }
 
-fn next_step(entry: &Entry) -> &'static str {
+fn next_step(entry: &Entry, engine: EngineType) -> String {
+    let noun = engine.pipeline();
+    let log = if engine == EngineType::Airflow { "the failed task's log" } else { "its error" };
     match entry.run_to_inspect() {
-        _ if entry.dag.load_error.is_some() => "Fix its file.",
-        Some(run) if run.failed_at().is_some() && entry.dag.is_paused => {
-            "Open the run, and read the failed task's log. Resume the DAG once it is fixed."
+        _ if entry.definition.load_error.is_some() => format!("Fix its {}.", engine.code()),
+        Some(run) if !Definition::is_recorded(&run.id) => {
+            "Read the error of its schedule or sensor.".to_owned()
         }
-        Some(run) if run.failed_at().is_some() => "Open the run, and read the failed task's log.",
-        Some(_) => "Open the run, and see which task holds it up.",
-        None => "Open the DAG, and check its schedule and its active runs.",
+        Some(run) if run.failed_at().is_some() && entry.definition.is_paused => {
+            format!("Open the run, and read {log}. Resume the {noun} once it is fixed.")
+        }
+        Some(run) if run.failed_at().is_some() => format!("Open the run, and read {log}."),
+        Some(_) => "Open the run, and see what holds it up.".to_owned(),
+        None => format!("Open the {noun}, and check its schedule and its active runs."),
     }
 }
 
 /// Returns the cause in quorate's words, and the engine's error text, which can hold secrets.
-fn split_cause(entry: &Entry) -> (Option<String>, Option<String>) {
-    if let Some(LoadError { file, error }) = &entry.dag.load_error {
-        return (Some(format!("the file {file} has an import error")), Some(error.clone()));
+fn split_cause(entry: &Entry, engine: EngineType) -> (Option<String>, Option<String>) {
+    if let Some(LoadError { file, error }) = &entry.definition.load_error {
+        return (Some(format!("the {} {file} does not load", engine.code())), Some(error.clone()));
     }
     match &entry.cause {
         Ok(Some(Cause::TaskFailed { task, error })) => (Some(format!("task {task} failed")), error.clone()),
+        Ok(Some(Cause::Reported { summary, error })) => (Some(summary.clone()), error.clone()),
         Ok(Some(_)) => (words::describe_cause(entry), None),
         Ok(None) | Err(_) => (None, None),
     }

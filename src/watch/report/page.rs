@@ -32,6 +32,7 @@ impl Report<'_> {
                 }
             }
             @if let Some(note) = self.summary.describe_vanished() { p.notice.quiet.sentence { (note) } }
+            @if let Some(note) = self.describe_unscheduled() { p.notice.quiet.sentence { (note) } }
             footer {
                 "Read at " (date(self.summary.at_ms)) ". In each strip the newest run is on the right: "
                 span.run-strip { span.succeeded {} } " succeeded, " span.run-strip { span.failed {} } " failed, "
@@ -45,7 +46,7 @@ impl Report<'_> {
             section.card {
                 header {
                     (badge(tone(pipeline.status), status_word(pipeline.status)))
-                    h2 { a href=(pipeline.url) { (pipeline.labels.name) } }
+                    h2 { a href=[&pipeline.url] { (pipeline.labels.name) } }
                     span.actions { (self.strip(pipeline)) }
                 }
                 dl.facts {
@@ -62,7 +63,7 @@ impl Report<'_> {
         let rows = html! {
             @for pipeline in &noisiest {
                 tr {
-                    td { a href=(self.fleet.reader.link(pipeline.id, None)) { (pipeline.labels.name) } }
+                    td { a href=[self.fleet.link(pipeline.entry, None)] { (pipeline.labels.name) } }
                     td.number { (format_count(pipeline.count_sent(Notice::Page), "page")) }
                     td.number { (format_count(pipeline.count_sent(Notice::Warning), "warning")) }
                     td {
@@ -91,10 +92,10 @@ impl Report<'_> {
         };
         html! {
             tr {
-                td.wide { a href=(pipeline.url) { (pipeline.labels.name) } }
+                td.wide { a href=[&pipeline.url] { (pipeline.labels.name) } }
                 td.fit { (state) }
                 td.fit { (self.strip(pipeline)) }
-                td { (pipeline.entry.dag.schedule.as_deref().unwrap_or("none")) }
+                td { (pipeline.entry.definition.schedule.as_deref().unwrap_or("none")) }
                 td { (pipeline.labels.owners.join(", ")) }
             }
         }
@@ -108,7 +109,7 @@ impl Report<'_> {
                 @for run in runs.skip(older) {
                     // A thousand strips would otherwise add 20,000 stops for the tab key.
                     a.(state_word(run)).manual[!run.is_automatic()] tabindex="-1" title=(describe_run(run))
-                        href=(self.fleet.reader.link(pipeline.id, Some(&run.id))) {}
+                        href=[self.fleet.link(pipeline.entry, Some(&run.id))] {}
                 }
             }
         }

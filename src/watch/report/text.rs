@@ -29,7 +29,14 @@ impl fmt::Display for Report<'_> {
         let manual = self.pipelines.iter().filter(|pipeline| pipeline.status == Status::Manual);
         if let Some(names) = list_names(manual.map(|pipeline| &pipeline.labels.name)) {
             write!(f, "\nnot judged, because only people or scripts start them: {}", escape_line(&names))?;
-            write!(f, "\n  next: to expect runs from one, give it a tag such as quorate:every=26h")?;
+            write!(
+                f,
+                "\n  next: to expect runs from one, give it the {}",
+                self.fleet.engine().setting("every", "26h")
+            )?;
+        }
+        if let Some(note) = self.describe_unscheduled() {
+            write!(f, "\n{}", escape_line(&note))?;
         }
         Ok(())
     }
@@ -55,13 +62,29 @@ fn list_names<'a>(mut names: impl Iterator<Item = &'a String>) -> Option<String>
 }
 
 impl Report<'_> {
+    pub(super) fn describe_unscheduled(&self) -> Option<String> {
+        match &self.fleet.unscheduled {
+            Ok(work) if work.is_empty() => None,
+            Ok(work) => {
+                let counts = Vec::from_iter(work.iter().map(|work| format!("{}: {}", work.what, work.count)));
+                Some(format!("not judged, because they are not part of a pipeline: {}", counts.join("; ")))
+            }
+            Err(error) => {
+                Some(format!("the work that is not part of a pipeline could not be counted: {error}"))
+            }
+        }
+    }
+
     fn write_pipeline(&self, f: &mut fmt::Formatter<'_>, pipeline: &PipelineReport<'_>) -> fmt::Result {
         let summary = escape_line(pipeline.summary.as_deref().unwrap_or_default());
         writeln!(f, "{:<9}{}: {summary}", heading(pipeline.status), escape_line(&pipeline.labels.name))?;
         for (label, text) in pipeline.details(self.summary.at_ms) {
             writeln!(f, "         {label:<10}{}", escape_line(&text))?;
         }
-        writeln!(f, "         {}\n", pipeline.url)
+        if let Some(url) = &pipeline.url {
+            writeln!(f, "         {url}")?;
+        }
+        writeln!(f)
     }
 
     fn write_past(&self, f: &mut fmt::Formatter<'_>, past: &PastNotices) -> fmt::Result {

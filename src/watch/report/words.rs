@@ -3,7 +3,10 @@
 //! Invariant: no sentence needs the terms of spec/pipelines.md.
 
 use crate::{Entry, fleet::entry::Knowledge};
-use quorate_engines::facts::{Cause, LoadError};
+use quorate_engines::{
+    facts::{Blocker, Cause, LoadError},
+    reader::EngineType,
+};
 use quorate_explain::text::{format_count, format_date, format_elapsed};
 use quorate_pipelines::{Debt, Reason, Status, Verdict};
 
@@ -51,7 +54,7 @@ fn describe_debt(debt: &Debt, is_lower_bound: bool) -> String {
 }
 
 /// Says what would have been normal, and when a warning becomes a page.
-pub(super) fn describe_expectation(entry: &Entry) -> Option<String> {
+pub(super) fn describe_expectation(entry: &Entry, engine: EngineType) -> Option<String> {
     let verdict = entry.verdict()?;
     let allowance = verdict.norms.allowance;
     let allowance =
@@ -66,7 +69,10 @@ pub(super) fn describe_expectation(entry: &Entry) -> Option<String> {
         Reason::NotLoading => "that the engine can start new runs".to_owned(),
         Reason::Failed | Reason::Late | Reason::Stuck => format!("that each run succeeds within {allowance}"),
         Reason::Flaky => "that most runs succeed".to_owned(),
-        Reason::Idle => "regular runs; if it is finished, pause it or tag it quorate:ignore".to_owned(),
+        Reason::Idle => format!(
+            "regular runs; if it is finished, pause it or give it the {}",
+            engine.setting("ignore", "true")
+        ),
     };
     Some(expected + &describe_outlook(verdict))
 }
@@ -101,7 +107,35 @@ pub(super) fn describe_cause(entry: &Entry) -> Option<String> {
         }
         Cause::PoolFull { task, pool } => format!("task {task} waits for the pool {pool}, which is full"),
         Cause::BlockedByRun(run) => format!("the run {run} has not ended, and no other may be active"),
+        Cause::Reported { summary, error: Some(error) } => format!("{summary}: {error}"),
+        Cause::Reported { summary, error: None } => summary.clone(),
     })
+}
+
+pub(super) fn describe_blocker(blocker: &Blocker) -> String {
+    match blocker {
+        Blocker::HeldSlot { run, pool, command } => {
+            format!(
+                "the run {run} is dead, and holds a slot{}; to free it: {command}",
+                in_pool(pool.as_ref())
+            )
+        }
+        Blocker::FailingSensor { name, error } => format!("the sensor {name} fails: {error}"),
+    }
+}
+
+pub(super) fn in_pool(pool: Option<&String>) -> String {
+    pool.map(|pool| format!(" in the pool {pool}")).unwrap_or_default()
+}
+
+pub(super) fn describe_empty_engine(engine: EngineType) -> String {
+    let place = match engine {
+        EngineType::Airflow => "that it can load; check its DAG directory",
+        EngineType::Dagster => "with a schedule or sensor; check its code locations",
+        EngineType::Prefect => "at all; check the URL",
+        EngineType::Temporal | EngineType::Kubernetes | EngineType::Argo => "at all; check the namespace",
+    };
+    format!("{} lists no {}s {place}, and this login's permissions", engine.product(), engine.pipeline())
 }
 
 pub(super) fn describe_load_error(LoadError { file, error }: &LoadError) -> String {

@@ -16,8 +16,8 @@ use crate::{
     report::EngineMessages,
 };
 use quorate_engines::{
-    Endpoint, Login, RequestError,
-    airflow::{AirflowApi, reader::AirflowReader},
+    RequestError,
+    reader::{Connector, Purpose, Reader},
 };
 use quorate_paging::Message;
 use quorate_pipelines::Override;
@@ -37,11 +37,10 @@ const POOLS_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug)]
 pub(super) struct EngineReader {
-    endpoint: Endpoint,
-    login: Login,
+    connector: Connector,
     overrides: Vec<Override>,
     /// It is kept through failures, because it limits the attempts with a wrong password.
-    api: Option<AirflowApi>,
+    reader: Option<Arc<dyn Reader>>,
     current: Snapshot,
     has_awaited_retry: bool,
 }
@@ -49,14 +48,14 @@ pub(super) struct EngineReader {
 impl EngineReader {
     pub(super) fn new(
         name: EngineName,
-        endpoint: Endpoint,
-        login: Login,
+        connector: Connector,
         overrides: Vec<Override>,
         memory: EngineMemory,
     ) -> Self {
-        let memory = EngineMemory { url: endpoint.url.clone(), ..memory };
+        let namespace = connector.namespace().map(str::to_owned);
+        let memory = EngineMemory { url: connector.url().to_owned(), namespace, ..memory };
         let current = Snapshot { name, memory, fleet: None, pools: Vec::new(), latest: LatestRead::None };
-        Self { endpoint, login, overrides, api: None, current, has_awaited_retry: false }
+        Self { connector, overrides, reader: None, current, has_awaited_retry: false }
     }
 
     pub(super) fn snapshot(&self) -> Arc<Snapshot> {
@@ -81,29 +80,32 @@ impl EngineReader {
             return fleet.poll(Fleet::REFRESH_INTERVAL).await;
         }
         self.current.fleet = None;
-        let api = if let Some(api) = &self.api {
-            api.clone()
+        let reader = if let Some(reader) = &self.reader {
+            Arc::clone(reader)
         } else {
-            let (api, version) = AirflowApi::detect(self.endpoint.clone(), self.login.clone()).await?;
-            tracing::info!(target: LOG_TARGET, engine = %self.current.name, "reading Airflow {version} at {}", self.endpoint.url);
-            self.api.insert(api).clone()
+            let (reader, product) = self.connector.connect(Purpose::Watch).await?;
+            tracing::info!(target: LOG_TARGET, engine = %self.current.name, "reading {product} at {}", self.connector.url());
+            Arc::clone(self.reader.insert(reader))
         };
-        api.set_budget(None).await;
-        let reader = AirflowReader::new(api.clone());
+        reader.set_budget(reader.quota()).await;
+        // Within a quota, the routine reads fetch the recent runs of the pipelines that are well.
+        let depth = if reader.quota().is_some() { Depth::Problems } else { Depth::RecentRuns };
         let memory = self.current.memory.fleet.clone();
-        let fleet = Fleet::resume(reader, self.overrides.clone(), memory, Depth::RecentRuns, &|_| ()).await?;
+        let fleet =
+            Fleet::resume(Arc::clone(&reader), self.overrides.clone(), memory, depth, &|_| ()).await?;
         self.current.fleet = Some(fleet);
-        api.set_budget(Some(MAX_REQUESTS_PER_MINUTE)).await;
+        reader.set_budget(reader.quota().or(Some(MAX_REQUESTS_PER_MINUTE))).await;
         Ok(())
     }
 
     /// Reads the causes and the pools. Returns why the pools could not be read, if so.
     async fn read_details(&mut self) -> Option<String> {
         let fleet = self.current.fleet.as_mut()?;
-        let reader = fleet.reader.clone();
-        let unpaused = fleet.entries().filter(|entry| !entry.dag.is_paused);
-        let unpaused = BTreeSet::from_iter(unpaused.map(|entry| entry.dag.id.clone()));
-        let pools = reader.read_pools(|id| unpaused.contains(id), fleet.listed_at);
+        let reader = Arc::clone(&fleet.reader);
+        let unpaused = fleet.entries().filter(|entry| !entry.definition.is_paused);
+        let unpaused = BTreeSet::from_iter(unpaused.map(|entry| entry.definition.id.clone()));
+        let can_run = |id: &str| unpaused.contains(id);
+        let pools = reader.read_pools(&can_run, fleet.listed_at);
         let (pools, ()) = tokio::join!(tokio::time::timeout(POOLS_TIMEOUT, pools), fleet.refresh_causes());
         self.current.pools.clear();
         match pools {
@@ -159,8 +161,9 @@ impl EngineReader {
     /// Records a read that began at `started`, and could not list the pipelines. Without a `cause`, it took too long.
     fn record_failure(&mut self, cause: Option<&RequestError>, started: UnixMillis) -> Endings {
         let Snapshot { name, fleet, memory, latest, .. } = &mut self.current;
-        let too_slow =
-            || format!("reading its DAGs and their runs took over {} minutes", READ_TIMEOUT.as_secs() / 60);
+        let too_slow = || {
+            format!("reading its pipelines and their runs took over {} minutes", READ_TIMEOUT.as_secs() / 60)
+        };
         let error = cause.map_or_else(too_slow, |cause| error_chain(cause));
         let message = EngineMessages { name, url: &memory.url, now: started }
             .about_unreadable_engine(error.clone(), cause);
@@ -175,7 +178,7 @@ impl EngineReader {
         memory.fleet.record_outage(started, now);
         // An upgrade from Airflow 2 to 3 removes the routes.
         if matches!(cause.and_then(RequestError::status).map(u16::from), Some(404 | 405 | 410)) {
-            self.api = None;
+            self.reader = None;
             *fleet = None;
         }
         memory.incidents.observe_engine(name, EngineState::Unreadable(message), now)

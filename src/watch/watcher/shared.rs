@@ -145,7 +145,7 @@ impl SharedState {
             let mut pipelines = Vec::new();
             for engine in engines {
                 let entries = engine.fleet.iter().flat_map(Fleet::entries);
-                pipelines.extend(entries.map(|entry| (&engine.name, &entry.dag.labels)));
+                pipelines.extend(entries.map(|entry| (&engine.name, &entry.definition.labels)));
             }
             notes.extend(list_unmatched_tables(&self.overrides, &pipelines));
             notes.extend(list_unmatched_routes(&self.routes, &subjects));
@@ -160,8 +160,10 @@ impl SharedState {
         for engine in self.engines() {
             let Some(fleet) = &engine.fleet else { continue };
             let own_name = name.strip_prefix(&format!("{}/", engine.name)).unwrap_or(name);
-            for entry in fleet.entries().filter(|entry| [name, own_name].contains(&&*entry.dag.labels.name)) {
-                let key = engine.name.pipeline_key(&entry.dag.id);
+            for entry in
+                fleet.entries().filter(|entry| [name, own_name].contains(&&*entry.definition.labels.name))
+            {
+                let key = engine.name.pipeline_key(&entry.definition.id);
                 let is_paging = engine.is_paging(entry);
                 let mut explanation =
                     PipelineExplanation::new(&engine.name.to_string(), fleet, entry, is_paging);

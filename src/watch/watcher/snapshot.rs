@@ -42,7 +42,7 @@ impl Snapshot {
     }
 
     pub(super) fn is_paging(&self, entry: &Entry) -> bool {
-        self.memory.incidents.is_paging(&self.name.pipeline_key(&entry.dag.id))
+        self.memory.incidents.is_paging(&self.name.pipeline_key(&entry.definition.id))
     }
 
     pub(super) fn gauges(&self) -> Vec<Gauge> {
@@ -60,7 +60,7 @@ impl Snapshot {
     /// Returns everything in this engine that a route or a silence can select.
     pub(super) fn subjects(&self) -> impl Iterator<Item = Labels> {
         let entries = self.fleet.iter().flat_map(Fleet::entries);
-        let pipelines = entries.map(|entry| to_subject(&entry.dag.labels, self.name.qualifier()));
+        let pipelines = entries.map(|entry| to_subject(&entry.definition.labels, self.name.qualifier()));
         let others = self.incidents().into_iter().flat_map(|incident| incident.subjects);
         pipelines.chain(others).chain([Labels::named(self.name.to_string())])
     }

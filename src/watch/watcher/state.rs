@@ -12,8 +12,9 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{LOG_TARGET, StartError};
-use crate::{config::EngineSettings, fleet::FleetMemory, incidents::Incidents};
+use crate::{config::EngineName, fleet::FleetMemory, incidents::Incidents};
 use quorate_disk::FileLock;
+use quorate_engines::reader::Connector;
 use quorate_pager::{STATE_FILE, StateFile, host_name};
 use quorate_types::Digest;
 
@@ -27,13 +28,14 @@ pub(super) struct WatchState {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct EngineMemory {
     pub(super) url: String,
+    pub(super) namespace: Option<String>,
     pub(super) fleet: FleetMemory,
     pub(super) incidents: Incidents,
 }
 
 impl WatchState {
     /// Reads the state of these engines, and logs for which of them there is none.
-    pub(super) fn read(directory: &Path, engines: &[EngineSettings]) -> (StateFile, Self) {
+    pub(super) fn read(directory: &Path, engines: &[(EngineName, Connector)]) -> (StateFile, Self) {
         let file = StateFile::read(directory);
         let path = directory.join(STATE_FILE);
         let Some(mut state) = file.sender_state::<Self>() else {
@@ -42,15 +44,18 @@ impl WatchState {
                 "no usable state was found, so this is a first start: one summary will list what is already broken; \
                  resolve any pages of an earlier watcher by hand"
             );
-            let first_url = engines.first().map(|engine| &engine.access.url);
+            let first_url = engines.first().map(|(_, connector)| connector.url());
             let identity = format!("{:?} {} {first_url:?}", host_name(), path.display());
             let sender_id = format!("quorate/watch/{:.8}", Digest::of(identity.as_bytes()).to_string());
             return (file, Self { sender_id, engines: BTreeMap::new() });
         };
-        for EngineSettings { name, access } in engines {
+        for (name, connector) in engines {
             let name = name.to_string();
-            if state.engines.get(&name).is_none_or(|memory| memory.url != access.url) {
-                tracing::info!(target: LOG_TARGET, engine = name, "this engine or its URL is new, so one summary will list what is already broken");
+            let is_same = |memory: &EngineMemory| {
+                memory.url == connector.url() && memory.namespace.as_deref() == connector.namespace()
+            };
+            if !state.engines.get(&name).is_some_and(is_same) {
+                tracing::info!(target: LOG_TARGET, engine = name, "this engine, its URL or its namespace is new, so one summary will list what is already broken");
                 state.engines.remove(&name);
             }
         }

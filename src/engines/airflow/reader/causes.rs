@@ -7,9 +7,7 @@ use std::time::Duration;
 use axum::http::StatusCode;
 
 use super::{
-    AirflowReader,
-    dag::Dag,
-    logs,
+    AirflowReader, logs,
     wire::{Pool, TaskInstance},
 };
 use crate::{
@@ -19,7 +17,7 @@ use crate::{
     facts::{Cause, bounded_text},
     percent_encode_value,
 };
-use quorate_pipelines::{Run, Runs};
+use quorate_pipelines::Run;
 use quorate_runtime::http::client::ResponseLimits;
 
 /// Airflow cannot send only the end of a log. A larger or slower one is not worth delaying the report for.
@@ -30,21 +28,9 @@ const UNFINISHED_STATES: [&str; 6] =
     ["scheduled", "queued", "running", "deferred", "up_for_reschedule", "up_for_retry"];
 
 impl AirflowReader {
-    /// Returns the cause of a DAG's problem, if Airflow shows one. `run` is the run that the problem is about.
-    pub async fn find_cause(
-        &self,
-        dag: &Dag,
-        runs: &Runs,
-        run: Option<&Run>,
-    ) -> Result<Option<Cause>, RequestError> {
-        if let Some(error) = &dag.load_error {
-            return Ok(Some(Cause::LoadError(error.clone())));
-        }
-        let Some(run) = run else {
-            return Ok(dag.blocking_run(runs).map(|run| Cause::BlockedByRun(bounded_text(&run.id))));
-        };
+    pub(super) async fn explain_run(&self, dag_id: &str, run: &Run) -> Result<Option<Cause>, RequestError> {
         let tasks =
-            format!("{}/dagRuns/{}/taskInstances", self.dag_path(&dag.id), percent_encode_value(&run.id));
+            format!("{}/dagRuns/{}/taskInstances", self.dag_path(dag_id), percent_encode_value(&run.id));
         if run.failed_at().is_some() {
             self.explain_failure(&tasks).await.map(Some)
         } else {

@@ -6,73 +6,47 @@ use std::{collections::BTreeMap, num::NonZeroU16};
 
 use super::{
     schedule::{KnownDueTimes, first_due_after, format_interval},
-    wire::{ImportError, ListedDag, Time},
+    wire::{ImportError, ListedDag},
 };
 use crate::{
     RequestError,
     facts::{LoadError, bounded_text},
+    reader::{Definition, DueTimes, Listing, bounded_labels, time::Time},
 };
-use quorate_pipelines::{Labels, Pipeline, Run, RunState, Runs, Trigger};
+use quorate_pipelines::{Labels, Pipeline, Run};
 use quorate_types::{Millis, UnixMillis};
 
-/// The most owners or tags to keep for one DAG.
-const MAX_LABELS: usize = 100;
 /// The longest time between the stored parse times of two successive DAGs of one parse. Airflow parses a file every 30 s.
 const SAME_PARSE: Millis = Millis::from_secs(10);
 /// How long a DAG that Airflow has stopped loading is still named.
 const RECENTLY_LOADED: Millis = Millis::from_secs(30 * 86_400);
 
-#[derive(Debug)]
-pub struct DagList {
-    pub dags: Vec<Dag>,
-    /// The names of scheduled DAGs that Airflow has recently stopped loading without an error.
-    pub vanished: Vec<String>,
-    /// The files that Airflow cannot load, including those from which it has never loaded a DAG.
-    pub load_errors: Result<Vec<LoadError>, RequestError>,
-}
-
-#[derive(Clone, Debug)]
-pub struct Dag {
-    pub id: String,
-    pub labels: Labels,
-    pub is_paused: bool,
-    /// The schedule or the events, in Airflow's words.
-    pub schedule: Option<String>,
-    pub load_error: Option<LoadError>,
-    max_active_runs: Option<usize>,
-    failure_limit: Option<NonZeroU16>,
-    /// The time of the next run, as Airflow names it.
-    pub next_run: Option<UnixMillis>,
-}
-
-impl DagList {
-    pub(super) fn new(
-        listed: Vec<ListedDag>,
-        errors: Result<Vec<ImportError>, RequestError>,
-        now: UnixMillis,
-    ) -> Self {
-        let last_parses = find_last_parses(&listed);
-        let mut dags = Vec::new();
-        let mut vanished = Vec::new();
-        for dag in listed {
-            let load_error = find_load_error(&dag, errors.as_deref().ok());
-            let is_stale = dag.is_stale == Some(true) || dag.is_active == Some(false);
-            let was_recently_loaded = dag.last_parsed_time >= Some(Time(now.minus(RECENTLY_LOADED)));
-            // An error marks every DAG that its file ever had, also one that was removed from it earlier. If the file's
-            // other DAGs still load, as beside one with a cycle, the error names the broken one.
-            let is_broken = load_error.as_ref().is_some_and(|LoadError { error, .. }| {
-                dag.last_parsed_time >= last_parses.get(&dag.fileloc).copied()
-                    || names_dag(error, &dag.dag_id)
-            });
-            let dag = Dag::new(dag, load_error);
-            if !is_stale || is_broken {
-                dags.push(dag);
-            } else if dag.schedule.is_some() && !dag.is_paused && was_recently_loaded {
-                vanished.push(dag.labels.name);
-            }
+pub(super) fn to_listing(
+    listed: Vec<ListedDag>,
+    errors: Result<Vec<ImportError>, RequestError>,
+    now: UnixMillis,
+) -> Listing {
+    let last_parses = find_last_parses(&listed);
+    let mut dags = Vec::new();
+    let mut vanished = Vec::new();
+    for dag in listed {
+        let load_error = find_load_error(&dag, errors.as_deref().ok());
+        let is_stale = dag.is_stale == Some(true) || dag.is_active == Some(false);
+        let was_recently_loaded = dag.last_parsed_time >= Some(Time(now.minus(RECENTLY_LOADED)));
+        // An error marks every DAG that its file ever had, also one that was removed from it earlier. If the file's
+        // other DAGs still load, as beside one with a cycle, the error names the broken one.
+        let is_broken = load_error.as_ref().is_some_and(|LoadError { error, .. }| {
+            dag.last_parsed_time >= last_parses.get(&dag.fileloc).copied() || names_dag(error, &dag.dag_id)
+        });
+        let dag = to_definition(dag, load_error);
+        if !is_stale || is_broken {
+            dags.push(dag);
+        } else if dag.schedule.is_some() && !dag.is_paused && was_recently_loaded {
+            vanished.push(dag.labels.name);
         }
-        Self { dags, vanished, load_errors: errors.map(|errors| errors.iter().map(to_load_error).collect()) }
     }
+    let load_errors = errors.map(|errors| errors.iter().map(to_load_error).collect());
+    Listing { vanished, load_errors, ..Listing::of(dags) }
 }
 
 /// Returns for each file when Airflow stored the first DAG of its latest parse. Storing thousands of DAGs takes a while.
@@ -128,82 +102,50 @@ fn to_load_error(error: &ImportError) -> LoadError {
     LoadError { file: bounded_text(&error.filename), error: bounded_text(last_line.unwrap_or_default()) }
 }
 
-impl Dag {
-    fn new(listed: ListedDag, load_error: Option<LoadError>) -> Self {
-        let bounded = |texts: Vec<String>| {
-            texts
-                .iter()
-                .filter(|text| !text.is_empty())
-                .take(MAX_LABELS)
-                .map(|text| bounded_text(text))
-                .collect()
-        };
-        let interval = listed.schedule_interval.map(|interval| {
-            interval
-                .value
-                .unwrap_or_else(|| format_interval(interval.days.unwrap_or(0), interval.seconds.unwrap_or(0)))
-        });
-        let schedule = listed.timetable_summary.or(interval).filter(|summary| summary != "None");
-        let failure_limit =
-            listed.max_consecutive_failed_dag_runs.and_then(|limit| u16::try_from(limit).ok());
-        Self {
-            labels: Labels {
-                name: bounded_text(&listed.dag_id),
-                owners: bounded(listed.owners),
-                tags: bounded(listed.tags.into_iter().map(|tag| tag.name).collect()),
-            },
-            id: listed.dag_id,
-            is_paused: listed.is_paused == Some(true),
-            schedule: schedule.as_deref().map(bounded_text),
-            load_error,
-            max_active_runs: listed.max_active_runs.and_then(|limit| limit.try_into().ok()),
-            failure_limit: failure_limit.and_then(NonZeroU16::new),
-            // Some versions erase the first time while `max_active_runs` are open, and keep the second.
-            next_run: listed
-                .next_dagrun_run_after
-                .or(listed.next_dagrun_data_interval_end)
-                .map(|time| time.0),
-        }
-    }
-
-    /// Copies what Airflow says about the DAG into its records. Their runs must have been read after the DAG.
-    pub fn describe(&self, records: &mut Pipeline, now: UnixMillis) {
-        records.has_own_trigger = self.schedule.is_some();
-        records.failure_limit = self.failure_limit;
-        records.has_load_error = self.load_error.is_some();
-        records.next_due = self.next_due(records, now);
-    }
-
-    /// Returns the earliest time that is known to have been due without a run, or else the next one.
-    fn next_due(&self, records: &Pipeline, now: UnixMillis) -> Option<UnixMillis> {
-        let next_run = self.next_run?;
-        let last_due = records.runs.iter().rfind(|run| run.trigger == Trigger::Schedule).map(|run| run.due);
-        if last_due >= Some(next_run) {
-            return None; // Airflow has created that run, and has not yet worked out the next.
-        }
-        // Airflow changes the time only when it loads the DAG.
-        if next_run > now || self.is_paused || self.load_error.is_some() {
-            return Some(next_run);
-        }
-        // Without catch-up, Airflow moves the time forward while it creates no run, and forgets those that it missed.
-        let named_earlier = records.next_due.filter(|due| Some(*due) > last_due);
-        let blocked_since = self.blocking_run(&records.runs).map(Run::ready_since);
-        let known = KnownDueTimes { last_run: last_due, next_run };
-        let schedule = self.schedule.as_deref().unwrap_or_default();
-        let first_skipped =
-            last_due.max(blocked_since).and_then(|start| first_due_after(schedule, known, start));
-        [Some(next_run), named_earlier, first_skipped].into_iter().flatten().min()
-    }
-
-    /// Returns the open run with which the DAG reached its limit of active runs, if it has.
-    #[must_use]
-    pub fn blocking_run<'a>(&self, runs: &'a Runs) -> Option<&'a Run> {
-        let mut open = Vec::from_iter(open_runs(runs));
-        open.sort_by_key(|run| run.ready_since());
-        open.get(self.max_active_runs?.checked_sub(1)?).copied()
+fn to_definition(listed: ListedDag, load_error: Option<LoadError>) -> Definition {
+    let interval = listed.schedule_interval.map(|interval| {
+        interval
+            .value
+            .unwrap_or_else(|| format_interval(interval.days.unwrap_or(0), interval.seconds.unwrap_or(0)))
+    });
+    let schedule = listed.timetable_summary.or(interval).filter(|summary| summary != "None");
+    let failure_limit = listed.max_consecutive_failed_dag_runs.and_then(|limit| u16::try_from(limit).ok());
+    // Some versions erase the first time while `max_active_runs` are open, and keep the second.
+    let next_run = listed.next_dagrun_run_after.or(listed.next_dagrun_data_interval_end);
+    Definition {
+        labels: Labels {
+            name: bounded_text(&listed.dag_id),
+            owners: bounded_labels(listed.owners),
+            tags: bounded_labels(listed.tags.into_iter().map(|tag| tag.name)),
+        },
+        id: listed.dag_id,
+        is_paused: listed.is_paused == Some(true),
+        schedule: schedule.as_deref().map(bounded_text),
+        load_error,
+        max_active_runs: listed.max_active_runs.and_then(|limit| limit.try_into().ok()),
+        failure_limit: failure_limit.and_then(NonZeroU16::new),
+        due_times: next_run.map_or(DueTimes::Unknown, |time| DueTimes::Moving(time.0)),
+        ..Definition::default()
     }
 }
 
-pub(super) fn open_runs(runs: &Runs) -> impl Iterator<Item = &Run> {
-    runs.iter().filter(|run| run.state == RunState::Open)
+/// Returns the earliest time that is known to have been due without a run, or else `next_run`, which Airflow names.
+pub(crate) fn find_next_due(
+    dag: &Definition,
+    records: &Pipeline,
+    last_due: Option<UnixMillis>,
+    next_run: UnixMillis,
+    now: UnixMillis,
+) -> UnixMillis {
+    // Airflow changes the time only when it loads the DAG.
+    if next_run > now || dag.is_paused || dag.load_error.is_some() {
+        return next_run;
+    }
+    // Without catch-up, Airflow moves the time forward while it creates no run, and forgets those that it missed.
+    let named_earlier = records.next_due.filter(|due| Some(*due) > last_due);
+    let blocked_since = dag.blocking_run(&records.runs).map(Run::ready_since);
+    let known = KnownDueTimes { last_run: last_due, next_run };
+    let schedule = dag.schedule.as_deref().unwrap_or_default();
+    let first_skipped = last_due.max(blocked_since).and_then(|start| first_due_after(schedule, known, start));
+    named_earlier.into_iter().chain(first_skipped).fold(next_run, UnixMillis::min)
 }

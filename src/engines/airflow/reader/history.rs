@@ -4,18 +4,14 @@
 
 use std::collections::BTreeMap;
 
-use super::{
-    AirflowReader, OPEN_STATES,
-    dag::{Dag, open_runs},
-    query_time,
-    wire::DagRun,
-};
+use super::{AirflowReader, OPEN_STATES, query_time, wire::DagRun};
 use crate::{
     RequestError,
     airflow::{Page, page_path},
     connection::Request,
+    reader::{Definition, History},
 };
-use quorate_pipelines::{Runs, SUCCESSES_NEEDED, Trigger};
+use quorate_pipelines::{RunState, Runs, SUCCESSES_NEEDED, Trigger};
 use quorate_types::{Millis, UnixMillis};
 
 /// The most runs to search for automatic ones. Only a DAG that scripts start all day has so many manual runs in between.
@@ -26,19 +22,10 @@ const MAX_PERIOD_RUNS: usize = 50_000;
 const SHORTEST_NOTICED_WAIT: Millis = Millis::from_secs(5 * 60);
 const LONGEST_NOTICED_WAIT: Millis = Millis::from_secs(30 * 86_400);
 
-#[derive(Debug)]
-pub struct History {
-    pub runs: Runs,
-    /// Whether runs since the newest automatic success were left out. The oldest and the newest of them never are.
-    pub omits_owed_runs: bool,
-    /// The due time of the oldest run that was read, if the requested period had too many.
-    pub period_cut_at: Option<UnixMillis>,
-}
-
 /// The runs of one DAG that have been read so far.
 struct Reading<'a> {
     reader: &'a AirflowReader,
-    dag: &'a Dag,
+    dag: &'a Definition,
     runs: BTreeMap<String, DagRun>,
 }
 
@@ -51,11 +38,9 @@ enum Stop {
 }
 
 impl AirflowReader {
-    /// Reads the runs that decide a DAG's verdicts from `since` until `now`. `known` has the runs from earlier reads,
-    /// including all open ones, or is `None` if those could not be listed.
-    pub async fn read_history(
+    pub(super) async fn read_dag_history(
         &self,
-        dag: &Dag,
+        dag: &Definition,
         known: Option<&Runs>,
         since: Option<UnixMillis>,
         now: UnixMillis,
@@ -76,8 +61,9 @@ impl AirflowReader {
             _ if has_automatic_runs => omits_owed_runs = reading.read_older_runs(oldest, start).await?,
             Stop::Enough | Stop::Limit => reading.read_last_manual_success(start).await?,
         }
-        let may_have_older_open_runs =
-            known.is_none_or(|known| open_runs(known).any(|run| !reading.runs.contains_key(&run.id)));
+        let may_have_older_open_runs = known.is_none_or(|known| {
+            known.iter().any(|run| run.state == RunState::Open && !reading.runs.contains_key(&run.id))
+        });
         if stop != Stop::EndOfList && may_have_older_open_runs {
             reading.read_pages(&format!("order_by=id&{OPEN_STATES}"), MAX_SEARCHED_RUNS, |_| false).await?;
         }
@@ -87,7 +73,7 @@ impl AirflowReader {
             run.queued = queue_times.get(&run.id).copied().unwrap_or(run.queued);
         }
         let period_cut_at = (stop == Stop::Limit && oldest > start).then_some(oldest);
-        Ok(History { runs: runs.into(), omits_owed_runs, period_cut_at })
+        Ok(History { runs: runs.into(), omits_owed_runs, period_cut_at, planned: None })
     }
 }
 

@@ -35,8 +35,7 @@ struct WaitingTask {
 }
 
 impl AirflowReader {
-    /// Returns every pool. `can_run` says whether the DAG with an ID may start tasks.
-    pub async fn read_pools(
+    pub(super) async fn list_pools(
         &self,
         can_run: impl Fn(&str) -> bool,
         now: UnixMillis,

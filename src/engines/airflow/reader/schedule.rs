@@ -4,8 +4,9 @@
 //! result is the latest of theirs, so an unchanged schedule was due by then, or within an hour if the clocks have changed.
 
 use croner::{Cron, parser::CronParser};
-use jiff::{Timestamp, civil::DateTime, tz::Offset};
+use jiff::{civil::DateTime, tz::Offset};
 
+use crate::reader::time::to_timestamp;
 use quorate_types::{Millis, UnixMillis};
 
 /// The offsets of all time zones from UTC, in quarters of an hour.
@@ -83,7 +84,7 @@ fn parse_cron(schedule: &str) -> Option<Cron> {
 }
 
 fn to_local(offset: Offset, time: UnixMillis) -> Option<DateTime> {
-    Some(offset.to_datetime(Timestamp::from_millisecond(time.as_millis().try_into().ok()?).ok()?))
+    Some(offset.to_datetime(to_timestamp(time)?))
 }
 
 fn next_due(cron: &Cron, offset: Offset, after: UnixMillis) -> Option<UnixMillis> {
@@ -112,7 +113,9 @@ fn parse_interval(text: &str) -> Option<Millis> {
 
 #[cfg(test)]
 mod tests {
-    use super::{KnownDueTimes, Timestamp, UnixMillis, first_due_after, format_interval};
+    use jiff::Timestamp;
+
+    use super::{KnownDueTimes, UnixMillis, first_due_after, format_interval};
 
     /// Parses a day and time in March 2026, whose 2nd is a Monday. New York changes its clocks on the 8th.
     fn march(text: &str) -> UnixMillis {

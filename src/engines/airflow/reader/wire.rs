@@ -2,14 +2,12 @@
 //!
 //! Invariant: a value that a later Airflow adds, such as a new run type, does not make a response unreadable.
 
-use serde::{Deserialize, Deserializer, de::Error as _};
+use serde::Deserialize;
 
 use crate::facts::Component;
+use crate::reader::time::Time;
 use quorate_pipelines::{Run, RunState, Trigger};
 use quorate_types::{UnixMillis, null_as_empty};
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Time(pub(super) UnixMillis);
 
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct ListedDag {
@@ -188,18 +186,5 @@ impl Health {
             })
         };
         reported.into_iter().filter_map(to_component).collect()
-    }
-}
-
-impl<'de> Deserialize<'de> for Time {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        let time = match text.parse::<jiff::Timestamp>() {
-            Ok(time) => time,
-            // Python's last date, which people use for "never", is just outside the library's range.
-            Err(_) if text.starts_with("9999-") => jiff::Timestamp::MAX,
-            Err(error) => return Err(D::Error::custom(error)),
-        };
-        Ok(Self(UnixMillis::new(time.as_millisecond().try_into().unwrap_or(0))))
     }
 }

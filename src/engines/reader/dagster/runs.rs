@@ -1,0 +1,326 @@
+//! Reads Dagster's runs, and joins each retry to the run that it repeats.
+//!
+//! Invariant: a run has the ID, the trigger and the due time of its first attempt, and the state of its last.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{DagsterReader, ERROR_FIELDS, Names, PythonError, Tag};
+use crate::{
+    RequestError,
+    facts::{Cause, bounded_text},
+    http::MAX_PAGES,
+    reader::{
+        Changes, Definition, History, Known,
+        history::{RunPages, Selection, read_history},
+        time::{from_seconds, to_seconds},
+    },
+};
+use quorate_pipelines::{Run, RunState, Runs, Trigger};
+use quorate_types::UnixMillis;
+
+const PAGE_SIZE: usize = 100;
+const RUN_FIELDS: &str = "runId rootRunId jobName status creationTime endTime updateTime tags { key value }
+    origin: repositoryOrigin { repository: repositoryName location: repositoryLocationName }";
+const OPEN_STATUSES: [&str; 6] = ["QUEUED", "NOT_STARTED", "MANAGED", "STARTING", "STARTED", "CANCELING"];
+const SCHEDULE_TAG: &str = "dagster/schedule_name";
+const SENSOR_TAG: &str = "dagster/sensor_name";
+/// The job of all assets. Its manual runs say nothing about the assets of one schedule.
+const ALL_ASSETS_JOB: &str = "__ASSET_JOB";
+
+/// One attempt at a run.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Attempt {
+    pub(super) run_id: String,
+    root_run_id: Option<String>,
+    job_name: String,
+    status: String,
+    creation_time: f64,
+    end_time: Option<f64>,
+    update_time: Option<f64>,
+    tags: Vec<Tag>,
+    origin: Option<Origin>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+struct Origin {
+    repository: String,
+    location: String,
+}
+
+#[derive(Deserialize)]
+struct RunsData {
+    runs: Results,
+}
+
+#[derive(Deserialize)]
+struct Results {
+    results: Vec<Attempt>,
+}
+
+/// The runs that one schedule or sensor has started in one job.
+struct TriggeredRuns<'a> {
+    reader: &'a DagsterReader,
+    names: Names<'a>,
+    /// The time of the tick that started each run, by the run's ID.
+    tick_times: BTreeMap<String, UnixMillis>,
+}
+
+impl DagsterReader {
+    /// Returns one page of the attempts that match a `RunsFilter`, newest first.
+    pub(super) async fn list_attempts(
+        &self,
+        filter: &Value,
+        cursor: Option<&str>,
+    ) -> Result<Vec<Attempt>, RequestError> {
+        let query = format!(
+            "query ($filter: RunsFilter, $cursor: String) {{
+               runs: runsOrError(filter: $filter, cursor: $cursor, limit: {PAGE_SIZE}) {{
+                 ... on PythonError {{ message }} ... on Runs {{ results {{ {RUN_FIELDS} }} }} }} }}"
+        );
+        Ok(self.query::<RunsData>(&query, json!({ "filter": filter, "cursor": cursor })).await?.runs.results)
+    }
+
+    /// Returns the attempts with these IDs.
+    pub(super) async fn find_attempts(&self, ids: &[&String]) -> Result<Vec<Attempt>, RequestError> {
+        let mut found = Vec::new();
+        for group in ids.chunks(PAGE_SIZE) {
+            found.extend(self.list_attempts(&json!({ "runIds": group }), None).await?);
+        }
+        Ok(found)
+    }
+
+    pub(super) async fn read_runs(
+        &self,
+        pipeline: &Definition,
+        since: Option<UnixMillis>,
+    ) -> Result<History, RequestError> {
+        let names = Names::of(pipeline);
+        let mut pages = TriggeredRuns { reader: self, names, tick_times: BTreeMap::new() };
+        let (history, mut attempts) = read_history(&pages, pipeline, None, since).await?;
+        if names.job != ALL_ASSETS_JOB {
+            let of_job = json!({ "pipelineName": names.job, "tags": [repository_tag(names)] });
+            let newest = self.list_attempts(&of_job, None);
+            attempts.extend(newest.await?.into_iter().filter(|attempt| attempt.trigger_name().is_none()));
+        }
+        let seen = BTreeSet::from_iter(attempts.iter().map(|attempt| &attempt.run_id));
+        let roots = BTreeSet::from_iter(attempts.iter().filter_map(|attempt| attempt.root_run_id.as_ref()));
+        let first_attempts = self.find_attempts(&Vec::from_iter(roots.difference(&seen).copied())).await?;
+        attempts.extend(first_attempts);
+        if names.is_schedule {
+            pages.read_tick_times(attempts.len()).await?;
+        }
+        Ok(History { runs: pages.to_runs(&attempts), ..history })
+    }
+
+    /// A new run needs its tick, and a retry its first attempt, so only a new state of a known run is applied directly.
+    pub(super) async fn list_changed_runs(
+        &self,
+        known: &[Known<'_>],
+        since: UnixMillis,
+    ) -> Result<Changes, RequestError> {
+        let mut by_job: BTreeMap<[&str; 3], Vec<&Known<'_>>> = BTreeMap::new();
+        for known in known {
+            let names = Names::of(known.pipeline);
+            by_job.entry([names.location, names.repository, names.job]).or_default().push(known);
+        }
+        let attempts = self.list_all_attempts(&json!({ "updatedAfter": to_seconds(since) })).await?;
+        let mut changes = Changes::default();
+        let mut seen = BTreeSet::new();
+        for attempt in attempts.iter().filter(|attempt| seen.insert(attempt.root())) {
+            let Some(Origin { location, repository }) = &attempt.origin else { continue };
+            for Known { pipeline, runs } in
+                by_job.get(&[&**location, repository, &attempt.job_name]).into_iter().flatten()
+            {
+                let names = Names::of(pipeline);
+                let is_own =
+                    attempt.trigger_name().map_or(names.job != ALL_ASSETS_JOB, |name| name == names.trigger);
+                match runs.iter().find(|run| run.id == attempt.root()) {
+                    Some(run) if run.state == attempt.state() => {}
+                    Some(run) if attempt.root_run_id.is_none() && run.state == RunState::Open => {
+                        let changed = Run { state: attempt.state(), ..run.clone() };
+                        changes.runs.entry(pipeline.id.clone()).or_default().push(changed);
+                    }
+                    None if !is_own => {}
+                    Some(_) | None => changes.stale.push(pipeline.id.clone()),
+                }
+            }
+        }
+        Ok(changes)
+    }
+
+    async fn list_all_attempts(&self, filter: &Value) -> Result<Vec<Attempt>, RequestError> {
+        let mut all: Vec<Attempt> = Vec::new();
+        for _ in 0..MAX_PAGES {
+            let page = self.list_attempts(filter, all.last().map(|attempt| attempt.run_id.as_str())).await?;
+            let is_last = page.len() < PAGE_SIZE;
+            all.extend(page);
+            if is_last {
+                return Ok(all);
+            }
+        }
+        Err(RequestError::TooManyPages(MAX_PAGES))
+    }
+
+    pub(super) async fn explain_run(&self, id: &str) -> Result<Option<Cause>, RequestError> {
+        let retries = json!({ "tags": [{ "key": "dagster/root_run_id", "value": id }] });
+        let retries = self.list_attempts(&retries, None).await?;
+        let last = retries.first().map_or(id, |attempt| &attempt.run_id);
+        let query = format!(
+            "query ($id: ID!) {{ run: runOrError(runId: $id) {{ ... on Run {{ status
+               log: eventConnection(limit: 1000) {{ events {{
+                 ... on ExecutionStepFailureEvent {{ step: stepKey error {{ {ERROR_FIELDS} }} }}
+                 ... on RunFailureEvent {{ message error {{ {ERROR_FIELDS} }} }} }} }} }} }} }}"
+        );
+        let ExplainedData { run } = self.query(&query, json!({ "id": last })).await?;
+        // Later failures often follow from the first.
+        let failure =
+            run.log.events.into_iter().find(|event| event.step.is_some() || event.message.is_some());
+        let status = format!("the run has the status {}", bounded_text(&run.status));
+        let Some(Event { step, message, error }) = failure else {
+            return Ok(Some(Cause::Reported { summary: status, error: None }));
+        };
+        let summary = step.map_or(status, |step| format!("step {} failed", bounded_text(&step)));
+        let error = error.as_ref().map(PythonError::root_cause).or(message.as_deref().map(bounded_text));
+        Ok(Some(Cause::Reported { summary, error }))
+    }
+}
+
+#[derive(Deserialize)]
+struct ExplainedData {
+    run: ExplainedRun,
+}
+
+#[derive(Deserialize)]
+struct ExplainedRun {
+    status: String,
+    log: EventLog,
+}
+
+#[derive(Deserialize)]
+struct EventLog {
+    events: Vec<Event>,
+}
+
+/// An event that is not a failure has none of these fields.
+#[derive(Deserialize)]
+struct Event {
+    step: Option<String>,
+    message: Option<String>,
+    error: Option<PythonError>,
+}
+
+fn repository_tag(names: Names<'_>) -> Value {
+    json!({ "key": ".dagster/repository", "value": format!("{}@{}", names.repository, names.location) })
+}
+
+impl TriggeredRuns<'_> {
+    async fn read_tick_times(&mut self, limit: usize) -> Result<(), RequestError> {
+        #[derive(Deserialize)]
+        struct Data {
+            state: State,
+        }
+        #[derive(Deserialize)]
+        struct State {
+            #[serde(default)]
+            ticks: Vec<Tick>,
+        }
+        #[derive(Deserialize)]
+        struct Tick {
+            timestamp: f64,
+            runs: Vec<String>,
+        }
+
+        let query = "query ($selector: InstigationSelector!, $limit: Int) {
+            state: instigationStateOrError(instigationSelector: $selector) { ... on InstigationState {
+              ticks(limit: $limit, statuses: [SUCCESS, STARTED, FAILURE]) { timestamp runs: runIds } } } }";
+        let variables = json!({ "selector": self.names.selector(), "limit": limit.max(PAGE_SIZE) });
+        for Tick { timestamp, runs } in self.reader.query::<Data>(query, variables).await?.state.ticks {
+            self.tick_times.extend(runs.into_iter().map(|run| (run, from_seconds(timestamp))));
+        }
+        Ok(())
+    }
+
+    /// Joins the attempts at one run, oldest first. It returns `None` if another schedule or sensor started the run.
+    fn join(&self, attempts: &[&Attempt]) -> Option<Run> {
+        let first = attempts.first()?;
+        let trigger = match first.trigger_name() {
+            None => Trigger::Manual,
+            Some(name) if name != self.names.trigger => return None,
+            Some(_) if self.names.is_schedule => Trigger::Schedule,
+            Some(_) => Trigger::Event,
+        };
+        let due = self.tick_times.get(first.root()).copied().unwrap_or(first.created());
+        // A person's retry queues the run again, and an automatic one does not.
+        let requested = attempts.iter().rfind(|attempt| attempt.tag("dagster/retry_number").is_none());
+        let queued = requested.unwrap_or(first).created();
+        Some(Run { id: first.root().to_owned(), trigger, due, queued, state: attempts.last()?.state() })
+    }
+}
+
+impl RunPages for TriggeredRuns<'_> {
+    type Record = Attempt;
+
+    async fn read_page(
+        &self,
+        selection: Selection,
+        cursor: Option<String>,
+    ) -> Result<(Vec<Attempt>, Option<String>), RequestError> {
+        let key = if self.names.is_schedule { SCHEDULE_TAG } else { SENSOR_TAG };
+        let tags = json!([{ "key": key, "value": self.names.trigger }, repository_tag(self.names)]);
+        let mut filter = json!({ "pipelineName": self.names.job, "tags": tags });
+        match selection {
+            Selection::All => {}
+            Selection::Successes => filter["statuses"] = json!(["SUCCESS"]),
+            Selection::Open => filter["statuses"] = json!(OPEN_STATUSES),
+        }
+        let page = self.reader.list_attempts(&filter, cursor.as_deref()).await?;
+        let next = page.get(PAGE_SIZE - 1).map(|last| last.run_id.clone());
+        Ok((page, next))
+    }
+
+    fn to_runs(&self, attempts: &[Attempt]) -> Runs {
+        let mut oldest_first = Vec::from_iter(attempts);
+        oldest_first.sort_by(|one, other| one.creation_time.total_cmp(&other.creation_time));
+        let mut by_root: BTreeMap<&str, Vec<&Attempt>> = BTreeMap::new();
+        for attempt in oldest_first {
+            by_root.entry(attempt.root()).or_default().push(attempt);
+        }
+        by_root.values().filter_map(|attempts| self.join(attempts)).collect()
+    }
+}
+
+impl Attempt {
+    fn root(&self) -> &str {
+        self.root_run_id.as_ref().unwrap_or(&self.run_id)
+    }
+
+    fn tag(&self, key: &str) -> Option<&str> {
+        self.tags.iter().find(|tag| tag.key == key).map(|tag| tag.value.as_str())
+    }
+
+    fn trigger_name(&self) -> Option<&str> {
+        self.tag(SCHEDULE_TAG).or(self.tag(SENSOR_TAG))
+    }
+
+    fn created(&self) -> UnixMillis {
+        from_seconds(self.creation_time)
+    }
+
+    /// Returns when this attempt ended, even if another will follow.
+    pub(super) fn ended(&self) -> Option<UnixMillis> {
+        let time = self.end_time.or(self.update_time).unwrap_or(self.creation_time);
+        (!OPEN_STATUSES.contains(&self.status.as_str())).then(|| from_seconds(time))
+    }
+
+    fn state(&self) -> RunState {
+        match self.ended() {
+            Some(ended) if self.status == "SUCCESS" => RunState::Succeeded { ended },
+            Some(ended) if self.tag("dagster/will_retry") != Some("true") => RunState::Failed { ended },
+            Some(_) | None => RunState::Open,
+        }
+    }
+}

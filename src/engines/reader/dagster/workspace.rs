@@ -1,0 +1,321 @@
+//! Lists Dagster's schedules and sensors, and the code locations that do not load.
+//!
+//! Invariant: a tick that skipped on purpose owes no run.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{DagsterReader, ERROR_FIELDS, Names, PythonError, Tag};
+use crate::{
+    RequestError,
+    facts::{Blocker, LoadError, Unscheduled, bounded_text},
+    reader::{
+        Definition, DueTimes, Listing, bounded_labels,
+        definition::{TriggerFailure, to_tag},
+        time::from_seconds,
+        timetable::{RepeatedHour, Timetable},
+    },
+};
+use quorate_pipelines::Labels;
+use quorate_types::{Millis, UnixMillis, null_as_empty};
+
+/// How far to look back for ticks. Without a limit, Dagster sorts all ticks ever stored.
+pub(super) const TICK_DAYS: u64 = 22;
+/// The most failed ticks to read of one schedule or sensor.
+const FAILED_TICKS: usize = 100;
+/// The most failing schedules and sensors whose first failure is looked up in one request.
+const FAILURES_PER_QUERY: usize = 50;
+
+#[derive(Deserialize)]
+struct WorkspaceData {
+    workspace: Workspace,
+}
+
+#[derive(Deserialize)]
+struct Workspace {
+    entries: Vec<LocationEntry>,
+}
+
+#[derive(Deserialize)]
+struct LocationEntry {
+    name: String,
+    /// It is absent while the location loads for the first time.
+    location: Option<Location>,
+}
+
+#[derive(Deserialize)]
+#[serde(tag = "__typename")]
+enum Location {
+    RepositoryLocation { repositories: Vec<Repository> },
+    PythonError(PythonError),
+}
+
+#[derive(Deserialize)]
+struct Repository {
+    name: String,
+    jobs: Vec<Job>,
+    schedules: Vec<Instigator>,
+    sensors: Vec<Instigator>,
+}
+
+#[derive(Deserialize)]
+struct Job {
+    name: String,
+    #[serde(default)]
+    tags: Vec<Tag>,
+}
+
+/// A schedule or a sensor.
+#[derive(Deserialize)]
+struct Instigator {
+    name: String,
+    tags: Vec<Tag>,
+    state: InstigatorState,
+    /// A schedule has one job, and a sensor has targets.
+    job: Option<String>,
+    #[serde(default, deserialize_with = "null_as_empty")]
+    targets: Vec<Job>,
+    cron: Option<String>,
+    zone: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct InstigatorState {
+    status: String,
+    schedule: Option<ScheduleData>,
+    /// The newest tick that has ended.
+    ticks: Vec<Tick>,
+}
+
+#[derive(Deserialize)]
+struct ScheduleData {
+    /// When the schedule was last started or changed.
+    start: Option<f64>,
+}
+
+#[derive(Deserialize)]
+struct Tick {
+    timestamp: f64,
+    status: Option<String>,
+    error: Option<PythonError>,
+}
+
+/// The newest good tick of a failing schedule or sensor, and its newest failed ones.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct TickHistory {
+    good: Vec<Tick>,
+    failed: Vec<Tick>,
+}
+
+impl DagsterReader {
+    async fn read_workspace(&self) -> Result<Vec<LocationEntry>, RequestError> {
+        let ticks = format!(
+            "ticks(limit: 1, dayRange: {TICK_DAYS}, statuses: [SUCCESS, SKIPPED, FAILURE]) {{
+               timestamp status error {{ {ERROR_FIELDS} }} }}"
+        );
+        let query = format!(
+            "{{ workspace: workspaceOrError {{ ... on PythonError {{ message }} ... on Workspace {{
+               entries: locationEntries {{ name location: locationOrLoadError {{ __typename
+                 ... on PythonError {{ {ERROR_FIELDS} }}
+                 ... on RepositoryLocation {{ repositories {{ name
+                   jobs: pipelines {{ name tags {{ key value }} }}
+                   schedules {{ name tags {{ key value }} job: pipelineName cron: cronSchedule zone: executionTimezone
+                     state: scheduleState {{ status {ticks}
+                       schedule: typeSpecificData {{ ... on ScheduleData {{ start: startTimestamp }} }} }} }}
+                   sensors {{ name tags {{ key value }} targets {{ name: pipelineName }}
+                     state: sensorState {{ status {ticks} }} }}
+             }} }} }} }} }} }} }}"
+        );
+        Ok(self.query::<WorkspaceData>(&query, json!({})).await?.workspace.entries)
+    }
+
+    pub(super) async fn list_workspace(&self, now: UnixMillis) -> Result<Listing, RequestError> {
+        let mut pipelines = Vec::new();
+        let mut load_errors = Vec::new();
+        let mut blockers = Vec::new();
+        for LocationEntry { name, location } in self.read_workspace().await? {
+            match location {
+                Some(Location::RepositoryLocation { repositories }) => {
+                    for repository in &repositories {
+                        pipelines.extend(repository.list_pipelines(&name, now));
+                        blockers.extend(repository.list_failing_sensors_without_jobs());
+                    }
+                }
+                Some(Location::PythonError(error)) => {
+                    load_errors.push(LoadError { file: bounded_text(&name), error: error.root_cause() });
+                }
+                None => {}
+            }
+        }
+        qualify_repeated_names(&mut pipelines);
+        let mut failing =
+            Vec::from_iter(pipelines.iter_mut().filter(|pipeline| pipeline.trigger_failure.is_some()));
+        for group in failing.chunks_mut(FAILURES_PER_QUERY) {
+            self.find_first_failures(group).await?;
+        }
+        Ok(Listing { load_errors: Ok(load_errors), blockers: Ok(blockers), ..Listing::of(pipelines) })
+    }
+
+    /// Moves the start of each failure back from the newest tick.
+    async fn find_first_failures(&self, pipelines: &mut [&mut Definition]) -> Result<(), RequestError> {
+        let mut parameters = Vec::new();
+        let mut fields = Vec::new();
+        let mut variables = json!({});
+        for (index, pipeline) in pipelines.iter().enumerate() {
+            parameters.push(format!("$s{index}: InstigationSelector!"));
+            fields.push(format!(
+                "s{index}: instigationStateOrError(instigationSelector: $s{index}) {{ ... on InstigationState {{
+                   good: ticks(limit: 1, dayRange: {TICK_DAYS}, statuses: [SUCCESS, SKIPPED]) {{ timestamp }}
+                   failed: ticks(limit: {FAILED_TICKS}, dayRange: {TICK_DAYS}, statuses: [FAILURE]) {{ timestamp }} }} }}"
+            ));
+            variables[format!("s{index}")] = Names::of(pipeline).selector();
+        }
+        let query = format!("query ({}) {{ {} }}", parameters.join(", "), fields.join(" "));
+        let mut histories: BTreeMap<String, TickHistory> = self.query(&query, variables).await?;
+        for (index, pipeline) in pipelines.iter_mut().enumerate() {
+            let first = histories.remove(&format!("s{index}")).unwrap_or_default().first_failure();
+            if let Some((failure, first)) = pipeline.trigger_failure.as_mut().zip(first) {
+                failure.since = failure.since.min(first);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn count_other_work(&self) -> Result<Vec<Unscheduled>, RequestError> {
+        let mut jobs = 0;
+        for entry in self.read_workspace().await? {
+            let Some(Location::RepositoryLocation { repositories }) = entry.location else { continue };
+            jobs += repositories.iter().map(Repository::count_unscheduled_jobs).sum::<usize>();
+        }
+        let assets: BTreeMap<String, Vec<Value>> =
+            self.query("{ assetNodes { automationCondition { __typename } } }", json!({})).await?;
+        let automated = assets.values().flatten().filter(|asset| !asset["automationCondition"].is_null());
+        Ok(vec![
+            Unscheduled { count: jobs as u64, what: "jobs without a schedule or sensor" },
+            Unscheduled { count: automated.count() as u64, what: "assets with declarative automation" },
+        ])
+    }
+}
+
+impl TickHistory {
+    fn first_failure(&self) -> Option<UnixMillis> {
+        let last_good = self.good.first().map(Tick::time);
+        let first = self.failed.iter().map(Tick::time).filter(|time| Some(*time) > last_good).min()?;
+        // If all the failures that were read follow the good tick, the first one may be among those that were not.
+        let is_cut =
+            self.failed.len() >= FAILED_TICKS && self.failed.iter().all(|tick| Some(tick.time()) > last_good);
+        match last_good {
+            Some(good) if is_cut => Some(good.plus(Millis::from_secs(1))),
+            Some(_) | None => Some(first),
+        }
+    }
+}
+
+impl Tick {
+    fn time(&self) -> UnixMillis {
+        from_seconds(self.timestamp)
+    }
+}
+
+impl Repository {
+    fn list_pipelines(&self, location: &str, now: UnixMillis) -> Vec<Definition> {
+        let mut pipelines = Vec::new();
+        for instigator in self.schedules.iter().chain(&self.sensors) {
+            for job in instigator.jobs() {
+                let is_schedule = instigator.cron.is_some();
+                let names =
+                    Names { location, repository: &self.name, job, trigger: &instigator.name, is_schedule };
+                let job_tags = self.jobs.iter().filter(|listed| listed.name == job).flat_map(|job| &job.tags);
+                // A later tag takes precedence.
+                let tags = job_tags.chain(&instigator.tags).map(|tag| to_tag(&tag.key, &tag.value));
+                pipelines.push(instigator.to_definition(names, bounded_labels(tags), now));
+            }
+        }
+        pipelines
+    }
+
+    fn list_failing_sensors_without_jobs(&self) -> impl Iterator<Item = Blocker> {
+        self.sensors.iter().filter(|sensor| sensor.targets.is_empty()).filter_map(|sensor| {
+            Some(Blocker::FailingSensor { name: bounded_text(&sensor.name), error: sensor.failure()?.error })
+        })
+    }
+
+    fn count_unscheduled_jobs(&self) -> usize {
+        let started =
+            BTreeSet::from_iter(self.schedules.iter().chain(&self.sensors).flat_map(Instigator::jobs));
+        self.jobs
+            .iter()
+            .filter(|job| !is_generated(&job.name) && !started.contains(job.name.as_str()))
+            .count()
+    }
+}
+
+/// Returns whether Dagster has made this job for a selection of assets.
+fn is_generated(job: &str) -> bool {
+    job.starts_with("__")
+}
+
+impl Instigator {
+    fn jobs(&self) -> impl Iterator<Item = &str> {
+        self.job.iter().chain(self.targets.iter().map(|job| &job.name)).map(String::as_str)
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.state.status == "STOPPED"
+    }
+
+    fn started(&self) -> Option<UnixMillis> {
+        self.state.schedule.as_ref()?.start.map(from_seconds)
+    }
+
+    fn failure(&self) -> Option<TriggerFailure> {
+        let tick = self.state.ticks.first()?;
+        let is_current = !self.is_stopped() && tick.status.as_deref() == Some("FAILURE");
+        let error = tick.error.as_ref().map(PythonError::root_cause).unwrap_or_default();
+        is_current.then(|| TriggerFailure { since: tick.time(), error })
+    }
+
+    fn to_definition(&self, names: Names<'_>, tags: Vec<String>, now: UnixMillis) -> Definition {
+        let name =
+            if is_generated(names.job) { self.name.clone() } else { format!("{}/{}", names.job, self.name) };
+        Definition {
+            id: names.id(),
+            labels: Labels { name: bounded_text(&name), owners: Vec::new(), tags },
+            is_paused: self.is_stopped(),
+            schedule: Some(bounded_text(self.cron.as_deref().unwrap_or("sensor"))),
+            source: Some(bounded_text(names.location)),
+            trigger_failure: self.failure(),
+            due_times: self.due_times(now),
+            ..Definition::default()
+        }
+    }
+
+    fn due_times(&self, now: UnixMillis) -> DueTimes {
+        let Some(cron) = &self.cron else { return DueTimes::Unknown };
+        // Several expressions come as the text of a Python list.
+        let expressions =
+            if cron.starts_with('[') { cron.split('\'').skip(1).step_by(2).collect() } else { vec![&**cron] };
+        let to_timetable =
+            |expression| Timetable::cron(expression, self.zone.as_deref(), RepeatedHour::RunsOnce);
+        let unseen = now.minus(Millis::from_secs(TICK_DAYS * 86_400));
+        let last_tick = self.state.ticks.first().map(Tick::time);
+        DueTimes::SinceLastRun {
+            timetables: expressions.into_iter().filter_map(to_timetable).collect(),
+            // The daemon has not yet seen a schedule that has neither time.
+            after: last_tick.max(self.started()).map_or(now, |time| time.max(unseen)),
+        }
+    }
+}
+
+/// Adds the location to the names that several pipelines have.
+fn qualify_repeated_names(pipelines: &mut [Definition]) {
+    let mut seen = BTreeSet::new();
+    let names = pipelines.iter().map(|pipeline| pipeline.labels.name.clone());
+    let repeated = BTreeSet::from_iter(names.filter(|name| !seen.insert(name.clone())));
+    for pipeline in pipelines.iter_mut().filter(|pipeline| repeated.contains(&pipeline.labels.name)) {
+        pipeline.labels.name = bounded_text(&pipeline.id.replace("/__repository__/", "/"));
+    }
+}

@@ -1,0 +1,212 @@
+//! What an engine's list says about one pipeline, and the due times and missed runs that follow from it.
+//!
+//! Invariant: describing the same records twice changes nothing, so it can follow every poll.
+
+use std::{collections::BTreeMap, num::NonZeroU16};
+
+use serde::{Deserialize, Serialize};
+
+use super::timetable::{Timetable, due_times_after, first_due_after};
+use crate::{
+    airflow::reader::find_next_due,
+    facts::{Cause, LoadError, bounded_text},
+};
+use quorate_pipelines::{Labels, Pipeline, Run, RunState, Runs, Trigger};
+use quorate_types::{UnixMillis, Utc};
+
+/// The most owners or tags to keep for one pipeline.
+const MAX_LABELS: usize = 100;
+/// The missed runs to report after each event that can restart the clock. They are enough to learn the period.
+const MISSED_RUNS: usize = 20;
+/// The start of the IDs of runs that were due and have no record.
+const MISSED_PREFIX: &str = "missed ";
+/// The ID of the failed run that stands for a failing schedule or sensor.
+const TRIGGER_RUN: &str = "trigger";
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Definition {
+    pub id: String,
+    pub labels: Labels,
+    pub is_paused: bool,
+    /// The schedule or the events, in the engine's words.
+    pub schedule: Option<String>,
+    /// The code that defines the pipeline, if the engine stops listing the pipeline while that does not load.
+    pub source: Option<String>,
+    pub load_error: Option<LoadError>,
+    pub retention: Retention,
+    pub(crate) trigger_failure: Option<TriggerFailure>,
+    pub(crate) created: Option<UnixMillis>,
+    pub(crate) max_active_runs: Option<usize>,
+    pub(crate) failure_limit: Option<NonZeroU16>,
+    pub(crate) due_times: DueTimes,
+    /// Whether a run at any other time is manual. It is for an engine that does not mark those.
+    pub(crate) is_due_on_whole_minutes: bool,
+    /// All runs, if the engine keeps so few that they are listed with the pipelines.
+    #[serde(skip)]
+    pub(crate) listed_runs: Option<ListedRuns>,
+}
+
+/// Whether an engine can delete a failed run that the pipeline still owes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Retention {
+    /// It cannot, or other fields show the failure.
+    #[default]
+    Sufficient,
+    /// It deletes the oldest runs after a day or more.
+    Days,
+    /// It can delete any run as soon as it ends, but counts the successes.
+    Brief { successes: u64 },
+}
+
+/// The time from which every attempt of a schedule or sensor to start a run has failed, and the newest error.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct TriggerFailure {
+    pub(crate) since: UnixMillis,
+    pub(crate) error: String,
+}
+
+/// What is known about the times at which a pipeline is due.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum DueTimes {
+    #[default]
+    Unknown,
+    /// The engine names the next time, and keeps it until it has created the run.
+    Named(UnixMillis),
+    /// Airflow names the next time, and moves it forward while it creates no run.
+    Moving(UnixMillis),
+    /// The engine keeps its runs, so earlier gaps were deliberate. Nothing is owed up to `after`.
+    SinceLastRun { timetables: Vec<Timetable>, after: UnixMillis },
+    /// The engine deletes failed runs, so every time after `after` and the newest success is owed.
+    SinceLastSuccess { timetables: Vec<Timetable>, after: UnixMillis },
+    /// The schedule cannot be evaluated, and the engine keeps too few runs to do without it.
+    Unreadable,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ListedRuns {
+    pub(crate) runs: Runs,
+    /// The engine's account of each run that has one, by the run's ID.
+    pub(crate) causes: BTreeMap<String, Cause>,
+}
+
+impl Definition {
+    /// Copies what the list says into the records. Their runs must have been read after the list. `planned` is from the
+    /// latest [`History`](super::History).
+    pub fn describe(&self, records: &mut Pipeline, planned: Option<UnixMillis>, now: UnixMillis) {
+        records.has_own_trigger = self.schedule.is_some();
+        records.failure_limit = self.failure_limit;
+        records.has_load_error = self.load_error.is_some();
+        records.created = records.created.max(self.created);
+        records.runs.retain(|run| Self::is_recorded(&run.id));
+        let last_due = records.runs.iter().rfind(|run| run.trigger == Trigger::Schedule).map(|run| run.due);
+        // If the engine has created that run, it has not yet worked out the next.
+        let unless_created = |due: UnixMillis| (Some(due) > last_due).then_some(due);
+        records.next_due = match &self.due_times {
+            DueTimes::Unknown | DueTimes::Unreadable => None,
+            DueTimes::Named(next) => unless_created(*next),
+            DueTimes::Moving(next) => {
+                unless_created(*next).map(|next| find_next_due(self, records, last_due, next, now))
+            }
+            DueTimes::SinceLastRun { timetables, after } => planned
+                .and_then(unless_created)
+                .or_else(|| first_due_after(timetables, last_due.unwrap_or_default().max(*after))),
+            DueTimes::SinceLastSuccess { timetables, after } => {
+                let until = if self.is_paused { last_due.unwrap_or_default() } else { now };
+                add_missed_runs(records, timetables, *after, until);
+                first_due_after(timetables, now)
+            }
+        };
+        if let Some(TriggerFailure { since, .. }) = self.trigger_failure {
+            let state = RunState::Failed { ended: since };
+            let id = TRIGGER_RUN.to_owned();
+            records.runs.insert(Run { id, trigger: Trigger::Event, due: since, queued: since, state });
+        }
+    }
+
+    /// Returns whether the engine has a record of the run with this ID, and [`Self::describe`] has not added it.
+    #[must_use]
+    pub fn is_recorded(run: &str) -> bool {
+        run != TRIGGER_RUN && !run.starts_with(MISSED_PREFIX)
+    }
+
+    /// Returns whether runs count as missed because of today's schedule, which may differ from that of their time.
+    #[must_use]
+    pub const fn infers_missed_runs(&self) -> bool {
+        matches!(self.due_times, DueTimes::SinceLastSuccess { .. })
+    }
+
+    #[must_use]
+    pub const fn has_creation_time(&self) -> bool {
+        self.created.is_some()
+    }
+
+    /// Returns the time of the next run, if the engine names it.
+    #[must_use]
+    pub const fn next_run(&self) -> Option<UnixMillis> {
+        if let DueTimes::Named(next) | DueTimes::Moving(next) = self.due_times { Some(next) } else { None }
+    }
+
+    /// Returns the open run with which the pipeline reached its limit of active runs, if it has.
+    #[must_use]
+    pub fn blocking_run<'a>(&self, runs: &'a Runs) -> Option<&'a Run> {
+        let mut open = Vec::from_iter(runs.iter().filter(|run| run.state == RunState::Open));
+        open.sort_by_key(|run| run.ready_since());
+        open.get(self.max_active_runs?.checked_sub(1)?).copied()
+    }
+
+    /// Returns the cause of a problem, if it needs no request. `run` is the run that the problem is about.
+    #[must_use]
+    pub fn known_cause(&self, runs: &Runs, run: Option<&Run>) -> Option<Cause> {
+        if let Some(error) = &self.load_error {
+            return Some(Cause::LoadError(error.clone()));
+        }
+        if let Some(TriggerFailure { error, .. }) = &self.trigger_failure {
+            let summary = "its schedule or sensor fails, so no run starts".to_owned();
+            return Some(Cause::Reported { summary, error: Some(error.clone()) });
+        }
+        match run {
+            Some(run) => self.listed_runs.as_ref()?.causes.get(&run.id).cloned(),
+            None => self.blocking_run(runs).map(|run| Cause::BlockedByRun(bounded_text(&run.id))),
+        }
+    }
+}
+
+/// Adds a missed run for each due time up to `until` that has neither a record nor a later success.
+fn add_missed_runs(records: &mut Pipeline, timetables: &[Timetable], after: UnixMillis, until: UnixMillis) {
+    let success = records.runs.automatic_successes().next_back().map(|run| run.due);
+    let start = after.max(success.max(records.created).unwrap_or_default());
+    // A repair or a pause excuses the runs before it, so the first ones after it are needed too.
+    let manual_successes =
+        records.runs.iter().filter(|run| !run.is_automatic()).filter_map(Run::succeeded_at);
+    let resumes = records.pauses.iter().filter_map(|pause| pause.during.end);
+    let restarts = Vec::from_iter(manual_successes.chain(resumes).filter(|time| *time > start));
+    for from in [start].into_iter().chain(restarts) {
+        for due in due_times_after(timetables, from).take_while(|due| *due <= until).take(MISSED_RUNS) {
+            if records.runs.automatic().all(|run| run.due != due) {
+                let id = format!("{MISSED_PREFIX}{}", Utc(due).to_rfc_3339());
+                records.runs.insert(Run {
+                    id,
+                    trigger: Trigger::Schedule,
+                    due,
+                    queued: due,
+                    state: RunState::Missed,
+                });
+            }
+        }
+    }
+}
+
+/// Bounds the number and the length of an engine's owners or tags.
+pub(crate) fn bounded_labels(texts: impl IntoIterator<Item = String>) -> Vec<String> {
+    let texts = texts.into_iter().filter(|text| !text.is_empty());
+    texts.take(MAX_LABELS).map(|text| bounded_text(&text)).collect()
+}
+
+/// Writes a key and its value as a tag. The key `quorate/deadline` becomes the setting `quorate:deadline`.
+pub(crate) fn to_tag(key: &str, value: &str) -> String {
+    let key =
+        key.strip_prefix("quorate/").map_or_else(|| key.to_owned(), |setting| format!("quorate:{setting}"));
+    if value.is_empty() { key } else { format!("{key}={value}") }
+}

@@ -1,0 +1,106 @@
+//! Reads the part of a pipeline's history that the rule needs, from an engine that lists runs newest first.
+//!
+//! Invariant: the number of requests is bounded, however many runs have failed since the last success.
+
+use super::{Definition, History};
+use crate::RequestError;
+use quorate_pipelines::{Run, RunState, Runs, SUCCESSES_NEEDED};
+use quorate_types::UnixMillis;
+
+/// The most records to search for successes. If a pipeline has failed more often, its problem dates from the oldest of them.
+const MAX_SEARCHED_RECORDS: usize = 400;
+/// The most records to read for a past period, which is a month of a pipeline that runs every minute.
+const MAX_PERIOD_RECORDS: usize = 50_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Selection {
+    All,
+    Successes,
+    Open,
+}
+
+/// The records of one pipeline's runs. A run that was retried can have several.
+pub(super) trait RunPages {
+    type Record;
+
+    /// Returns the records from `cursor` on, and the cursor of the next page unless this is the last.
+    async fn read_page(
+        &self,
+        selection: Selection,
+        cursor: Option<String>,
+    ) -> Result<(Vec<Self::Record>, Option<String>), RequestError>;
+
+    /// Translates records, which can repeat.
+    fn to_runs(&self, records: &[Self::Record]) -> Runs;
+}
+
+/// Where paging through a list has stopped.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stop {
+    EndOfList,
+    Enough,
+    Limit,
+}
+
+/// Returns the history, and the records from which it was translated. The arguments are those of
+/// [`Reader::read_history`](super::Reader::read_history).
+pub(super) async fn read_history<P: RunPages>(
+    pages: &P,
+    pipeline: &Definition,
+    known: Option<&Runs>,
+    since: Option<UnixMillis>,
+) -> Result<(History, Vec<P::Record>), RequestError> {
+    let start = since.unwrap_or(UnixMillis::new(u64::MAX));
+    let limit = if since.is_some() { MAX_PERIOD_RECORDS } else { MAX_SEARCHED_RECORDS };
+    let is_earlier = |run: &&Run| run.due < start;
+    let is_enough = |runs: &Runs| {
+        // Without a schedule, a page of manual runs shows that people start this pipeline.
+        let is_manual = pipeline.schedule.is_none() && runs.automatic().next().is_none();
+        (is_manual && runs.iter().any(|run| is_earlier(&run)))
+            || runs.automatic_successes().filter(is_earlier).count() >= SUCCESSES_NEEDED
+    };
+    let mut records = Vec::new();
+    let stop = read_pages(pages, Selection::All, limit, is_enough, &mut records).await?;
+    let newest = pages.to_runs(&records);
+    let mut history = History::default();
+    if stop == Stop::Limit {
+        history.omits_owed_runs = newest.automatic_successes().next().is_none();
+        history.period_cut_at = newest.iter().next().map(|oldest| oldest.due).filter(|due| *due > start);
+    }
+    let lacks_success = newest.iter().all(|run| run.succeeded_at().is_none());
+    if stop == Stop::Limit || (stop == Stop::Enough && lacks_success) {
+        read_pages(pages, Selection::Successes, 0, |_| true, &mut records).await?;
+    }
+    let is_unseen = |run: &Run| run.state == RunState::Open && newest.iter().all(|seen| seen.id != run.id);
+    if stop != Stop::EndOfList && known.is_none_or(|known| known.iter().any(is_unseen)) {
+        read_pages(pages, Selection::Open, MAX_SEARCHED_RECORDS, |_| false, &mut records).await?;
+    }
+    history.runs = pages.to_runs(&records);
+    Ok((history, records))
+}
+
+/// Adds pages to `records`, at least one, until there are enough runs or it has added `limit` records.
+async fn read_pages<P: RunPages>(
+    pages: &P,
+    selection: Selection,
+    limit: usize,
+    is_enough: impl Fn(&Runs) -> bool,
+    records: &mut Vec<P::Record>,
+) -> Result<Stop, RequestError> {
+    let mut cursor = None;
+    let mut added = 0;
+    loop {
+        let (page, next) = pages.read_page(selection, cursor).await?;
+        // An empty page counts too, so that a list without an end stops.
+        added += page.len().max(1);
+        records.extend(page);
+        cursor = next;
+        if cursor.is_none() {
+            return Ok(Stop::EndOfList);
+        } else if is_enough(&pages.to_runs(records)) {
+            return Ok(Stop::Enough);
+        } else if added >= limit {
+            return Ok(Stop::Limit);
+        }
+    }
+}

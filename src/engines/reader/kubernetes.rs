@@ -1,0 +1,225 @@
+//! Reads Kubernetes, in which a pipeline is a CronJob.
+//!
+//! It keeps few Jobs, but always has the time of the last success. Invariant: a due time after that success is owed,
+//! whether or not its Job is still there.
+
+use std::{collections::BTreeMap, num::NonZeroU16};
+
+use futures_util::future::LocalBoxFuture;
+use serde::{Deserialize, de::IgnoredAny};
+use serde_json::Value;
+
+use super::{
+    Changes, Definition, DueTimes, EngineType, History, Known, Listing, Read, Reader, answer,
+    cluster::{Cluster, Condition, Object, listed_history, split_id, to_timetable},
+    definition::ListedRuns,
+    time::Time,
+    timetable::{Timetable, last_due_by},
+};
+use crate::{
+    RequestError,
+    facts::{Cause, Unscheduled, bounded_text},
+};
+use quorate_pipelines::{Run, RunState, Runs, Trigger};
+use quorate_types::{UnixMillis, null_as_empty};
+
+/// The ID of a success whose Job has been deleted.
+const DELETED_SUCCESS: &str = "last-success";
+
+#[derive(Debug)]
+pub(super) struct KubernetesReader(pub(super) Cluster);
+
+type CronJob = Object<CronJobSpec, CronJobStatus>;
+type Job = Object<IgnoredAny, JobStatus>;
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct CronJobSpec {
+    schedule: String,
+    time_zone: Option<String>,
+    suspend: bool,
+    concurrency_policy: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct CronJobStatus {
+    last_schedule_time: Option<Time>,
+    /// A manual Job moves it too.
+    last_successful_time: Option<Time>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct JobStatus {
+    #[serde(deserialize_with = "null_as_empty")]
+    conditions: Vec<Condition>,
+    completion_time: Option<Time>,
+}
+
+impl Reader for KubernetesReader {
+    fn engine(&self) -> EngineType {
+        EngineType::Kubernetes
+    }
+
+    fn set_budget(&self, per_minute: Option<NonZeroU16>) -> LocalBoxFuture<'_, ()> {
+        self.0.set_budget(per_minute)
+    }
+
+    fn list(&self, _: UnixMillis) -> Read<'_, Listing> {
+        Box::pin(async {
+            let cron_jobs: Vec<CronJob> = self.0.list("batch/v1", "cronjobs", "").await?;
+            let jobs = self.list_jobs().await?;
+            let mut by_owner: BTreeMap<&str, Vec<&Job>> = BTreeMap::new();
+            for job in &jobs {
+                by_owner.entry(owner(job).unwrap_or_default()).or_default().push(job);
+            }
+            let translate = |cron_job: &CronJob| {
+                to_definition(
+                    cron_job,
+                    by_owner.get(cron_job.metadata.uid.as_str()).map_or(&[], Vec::as_slice),
+                )
+            };
+            Ok(Listing::of(cron_jobs.iter().map(translate).collect()))
+        })
+    }
+
+    fn read_changes<'a>(&'a self, known: &'a [Known<'a>], _: UnixMillis, _: UnixMillis) -> Read<'a, Changes> {
+        answer(Changes::of_all(known))
+    }
+
+    fn read_history<'a>(
+        &'a self,
+        cron_job: &'a Definition,
+        _: Option<&'a Runs>,
+        _: Option<UnixMillis>,
+        _: UnixMillis,
+    ) -> Read<'a, History> {
+        listed_history(cron_job)
+    }
+
+    fn find_cause<'a>(&'a self, cron_job: &'a Definition, run: Option<&'a Run>) -> Read<'a, Option<Cause>> {
+        Box::pin(async move {
+            let summary = "Kubernetes has no Job for that time; it was not created, or was replaced or deleted without a success";
+            let no_record =
+                run.is_none().then(|| Cause::Reported { summary: summary.to_owned(), error: None });
+            Ok(self.0.find_warning(cron_job, run).await?.or(no_record))
+        })
+    }
+
+    fn count_unscheduled(&self, _: UnixMillis) -> Read<'_, Vec<Unscheduled>> {
+        Box::pin(async {
+            let count = self.list_jobs().await?.iter().filter(|job| owner(job).is_none()).count() as u64;
+            Ok(vec![Unscheduled { count, what: "Jobs without a CronJob" }])
+        })
+    }
+
+    fn command(&self, cron_job: &Definition, run: Option<&str>) -> Option<String> {
+        let (namespace, name) = split_id(cron_job);
+        let object = run.map_or_else(|| format!("cronjob {name}"), |job| format!("job {job}"));
+        Some(bounded_text(&format!("kubectl -n {namespace} describe {object}")))
+    }
+}
+
+impl KubernetesReader {
+    async fn list_jobs(&self) -> Result<Vec<Job>, RequestError> {
+        self.0.list("batch/v1", "jobs", "").await
+    }
+}
+
+/// Returns the UID of a Job's CronJob.
+fn owner(job: &Job) -> Option<&str> {
+    job.metadata.owner_references.iter().find(|owner| owner.kind == "CronJob").map(|owner| owner.uid.as_str())
+}
+
+fn to_definition(cron_job: &CronJob, jobs: &[&Job]) -> Definition {
+    let Object { metadata, spec, status } = cron_job;
+    let anchor = status.last_schedule_time.unwrap_or(metadata.creation_timestamp).0;
+    let timetables = Vec::from_iter(to_timetable(&spec.schedule, spec.time_zone.as_deref(), anchor));
+    let mut runs = Runs::from_iter(jobs.iter().map(|job| to_run(job)));
+    if let Some(success) = find_deleted_success(status, &runs, &timetables) {
+        runs.insert(success);
+    }
+    let causes = jobs.iter().filter_map(|job| Some((job.metadata.name.clone(), to_cause(job)?))).collect();
+    let after = find_start_of_debt(cron_job, &runs);
+    Definition {
+        is_paused: spec.suspend,
+        schedule: Some(bounded_text(&spec.schedule)),
+        max_active_runs: (spec.concurrency_policy == "Forbid").then_some(1),
+        due_times: if timetables.is_empty() {
+            DueTimes::Unreadable
+        } else {
+            DueTimes::SinceLastSuccess { timetables, after }
+        },
+        listed_runs: Some(ListedRuns { runs, causes }),
+        ..metadata.to_definition()
+    }
+}
+
+/// Rebuilds the newest success if its Job is gone. Nothing shows whether that Job was manual.
+fn find_deleted_success(status: &CronJobStatus, runs: &Runs, timetables: &[Timetable]) -> Option<Run> {
+    let ended = status.last_successful_time?.0;
+    if runs.iter().any(|run| run.succeeded_at() >= Some(ended)) {
+        return None;
+    }
+    let latest = ended.min(status.last_schedule_time?.0);
+    let due = last_due_by(timetables, latest).unwrap_or(latest);
+    let state = RunState::Succeeded { ended };
+    Some(Run { id: DELETED_SUCCESS.to_owned(), trigger: Trigger::Schedule, due, queued: due, state })
+}
+
+/// Returns the time up to which a due time without a record is not owed.
+fn find_start_of_debt(cron_job: &CronJob, runs: &Runs) -> UnixMillis {
+    // Manual successes can push the automatic ones out of the history.
+    let oldest_success = runs.iter().find(|run| run.succeeded_at().is_some()).map(|run| run.due);
+    let mut since_success = runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
+    let is_last_job_lost = cron_job.status.last_schedule_time.is_some_and(|last| {
+        let has_record = runs.automatic().any(|run| run.due >= last.0);
+        !has_record && cron_job.status.last_successful_time < Some(last)
+    });
+    let is_failing = is_last_job_lost || since_success.any(|run| run.failed_at().is_some());
+    // A resume or a new schedule explains a gap. A deploy looks the same, so it must not excuse a CronJob that fails.
+    let changed = (!is_failing).then(|| cron_job.metadata.spec_changed());
+    oldest_success.max(changed).unwrap_or_default()
+}
+
+fn to_run(job: &Job) -> Run {
+    let Object { metadata, status, .. } = job;
+    let queued = metadata.creation_timestamp.0;
+    let ended = |kind| Some(find_condition(job, kind)?.last_transition_time.map_or(queued, |time| time.0));
+    let state = match (ended("Complete"), ended("Failed")) {
+        (Some(ended), _) => {
+            RunState::Succeeded { ended: status.completion_time.map_or(ended, |time| time.0) }
+        }
+        (None, Some(ended)) => RunState::Failed { ended },
+        (None, None) => RunState::Open,
+    };
+    let due = find_due_time(job);
+    let trigger = if due.is_some() { Trigger::Schedule } else { Trigger::Manual };
+    Run { id: metadata.name.clone(), trigger, due: due.unwrap_or(queued), queued, state }
+}
+
+/// Returns the time for which the controller created a Job, or `None` for a manual one.
+fn find_due_time(job: &Job) -> Option<UnixMillis> {
+    let annotations = &job.metadata.annotations;
+    if annotations.get("cronjob.kubernetes.io/instantiate").is_some_and(|how| how == "manual") {
+        return None;
+    }
+    if let Some(text) = annotations.get("batch.kubernetes.io/cronjob-scheduled-timestamp") {
+        return Time::deserialize(Value::from(text.as_str())).ok().map(|time| time.0);
+    }
+    // Before version 1.28, only the name has it, in minutes since 1970.
+    let minutes: u64 = job.metadata.name.rsplit('-').next()?.parse().ok()?;
+    Some(UnixMillis::new(minutes.checked_mul(60_000)?))
+}
+
+fn find_condition<'a>(job: &'a Job, kind: &str) -> Option<&'a Condition> {
+    job.status.conditions.iter().find(|condition| condition.kind == kind && condition.status == "True")
+}
+
+fn to_cause(job: &Job) -> Option<Cause> {
+    let Condition { reason, message, .. } = find_condition(job, "Failed")?;
+    let summary =
+        format!("the Job {} failed with {}", bounded_text(&job.metadata.name), bounded_text(reason));
+    Some(Cause::Reported { summary, error: Some(bounded_text(message)) })
+}

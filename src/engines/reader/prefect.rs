@@ -1,0 +1,349 @@
+//! Reads Prefect 3, in which a pipeline is a deployment.
+//!
+//! Invariant: a watcher keeps to a small part of the rate limit that an account shares with its flows.
+
+mod causes;
+mod wire;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    num::NonZeroU16,
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use futures_util::{TryFutureExt as _, future::LocalBoxFuture};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use self::wire::{Deployment, Flow, FlowRun};
+use super::{
+    Changes, Definition, EngineType, History, Known, Listing, NewestRuns, Purpose, Read, Reader,
+    RunsByPipeline,
+    history::{RunPages, Selection, read_history},
+    time::to_rfc_3339,
+};
+use crate::{
+    RequestError,
+    connection::{Connection, Request},
+    facts::{Cause, Unscheduled},
+    http::MAX_PAGES,
+    percent_encode_value,
+};
+use quorate_pipelines::{Pipeline, Run, RunState, Runs};
+use quorate_types::{Millis, UnixMillis};
+
+/// The quota is one request a minute for this many deployments. The smallest account has 400 requests a minute.
+const DEPLOYMENTS_PER_REQUEST: usize = 5;
+const MIN_QUOTA: usize = 40;
+const MAX_QUOTA: usize = 200;
+/// The most open runs to list together. A dead worker leaves many more, and then each deployment is asked for its own.
+const MAX_OPEN_RUNS: usize = 1_000;
+/// The most open runs to ask about in each poll, beyond those that time filters find.
+const MAX_FOLLOWED_RUNS: usize = 100;
+const ACTIVE_STATES: [&str; 4] = ["PENDING", "RUNNING", "PAUSED", "CANCELLING"];
+const NEWEST_FIRST: &str = "EXPECTED_START_TIME_DESC";
+const DAY: Millis = Millis::from_secs(86_400);
+
+#[derive(Debug)]
+pub(super) struct PrefectReader {
+    connection: Connection,
+    has_quota: bool,
+    deployments: AtomicUsize,
+    /// The length of the longest page so far. A shorter page is the last, whatever the server's limit is.
+    longest_page: AtomicUsize,
+    /// The names by ID. Prefect cannot rename a flow.
+    flows: Mutex<BTreeMap<String, String>>,
+}
+
+/// One deployment's runs that were due by `now`.
+struct DeploymentRuns<'a> {
+    reader: &'a PrefectReader,
+    id: &'a str,
+    now: UnixMillis,
+}
+
+impl Reader for PrefectReader {
+    fn engine(&self) -> EngineType {
+        EngineType::Prefect
+    }
+
+    fn set_budget(&self, per_minute: Option<NonZeroU16>) -> LocalBoxFuture<'_, ()> {
+        Box::pin(self.connection.transport().set_budget(per_minute))
+    }
+
+    fn quota(&self) -> Option<NonZeroU16> {
+        if !self.has_quota {
+            return None;
+        }
+        let quota = self.deployments.load(Ordering::Relaxed) / DEPLOYMENTS_PER_REQUEST;
+        NonZeroU16::new(quota.clamp(MIN_QUOTA, MAX_QUOTA).try_into().ok()?)
+    }
+
+    fn list(&self, now: UnixMillis) -> Read<'_, Listing> {
+        Box::pin(async move {
+            self.apply_quota().await;
+            let pipelines = self.list_deployments().await?;
+            self.deployments.store(pipelines.len(), Ordering::Relaxed);
+            self.apply_quota().await;
+            Ok(Listing { blockers: self.list_dead_runs(now).await, ..Listing::of(pipelines) })
+        })
+    }
+
+    fn read_open_runs(&self, now: UnixMillis) -> Read<'_, Option<RunsByPipeline>> {
+        Box::pin(async move {
+            let runs = json!({ "state": open_states(), "expected_start_time": due_by(now), "deployment_id": { "is_null_": false } });
+            let filter = json!({ "flow_runs": runs, "sort": "ID_DESC" });
+            if self.count("/flow_runs/count", &json!({ "flow_runs": runs })).await? > MAX_OPEN_RUNS as u64 {
+                return Ok(None);
+            }
+            Ok(Some(group_by_deployment(self.read_all("/flow_runs/filter", &filter).await?, now)))
+        })
+    }
+
+    fn read_newest_runs<'a>(&'a self, ids: &'a [&'a str], now: UnixMillis) -> Read<'a, NewestRuns> {
+        Box::pin(async move {
+            let runs = json!({ "deployment_id": { "any_": ids }, "expected_start_time": due_by(now) });
+            let filter = json!({ "flow_runs": runs, "sort": NEWEST_FIRST });
+            let (page, is_complete) = self.read_page("/flow_runs/filter", &filter, 0).await?;
+            Ok(NewestRuns { runs: group_by_deployment(page, now), is_complete })
+        })
+    }
+
+    fn read_changes<'a>(
+        &'a self,
+        known: &'a [Known<'a>],
+        since: UnixMillis,
+        now: UnixMillis,
+    ) -> Read<'a, Changes> {
+        Box::pin(self.list_changed_runs(known, since, now).map_ok(|runs| Changes { runs, stale: Vec::new() }))
+    }
+
+    fn read_history<'a>(
+        &'a self,
+        deployment: &'a Definition,
+        known: Option<&'a Runs>,
+        since: Option<UnixMillis>,
+        now: UnixMillis,
+    ) -> Read<'a, History> {
+        Box::pin(async move {
+            let pages = DeploymentRuns { reader: self, id: &deployment.id, now };
+            let (mut history, _) = read_history(&pages, deployment, known, since).await?;
+            let mut records = Pipeline { runs: history.runs.clone(), ..Pipeline::default() };
+            deployment.describe(&mut records, None, now);
+            // A pause leaves a gap in the runs, and so does a scheduler that is down. Only after a pause is a run planned.
+            if records.has_own_trigger
+                && !deployment.is_paused
+                && records.next_due.is_none_or(|due| due <= now)
+            {
+                history.planned = self.read_planned_run(&deployment.id, now).await?;
+            }
+            Ok(history)
+        })
+    }
+
+    fn find_cause<'a>(&'a self, _: &'a Definition, run: Option<&'a Run>) -> Read<'a, Option<Cause>> {
+        Box::pin(self.explain(run))
+    }
+
+    fn count_unscheduled(&self, now: UnixMillis) -> Read<'_, Vec<Unscheduled>> {
+        Box::pin(async move {
+            let runs = json!({
+                "deployment_id": { "is_null_": true },
+                "parent_task_run_id": { "is_null_": true },
+                "expected_start_time": { "after_": to_rfc_3339(now.minus(DAY)) },
+            });
+            let count = self.count("/flow_runs/count", &json!({ "flow_runs": runs })).await?;
+            Ok(vec![Unscheduled { count, what: "flow runs without a deployment in the last day" }])
+        })
+    }
+
+    fn link(&self, deployment: &Definition, run: Option<&str>) -> Option<String> {
+        let interface = web_interface(self.connection.url());
+        Some(match run {
+            Some(run) => format!("{interface}/runs/flow-run/{}", percent_encode_value(run)),
+            None => format!("{interface}/deployments/deployment/{}", percent_encode_value(&deployment.id)),
+        })
+    }
+}
+
+impl PrefectReader {
+    pub(super) fn new(connection: Connection, purpose: Purpose) -> Self {
+        Self {
+            // A self-hosted server has no rate limit that one scan could use up.
+            has_quota: purpose == Purpose::Watch || connection.url().contains("/accounts/"),
+            connection,
+            deployments: AtomicUsize::new(0),
+            longest_page: AtomicUsize::new(0),
+            flows: Mutex::default(),
+        }
+    }
+
+    async fn apply_quota(&self) {
+        if let Some(quota) = self.quota() {
+            self.set_budget(Some(quota)).await;
+        }
+    }
+
+    fn flows(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
+        self.flows.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn list_deployments(&self) -> Result<Vec<Definition>, RequestError> {
+        // Names repeat, so only this order is the same for every page.
+        let listed: Vec<Deployment> =
+            self.read_all("/deployments/filter", &json!({ "sort": "CREATED_DESC" })).await?;
+        let listed =
+            BTreeMap::from_iter(listed.into_iter().map(|deployment| (deployment.id.clone(), deployment)));
+        let needed = BTreeSet::from_iter(listed.values().map(|deployment| &deployment.flow_id));
+        self.flows().retain(|id, _| needed.contains(id));
+        let unknown = Vec::from_iter(needed.into_iter().filter(|id| !self.flows().contains_key(*id)));
+        if !unknown.is_empty() {
+            let filter = json!({ "flows": { "id": { "any_": unknown } }, "sort": "NAME_ASC" });
+            let flows: Vec<Flow> = self.read_all("/flows/filter", &filter).await?;
+            self.flows().extend(flows.into_iter().map(|flow| (flow.id, flow.name)));
+        }
+        let flows = self.flows();
+        // A flow that is gone by now has taken its deployments with it.
+        let named = listed.into_values().filter_map(|deployment| {
+            let flow = flows.get(&deployment.flow_id)?;
+            Some(deployment.into_definition(flow))
+        });
+        Ok(named.collect())
+    }
+
+    /// Prefect cannot filter on the time of a change, so this asks for the runs that came due, ended, or are active.
+    async fn list_changed_runs(
+        &self,
+        known: &[Known<'_>],
+        since: UnixMillis,
+        now: UnixMillis,
+    ) -> Result<RunsByPipeline, RequestError> {
+        let mut open = Vec::from_iter(known.iter().flat_map(|known| known.runs.iter()));
+        open.retain(|run| run.state == RunState::Open);
+        open.sort_by_key(|run| std::cmp::Reverse(run.due));
+        let mut runs = json!({
+            "operator": "or_",
+            "expected_start_time": { "after_": to_rfc_3339(since), "before_": to_rfc_3339(now) },
+            "end_time": { "after_": to_rfc_3339(since) },
+            "state": { "operator": "or_", "type": { "any_": ACTIVE_STATES }, "name": { "any_": ["AwaitingRetry"] } },
+        });
+        // A run that crashes can lack an end time.
+        if !open.is_empty() {
+            runs["id"] =
+                json!({ "any_": Vec::from_iter(open.iter().take(MAX_FOLLOWED_RUNS).map(|run| &run.id)) });
+        }
+        // The filter on deployments selects all of them, and leaves out subflows.
+        let filter = json!({ "flow_runs": runs, "deployments": { "operator": "and_" }, "sort": "ID_DESC" });
+        Ok(group_by_deployment(self.read_all("/flow_runs/filter", &filter).await?, now))
+    }
+
+    async fn read_planned_run(&self, id: &str, now: UnixMillis) -> Result<Option<UnixMillis>, RequestError> {
+        let runs = json!({
+            "deployment_id": { "any_": [id] },
+            "expected_start_time": { "after_": to_rfc_3339(now) },
+            "state": { "type": { "any_": ["SCHEDULED"] } },
+        });
+        let filter = json!({ "flow_runs": runs, "sort": "EXPECTED_START_TIME_ASC" });
+        let (planned, _) = self.read_page::<FlowRun>("/flow_runs/filter", &filter, 0).await?;
+        Ok(planned.iter().map(FlowRun::to_run).find(Run::is_automatic).map(|run| run.due))
+    }
+
+    async fn count(&self, path: &str, filter: &Value) -> Result<u64, RequestError> {
+        self.connection.read(&Request::post(path, filter)).await
+    }
+
+    async fn read_all<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        filter: &Value,
+    ) -> Result<Vec<T>, RequestError> {
+        let mut all = Vec::new();
+        for _ in 0..MAX_PAGES {
+            let (page, is_last) = self.read_page(path, filter, all.len()).await?;
+            all.extend(page);
+            if is_last {
+                return Ok(all);
+            }
+        }
+        Err(RequestError::TooManyPages(MAX_PAGES))
+    }
+
+    /// Returns a page, and whether it is known to be the last. It names no limit, because a server refuses one above its own.
+    async fn read_page<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        filter: &Value,
+        offset: usize,
+    ) -> Result<(Vec<T>, bool), RequestError> {
+        let mut body = filter.clone();
+        body["offset"] = offset.into();
+        let page: Vec<T> = self.connection.read(&Request::post(path, &body)).await?;
+        let longest = self.longest_page.fetch_max(page.len(), Ordering::Relaxed);
+        let is_last = page.is_empty() || page.len() < longest;
+        Ok((page, is_last))
+    }
+}
+
+impl RunPages for DeploymentRuns<'_> {
+    type Record = FlowRun;
+
+    async fn read_page(
+        &self,
+        selection: Selection,
+        cursor: Option<String>,
+    ) -> Result<(Vec<FlowRun>, Option<String>), RequestError> {
+        let mut runs =
+            json!({ "deployment_id": { "any_": [self.id] }, "expected_start_time": due_by(self.now) });
+        match selection {
+            Selection::All => {}
+            Selection::Successes => runs["state"] = json!({ "type": { "any_": ["COMPLETED"] } }),
+            Selection::Open => runs["state"] = open_states(),
+        }
+        // The oldest open run decides the verdict.
+        let sort = if selection == Selection::Open { "EXPECTED_START_TIME_ASC" } else { NEWEST_FIRST };
+        let offset = cursor.and_then(|offset| offset.parse().ok()).unwrap_or(0);
+        let filter = json!({ "flow_runs": runs, "sort": sort });
+        let (page, is_last) = self.reader.read_page("/flow_runs/filter", &filter, offset).await?;
+        let next = (!is_last).then(|| (offset + page.len()).to_string());
+        Ok((page, next))
+    }
+
+    fn to_runs(&self, records: &[FlowRun]) -> Runs {
+        records.iter().map(FlowRun::to_run).collect()
+    }
+}
+
+fn open_states() -> Value {
+    json!({ "type": { "any_": ([&["SCHEDULED"][..], &ACTIVE_STATES].concat()) } })
+}
+
+/// Prefect creates scheduled runs in advance.
+fn due_by(now: UnixMillis) -> Value {
+    json!({ "before_": to_rfc_3339(now) })
+}
+
+fn group_by_deployment(runs: Vec<FlowRun>, now: UnixMillis) -> RunsByPipeline {
+    let mut grouped = RunsByPipeline::new();
+    for run in runs {
+        let translated = run.to_run();
+        if let Some(id) = run.deployment_id
+            && translated.due <= now
+        {
+            grouped.entry(id).or_default().push(translated);
+        }
+    }
+    grouped
+}
+
+/// Returns where the web interface starts, given the API's URL.
+fn web_interface(api: &str) -> String {
+    match api.strip_prefix("https://api.prefect.cloud/api/accounts/") {
+        Some(path) => {
+            format!("https://app.prefect.cloud/account/{}", path.replace("/workspaces/", "/workspace/"))
+        }
+        None => api.strip_suffix("/api").unwrap_or(api).to_owned(),
+    }
+}

@@ -1,0 +1,123 @@
+//! Asks Prefect why a run failed or waits, and which runs are dead.
+//!
+//! Invariant: a run that has never sent a heartbeat is not dead, because heartbeats can be turned off.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde_json::json;
+
+use super::{PrefectReader, wire::FlowRun};
+use crate::{
+    RequestError,
+    connection::Request,
+    facts::{Blocker, Cause, bounded_text},
+    percent_encode_value,
+    reader::time::{Time, to_rfc_3339},
+};
+use quorate_pipelines::Run;
+use quorate_types::{Millis, UnixMillis};
+
+/// The silence after which a run is dead: three of the heartbeats that Prefect sends every 180 s by default.
+const MAX_SILENCE: Millis = Millis::from_secs(9 * 60);
+/// Python's number for the level `ERROR`.
+const ERROR_LEVEL: u8 = 40;
+
+#[derive(Deserialize)]
+struct WorkPool {
+    #[serde(default)]
+    is_paused: bool,
+    status: Option<String>,
+    concurrency_limit: Option<u64>,
+    active_slots: Option<u64>,
+}
+
+#[derive(Deserialize)]
+struct Log {
+    message: String,
+}
+
+/// The heartbeats of one run.
+#[derive(Deserialize)]
+struct EventCount {
+    value: String,
+    end_time: Time,
+}
+
+impl PrefectReader {
+    pub(super) async fn explain(&self, run: Option<&Run>) -> Result<Option<Cause>, RequestError> {
+        let Some(run) = run else {
+            let summary =
+                "Prefect has no run that waits for that time; it was cancelled, or the scheduler is down";
+            return Ok(Some(Cause::Reported { summary: summary.to_owned(), error: None }));
+        };
+        let request = Request::get(format!("/flow_runs/{}", percent_encode_value(&run.id)));
+        let FlowRun { state, work_pool_name, run_count, .. } = self.connection.read(&request).await?;
+        let Some(state) = state else { return Ok(None) };
+        let mut summary =
+            format!("the run is {}", bounded_text(state.name.as_deref().unwrap_or(&state.kind)));
+        let mut error = state.message;
+        // The state of a run whose code does not load has only an exit code.
+        if state.kind == "CRASHED" && run_count == 0 {
+            summary += ", and never started";
+            error = self.read_error_line(&run.id).await.ok().flatten().or(error);
+        }
+        if let ("SCHEDULED", Some(pool)) = (state.kind.as_str(), work_pool_name)
+            && let Ok(Some(condition)) = self.describe_pool(&pool).await
+        {
+            summary = format!("{summary}, and the work pool {} {condition}", bounded_text(&pool));
+        }
+        Ok(Some(Cause::Reported { summary, error: error.as_deref().map(bounded_text) }))
+    }
+
+    async fn read_error_line(&self, run: &str) -> Result<Option<String>, RequestError> {
+        let logs = json!({ "flow_run_id": { "any_": [run] }, "level": { "ge_": ERROR_LEVEL } });
+        let filter = json!({ "logs": logs, "sort": "TIMESTAMP_ASC", "limit": 1 });
+        let first: Vec<Log> = self.connection.read(&Request::post("/logs/filter", &filter)).await?;
+        Ok(first.first().and_then(|log| log.message.trim().lines().next_back()).map(str::to_owned))
+    }
+
+    async fn describe_pool(&self, name: &str) -> Result<Option<&'static str>, RequestError> {
+        let request = Request::get(format!("/work_pools/{}", percent_encode_value(name)));
+        let pool: WorkPool = self.connection.read(&request).await?;
+        let is_full =
+            pool.concurrency_limit.zip(pool.active_slots).is_some_and(|(limit, used)| used >= limit);
+        Ok(match pool.status.as_deref() {
+            _ if pool.is_paused => Some("is paused"),
+            Some("NOT_READY") => Some("has no worker online"),
+            Some(_) | None => is_full.then_some("is full"),
+        })
+    }
+
+    /// Returns the runs that Prefect shows as running, although their heartbeats have stopped.
+    pub(super) async fn list_dead_runs(&self, now: UnixMillis) -> Result<Vec<Blocker>, RequestError> {
+        let cutoff = now.minus(MAX_SILENCE);
+        let running = json!({
+            "state": { "type": { "any_": ["RUNNING"] } },
+            "start_time": { "before_": to_rfc_3339(cutoff) },
+            "deployment_id": { "is_null_": false },
+        });
+        let filter = json!({ "flow_runs": running, "sort": "START_TIME_ASC" });
+        let (mut oldest, _) = self.read_page::<FlowRun>("/flow_runs/filter", &filter, 0).await?;
+        // The last heartbeat may be from before a retry or a pause.
+        oldest.retain(|run| run.state.as_ref().is_some_and(|state| state.timestamp.0 < cutoff));
+        let mut runs =
+            BTreeMap::from_iter(oldest.into_iter().map(|run| (format!("prefect.flow-run.{}", run.id), run)));
+        if runs.is_empty() {
+            return Ok(Vec::new());
+        }
+        let heartbeats = json!({ "filter": {
+            "event": { "name": ["prefect.flow-run.heartbeat"] },
+            "resource": { "id": Vec::from_iter(runs.keys()) },
+        } });
+        let counts: Vec<EventCount> =
+            self.connection.read(&Request::post("/events/count-by/resource", &heartbeats)).await?;
+        let silent = counts.iter().filter(|count| count.end_time.0 < cutoff);
+        let to_blocker = |run: FlowRun| Blocker::HeldSlot {
+            command: format!("prefect flow-run cancel {}", percent_encode_value(&run.id)),
+            run: bounded_text(&run.id),
+            pool: run.work_pool_name.as_deref().map(bounded_text),
+        };
+        Ok(silent.filter_map(|count| runs.remove(&count.value)).map(to_blocker).collect())
+    }
+}

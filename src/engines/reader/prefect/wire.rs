@@ -1,0 +1,177 @@
+//! The fields of Prefect's responses that the reader uses, and their translation.
+//!
+//! It sends no request. Invariant: a run that Prefect cancelled before it started is missed, not failed.
+
+use serde::Deserialize;
+
+use crate::{
+    facts::bounded_text,
+    reader::{
+        Definition, DueTimes, Retention, bounded_labels,
+        time::{Time, from_seconds},
+        timetable::{RepeatedHour, Timetable},
+    },
+};
+use quorate_pipelines::{Labels, Run, RunState, Trigger};
+use quorate_types::{Millis, UnixMillis, null_as_empty};
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Deployment {
+    pub(super) id: String,
+    name: String,
+    pub(super) flow_id: String,
+    created: Option<Time>,
+    #[serde(default)]
+    paused: bool,
+    #[serde(default, deserialize_with = "null_as_empty")]
+    tags: Vec<String>,
+    #[serde(default, deserialize_with = "null_as_empty")]
+    schedules: Vec<DeploymentSchedule>,
+}
+
+#[derive(Debug, Deserialize)]
+struct DeploymentSchedule {
+    active: bool,
+    updated: Option<Time>,
+    schedule: Schedule,
+}
+
+#[derive(Debug, Deserialize)]
+struct Schedule {
+    cron: Option<String>,
+    /// In seconds.
+    interval: Option<f64>,
+    anchor_date: Option<Time>,
+    rrule: Option<String>,
+    timezone: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Flow {
+    pub(super) id: String,
+    pub(super) name: String,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct FlowRun {
+    pub(super) id: String,
+    pub(super) deployment_id: Option<String>,
+    pub(super) work_pool_name: Option<String>,
+    pub(super) state: Option<State>,
+    pub(super) run_count: u64,
+    created: Time,
+    expected_start_time: Option<Time>,
+    end_time: Option<Time>,
+    /// In seconds.
+    total_run_time: Option<f64>,
+    auto_scheduled: bool,
+    parent_task_run_id: Option<String>,
+    created_by: Option<Creator>,
+    empirical_policy: Option<RetryPolicy>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct State {
+    #[serde(rename = "type")]
+    pub(super) kind: String,
+    pub(super) name: Option<String>,
+    pub(super) message: Option<String>,
+    pub(super) timestamp: Time,
+}
+
+#[derive(Debug, Deserialize)]
+struct Creator {
+    #[serde(rename = "type")]
+    kind: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+struct RetryPolicy {
+    retry_type: Option<String>,
+}
+
+impl Deployment {
+    pub(super) fn into_definition(self, flow: &str) -> Definition {
+        let active = Vec::from_iter(self.schedules.iter().filter(|schedule| schedule.active));
+        let shown = Vec::from_iter(self.schedules.iter().map(|schedule| schedule.schedule.describe()));
+        let created = self.created.map(|time| time.0);
+        let changed = active.iter().filter_map(|schedule| schedule.updated).map(|time| time.0);
+        Definition {
+            labels: Labels {
+                name: bounded_text(&format!("{flow}/{}", self.name)),
+                owners: Vec::new(),
+                tags: bounded_labels(self.tags),
+            },
+            // Prefect's command line pauses a deployment by making each schedule inactive.
+            is_paused: self.paused || (active.is_empty() && !shown.is_empty()),
+            schedule: (!shown.is_empty()).then(|| bounded_text(&shown.join(" and "))),
+            retention: Retention::Days,
+            created,
+            due_times: DueTimes::SinceLastRun {
+                timetables: active.iter().filter_map(|schedule| schedule.schedule.to_timetable()).collect(),
+                after: changed.chain(created).max().unwrap_or_default(),
+            },
+            id: self.id,
+            ..Definition::default()
+        }
+    }
+}
+
+impl Schedule {
+    fn describe(&self) -> String {
+        let interval = self.interval.map(|seconds| format!("every {seconds} s"));
+        self.cron.clone().or(interval).or(self.rrule.clone()).unwrap_or_default()
+    }
+
+    /// The result need not be exact, because the reader asks for the next run before it reports one as missed.
+    fn to_timetable(&self) -> Option<Timetable> {
+        if let Some(expression) = &self.cron {
+            return Timetable::cron(expression, self.timezone.as_deref(), RepeatedHour::RunsOnce);
+        }
+        Some(Timetable::Interval { anchor: self.anchor_date?.0, every: to_duration(self.interval?) })
+    }
+}
+
+fn to_duration(seconds: f64) -> Millis {
+    from_seconds(seconds).since(UnixMillis::ZERO)
+}
+
+impl FlowRun {
+    pub(super) fn due(&self) -> UnixMillis {
+        self.expected_start_time.unwrap_or(self.created).0
+    }
+
+    pub(super) fn to_run(&self) -> Run {
+        let changed = self.state.as_ref().map_or(self.created, |state| state.timestamp).0;
+        // A run that crashed can lack an end time.
+        let ended = self.end_time.map_or(changed, |time| time.0);
+        let state = match self.state.as_ref().map(|state| state.kind.as_str()) {
+            Some("COMPLETED") => RunState::Succeeded { ended },
+            Some("CANCELLED") if self.run_count == 0 => RunState::Missed,
+            Some("FAILED" | "CRASHED" | "CANCELLED") => RunState::Failed { ended },
+            Some(_) | None => RunState::Open,
+        };
+        let retry_type = self.empirical_policy.as_ref().and_then(|policy| policy.retry_type.as_deref());
+        let queued = match state {
+            _ if retry_type != Some("reschedule") => self.created.0,
+            // A person has retried it, and the list does not say when.
+            RunState::Open | RunState::Missed => changed,
+            RunState::Succeeded { .. } | RunState::Failed { .. } => {
+                ended.minus(to_duration(self.total_run_time.unwrap_or_default()))
+            }
+        };
+        Run { id: self.id.clone(), trigger: self.trigger(), due: self.due(), queued, state }
+    }
+
+    fn trigger(&self) -> Trigger {
+        let creator = self.created_by.as_ref().and_then(|creator| creator.kind.as_deref());
+        if self.auto_scheduled {
+            Trigger::Schedule
+        } else if self.parent_task_run_id.is_some() || creator == Some("AUTOMATION") {
+            // A deployment does not show the automations that start it, just as it does not show its parent flows.
+            Trigger::Pipeline
+        } else {
+            Trigger::Manual
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! The fields of Temporal's responses that the reader uses, and their translation.
+//!
+//! It sends no request. Invariant: all executions with one workflow ID are one run, which has the state of the newest.
+
+use std::{collections::BTreeMap, num::NonZeroU16};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::{
+    facts::bounded_text,
+    reader::{Definition, DueTimes, Retention, bounded_labels, definition::to_tag, time::Time},
+};
+use quorate_pipelines::{Labels, Run, RunState, Runs, Trigger};
+use quorate_types::UnixMillis;
+
+/// One page of Schedules or of workflow executions. Temporal leaves out what is empty.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Page<T> {
+    #[serde(alias = "schedules", alias = "executions", default = "Vec::new")]
+    pub(super) entries: Vec<T>,
+    pub(super) next_page_token: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Schedule {
+    schedule_id: String,
+    #[serde(default)]
+    memo: Payloads,
+    #[serde(default)]
+    info: ScheduleInfo,
+}
+
+/// The `info` of a listed or a described Schedule. Each has only some of these fields.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct ScheduleInfo {
+    spec: Spec,
+    paused: bool,
+    notes: String,
+    future_action_times: Vec<Time>,
+    pub(super) recent_actions: Vec<Action>,
+    pub(super) create_time: Option<Time>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Spec {
+    interval: Vec<Interval>,
+    structured_calendar: Vec<Calendar>,
+}
+
+/// The durations are in seconds, such as `60s`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Interval {
+    interval: String,
+    phase: Option<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Calendar {
+    second: Vec<Range>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Range {
+    start: u8,
+    end: u8,
+}
+
+/// A start of a workflow, as its Schedule has recorded it.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Action {
+    schedule_time: Time,
+    actual_time: Time,
+    start_workflow_result: Option<WorkflowId>,
+    start_workflow_status: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Execution {
+    execution: WorkflowId,
+    start_time: Time,
+    close_time: Option<Time>,
+    status: String,
+    #[serde(default)]
+    search_attributes: Payloads,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct WorkflowId {
+    workflow_id: String,
+}
+
+/// A memo, or search attributes.
+#[derive(Debug, Default, Deserialize)]
+struct Payloads {
+    #[serde(default, alias = "indexedFields")]
+    fields: BTreeMap<String, Value>,
+}
+
+impl Payloads {
+    /// Returns a field as text. The HTTP API can send plain JSON, and the web interface sends JSON in Base64.
+    fn text(&self, key: &str) -> Option<String> {
+        let field = self.fields.get(key)?;
+        let decoded = match field["data"].as_str() {
+            Some(encoded) => serde_json::from_slice(&STANDARD.decode(encoded).ok()?).ok()?,
+            None => field.clone(),
+        };
+        match decoded {
+            Value::String(text) => Some(text),
+            Value::Bool(_) | Value::Number(_) => Some(decoded.to_string()),
+            Value::Null | Value::Array(_) | Value::Object(_) => None,
+        }
+    }
+}
+
+impl Schedule {
+    pub(super) fn into_definition(self) -> Definition {
+        let Self { schedule_id, memo, info } = self;
+        let tags = memo.fields.keys().filter_map(|key| Some(to_tag(key, &memo.text(key)?)));
+        // The list does not show the policy `pauseOnFailure`, but only its effect.
+        let is_paused_by_failure = info.paused && info.notes.starts_with("paused due to workflow");
+        Definition {
+            labels: Labels {
+                name: bounded_text(&schedule_id),
+                owners: Vec::new(),
+                tags: bounded_labels(tags),
+            },
+            id: schedule_id,
+            is_paused: info.paused,
+            schedule: info.spec.describe(),
+            retention: Retention::Days,
+            failure_limit: is_paused_by_failure.then_some(NonZeroU16::MIN),
+            due_times: info
+                .future_action_times
+                .first()
+                .map_or(DueTimes::Unknown, |next| DueTimes::Named(next.0)),
+            is_due_on_whole_minutes: info.spec.is_on_whole_minutes(),
+            ..Definition::default()
+        }
+    }
+}
+
+impl Spec {
+    fn describe(&self) -> Option<String> {
+        let mut parts = Vec::from_iter(self.interval.iter().map(|spec| format!("every {}", spec.interval)));
+        parts.extend(self.structured_calendar.first().map(|_| "by calendar".to_owned()));
+        (!parts.is_empty()).then(|| bounded_text(&parts.join(" and ")))
+    }
+
+    fn is_on_whole_minutes(&self) -> bool {
+        let is_whole = |text: &String| {
+            text.trim_end_matches('s').parse().is_ok_and(|seconds: u64| seconds.is_multiple_of(60))
+        };
+        let mut seconds = self.structured_calendar.iter().flat_map(|calendar| &calendar.second);
+        self.interval.iter().all(|spec| is_whole(&spec.interval) && spec.phase.iter().all(is_whole))
+            && seconds.all(|range| range.start == 0 && range.end == 0)
+    }
+}
+
+impl Execution {
+    pub(super) fn schedule_id(&self) -> Option<String> {
+        self.search_attributes.text("TemporalScheduledById")
+    }
+
+    fn due(&self) -> UnixMillis {
+        let scheduled = self.search_attributes.text("TemporalScheduledStartTime");
+        scheduled.and_then(|text| Time::deserialize(Value::String(text)).ok()).unwrap_or(self.start_time).0
+    }
+}
+
+/// Joins the executions of each workflow ID: its retries, its resets and those that continue it.
+pub(super) fn to_runs<'a>(
+    schedule: &Definition,
+    executions: impl IntoIterator<Item = &'a Execution>,
+) -> Runs {
+    let mut oldest_first = Vec::from_iter(executions);
+    oldest_first.sort_by_key(|execution| (execution.start_time, execution.close_time));
+    let mut runs: BTreeMap<&String, Run> = BTreeMap::new();
+    for execution in oldest_first {
+        let id = &execution.execution.workflow_id;
+        let started = execution.start_time.0;
+        // A retry starts as the attempt before it ends. After a longer break, a person has started the run again.
+        let continued = runs
+            .get(id)
+            .filter(|earlier| earlier.ended_at().is_none_or(|ended| is_same_moment(ended, started)));
+        let queued = continued.map_or(started, |earlier| earlier.queued);
+        let state = to_state(&execution.status, execution.close_time.map_or(started, |time| time.0));
+        let due = execution.due();
+        runs.insert(id, Run { id: id.clone(), trigger: to_trigger(schedule, due), due, queued, state });
+    }
+    runs.into_values().collect()
+}
+
+fn is_same_moment(ended: UnixMillis, started: UnixMillis) -> bool {
+    started.since(ended).as_millis() < 1_000
+}
+
+impl Action {
+    /// Returns the run, if it is known to have ended. The record has no end, and is not updated if runs may overlap.
+    pub(super) fn to_ended_run(&self, schedule: &Definition) -> Option<Run> {
+        let id = self.start_workflow_result.as_ref()?.workflow_id.clone();
+        let queued = self.actual_time.0;
+        // The ID ends with the due time, to which the record's own time adds the jitter.
+        let suffix = id.get(id.len().saturating_sub("2026-01-01T00:00:00Z".len())..).unwrap_or_default();
+        let due = Time::deserialize(Value::from(suffix)).unwrap_or(self.schedule_time).0;
+        let state = to_state(self.start_workflow_status.as_ref()?, queued);
+        (state != RunState::Open).then(|| Run { id, trigger: to_trigger(schedule, due), due, queued, state })
+    }
+}
+
+/// Temporal does not mark a run that a person has triggered, but its due time is the second in which they did.
+fn to_trigger(schedule: &Definition, due: UnixMillis) -> Trigger {
+    let is_off_schedule = schedule.is_due_on_whole_minutes && !due.as_millis().is_multiple_of(60_000);
+    if is_off_schedule || schedule.schedule.is_none() { Trigger::Manual } else { Trigger::Schedule }
+}
+
+fn to_state(status: &str, ended: UnixMillis) -> RunState {
+    match status.trim_start_matches("WORKFLOW_EXECUTION_STATUS_") {
+        "COMPLETED" => RunState::Succeeded { ended },
+        "FAILED" | "CANCELED" | "TERMINATED" | "TIMED_OUT" => RunState::Failed { ended },
+        _ => RunState::Open,
+    }
+}
