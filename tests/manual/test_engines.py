@@ -10,5 +10,5 @@ class EnginesTest(PageTest):
         self.assertIn("is in shadow mode", self.run_block("starter.toml"))
         self.save("token_file", "agent.toml", before=AGENT)
         self.shell("umask 077; echo token > airflow.token; quorate check agent.toml")
-        self.not_tested("OTEL_ON", "poll.py prefect", "poll.py dagster", "temporalio")
+        self.not_tested("OTEL_ON", "temporalio")
         self.finish()

@@ -26,7 +26,7 @@ SCALARS = {
     "Value": "string or date",
 }
 # The crates that declare the values of keys. A file's own crate is searched first.
-SHARED_CRATES = ("src/documents", "src/paging/io", "src/runtime", "src/types")
+SHARED_CRATES = ("src/engines/reader", "src/documents", "src/paging/io", "src/runtime", "src/types")
 
 
 @dataclass(eq=False)
