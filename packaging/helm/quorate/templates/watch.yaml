@@ -18,7 +18,8 @@
   "--state-dir=/var/lib/quorate/watch"
   "--http=0.0.0.0:7400" }}
 {{- $config := dict "watch.toml" .Values.watch.config }}
-{{- include "quorate.statefulset" (merge (dict "args" $args "ports" (dict "http" 7400) "config" $config) $this) }}
+{{- $readsCluster := regexMatch `(?m)^\s*type\s*=\s*["'](kubernetes|argo)["']` .Values.watch.config }}
+{{- include "quorate.statefulset" (merge (dict "token" $readsCluster "args" $args "ports" (dict "http" 7400) "config" $config) $this) }}
 ---
 apiVersion: v1
 kind: ConfigMap
