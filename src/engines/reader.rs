@@ -12,13 +12,19 @@ mod history;
 mod kubernetes;
 mod prefect;
 mod temporal;
+#[cfg(test)]
+mod tests;
 pub(crate) mod time;
 mod timetable;
+mod translation;
 
 pub use connector::{Connector, EngineRoute, EngineSource, Purpose};
 pub use definition::{Definition, Retention};
 pub(crate) use definition::{DueTimes, bounded_labels};
 pub use engine_type::EngineType;
+pub(crate) use timetable::parse_cron;
+#[doc(hidden)]
+pub use translation::translate_lists;
 
 use std::{collections::BTreeMap, fmt::Debug, num::NonZeroU16};
 
@@ -85,7 +91,11 @@ pub trait Reader: Debug + Send + Sync {
     ) -> Read<'a, History>;
 
     /// Returns since when a pipeline exists, if the list of pipelines does not say.
-    fn read_creation_time<'a>(&'a self, _id: &'a str) -> Read<'a, Option<UnixMillis>> {
+    fn read_creation_time<'a>(
+        &'a self,
+        _pipeline: &'a Definition,
+        _now: UnixMillis,
+    ) -> Read<'a, Option<UnixMillis>> {
         answer(None)
     }
 

@@ -21,7 +21,7 @@ use self::gather::gather;
 use quorate_engines::{
     RequestError,
     facts::{Blocker, Component, LoadError, Unscheduled},
-    reader::{Definition, EngineType, Listing, Reader},
+    reader::{Definition, EngineType, Listing, Purpose, Reader},
 };
 use quorate_pipelines::Override;
 use quorate_runtime::{causes::error_chain, clock::wall_clock};
@@ -31,6 +31,8 @@ use quorate_types::{Millis, UnixMillis};
 const SCHEDULER_CHECK_INTERVAL: Millis = Millis::from_secs(4);
 /// The time after a run was due for which the scheduler may be busy with the runs of other pipelines.
 const SCHEDULER_LAG: Millis = Millis::from_secs(60);
+/// The minutes of a quota that a watcher's first histories take, at one request for each.
+const FIRST_READ_MINUTES: usize = 2;
 
 #[derive(Clone, Debug)]
 pub struct Fleet {
@@ -88,7 +90,7 @@ impl Fleet {
         depth: Depth,
         progress: &dyn Fn(Progress),
     ) -> Result<Self, RequestError> {
-        Self::resume(reader, overrides, FleetMemory::default(), depth, progress).await
+        Self::resume(reader, overrides, FleetMemory::default(), depth, Purpose::Scan, progress).await
     }
 
     /// Like [`Self::read`], with what an earlier fleet has seen.
@@ -97,6 +99,7 @@ impl Fleet {
         overrides: Vec<Override>,
         memory: FleetMemory,
         depth: Depth,
+        purpose: Purpose,
         progress: &dyn Fn(Progress),
     ) -> Result<Self, RequestError> {
         let mut fleet = Self {
@@ -126,7 +129,11 @@ impl Fleet {
             fleet.screen(progress).await;
         }
         let unread = fleet.entries.values().filter(|entry| entry.needs_history());
-        let ids = Vec::from_iter(unread.map(|entry| entry.definition.id.clone()));
+        let mut ids = Vec::from_iter(unread.map(|entry| entry.definition.id.clone()));
+        if let (Purpose::Watch, Some(quota)) = (purpose, fleet.reader.quota()) {
+            // Later polls read the others, so that the first read ends in time however many there are.
+            ids.truncate(usize::from(quota.get()) * FIRST_READ_MINUTES);
+        }
         let since = if let Depth::Since(since) = depth { Some(since) } else { None };
         fleet.read_histories(ids, since, progress).await;
         Ok(fleet)
@@ -144,12 +151,12 @@ impl Fleet {
 
     /// Returns the address of a pipeline's page, or of one of its runs if the engine has a record of that.
     pub(crate) fn link(&self, entry: &Entry, run: Option<&str>) -> Option<String> {
-        self.reader.link(&entry.definition, run.filter(|run| Definition::is_recorded(run)))
+        self.reader.link(&entry.definition, run.filter(|run| Definition::can_show(run)))
     }
 
     /// Like [`Self::link`], for an engine that has only a command line.
     pub(crate) fn command(&self, entry: &Entry, run: Option<&str>) -> Option<String> {
-        self.reader.command(&entry.definition, run.filter(|run| Definition::is_recorded(run)))
+        self.reader.command(&entry.definition, run.filter(|run| Definition::can_show(run)))
     }
 
     pub fn entries(&self) -> impl Iterator<Item = &Entry> {
@@ -259,7 +266,7 @@ impl Fleet {
         if history.runs.automatic().next().is_none() && entry.needs_creation_time() {
             // Without it, the verdict says what is unknown.
             entry.records.created =
-                self.reader.read_creation_time(&entry.definition.id).await.unwrap_or(None);
+                self.reader.read_creation_time(&entry.definition, now).await.unwrap_or(None);
         }
         Ok(entry.with_history(history, since, &self.memory.outages, now))
     }

@@ -149,6 +149,7 @@ fn read_failure(error: RequestError, engine: EngineType, login: &EngineLoginArgs
             format!("check that the address is {}, and that {} is running", engine.address(), engine.server())
         }
         RequestError::Refused { is_from_api: false, status, .. } if !status.is_server_error() => wrong_url(),
+        RequestError::Refused { status, .. } if status.is_redirection() => wrong_url(),
         RequestError::Malformed { .. } => wrong_url(),
         RequestError::Secret(_)
         | RequestError::Credentials(_)
@@ -159,7 +160,8 @@ fn read_failure(error: RequestError, engine: EngineType, login: &EngineLoginArgs
         | RequestError::ListChanged
         | RequestError::TooManyPages(_)
         | RequestError::TooManyManualRuns(_)
-        | RequestError::UnknownSchedule(_) => return Failure::operation_error(error),
+        | RequestError::UnknownSchedule(_)
+        | RequestError::RunsDeleted => return Failure::operation_error(error),
     };
     Failure::operation_error(error).with_hint(hint)
 }

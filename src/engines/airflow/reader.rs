@@ -85,8 +85,8 @@ impl Reader for AirflowReader {
         Box::pin(self.read_dag_history(dag, known, since, now))
     }
 
-    fn read_creation_time<'a>(&'a self, id: &'a str) -> Read<'a, Option<UnixMillis>> {
-        Box::pin(self.read_first_version(id))
+    fn read_creation_time<'a>(&'a self, dag: &'a Definition, _: UnixMillis) -> Read<'a, Option<UnixMillis>> {
+        Box::pin(self.read_first_version(&dag.id))
     }
 
     fn find_cause<'a>(&'a self, dag: &'a Definition, run: Option<&'a Run>) -> Read<'a, Option<Cause>> {

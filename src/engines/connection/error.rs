@@ -42,8 +42,12 @@ pub enum RequestError {
     TooManyPages(usize),
     #[error("its newest {0} runs are all manual, so its scheduled runs were not found")]
     TooManyManualRuns(usize),
-    #[error("its schedule `{0}` cannot be evaluated; check that this machine knows its time zone")]
+    #[error("its schedule `{0}` cannot be evaluated; check it, and that this machine knows its time zone")]
     UnknownSchedule(String),
+    #[error(
+        "its newest runs have been deleted, and nothing shows how they ended; `quorate watch` sees each before that"
+    )]
+    RunsDeleted,
 }
 
 impl RequestError {
@@ -105,7 +109,8 @@ impl RequestError {
             | Self::ListChanged
             | Self::TooManyPages(_)
             | Self::TooManyManualRuns(_)
-            | Self::UnknownSchedule(_) => ActuatorError::WrongAnswer { doing, problem: error_chain(&self) },
+            | Self::UnknownSchedule(_)
+            | Self::RunsDeleted => ActuatorError::WrongAnswer { doing, problem: error_chain(&self) },
         }
     }
 }

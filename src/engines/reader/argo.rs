@@ -10,13 +10,17 @@ use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
 
 use super::{
-    Changes, Definition, DueTimes, EngineType, History, Known, Listing, Read, Reader, Retention, answer,
+    Changes, Definition, DueTimes, EngineType, History, Known, Listing, Purpose, Read, Reader, Retention,
+    answer,
     cluster::{Cluster, Condition, Object, listed_history, split_id, to_timetable},
     definition::{ListedRuns, TriggerFailure},
     time::Time,
     timetable::{Timetable, due_times_after, first_due_after},
 };
-use crate::facts::{Cause, LoadError, Unscheduled, bounded_text};
+use crate::{
+    RequestError,
+    facts::{Cause, LoadError, Unscheduled, bounded_text},
+};
 use quorate_pipelines::{Run, RunState, Runs, Trigger};
 use quorate_types::{UnixMillis, null_as_empty};
 
@@ -26,14 +30,17 @@ const OWNER_LABEL: &str = "workflows.argoproj.io/cron-workflow";
 const MAX_COUNTED_FAILURES: usize = 1_000;
 
 #[derive(Debug)]
-pub(super) struct ArgoReader(pub(super) Cluster);
+pub(super) struct ArgoReader {
+    pub(super) cluster: Cluster,
+    pub(super) purpose: Purpose,
+}
 
-type CronWorkflow = Object<CronSpec, CronStatus>;
-type Workflow = Object<IgnoredAny, WorkflowStatus>;
+pub(super) type CronWorkflow = Object<CronSpec, CronStatus>;
+pub(super) type Workflow = Object<IgnoredAny, WorkflowStatus>;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct CronSpec {
+pub(super) struct CronSpec {
     schedule: String,
     #[serde(deserialize_with = "null_as_empty")]
     schedules: Vec<String>,
@@ -46,7 +53,7 @@ struct CronSpec {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct CronStatus {
+pub(super) struct CronStatus {
     last_scheduled_time: Option<Time>,
     phase: String,
     #[serde(deserialize_with = "null_as_empty")]
@@ -58,7 +65,7 @@ struct CronStatus {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct WorkflowStatus {
+pub(super) struct WorkflowStatus {
     phase: String,
     message: String,
     started_at: Option<Time>,
@@ -71,23 +78,14 @@ impl Reader for ArgoReader {
     }
 
     fn set_budget(&self, per_minute: Option<NonZeroU16>) -> LocalBoxFuture<'_, ()> {
-        self.0.set_budget(per_minute)
+        self.cluster.set_budget(per_minute)
     }
 
     fn list(&self, now: UnixMillis) -> Read<'_, Listing> {
         Box::pin(async move {
-            let crons: Vec<CronWorkflow> = self.0.list(API, "cronworkflows", "").await?;
-            let workflows: Vec<Workflow> = self.0.list(API, "workflows", OWNER_LABEL).await?;
-            let mut by_owner: BTreeMap<[&str; 2], Vec<&Workflow>> = BTreeMap::new();
-            for workflow in &workflows {
-                let owner = workflow.metadata.labels.get(OWNER_LABEL).map_or("", String::as_str);
-                by_owner.entry([&workflow.metadata.namespace, owner]).or_default().push(workflow);
-            }
-            let translate = |cron: &CronWorkflow| {
-                let own = by_owner.get(&[&*cron.metadata.namespace, &cron.metadata.name]);
-                to_definition(cron, own.map_or(&[], Vec::as_slice), now)
-            };
-            Ok(Listing::of(crons.iter().map(translate).collect()))
+            let crons: Vec<CronWorkflow> = self.cluster.list(API, "cronworkflows", "").await?;
+            let workflows: Vec<Workflow> = self.cluster.list(API, "workflows", OWNER_LABEL).await?;
+            Ok(Listing::of(to_definitions(&crons, &workflows, now)))
         })
     }
 
@@ -102,16 +100,23 @@ impl Reader for ArgoReader {
         _: Option<UnixMillis>,
         _: UnixMillis,
     ) -> Read<'a, History> {
+        // A watcher would page for every healthy CronWorkflow until it has seen the next run.
+        if self.purpose == Purpose::Scan
+            && cron.listed_runs.as_ref().is_some_and(|listed| listed.lacks_last_outcome)
+        {
+            return Box::pin(std::future::ready(Err(RequestError::RunsDeleted)));
+        }
         listed_history(cron)
     }
 
     fn find_cause<'a>(&'a self, cron: &'a Definition, run: Option<&'a Run>) -> Read<'a, Option<Cause>> {
-        Box::pin(self.0.find_warning(cron, run))
+        Box::pin(self.cluster.find_warning(cron, run))
     }
 
     fn count_unscheduled(&self, _: UnixMillis) -> Read<'_, Vec<Unscheduled>> {
         Box::pin(async {
-            let others: Vec<IgnoredAny> = self.0.list(API, "workflows", &format!("!{OWNER_LABEL}")).await?;
+            let others: Vec<IgnoredAny> =
+                self.cluster.list(API, "workflows", &format!("!{OWNER_LABEL}")).await?;
             Ok(vec![Unscheduled { count: others.len() as u64, what: "Workflows without a CronWorkflow" }])
         })
     }
@@ -123,6 +128,23 @@ impl Reader for ArgoReader {
     }
 }
 
+pub(super) fn to_definitions(
+    crons: &[CronWorkflow],
+    workflows: &[Workflow],
+    now: UnixMillis,
+) -> Vec<Definition> {
+    let mut by_owner: BTreeMap<[&str; 2], Vec<&Workflow>> = BTreeMap::new();
+    for workflow in workflows {
+        let owner = workflow.metadata.labels.get(OWNER_LABEL).map_or("", String::as_str);
+        by_owner.entry([&workflow.metadata.namespace, owner]).or_default().push(workflow);
+    }
+    let translate = |cron: &CronWorkflow| {
+        let own = by_owner.get(&[&*cron.metadata.namespace, &cron.metadata.name]);
+        to_definition(cron, own.map_or(&[], Vec::as_slice), now)
+    };
+    crons.iter().map(translate).collect()
+}
+
 fn to_definition(cron: &CronWorkflow, workflows: &[&Workflow], now: UnixMillis) -> Definition {
     let Object { metadata, spec, status } = cron;
     let last_scheduled = status.last_scheduled_time.unwrap_or(metadata.creation_timestamp).0;
@@ -131,13 +153,10 @@ fn to_definition(cron: &CronWorkflow, workflows: &[&Workflow], now: UnixMillis) 
     );
     let parse = |schedule: &&str| to_timetable(schedule, spec.timezone.as_deref(), last_scheduled);
     let timetables: Option<Vec<Timetable>> = schedules.iter().map(parse).collect();
-    let mut runs = Runs::from_iter(workflows.iter().map(|workflow| to_run(workflow, &metadata.name)));
-    let is_last_deleted =
-        status.last_scheduled_time.is_some() && runs.automatic().all(|run| run.due < last_scheduled);
-    // A failure can be kept for longer than the success that followed it.
-    if is_last_deleted {
-        runs.retain(|run| run.failed_at().is_none());
-    }
+    let timetables = timetables.filter(|timetables| !timetables.is_empty());
+    let has_only_failed =
+        timetables.as_ref().is_some_and(|timetables| has_only_failed(cron, workflows, timetables));
+    let listed = list_runs(cron, workflows, timetables.as_deref().unwrap_or_default(), has_only_failed);
     let error = |kind: &str| {
         let condition =
             status.conditions.iter().find(|condition| condition.kind == kind && condition.status == "True");
@@ -152,7 +171,7 @@ fn to_definition(cron: &CronWorkflow, workflows: &[&Workflow], now: UnixMillis) 
         is_paused: spec.suspend || is_stopped,
         schedule: Some(bounded_text(&schedules.join(" and "))),
         // If Workflows are deleted at once, the controller sees and counts none of them.
-        retention: if is_last_deleted && status.succeeded == 0 {
+        retention: if listed.lacks_last_outcome && status.succeeded == 0 {
             Retention::Sufficient
         } else {
             Retention::Brief { successes: status.succeeded }
@@ -161,42 +180,83 @@ fn to_definition(cron: &CronWorkflow, workflows: &[&Workflow], now: UnixMillis) 
         max_active_runs: (spec.concurrency_policy == "Forbid").then_some(1),
         failure_limit: is_stopped.then_some(NonZeroU16::MIN),
         due_times: match timetables {
-            Some(timetables) if spec.when.is_empty() => {
-                DueTimes::SinceLastSuccess { after: find_start_of_debt(cron, &runs, &timetables), timetables }
-            }
+            Some(timetables) if spec.when.is_empty() => DueTimes::SinceLastSuccess {
+                after: find_start_of_debt(cron, &listed.runs, has_only_failed),
+                timetables,
+            },
             None if load_error.is_none() => DueTimes::Unreadable,
             Some(_) | None => DueTimes::Unknown,
         },
         load_error,
-        listed_runs: Some(ListedRuns {
-            runs,
-            causes: workflows.iter().filter_map(|workflow| to_cause(workflow)).collect(),
-        }),
-        ..metadata.to_definition()
+        ..metadata.to_definition(listed)
     }
 }
 
-/// Returns the time up to which a due time without a record is not owed.
-fn find_start_of_debt(cron: &CronWorkflow, runs: &Runs, timetables: &[Timetable]) -> UnixMillis {
+fn list_runs(
+    cron: &CronWorkflow,
+    workflows: &[&Workflow],
+    timetables: &[Timetable],
+    has_only_failed: bool,
+) -> ListedRuns {
     let Object { metadata, status, .. } = cron;
-    let created = metadata.creation_timestamp.0;
-    let last_scheduled = status.last_scheduled_time.map_or(created, |time| time.0);
-    let oldest_success = runs.iter().find(|run| run.succeeded_at().is_some()).map(|run| run.due);
-    let has_only_failed = || {
-        let open = runs.automatic().filter(|run| run.state == RunState::Open).count();
-        let first_uncounted =
-            due_times_after(timetables, created).nth((status.failed + open).min(MAX_COUNTED_FAILURES));
-        let is_counted =
-            status.failed >= MAX_COUNTED_FAILURES || first_uncounted.is_none_or(|due| due > last_scheduled);
-        status.succeeded == 0 && status.failed > 0 && is_counted
-    };
-    let mut since_success = runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
-    match oldest_success {
-        None if has_only_failed() => created,
-        // Argo deletes the oldest successes first, so no later run that is gone has succeeded.
-        Some(success) if since_success.any(|run| run.failed_at().is_some()) => success,
-        // Argo does not make up for the times that fell into a pause, or that precede a new schedule.
-        Some(_) | None => last_scheduled.max(metadata.spec_changed()),
+    // An earlier CronWorkflow of this name can have left Workflows behind.
+    let mut own = Vec::from_iter(
+        workflows
+            .iter()
+            .filter(|workflow| workflow.metadata.creation_timestamp >= metadata.creation_timestamp),
+    );
+    own.sort_by_key(|workflow| workflow.metadata.creation_timestamp);
+    let mut listed = ListedRuns::default();
+    for workflow in own {
+        let run = to_run(workflow, &metadata.name);
+        // A resubmitted Workflow replaces the one that it repeats.
+        listed
+            .runs
+            .retain(|earlier| !(run.is_automatic() && earlier.is_automatic() && earlier.due == run.due));
+        listed.runs.insert(run);
+        listed.causes.extend(to_cause(workflow));
+    }
+    let Some(Time(last)) = status.last_scheduled_time else { return listed };
+    let due_times = Vec::from_iter(listed.runs.automatic().map(|run| run.due));
+    let is_last_deleted = due_times.iter().all(|due| *due < last);
+    // Argo deletes the oldest successes first, so while one is kept, no later run that is gone has succeeded.
+    let oldest_success = listed.runs.iter().find(|run| run.succeeded_at().is_some()).map(|run| run.due);
+    if has_only_failed || oldest_success.is_some() {
+        if is_last_deleted && oldest_success < Some(last) {
+            listed.add_deleted_failure(last);
+        }
+    } else {
+        // A failure can be kept for longer than a success that followed it.
+        let is_followed_by_gap = |run: &Run| {
+            due_times_after(timetables, run.due)
+                .take_while(|due| *due <= last)
+                .any(|due| !due_times.contains(&due))
+        };
+        listed.runs.retain(|run| run.failed_at().is_none() || !is_followed_by_gap(run));
+        listed.lacks_last_outcome = is_last_deleted && (status.failed > 0 || status.succeeded == 0);
+    }
+    listed
+}
+
+/// Returns whether the controller has counted a failure for every time that was due.
+fn has_only_failed(cron: &CronWorkflow, workflows: &[&Workflow], timetables: &[Timetable]) -> bool {
+    let Object { metadata, status, .. } = cron;
+    if status.succeeded > 0 || status.failed == 0 {
+        return false;
+    }
+    let open = workflows.iter().filter(|workflow| workflow.status.finished_at.is_none()).count();
+    let counted = status.failed.saturating_add(open);
+    let mut due_times = due_times_after(timetables, metadata.creation_timestamp.0);
+    counted >= MAX_COUNTED_FAILURES
+        || due_times.nth(counted).is_none_or(|due| Some(Time(due)) > status.last_scheduled_time)
+}
+
+/// Returns the time up to which a due time without a record may have had a success.
+fn find_start_of_debt(cron: &CronWorkflow, runs: &Runs, has_only_failed: bool) -> UnixMillis {
+    match runs.iter().find(|run| run.succeeded_at().is_some()) {
+        Some(oldest_success) => oldest_success.due,
+        None if has_only_failed => UnixMillis::ZERO,
+        None => cron.status.last_scheduled_time.map(|time| time.0).unwrap_or_default(),
     }
 }
 
@@ -211,11 +271,12 @@ fn to_run(workflow: &Workflow, cron: &str) -> Run {
         "Failed" | "Error" => RunState::Failed { ended },
         _ => RunState::Open,
     };
-    // Manual and resubmitted Workflows have the annotation too, but only the controller names one after it.
+    // A manual Workflow has the annotation too, but is not named after it.
     let scheduled = metadata.annotations.get("workflows.argoproj.io/scheduled-time");
     let scheduled =
         scheduled.and_then(|text| Time::deserialize(Value::from(text.as_str())).ok()).map(|time| time.0);
-    let due = scheduled.filter(|due| metadata.name == format!("{cron}-{}", due.as_millis() / 1_000));
+    let due =
+        scheduled.filter(|due| metadata.name.starts_with(&format!("{cron}-{}", due.as_millis() / 1_000)));
     let trigger = if due.is_some() { Trigger::Schedule } else { Trigger::Manual };
     Run { id: metadata.name.clone(), trigger, due: due.unwrap_or(created), queued, state }
 }

@@ -4,15 +4,16 @@
 
 use std::{collections::BTreeMap, num::NonZeroU16};
 
+use axum::http::StatusCode;
 use futures_util::future::LocalBoxFuture;
 use serde::{
-    Deserialize,
+    Deserialize, Deserializer,
     de::{DeserializeOwned, IgnoredAny},
 };
 
 use super::{
     Definition, DueTimes, History, Read, answer, bounded_labels,
-    definition::to_tag,
+    definition::{ListedRuns, to_tag},
     time::Time,
     timetable::{RepeatedHour, Timetable},
 };
@@ -39,9 +40,9 @@ pub(super) struct Cluster {
 #[serde(bound = "Spec: DeserializeOwned + Default, Status: DeserializeOwned + Default")]
 pub(super) struct Object<Spec, Status> {
     pub(super) metadata: Metadata,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     pub(super) spec: Spec,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     pub(super) status: Status,
 }
 
@@ -121,6 +122,13 @@ impl Cluster {
     }
 
     async fn read_all<T: DeserializeOwned>(&self, list: &str) -> Result<Vec<T>, RequestError> {
+        match self.read_pages(list).await {
+            Err(RequestError::ListChanged) => self.read_pages(list).await,
+            other => other,
+        }
+    }
+
+    async fn read_pages<T: DeserializeOwned>(&self, list: &str) -> Result<Vec<T>, RequestError> {
         #[derive(Deserialize)]
         #[serde(bound = "T: DeserializeOwned")]
         struct Page<T> {
@@ -139,7 +147,13 @@ impl Cluster {
         for _ in 0..MAX_PAGES {
             let request =
                 Request::get(format!("{list}&limit={PAGE_SIZE}&continue={}", percent_encode_value(&next)));
-            let page: Page<T> = self.connection.read(&request).await?;
+            let page: Page<T> = match self.connection.read(&request).await {
+                // The server has compacted the version of the list that the earlier pages were from.
+                Err(error) if error.status() == Some(StatusCode::GONE) && !next.is_empty() => {
+                    return Err(RequestError::ListChanged);
+                }
+                other => other?,
+            };
             all.extend(page.items);
             next = page.metadata.next;
             if next.is_empty() {
@@ -172,6 +186,13 @@ impl Cluster {
     }
 }
 
+/// Reads a part of an object that can have any form, as that of a custom resource can. It must not fail the whole list.
+fn or_default<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(serde_json::Value::deserialize(deserializer)?).unwrap_or_default())
+}
+
 /// Returns the runs that were listed with a pipeline.
 pub(super) fn listed_history(pipeline: &Definition) -> Read<'_, History> {
     if matches!(pipeline.due_times, DueTimes::Unreadable) {
@@ -189,21 +210,26 @@ pub(super) fn split_id(pipeline: &Definition) -> (&str, &str) {
 
 impl Metadata {
     /// Returns the fields that every kind of pipeline has.
-    pub(super) fn to_definition(&self) -> Definition {
+    pub(super) fn to_definition(&self, listed: ListedRuns) -> Definition {
         let id = format!("{}/{}", self.namespace, self.name);
         let settings = self.annotations.iter().filter(|(key, _)| key.starts_with("quorate/"));
         // A later tag takes precedence.
         let tags = bounded_labels(self.labels.iter().chain(settings).map(|(key, value)| to_tag(key, value)));
+        let since_success = listed.runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
+        let is_failing = since_success.filter_map(Run::failed_at).next().is_some();
         Definition {
             labels: Labels { name: bounded_text(&id), owners: vec![bounded_text(&self.namespace)], tags },
             id,
             created: Some(self.creation_timestamp.0),
+            // A deploy looks like a resume, so it must not excuse a pipeline that is seen to fail.
+            changed: (!is_failing).then(|| self.spec_changed()),
+            listed_runs: Some(listed),
             ..Definition::default()
         }
     }
 
     /// Returns when the specification last changed, as it does with a resume or a new schedule.
-    pub(super) fn spec_changed(&self) -> UnixMillis {
+    fn spec_changed(&self) -> UnixMillis {
         let changes = self.managed_fields.iter().filter(|managed| managed.fields.contains_key("f:spec"));
         changes.filter_map(|managed| managed.time).max().unwrap_or(self.creation_timestamp).0
     }

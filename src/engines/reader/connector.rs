@@ -119,7 +119,9 @@ impl Connector {
             EngineType::Dagster => Arc::new(DagsterReader::new(connection)),
             EngineType::Temporal => Arc::new(TemporalReader::new(connection, self.namespace())),
             EngineType::Kubernetes => Arc::new(KubernetesReader(Cluster::new(connection, self.namespace()))),
-            EngineType::Argo => Arc::new(ArgoReader(Cluster::new(connection, self.namespace()))),
+            EngineType::Argo => {
+                Arc::new(ArgoReader { cluster: Cluster::new(connection, self.namespace()), purpose })
+            }
         };
         Ok((reader, product))
     }

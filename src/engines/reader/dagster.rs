@@ -4,9 +4,10 @@
 
 mod instance;
 mod runs;
+mod ticks;
 mod workspace;
 
-use std::num::NonZeroU16;
+use std::{collections::BTreeMap, num::NonZeroU16, sync::Mutex};
 
 use futures_util::future::LocalBoxFuture;
 use serde::{Deserialize, de::DeserializeOwned};
@@ -29,6 +30,8 @@ const ERROR_FIELDS: &str = "message causes { message }";
 #[derive(Debug)]
 pub(super) struct DagsterReader {
     connection: Connection,
+    /// The first failed tick of each pipeline whose schedule or sensor fails.
+    failing_since: Mutex<BTreeMap<String, UnixMillis>>,
 }
 
 /// The names that identify a pipeline. Its ID joins them with slashes, which only a location's name can contain.
@@ -95,6 +98,14 @@ impl Reader for DagsterReader {
         Box::pin(self.read_runs(pipeline, since))
     }
 
+    fn read_creation_time<'a>(
+        &'a self,
+        pipeline: &'a Definition,
+        now: UnixMillis,
+    ) -> Read<'a, Option<UnixMillis>> {
+        Box::pin(self.find_sign_of_life(pipeline, now))
+    }
+
     fn find_cause<'a>(&'a self, _: &'a Definition, run: Option<&'a Run>) -> Read<'a, Option<Cause>> {
         match run {
             Some(run) => Box::pin(self.explain_run(&run.id)),
@@ -122,7 +133,7 @@ impl Reader for DagsterReader {
 
 impl DagsterReader {
     pub(super) const fn new(connection: Connection) -> Self {
-        Self { connection }
+        Self { connection, failing_since: Mutex::new(BTreeMap::new()) }
     }
 
     async fn query<T: DeserializeOwned>(&self, query: &str, variables: Value) -> Result<T, RequestError> {

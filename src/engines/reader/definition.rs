@@ -12,7 +12,7 @@ use crate::{
     facts::{Cause, LoadError, bounded_text},
 };
 use quorate_pipelines::{Labels, Pipeline, Run, RunState, Runs, Trigger};
-use quorate_types::{UnixMillis, Utc};
+use quorate_types::{Millis, UnixMillis, Utc};
 
 /// The most owners or tags to keep for one pipeline.
 const MAX_LABELS: usize = 100;
@@ -21,7 +21,10 @@ const MISSED_RUNS: usize = 20;
 /// The start of the IDs of runs that were due and have no record.
 const MISSED_PREFIX: &str = "missed ";
 /// The ID of the failed run that stands for a failing schedule or sensor.
-const TRIGGER_RUN: &str = "trigger";
+const TRIGGER_RUN: &str = "failing trigger";
+/// The IDs of runs that the engine has deleted, and whose outcome follows from other fields.
+pub(super) const DELETED_SUCCESS: &str = "last-success";
+pub(super) const DELETED_FAILURE: &str = "last-failure";
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Definition {
@@ -36,6 +39,9 @@ pub struct Definition {
     pub retention: Retention,
     pub(crate) trigger_failure: Option<TriggerFailure>,
     pub(crate) created: Option<UnixMillis>,
+    /// When it may have been resumed or given a new schedule. That excuses earlier gaps, but only at first sight, because a
+    /// watcher sees later pauses and schedules itself.
+    pub(crate) changed: Option<UnixMillis>,
     pub(crate) max_active_runs: Option<usize>,
     pub(crate) failure_limit: Option<NonZeroU16>,
     pub(crate) due_times: DueTimes,
@@ -72,7 +78,7 @@ pub(crate) struct TriggerFailure {
 pub(crate) enum DueTimes {
     #[default]
     Unknown,
-    /// The engine names the next time, and keeps it until it has created the run.
+    /// The engine names the next time. One that has passed without a run stays owed.
     Named(UnixMillis),
     /// Airflow names the next time, and moves it forward while it creates no run.
     Moving(UnixMillis),
@@ -89,6 +95,24 @@ pub(crate) struct ListedRuns {
     pub(crate) runs: Runs,
     /// The engine's account of each run that has one, by the run's ID.
     pub(crate) causes: BTreeMap<String, Cause>,
+    /// Whether the newest run has been deleted, and nothing shows how it ended.
+    pub(crate) lacks_last_outcome: bool,
+}
+
+impl ListedRuns {
+    /// Adds a run that was started, and has been deleted without a success.
+    pub(super) fn add_deleted_failure(&mut self, due: UnixMillis) {
+        let id = DELETED_FAILURE.to_owned();
+        let summary = "the newest run has been deleted or replaced without a success".to_owned();
+        self.causes.insert(id.clone(), Cause::Reported { summary, error: None });
+        self.runs.insert(Run {
+            id,
+            trigger: Trigger::Schedule,
+            due,
+            queued: due,
+            state: RunState::Failed { ended: due },
+        });
+    }
 }
 
 impl Definition {
@@ -98,14 +122,20 @@ impl Definition {
         records.has_own_trigger = self.schedule.is_some();
         records.failure_limit = self.failure_limit;
         records.has_load_error = self.load_error.is_some();
-        records.created = records.created.max(self.created);
+        records.created = records.created.or(self.changed).max(self.created);
         records.runs.retain(|run| Self::is_recorded(&run.id));
         let last_due = records.runs.iter().rfind(|run| run.trigger == Trigger::Schedule).map(|run| run.due);
         // If the engine has created that run, it has not yet worked out the next.
         let unless_created = |due: UnixMillis| (Some(due) > last_due).then_some(due);
         records.next_due = match &self.due_times {
             DueTimes::Unknown | DueTimes::Unreadable => None,
-            DueTimes::Named(next) => unless_created(*next),
+            DueTimes::Named(next) => {
+                // A named time can include jitter, which the run's start has and its due time lacks.
+                let last_start = records.runs.automatic().map(Run::ready_since).max();
+                let passed =
+                    records.next_due.filter(|due| *due <= now && Some(*due) > last_start && !self.is_paused);
+                passed.or(unless_created(*next))
+            }
             DueTimes::Moving(next) => {
                 unless_created(*next).map(|next| find_next_due(self, records, last_due, next, now))
             }
@@ -119,7 +149,10 @@ impl Definition {
             }
         };
         if let Some(TriggerFailure { since, .. }) = self.trigger_failure {
-            let state = RunState::Failed { ended: since };
+            // It is failing now, so nothing that a person has done since is a repair.
+            let is_attended = list_repairs(records).any(|time| time >= since);
+            let state =
+                RunState::Failed { ended: if is_attended { now.plus(Millis::new(1)) } else { since } };
             let id = TRIGGER_RUN.to_owned();
             records.runs.insert(Run { id, trigger: Trigger::Event, due: since, queued: since, state });
         }
@@ -135,6 +168,18 @@ impl Definition {
     #[must_use]
     pub const fn infers_missed_runs(&self) -> bool {
         matches!(self.due_times, DueTimes::SinceLastSuccess { .. })
+    }
+
+    /// Returns whether the newest attempt of its schedule or sensor to start a run has failed.
+    #[must_use]
+    pub const fn has_failing_trigger(&self) -> bool {
+        self.trigger_failure.is_some()
+    }
+
+    /// Returns whether the engine has a page for the run with this ID.
+    #[must_use]
+    pub fn can_show(run: &str) -> bool {
+        Self::is_recorded(run) && ![DELETED_SUCCESS, DELETED_FAILURE].contains(&run)
     }
 
     #[must_use]
@@ -163,7 +208,7 @@ impl Definition {
             return Some(Cause::LoadError(error.clone()));
         }
         if let Some(TriggerFailure { error, .. }) = &self.trigger_failure {
-            let summary = "its schedule or sensor fails, so no run starts".to_owned();
+            let summary = "the newest attempt to start a run failed".to_owned();
             return Some(Cause::Reported { summary, error: Some(error.clone()) });
         }
         match run {
@@ -178,10 +223,7 @@ fn add_missed_runs(records: &mut Pipeline, timetables: &[Timetable], after: Unix
     let success = records.runs.automatic_successes().next_back().map(|run| run.due);
     let start = after.max(success.max(records.created).unwrap_or_default());
     // A repair or a pause excuses the runs before it, so the first ones after it are needed too.
-    let manual_successes =
-        records.runs.iter().filter(|run| !run.is_automatic()).filter_map(Run::succeeded_at);
-    let resumes = records.pauses.iter().filter_map(|pause| pause.during.end);
-    let restarts = Vec::from_iter(manual_successes.chain(resumes).filter(|time| *time > start));
+    let restarts = Vec::from_iter(list_repairs(records).filter(|time| *time > start));
     for from in [start].into_iter().chain(restarts) {
         for due in due_times_after(timetables, from).take_while(|due| *due <= until).take(MISSED_RUNS) {
             if records.runs.automatic().all(|run| run.due != due) {
@@ -196,6 +238,13 @@ fn add_missed_runs(records: &mut Pipeline, timetables: &[Timetable], after: Unix
             }
         }
     }
+}
+
+/// Returns the times that can be a repair: the ends of pauses and of successful manual runs.
+fn list_repairs(records: &Pipeline) -> impl Iterator<Item = UnixMillis> {
+    let manual_successes =
+        records.runs.iter().filter(|run| !run.is_automatic()).filter_map(Run::succeeded_at);
+    manual_successes.chain(records.pauses.iter().filter_map(|pause| pause.during.end))
 }
 
 /// Bounds the number and the length of an engine's owners or tags.

@@ -89,6 +89,7 @@ async fn read_pages<P: RunPages>(
 ) -> Result<Stop, RequestError> {
     let mut cursor = None;
     let mut added = 0;
+    let mut checked = 0;
     loop {
         let (page, next) = pages.read_page(selection, cursor).await?;
         // An empty page counts too, so that a list without an end stops.
@@ -97,9 +98,15 @@ async fn read_pages<P: RunPages>(
         cursor = next;
         if cursor.is_none() {
             return Ok(Stop::EndOfList);
-        } else if is_enough(&pages.to_runs(records)) {
-            return Ok(Stop::Enough);
-        } else if added >= limit {
+        }
+        // Each check translates all records, so in a long list they become rarer.
+        if added >= limit || added - checked > checked / 4 {
+            checked = added;
+            if is_enough(&pages.to_runs(records)) {
+                return Ok(Stop::Enough);
+            }
+        }
+        if added >= limit {
             return Ok(Stop::Limit);
         }
     }

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::{
     Changes, Definition, DueTimes, EngineType, History, Known, Listing, Read, Reader, answer,
     cluster::{Cluster, Condition, Object, listed_history, split_id, to_timetable},
-    definition::ListedRuns,
+    definition::{DELETED_SUCCESS, ListedRuns},
     time::Time,
     timetable::{Timetable, last_due_by},
 };
@@ -23,18 +23,15 @@ use crate::{
 use quorate_pipelines::{Run, RunState, Runs, Trigger};
 use quorate_types::{UnixMillis, null_as_empty};
 
-/// The ID of a success whose Job has been deleted.
-const DELETED_SUCCESS: &str = "last-success";
-
 #[derive(Debug)]
 pub(super) struct KubernetesReader(pub(super) Cluster);
 
-type CronJob = Object<CronJobSpec, CronJobStatus>;
-type Job = Object<IgnoredAny, JobStatus>;
+pub(super) type CronJob = Object<CronJobSpec, CronJobStatus>;
+pub(super) type Job = Object<IgnoredAny, JobStatus>;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct CronJobSpec {
+pub(super) struct CronJobSpec {
     schedule: String,
     time_zone: Option<String>,
     suspend: bool,
@@ -43,7 +40,9 @@ struct CronJobSpec {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct CronJobStatus {
+pub(super) struct CronJobStatus {
+    #[serde(deserialize_with = "null_as_empty")]
+    active: Vec<IgnoredAny>,
     last_schedule_time: Option<Time>,
     /// A manual Job moves it too.
     last_successful_time: Option<Time>,
@@ -51,7 +50,7 @@ struct CronJobStatus {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct JobStatus {
+pub(super) struct JobStatus {
     #[serde(deserialize_with = "null_as_empty")]
     conditions: Vec<Condition>,
     completion_time: Option<Time>,
@@ -69,18 +68,7 @@ impl Reader for KubernetesReader {
     fn list(&self, _: UnixMillis) -> Read<'_, Listing> {
         Box::pin(async {
             let cron_jobs: Vec<CronJob> = self.0.list("batch/v1", "cronjobs", "").await?;
-            let jobs = self.list_jobs().await?;
-            let mut by_owner: BTreeMap<&str, Vec<&Job>> = BTreeMap::new();
-            for job in &jobs {
-                by_owner.entry(owner(job).unwrap_or_default()).or_default().push(job);
-            }
-            let translate = |cron_job: &CronJob| {
-                to_definition(
-                    cron_job,
-                    by_owner.get(cron_job.metadata.uid.as_str()).map_or(&[], Vec::as_slice),
-                )
-            };
-            Ok(Listing::of(cron_jobs.iter().map(translate).collect()))
+            Ok(Listing::of(to_definitions(&cron_jobs, &self.list_jobs().await?)))
         })
     }
 
@@ -132,6 +120,17 @@ fn owner(job: &Job) -> Option<&str> {
     job.metadata.owner_references.iter().find(|owner| owner.kind == "CronJob").map(|owner| owner.uid.as_str())
 }
 
+pub(super) fn to_definitions(cron_jobs: &[CronJob], jobs: &[Job]) -> Vec<Definition> {
+    let mut by_owner: BTreeMap<&str, Vec<&Job>> = BTreeMap::new();
+    for job in jobs {
+        by_owner.entry(owner(job).unwrap_or_default()).or_default().push(job);
+    }
+    let translate = |cron_job: &CronJob| {
+        to_definition(cron_job, by_owner.get(cron_job.metadata.uid.as_str()).map_or(&[], Vec::as_slice))
+    };
+    cron_jobs.iter().map(translate).collect()
+}
+
 fn to_definition(cron_job: &CronJob, jobs: &[&Job]) -> Definition {
     let Object { metadata, spec, status } = cron_job;
     let anchor = status.last_schedule_time.unwrap_or(metadata.creation_timestamp).0;
@@ -141,7 +140,18 @@ fn to_definition(cron_job: &CronJob, jobs: &[&Job]) -> Definition {
         runs.insert(success);
     }
     let causes = jobs.iter().filter_map(|job| Some((job.metadata.name.clone(), to_cause(job)?))).collect();
-    let after = find_start_of_debt(cron_job, &runs);
+    let mut listed = ListedRuns { runs, causes, lacks_last_outcome: false };
+    // An active Job without a record may have succeeded since the CronJob was read.
+    if let Some(Time(last)) = status.last_schedule_time
+        && status.active.is_empty()
+        && listed.runs.automatic().all(|run| run.due < last)
+        && status.last_successful_time < Some(Time(last))
+    {
+        listed.add_deleted_failure(last);
+    }
+    // Manual successes can push the automatic ones out of the history.
+    let oldest_success = listed.runs.iter().find(|run| run.succeeded_at().is_some());
+    let after = oldest_success.map(|run| run.due).unwrap_or_default();
     Definition {
         is_paused: spec.suspend,
         schedule: Some(bounded_text(&spec.schedule)),
@@ -151,8 +161,7 @@ fn to_definition(cron_job: &CronJob, jobs: &[&Job]) -> Definition {
         } else {
             DueTimes::SinceLastSuccess { timetables, after }
         },
-        listed_runs: Some(ListedRuns { runs, causes }),
-        ..metadata.to_definition()
+        ..metadata.to_definition(listed)
     }
 }
 
@@ -166,21 +175,6 @@ fn find_deleted_success(status: &CronJobStatus, runs: &Runs, timetables: &[Timet
     let due = last_due_by(timetables, latest).unwrap_or(latest);
     let state = RunState::Succeeded { ended };
     Some(Run { id: DELETED_SUCCESS.to_owned(), trigger: Trigger::Schedule, due, queued: due, state })
-}
-
-/// Returns the time up to which a due time without a record is not owed.
-fn find_start_of_debt(cron_job: &CronJob, runs: &Runs) -> UnixMillis {
-    // Manual successes can push the automatic ones out of the history.
-    let oldest_success = runs.iter().find(|run| run.succeeded_at().is_some()).map(|run| run.due);
-    let mut since_success = runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
-    let is_last_job_lost = cron_job.status.last_schedule_time.is_some_and(|last| {
-        let has_record = runs.automatic().any(|run| run.due >= last.0);
-        !has_record && cron_job.status.last_successful_time < Some(last)
-    });
-    let is_failing = is_last_job_lost || since_success.any(|run| run.failed_at().is_some());
-    // A resume or a new schedule explains a gap. A deploy looks the same, so it must not excuse a CronJob that fails.
-    let changed = (!is_failing).then(|| cron_job.metadata.spec_changed());
-    oldest_success.max(changed).unwrap_or_default()
 }
 
 fn to_run(job: &Job) -> Run {

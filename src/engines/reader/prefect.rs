@@ -3,7 +3,7 @@
 //! Invariant: a watcher keeps to a small part of the rate limit that an account shares with its flows.
 
 mod causes;
-mod wire;
+pub(super) mod wire;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -63,6 +63,7 @@ struct DeploymentRuns<'a> {
     reader: &'a PrefectReader,
     id: &'a str,
     now: UnixMillis,
+    is_only_scheduled: bool,
 }
 
 impl Reader for PrefectReader {
@@ -129,8 +130,20 @@ impl Reader for PrefectReader {
         now: UnixMillis,
     ) -> Read<'a, History> {
         Box::pin(async move {
-            let pages = DeploymentRuns { reader: self, id: &deployment.id, now };
+            let pages = DeploymentRuns { reader: self, id: &deployment.id, now, is_only_scheduled: false };
             let (mut history, _) = read_history(&pages, deployment, known, since).await?;
+            // Manual runs can crowd out the scheduled ones.
+            if history.omits_owed_runs
+                && deployment.schedule.is_some()
+                && !history.runs.iter().all(Run::is_automatic)
+            {
+                let pages = DeploymentRuns { is_only_scheduled: true, ..pages };
+                let (scheduled, _) = read_history(&pages, deployment, known, since).await?;
+                history = History {
+                    runs: history.runs.iter().chain(scheduled.runs.iter()).cloned().collect(),
+                    ..scheduled
+                };
+            }
             let mut records = Pipeline { runs: history.runs.clone(), ..Pipeline::default() };
             deployment.describe(&mut records, None, now);
             // A pause leaves a gap in the runs, and so does a scheduler that is down. Only after a pause is a run planned.
@@ -297,6 +310,9 @@ impl RunPages for DeploymentRuns<'_> {
     ) -> Result<(Vec<FlowRun>, Option<String>), RequestError> {
         let mut runs =
             json!({ "deployment_id": { "any_": [self.id] }, "expected_start_time": due_by(self.now) });
+        if self.is_only_scheduled {
+            runs["tags"] = json!({ "all_": ["auto-scheduled"] });
+        }
         match selection {
             Selection::All => {}
             Selection::Successes => runs["state"] = json!({ "type": { "any_": ["COMPLETED"] } }),

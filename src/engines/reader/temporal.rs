@@ -3,10 +3,11 @@
 //! Invariant: a Schedule's ID reaches a query only as a quoted string.
 
 mod causes;
-mod wire;
+pub(super) mod wire;
 
 use std::{collections::BTreeMap, num::NonZeroU16};
 
+use axum::http::StatusCode;
 use futures_util::{TryFutureExt as _, future::LocalBoxFuture};
 use serde::{Deserialize, de::DeserializeOwned};
 
@@ -85,8 +86,12 @@ impl Reader for TemporalReader {
         })
     }
 
-    fn read_creation_time<'a>(&'a self, id: &'a str) -> Read<'a, Option<UnixMillis>> {
-        Box::pin(self.describe_schedule(id).map_ok(|info| info.create_time.map(|time| time.0)))
+    fn read_creation_time<'a>(
+        &'a self,
+        schedule: &'a Definition,
+        _: UnixMillis,
+    ) -> Read<'a, Option<UnixMillis>> {
+        Box::pin(self.describe_schedule(&schedule.id).map_ok(|info| info.create_time.map(|time| time.0)))
     }
 
     fn find_cause<'a>(&'a self, _: &'a Definition, run: Option<&'a Run>) -> Read<'a, Option<Cause>> {
@@ -168,11 +173,22 @@ impl TemporalReader {
     /// Adds the runs that the Schedule still lists, and that are older than all those which the namespace has retained.
     async fn add_expired_runs(&self, schedule: &Definition, runs: &mut Runs) -> Result<(), RequestError> {
         let oldest_retained = runs.iter().map(|run| run.due).min();
-        let actions = self.describe_schedule(&schedule.id).await?.recent_actions;
-        let ended = actions.iter().filter_map(|action| action.to_ended_run(schedule));
-        ended
-            .filter(|run| oldest_retained.is_none_or(|oldest| run.due < oldest))
-            .for_each(|run| runs.insert(run));
+        let actions = match self.describe_schedule(&schedule.id).await {
+            Ok(info) => info.recent_actions,
+            // The route cannot name an ID that has a slash.
+            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => return Ok(()),
+            Err(error) => return Err(error),
+        };
+        let mut expired: Vec<Run> = Vec::new();
+        for run in actions.iter().filter_map(|action| action.to_run(schedule)) {
+            match run.state {
+                _ if oldest_retained.is_some_and(|oldest| run.due >= oldest) => {}
+                // Its record is out of date, so it may have succeeded.
+                RunState::Open => expired.retain(|earlier| earlier.failed_at().is_none()),
+                RunState::Succeeded { .. } | RunState::Failed { .. } | RunState::Missed => expired.push(run),
+            }
+        }
+        expired.into_iter().for_each(|run| runs.insert(run));
         Ok(())
     }
 

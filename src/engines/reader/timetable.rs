@@ -13,6 +13,8 @@ use quorate_types::{Millis, UnixMillis};
 const LOOKBACK_SECONDS: [u64; 5] = [60, 3_600, 86_400, 32 * 86_400, 8 * 366 * 86_400];
 /// The most due times to step through in one search. A day has fewer minutes.
 const MAX_STEPS: usize = 2_000;
+/// The lowest and highest value of each field of a cron expression.
+const FIELD_BOUNDS: [(u8, u8); 5] = [(0, 59), (0, 23), (1, 31), (1, 12), (0, 6)];
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -75,12 +77,40 @@ pub(crate) fn last_due_by(timetables: &[Timetable], time: UnixMillis) -> Option<
 
 fn parse(expression: &str, zone: &str) -> Option<(Cron, TimeZone)> {
     let expression = expression.trim().replace('?', "*").replace("@midnight", "@daily");
-    // Engines disagree on whether a sixth field is the first or the last.
-    if !expression.starts_with('@') && expression.split_whitespace().count() != 5 {
+    Some((parse_cron(&expression)?, TimeZone::get(zone).ok()?))
+}
+
+/// Parses the syntax of Kubernetes, and that of the library which Airflow, Prefect and Dagster use.
+pub(crate) fn parse_cron(schedule: &str) -> Option<Cron> {
+    let parser = CronParser::builder().sloppy_ranges(true).build();
+    let fields = Vec::from_iter(schedule.split_whitespace());
+    // A sixth field means seconds to the engines, but the library would read the first as seconds.
+    if fields.len() != FIELD_BOUNDS.len() {
+        return if schedule.starts_with('@') { parser.parse(schedule).ok() } else { None };
+    }
+    // The engines and the library combine days of the month with weekdays differently if either has one of these.
+    if let [_, _, days, _, weekdays] = fields[..]
+        && (days.contains(['W', 'w']) || weekdays.contains('#'))
+        && ![days, weekdays].iter().any(|field| ["*", "?"].contains(field))
+    {
         return None;
     }
-    let cron = CronParser::builder().sloppy_ranges(true).build().parse(&expression).ok()?;
-    Some((cron, TimeZone::get(zone).ok()?))
+    // Engines let a range wrap around, as in `22-2` or `FRI-MON`. The library refuses that, so split it in two.
+    let unwrap_range = |index: usize, item: &str| {
+        let mut alone = ["*"; FIELD_BOUNDS.len()];
+        alone[index] = item;
+        let (lowest, highest) = FIELD_BOUNDS[index];
+        match item.split_once('-') {
+            Some((from, to)) if !item.contains('/') && parser.parse(&alone.join(" ")).is_err() => {
+                format!("{from}-{highest},{lowest}-{to}")
+            }
+            Some(_) | None => item.to_owned(),
+        }
+    };
+    let rewrite = |(index, field): (usize, &&str)| {
+        Vec::from_iter(field.split(',').map(|item| unwrap_range(index, item))).join(",")
+    };
+    parser.parse(&Vec::from_iter(fields.iter().enumerate().map(rewrite)).join(" ")).ok()
 }
 
 /// Searches one offset from UTC at a time, as a clock on the wall passes through them.

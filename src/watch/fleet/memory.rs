@@ -128,7 +128,7 @@ impl Fleet {
                 entry.remembered_success = runs.automatic_successes().next_back().or(manual).cloned();
                 let owed = runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
                 let failure =
-                    owed.filter(|run| run.failed_at().is_some() && Definition::is_recorded(&run.id)).last();
+                    owed.filter(|run| run.failed_at().is_some() && Definition::can_show(&run.id)).last();
                 entry.remembered_failure = failure.map(|run| (run.clone(), entry.definition.retention));
                 // The pipeline has existed at least since now.
                 if lacks_creation_time {

@@ -1,6 +1,6 @@
 //! Tests what a fleet remembers, and compares a watcher's messages with the last part of `tests/data/pages.txt`.
 
-use std::{collections::BTreeMap, env, fmt::Write as _, fs, time::Duration};
+use std::{collections::BTreeMap, env, fmt::Write as _, fs, sync::Arc, time::Duration};
 
 use serde_json::{Value, json};
 
@@ -13,6 +13,7 @@ use quorate_engines::{
         reader::{AirflowReader, translate_responses},
     },
     facts::{Cause, Component, LoadError},
+    reader::{History, translate_lists},
 };
 use quorate_pager::{Sender, Text};
 use quorate_paging::{Channel, DeliveryState, Destination, Dispatcher, Ending, Incident, Urgency};
@@ -55,17 +56,18 @@ fn read(memory: &FleetMemory, responses: &[Value], minute: u64) -> Fleet {
     let mut memory: FleetMemory = serde_json::from_value(json!(memory)).unwrap();
     let now = at(minute);
     let mut entries = BTreeMap::new();
-    for (dag, records) in
-        responses.iter().flat_map(|response| translate_responses(response.to_string().as_bytes(), now))
-    {
-        let history = quorate_engines::reader::History { runs: records.runs, ..Default::default() };
+    let translate = |json: String| {
+        [translate_responses(json.as_bytes(), now), translate_lists(json.as_bytes(), now)].concat()
+    };
+    for (dag, records) in responses.iter().map(Value::to_string).flat_map(translate) {
+        let history = History { runs: records.runs, ..History::default() };
         let entry = memory.recall(Entry::new(dag, &[], now), memory.listed_at, now);
         entries.insert(entry.definition.id.clone(), entry.with_history(history, None, &memory.outages, now));
     }
     memory.listed_at = now;
     let api = AirflowApi::new(Endpoint::new(HttpClient::new(), URL), Login::Anonymous, Duration::ZERO);
     let mut fleet = Fleet {
-        reader: std::sync::Arc::new(AirflowReader::new(api)),
+        reader: Arc::new(AirflowReader::new(api)),
         blockers: Ok(Vec::new()),
         unscheduled: Ok(Vec::new()),
         overrides: Vec::new(),
@@ -126,6 +128,24 @@ fn a_pipeline_of_unknown_age_counts_from_when_it_was_first_seen() {
     assert_eq!(status(&FleetMemory::default(), &never_run, NOW), Status::Well);
     let memory = read(&FleetMemory::default(), std::slice::from_ref(&never_run), NOW).memory;
     assert_eq!(status(&memory, &never_run, NOW + 60), Status::Page);
+}
+
+#[test]
+fn a_failure_stays_owed_after_the_engine_s_retention_has_deleted_it() {
+    let read = |memory: &FleetMemory, due: u64, status: &str| {
+        let schedule = json!({"scheduleId": "etl", "info": {"spec": {"interval": [{"interval": "86400s"}]}}});
+        let status = format!("WORKFLOW_EXECUTION_STATUS_{status}");
+        let run = json!({"execution": {"workflowId": time(due)}, "startTime": time(due), "status": status});
+        read(memory, &[json!({"schedules": [schedule], "executions": [run]})], due + 1)
+    };
+    let first = read(&FleetMemory::default(), NOW, "FAILED").memory;
+    let second = read(&first, NOW + DAY, "FAILED").memory;
+    assert_eq!(read(&second, NOW + 2 * DAY, "FAILED").entries["etl"].status(), Status::Page);
+    assert_eq!(read(&second, NOW + 2 * DAY, "COMPLETED").entries["etl"].status(), Status::Well);
+    assert_eq!(
+        read(&FleetMemory::default(), NOW + 2 * DAY, "FAILED").entries["etl"].status(),
+        Status::Warning
+    );
 }
 
 fn broken_fleet() -> Fleet {

@@ -36,7 +36,8 @@ pub(crate) struct EngineMessages<'a> {
 impl EngineMessages<'_> {
     /// Returns every pipeline, and everything else that deserves a warning.
     pub(crate) fn observations<'a>(&self, fleet: &'a Fleet) -> Vec<Observation<'a>> {
-        let mut observations = Vec::from_iter(fleet.entries().map(|entry| Observation {
+        let attempted = fleet.entries().filter(|entry| !matches!(entry.knowledge, Knowledge::Unread));
+        let mut observations = Vec::from_iter(attempted.map(|entry| Observation {
             key: self.name.pipeline_key(&entry.definition.id),
             finding: entry.verdict().map_or(Finding::Unreadable, Finding::Judged),
             subject: to_subject(&entry.definition.labels, self.name.qualifier()),
@@ -85,10 +86,14 @@ impl EngineMessages<'_> {
         observations
     }
 
-    /// Returns whether the subject with this key can be missing from the observations only because a query has failed.
+    /// Returns whether the subject with this key can be missing from the observations only because a query has failed, or
+    /// has not been sent yet.
     pub(crate) fn is_unknown(&self, fleet: &Fleet, key: &str) -> bool {
         let is_about = |kind: &str| key.starts_with(&format!("warning/{}/{kind}/", self.name));
-        fleet.load_errors.is_err() && is_about("file")
+        let is_listed =
+            key.strip_prefix(&self.name.pipeline_key("")).is_some_and(|id| fleet.entries.contains_key(id));
+        is_listed
+            || fleet.load_errors.is_err() && is_about("file")
             || fleet.blockers.is_err() && is_about("blocker")
             || !fleet.knows_components() && is_about("component")
     }
@@ -368,6 +373,9 @@ fn next_step(entry: &Entry, engine: EngineType) -> String {
         _ if entry.definition.load_error.is_some() => format!("Fix its {}.", engine.code()),
         Some(run) if !Definition::is_recorded(&run.id) => {
             "Read the error of its schedule or sensor.".to_owned()
+        }
+        Some(run) if !Definition::can_show(&run.id) => {
+            "Its run is gone, so look in the stored logs, or start one by hand.".to_owned()
         }
         Some(run) if run.failed_at().is_some() && entry.definition.is_paused => {
             format!("Open the run, and read {log}. Resume the {noun} once it is fixed.")

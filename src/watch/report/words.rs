@@ -21,6 +21,11 @@ pub(super) fn describe_problem(entry: &Entry) -> Option<String> {
     }
     let limit = entry.records.failure_limit.map_or(0, |limit| limit.get().into());
     let text = match verdict.problems.first()?.reason {
+        Reason::Overdue | Reason::PastDeadline | Reason::Failed | Reason::Late
+            if entry.definition.has_failing_trigger() =>
+        {
+            "its schedule or sensor fails, so no run starts".to_owned()
+        }
         Reason::Overdue | Reason::PastDeadline | Reason::Failed | Reason::Late => {
             describe_debt(verdict.debt.as_ref()?, entry.omits_owed_runs)
         }

@@ -91,8 +91,15 @@ impl EngineReader {
         // Within a quota, the routine reads fetch the recent runs of the pipelines that are well.
         let depth = if reader.quota().is_some() { Depth::Problems } else { Depth::RecentRuns };
         let memory = self.current.memory.fleet.clone();
-        let fleet =
-            Fleet::resume(Arc::clone(&reader), self.overrides.clone(), memory, depth, &|_| ()).await?;
+        let fleet = Fleet::resume(
+            Arc::clone(&reader),
+            self.overrides.clone(),
+            memory,
+            depth,
+            Purpose::Watch,
+            &|_| (),
+        )
+        .await?;
         self.current.fleet = Some(fleet);
         reader.set_budget(reader.quota().or(Some(MAX_REQUESTS_PER_MINUTE))).await;
         Ok(())

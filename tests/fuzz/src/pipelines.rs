@@ -1,11 +1,11 @@
-//! Fuzzes what `quorate scan` reads: Airflow's responses, the settings in tags, and the settings file.
+//! Fuzzes what `quorate scan` reads: the engines' responses, the settings in tags, and the settings file.
 //!
 //! Invariant: any records get a verdict, and their pages and the ends of those alternate.
 
 use serde_json::json;
 
 use crate::seeds::{Seed, seed};
-use quorate_engines::airflow::reader::translate_responses;
+use quorate_engines::{airflow::reader::translate_responses, reader::translate_lists};
 use quorate_pipelines::{Notice, Settings, Status, judge, replay};
 use quorate_types::UnixMillis;
 use quorate_watch::WatchFile;
@@ -18,8 +18,10 @@ pub fn fuzz_pipelines(bytes: &[u8]) {
     if let Err(error) = file.and_then(|file| file.check_delivery()) {
         assert!(error.to_string().starts_with("fuzz.toml"), "an error names its file: {error}");
     }
-    for (dag, records) in translate_responses(bytes, NOW) {
-        let (settings, _) = Settings::for_pipeline(&dag.labels, &[]);
+    for (definition, records) in
+        translate_responses(bytes, NOW).into_iter().chain(translate_lists(bytes, NOW))
+    {
+        let (settings, _) = Settings::for_pipeline(&definition.labels, &[]);
         let verdict = judge(&records, &settings, &[], NOW);
         assert_eq!(verdict.problems.is_empty(), verdict.status > Status::Warning, "{verdict:?}");
         let notices = replay(&records, &settings, UnixMillis::ZERO, NOW).into_iter().map(|sent| sent.notice);
@@ -45,7 +47,18 @@ pub(crate) fn seeds() -> Vec<Seed> {
         "scheduler": {"status": "healthy", "latest_scheduler_heartbeat": "2026-03-09T00:00:00+00:00"},
         "content": [{"event": "failed", "level": "error", "error_detail": [{"exc_type": "E", "exc_value": "v"}]}, "text"],
     });
+    let time = "2026-03-01T00:00:00Z";
+    let metadata = json!({"namespace": "data", "name": "etl", "uid": "1", "creationTimestamp": time});
+    let lists = json!({
+        "cronjobs": [{"metadata": metadata, "spec": {"schedule": "0 2 * * 1-5", "timeZone": "Europe/Berlin"}, "status": {"lastScheduleTime": time, "lastSuccessfulTime": time}}],
+        "cronworkflows": [{"metadata": metadata, "spec": {"schedules": ["@every 1h30m"]}, "status": {"failed": 2}}],
+        "schedules": [{"scheduleId": "etl", "info": {"spec": {"interval": [{"interval": "60s"}]}, "futureActionTimes": [time]}}],
+        "executions": [{"execution": {"workflowId": "a"}, "startTime": time, "status": "WORKFLOW_EXECUTION_STATUS_FAILED"}],
+        "deployments": [{"id": "1", "name": "etl", "flow_id": "2", "schedules": [{"active": true, "schedule": {"interval": 60.0, "anchor_date": time}}]}],
+        "flow_runs": [{"id": "3", "run_count": 1, "created": time, "auto_scheduled": true, "state": {"type": "FAILED", "timestamp": time}}],
+    });
     vec![
+        seed("pipelines", "lists", lists.to_string()),
         seed("pipelines", "responses", responses.to_string()),
         seed("pipelines", "settings", "[[pipeline]]\nname = \"etl_*\"\ndeadline = \"2h\"\nignore = false\n"),
     ]

@@ -3,18 +3,16 @@
 //! Airflow's API does not give a timetable's time zone, so every offset that fits the known times is tried. Invariant: the
 //! result is the latest of theirs, so an unchanged schedule was due by then, or within an hour if the clocks have changed.
 
-use croner::{Cron, parser::CronParser};
+use croner::Cron;
 use jiff::{civil::DateTime, tz::Offset};
 
-use crate::reader::time::to_timestamp;
+use crate::reader::{parse_cron, time::to_timestamp};
 use quorate_types::{Millis, UnixMillis};
 
 /// The offsets of all time zones from UTC, in quarters of an hour.
 const OFFSET_QUARTERS: std::ops::RangeInclusive<i32> = -48..=56;
 /// The seconds by which daylight saving time changes an offset.
 const CLOCK_CHANGE_SECONDS: i32 = 3_600;
-/// The lowest and highest value of each field of a cron expression.
-const FIELD_BOUNDS: [(u8, u8); 5] = [(0, 59), (0, 23), (1, 31), (1, 12), (0, 6)];
 
 /// The times at which a schedule is known to have been due.
 #[derive(Clone, Copy)]
@@ -49,38 +47,6 @@ pub(super) fn first_due_after(schedule: &str, known: KnownDueTimes, start: UnixM
     let offsets = if offsets_then.is_empty() { offsets_now } else { offsets_then };
     let latest = offsets.into_iter().filter_map(|offset| next_due(&cron, offset, start)).max()?;
     Some(latest.min(known.next_run))
-}
-
-fn parse_cron(schedule: &str) -> Option<Cron> {
-    let parser = CronParser::builder().sloppy_ranges(true).build();
-    let fields = Vec::from_iter(schedule.split_whitespace());
-    // A sixth field means seconds to Airflow, but the library would read the first as seconds.
-    if fields.len() != FIELD_BOUNDS.len() {
-        return if schedule.starts_with('@') { parser.parse(schedule).ok() } else { None };
-    }
-    // Airflow and the library combine days of the month with weekdays differently if either has one of these.
-    if let [_, _, days, _, weekdays] = fields[..]
-        && (days.contains(['W', 'w']) || weekdays.contains('#'))
-        && ![days, weekdays].iter().any(|field| ["*", "?"].contains(field))
-    {
-        return None;
-    }
-    // Airflow lets a range wrap around, as in `22-2` or `FRI-MON`. The library refuses that, so split it in two.
-    let unwrap_range = |index: usize, item: &str| {
-        let mut alone = ["*"; FIELD_BOUNDS.len()];
-        alone[index] = item;
-        let (lowest, highest) = FIELD_BOUNDS[index];
-        match item.split_once('-') {
-            Some((from, to)) if !item.contains('/') && parser.parse(&alone.join(" ")).is_err() => {
-                format!("{from}-{highest},{lowest}-{to}")
-            }
-            Some(_) | None => item.to_owned(),
-        }
-    };
-    let rewrite = |(index, field): (usize, &&str)| {
-        Vec::from_iter(field.split(',').map(|item| unwrap_range(index, item))).join(",")
-    };
-    parser.parse(&Vec::from_iter(fields.iter().enumerate().map(rewrite)).join(" ")).ok()
 }
 
 fn to_local(offset: Offset, time: UnixMillis) -> Option<DateTime> {

@@ -13,7 +13,7 @@ use crate::{
     facts::{Cause, bounded_text},
     http::MAX_PAGES,
     reader::{
-        Changes, Definition, History, Known,
+        Changes, Definition, DueTimes, History, Known,
         history::{RunPages, Selection, read_history},
         time::{from_seconds, to_seconds},
     },
@@ -22,7 +22,8 @@ use quorate_pipelines::{Run, RunState, Runs, Trigger};
 use quorate_types::UnixMillis;
 
 const PAGE_SIZE: usize = 100;
-const RUN_FIELDS: &str = "runId rootRunId jobName status creationTime endTime updateTime tags { key value }
+const RUN_FIELDS: &str =
+    "runId rootRunId jobName status creationTime startTime endTime updateTime tags { key value }
     origin: repositoryOrigin { repository: repositoryName location: repositoryLocationName }";
 const OPEN_STATUSES: [&str; 6] = ["QUEUED", "NOT_STARTED", "MANAGED", "STARTING", "STARTED", "CANCELING"];
 const SCHEDULE_TAG: &str = "dagster/schedule_name";
@@ -39,6 +40,7 @@ pub(super) struct Attempt {
     job_name: String,
     status: String,
     creation_time: f64,
+    start_time: Option<f64>,
     end_time: Option<f64>,
     update_time: Option<f64>,
     tags: Vec<Tag>,
@@ -98,6 +100,12 @@ impl DagsterReader {
         pipeline: &Definition,
         since: Option<UnixMillis>,
     ) -> Result<History, RequestError> {
+        if let DueTimes::SinceLastRun { timetables, .. } = &pipeline.due_times
+            && timetables.is_empty()
+            && !pipeline.is_paused
+        {
+            return Err(RequestError::UnknownSchedule(pipeline.schedule.clone().unwrap_or_default()));
+        }
         let names = Names::of(pipeline);
         let mut pages = TriggeredRuns { reader: self, names, tick_times: BTreeMap::new() };
         let (history, mut attempts) = read_history(&pages, pipeline, None, since).await?;
@@ -319,6 +327,8 @@ impl Attempt {
     fn state(&self) -> RunState {
         match self.ended() {
             Some(ended) if self.status == "SUCCESS" => RunState::Succeeded { ended },
+            // Dagster gives a run that never started its end as its start.
+            Some(_) if self.status == "CANCELED" && self.start_time >= self.end_time => RunState::Missed,
             Some(ended) if self.tag("dagster/will_retry") != Some("true") => RunState::Failed { ended },
             Some(_) | None => RunState::Open,
         }

@@ -7,7 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{DagsterReader, ERROR_FIELDS, Names, PythonError, Tag};
+use super::{
+    DagsterReader, ERROR_FIELDS, Names, PythonError, Tag,
+    ticks::{TICK_DAYS, oldest_tick_time},
+};
 use crate::{
     RequestError,
     facts::{Blocker, LoadError, Unscheduled, bounded_text},
@@ -19,14 +22,7 @@ use crate::{
     },
 };
 use quorate_pipelines::Labels;
-use quorate_types::{Millis, UnixMillis, null_as_empty};
-
-/// How far to look back for ticks. Without a limit, Dagster sorts all ticks ever stored.
-pub(super) const TICK_DAYS: u64 = 22;
-/// The most failed ticks to read of one schedule or sensor.
-const FAILED_TICKS: usize = 100;
-/// The most failing schedules and sensors whose first failure is looked up in one request.
-const FAILURES_PER_QUERY: usize = 50;
+use quorate_types::{UnixMillis, null_as_empty};
 
 #[derive(Deserialize)]
 struct WorkspaceData {
@@ -102,14 +98,6 @@ struct Tick {
     error: Option<PythonError>,
 }
 
-/// The newest good tick of a failing schedule or sensor, and its newest failed ones.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct TickHistory {
-    good: Vec<Tick>,
-    failed: Vec<Tick>,
-}
-
 impl DagsterReader {
     async fn read_workspace(&self) -> Result<Vec<LocationEntry>, RequestError> {
         let ticks = format!(
@@ -151,37 +139,8 @@ impl DagsterReader {
             }
         }
         qualify_repeated_names(&mut pipelines);
-        let mut failing =
-            Vec::from_iter(pipelines.iter_mut().filter(|pipeline| pipeline.trigger_failure.is_some()));
-        for group in failing.chunks_mut(FAILURES_PER_QUERY) {
-            self.find_first_failures(group).await?;
-        }
+        self.date_failures(&mut pipelines, now).await;
         Ok(Listing { load_errors: Ok(load_errors), blockers: Ok(blockers), ..Listing::of(pipelines) })
-    }
-
-    /// Moves the start of each failure back from the newest tick.
-    async fn find_first_failures(&self, pipelines: &mut [&mut Definition]) -> Result<(), RequestError> {
-        let mut parameters = Vec::new();
-        let mut fields = Vec::new();
-        let mut variables = json!({});
-        for (index, pipeline) in pipelines.iter().enumerate() {
-            parameters.push(format!("$s{index}: InstigationSelector!"));
-            fields.push(format!(
-                "s{index}: instigationStateOrError(instigationSelector: $s{index}) {{ ... on InstigationState {{
-                   good: ticks(limit: 1, dayRange: {TICK_DAYS}, statuses: [SUCCESS, SKIPPED]) {{ timestamp }}
-                   failed: ticks(limit: {FAILED_TICKS}, dayRange: {TICK_DAYS}, statuses: [FAILURE]) {{ timestamp }} }} }}"
-            ));
-            variables[format!("s{index}")] = Names::of(pipeline).selector();
-        }
-        let query = format!("query ({}) {{ {} }}", parameters.join(", "), fields.join(" "));
-        let mut histories: BTreeMap<String, TickHistory> = self.query(&query, variables).await?;
-        for (index, pipeline) in pipelines.iter_mut().enumerate() {
-            let first = histories.remove(&format!("s{index}")).unwrap_or_default().first_failure();
-            if let Some((failure, first)) = pipeline.trigger_failure.as_mut().zip(first) {
-                failure.since = failure.since.min(first);
-            }
-        }
-        Ok(())
     }
 
     pub(super) async fn count_other_work(&self) -> Result<Vec<Unscheduled>, RequestError> {
@@ -197,20 +156,6 @@ impl DagsterReader {
             Unscheduled { count: jobs as u64, what: "jobs without a schedule or sensor" },
             Unscheduled { count: automated.count() as u64, what: "assets with declarative automation" },
         ])
-    }
-}
-
-impl TickHistory {
-    fn first_failure(&self) -> Option<UnixMillis> {
-        let last_good = self.good.first().map(Tick::time);
-        let first = self.failed.iter().map(Tick::time).filter(|time| Some(*time) > last_good).min()?;
-        // If all the failures that were read follow the good tick, the first one may be among those that were not.
-        let is_cut =
-            self.failed.len() >= FAILED_TICKS && self.failed.iter().all(|tick| Some(tick.time()) > last_good);
-        match last_good {
-            Some(good) if is_cut => Some(good.plus(Millis::from_secs(1))),
-            Some(_) | None => Some(first),
-        }
     }
 }
 
@@ -273,7 +218,9 @@ impl Instigator {
 
     fn failure(&self) -> Option<TriggerFailure> {
         let tick = self.state.ticks.first()?;
-        let is_current = !self.is_stopped() && tick.status.as_deref() == Some("FAILURE");
+        let is_current = !self.is_stopped()
+            && Some(tick.time()) >= self.started()
+            && tick.status.as_deref() == Some("FAILURE");
         let error = tick.error.as_ref().map(PythonError::root_cause).unwrap_or_default();
         is_current.then(|| TriggerFailure { since: tick.time(), error })
     }
@@ -300,7 +247,7 @@ impl Instigator {
             if cron.starts_with('[') { cron.split('\'').skip(1).step_by(2).collect() } else { vec![&**cron] };
         let to_timetable =
             |expression| Timetable::cron(expression, self.zone.as_deref(), RepeatedHour::RunsOnce);
-        let unseen = now.minus(Millis::from_secs(TICK_DAYS * 86_400));
+        let unseen = oldest_tick_time(now);
         let last_tick = self.state.ticks.first().map(Tick::time);
         DueTimes::SinceLastRun {
             timetables: expressions.into_iter().filter_map(to_timetable).collect(),

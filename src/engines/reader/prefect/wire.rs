@@ -16,10 +16,10 @@ use quorate_pipelines::{Labels, Run, RunState, Trigger};
 use quorate_types::{Millis, UnixMillis, null_as_empty};
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Deployment {
-    pub(super) id: String,
+pub(in crate::reader) struct Deployment {
+    pub(in crate::reader) id: String,
     name: String,
-    pub(super) flow_id: String,
+    pub(in crate::reader) flow_id: String,
     created: Option<Time>,
     #[serde(default)]
     paused: bool,
@@ -47,18 +47,18 @@ struct Schedule {
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Flow {
-    pub(super) id: String,
-    pub(super) name: String,
+pub(in crate::reader) struct Flow {
+    pub(in crate::reader) id: String,
+    pub(in crate::reader) name: String,
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct FlowRun {
-    pub(super) id: String,
-    pub(super) deployment_id: Option<String>,
-    pub(super) work_pool_name: Option<String>,
-    pub(super) state: Option<State>,
-    pub(super) run_count: u64,
+pub(in crate::reader) struct FlowRun {
+    pub(in crate::reader) id: String,
+    pub(in crate::reader) deployment_id: Option<String>,
+    pub(in crate::reader) work_pool_name: Option<String>,
+    pub(in crate::reader) state: Option<State>,
+    pub(in crate::reader) run_count: u64,
     created: Time,
     expected_start_time: Option<Time>,
     end_time: Option<Time>,
@@ -71,12 +71,12 @@ pub(super) struct FlowRun {
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct State {
+pub(in crate::reader) struct State {
     #[serde(rename = "type")]
-    pub(super) kind: String,
-    pub(super) name: Option<String>,
-    pub(super) message: Option<String>,
-    pub(super) timestamp: Time,
+    pub(in crate::reader) kind: String,
+    pub(in crate::reader) name: Option<String>,
+    pub(in crate::reader) message: Option<String>,
+    pub(in crate::reader) timestamp: Time,
 }
 
 #[derive(Debug, Deserialize)]
@@ -88,10 +88,11 @@ struct Creator {
 #[derive(Debug, Deserialize)]
 struct RetryPolicy {
     retry_type: Option<String>,
+    retries: Option<u64>,
 }
 
 impl Deployment {
-    pub(super) fn into_definition(self, flow: &str) -> Definition {
+    pub(in crate::reader) fn into_definition(self, flow: &str) -> Definition {
         let active = Vec::from_iter(self.schedules.iter().filter(|schedule| schedule.active));
         let shown = Vec::from_iter(self.schedules.iter().map(|schedule| schedule.schedule.describe()));
         let created = self.created.map(|time| time.0);
@@ -137,11 +138,11 @@ fn to_duration(seconds: f64) -> Millis {
 }
 
 impl FlowRun {
-    pub(super) fn due(&self) -> UnixMillis {
+    pub(in crate::reader) fn due(&self) -> UnixMillis {
         self.expected_start_time.unwrap_or(self.created).0
     }
 
-    pub(super) fn to_run(&self) -> Run {
+    pub(in crate::reader) fn to_run(&self) -> Run {
         let changed = self.state.as_ref().map_or(self.created, |state| state.timestamp).0;
         // A run that crashed can lack an end time.
         let ended = self.end_time.map_or(changed, |time| time.0);
@@ -151,16 +152,25 @@ impl FlowRun {
             Some("FAILED" | "CRASHED" | "CANCELLED") => RunState::Failed { ended },
             Some(_) | None => RunState::Open,
         };
-        let retry_type = self.empirical_policy.as_ref().and_then(|policy| policy.retry_type.as_deref());
         let queued = match state {
-            _ if retry_type != Some("reschedule") => self.created.0,
-            // A person has retried it, and the list does not say when.
+            _ if !self.was_queued_again() => self.created.0,
+            // The list does not say when.
             RunState::Open | RunState::Missed => changed,
             RunState::Succeeded { .. } | RunState::Failed { .. } => {
                 ended.minus(to_duration(self.total_run_time.unwrap_or_default()))
             }
         };
         Run { id: self.id.clone(), trigger: self.trigger(), due: self.due(), queued, state }
+    }
+
+    /// Returns whether a person has retried the run. It then has more attempts than its own retries explain.
+    fn was_queued_again(&self) -> bool {
+        let policy = self.empirical_policy.as_ref();
+        let is_waiting =
+            self.state.as_ref().is_some_and(|state| ["SCHEDULED", "PENDING"].contains(&&*state.kind));
+        let retries = self.run_count.saturating_add(is_waiting.into()).saturating_sub(1);
+        retries > policy.and_then(|policy| policy.retries).unwrap_or(0)
+            || policy.is_some_and(|policy| policy.retry_type.as_deref() == Some("reschedule"))
     }
 
     fn trigger(&self) -> Trigger {

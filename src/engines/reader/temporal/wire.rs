@@ -18,15 +18,15 @@ use quorate_types::UnixMillis;
 /// One page of Schedules or of workflow executions. Temporal leaves out what is empty.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Page<T> {
+pub(in crate::reader) struct Page<T> {
     #[serde(alias = "schedules", alias = "executions", default = "Vec::new")]
-    pub(super) entries: Vec<T>,
-    pub(super) next_page_token: Option<String>,
+    pub(in crate::reader) entries: Vec<T>,
+    pub(in crate::reader) next_page_token: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Schedule {
+pub(in crate::reader) struct Schedule {
     schedule_id: String,
     #[serde(default)]
     memo: Payloads,
@@ -37,13 +37,13 @@ pub(super) struct Schedule {
 /// The `info` of a listed or a described Schedule. Each has only some of these fields.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct ScheduleInfo {
+pub(in crate::reader) struct ScheduleInfo {
     spec: Spec,
     paused: bool,
     notes: String,
     future_action_times: Vec<Time>,
-    pub(super) recent_actions: Vec<Action>,
-    pub(super) create_time: Option<Time>,
+    pub(in crate::reader) recent_actions: Vec<Action>,
+    pub(in crate::reader) create_time: Option<Time>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -77,7 +77,7 @@ struct Range {
 /// A start of a workflow, as its Schedule has recorded it.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Action {
+pub(in crate::reader) struct Action {
     schedule_time: Time,
     actual_time: Time,
     start_workflow_result: Option<WorkflowId>,
@@ -86,7 +86,7 @@ pub(super) struct Action {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Execution {
+pub(in crate::reader) struct Execution {
     execution: WorkflowId,
     start_time: Time,
     close_time: Option<Time>,
@@ -125,7 +125,7 @@ impl Payloads {
 }
 
 impl Schedule {
-    pub(super) fn into_definition(self) -> Definition {
+    pub(in crate::reader) fn into_definition(self) -> Definition {
         let Self { schedule_id, memo, info } = self;
         let tags = memo.fields.keys().filter_map(|key| Some(to_tag(key, &memo.text(key)?)));
         // The list does not show the policy `pauseOnFailure`, but only its effect.
@@ -169,7 +169,7 @@ impl Spec {
 }
 
 impl Execution {
-    pub(super) fn schedule_id(&self) -> Option<String> {
+    pub(in crate::reader) fn schedule_id(&self) -> Option<String> {
         self.search_attributes.text("TemporalScheduledById")
     }
 
@@ -180,7 +180,7 @@ impl Execution {
 }
 
 /// Joins the executions of each workflow ID: its retries, its resets and those that continue it.
-pub(super) fn to_runs<'a>(
+pub(in crate::reader) fn to_runs<'a>(
     schedule: &Definition,
     executions: impl IntoIterator<Item = &'a Execution>,
 ) -> Runs {
@@ -207,15 +207,15 @@ fn is_same_moment(ended: UnixMillis, started: UnixMillis) -> bool {
 }
 
 impl Action {
-    /// Returns the run, if it is known to have ended. The record has no end, and is not updated if runs may overlap.
-    pub(super) fn to_ended_run(&self, schedule: &Definition) -> Option<Run> {
+    /// The record has no end. Its state is updated only at the next due time, and never if runs may overlap.
+    pub(in crate::reader) fn to_run(&self, schedule: &Definition) -> Option<Run> {
         let id = self.start_workflow_result.as_ref()?.workflow_id.clone();
         let queued = self.actual_time.0;
         // The ID ends with the due time, to which the record's own time adds the jitter.
         let suffix = id.get(id.len().saturating_sub("2026-01-01T00:00:00Z".len())..).unwrap_or_default();
         let due = Time::deserialize(Value::from(suffix)).unwrap_or(self.schedule_time).0;
-        let state = to_state(self.start_workflow_status.as_ref()?, queued);
-        (state != RunState::Open).then(|| Run { id, trigger: to_trigger(schedule, due), due, queued, state })
+        let state = to_state(self.start_workflow_status.as_deref().unwrap_or_default(), queued);
+        Some(Run { id, trigger: to_trigger(schedule, due), due, queued, state })
     }
 }
 

@@ -1,0 +1,151 @@
+//! Finds since when a schedule or sensor has been failing, or has existed. Dagster lists ticks only newest first.
+//!
+//! Invariant: the start of a failure is searched once, and then kept until a tick works again.
+
+use std::{collections::BTreeMap, sync::PoisonError};
+
+use serde::Deserialize;
+use serde_json::json;
+
+use super::{DagsterReader, Names};
+use crate::{
+    RequestError,
+    reader::{
+        Definition,
+        time::{from_seconds, to_seconds},
+    },
+};
+use quorate_types::{Millis, UnixMillis};
+
+/// How far to look back for ticks. Without a limit, Dagster sorts all ticks ever stored.
+pub(super) const TICK_DAYS: u64 = 22;
+/// The most searches for ticks in one request.
+const SEARCHES_PER_QUERY: usize = 50;
+/// The precision with which the start of a failure is found.
+const PRECISION: Millis = Millis::from_secs(10);
+/// An age at which a pipeline without runs is idle, and Dagster still has its skipped ticks.
+const IDLE_AGE: Millis = Millis::from_secs(5 * 86_400);
+const GOOD: &str = "[SUCCESS, SKIPPED]";
+const FAILED: &str = "[FAILURE]";
+
+/// A search for the newest tick with one of `statuses` in a period.
+struct Search<'a> {
+    names: Names<'a>,
+    statuses: &'static str,
+    after: UnixMillis,
+    before: UnixMillis,
+}
+
+#[derive(Deserialize)]
+struct Found {
+    #[serde(default)]
+    ticks: Vec<Tick>,
+}
+
+#[derive(Deserialize)]
+struct Tick {
+    timestamp: f64,
+}
+
+pub(super) const fn oldest_tick_time(now: UnixMillis) -> UnixMillis {
+    now.minus(Millis::from_secs(TICK_DAYS * 86_400))
+}
+
+impl DagsterReader {
+    /// Moves the start of each failure back from the newest tick. If the ticks cannot be read, it stays as it was.
+    pub(super) async fn date_failures(&self, pipelines: &mut [Definition], now: UnixMillis) {
+        let earlier = self.failing_since.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let starts = self.find_starts(pipelines, &earlier, now).await.unwrap_or(earlier);
+        for pipeline in pipelines {
+            if let Some((failure, start)) = pipeline.trigger_failure.as_mut().zip(starts.get(&pipeline.id)) {
+                failure.since = failure.since.min(*start);
+            }
+        }
+        *self.failing_since.lock().unwrap_or_else(PoisonError::into_inner) = starts;
+    }
+
+    async fn find_starts<'a>(
+        &self,
+        pipelines: &'a [Definition],
+        earlier: &BTreeMap<String, UnixMillis>,
+        now: UnixMillis,
+    ) -> Result<BTreeMap<String, UnixMillis>, RequestError> {
+        let after = oldest_tick_time(now);
+        let to_search = |pipeline: &'a Definition| {
+            let before = pipeline.trigger_failure.as_ref()?.since;
+            Some(Search { names: Names::of(pipeline), statuses: GOOD, after, before })
+        };
+        let searches = Vec::from_iter(pipelines.iter().filter_map(to_search));
+        let last_good = self.search(&searches).await?;
+        let mut starts = BTreeMap::new();
+        // In each of these periods, the tick at `before` has failed, and none up to `after` has.
+        let mut periods = Vec::new();
+        for (search, good) in searches.into_iter().zip(last_good) {
+            let id = search.names.id();
+            match earlier.get(&id) {
+                Some(start) if good < Some(*start) => {
+                    starts.insert(id, *start);
+                }
+                Some(_) | None => {
+                    periods.push(Search { statuses: FAILED, after: good.unwrap_or(after), ..search });
+                }
+            }
+        }
+        while !periods.is_empty() {
+            let to_first_half = |period: &Search<'_>| {
+                period.after.plus(Millis::new(period.before.since(period.after).as_millis() / 2))
+            };
+            let halves = Vec::from_iter(
+                periods.iter().map(|period| Search { before: to_first_half(period), ..*period }),
+            );
+            for ((period, half), found) in periods.iter_mut().zip(&halves).zip(self.search(&halves).await?) {
+                match found {
+                    Some(failed) => period.before = failed.min(half.before),
+                    None => period.after = half.before.minus(Millis::new(1)),
+                }
+                starts.insert(period.names.id(), period.before);
+            }
+            periods.retain(|period| period.before.since(period.after) > PRECISION);
+        }
+        Ok(starts)
+    }
+
+    /// Returns a time at which a schedule or sensor existed, as early as the rule needs it.
+    pub(super) async fn find_sign_of_life(
+        &self,
+        pipeline: &Definition,
+        now: UnixMillis,
+    ) -> Result<Option<UnixMillis>, RequestError> {
+        let search = Search {
+            names: Names::of(pipeline),
+            statuses: GOOD,
+            after: oldest_tick_time(now),
+            before: now.minus(IDLE_AGE),
+        };
+        Ok(self.search(&[search]).await?.pop().flatten().or(Some(now)))
+    }
+
+    async fn search(&self, searches: &[Search<'_>]) -> Result<Vec<Option<UnixMillis>>, RequestError> {
+        let mut times = Vec::new();
+        for group in searches.chunks(SEARCHES_PER_QUERY) {
+            let mut parameters = Vec::new();
+            let mut fields = Vec::new();
+            let mut variables = json!({});
+            for (index, Search { names, statuses, after, before }) in group.iter().enumerate() {
+                let [after, before] = [*after, *before].map(to_seconds);
+                parameters.push(format!("$s{index}: InstigationSelector!"));
+                fields.push(format!(
+                    "s{index}: instigationStateOrError(instigationSelector: $s{index}) {{ ... on InstigationState {{
+                       ticks(limit: 1, statuses: {statuses}, afterTimestamp: {after:.3}, beforeTimestamp: {before:.3}) {{ timestamp }} }} }}"
+                ));
+                variables[format!("s{index}")] = names.selector();
+            }
+            let query = format!("query ({}) {{ {} }}", parameters.join(", "), fields.join(" "));
+            let found: BTreeMap<String, Found> = self.query(&query, variables).await?;
+            let newest =
+                |index| Some(from_seconds(found.get(&format!("s{index}"))?.ticks.first()?.timestamp));
+            times.extend((0..group.len()).map(newest));
+        }
+        Ok(times)
+    }
+}

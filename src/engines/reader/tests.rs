@@ -1,0 +1,159 @@
+//! Checks the translation of records that take hours to arise in a real engine. `tests/readers` has the real ones.
+
+use serde_json::{Value, json};
+
+use super::{time::to_rfc_3339, translate_lists};
+use quorate_pipelines::{Pipeline, RunState, Settings, Status, Trigger, judge};
+use quorate_types::{Millis, UnixMillis};
+
+/// A midnight in UTC, at which each object was created.
+const START: UnixMillis = UnixMillis::new(20_000 * 86_400_000);
+
+const fn at(minute: u64) -> UnixMillis {
+    START.plus(Millis::from_secs(minute * 60))
+}
+
+fn time(minute: u64) -> String {
+    to_rfc_3339(at(minute))
+}
+
+fn records(lists: &Value, minute: u64) -> Pipeline {
+    translate_lists(lists.to_string().as_bytes(), at(minute)).pop().expect("the lists are valid").1
+}
+
+fn status(lists: &Value, minute: u64) -> Status {
+    judge(&records(lists, minute), &Settings::default(), &[], at(minute)).status
+}
+
+/// Returns an hourly object whose specification last changed at a minute.
+fn hourly(changed: u64, status: &Value) -> Value {
+    let managed = json!([{"time": time(changed), "fieldsV1": {"f:spec": {}}}]);
+    let metadata = json!({"namespace": "data", "name": "etl", "uid": "1", "creationTimestamp": time(0), "managedFields": managed});
+    json!({"metadata": metadata, "spec": {"schedule": "0 * * * *"}, "status": status})
+}
+
+/// Returns a Job that has ended a minute after it was due.
+fn job(due: u64, condition: &str) -> Value {
+    let metadata = json!({
+        "namespace": "data", "name": format!("etl-{}", at(due).as_millis() / 60_000), "uid": "2",
+        "creationTimestamp": time(due), "ownerReferences": [{"kind": "CronJob", "uid": "1"}],
+    });
+    let conditions = json!([{"type": condition, "status": "True", "lastTransitionTime": time(due + 1)}]);
+    json!({"metadata": metadata, "status": {"conditions": conditions}})
+}
+
+fn workflow(due: u64, phase: &str) -> Value {
+    let metadata = json!({
+        "namespace": "data", "name": format!("etl-{}", at(due).as_millis() / 1_000), "uid": "2", "creationTimestamp": time(due),
+        "labels": {"workflows.argoproj.io/cron-workflow": "etl"},
+        "annotations": {"workflows.argoproj.io/scheduled-time": time(due)},
+    });
+    json!({"metadata": metadata, "status": {"phase": phase, "finishedAt": time(due + 1)}})
+}
+
+#[test]
+fn a_cron_job_pages_although_its_failed_jobs_are_deleted() {
+    let lists = |changed, last, jobs: &[Value]| {
+        let status = json!({"lastScheduleTime": time(last), "lastSuccessfulTime": time(61)});
+        json!({"cronjobs": [hourly(changed, &status)], "jobs": jobs})
+    };
+    let rows = [
+        ("a success is deleted at once", lists(0, 60, &[]), 119, Status::Well),
+        (
+            "the first failure",
+            lists(0, 120, &[job(60, "Complete"), job(120, "Failed")]),
+            125,
+            Status::Warning,
+        ),
+        (
+            "only the newest failure is kept",
+            lists(0, 240, &[job(60, "Complete"), job(240, "Failed")]),
+            245,
+            Status::Page,
+        ),
+        ("no failure is kept", lists(0, 240, &[]), 245, Status::Page),
+        ("a deploy does not excuse failures", lists(230, 240, &[job(240, "Failed")]), 245, Status::Page),
+        ("the controller is down", lists(0, 60, &[job(60, "Complete")]), 245, Status::Page),
+        ("it was resumed", lists(244, 60, &[job(60, "Complete")]), 245, Status::Well),
+    ];
+    for (situation, lists, minute, expected) in rows {
+        assert_eq!(status(&lists, minute), expected, "{situation}");
+    }
+}
+
+#[test]
+fn a_deploy_excuses_missed_runs_only_at_first_sight() {
+    let status = json!({"lastScheduleTime": time(60), "lastSuccessfulTime": time(61)});
+    let list = |changed, minute| {
+        let lists = json!({"cronjobs": [hourly(changed, &status)]});
+        translate_lists(lists.to_string().as_bytes(), at(minute)).pop().expect("the lists are valid")
+    };
+    let (_, mut watched) = list(0, 65);
+    let (deployed, scanned) = list(244, 245);
+    deployed.describe(&mut watched, None, at(245));
+    let statuses =
+        [watched, scanned].map(|records| judge(&records, &Settings::default(), &[], at(245)).status);
+    assert_eq!(statuses, [Status::Page, Status::Well]);
+}
+
+#[test]
+fn a_schedule_owes_a_time_that_it_named_and_then_passed_over() {
+    let list = |next, minute| {
+        let info = json!({"spec": {"interval": [{"interval": "3600s"}]}, "futureActionTimes": [time(next)]});
+        let lists = json!({"schedules": [{"scheduleId": "etl", "info": info}]});
+        translate_lists(lists.to_string().as_bytes(), at(minute)).pop().expect("the lists are valid")
+    };
+    let (_, mut records) = list(60, 59);
+    list(120, 61).0.describe(&mut records, None, at(61));
+    assert_eq!(records.next_due, Some(at(60)));
+}
+
+#[test]
+fn a_deleted_workflow_is_owed_only_if_it_cannot_have_succeeded() {
+    let lists = |succeeded: u64, failed: u64, workflows: &[Value]| {
+        let status = json!({"lastScheduledTime": time(240), "succeeded": succeeded, "failed": failed});
+        json!({"cronworkflows": [hourly(0, &status)], "workflows": workflows})
+    };
+    let rows = [
+        (
+            "an older success is kept",
+            lists(1, 3, &[workflow(60, "Succeeded"), workflow(240, "Failed")]),
+            Status::Page,
+        ),
+        ("every run has failed", lists(0, 4, &[]), Status::Page),
+        ("successes expire sooner", lists(3, 1, &[workflow(60, "Failed")]), Status::Well),
+        (
+            "the same while one runs",
+            lists(2, 1, &[workflow(60, "Failed"), workflow(240, "Running")]),
+            Status::Well,
+        ),
+        ("no failure is kept", lists(1, 3, &[workflow(60, "Succeeded")]), Status::Page),
+        ("successes expire uncounted", lists(0, 1, &[workflow(240, "Error")]), Status::Warning),
+    ];
+    for (situation, lists, expected) in rows {
+        assert_eq!(status(&lists, 245), expected, "{situation}");
+    }
+}
+
+#[test]
+fn a_workflow_s_retries_are_one_run_and_do_not_restart_its_clock() {
+    let execution = |id: &str, due: String, started, closed: Option<u64>, status: &str| {
+        json!({
+            "execution": {"workflowId": id}, "startTime": time(started), "closeTime": closed.map(time),
+            "status": format!("WORKFLOW_EXECUTION_STATUS_{status}"),
+            "searchAttributes": {"indexedFields": {"TemporalScheduledStartTime": due}},
+        })
+    };
+    let lists = json!({
+        "schedules": [{"scheduleId": "etl", "info": {"spec": {"interval": [{"interval": "3600s"}]}}}],
+        "executions": [
+            execution("retried", time(60), 90, None, "RUNNING"),
+            execution("retried", time(60), 60, Some(90), "FAILED"),
+            execution("triggered", time(70).replace(":00Z", ":07Z"), 70, Some(71), "COMPLETED"),
+        ],
+    });
+    let runs =
+        Vec::from_iter(records(&lists, 95).runs.iter().map(|run| (run.trigger, run.queued, run.state)));
+    let manual = (Trigger::Manual, at(70), RunState::Succeeded { ended: at(71) });
+    assert_eq!(runs, [(Trigger::Schedule, at(60), RunState::Open), manual]);
+}
