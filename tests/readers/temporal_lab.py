@@ -23,7 +23,7 @@ from typing import Any, Literal, NamedTuple
 from urllib.parse import quote
 
 from engine_lab import Behaviour, EngineLab, Pipeline, Records, Run
-from lab import Children
+from lab import Children, listens
 from rig import HTTP, REPOSITORY, RigError, fetch, stop_process, wait_until
 
 HERE = Path(__file__).resolve().parent
@@ -109,6 +109,8 @@ class Lab(EngineLab):
         self.schedules: dict[str, bool] = {}
 
     def start(self) -> None:
+        if listens(self.port):
+            raise RigError(f"port {self.port} is in use; choose another")
         python = install()
         self.start_server()
         worker = [python, "-B", HERE / "temporal_workload.py", self.address, self.namespace, self.behaviours]
@@ -156,7 +158,7 @@ class Lab(EngineLab):
 
     def run_cli(self, *arguments: str) -> str:
         command = ["temporal", *arguments, f"--address={self.address}", f"--namespace={self.namespace}"]
-        result = subprocess.run(command, capture_output=True, text=True, timeout=120)
+        result = subprocess.run(command, input="y\n", capture_output=True, text=True, timeout=120)
         if result.returncode:
             raise RigError(f"`temporal {' '.join(arguments)}` failed: {result.stderr[-500:]}")
         return result.stdout
@@ -248,8 +250,9 @@ class Lab(EngineLab):
         newest = max(executions, key=lambda execution: execution.due).workflow_id
         for execution in executions:
             if execution.workflow_id == newest:
-                flags = [f"--workflow-id={newest}", f"--run-id={execution.run_id}", "--yes"]
+                flags = [f"--workflow-id={newest}", f"--run-id={execution.run_id}"]
                 self.run_cli("workflow", "delete", *flags)
+        wait_until(lambda: all(run.id != newest for run in self.list_runs(name)), f"the deletion of {newest}")
 
     def list_executions(self, name: str) -> list[Execution]:
         """Returns the executions of a Schedule in the order of their start."""
