@@ -1,13 +1,14 @@
 //! The records and verdicts of all pipelines in one engine.
 //!
 //! A history is read only where it can matter. Bulk reads are hints: they can show that a pipeline is well, but
-//! nothing else. Invariant: a verdict gets worse only on records from a read of that one pipeline.
+//! nothing else. Invariant: a verdict gets worse only on records that are complete for that pipeline.
 
 mod causes;
 pub(crate) mod entry;
 mod gather;
 mod memory;
 mod polling;
+mod quota;
 mod screening;
 #[cfg(test)]
 mod tests;
@@ -31,8 +32,6 @@ use quorate_types::{Millis, UnixMillis};
 const SCHEDULER_CHECK_INTERVAL: Millis = Millis::from_secs(4);
 /// The time after a run was due for which the scheduler may be busy with the runs of other pipelines.
 const SCHEDULER_LAG: Millis = Millis::from_secs(60);
-/// The minutes of a quota that a watcher's first histories take, at one request for each.
-const FIRST_READ_MINUTES: usize = 2;
 
 #[derive(Clone, Debug)]
 pub struct Fleet {
@@ -132,7 +131,7 @@ impl Fleet {
         let mut ids = Vec::from_iter(unread.map(|entry| entry.definition.id.clone()));
         if let (Purpose::Watch, Some(quota)) = (purpose, fleet.reader.quota()) {
             // Later polls read the others, so that the first read ends in time however many there are.
-            ids.truncate(usize::from(quota.get()) * FIRST_READ_MINUTES);
+            ids = fleet.read_within_quota(ids, quota.get().into()).await;
         }
         let since = if let Depth::Since(since) = depth { Some(since) } else { None };
         fleet.read_histories(ids, since, progress).await;

@@ -97,8 +97,9 @@ pub(crate) fn list_gauges(
         let pipeline = Some(("pipeline", &entry.definition.labels.name));
         add(PAUSED, pipeline, entry.definition.is_paused.into());
         // Without the list of changes, a run may have ended unnoticed.
-        let is_current =
-            fleet.changes_error.is_none() && !matches!(entry.status(), Status::Unknown | Status::Ignored);
+        let is_current = fleet.changes_error.is_none()
+            && !entry.is_stale
+            && !matches!(entry.status(), Status::Unknown | Status::Ignored);
         if !is_current {
             continue;
         }

@@ -2,7 +2,10 @@
 //!
 //! Invariant: describing the same records twice changes nothing, so it can follow every poll.
 
-use std::{collections::BTreeMap, num::NonZeroU16};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    num::NonZeroU16,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -45,8 +48,9 @@ pub struct Definition {
     pub(crate) max_active_runs: Option<usize>,
     pub(crate) failure_limit: Option<NonZeroU16>,
     pub(crate) due_times: DueTimes,
-    /// Whether a run at any other time is manual. It is for an engine that does not mark those.
-    pub(crate) is_due_on_whole_minutes: bool,
+    /// The seconds of a minute at which it can be due, for an engine that does not mark manual runs.
+    #[serde(skip)]
+    pub(crate) due_seconds: BTreeSet<u8>,
     /// All runs, if the engine keeps so few that they are listed with the pipelines.
     #[serde(skip)]
     pub(crate) listed_runs: Option<ListedRuns>,

@@ -32,6 +32,11 @@ pub(super) trait RunPages {
 
     /// Translates records, which can repeat.
     fn to_runs(&self, records: &[Self::Record]) -> Runs;
+
+    /// Returns a due time after which these first pages have every run, if the list is not ordered by due time.
+    fn complete_after(&self, _records: &[Self::Record]) -> Option<UnixMillis> {
+        None
+    }
 }
 
 /// Where paging through a list has stopped.
@@ -102,7 +107,10 @@ async fn read_pages<P: RunPages>(
         // Each check translates all records, so in a long list they become rarer.
         if added >= limit || added - checked > checked / 4 {
             checked = added;
-            if is_enough(&pages.to_runs(records)) {
+            let mut runs = pages.to_runs(records);
+            let complete_after = pages.complete_after(records);
+            runs.retain(|run| Some(run.due) > complete_after);
+            if is_enough(&runs) {
                 return Ok(Stop::Enough);
             }
         }

@@ -7,7 +7,6 @@ pub(super) mod wire;
 
 use std::{collections::BTreeMap, num::NonZeroU16};
 
-use axum::http::StatusCode;
 use futures_util::{TryFutureExt as _, future::LocalBoxFuture};
 use serde::{Deserialize, de::DeserializeOwned};
 
@@ -24,10 +23,12 @@ use crate::{
     http::MAX_PAGES,
     percent_encode_value,
 };
-use quorate_pipelines::{Run, RunState, Runs, SUCCESSES_NEEDED};
+use quorate_pipelines::{Run, RunState, Runs, Trigger};
 use quorate_types::{Millis, UnixMillis};
 
 const PAGE_SIZE: usize = 100;
+/// The age at its start from which a run may be a backfill. Only the history shows whether that is manual.
+const BACKFILL_AGE: Millis = Millis::from_secs(60);
 const DAY: Millis = Millis::from_secs(86_400);
 
 #[derive(Debug)]
@@ -79,8 +80,9 @@ impl Reader for TemporalReader {
             // The list starts with the open workflows, so they need no query of their own.
             let pages = ScheduledRuns { reader: self, schedule };
             let (mut history, _) = read_history(&pages, schedule, Some(&Runs::default()), since).await?;
-            if history.runs.automatic().count() < SUCCESSES_NEEDED {
-                self.add_expired_runs(schedule, &mut history.runs).await?;
+            // Temporal cannot describe a Schedule that has a slash in its ID, or that fails to start its workflow.
+            if let Ok(info) = self.describe_schedule(&schedule.id).await {
+                history.runs = complete_runs(schedule, &info, &history.runs);
             }
             Ok(history)
         })
@@ -170,28 +172,6 @@ impl TemporalReader {
         Ok(self.get::<Described>(&format!("schedules/{}", percent_encode_value(id))).await?.info)
     }
 
-    /// Adds the runs that the Schedule still lists, and that are older than all those which the namespace has retained.
-    async fn add_expired_runs(&self, schedule: &Definition, runs: &mut Runs) -> Result<(), RequestError> {
-        let oldest_retained = runs.iter().map(|run| run.due).min();
-        let actions = match self.describe_schedule(&schedule.id).await {
-            Ok(info) => info.recent_actions,
-            // The route cannot name an ID that has a slash.
-            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => return Ok(()),
-            Err(error) => return Err(error),
-        };
-        let mut expired: Vec<Run> = Vec::new();
-        for run in actions.iter().filter_map(|action| action.to_run(schedule)) {
-            match run.state {
-                _ if oldest_retained.is_some_and(|oldest| run.due >= oldest) => {}
-                // Its record is out of date, so it may have succeeded.
-                RunState::Open => expired.retain(|earlier| earlier.failed_at().is_none()),
-                RunState::Succeeded { .. } | RunState::Failed { .. } | RunState::Missed => expired.push(run),
-            }
-        }
-        expired.into_iter().for_each(|run| runs.insert(run));
-        Ok(())
-    }
-
     async fn list_changed_runs(
         &self,
         known: &[Known<'_>],
@@ -212,10 +192,10 @@ impl TemporalReader {
                 match runs.iter().find(|earlier| earlier.id == run.id) {
                     // The first attempt may be older than these changes.
                     Some(earlier) if earlier.state == RunState::Open || earlier.state == run.state => {
-                        run.queued = earlier.queued;
+                        run = Run { state: run.state, ..earlier.clone() };
                     }
-                    Some(_) => changes.stale.push(pipeline.id.clone()),
-                    None => {}
+                    None if run.queued.since(run.due) < BACKFILL_AGE => {}
+                    Some(_) | None => changes.stale.push(pipeline.id.clone()),
                 }
                 changes.runs.entry(pipeline.id.clone()).or_default().push(run);
             }
@@ -246,6 +226,29 @@ impl RunPages for ScheduledRuns<'_> {
     fn to_runs(&self, executions: &[Execution]) -> Runs {
         to_runs(self.schedule, executions)
     }
+
+    /// The list has the open workflows, and then the others by their end. None ends before it is due.
+    fn complete_after(&self, executions: &[Execution]) -> Option<UnixMillis> {
+        Some(executions.last()?.close_time.map_or(UnixMillis::new(u64::MAX), |time| time.0))
+    }
+}
+
+/// Adds the runs that only the Schedule still lists, and marks the backfills of times before its creation as manual.
+fn complete_runs(schedule: &Definition, info: &ScheduleInfo, retained: &Runs) -> Runs {
+    let oldest_retained = retained.iter().map(|run| run.due).min();
+    let mut expired: Vec<Run> = Vec::new();
+    for run in info.recent_actions.iter().filter_map(|action| action.to_run(schedule)) {
+        match run.state {
+            _ if oldest_retained.is_some_and(|oldest| run.due >= oldest) => {}
+            // Its record is out of date, so it may have succeeded.
+            RunState::Open => expired.retain(|earlier| earlier.failed_at().is_none()),
+            RunState::Succeeded { .. } | RunState::Failed { .. } | RunState::Missed => expired.push(run),
+        }
+    }
+    let is_before_creation = |run: &Run| info.create_time.is_some_and(|created| run.due < created.0);
+    let mark =
+        |run: Run| if is_before_creation(&run) { Run { trigger: Trigger::Manual, ..run } } else { run };
+    expired.into_iter().chain(retained.iter().cloned()).map(mark).collect()
 }
 
 fn workflow_list(query: &str) -> String {

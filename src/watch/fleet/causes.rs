@@ -70,6 +70,9 @@ impl Fleet {
             if let Some(cause) = entry.definition.known_cause(&entry.records.runs, run) {
                 return Ok(Some(cause));
             }
+            if run.is_none() && entry.verdict().is_none_or(|verdict| verdict.debt.is_none()) {
+                return Ok(None);
+            }
             let cause = self.reader.find_cause(&entry.definition, run);
             tokio::time::timeout(timeout, cause).await.unwrap_or(Ok(None))
         };

@@ -8,8 +8,8 @@ use quorate_engines::{
     reader::{Definition, History, Retention},
 };
 use quorate_pipelines::{
-    Interval, InvalidTag, Override, Pause, Pipeline, Reason, Run, Runs, SentNotice, Settings, Status,
-    Verdict, is_certainly_well, judge, replay,
+    Interval, InvalidTag, Override, Pause, Pipeline, Reason, Run, SentNotice, Settings, Status, Verdict,
+    is_certainly_well, judge, replay,
 };
 use quorate_types::{Millis, UnixMillis};
 
@@ -31,14 +31,14 @@ pub struct Entry {
     pub(crate) cause: Result<Option<Cause>, String>,
     /// The problem for which the cause was last requested, and when.
     pub(super) cause_read: Option<(Symptom, UnixMillis)>,
-    /// The newest success that was seen earlier. It counts once the engine has deleted it and everything before it.
-    pub(super) remembered_success: Option<Run>,
+    /// The newest successes that were seen earlier. Each counts once the engine has deleted it and all successes before it.
+    pub(super) remembered_successes: Vec<Run>,
     /// The oldest failed run that was owed earlier, and the engine's retention at that time.
     pub(super) remembered_failure: Option<(Run, Retention)>,
     /// The due time of a run that the engine had created in advance when the history was read.
     planned: Option<UnixMillis>,
-    /// Whether the pipeline has changed in a way that only its history shows.
-    pub(super) is_stale: bool,
+    /// Whether the pipeline has changed, and its history must be read to confirm how.
+    pub(crate) is_stale: bool,
     pub(crate) omits_owed_runs: bool,
     pub(crate) past_notices: Vec<SentNotice>,
     /// The time from which `past_notices` are known, if that is later than was asked for.
@@ -70,7 +70,7 @@ impl Entry {
             read_at: now,
             cause: Ok(None),
             cause_read: None,
-            remembered_success: None,
+            remembered_successes: Vec::new(),
             remembered_failure: None,
             planned: None,
             is_stale: false,
@@ -230,11 +230,10 @@ impl Entry {
     /// Adds the remembered runs that a history lacks only because they are old.
     fn add_deleted_runs(&mut self, omits_owed_runs: bool) {
         let runs = &mut self.records.runs;
-        let is_older_than_all = |runs: &Runs, old: &Run| runs.iter().all(|run| run.due > old.due);
         if let Some((failure, retention)) = &self.remembered_failure {
             let has_expired = match retention {
                 Retention::Sufficient => false,
-                Retention::Days => is_older_than_all(runs, failure),
+                Retention::Days => runs.iter().all(|run| run.due > failure.due),
                 Retention::Brief { .. } => *retention == self.definition.retention,
             };
             let is_owed = runs.automatic_successes().all(|run| run.due < failure.due);
@@ -242,11 +241,13 @@ impl Entry {
                 runs.insert(failure.clone());
             }
         }
-        if let Some(success) = &self.remembered_success
-            && is_older_than_all(runs, success)
-            && runs.iter().all(|run| run.succeeded_at().is_none())
-        {
-            runs.insert(success.clone());
+        let oldest_success = runs.iter().find(|run| run.succeeded_at().is_some()).map(|run| run.due);
+        for success in &self.remembered_successes {
+            if oldest_success.is_none_or(|oldest| success.due < oldest)
+                && runs.iter().all(|run| run.due != success.due)
+            {
+                runs.insert(success.clone());
+            }
         }
     }
 

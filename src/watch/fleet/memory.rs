@@ -1,7 +1,7 @@
 //! What a fleet has seen, and the engine forgets or does not tell: pauses, outages, missed runs, the last successes
 //! and the first failures.
 //!
-//! Invariant: it has no verdicts, and at most two runs of each pipeline.
+//! Invariant: it has no verdicts, and at most four runs of each pipeline.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +19,8 @@ use quorate_types::{Millis, UnixMillis};
 /// The longest time between two reads in which the engine is assumed to have stayed as it was. A watcher that is down
 /// for longer learns nothing about the rest.
 pub(crate) const MAX_READ_GAP: Millis = Millis::from_secs(2 * 60);
+/// The number of successes from which the rule learns an allowance.
+const REMEMBERED_SUCCESSES: usize = 3;
 /// The most outages to remember. Older ones matter only to a pipeline that has paged long ago.
 const MAX_OUTAGES: usize = 1_000;
 
@@ -45,8 +47,8 @@ struct PipelineMemory {
     missed: Option<UnixMillis>,
     #[serde(skip_serializing_if = "Option::is_none")]
     created: Option<UnixMillis>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    success: Option<Run>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    successes: Vec<Run>,
     #[serde(skip_serializing_if = "Option::is_none")]
     failure: Option<(Run, Retention)>,
     /// The latest listing, if the engine can hide the pipeline, or a change of its schedule would go unnoticed.
@@ -97,7 +99,7 @@ impl FleetMemory {
         entry.records.pauses.clone_from(&known.pauses);
         entry.records.next_due = known.missed;
         entry.records.created = known.created;
-        entry.remembered_success.clone_from(&known.success);
+        entry.remembered_successes.clone_from(&known.successes);
         entry.remembered_failure.clone_from(&known.failure);
         let has_new_schedule =
             known.definition.as_ref().is_some_and(|known| known.schedule != entry.definition.schedule);
@@ -125,7 +127,10 @@ impl Fleet {
                 let lacks_creation_time = verdict.status == Status::Unknown;
                 let runs = &entry.records.runs;
                 let manual = runs.iter().rfind(|run| run.succeeded_at().is_some());
-                entry.remembered_success = runs.automatic_successes().next_back().or(manual).cloned();
+                let automatic =
+                    Vec::from_iter(runs.automatic_successes().rev().take(REMEMBERED_SUCCESSES).cloned());
+                entry.remembered_successes =
+                    if automatic.is_empty() { Vec::from_iter(manual.cloned()) } else { automatic };
                 let owed = runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
                 let failure =
                     owed.filter(|run| run.failed_at().is_some() && Definition::can_show(&run.id)).last();
@@ -141,7 +146,7 @@ impl Fleet {
                 pauses: entry.records.pauses.clone(),
                 missed: entry.records.next_due.filter(|due| *due <= now),
                 created: entry.records.created,
-                success: entry.remembered_success.clone(),
+                successes: entry.remembered_successes.clone(),
                 failure: entry.remembered_failure.clone(),
                 definition: is_needed_later.then(|| entry.definition.clone()),
                 absent_since: None,

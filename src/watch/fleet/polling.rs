@@ -38,7 +38,10 @@ impl Fleet {
         if self.changes_error.is_none() {
             self.changes_read_until = engine_time;
         }
-        let ids = self.choose_reads(previous, refresh_interval);
+        let mut ids = self.choose_reads(previous, refresh_interval);
+        if let Some(quota) = self.reader.quota() {
+            ids = self.read_within_quota(ids, (quota.get() / QUOTA_PER_READ).into()).await;
+        }
         self.read_histories(ids, None, &|_| ()).await;
         Ok(())
     }
@@ -71,9 +74,10 @@ impl Fleet {
         let mut ids = Vec::new();
         let mut current = Vec::new();
         for (id, entry) in &mut self.entries {
-            if !entry.is_stale && entry.rejudge(&self.memory.outages, now) {
+            if (!entry.is_stale || entry.settings.ignore) && entry.rejudge(&self.memory.outages, now) {
                 current.extend((!entry.settings.ignore).then_some((entry.read_at, id)));
             } else if entry.next_attempt_at() <= now {
+                entry.is_stale = true;
                 ids.push(id.clone());
             }
         }
@@ -86,11 +90,6 @@ impl Fleet {
             if position < share || now.since(read_at) >= refresh_interval {
                 ids.push(id.clone());
             }
-        }
-        if let Some(quota) = self.reader.quota() {
-            // The others wait for later polls, so that a page never waits for the reads of many warnings.
-            ids.sort_by_cached_key(|id| self.entries[id].rank_for_reading(&self.memory.outages, now));
-            ids.truncate((quota.get() / QUOTA_PER_READ).into());
         }
         ids
     }

@@ -73,6 +73,7 @@ struct Instigator {
     job: Option<String>,
     #[serde(default, deserialize_with = "null_as_empty")]
     targets: Vec<Job>,
+    kind: Option<String>,
     cron: Option<String>,
     zone: Option<String>,
 }
@@ -113,7 +114,7 @@ impl DagsterReader {
                    schedules {{ name tags {{ key value }} job: pipelineName cron: cronSchedule zone: executionTimezone
                      state: scheduleState {{ status {ticks}
                        schedule: typeSpecificData {{ ... on ScheduleData {{ start: startTimestamp }} }} }} }}
-                   sensors {{ name tags {{ key value }} targets {{ name: pipelineName }}
+                   sensors {{ name kind: sensorType tags {{ key value }} targets {{ name: pipelineName }}
                      state: sensorState {{ status {ticks} }} }}
              }} }} }} }} }} }} }}"
         );
@@ -183,7 +184,7 @@ impl Repository {
     }
 
     fn list_failing_sensors_without_jobs(&self) -> impl Iterator<Item = Blocker> {
-        self.sensors.iter().filter(|sensor| sensor.targets.is_empty()).filter_map(|sensor| {
+        self.sensors.iter().filter(|sensor| sensor.jobs().next().is_none()).filter_map(|sensor| {
             Some(Blocker::FailingSensor { name: bounded_text(&sensor.name), error: sensor.failure()?.error })
         })
     }
@@ -205,7 +206,10 @@ fn is_generated(job: &str) -> bool {
 
 impl Instigator {
     fn jobs(&self) -> impl Iterator<Item = &str> {
-        self.job.iter().chain(self.targets.iter().map(|job| &job.name)).map(String::as_str)
+        // Declarative automation starts runs of ever different assets, which are not one pipeline.
+        let is_automation = matches!(self.kind.as_deref(), Some("AUTO_MATERIALIZE" | "AUTOMATION"));
+        let targets = if is_automation { &[][..] } else { &self.targets };
+        self.job.iter().chain(targets.iter().map(|job| &job.name)).map(String::as_str)
     }
 
     fn is_stopped(&self) -> bool {

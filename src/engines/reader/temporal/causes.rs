@@ -1,6 +1,6 @@
 //! Asks Temporal why a workflow failed or has not ended.
 //!
-//! Invariant: this takes one request for a run.
+//! Invariant: this takes at most two requests for a run.
 
 use serde::Deserialize;
 
@@ -11,39 +11,47 @@ use crate::{
     percent_encode_value,
 };
 
+#[derive(Deserialize)]
+struct HistoryResponse {
+    history: Events,
+}
+
+#[derive(Deserialize)]
+struct Events {
+    events: Vec<Event>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Event {
+    event_type: String,
+    #[serde(alias = "workflowExecutionFailedEventAttributes", alias = "workflowTaskFailedEventAttributes")]
+    failed: Option<FailedAttributes>,
+}
+
+#[derive(Deserialize)]
+struct FailedAttributes {
+    #[serde(default)]
+    failure: Failure,
+}
+
 impl TemporalReader {
     pub(super) async fn explain_failure(&self, id: &str) -> Result<Option<Cause>, RequestError> {
-        #[derive(Deserialize)]
-        struct Response {
-            history: Events,
-        }
-        #[derive(Deserialize)]
-        struct Events {
-            events: Vec<Event>,
-        }
-        #[derive(Deserialize)]
-        #[serde(rename_all = "camelCase")]
-        struct Event {
-            event_type: String,
-            workflow_execution_failed_event_attributes: Option<FailedAttributes>,
-        }
-        #[derive(Deserialize)]
-        struct FailedAttributes {
-            failure: Failure,
-        }
-
         let filter = "historyEventFilterType=HISTORY_EVENT_FILTER_TYPE_CLOSE_EVENT";
-        let response: Response =
+        let response: HistoryResponse =
             self.get(&format!("workflows/{}/history?{filter}", percent_encode_value(id))).await?;
         let Some(event) = response.history.events.last() else { return Ok(None) };
         let ending = event.event_type.trim_start_matches("EVENT_TYPE_WORKFLOW_EXECUTION_");
         let summary =
             format!("the workflow ended as {}", bounded_text(&ending.replace('_', " ").to_lowercase()));
-        let error = event
-            .workflow_execution_failed_event_attributes
-            .as_ref()
-            .map(|failed| failed.failure.root_cause());
+        let error = event.failed.as_ref().map(|failed| failed.failure.root_cause());
         Ok(Some(Cause::Reported { summary, error }))
+    }
+
+    async fn read_task_failure(&self, id: &str) -> Result<Option<String>, RequestError> {
+        let path = format!("workflows/{}/history-reverse?maximumPageSize=10", percent_encode_value(id));
+        let newest_first = self.get::<HistoryResponse>(&path).await?.history.events;
+        Ok(newest_first.iter().find_map(|event| Some(event.failed.as_ref()?.failure.root_cause())))
     }
 
     pub(super) async fn explain_wait(&self, id: &str) -> Result<Option<Cause>, RequestError> {
@@ -68,6 +76,12 @@ impl TemporalReader {
             }
             (None, None) => return Ok(None),
         };
+        if described.pending_workflow_task.as_ref().is_some_and(|task| task.attempt > 1) {
+            return Ok(Some(Cause::Reported {
+                summary,
+                error: self.read_task_failure(id).await.ok().flatten(),
+            }));
+        }
         let error = activity.and_then(|activity| activity.last_failure.as_ref()).map(Failure::root_cause);
         Ok(Some(Cause::Reported { summary, error }))
     }

@@ -2,7 +2,10 @@
 //!
 //! It sends no request. Invariant: all executions with one workflow ID are one run, which has the state of the newest.
 
-use std::{collections::BTreeMap, num::NonZeroU16};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    num::NonZeroU16,
+};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Deserialize;
@@ -72,6 +75,7 @@ struct Calendar {
 struct Range {
     start: u8,
     end: u8,
+    step: u8,
 }
 
 /// A start of a workflow, as its Schedule has recorded it.
@@ -89,7 +93,7 @@ pub(in crate::reader) struct Action {
 pub(in crate::reader) struct Execution {
     execution: WorkflowId,
     start_time: Time,
-    close_time: Option<Time>,
+    pub(in crate::reader) close_time: Option<Time>,
     status: String,
     #[serde(default)]
     search_attributes: Payloads,
@@ -145,7 +149,7 @@ impl Schedule {
                 .future_action_times
                 .first()
                 .map_or(DueTimes::Unknown, |next| DueTimes::Named(next.0)),
-            is_due_on_whole_minutes: info.spec.is_on_whole_minutes(),
+            due_seconds: info.spec.due_seconds(),
             ..Definition::default()
         }
     }
@@ -158,13 +162,17 @@ impl Spec {
         (!parts.is_empty()).then(|| bounded_text(&parts.join(" and ")))
     }
 
-    fn is_on_whole_minutes(&self) -> bool {
-        let is_whole = |text: &String| {
-            text.trim_end_matches('s').parse().is_ok_and(|seconds: u64| seconds.is_multiple_of(60))
-        };
-        let mut seconds = self.structured_calendar.iter().flat_map(|calendar| &calendar.second);
-        self.interval.iter().all(|spec| is_whole(&spec.interval) && spec.phase.iter().all(is_whole))
-            && seconds.all(|range| range.start == 0 && range.end == 0)
+    /// Returns the seconds of a minute at which it can be due.
+    fn due_seconds(&self) -> BTreeSet<u8> {
+        let parse = |text: &String| text.trim_end_matches('s').parse::<u64>().unwrap_or(1) % 60;
+        let of_intervals = self.interval.iter().flat_map(|spec| {
+            (0..60)
+                .map(move |count| (spec.phase.as_ref().map_or(0, parse) + count * parse(&spec.interval)) % 60)
+        });
+        let ranges = self.structured_calendar.iter().flat_map(|calendar| &calendar.second);
+        let of_calendars = ranges
+            .flat_map(|range| (range.start..=range.end.max(range.start)).step_by(range.step.max(1).into()));
+        of_intervals.filter_map(|second| second.try_into().ok()).chain(of_calendars).collect()
     }
 }
 
@@ -221,8 +229,9 @@ impl Action {
 
 /// Temporal does not mark a run that a person has triggered, but its due time is the second in which they did.
 fn to_trigger(schedule: &Definition, due: UnixMillis) -> Trigger {
-    let is_off_schedule = schedule.is_due_on_whole_minutes && !due.as_millis().is_multiple_of(60_000);
-    if is_off_schedule || schedule.schedule.is_none() { Trigger::Manual } else { Trigger::Schedule }
+    let second = due.as_millis() / 1_000 % 60;
+    let is_on_schedule = schedule.due_seconds.iter().any(|due| u64::from(*due) == second);
+    if is_on_schedule { Trigger::Schedule } else { Trigger::Manual }
 }
 
 fn to_state(status: &str, ended: UnixMillis) -> RunState {
