@@ -103,7 +103,7 @@ class Lab(EngineLab):
         self.program = install()
         self.start_server()
         self.create_pool("played")
-        worker = threading.Thread(target=self._play_worker)
+        worker = threading.Thread(target=self._play_worker, daemon=True)
         worker.start()
         self.callback(worker.join)
         self.callback(self._stopping.set)
