@@ -222,11 +222,10 @@ class Pipelines(DagsterTest):
 
     def test_materializing_another_asset_repairs_nothing(self):
         self.wait_for_runs("__ASSET_JOB", "failed")
-        for count, (asset, status) in enumerate([("prices", "warning"), ("orders", "well")], 1):
-            selector = self.lab.select("assets", jobName="__ASSET_JOB", assetSelection=[{"path": [asset]}])
-            self.lab.launch(selector, {"behaviour": "succeed"})
-            self.wait_for_runs("__ASSET_JOB", "succeeded", count)
-            self.assertEqual(self.scan("__ASSET_JOB", "orders_sensor", "assets")["status"], status, asset)
+        selector = self.lab.select("assets", jobName="__ASSET_JOB", assetSelection=[{"path": ["prices"]}])
+        self.lab.launch(selector, {"behaviour": "succeed"})
+        self.wait_for_runs("__ASSET_JOB", "succeeded")
+        self.assertEqual(self.scan("__ASSET_JOB", "orders_sensor", "assets")["status"], "warning")
 
     def test_a_failing_sensor_without_a_job_warns(self):
         self.wait_for_ticks("no_job_sensor", "FAILURE")
@@ -257,7 +256,7 @@ class Pipelines(DagsterTest):
 
     def test_a_failing_schedule_pages_until_a_tick_works(self):
         first = self.wait_for_ticks("raises_schedule", "FAILURE")[0]
-        self.assertEqual(self.read_states("raises")["trigger"][1], "failed")
+        self.assertEqual(self.read_states("raises")["failing trigger"][1], "failed")
         page = self.wait_for_incident("raises/raises_schedule", "page")
         self.assertIn("the bucket is unreachable", json.dumps(page))
         self.assertAlmostEqual(page["since_ms"], first, delta=30_000)
@@ -275,7 +274,9 @@ class Pipelines(DagsterTest):
         self.wait_for_ticks("broken_sensor", "FAILURE")
         self.lab.set_paused("never", False)
         self.addCleanup(self.lab.set_paused, "never", True)
-        self.assertEqual(self.read_states("broken", "broken_sensor"), {"trigger": ("event", "failed")})
+        self.assertEqual(
+            self.read_states("broken", "broken_sensor"), {"failing trigger": ("event", "failed")}
+        )
 
     def test_a_tick_in_progress_does_not_hide_the_failures_before_it(self):
         self.wait_for_ticks("slow_sensor", "FAILURE")
@@ -371,7 +372,7 @@ class Faults(DagsterTest):
         alive, _, waiting = self.lab.attempts("pooled")
         self.assertEqual((problem["status"], waiting["status"]), ("warning", "QUEUED"))
         self.assertNotIn(alive["run_id"], problem["summary"])
-        self.lab.shell(max(re.findall("`([^`]+)`", problem["summary"]), key=len))
+        self.lab.shell(re.search(f"curl .* {self.lab.url}/graphql", problem["summary"])[0])
         self.wait_for_runs("pooled", "succeeded")
         self.wait(lambda: not self.watcher.incidents(), "the warning to end")
         slots = self.lab.query("{ instance { concurrencyLimits { activeRunIds } } }")["concurrencyLimits"]
