@@ -20,6 +20,9 @@ rig_path := justfile_directory() / "tests/support"
 pipeline_python := 'QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" ' + \
     'PYTHONPATH="' + rig_path + ':examples/airflow" python3 -B'
 
+# The same for tests/readers.
+reader_python := replace(pipeline_python, ":examples/airflow", ":tests/pipelines:examples/airflow")
+
 [private]
 default:
     @just --list
@@ -268,7 +271,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs demo console manual one-team slow-tests commit-seeds sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health paging soak threads fleet-life patterns pattern-churn scorecard airflow-reader airflow-situations watch-soak bench-scan recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
+    for step in docs demo console manual one-team slow-tests commit-seeds sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health paging soak threads fleet-life patterns pattern-churn scorecard airflow-reader airflow-situations readers watch-soak bench-scan recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")
@@ -458,6 +461,19 @@ airflow-situations versions="3.3 2.11": (_pipeline-programs "debug")
     for version in {{versions}}; do \
         QUORATE_AIRFLOW=$version {{pipeline_python}} -m unittest discover --verbose --start-directory tests/pipelines; \
     done
+
+# Requires PyPI, `temporal` and the programs listed in tests/external/kube-server.
+# Test the readers on real engines: a random comparison, the situations and each engine's traps (20 minutes per engine)
+readers engines="prefect dagster temporal kubernetes argo": (_pipeline-programs "debug")
+    for engine in {{engines}}; do \
+        {{reader_python}} tests/readers/compare.py "$engine"; \
+        {{reader_python}} tests/readers/situations.py "$engine"; \
+        {{reader_python}} "tests/readers/test_$engine.py"; \
+    done
+
+# Run the part of `readers` that is part of CI, with a real Prefect and its worker (takes two minutes)
+readers-short: (_pipeline-programs "debug")
+    {{reader_python}} tests/readers/test_prefect.py Quick
 
 # Requires Postgres, Alertmanager and PyPI. Set QUORATE_PROGRAM to test an existing binary. `--help` lists the flags.
 # Check the pages of `quorate watch` for 100 real DAGs under random breakages, outages and kills (takes two hours)

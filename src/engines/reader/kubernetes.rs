@@ -21,7 +21,12 @@ use crate::{
     facts::{Cause, Unscheduled, bounded_text},
 };
 use quorate_pipelines::{Run, RunState, Runs, Trigger};
-use quorate_types::{UnixMillis, null_as_empty};
+use quorate_types::{Millis, UnixMillis, null_as_empty};
+
+/// With a shorter TTL, a Job can be deleted before the controller has recorded its success.
+const MIN_RELIABLE_TTL_SECONDS: u64 = 10;
+/// The longest that the controller is assumed to be late with a Job, as after a suspension.
+const MAX_START_DELAY: Millis = Millis::from_secs(366 * 86_400);
 
 #[derive(Debug)]
 pub(super) struct KubernetesReader(pub(super) Cluster);
@@ -36,6 +41,19 @@ pub(super) struct CronJobSpec {
     time_zone: Option<String>,
     suspend: bool,
     concurrency_policy: String,
+    job_template: JobTemplate,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct JobTemplate {
+    spec: JobSpec,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct JobSpec {
+    ttl_seconds_after_finished: Option<u64>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -144,6 +162,7 @@ fn to_definition(cron_job: &CronJob, jobs: &[&Job]) -> Definition {
     // An active Job without a record may have succeeded since the CronJob was read.
     if let Some(Time(last)) = status.last_schedule_time
         && status.active.is_empty()
+        && spec.job_template.spec.ttl_seconds_after_finished.is_none_or(|ttl| ttl >= MIN_RELIABLE_TTL_SECONDS)
         && listed.runs.automatic().all(|run| run.due < last)
         && status.last_successful_time < Some(Time(last))
     {
@@ -204,7 +223,10 @@ fn find_due_time(job: &Job) -> Option<UnixMillis> {
     }
     // Before version 1.28, only the name has it, in minutes since 1970.
     let minutes: u64 = job.metadata.name.rsplit('-').next()?.parse().ok()?;
-    Some(UnixMillis::new(minutes.checked_mul(60_000)?))
+    let due = UnixMillis::new(minutes.checked_mul(60_000)?);
+    // A person's Job can have any number in its name.
+    let created = job.metadata.creation_timestamp.0;
+    (created.minus(MAX_START_DELAY)..=created).contains(&due).then_some(due)
 }
 
 fn find_condition<'a>(job: &'a Job, kind: &str) -> Option<&'a Condition> {
