@@ -689,6 +689,20 @@ tests:
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratereplicafailing
       - {alertname: QuorateReplicaFailing, eval_time: 10m, exp_alerts: []}
 
+  - name: A failing poll pages although only one replica lists it
+    interval: 1m
+    input_series:
+      - {series: 'quorate_problem{kind="poll_failing",subject="r0",severity="page",instance="r0"}', values: '1+0x5'}
+      - {series: 'quorate_problem{kind="poll_failing",subject="r1",severity="warning",instance="r1"}', values: '1+0x5'}
+    alert_rule_test:
+      - alertname: QuoratePollFailing
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: page, instance: r0}
+            exp_annotations:
+              summary: "The replica at r0 cannot poll some metrics of its engine: run `quorate status`"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratepollfailing
+
   - name: A finding without an action fires the alert if most replicas report it, and the runbook link uses the configured base
     interval: 1m
     external_labels: {runbook_base: "https://wiki.example/quorate"}

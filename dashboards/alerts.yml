@@ -141,6 +141,15 @@ groups:
           summary: "The replica at {{ $labels.instance }} {{ if eq $labels.kind `restarting` }}keeps restarting{{ else }}has almost no disk space left{{ end }}"
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratereplicafailing'
 
+      # Only the replica beside the poller lists it.
+      - alert: QuoratePollFailing
+        expr: max by (instance) (quorate_problem{kind="poll_failing",severity="page"})
+        labels:
+          severity: page
+        annotations:
+          summary: "The replica at {{ $labels.instance }} cannot poll some metrics of its engine: run `quorate status`"
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratepollfailing'
+
       # 15 minutes is longer than a restart plus the time that the resulting pattern takes to decay.
       - alert: QuorateReplicaNoted
         expr: quantile by (replica) (0.5, quorate_response{response="noted"}) == 1

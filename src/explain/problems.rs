@@ -16,6 +16,7 @@ mod loop_faults;
 mod merge;
 mod patterns;
 mod policies;
+mod polling;
 mod proposals;
 mod restarts;
 mod summary;
@@ -37,6 +38,7 @@ pub use self::{
     inputs::InputActivity,
     kind::{Area, ProblemKind, ServiceLevel},
     merge::{MergedProblem, merge},
+    polling::PollFailure,
     summary::{ProblemLine, summarize},
     watch::{Moment, PagingMemory, ProblemWatch},
 };

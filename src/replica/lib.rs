@@ -11,6 +11,7 @@ mod drills;
 mod epochs;
 mod error;
 pub mod observability;
+mod poll_failure;
 mod process;
 pub mod status;
 mod storing;
@@ -26,6 +27,7 @@ pub use epochs::{
 };
 pub use error::ReplicaError;
 pub use observability::event::{ReplicaEvent, finding_details, format_observation};
+pub use poll_failure::{PollFailure, PollFailureFile};
 pub use storing::StoreStartError;
 
 use self::process::running::{CrossEpochState, ExitReason, ReplicaTasks, initial_status};

@@ -150,6 +150,11 @@ kinds! {
     DiskFull(Full, AtOnce, Replicas)
         "the disk of NAME has been nearly full" / "replicas have a nearly full disk", lacks "free disk space",
         next "free or add space on the disk of its `data_dir`, but never delete the journal";
+    /// `quorate up` has failed for a minute to read some metrics of Prefect or Dagster, or to deliver them. It pages if
+    /// a policy reads one of them.
+    PollFailing(Degraded, Lasting, Telemetry)
+        "NAME has been failing to poll its engine" / "replicas fail to poll their engine", lacks "some polled metrics",
+        next "fix the cause of the error, or remove the policies that read these metrics";
     /// A peer is unreachable, or does not vote. It pages if one more failure would stop the cluster.
     ReplicaDown(Degraded, Lasting, Links)
         "NAME has been down" / "replicas are down", lacks "replica NAME",
@@ -374,6 +379,7 @@ impl ProblemKind {
                 | Self::DatabaseGap
                 | Self::Restarting
                 | Self::DiskFull
+                | Self::PollFailing
                 | Self::Silenced
         )
     }

@@ -112,6 +112,11 @@ const fn words(kind: Kind) -> Words {
             "It stops once the disk is full. Your pipelines keep running.",
             Some("Free or add space on the disk of its data directory, but delete nothing in that directory"),
         ),
+        Kind::PollFailing => (
+            "cannot read some metrics of your pipelines",
+            UNWATCHED,
+            Some("Check that the engine is up, and fix the cause of the error"),
+        ),
         Kind::ReplicaDown => (
             "is down",
             "If one more of its servers fails, quorate may stop watching your pipelines.",

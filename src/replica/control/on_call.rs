@@ -123,6 +123,9 @@ impl OnCallRecorder {
         let mut faults = list_faults(status.snapshot(), &state.genesis().parameters, &context);
         faults.extend(problems.silence_faults(&status.snapshot().replica));
         faults.extend(self.agents.failing_agents(state, now.wall));
+        if let Some(failure) = problems.poll_failure.read() {
+            faults.extend(failure.fault(&status.snapshot().replica, state.genesis(), now.wall));
+        }
         let list = problems.watch.assess(faults, state, now);
         status.show_problems(&list);
         for (target, error) in self.agents.take_new_engine_errors() {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::reviews::ReviewSchedule;
-use crate::{observability::chat_events, status::problems::SharedProblems};
+use crate::{PollFailureFile, observability::chat_events, status::problems::SharedProblems};
 use quorate_api::status::{NotReadyReason, ServiceLevel, StatusSnapshot};
 use quorate_config::OnCallSettings;
 use quorate_documents::genesis::Genesis;
@@ -48,6 +48,7 @@ pub(crate) struct Identity {
 #[derive(Debug)]
 pub(super) struct ProblemState {
     pub(super) watch: ProblemWatch,
+    pub(super) poll_failure: PollFailureFile,
     pager: Pager,
     settings: OnCallSettings,
     stopwatch: Stopwatch,
@@ -100,6 +101,7 @@ impl ProblemHandle {
         shared.set_has_destinations(pager.has_destinations());
         Self(Arc::new(Mutex::new(ProblemState {
             watch,
+            poll_failure: PollFailureFile::new(data_dir),
             pager,
             settings,
             stopwatch: Stopwatch::start(),
