@@ -8,7 +8,7 @@ mod kubernetes;
 mod metrics;
 mod scope;
 
-pub use metrics::MetricsPoller;
+pub use metrics::{MetricsPoller, Poll};
 pub use scope::DiscoveryScope;
 
 use axum::http::{HeaderName, StatusCode};

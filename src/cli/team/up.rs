@@ -2,6 +2,7 @@
 
 use std::{
     io::{self, IsTerminal as _},
+    path::PathBuf,
     time::Duration,
 };
 
@@ -17,7 +18,7 @@ use quorate_runtime::{
     lifecycle::{notify_ready, wait_for_shutdown_request},
     telemetry,
 };
-use quorate_team::{Supervisor, TeamDirectory, has_polled_engine, poll_metrics, remember_root};
+use quorate_team::{Supervisor, TeamDirectory, needs_polling, poll_metrics, remember_root};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -57,7 +58,7 @@ pub(crate) async fn run(arguments: UpArgs, output: CliOutput) -> Result<ExitCode
         telemetry::init(&telemetry::TelemetryConfig::default()).map_err(Failure::operation_error)?;
     let config = directory.replica_config()?;
     let is_guarded = config.entrance.tls.is_some() || config.entrance.tokens.is_some();
-    if is_guarded && arguments.metrics_to.is_none() && has_polled_engine(&directory) {
+    if is_guarded && arguments.metrics_to.is_none() && needs_polling(&directory) {
         let error = anyhow::anyhow!(
             "the replica has `tls` or `tokens`, so it would refuse the engine's polled metrics"
         );
@@ -66,7 +67,10 @@ pub(crate) async fn run(arguments: UpArgs, output: CliOutput) -> Result<ExitCode
     }
     let metrics_url = arguments.metrics_to.unwrap_or_else(|| format!("http://{}", config.http));
     let client = arguments.client.client(std::slice::from_ref(&metrics_url))?.direct();
-    let polling = poll_metrics(&directory, &client, &metrics_url);
+    // Without a readable profile, the console reports the error, and polling continues.
+    let operator_key = Profile::read(&directory.profile()).ok().and_then(|profile| profile.operator_key);
+    let access = cluster_access(&directory, operator_key);
+    let polling = poll_metrics(&directory, &access, &config.data_dir, &client, &metrics_url);
     super::init::print_how_to_select(&directory, output)?;
     let shutdown = tokio::spawn(wait_for_shutdown_request());
     let format = if output.format() == OutputFormat::Jsonl { "jsonl" } else { "human" };
@@ -88,15 +92,18 @@ pub(crate) async fn run(arguments: UpArgs, output: CliOutput) -> Result<ExitCode
     ended
 }
 
+fn cluster_access(directory: &TeamDirectory, operator_key: Option<PathBuf>) -> ClusterAccess {
+    let operator_key = operator_key.map(|key| directory.path().join(key));
+    ClusterAccess { root: Some(directory.profile()), operator_key, ..ClusterAccess::default() }
+}
+
 /// Serves the console once the replica answers.
 async fn start_console(
     directory: &TeamDirectory,
     port: u16,
     output: CliOutput,
 ) -> Result<quorate_console::RunningConsole, Failure> {
-    let operator_key =
-        Profile::read(&directory.profile())?.operator_key.map(|key| directory.path().join(key));
-    let access = ClusterAccess { root: Some(directory.profile()), operator_key, ..ClusterAccess::default() };
+    let access = cluster_access(directory, Profile::read(&directory.profile())?.operator_key);
     let mut failures = 0;
     while let Err(error) = access.connect_to_one().await?.fetch_policies().await {
         failures += 1;

@@ -4,13 +4,31 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 use super::{
-    LOG_TARGET, MetricsPoller,
+    MetricsPoller, Poll,
     dagster_stalls::{read_broken_locations, read_ended_runs},
     dagster_tags::TagLimits,
-    gauge, increase, items,
+    gauge, increase, is_unanswered, items,
 };
-use crate::discovery::{EngineClient, ListError, deserialize_list};
+use crate::discovery::{EngineClient, ListError, deserialize_field, deserialize_list};
+use quorate_documents::policy::Selector;
 use quorate_types::UnixMillis;
+
+pub(super) const METRICS: &[&str] = &[
+    "dagster.steps",
+    "dagster.pool_backlog",
+    "dagster.open_slots",
+    "dagster.ended_runs_with_slots",
+    "dagster.runs",
+    "dagster.runs_failed",
+    "dagster.stalled_seconds",
+    "dagster.daemon_silent_seconds",
+    "dagster.failing_triggers",
+    "dagster.broken_code_locations",
+    "dagster.failures_in_a_row",
+];
+/// The first of [`METRICS`] are about pools, and those up to the daemons need [`STATE_QUERY`].
+const POOL_METRICS: &[&str] = METRICS.split_at(4).0;
+const STATE_METRICS: &[&str] = METRICS.split_at(8).0;
 
 const STATE_QUERY: &str = "query ($since: Float!, $now: Float!) {
   queued: runsOrError(filter: {statuses: [QUEUED]}, limit: 1000) { ... on Runs { count results { creationTime rootConcurrencyKeys allPools tags { key value } } } }
@@ -31,32 +49,62 @@ const STATE_QUERY: &str = "query ($since: Float!, $now: Float!) {
 const DEAD_DAEMON_SECONDS: u64 = 180;
 
 impl MetricsPoller {
+    /// Fails only if the server does not respond.
     pub(super) async fn read_dagster(
         &mut self,
         api: &EngineClient,
+        selectors: &[Selector],
         now: UnixMillis,
-    ) -> Result<Vec<Value>, ListError> {
+        poll: &mut Poll,
+    ) -> Result<(), ListError> {
+        match self.read_state(api, now, poll).await {
+            Ok(()) => {}
+            Err(error) if is_unanswered(&error) => return Err(error),
+            Err(error) => poll.add_error("the runs, pools and daemons", STATE_METRICS, &error),
+        }
+        match self.dagster_triggers.sample(api, now).await {
+            Ok(sample) => poll.samples.extend(sample),
+            Err(error) => poll.add_error("the schedules and sensors", &["dagster.failing_triggers"], error),
+        }
+        poll.add("dagster.broken_code_locations", read_broken_locations(api).await.map(Some));
+        let failures = self.dagster_failures(api, now).await;
+        poll.add(
+            "dagster.failures_in_a_row",
+            failures.map(|counts| self.failure_samples(&counts, selectors)),
+        );
+        Ok(())
+    }
+
+    async fn read_state(
+        &mut self,
+        api: &EngineClient,
+        now: UnixMillis,
+        poll: &mut Poll,
+    ) -> Result<(), ListError> {
         let variables = json!({ "since": seconds(self.counted_until("")), "now": seconds(now) });
         let answer = api.call("", Some(json!({ "query": STATE_QUERY, "variables": variables }))).await?;
         let data = &answer["data"];
         // If `runsOrError` is an error, it has no count.
-        let runs = |status| {
-            Some(gauge("dagster.runs", data[status]["count"].as_u64()?, &json!({ "status": status })))
-        };
-        let mut samples = Vec::from_iter(["queued", "started"].into_iter().filter_map(runs));
-        if let Some(failed) = data["failed"]["count"].as_u64() {
-            samples.push(increase("dagster.runs_failed", failed, &json!({})));
+        let count = |status: &str| deserialize_field::<u64>(data, &format!("/{status}/count"));
+        for status in ["queued", "started"] {
+            let labels = json!({ "status": status });
+            poll.add("dagster.runs", count(status).map(|runs| [gauge("dagster.runs", runs, &labels)]));
+        }
+        let failed = count("failed").map(|runs| [increase("dagster.runs_failed", runs, &json!({}))]);
+        if failed.is_ok() {
             self.polled.insert(String::new(), now);
         }
+        poll.add("dagster.runs_failed", failed);
         let pools: Vec<Value> = deserialize_list(data, "/instance/concurrencyLimits")?;
         match read_ended_runs(api, &pools).await {
-            Ok(ended) => samples.extend(pool_samples(data, &ended)),
-            Err(error) => tracing::warn!(target: LOG_TARGET, "cannot read Dagster's pools: {error}"),
+            Ok(ended) => poll.samples.extend(pool_samples(data, &ended)),
+            Err(error) => poll.add_error("the pools", POOL_METRICS, &error),
         }
-        match self.dagster_progress.stalled_seconds(api, data, now).await {
-            Ok(stalled) => samples.push(gauge("dagster.stalled_seconds", stalled, &json!({}))),
-            Err(error) => tracing::warn!(target: LOG_TARGET, "cannot read dagster.stalled_seconds: {error}"),
-        }
+        let stalled = self.dagster_progress.stalled_seconds(api, data, now).await;
+        poll.add(
+            "dagster.stalled_seconds",
+            stalled.map(|seconds| [gauge("dagster.stalled_seconds", seconds, &json!({}))]),
+        );
         let daemons: Vec<Value> = deserialize_list(data, "/instance/daemonHealth/allDaemonStatuses")?;
         for daemon in daemons.iter().filter(|daemon| daemon["required"] == true) {
             let silence = self.silent_seconds(daemon, now);
@@ -64,14 +112,9 @@ impl MetricsPoller {
                 self.dagster_triggers.clear_due_ticks();
             }
             let labels = json!({ "daemon": daemon["daemonType"] });
-            samples.push(gauge("dagster.daemon_silent_seconds", silence, &labels));
+            poll.samples.push(gauge("dagster.daemon_silent_seconds", silence, &labels));
         }
-        samples.extend(self.dagster_triggers.sample(api, now).await);
-        match read_broken_locations(api).await {
-            Ok(broken) => samples.push(broken),
-            Err(error) => tracing::warn!(target: LOG_TARGET, "cannot read Dagster's workspace: {error}"),
-        }
-        Ok(samples)
+        Ok(())
     }
 
     /// Returns the age of a daemon's last heartbeat. Without one, the daemon is silent since polling started.

@@ -10,13 +10,15 @@ use super::{
     MetricsPoller, RUNS_PER_PAGE,
     dagster::seconds,
     failing_jobs::{FAILURE_AGE, JobState, MAX_IN_A_ROW},
-    items,
+    gauge, items, sparse,
 };
 use crate::discovery::{EngineClient, ListError, deserialize_field, deserialize_list};
+use quorate_documents::policy::Selector;
 use quorate_types::{Millis, UnixMillis};
 pub(super) use run::DagsterJob;
-use run::{Run, Subject};
+use run::{MAX_LABEL_CHARS, Run, Subject};
 
+const METRIC: &str = "dagster.failures_in_a_row";
 const RUNS_QUERY: &str = "query ($filter: RunsFilter!, $cursor: String, $limit: Int!) {
   runsOrError(filter: $filter, cursor: $cursor, limit: $limit) { ... on Runs { results {
     id jobName creationTime solidSelection assetSelection { path } assetCheckSelection { name assetKey { path } } tags { key value }
@@ -50,14 +52,40 @@ impl MetricsPoller {
     ) -> Result<Vec<(Value, u64)>, ListError> {
         let mut history = History { api, responses: BTreeMap::new() };
         let recent = json!({ "statuses": ["FAILURE"], "updatedAfter": seconds(now.minus(FAILURE_AGE)) });
-        let failed =
-            history.newest_runs(&recent, RUNS_PER_PAGE, MAX_RUN_PAGES, |run| !run.jobs().is_empty()).await?;
-        let is_truncated = failed.len() >= RUNS_PER_PAGE;
+        let mut listed = 0;
+        let has_jobs = |run: &Run| {
+            listed += 1;
+            !run.jobs().is_empty()
+        };
+        let failed = history.newest_runs(&recent, RUNS_PER_PAGE, MAX_RUN_PAGES, has_jobs).await?;
+        let is_truncated = failed.len() >= RUNS_PER_PAGE || listed >= RUNS_PER_PAGE * MAX_RUN_PAGES;
         let failed = failed.iter().flat_map(|run| run.jobs().into_iter().map(|job| (job, run.creation_time)));
         for (job, state) in self.dagster_jobs.due(failed.collect(), is_truncated, now) {
             self.dagster_jobs.record(&job, history.count_failures(&job, &state, now).await?, now);
         }
         Ok(self.dagster_jobs.counts().into_iter().map(|(job, count)| (job.labels(), count)).collect())
+    }
+
+    /// Returns the samples for the newest result of [`Self::dagster_failures`].
+    pub(super) fn failure_samples(&self, counts: &[(Value, u64)], selectors: &[Selector]) -> Vec<Value> {
+        let mut selected = sparse::selected_labels(selectors, METRIC, &["job", "asset", "partition"]);
+        // Longer labels are shortened, so such a selector would never match a failure.
+        let is_short =
+            |label: &Value| label.as_str().is_none_or(|text| text.chars().count() <= MAX_LABEL_CHARS);
+        selected.retain(|labels| is_short(&labels["asset"]) && is_short(&labels["partition"]));
+        let jobs = &self.dagster_jobs;
+        let known = Vec::from_iter(jobs.known().map(|job| (job.labels(), jobs.has_recovered(job))));
+        let is_healthy = |wanted: &Value| {
+            // A job that is missing from a truncated list may have failed before the oldest run in it.
+            let is_covered = !jobs.is_truncated() || known.iter().any(|(labels, _)| labels == wanted);
+            is_covered
+                && known
+                    .iter()
+                    .all(|(labels, has_recovered)| *has_recovered || !sparse::has_labels(labels, wanted))
+        };
+        let mut samples = vec![gauge(METRIC, 0, &json!({}))];
+        samples.extend(sparse::samples(METRIC, counts, &selected, is_healthy));
+        samples
     }
 }
 

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use tokio::task::JoinHandle;
 
 use super::{
-    LOG_TARGET,
     dagster::{seconds, seconds_since},
     gauge, items,
 };
@@ -30,8 +29,8 @@ const READ_INTERVAL: Millis = Millis::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct FailingTriggers {
-    /// The result of the last read, or `None` if it failed.
-    count: Option<usize>,
+    /// The result of the last read, once there is one.
+    count: Option<Result<usize, ListError>>,
     /// The time of each running trigger's next tick. A new tick or a new timetable changes the key.
     due: BTreeMap<String, f64>,
     reading: Option<JoinHandle<Result<Vec<Value>, ListError>>>,
@@ -43,20 +42,22 @@ impl FailingTriggers {
         Self { count: None, due: BTreeMap::new(), reading: None, started_at: UnixMillis::ZERO }
     }
 
-    /// Returns the newest count, and starts another read if one is due.
-    pub(super) async fn sample(&mut self, api: &EngineClient, now: UnixMillis) -> Option<Value> {
+    /// Returns the result of the newest read, and starts another one if it is due.
+    pub(super) async fn sample(
+        &mut self,
+        api: &EngineClient,
+        now: UnixMillis,
+    ) -> Result<Option<Value>, &ListError> {
         if let Some(finished) = self.reading.take_if(|task| task.is_finished()) {
-            let read = finished.await.ok()?;
-            if let Err(error) = &read {
-                tracing::warn!(target: LOG_TARGET, "cannot read Dagster's schedules and sensors: {error}");
-            }
-            self.count = read.ok().map(|triggers| self.count_failing(&triggers, now));
+            self.count =
+                finished.await.ok().map(|read| read.map(|triggers| self.count_failing(&triggers, now)));
         }
         if self.reading.is_none() && !(self.started_at..self.started_at.plus(READ_INTERVAL)).contains(&now) {
             self.started_at = now;
             self.reading = Some(tokio::spawn(read_triggers(api.clone())));
         }
-        Some(gauge("dagster.failing_triggers", self.count? as u64, &json!({})))
+        let count = self.count.as_ref().map(Result::as_ref).transpose()?;
+        Ok(count.map(|count| gauge("dagster.failing_triggers", *count as u64, &json!({}))))
     }
 
     /// Discards the times at which ticks are due, so that none is overdue.

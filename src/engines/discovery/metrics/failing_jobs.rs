@@ -15,6 +15,7 @@ const JOBS_PER_POLL: usize = 20;
 #[derive(Debug)]
 pub(super) struct FailingJobs<Job, Run> {
     jobs: BTreeMap<Job, JobState<Run>>,
+    is_truncated: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -32,7 +33,7 @@ pub(super) struct JobState<Run> {
 
 impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
     pub(super) const fn new() -> Self {
-        Self { jobs: BTreeMap::new() }
+        Self { jobs: BTreeMap::new(), is_truncated: false }
     }
 
     /// Returns the jobs whose runs must be read now.
@@ -44,6 +45,7 @@ impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
         is_truncated: bool,
         now: UnixMillis,
     ) -> Vec<(Job, JobState<Run>)> {
+        self.is_truncated = is_truncated;
         let mut newest = BTreeMap::new();
         for (job, run) in failed {
             newest.entry(job).or_insert((run, 0)).1 += 1;
@@ -93,6 +95,20 @@ impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
         if let Some(state) = self.jobs.get_mut(job) {
             state.has_ignored_failure = true;
         }
+    }
+
+    /// Returns whether the newest list of failed runs lacked older ones.
+    pub(super) const fn is_truncated(&self) -> bool {
+        self.is_truncated
+    }
+
+    pub(super) fn known(&self) -> impl Iterator<Item = &Job> {
+        self.jobs.keys()
+    }
+
+    /// Returns whether a job's runs were read after its newest failure, and its count is zero.
+    pub(super) fn has_recovered(&self, job: &Job) -> bool {
+        self.jobs.get(job).is_some_and(|state| !state.has_unread_failure && state.failures == 0)
     }
 
     /// Returns the jobs that are failing, those with the most failures first.

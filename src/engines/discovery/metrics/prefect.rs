@@ -8,15 +8,30 @@ use serde_json::{Value, json};
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use super::{
-    LOG_TARGET, MetricsPoller, RUNS_PER_PAGE,
+    MetricsPoller, Poll, RUNS_PER_PAGE,
     failing_jobs::{FAILURE_AGE, MAX_IN_A_ROW},
-    gauge, increase,
+    gauge, increase, is_unanswered, sparse,
 };
 use crate::{
     discovery::{EngineClient, ListError, deserialize_field, deserialize_list},
     percent_encode_value,
 };
+use quorate_documents::policy::Selector;
 use quorate_types::{Millis, UnixMillis};
+
+pub(super) const METRICS: &[&str] = &[
+    "prefect.flow_runs",
+    "prefect.flow_runs_failed",
+    "prefect.open_slots",
+    "prefect.workers_online",
+    stalls::METRIC,
+    heartbeats::METRIC,
+    FAILURES_METRIC,
+];
+/// The first of [`METRICS`] are read for each pool, and the next one needs the list of pools too.
+const POOL_METRICS: &[&str] = METRICS.split_at(4).0;
+const POOL_LIST_METRICS: &[&str] = METRICS.split_at(5).0;
+const FAILURES_METRIC: &str = "prefect.failures_in_a_row";
 
 /// After this many pools in a row without a response, the server counts as down.
 const MAX_UNANSWERED: u32 = 3;
@@ -28,11 +43,31 @@ const LATE_AFTER: Millis = Millis::from_secs(15);
 const FAILED: [&str; 2] = ["FAILED", "CRASHED"];
 
 impl MetricsPoller {
+    /// Fails only if the server does not respond.
     pub(super) async fn read_prefect(
         &mut self,
         api: &EngineClient,
+        selectors: &[Selector],
         now: UnixMillis,
-    ) -> Result<Vec<Value>, ListError> {
+        poll: &mut Poll,
+    ) -> Result<(), ListError> {
+        match self.read_pools(api, now, poll).await {
+            Ok(pools) => poll.add(stalls::METRIC, stalls::read_stalls(api, &pools, selectors, now).await),
+            Err(error) if is_unanswered(&error) => return Err(error),
+            Err(error) => poll.add_error("the work pools", POOL_LIST_METRICS, &error),
+        }
+        poll.add(heartbeats::METRIC, heartbeats::read_silences(api, selectors, now).await);
+        poll.add(FAILURES_METRIC, self.prefect_failures(api, selectors, now).await);
+        Ok(())
+    }
+
+    /// Adds the samples of each pool, and returns the pools by name.
+    async fn read_pools(
+        &mut self,
+        api: &EngineClient,
+        now: UnixMillis,
+        poll: &mut Poll,
+    ) -> Result<BTreeMap<String, Value>, ListError> {
         // A list that changes while it is read can repeat a pool.
         let mut pools: BTreeMap<String, Value> = BTreeMap::new();
         for pool in api.list_prefect_items::<Value>("/work_pools/filter").await? {
@@ -44,45 +79,32 @@ impl MetricsPoller {
             reads.push(async move { (read_pool(api, &name, &pool, period).await, name) });
         }
         let mut reads = stream::iter(reads).buffered(CONCURRENT_POOLS);
-        let mut samples = Vec::new();
         let mut unanswered = 0;
         while let Some((read, name)) = reads.next().await {
             match read {
                 Ok(read) => {
-                    samples.extend(read);
+                    poll.samples.extend(read);
                     unanswered = 0;
                     self.polled.insert(name, now);
                 }
                 Err(error) => {
-                    unanswered = if matches!(error, ListError::Request(crate::RequestError::Http(_))) {
-                        unanswered + 1
-                    } else {
-                        0
-                    };
+                    unanswered = if is_unanswered(&error) { unanswered + 1 } else { 0 };
                     if unanswered == MAX_UNANSWERED {
                         return Err(error);
                     }
-                    tracing::warn!(target: LOG_TARGET, "cannot read the work pool {name:?}: {error}");
+                    poll.add_error(&format!("the work pool {name:?}"), POOL_METRICS, &error);
                 }
             }
         }
-        match stalls::read_stalls(api, &pools, now).await {
-            Ok(stalled) => samples.extend(stalled),
-            Err(error) => tracing::warn!(target: LOG_TARGET, "cannot read Prefect's overdue runs: {error}"),
-        }
-        match heartbeats::read_silences(api, now).await {
-            Ok(silent) => samples.extend(silent),
-            Err(error) => tracing::warn!(target: LOG_TARGET, "cannot read Prefect's heartbeats: {error}"),
-        }
-        Ok(samples)
+        Ok(pools)
     }
 
-    /// Returns the labels and the count of each failing deployment, highest first.
-    pub(super) async fn prefect_failures(
+    async fn prefect_failures(
         &mut self,
         api: &EngineClient,
+        selectors: &[Selector],
         now: UnixMillis,
-    ) -> Result<Vec<(Value, u64)>, ListError> {
+    ) -> Result<Vec<Value>, ListError> {
         let mut failed = Vec::new();
         let mut is_truncated = false;
         // A run that crashes before it starts may have no end time, and one may fail long after it was due.
@@ -99,7 +121,13 @@ impl MetricsPoller {
             failed.extend(runs);
         }
         let ids = |run| Ok((deserialize_field(run, "/deployment_id")?, deserialize_field(run, "/id")?));
-        let failed = failed.iter().map(ids).collect::<Result<_, ListError>>()?;
+        let mut failed: Vec<(String, String)> = failed.iter().map(ids).collect::<Result<_, ListError>>()?;
+        // The lists lack old failures, so a deployment that a policy selects is read as if it had one.
+        let selected = sparse::selected_labels(selectors, FAILURES_METRIC, &["deployment"]);
+        let named = find_selected_deployments(api, &selected).await?;
+        for deployment in &named {
+            failed.push((deserialize_field(deployment, "/id")?, String::new()));
+        }
         let due = self.prefect_deployments.due(failed, is_truncated, now);
         let ids = Vec::from_iter(due.iter().map(|(id, _)| id));
         let deployments = find_deployments(api, &ids).await?;
@@ -114,16 +142,44 @@ impl MetricsPoller {
                 self.prefect_deployments.record_ignored_failure(&id);
             }
         }
-        let mut counts = self.prefect_deployments.counts();
-        counts.truncate(RUNS_PER_PAGE);
-        let ids = Vec::from_iter(counts.iter().map(|(id, _)| *id));
+        let counts = self.prefect_deployments.counts();
+        let ids = Vec::from_iter(counts.iter().take(RUNS_PER_PAGE).map(|(id, _)| *id));
         let deployments = find_deployments(api, &ids).await?;
-        let labelled = counts.into_iter().filter_map(|(id, count)| {
-            let deployment = deployments.iter().find(|deployment| deployment["id"] == **id)?;
+        let labelled = Vec::from_iter(counts.into_iter().filter_map(|(id, count)| {
+            let deployment = deployments.iter().chain(&named).find(|deployment| deployment["id"] == **id)?;
             Some((json!({ "deployment": deployment["name"] }), count))
-        });
-        Ok(labelled.collect())
+        }));
+        let has_recovered = |deployment: &Value| {
+            deserialize_field(deployment, "/id").is_ok_and(|id| self.prefect_deployments.has_recovered(&id))
+        };
+        let is_healthy = |labels: &Value| {
+            named.iter().filter(|deployment| deployment["name"] == labels["deployment"]).all(has_recovered)
+        };
+        let mut samples = vec![gauge(FAILURES_METRIC, 0, &json!({}))];
+        samples.extend(sparse::samples(FAILURES_METRIC, &labelled, &selected, is_healthy));
+        Ok(samples)
     }
+}
+
+/// Returns the deployments whose names are in the labels `selected`. Several flows can have a deployment of one name.
+async fn find_selected_deployments(api: &EngineClient, selected: &[Value]) -> Result<Vec<Value>, ListError> {
+    let names = Vec::from_iter(selected.iter().map(|labels| &labels["deployment"]));
+    let mut found = Vec::new();
+    if names.is_empty() {
+        return Ok(found);
+    }
+    for page in 0..stalls::MAX_PAGES {
+        let filter = json!({
+            "deployments": { "name": { "any_": names } }, "offset": page * RUNS_PER_PAGE, "limit": RUNS_PER_PAGE,
+        });
+        let deployments = list_deployments(api, filter).await?;
+        let is_last = deployments.len() < RUNS_PER_PAGE;
+        found.extend(deployments);
+        if is_last {
+            return Ok(found);
+        }
+    }
+    Err(crate::RequestError::TooManyPages(stalls::MAX_PAGES).into())
 }
 
 /// Returns whether the pause of its deployment covers a run that became due at `due`.

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 const PARTITION_TAG: &str = "dagster/partition";
 const DIMENSION_PREFIX: &str = "dagster/partition/";
-const MAX_LABEL_CHARS: usize = 200;
+pub(super) const MAX_LABEL_CHARS: usize = 200;
 
 /// Something that has its own count.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -4,7 +4,7 @@ use axum::{Json, Router};
 use serde_json::{Value, json};
 
 use super::{EngineClient, MetricsPoller, UnixMillis};
-use crate::discovery::EngineKind;
+use crate::discovery::{EngineKind, metrics::sparse::tests::selector};
 use quorate_runtime::http::client::HttpClient;
 
 const UNNAMED: &str = "__ASSET_JOB";
@@ -286,4 +286,25 @@ async fn a_region_has_its_own_count_and_a_bad_day_counts_once() {
 async fn the_runs_of_one_tick_count_once() {
     let history = ["1", "2"].map(|tick| vec![tagged(run("named", &[], "FAILURE"), "dagster/tick", tick); 5]);
     assert_eq!(counts(&history).await, json!([[{ "job": "named" }, 2]]));
+}
+
+#[tokio::test]
+async fn a_selected_job_is_zero_only_if_it_is_known_to_be_healthy() {
+    let failed = |job: &str, times| vec![run(job, &[], "FAILURE"); times];
+    let succeeded = vec![run("own", &[], "SUCCESS")];
+    let earlier_in_turn = Vec::from_iter((0..20).flat_map(|job| failed(&format!("job-{job}"), 1)));
+    for (situation, history, is_zero) in [
+        ("it has never failed", vec![failed("other", 1)], true),
+        ("it has recovered", vec![failed("own", 1), succeeded.clone()], true),
+        ("it has recovered in a truncated list", vec![failed("own", 300), succeeded], true),
+        ("its failure is cut off", vec![failed("own", 1), failed("other", 300)], false),
+        ("its failure is not read yet", vec![failed("own", 1), earlier_in_turn], false),
+    ] {
+        let mut poller = MetricsPoller::new(UnixMillis::ZERO);
+        let counts: Vec<(Value, u64)> =
+            serde_json::from_value(poll(&mut poller, &history).await).expect("they are counts");
+        let samples = poller.failure_samples(&counts, &[selector(super::METRIC, "job", "own")]);
+        let zero = super::gauge(super::METRIC, 0, &json!({ "job": "own" }));
+        assert_eq!(samples.contains(&zero), is_zero, "{situation}");
+    }
 }

@@ -9,15 +9,20 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use super::{format_time, list_runs, parse_time, stalls::MAX_PAGES};
 use crate::discovery::{
     EngineClient, ListError, deserialize_field, deserialize_list,
-    metrics::{MAX_REPORTED_JOBS, RUNS_PER_PAGE, gauge},
+    metrics::{RUNS_PER_PAGE, gauge, sparse},
 };
+use quorate_documents::policy::Selector;
 use quorate_types::{Millis, UnixMillis};
 
-const METRIC: &str = "prefect.run_silent_seconds";
+pub(super) const METRIC: &str = "prefect.run_silent_seconds";
 /// Heartbeats are 180 s apart by default, so healthy runs get no series.
 const USUAL_SILENCE: Millis = Millis::from_secs(240);
 
-pub(super) async fn read_silences(api: &EngineClient, now: UnixMillis) -> Result<Vec<Value>, ListError> {
+pub(super) async fn read_silences(
+    api: &EngineClient,
+    selectors: &[Selector],
+    now: UnixMillis,
+) -> Result<Vec<Value>, ListError> {
     let cutoff = now.minus(USUAL_SILENCE);
     let running = json!({
         "state": { "type": { "any_": ["RUNNING"] } },
@@ -25,6 +30,7 @@ pub(super) async fn read_silences(api: &EngineClient, now: UnixMillis) -> Result
         "deployment_id": { "is_null_": false },
     });
     let mut by_name: BTreeMap<String, u64> = BTreeMap::new();
+    let mut is_complete = false;
     for page in 0..MAX_PAGES {
         let offset = json!({ "offset": page * RUNS_PER_PAGE });
         let runs = list_runs(api, &offset, &running, "START_TIME_DESC", RUNS_PER_PAGE).await?;
@@ -34,16 +40,17 @@ pub(super) async fn read_silences(api: &EngineClient, now: UnixMillis) -> Result
                 *longest = (now.since(alive).as_millis() / 1000).max(*longest);
             }
         }
-        if runs.len() < RUNS_PER_PAGE {
+        is_complete = runs.len() < RUNS_PER_PAGE;
+        if is_complete {
             break;
         }
     }
-    let mut silences = Vec::from_iter(by_name);
+    let mut silences =
+        Vec::from_iter(by_name.into_iter().map(|(name, seconds)| (json!({ "flow_run": name }), seconds)));
     silences.sort_by_key(|(_, seconds)| Reverse(*seconds));
     let mut samples = vec![gauge(METRIC, 0, &json!({}))];
-    for (name, seconds) in silences.into_iter().take(MAX_REPORTED_JOBS) {
-        samples.push(gauge(METRIC, seconds, &json!({ "flow_run": name })));
-    }
+    let selected = sparse::selected_labels(selectors, METRIC, &["flow_run"]);
+    samples.extend(sparse::samples(METRIC, &silences, &selected, |_| is_complete));
     Ok(samples)
 }
 

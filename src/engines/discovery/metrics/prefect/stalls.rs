@@ -16,11 +16,12 @@ use super::{
 };
 use crate::discovery::{
     EngineClient, ListError, deserialize_field,
-    metrics::{MAX_REPORTED_JOBS, RUNS_PER_PAGE, gauge},
+    metrics::{RUNS_PER_PAGE, gauge, sparse},
 };
+use quorate_documents::policy::Selector;
 use quorate_types::{Millis, UnixMillis};
 
-const METRIC: &str = "prefect.stalled_seconds";
+pub(super) const METRIC: &str = "prefect.stalled_seconds";
 /// Most runs start within this time, so those cost no requests.
 const USUAL_WAIT: Millis = Millis::from_secs(60);
 /// A run that sends no heartbeats counts as alive for this long.
@@ -38,6 +39,25 @@ struct Wait {
     refused_by: Option<String>,
 }
 
+/// Some overdue runs of each deployment, and those deployments.
+struct Overdue {
+    runs: Vec<Value>,
+    deployments: Vec<Value>,
+    /// Whether no deployment was left out.
+    is_complete: bool,
+}
+
+impl Overdue {
+    /// Returns whether a deployment of this name has overdue runs in a work queue. Their stall is that of the pool.
+    fn waits_in_a_pool(&self, name: &Value) -> bool {
+        self.deployments.iter().filter(|deployment| deployment["name"] == *name).any(|deployment| {
+            self.runs
+                .iter()
+                .any(|run| run["deployment_id"] == deployment["id"] && run["work_queue_id"].is_string())
+        })
+    }
+}
+
 struct Stall {
     pool: Option<String>,
     /// The name of the work queue or deployment.
@@ -48,10 +68,12 @@ struct Stall {
 pub(super) async fn read_stalls(
     api: &EngineClient,
     pools: &BTreeMap<String, Value>,
+    selectors: &[Selector],
     now: UnixMillis,
 ) -> Result<Vec<Value>, ListError> {
+    let overdue = list_overdue(api, now).await?;
     let mut reads = Vec::new();
-    for (wait, since) in read_waits(api, now).await? {
+    for (wait, since) in find_waits(&overdue, now)? {
         reads.push(read_stall(api, pools, wait, (since, now)));
     }
     let mut reads = stream::iter(reads).buffered(CONCURRENT_POOLS);
@@ -71,27 +93,35 @@ pub(super) async fn read_stalls(
     for (name, pool) in pools {
         let kind = if pool["concurrency_limit"].is_null() { "unlimited" } else { "limited" };
         let seconds = by_pool.get(name).copied().unwrap_or(0);
-        samples.push(gauge(METRIC, seconds, &json!({ "pool_kind": kind, "work_pool": name })));
+        if seconds > 0 || overdue.is_complete {
+            samples.push(gauge(METRIC, seconds, &json!({ "pool_kind": kind, "work_pool": name })));
+        }
     }
-    let mut deployments = Vec::from_iter(by_deployment);
-    deployments.sort_by_key(|(_, seconds)| Reverse(*seconds));
-    for (name, seconds) in deployments.into_iter().take(MAX_REPORTED_JOBS) {
-        samples.push(gauge(METRIC, seconds, &json!({ "pool_kind": "none", "deployment": name })));
-    }
+    let labels = |deployment: &Value| json!({ "pool_kind": "none", "deployment": deployment });
+    let mut found =
+        Vec::from_iter(by_deployment.into_iter().map(|(name, seconds)| (labels(&json!(name)), seconds)));
+    found.sort_by_key(|(_, seconds)| Reverse(*seconds));
+    // A zero needs all labels of the series that it continues.
+    let selected = sparse::selected_labels(selectors, METRIC, &["deployment", "pool_kind"]);
+    let names = selected.iter().filter_map(|wanted| wanted.get("deployment"));
+    let selected = Vec::from_iter(names.map(labels));
+    let is_healthy = |wanted: &Value| overdue.is_complete && !overdue.waits_in_a_pool(&wanted["deployment"]);
+    samples.extend(sparse::samples(METRIC, &found, &selected, is_healthy));
     Ok(samples)
 }
 
-/// Lists some overdue runs of each deployment, and those deployments.
-async fn list_overdue(api: &EngineClient, now: UnixMillis) -> Result<(Vec<Value>, Vec<Value>), ListError> {
+async fn list_overdue(api: &EngineClient, now: UnixMillis) -> Result<Overdue, ListError> {
     let overdue = json!({
         "state": { "type": { "any_": ["SCHEDULED", "PENDING"] } },
         "expected_start_time": { "before_": format_time(now.minus(USUAL_WAIT)) },
     });
     let mut runs = Vec::new();
     let mut deployments = Vec::new();
+    let mut is_complete = true;
     // The runs from before a pause must not hide later ones.
     for (is_paused, sort) in [(false, "EXPECTED_START_TIME_ASC"), (true, "EXPECTED_START_TIME_DESC")] {
         let mut seen: BTreeSet<String> = BTreeSet::new();
+        let mut is_last = false;
         for _ in 0..MAX_PAGES {
             // Each page leaves out the deployments of earlier ones, so that a long backlog does not hide the others.
             let scope =
@@ -104,21 +134,21 @@ async fn list_overdue(api: &EngineClient, now: UnixMillis) -> Result<(Vec<Value>
             // Inactive schedules pause a deployment without setting `paused`.
             deployments.extend(find_deployments(api, &Vec::from_iter(&ids)).await?);
             seen.extend(ids);
-            let is_last = page.len() < RUNS_PER_PAGE;
+            is_last = page.len() < RUNS_PER_PAGE;
             runs.extend(page);
             if is_last {
                 break;
             }
         }
+        is_complete &= is_last;
     }
-    Ok((runs, deployments))
+    Ok(Overdue { runs, deployments, is_complete })
 }
 
 /// Returns the time at which each wait began.
-async fn read_waits(api: &EngineClient, now: UnixMillis) -> Result<BTreeMap<Wait, UnixMillis>, ListError> {
+fn find_waits(overdue: &Overdue, now: UnixMillis) -> Result<BTreeMap<Wait, UnixMillis>, ListError> {
     let mut waits: BTreeMap<Wait, UnixMillis> = BTreeMap::new();
-    let (runs, deployments) = list_overdue(api, now).await?;
-    for run in &runs {
+    for run in &overdue.runs {
         let deployment: String = deserialize_field(run, "/deployment_id")?;
         let path = match run["work_queue_id"].as_str() {
             Some(queue) => format!("/work_queues/{queue}"),
@@ -133,7 +163,7 @@ async fn read_waits(api: &EngineClient, now: UnixMillis) -> Result<BTreeMap<Wait
         let is_refused = run["state_name"] == "AwaitingConcurrencySlot"
             && parse_time(since).unwrap_or(now) > now.minus(USUAL_WAIT);
         let since = if is_refused { &run["expected_start_time"] } else { since };
-        if is_ignored(run, since, &deployments) {
+        if is_ignored(run, since, &overdue.deployments) {
             continue;
         }
         let refused_by = is_refused.then_some(deployment);

@@ -3,8 +3,8 @@
 use axum::{Json, Router, body::Bytes, http::Uri};
 use serde_json::{Value, json};
 
-use super::{EngineClient, MetricsPoller, RUNS_PER_PAGE, UnixMillis, format_time};
-use crate::discovery::EngineKind;
+use super::{EngineClient, METRICS, MetricsPoller, Poll, RUNS_PER_PAGE, Selector, UnixMillis, format_time};
+use crate::discovery::{EngineKind, metrics::sparse::tests::selector};
 use quorate_runtime::http::client::HttpClient;
 use quorate_types::Millis;
 
@@ -98,10 +98,36 @@ fn respond(case: &Value, path: &str, body: &Value) -> Value {
 
 /// Returns the labels and the value of each series of a metric.
 async fn poll(case: Value, metric: &str) -> Value {
+    let poll = poll_for(case, &[]).await;
+    assert_eq!(poll.errors, [""; 0]);
+    let wanted = poll.samples.iter().filter(|sample| sample["name"] == metric);
+    wanted.map(|sample| json!([sample["attributes"], sample["value"]])).collect()
+}
+
+/// Responds to the requests that `case` makes fail, or whose lists it fills or empties.
+fn respond_unusually(case: &Value, path: &str, body: &Value) -> Option<Value> {
+    if case["broken"] == path {
+        return Some(json!("nonsense"));
+    }
+    let is_about_one_deployment = body["flow_runs"]["deployment_id"]["any_"].is_array();
+    let run =
+        json!({ "id": "run", "deployment_id": "other", "empirical_policy": { "retry_type": "in_process" } });
+    let is_sorted_by = |key: &str| case[key].as_array().is_some_and(|sorts| sorts.contains(&body["sort"]));
+    if is_about_one_deployment {
+        None
+    } else if is_sorted_by("full") {
+        Some(json!(vec![run; RUNS_PER_PAGE]))
+    } else {
+        is_sorted_by("empty").then(|| json!([]))
+    }
+}
+
+async fn poll_for(case: Value, selectors: &[Selector]) -> Poll {
     let router = Router::new().fallback(async move |uri: Uri, body: Bytes| {
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
         Json(
-            respond_about_silence(&case, uri.path(), &body)
+            respond_unusually(&case, uri.path(), &body)
+                .or_else(|| respond_about_silence(&case, uri.path(), &body))
                 .unwrap_or_else(|| respond(&case, uri.path(), &body)),
         )
     });
@@ -113,9 +139,64 @@ async fn poll(case: Value, metric: &str) -> Value {
         crate::Endpoint::new(HttpClient::new(), &url),
         crate::Login::Anonymous,
     );
-    let samples = MetricsPoller::new(NOW).poll(&api, NOW).await.expect("the server answers");
-    let wanted = samples.iter().filter(|sample| sample["name"] == metric);
-    wanted.map(|sample| json!([sample["attributes"], sample["value"]])).collect()
+    MetricsPoller::new(NOW).poll(&api, selectors, NOW).await
+}
+
+#[tokio::test]
+async fn a_selected_series_is_zero_only_if_it_is_known_to_be_healthy() {
+    let failures = ("prefect.failures_in_a_row", "deployment", "job");
+    let silence = ("prefect.run_silent_seconds", "flow_run", "owl");
+    let stall = ("prefect.stalled_seconds", "deployment", "job");
+    let pool = ("prefect.stalled_seconds", "work_pool", "etl");
+    let recent_failures = ["END_TIME_DESC", "EXPECTED_START_TIME_DESC"];
+    for ((metric, key, value), case, expected) in [
+        (failures, json!({ "succeeded": 5 }), Some(0)),
+        (failures, json!({ "succeeded": 5, "full": recent_failures }), Some(0)),
+        (failures, json!({ "full": recent_failures }), Some(3)),
+        (failures, json!({ "empty": recent_failures }), Some(3)),
+        (failures, json!({ "succeeded": 5, "broken": "/api/deployments/filter" }), None),
+        (silence, json!({}), Some(0)),
+        (silence, json!({ "running": 2000, "occurred": 600 }), Some(600)),
+        (silence, json!({ "full": ["START_TIME_DESC"] }), None),
+        (silence, json!({ "running": 2000, "broken": "/api/events/count-by/resource" }), None),
+        (stall, json!({ "empty": ["EXPECTED_START_TIME_ASC"] }), Some(0)),
+        (stall, json!({ "full": ["EXPECTED_START_TIME_ASC"] }), None),
+        (pool, json!({ "full": ["EXPECTED_START_TIME_ASC"] }), None),
+        // Its runs are stalled in a pool.
+        (stall, json!({}), None),
+    ] {
+        let poll = poll_for(case.clone(), &[selector(metric, key, value)]).await;
+        let own = poll
+            .samples
+            .iter()
+            .filter(|sample| sample["name"] == metric && sample["attributes"][key] == value);
+        let values = Vec::from_iter(own.filter_map(|sample| sample["value"].as_u64()));
+        assert_eq!(values, Vec::from_iter(expected), "{metric} {key} {case}");
+    }
+}
+
+#[tokio::test]
+async fn a_failed_query_reports_exactly_the_metrics_that_it_costs() {
+    for (path, missing) in [
+        ("", 0),
+        ("/api/work_pools/filter", 5),
+        ("/api/work_pools/etl/workers/filter", 4),
+        ("/api/work_queues/queue", 1),
+        ("/api/events/count-by/resource", 1),
+    ] {
+        let poll = poll_for(json!({ "limit": 5, "running": 2000, "occurred": 5, "broken": path }), &[]).await;
+        assert_eq!(
+            (poll.missing.len(), poll.errors.len()),
+            (missing, missing.min(1)),
+            "{path}: {:?}",
+            poll.errors
+        );
+        assert!(poll.samples.iter().all(|sample| METRICS.iter().any(|metric| sample["name"] == *metric)));
+        for metric in METRICS {
+            let has_arrived = poll.samples.iter().any(|sample| sample["name"] == *metric);
+            assert_ne!(has_arrived, poll.missing.contains(metric), "{path}: {metric}");
+        }
+    }
 }
 
 #[tokio::test]

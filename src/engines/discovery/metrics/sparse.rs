@@ -1,0 +1,90 @@
+//! Builds the samples of a metric that has a series only for what is unhealthy, such as a failing job.
+//!
+//! A missing series is unknown to a policy, so each series that a policy selects gets an explicit zero. Invariant: the
+//! zeros depend on the policies, not on earlier samples, so a restart loses none.
+
+use serde_json::{Value, json};
+
+use super::gauge;
+use quorate_documents::policy::Selector;
+
+/// The number of series that are sent although no policy names them. Those with the highest values are chosen.
+const MAX_UNSELECTED: usize = 20;
+
+/// Returns the labels of each selector of `metric` that names some of the labels `keys`, and no others.
+pub(super) fn selected_labels(selectors: &[Selector], metric: &str, keys: &[&str]) -> Vec<Value> {
+    let own = selectors.iter().filter(|selector| {
+        selector.name == metric
+            && !selector.attributes.is_empty()
+            && selector.attributes.iter().all(|(key, _)| keys.contains(&key.as_str()))
+    });
+    let labels = |selector: &Selector| {
+        Value::from_iter(
+            selector.attributes.iter().map(|(key, value)| (key.clone(), json!(value.to_string()))),
+        )
+    };
+    own.map(labels).collect()
+}
+
+pub(super) fn has_labels(labels: &Value, wanted: &Value) -> bool {
+    wanted.as_object().into_iter().flatten().all(|(key, value)| labels[key] == *value)
+}
+
+/// Returns the highest values of `found`, which is sorted highest first, and a value for each of `selected`.
+///
+/// `is_healthy` returns whether the absence of some labels from `found` proves a zero. It does not if a list was cut.
+pub(super) fn samples(
+    metric: &str,
+    found: &[(Value, u64)],
+    selected: &[Value],
+    is_healthy: impl Fn(&Value) -> bool,
+) -> Vec<Value> {
+    let mut sent: Vec<(&Value, u64)> = Vec::new();
+    for (labels, value) in found {
+        // Two jobs can share a name.
+        if sent.len() < MAX_UNSELECTED && sent.iter().all(|(other, _)| *other != labels) {
+            sent.push((labels, *value));
+        }
+    }
+    for wanted in selected {
+        let series = match found.iter().find(|(labels, _)| has_labels(labels, wanted)) {
+            Some((labels, value)) => (labels, *value),
+            None if is_healthy(wanted) => (wanted, 0),
+            None => continue,
+        };
+        if sent.iter().all(|(labels, _)| *labels != series.0) {
+            sent.push(series);
+        }
+    }
+    sent.into_iter().map(|(labels, value)| gauge(metric, value, labels)).collect()
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use quorate_documents::observation::AttributeValue;
+
+    pub(in crate::discovery::metrics) fn selector(metric: &str, key: &str, value: &str) -> Selector {
+        let attributes = [(key.to_owned(), AttributeValue::Text(value.to_owned()))].into_iter().collect();
+        Selector { source: None, name: metric.to_owned(), attributes }
+    }
+
+    #[test]
+    fn a_selected_series_has_its_value_even_if_many_others_are_higher() {
+        let found = Vec::from_iter((0..30).map(|job| (json!({ "job": job.to_string() }), 30 - job)));
+        let selectors = [
+            ("job", "0"),
+            ("job", "29"),
+            ("job", "well"),
+            ("job", "well"),
+            ("job", "unread"),
+            ("jbo", "typo"),
+        ]
+        .map(|(key, value)| selector("failures", key, value));
+        let selected = selected_labels(&selectors, "failures", &["job"]);
+        let sent = samples("failures", &found, &selected, |labels| labels["job"] != "unread");
+        let expected =
+            [("29", 1), ("well", 0)].map(|(job, value)| gauge("failures", value, &json!({ "job": job })));
+        assert_eq!(sent[MAX_UNSELECTED..], expected);
+    }
+}
