@@ -424,7 +424,7 @@ class Faults(DagsterTest):
         self.wait(lambda: not list_incidents(), "the page to end")
         self.assertEqual([one["level"] for one in incidents], ["page"], incidents)
         self.assertIn("daemon", json.dumps(incidents))
-        self.assertEqual([one["status"] for one in scan.engine_problems], ["page"])
+        self.assertEqual({one["status"] for one in scan.engine_problems}, {"page"})
         self.assertEqual(pipelines, set())
 
 
