@@ -30,7 +30,8 @@ class Paging(IncidentTest):
         self.queued = 80
         wait_for("/slack", b"Approval needed")
         plan = self.shell("quorate review --list").split("\nplan ")[1].split()[0]
-        self.shell(f"QUORATE_REPLICAS={','.join(REPLICA_URLS)} quorate plan approve {plan}")
+        key = "--operator-key cluster/operators/operator-0.key"
+        self.shell(f"QUORATE_REPLICAS={','.join(REPLICA_URLS)} quorate plan approve {plan} {key}")
         wait_for("/slack", b"*Applied*")
         wait_for("/v2/enqueue", b"is too high")
         wait_for("/slack", b"https://airflow.example")
