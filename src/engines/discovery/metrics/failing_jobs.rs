@@ -106,9 +106,11 @@ impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
         self.jobs.keys()
     }
 
-    /// Returns whether a job's runs were read after its newest failure, and its count is zero.
+    /// Returns whether a job's runs were read after its newest failure, and its count is zero without the help of a pause.
     pub(super) fn has_recovered(&self, job: &Job) -> bool {
-        self.jobs.get(job).is_some_and(|state| !state.has_unread_failure && state.failures == 0)
+        self.jobs.get(job).is_some_and(|state| {
+            !state.has_unread_failure && !state.has_ignored_failure && state.failures == 0
+        })
     }
 
     /// Returns the jobs that are failing, those with the most failures first.

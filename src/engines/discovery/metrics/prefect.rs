@@ -122,7 +122,7 @@ impl MetricsPoller {
         }
         let ids = |run| Ok((deserialize_field(run, "/deployment_id")?, deserialize_field(run, "/id")?));
         let mut failed: Vec<(String, String)> = failed.iter().map(ids).collect::<Result<_, ListError>>()?;
-        // The lists lack old failures, so a deployment that a policy selects is read as if it had one.
+        // The lists can be truncated, so a deployment that a policy selects is read as if it had one.
         let selected = sparse::selected_labels(selectors, FAILURES_METRIC, &["deployment"]);
         let named = find_selected_deployments(api, &selected).await?;
         for deployment in &named {
@@ -137,7 +137,11 @@ impl MetricsPoller {
                 .iter()
                 .take_while(|run| run["state_type"] != "COMPLETED")
                 .partition(|run| is_ignored(run, &run["created"], &deployments));
-            self.prefect_deployments.record(&id, failures.len(), now);
+            let is_old = |run: &&Value| {
+                parse_time(&run["state"]["timestamp"]).is_some_and(|time| now.since(time) > FAILURE_AGE)
+            };
+            let count = if failures.iter().all(is_old) { 0 } else { failures.len() };
+            self.prefect_deployments.record(&id, count, now);
             if !ignored.is_empty() {
                 self.prefect_deployments.record_ignored_failure(&id);
             }
