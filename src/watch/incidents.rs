@@ -43,6 +43,8 @@ pub(crate) struct Observation<'a> {
 pub(crate) enum Finding<'a> {
     Judged(&'a Verdict),
     Unreadable,
+    /// Its read waits for the quota.
+    Unread,
     /// Something that is not a pipeline, and is listed only while it is wrong.
     Warning,
 }

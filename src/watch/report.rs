@@ -240,7 +240,9 @@ fn list_engine_problems(fleet: &Fleet) -> Vec<EngineProblem> {
             status: Status::Warning,
             summary: words::describe_blocker(blocker),
         })),
-        Err(error) => problems.push(unknown(format!("the slots of dead runs could not be read: {error}"))),
+        Err(error) => {
+            problems.push(unknown(format!("dead runs and failing sensors could not be read: {error}")));
+        }
     }
     if let Some(error) = &fleet.changes_error {
         problems.push(unknown(format!(

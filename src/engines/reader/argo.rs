@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::{
     Changes, Definition, DueTimes, EngineType, History, Known, Listing, Purpose, Read, Reader, Retention,
     answer,
-    cluster::{Cluster, Condition, Object, listed_history, split_id, to_timetable},
+    cluster::{Cluster, Condition, Object, describe_schedule, listed_history, split_id, to_timetable},
     definition::{ListedRuns, TriggerFailure},
     time::Time,
     timetable::{Timetable, due_times_after, first_due_after},
@@ -49,6 +49,13 @@ pub(super) struct CronSpec {
     concurrency_policy: String,
     /// A condition under which a due time is skipped without a trace.
     when: String,
+    workflow_spec: WorkflowSpec,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct WorkflowSpec {
+    ttl_strategy: BTreeMap<String, IgnoredAny>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -166,10 +173,11 @@ fn to_definition(cron: &CronWorkflow, workflows: &[&Workflow], now: UnixMillis) 
     let first_unstarted =
         timetables.as_ref().and_then(|timetables| first_due_after(timetables, last_scheduled));
     let since = first_unstarted.filter(|due| *due <= now).unwrap_or(last_scheduled);
+    let condition = if spec.when.is_empty() { "" } else { " with a condition" };
     let is_stopped = status.phase == "Stopped";
     Definition {
         is_paused: spec.suspend || is_stopped,
-        schedule: Some(bounded_text(&schedules.join(" and "))),
+        schedule: Some(describe_schedule(&(schedules.join(" and ") + condition), spec.timezone.as_deref())),
         // If Workflows are deleted at once, the controller sees and counts none of them.
         retention: if listed.lacks_last_outcome && status.succeeded == 0 {
             Retention::Sufficient
@@ -219,8 +227,7 @@ fn list_runs(
     let Some(Time(last)) = status.last_scheduled_time else { return listed };
     let due_times = Vec::from_iter(listed.runs.automatic().map(|run| run.due));
     let is_last_deleted = due_times.iter().all(|due| *due < last);
-    // Argo deletes the oldest successes first, so while one is kept, no later run that is gone has succeeded.
-    let oldest_success = listed.runs.iter().find(|run| run.succeeded_at().is_some()).map(|run| run.due);
+    let oldest_success = find_start_of_kept_successes(cron, &listed.runs);
     if has_only_failed || oldest_success.is_some() {
         if is_last_deleted && oldest_success < Some(last) {
             listed.add_deleted_failure(last);
@@ -238,6 +245,17 @@ fn list_runs(
     listed
 }
 
+/// Returns the due time after which no run that is gone has succeeded. The history limit deletes the oldest successes first.
+fn find_start_of_kept_successes(cron: &CronWorkflow, runs: &Runs) -> Option<UnixMillis> {
+    // A new TTL deletes the newer successes, and leaves the older ones.
+    let has_ttl = cron.spec.workflow_spec.ttl_strategy.keys().any(|key| key != "secondsAfterFailure");
+    let has_never_failed = cron.status.succeeded > 0 && cron.status.failed == 0;
+    if has_ttl || has_never_failed {
+        return None;
+    }
+    runs.iter().find(|run| run.succeeded_at().is_some()).map(|run| run.due)
+}
+
 /// Returns whether the controller has counted a failure for every time that was due.
 fn has_only_failed(cron: &CronWorkflow, workflows: &[&Workflow], timetables: &[Timetable]) -> bool {
     let Object { metadata, status, .. } = cron;
@@ -253,8 +271,8 @@ fn has_only_failed(cron: &CronWorkflow, workflows: &[&Workflow], timetables: &[T
 
 /// Returns the time up to which a due time without a record may have had a success.
 fn find_start_of_debt(cron: &CronWorkflow, runs: &Runs, has_only_failed: bool) -> UnixMillis {
-    match runs.iter().find(|run| run.succeeded_at().is_some()) {
-        Some(oldest_success) => oldest_success.due,
+    match find_start_of_kept_successes(cron, runs) {
+        Some(oldest_success) => oldest_success,
         None if has_only_failed => UnixMillis::ZERO,
         None => cron.status.last_scheduled_time.map(|time| time.0).unwrap_or_default(),
     }

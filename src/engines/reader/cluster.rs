@@ -235,6 +235,11 @@ impl Metadata {
     }
 }
 
+/// A watcher notices a change of the schedule by this text, so it has everything that decides the due times.
+pub(super) fn describe_schedule(schedule: &str, zone: Option<&str>) -> String {
+    bounded_text(&zone.map_or_else(|| schedule.to_owned(), |zone| format!("{schedule} in {zone}")))
+}
+
 /// Parses a schedule of Kubernetes or Argo. An interval counts from `anchor`, the last time that it was due.
 pub(super) fn to_timetable(schedule: &str, zone: Option<&str>, anchor: UnixMillis) -> Option<Timetable> {
     let schedule = schedule.trim();

@@ -126,7 +126,12 @@ impl Definition {
         records.has_own_trigger = self.schedule.is_some();
         records.failure_limit = self.failure_limit;
         records.has_load_error = self.load_error.is_some();
-        records.created = records.created.or(self.changed).max(self.created);
+        // A deploy can delete an object and create it again. That must not end the debt that a watcher has seen.
+        records.created = if self.infers_missed_runs() {
+            records.created.or(self.changed.max(self.created))
+        } else {
+            records.created.max(self.created)
+        };
         records.runs.retain(|run| Self::is_recorded(&run.id));
         let last_due = records.runs.iter().rfind(|run| run.trigger == Trigger::Schedule).map(|run| run.due);
         // If the engine has created that run, it has not yet worked out the next.
@@ -134,11 +139,16 @@ impl Definition {
         records.next_due = match &self.due_times {
             DueTimes::Unknown | DueTimes::Unreadable => None,
             DueTimes::Named(next) => {
-                // A named time can include jitter, which the run's start has and its due time lacks.
-                let last_start = records.runs.automatic().map(Run::ready_since).max();
-                let passed =
-                    records.next_due.filter(|due| *due <= now && Some(*due) > last_start && !self.is_paused);
-                passed.or(unless_created(*next))
+                // A named time can include jitter, which the run's start has and its due time lacks. An open run makes the
+                // engine skip the time on purpose, but nothing else shows a manual one that hangs.
+                let explains = |run: &Run, due| {
+                    let is_open_or_later = run.state == RunState::Open || run.ready_since() >= due;
+                    run.ended_at() > Some(due) || (run.is_automatic() && is_open_or_later)
+                };
+                let is_owed = |due: &UnixMillis| {
+                    *due <= now && !self.is_paused && !records.runs.iter().any(|run| explains(run, *due))
+                };
+                records.next_due.filter(is_owed).or(unless_created(*next))
             }
             DueTimes::Moving(next) => {
                 unless_created(*next).map(|next| find_next_due(self, records, last_due, next, now))
@@ -148,7 +158,10 @@ impl Definition {
                 .or_else(|| first_due_after(timetables, last_due.unwrap_or_default().max(*after))),
             DueTimes::SinceLastSuccess { timetables, after } => {
                 let until = if self.is_paused { last_due.unwrap_or_default() } else { now };
-                add_missed_runs(records, timetables, *after, until);
+                // An engine that allows one run at a time has skipped on purpose while the last success ran.
+                let success = records.runs.automatic_successes().next_back().and_then(Run::succeeded_at);
+                let skipped_until = self.max_active_runs.and(success).unwrap_or_default();
+                add_missed_runs(records, timetables, skipped_until.max(*after), until);
                 first_due_after(timetables, now)
             }
         };
@@ -191,10 +204,10 @@ impl Definition {
         self.created.is_some()
     }
 
-    /// Returns the time of the next run, if the engine names it.
+    /// Returns the time of the next run, if the engine's scheduler can take a while to create that.
     #[must_use]
     pub const fn next_run(&self) -> Option<UnixMillis> {
-        if let DueTimes::Named(next) | DueTimes::Moving(next) = self.due_times { Some(next) } else { None }
+        if let DueTimes::Moving(next) = self.due_times { Some(next) } else { None }
     }
 
     /// Returns the open run with which the pipeline reached its limit of active runs, if it has.

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::{
     Changes, Definition, DueTimes, EngineType, History, Known, Listing, Read, Reader, answer,
-    cluster::{Cluster, Condition, Object, listed_history, split_id, to_timetable},
+    cluster::{Cluster, Condition, Object, describe_schedule, listed_history, split_id, to_timetable},
     definition::{DELETED_SUCCESS, ListedRuns},
     time::Time,
     timetable::{Timetable, last_due_by},
@@ -173,7 +173,7 @@ fn to_definition(cron_job: &CronJob, jobs: &[&Job]) -> Definition {
     let after = oldest_success.map(|run| run.due).unwrap_or_default();
     Definition {
         is_paused: spec.suspend,
-        schedule: Some(bounded_text(&spec.schedule)),
+        schedule: Some(describe_schedule(&spec.schedule, spec.time_zone.as_deref())),
         max_active_runs: (spec.concurrency_policy == "Forbid").then_some(1),
         due_times: if timetables.is_empty() {
             DueTimes::Unreadable
@@ -191,7 +191,11 @@ fn find_deleted_success(status: &CronJobStatus, runs: &Runs, timetables: &[Timet
         return None;
     }
     let latest = ended.min(status.last_schedule_time?.0);
-    let due = last_due_by(timetables, latest).unwrap_or(latest);
+    // A manual success follows the failure that it repairs, which may have the same due time.
+    let earlier = runs.iter().filter(|run| run.failed_at().is_some_and(|failed| failed <= ended));
+    let due = earlier
+        .map(|run| run.due.plus(Millis::new(1)))
+        .fold(last_due_by(timetables, latest).unwrap_or(latest), UnixMillis::max);
     let state = RunState::Succeeded { ended };
     Some(Run { id: DELETED_SUCCESS.to_owned(), trigger: Trigger::Schedule, due, queued: due, state })
 }

@@ -35,7 +35,7 @@ fn hourly(changed: u64, status: &Value) -> Value {
 /// Returns a Job that has ended a minute after it was due.
 fn job(due: u64, condition: &str) -> Value {
     let metadata = json!({
-        "namespace": "data", "name": format!("etl-{}", at(due).as_millis() / 60_000), "uid": "2",
+        "namespace": "data", "name": format!("sync-{}", at(due).as_millis() / 60_000), "uid": "2",
         "creationTimestamp": time(due), "ownerReferences": [{"kind": "CronJob", "uid": "1"}],
     });
     let conditions = json!([{"type": condition, "status": "True", "lastTransitionTime": time(due + 1)}]);
@@ -74,6 +74,12 @@ fn a_cron_job_pages_although_its_failed_jobs_are_deleted() {
         ("no failure is kept", lists(0, 240, &[]), 245, Status::Page),
         ("a deploy does not excuse failures", lists(230, 240, &[job(240, "Failed")]), 245, Status::Page),
         ("the controller is down", lists(0, 60, &[job(60, "Complete")]), 245, Status::Page),
+        (
+            "a manual repair was deleted",
+            json!({"cronjobs": [hourly(0, &json!({"lastScheduleTime": time(120), "lastSuccessfulTime": time(130)}))], "jobs": [job(120, "Failed")]}),
+            135,
+            Status::Well,
+        ),
         ("it was resumed", lists(244, 60, &[job(60, "Complete")]), 245, Status::Well),
     ];
     for (situation, lists, minute, expected) in rows {
@@ -127,6 +133,7 @@ fn a_deleted_workflow_is_owed_only_if_it_cannot_have_succeeded() {
             lists(2, 1, &[workflow(60, "Failed"), workflow(240, "Running")]),
             Status::Well,
         ),
+        ("a TTL was added", lists(4, 0, &[workflow(60, "Succeeded")]), Status::Well),
         ("no failure is kept", lists(1, 3, &[workflow(60, "Succeeded")]), Status::Page),
         ("successes expire uncounted", lists(0, 1, &[workflow(240, "Error")]), Status::Warning),
     ];

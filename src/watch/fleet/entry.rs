@@ -36,7 +36,7 @@ pub struct Entry {
     /// The oldest failed run that was owed earlier, and the engine's retention at that time.
     pub(super) remembered_failure: Option<(Run, Retention)>,
     /// The due time of a run that the engine had created in advance when the history was read.
-    planned: Option<UnixMillis>,
+    pub(super) planned: Option<UnixMillis>,
     /// Whether the pipeline has changed, and its history must be read to confirm how.
     pub(crate) is_stale: bool,
     pub(crate) omits_owed_runs: bool,
@@ -242,10 +242,13 @@ impl Entry {
             }
         }
         let oldest_success = runs.iter().find(|run| run.succeeded_at().is_some()).map(|run| run.due);
+        let deletes_any_run = matches!(self.definition.retention, Retention::Brief { .. });
         for success in &self.remembered_successes {
-            if oldest_success.is_none_or(|oldest| success.due < oldest)
-                && runs.iter().all(|run| run.due != success.due)
+            let has_expired = deletes_any_run || oldest_success.is_none_or(|oldest| success.due < oldest);
+            if has_expired && runs.iter().all(|run| run.due != success.due || !Definition::can_show(&run.id))
             {
+                // What was seen replaces what the reader has concluded from the run's absence.
+                runs.retain(|run| run.due != success.due);
                 runs.insert(success.clone());
             }
         }

@@ -36,7 +36,7 @@ impl Fleet {
                 let has_open_runs = open.all(|open| newest.iter().any(|run| run.id == open.id));
                 let is_enough = is_complete
                     || (has_open_runs && newest.automatic_successes().count() >= SUCCESSES_NEEDED);
-                let history = History { runs: newest, ..History::default() };
+                let history = History { runs: newest, planned: entry.planned, ..History::default() };
                 let read = entry.clone().with_history(history, None, &self.memory.outages, now);
                 // Only its own history shows whether a run was skipped on purpose.
                 if is_enough

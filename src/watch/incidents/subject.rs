@@ -69,6 +69,10 @@ impl Tracked {
                 self.observe_unknown(observation, now);
                 return None;
             }
+            Finding::Unread => {
+                self.awaits_first_verdict |= is_first_start;
+                return None;
+            }
             Finding::Warning => {
                 // With a constant key, the chat itself posts it at most once a day.
                 let constant = Announcement::Warning { at: UnixMillis::ZERO };
@@ -162,7 +166,10 @@ impl Tracked {
 
     /// Returns whether forgetting this subject changes nothing.
     pub(super) fn is_spent(&self, now: UnixMillis) -> bool {
-        self.open.is_none() && self.reads == Health::Healthy && self.alerts.is_spent(now)
+        self.open.is_none()
+            && !self.awaits_first_verdict
+            && self.reads == Health::Healthy
+            && self.alerts.is_spent(now)
     }
 
     fn has_page(&self) -> bool {

@@ -36,10 +36,13 @@ pub(crate) struct EngineMessages<'a> {
 impl EngineMessages<'_> {
     /// Returns every pipeline, and everything else that deserves a warning.
     pub(crate) fn observations<'a>(&self, fleet: &'a Fleet) -> Vec<Observation<'a>> {
-        let attempted = fleet.entries().filter(|entry| !matches!(entry.knowledge, Knowledge::Unread));
-        let mut observations = Vec::from_iter(attempted.map(|entry| Observation {
+        let mut observations = Vec::from_iter(fleet.entries().map(|entry| Observation {
             key: self.name.pipeline_key(&entry.definition.id),
-            finding: entry.verdict().map_or(Finding::Unreadable, Finding::Judged),
+            finding: match &entry.knowledge {
+                Knowledge::Unread => Finding::Unread,
+                Knowledge::Unreadable { .. } => Finding::Unreadable,
+                Knowledge::Screened(verdict) | Knowledge::Read(verdict) => Finding::Judged(verdict),
+            },
             subject: to_subject(&entry.definition.labels, self.name.qualifier()),
             message: self.about_pipeline(entry, fleet),
         }));
@@ -86,14 +89,10 @@ impl EngineMessages<'_> {
         observations
     }
 
-    /// Returns whether the subject with this key can be missing from the observations only because a query has failed, or
-    /// has not been sent yet.
+    /// Returns whether the subject with this key can be missing from the observations only because a query has failed.
     pub(crate) fn is_unknown(&self, fleet: &Fleet, key: &str) -> bool {
         let is_about = |kind: &str| key.starts_with(&format!("warning/{}/{kind}/", self.name));
-        let is_listed =
-            key.strip_prefix(&self.name.pipeline_key("")).is_some_and(|id| fleet.entries.contains_key(id));
-        is_listed
-            || fleet.load_errors.is_err() && is_about("file")
+        fleet.load_errors.is_err() && is_about("file")
             || fleet.blockers.is_err() && is_about("blocker")
             || !fleet.knows_components() && is_about("component")
     }
@@ -308,7 +307,7 @@ impl EngineMessages<'_> {
             ("whether its triggerer is needed", no_details.as_ref()),
             ("the state of its scheduler", fleet.components.as_ref().err()),
             ("its import errors", fleet.load_errors.as_ref().err()),
-            ("which dead runs hold slots", fleet.blockers.as_ref().err()),
+            ("its dead runs and failing sensors", fleet.blockers.as_ref().err()),
             ("its newest runs", fleet.changes_error.as_ref()),
             ("its pools", pools_error),
         ];

@@ -23,8 +23,8 @@ pub(super) const TICK_DAYS: u64 = 22;
 const SEARCHES_PER_QUERY: usize = 50;
 /// The precision with which the start of a failure is found.
 const PRECISION: Millis = Millis::from_secs(10);
-/// An age at which a pipeline without runs is idle, and Dagster still has its skipped ticks.
-const IDLE_AGE: Millis = Millis::from_secs(5 * 86_400);
+/// The ages at which to look for a tick double this often from a minute, to more than the seven days of skipped ticks.
+const AGE_DOUBLINGS: u32 = 15;
 const GOOD: &str = "[SUCCESS, SKIPPED]";
 const FAILED: &str = "[FAILURE]";
 
@@ -52,16 +52,23 @@ pub(super) const fn oldest_tick_time(now: UnixMillis) -> UnixMillis {
 }
 
 impl DagsterReader {
-    /// Moves the start of each failure back from the newest tick. If the ticks cannot be read, it stays as it was.
-    pub(super) async fn date_failures(&self, pipelines: &mut [Definition], now: UnixMillis) {
+    /// Moves the start of each failure back from the newest tick. If the ticks cannot be read, it is the earliest one seen.
+    pub(super) async fn date_failures(
+        &self,
+        pipelines: &mut [Definition],
+        now: UnixMillis,
+    ) -> Result<(), RequestError> {
         let earlier = self.failing_since.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let starts = self.find_starts(pipelines, &earlier, now).await.unwrap_or(earlier);
-        for pipeline in pipelines {
-            if let Some((failure, start)) = pipeline.trigger_failure.as_mut().zip(starts.get(&pipeline.id)) {
-                failure.since = failure.since.min(*start);
-            }
+        let found = self.find_starts(pipelines, &earlier, now).await;
+        let mut starts = BTreeMap::new();
+        for Definition { id, trigger_failure, .. } in pipelines {
+            let Some(failure) = trigger_failure else { continue };
+            let start = found.as_ref().unwrap_or(&earlier).get(id);
+            failure.since = start.map_or(failure.since, |start| failure.since.min(*start));
+            starts.insert(id.clone(), failure.since);
         }
         *self.failing_since.lock().unwrap_or_else(PoisonError::into_inner) = starts;
+        found.map(drop)
     }
 
     async fn find_starts<'a>(
@@ -70,9 +77,9 @@ impl DagsterReader {
         earlier: &BTreeMap<String, UnixMillis>,
         now: UnixMillis,
     ) -> Result<BTreeMap<String, UnixMillis>, RequestError> {
-        let after = oldest_tick_time(now);
         let to_search = |pipeline: &'a Definition| {
             let before = pipeline.trigger_failure.as_ref()?.since;
+            let after = oldest_tick_time(now).max(pipeline.created.unwrap_or_default().minus(Millis::new(1)));
             Some(Search { names: Names::of(pipeline), statuses: GOOD, after, before })
         };
         let searches = Vec::from_iter(pipelines.iter().filter_map(to_search));
@@ -83,11 +90,14 @@ impl DagsterReader {
         for (search, good) in searches.into_iter().zip(last_good) {
             let id = search.names.id();
             match earlier.get(&id) {
-                Some(start) if good < Some(*start) => {
+                Some(start)
+                    if good.unwrap_or(search.after) < *start
+                        || (good.is_none() && search.after == oldest_tick_time(now)) =>
+                {
                     starts.insert(id, *start);
                 }
                 Some(_) | None => {
-                    periods.push(Search { statuses: FAILED, after: good.unwrap_or(after), ..search });
+                    periods.push(Search { statuses: FAILED, after: good.unwrap_or(search.after), ..search });
                 }
             }
         }
@@ -110,19 +120,18 @@ impl DagsterReader {
         Ok(starts)
     }
 
-    /// Returns a time at which a schedule or sensor existed, as early as the rule needs it.
+    /// Returns a time at which a sensor existed, which is at least half as long ago as its oldest tick.
     pub(super) async fn find_sign_of_life(
         &self,
         pipeline: &Definition,
         now: UnixMillis,
     ) -> Result<Option<UnixMillis>, RequestError> {
-        let search = Search {
-            names: Names::of(pipeline),
-            statuses: GOOD,
-            after: oldest_tick_time(now),
-            before: now.minus(IDLE_AGE),
+        let to_search = |doublings| {
+            let before = now.minus(Millis::from_secs(60_u64 << doublings));
+            Search { names: Names::of(pipeline), statuses: GOOD, after: oldest_tick_time(now), before }
         };
-        Ok(self.search(&[search]).await?.pop().flatten().or(Some(now)))
+        let found = self.search(&Vec::from_iter((0..AGE_DOUBLINGS).map(to_search))).await?;
+        Ok(found.into_iter().flatten().min().or(Some(now)))
     }
 
     async fn search(&self, searches: &[Search<'_>]) -> Result<Vec<Option<UnixMillis>>, RequestError> {

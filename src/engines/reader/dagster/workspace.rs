@@ -140,8 +140,8 @@ impl DagsterReader {
             }
         }
         qualify_repeated_names(&mut pipelines);
-        self.date_failures(&mut pipelines, now).await;
-        Ok(Listing { load_errors: Ok(load_errors), blockers: Ok(blockers), ..Listing::of(pipelines) })
+        let blockers = self.date_failures(&mut pipelines, now).await.map(|()| blockers);
+        Ok(Listing { load_errors: Ok(load_errors), blockers, ..Listing::of(pipelines) })
     }
 
     pub(super) async fn count_other_work(&self) -> Result<Vec<Unscheduled>, RequestError> {
@@ -239,6 +239,7 @@ impl Instigator {
             schedule: Some(bounded_text(self.cron.as_deref().unwrap_or("sensor"))),
             source: Some(bounded_text(names.location)),
             trigger_failure: self.failure(),
+            created: self.started(),
             due_times: self.due_times(now),
             ..Definition::default()
         }

@@ -44,7 +44,11 @@ impl TemporalReader {
         let ending = event.event_type.trim_start_matches("EVENT_TYPE_WORKFLOW_EXECUTION_");
         let summary =
             format!("the workflow ended as {}", bounded_text(&ending.replace('_', " ").to_lowercase()));
-        let error = event.failed.as_ref().map(|failed| failed.failure.root_cause());
+        let error = match &event.failed {
+            Some(failed) => Some(failed.failure.root_cause()),
+            // A workflow that was terminated or timed out may have been stuck on an error.
+            None => self.read_task_failure(id).await.ok().flatten(),
+        };
         Ok(Some(Cause::Reported { summary, error }))
     }
 

@@ -144,6 +144,8 @@ impl Schedule {
             is_paused: info.paused,
             schedule: info.spec.describe(),
             retention: Retention::Days,
+            // This is the default policy for overlaps, which the list does not show.
+            max_active_runs: Some(1),
             failure_limit: is_paused_by_failure.then_some(NonZeroU16::MIN),
             due_times: info
                 .future_action_times
@@ -207,7 +209,10 @@ pub(in crate::reader) fn to_runs<'a>(
         let due = execution.due();
         runs.insert(id, Run { id: id.clone(), trigger: to_trigger(schedule, due), due, queued, state });
     }
-    runs.into_values().collect()
+    // While Temporal's own pause lasts, a successful test does not make it a person's.
+    let is_test =
+        |run: &Run| schedule.failure_limit.is_some() && !run.is_automatic() && run.succeeded_at().is_some();
+    runs.into_values().filter(|run| !is_test(run)).collect()
 }
 
 fn is_same_moment(ended: UnixMillis, started: UnixMillis) -> bool {
