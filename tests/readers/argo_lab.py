@@ -1,6 +1,6 @@
 """Runs CronWorkflows on a real API server. Argo's own controller has NOT run: the lab plays its part.
 
-The CRDs are minimal, and accept any fields. The lab follows Argo Workflows' docs/cron-workflows.md and its
+The CRDs are minimal, and accept any fields. The lab follows Argo's manual on CronWorkflows and its
 source from 3.6 on: workflow/cron/operator.go, workflow/common/convert.go and workflow/util/util.go. So
 these tests cannot find a difference between that reading and the real controller. The lab ignores
 `startingDeadlineSeconds`, and evaluates only the simplest schedules and expressions.

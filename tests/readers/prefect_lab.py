@@ -267,9 +267,10 @@ class Lab(EngineLab):
                 database.execute(
                     """INSERT INTO flow_run (id, name, created, flow_id, deployment_id, work_queue_id,
                         auto_scheduled, run_count, expected_start_time, start_time, end_time, state_id,
-                        state_type, state_name, state_timestamp, total_run_time)
+                        state_type, state_name, state_timestamp, total_run_time, tags)
                     SELECT :id, 'past-' || substr(:id, 1, 8), :due, flow_id, id, work_queue_id, 1, 1, :due,
-                        :due, iif(:type = 'RUNNING', NULL, :ended), :state_id, :type, :name, :ended, :duration
+                        :due, iif(:type = 'RUNNING', NULL, :ended), :state_id, :type, :name, :ended, :duration,
+                        '["auto-scheduled"]'
                     FROM deployment WHERE id = :deployment""",
                     row,
                 )

@@ -283,7 +283,9 @@ class Records(PrefectTest):
         self.deploy("monthly", BROKEN, 30 * DAY, age=20 * DAY)
         self.deploy("busy", ["COMPLETED"] * 3000, 600, age=5)
         self.deploy("donor", ["FAILED"] * 450, 1, schedules=[])
-        move = "UPDATE flow_run SET auto_scheduled = 0, deployment_id = ? WHERE deployment_id = ?"
+        move = (
+            "UPDATE flow_run SET auto_scheduled = 0, tags = '[]', deployment_id = ? WHERE deployment_id = ?"
+        )
         self.sql(move, self.lab.ids["buried"], self.lab.ids["donor"])
         self.lab.delete("donor")
         statuses = {name: pipeline["status"] for name, pipeline in self.scan().items()}
@@ -485,7 +487,7 @@ class Budget(PrefectTest):
 
         def limit(_):
             refused.append(time.monotonic())
-            return 429, {"retry-after": "70"}
+            return 429, {"retry-after": "55"}
 
         proxy.refuse = limit
         wait_until(lambda: refused, "a request")
@@ -493,7 +495,7 @@ class Budget(PrefectTest):
         proxy.refuse = lambda _: None
         self.wait_for_incidents(watcher, 300, orders="page", invoices="page")
         # Up to three more requests may have been in flight.
-        early = [(at - refused[0], line) for at, line in proxy.requests if 0 < at - refused[0] < 69]
+        early = [(at - refused[0], line) for at, line in proxy.requests if 0 < at - refused[0] < 54]
         self.assertLessEqual(len(early), 3, early)
         self.assertEqual([request for request in early if request[0] > 10], [])
 
