@@ -269,8 +269,8 @@ class Lab(EngineLab):
                         auto_scheduled, run_count, expected_start_time, start_time, end_time, state_id,
                         state_type, state_name, state_timestamp, total_run_time, tags)
                     SELECT :id, 'past-' || substr(:id, 1, 8), :due, flow_id, id, work_queue_id, 1, 1, :due,
-                        :due, iif(:type = 'RUNNING', NULL, :ended), :state_id, :type, :name, :ended, :duration,
-                        '["auto-scheduled"]'
+                        :due, iif(:type = 'RUNNING', NULL, :ended), :state_id, :type, :name, :ended,
+                        :duration, '["auto-scheduled"]'
                     FROM deployment WHERE id = :deployment""",
                     row,
                 )
