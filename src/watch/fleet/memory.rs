@@ -126,11 +126,10 @@ impl Fleet {
             if let Some(verdict) = entry.verdict() {
                 let lacks_creation_time = verdict.status == Status::Unknown;
                 let runs = &entry.records.runs;
-                let manual = runs.iter().rfind(|run| run.succeeded_at().is_some());
-                let automatic =
-                    Vec::from_iter(runs.automatic_successes().rev().take(REMEMBERED_SUCCESSES).cloned());
-                entry.remembered_successes =
-                    if automatic.is_empty() { Vec::from_iter(manual.cloned()) } else { automatic };
+                let newest = runs.iter().rfind(|run| run.succeeded_at().is_some());
+                let repair = newest.filter(|run| !run.is_automatic());
+                let automatic = runs.automatic_successes().rev().take(REMEMBERED_SUCCESSES);
+                entry.remembered_successes = automatic.chain(repair).cloned().collect();
                 let owed = runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
                 let failure =
                     owed.filter(|run| run.failed_at().is_some() && Definition::can_show(&run.id)).last();

@@ -123,6 +123,35 @@ fn a_success_still_counts_after_the_engine_has_deleted_it_but_not_after_it_was_c
 }
 
 #[test]
+fn a_repair_still_counts_after_a_ttl_has_deleted_it() {
+    let workflow = |name: String, due: u64, phase: &str| {
+        let metadata = json!({
+            "namespace": "data", "name": name, "uid": "2", "creationTimestamp": time(due),
+            "labels": {"workflows.argoproj.io/cron-workflow": "etl"},
+            "annotations": {"workflows.argoproj.io/scheduled-time": time(due)},
+        });
+        json!({"metadata": metadata, "status": {"phase": phase, "finishedAt": time(due + 1)}})
+    };
+    let scheduled = |due, phase| workflow(format!("etl-{}", at(due).as_millis() / 1_000), due, phase);
+    let read = |memory: &FleetMemory, succeeded: u64, workflows: &[Value], minute: u64| {
+        let cron = json!({
+            "metadata": {"namespace": "data", "name": "etl", "uid": "1", "creationTimestamp": time(NOW - 1)},
+            "spec": {"schedule": "0 * * * *"},
+            "status": {"lastScheduledTime": time(minute - minute % 60), "succeeded": succeeded, "failed": 3},
+        });
+        read(memory, &[json!({"cronworkflows": [cron], "workflows": workflows})], minute)
+    };
+    let healthy = read(&FleetMemory::default(), 1, &[scheduled(NOW, "Succeeded")], NOW + 2);
+    let failures = [60, 120, 180].map(|delay| scheduled(NOW + delay, "Failed"));
+    let broken = read(&healthy.memory, 1, &failures, NOW + 185);
+    let repair = [workflow("etl-manual".to_owned(), NOW + 190, "Succeeded")];
+    let repaired = read(&broken.memory, 1, &[&failures[..], &repair].concat(), NOW + 195);
+    let expired = read(&repaired.memory, 1, &failures, NOW + 200);
+    let statuses = [broken, repaired, expired].map(|fleet| fleet.entries["data/etl"].status());
+    assert_eq!(statuses, [Status::Page, Status::Well, Status::Well]);
+}
+
+#[test]
 fn a_pipeline_of_unknown_age_counts_from_when_it_was_first_seen() {
     let never_run = dag("etl", &json!({"tags": [{"name": "quorate:every=1h"}]}), "", NOW);
     assert_eq!(status(&FleetMemory::default(), &never_run, NOW), Status::Well);
