@@ -31,7 +31,7 @@ const ERROR_FIELDS: &str = "message causes { message }";
 pub(super) struct DagsterReader {
     connection: Connection,
     /// The first failed tick of each pipeline whose schedule or sensor fails.
-    failing_since: Mutex<BTreeMap<String, UnixMillis>>,
+    failing_since: Mutex<BTreeMap<String, ticks::FailureStart>>,
 }
 
 /// The names that identify a pipeline. Its ID joins them with slashes, which only a location's name can contain.

@@ -36,6 +36,14 @@ struct Search<'a> {
     before: UnixMillis,
 }
 
+/// The start of a schedule's or sensor's failure.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FailureStart {
+    at: UnixMillis,
+    /// Otherwise it is only the earliest failing tick that was seen.
+    is_searched: bool,
+}
+
 #[derive(Deserialize)]
 struct Found {
     #[serde(default)]
@@ -63,9 +71,13 @@ impl DagsterReader {
         let mut starts = BTreeMap::new();
         for Definition { id, trigger_failure, .. } in pipelines {
             let Some(failure) = trigger_failure else { continue };
-            let start = found.as_ref().unwrap_or(&earlier).get(id);
-            failure.since = start.map_or(failure.since, |start| failure.since.min(*start));
-            starts.insert(id.clone(), failure.since);
+            let start = match &found {
+                Ok(found) => found.get(id).map(|at| FailureStart { at: *at, is_searched: true }),
+                Err(_) => earlier.get(id).copied(),
+            };
+            let start = start.unwrap_or(FailureStart { at: failure.since, is_searched: false });
+            failure.since = failure.since.min(start.at);
+            starts.insert(id.clone(), FailureStart { at: failure.since, ..start });
         }
         *self.failing_since.lock().unwrap_or_else(PoisonError::into_inner) = starts;
         found.map(drop)
@@ -74,7 +86,7 @@ impl DagsterReader {
     async fn find_starts<'a>(
         &self,
         pipelines: &'a [Definition],
-        earlier: &BTreeMap<String, UnixMillis>,
+        earlier: &BTreeMap<String, FailureStart>,
         now: UnixMillis,
     ) -> Result<BTreeMap<String, UnixMillis>, RequestError> {
         let to_search = |pipeline: &'a Definition| {
@@ -89,12 +101,12 @@ impl DagsterReader {
         let mut periods = Vec::new();
         for (search, good) in searches.into_iter().zip(last_good) {
             let id = search.names.id();
-            match earlier.get(&id) {
+            match earlier.get(&id).filter(|start| start.is_searched).map(|start| start.at) {
                 Some(start)
-                    if good.unwrap_or(search.after) < *start
+                    if good.unwrap_or(search.after) < start
                         || (good.is_none() && search.after == oldest_tick_time(now)) =>
                 {
-                    starts.insert(id, *start);
+                    starts.insert(id, start);
                 }
                 Some(_) | None => {
                     periods.push(Search { statuses: FAILED, after: good.unwrap_or(search.after), ..search });
