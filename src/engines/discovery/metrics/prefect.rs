@@ -142,7 +142,7 @@ impl MetricsPoller {
             };
             let count = if failures.iter().all(is_old) { 0 } else { failures.len() };
             self.prefect_deployments.record(&id, count, now);
-            if !ignored.is_empty() {
+            if !ignored.iter().all(is_old) {
                 self.prefect_deployments.record_ignored_failure(&id);
             }
         }
