@@ -33,7 +33,8 @@ impl Fleet {
                 let entry = self.entries.get_mut(*id).expect("the IDs come from the entries");
                 let newest = Runs::from(runs.remove(*id).unwrap_or_default());
                 let mut open = entry.records.runs.iter().filter(|run| run.state == RunState::Open);
-                let has_open_runs = open.all(|open| newest.iter().any(|run| run.id == open.id));
+                let has_open_runs =
+                    self.knows_open_runs && open.all(|open| newest.iter().any(|run| run.id == open.id));
                 let is_enough = is_complete
                     || (has_open_runs && newest.automatic_successes().count() >= SUCCESSES_NEEDED);
                 let history = History { runs: newest, planned: entry.planned, ..History::default() };
