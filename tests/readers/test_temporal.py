@@ -216,6 +216,16 @@ class DefaultSettings(Case):
         wait_until(lambda: "updateTime" in self.lab.request("schedules/moved")["info"], "the update")
         self.assert_runs("moved", ("schedule", "failed"))
 
+    def test_creating_a_schedule_again_does_not_hide_failures(self):
+        spec = hourly()
+        self.create("redeployed", "fail", spec, memo=DEADLINE)
+        self.wait_for("redeployed", "failed")
+        self.assert_scan("redeployed", "page")
+        self.lab.delete("redeployed")
+        self.lab.create_schedule("redeployed", "fail", spec=spec, memo=DEADLINE)
+        self.assert_runs("redeployed", ("schedule", "failed"))
+        self.assert_scan("redeployed", "page")
+
     def test_a_manual_failure_stays_manual_after_an_update(self):
         self.create("edited", "fail", every(HOUR, (int(time.time()) // 60 + 30) % 60 * 60))
         self.lab.run_by_hand("edited", "fail")

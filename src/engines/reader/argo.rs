@@ -22,7 +22,7 @@ use crate::{
     facts::{Cause, LoadError, Unscheduled, bounded_text},
 };
 use quorate_pipelines::{Run, RunState, Runs, Trigger};
-use quorate_types::{UnixMillis, null_as_empty};
+use quorate_types::{Millis, UnixMillis, null_as_empty};
 
 const API: &str = "argoproj.io/v1alpha1";
 const OWNER_LABEL: &str = "workflows.argoproj.io/cron-workflow";
@@ -55,7 +55,14 @@ pub(super) struct CronSpec {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct WorkflowSpec {
-    ttl_strategy: BTreeMap<String, IgnoredAny>,
+    ttl_strategy: TtlStrategy,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct TtlStrategy {
+    seconds_after_success: Option<u32>,
+    seconds_after_completion: Option<u32>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -163,7 +170,7 @@ fn to_definition(cron: &CronWorkflow, workflows: &[&Workflow], now: UnixMillis) 
     let timetables = timetables.filter(|timetables| !timetables.is_empty());
     let has_only_failed =
         timetables.as_ref().is_some_and(|timetables| has_only_failed(cron, workflows, timetables));
-    let listed = list_runs(cron, workflows, timetables.as_deref().unwrap_or_default(), has_only_failed);
+    let listed = list_runs(cron, workflows, timetables.as_deref().unwrap_or_default(), has_only_failed, now);
     let error = |kind: &str| {
         let condition =
             status.conditions.iter().find(|condition| condition.kind == kind && condition.status == "True");
@@ -189,7 +196,7 @@ fn to_definition(cron: &CronWorkflow, workflows: &[&Workflow], now: UnixMillis) 
         failure_limit: is_stopped.then_some(NonZeroU16::MIN),
         due_times: match timetables {
             Some(timetables) if spec.when.is_empty() => DueTimes::SinceLastSuccess {
-                after: find_start_of_debt(cron, &listed.runs, has_only_failed),
+                after: find_start_of_debt(cron, &listed.runs, has_only_failed, now),
                 timetables,
             },
             None if load_error.is_none() => DueTimes::Unreadable,
@@ -205,6 +212,7 @@ fn list_runs(
     workflows: &[&Workflow],
     timetables: &[Timetable],
     has_only_failed: bool,
+    now: UnixMillis,
 ) -> ListedRuns {
     let Object { metadata, status, .. } = cron;
     // An earlier CronWorkflow of this name can have left Workflows behind.
@@ -227,7 +235,7 @@ fn list_runs(
     let Some(Time(last)) = status.last_scheduled_time else { return listed };
     let due_times = Vec::from_iter(listed.runs.automatic().map(|run| run.due));
     let is_last_deleted = due_times.iter().all(|due| *due < last);
-    let oldest_success = find_start_of_kept_successes(cron, &listed.runs);
+    let oldest_success = find_start_of_kept_successes(cron, &listed.runs, now);
     if has_only_failed || oldest_success.is_some() {
         if is_last_deleted && oldest_success < Some(last) {
             listed.add_deleted_failure(last);
@@ -246,14 +254,15 @@ fn list_runs(
 }
 
 /// Returns the due time after which no run that is gone has succeeded. The history limit deletes the oldest successes first.
-fn find_start_of_kept_successes(cron: &CronWorkflow, runs: &Runs) -> Option<UnixMillis> {
-    // A new TTL deletes the newer successes, and leaves the older ones.
-    let has_ttl = cron.spec.workflow_spec.ttl_strategy.keys().any(|key| key != "secondsAfterFailure");
-    let has_never_failed = cron.status.succeeded > 0 && cron.status.failed == 0;
-    if has_ttl || has_never_failed {
+fn find_start_of_kept_successes(cron: &CronWorkflow, runs: &Runs, now: UnixMillis) -> Option<UnixMillis> {
+    if cron.status.succeeded > 0 && cron.status.failed == 0 {
         return None;
     }
-    runs.iter().find(|run| run.succeeded_at().is_some()).map(|run| run.due)
+    let strategy = &cron.spec.workflow_spec.ttl_strategy;
+    let ttl = strategy.seconds_after_success.or(strategy.seconds_after_completion);
+    // A success that has outlived the TTL is from before it was set, so newer ones may have expired.
+    let kept_from = ttl.map_or(UnixMillis::ZERO, |seconds| now.minus(Millis::from_secs(seconds.into())));
+    runs.iter().find(|run| run.succeeded_at() >= Some(kept_from)).map(|run| run.due)
 }
 
 /// Returns whether the controller has counted a failure for every time that was due.
@@ -270,8 +279,13 @@ fn has_only_failed(cron: &CronWorkflow, workflows: &[&Workflow], timetables: &[T
 }
 
 /// Returns the time up to which a due time without a record may have had a success.
-fn find_start_of_debt(cron: &CronWorkflow, runs: &Runs, has_only_failed: bool) -> UnixMillis {
-    match find_start_of_kept_successes(cron, runs) {
+fn find_start_of_debt(
+    cron: &CronWorkflow,
+    runs: &Runs,
+    has_only_failed: bool,
+    now: UnixMillis,
+) -> UnixMillis {
+    match find_start_of_kept_successes(cron, runs, now) {
         Some(oldest_success) => oldest_success,
         None if has_only_failed => UnixMillis::ZERO,
         None => cron.status.last_scheduled_time.map(|time| time.0).unwrap_or_default(),

@@ -143,7 +143,8 @@ impl Definition {
                 // engine skip the time on purpose, but nothing else shows a manual one that hangs.
                 let explains = |run: &Run, due| {
                     let is_open_or_later = run.state == RunState::Open || run.ready_since() >= due;
-                    run.ended_at() > Some(due) || (run.is_automatic() && is_open_or_later)
+                    let was_open = run.ready_since() <= due && run.ended_at() > Some(due);
+                    was_open || (run.is_automatic() && is_open_or_later)
                 };
                 let is_owed = |due: &UnixMillis| {
                     *due <= now && !self.is_paused && !records.runs.iter().any(|run| explains(run, *due))

@@ -27,6 +27,8 @@ use quorate_types::{Millis, UnixMillis, null_as_empty};
 const MIN_RELIABLE_TTL_SECONDS: u64 = 10;
 /// The longest that the controller is assumed to be late with a Job, as after a suspension.
 const MAX_START_DELAY: Millis = Millis::from_secs(366 * 86_400);
+/// How far the API server's clock may be behind the controller's.
+const MAX_CLOCK_SKEW: Millis = Millis::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct KubernetesReader(pub(super) Cluster);
@@ -190,12 +192,15 @@ fn find_deleted_success(status: &CronJobStatus, runs: &Runs, timetables: &[Timet
     if runs.iter().any(|run| run.succeeded_at() >= Some(ended)) {
         return None;
     }
-    let latest = ended.min(status.last_schedule_time?.0);
+    let last_due = |by: UnixMillis| last_due_by(timetables, by).unwrap_or(by);
+    let mut latest = last_due(ended.min(status.last_schedule_time?.0));
+    // A slow success can delay the Job of the next due time, which then has its own outcome.
+    if runs.automatic().any(|run| run.due == latest && run.ended_at().is_none_or(|end| end > ended)) {
+        latest = last_due(latest.minus(Millis::new(1)));
+    }
     // A manual success follows the failure that it repairs, which may have the same due time.
     let earlier = runs.iter().filter(|run| run.failed_at().is_some_and(|failed| failed <= ended));
-    let due = earlier
-        .map(|run| run.due.plus(Millis::new(1)))
-        .fold(last_due_by(timetables, latest).unwrap_or(latest), UnixMillis::max);
+    let due = earlier.map(|run| run.due.plus(Millis::new(1))).fold(latest, UnixMillis::max);
     let state = RunState::Succeeded { ended };
     Some(Run { id: DELETED_SUCCESS.to_owned(), trigger: Trigger::Schedule, due, queued: due, state })
 }
@@ -230,7 +235,7 @@ fn find_due_time(job: &Job) -> Option<UnixMillis> {
     let due = UnixMillis::new(minutes.checked_mul(60_000)?);
     // A person's Job can have any number in its name.
     let created = job.metadata.creation_timestamp.0;
-    (created.minus(MAX_START_DELAY)..=created).contains(&due).then_some(due)
+    (created.minus(MAX_START_DELAY)..=created.plus(MAX_CLOCK_SKEW)).contains(&due).then_some(due)
 }
 
 fn find_condition<'a>(job: &'a Job, kind: &str) -> Option<&'a Condition> {

@@ -80,9 +80,15 @@ impl Reader for TemporalReader {
             // The list starts with the open workflows, so they need no query of their own.
             let pages = ScheduledRuns { reader: self, schedule };
             let (mut history, _) = read_history(&pages, schedule, Some(&Runs::default()), since).await?;
-            // Temporal cannot describe a Schedule that has a slash in its ID, or that fails to start its workflow.
-            if let Ok(info) = self.describe_schedule(&schedule.id).await {
-                history.runs = complete_runs(schedule, &info, &history.runs);
+            // The HTTP API has no path for an ID with a slash.
+            if !schedule.id.contains('/') {
+                match self.describe_schedule(&schedule.id).await {
+                    Ok(info) => history.runs = complete_runs(schedule, &info, &history.runs),
+                    // Only the description lists the runs that have expired.
+                    Err(error) if history.runs.automatic().next().is_none() => return Err(error),
+                    // Temporal cannot describe a Schedule that fails to start its workflow.
+                    Err(_) => {}
+                }
             }
             Ok(history)
         })
@@ -245,9 +251,10 @@ fn complete_runs(schedule: &Definition, info: &ScheduleInfo, retained: &Runs) ->
             RunState::Succeeded { .. } | RunState::Failed { .. } | RunState::Missed => expired.push(run),
         }
     }
-    let is_before_creation = |run: &Run| info.create_time.is_some_and(|created| run.due < created.0);
-    let mark =
-        |run: Run| if is_before_creation(&run) { Run { trigger: Trigger::Manual, ..run } } else { run };
+    // An earlier Schedule with this ID started its runs before the creation, and a deploy must not excuse them.
+    let is_backfill =
+        |run: &Run| info.create_time.is_some_and(|created| run.due < created.0 && run.queued >= created.0);
+    let mark = |run: Run| if is_backfill(&run) { Run { trigger: Trigger::Manual, ..run } } else { run };
     expired.into_iter().chain(retained.iter().cloned()).map(mark).collect()
 }
 

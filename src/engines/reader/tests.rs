@@ -35,7 +35,7 @@ fn hourly(changed: u64, status: &Value) -> Value {
 /// Returns a Job that has ended a minute after it was due.
 fn job(due: u64, condition: &str) -> Value {
     let metadata = json!({
-        "namespace": "data", "name": format!("sync-{}", at(due).as_millis() / 60_000), "uid": "2",
+        "namespace": "data", "name": format!("etl-{}", at(due).as_millis() / 60_000), "uid": "2",
         "creationTimestamp": time(due), "ownerReferences": [{"kind": "CronJob", "uid": "1"}],
     });
     let conditions = json!([{"type": condition, "status": "True", "lastTransitionTime": time(due + 1)}]);
@@ -80,6 +80,12 @@ fn a_cron_job_pages_although_its_failed_jobs_are_deleted() {
             135,
             Status::Well,
         ),
+        (
+            "a slow success was deleted, and the Job that it delayed has failed",
+            json!({"cronjobs": [hourly(0, &json!({"lastScheduleTime": time(120), "lastSuccessfulTime": time(120).replace(":00Z", ":30Z")}))], "jobs": [job(120, "Failed")]}),
+            135,
+            Status::Warning,
+        ),
         ("it was resumed", lists(244, 60, &[job(60, "Complete")]), 245, Status::Well),
     ];
     for (situation, lists, minute, expected) in rows {
@@ -112,6 +118,37 @@ fn a_schedule_owes_a_time_that_it_named_and_then_passed_over() {
     let (_, mut records) = list(60, 59);
     list(120, 61).0.describe(&mut records, None, at(61));
     assert_eq!(records.next_due, Some(at(60)));
+}
+
+#[test]
+fn a_manual_run_excuses_a_named_time_only_if_it_was_open_then() {
+    let list = |next, minute, executions: &[Value]| {
+        let info = json!({"spec": {"interval": [{"interval": "3600s"}]}, "futureActionTimes": [time(next)]});
+        let lists = json!({"schedules": [{"scheduleId": "etl", "info": info}], "executions": executions});
+        translate_lists(lists.to_string().as_bytes(), at(minute)).pop().expect("the lists are valid")
+    };
+    for (started, owed) in [(50, 120), (65, 60)] {
+        let manual = json!({
+            "execution": {"workflowId": "manual"}, "startTime": time(started), "closeTime": time(70),
+            "status": "WORKFLOW_EXECUTION_STATUS_FAILED",
+            "searchAttributes": {"indexedFields": {"TemporalScheduledStartTime": time(started).replace(":00Z", ":07Z")}},
+        });
+        let (definition, mut records) = list(120, 75, &[manual]);
+        records.next_due = Some(at(60));
+        definition.describe(&mut records, None, at(75));
+        assert_eq!(records.next_due, Some(at(owed)), "started at minute {started}");
+    }
+}
+
+#[test]
+fn a_ttl_excuses_gaps_only_if_a_success_in_them_could_have_expired() {
+    for (ttl_minutes, expected) in [(7 * 24 * 60, Status::Page), (30, Status::Warning)] {
+        let mut cron = hourly(0, &json!({"lastScheduledTime": time(240), "succeeded": 1, "failed": 3}));
+        cron["spec"]["workflowSpec"] = json!({"ttlStrategy": {"secondsAfterCompletion": ttl_minutes * 60}});
+        let workflows = [workflow(60, "Succeeded"), workflow(240, "Failed")];
+        let lists = json!({"cronworkflows": [cron], "workflows": workflows});
+        assert_eq!(status(&lists, 245), expected, "a TTL of {ttl_minutes} minutes");
+    }
 }
 
 #[test]
