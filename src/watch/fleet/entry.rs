@@ -8,8 +8,8 @@ use quorate_engines::{
     reader::{Definition, History, Retention},
 };
 use quorate_pipelines::{
-    Interval, InvalidTag, Override, Pause, Pipeline, Reason, Run, SentNotice, Settings, Status, Verdict,
-    is_certainly_well, judge, replay,
+    Interval, InvalidTag, Override, Pause, Pipeline, Reason, Run, RunState, SentNotice, Settings, Status,
+    Trigger, Verdict, is_certainly_well, judge, replay,
 };
 use quorate_types::{Millis, UnixMillis};
 
@@ -35,6 +35,8 @@ pub struct Entry {
     pub(super) remembered_successes: Vec<Run>,
     /// The oldest failed run that was owed earlier, and the engine's retention at that time.
     pub(super) remembered_failure: Option<(Run, Retention)>,
+    /// The last time at which the pipeline was seen paused, if it has been resumed since.
+    last_seen_paused: Option<UnixMillis>,
     /// The due time of a run that the engine had created in advance when the history was read.
     pub(super) planned: Option<UnixMillis>,
     /// Whether the pipeline has changed, and its history must be read to confirm how.
@@ -72,6 +74,7 @@ impl Entry {
             cause_read: None,
             remembered_successes: Vec::new(),
             remembered_failure: None,
+            last_seen_paused: None,
             planned: None,
             is_stale: false,
             omits_owed_runs: false,
@@ -117,6 +120,7 @@ impl Entry {
         match (was_paused, is_paused) {
             (false, true) => self.records.pauses.push(pause_since(previous)),
             (true, false) => {
+                self.last_seen_paused = Some(previous);
                 for pause in &mut self.records.pauses {
                     pause.during.end.get_or_insert(now);
                 }
@@ -295,6 +299,9 @@ impl Entry {
     /// Returns the records, completed with what the latest listing says.
     fn described(&self, now: UnixMillis) -> Pipeline {
         let mut records = self.records.clone();
+        if let Some(seen_paused) = self.last_seen_paused {
+            date_resume(&mut records, seen_paused);
+        }
         self.definition.describe(&mut records, self.planned, now);
         if self.definition.is_paused && records.pauses.iter().all(|pause| pause.during.end.is_some()) {
             // The engine does not say when the pause began. It was after the last automatic run was created.
@@ -308,6 +315,18 @@ impl Entry {
         if self.records.runs.iter().len() > MAX_KEPT_RUNS {
             self.records.forget_old_runs(now);
         }
+    }
+}
+
+/// Moves a resume back from the poll that noticed it to the first run that the engine started after it. Otherwise the
+/// resume would count as the repair of that run.
+fn date_resume(records: &mut Pipeline, seen_paused: UnixMillis) {
+    let started = records.runs.iter().filter(|run| {
+        matches!(run.trigger, Trigger::Schedule | Trigger::Event) && run.state != RunState::Missed
+    });
+    let first = started.map(|run| run.queued.max(run.due)).filter(|queued| *queued > seen_paused).min();
+    for pause in records.pauses.iter_mut().filter(|pause| pause.during.start <= seen_paused) {
+        pause.during.end = pause.during.end.map(|end| first.map_or(end, |first| end.min(first)));
     }
 }
 

@@ -112,6 +112,13 @@ fn a_pause_and_an_outage_stop_the_clock_across_restarts() {
 }
 
 #[test]
+fn a_resume_does_not_repair_a_run_that_started_before_the_next_poll() {
+    let paused =
+        read(&FleetMemory::default(), &[dag("etl", &json!({"is_paused": true}), "ssss", NOW - 60)], NOW - 1);
+    assert_eq!(status(&paused.memory, &dag("etl", &json!({}), "ssssf", NOW), NOW + 3), Status::Warning);
+}
+
+#[test]
 fn a_success_still_counts_after_the_engine_has_deleted_it_but_not_after_it_was_cleared() {
     let settings =
         json!({"tags": [{"name": "quorate:every=30d"}], "next_dagrun_run_after": time(NOW + 90 * DAY)});
