@@ -232,6 +232,13 @@ class Records(PrefectTest):
             self.wait_for_end("old")
             self.assertGreaterEqual(self.held_runs(probe, "old")[run]["queued"], retried_at - 1000)
 
+    def test_a_page_names_the_work_queue_that_is_paused(self):
+        self.lab.start_worker()
+        wait_until(lambda: self.lab.call("GET", "work_pools/live")["status"] == "READY", "the worker", 300)
+        self.lab.call("POST", "work_pools/live/queues", {"name": "bulk", "is_paused": True})
+        self.deploy_due("orders", count=4, work_pool_name="live", work_queue_name="bulk")
+        self.assertIn("the work queue bulk is paused", self.assert_statuses(orders="page")["orders"]["cause"])
+
     def test_a_page_ends_when_a_pause_has_deleted_the_late_runs(self):
         self.deploy_due("orders", count=4, work_pool_name="live")
         watcher = self.watch()

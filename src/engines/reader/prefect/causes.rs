@@ -23,8 +23,10 @@ const MAX_SILENCE: Millis = Millis::from_secs(9 * 60);
 /// Python's number for the level `ERROR`.
 const ERROR_LEVEL: u8 = 40;
 
+/// A work pool, or one of its queues.
 #[derive(Deserialize)]
-struct WorkPool {
+struct Queue {
+    name: String,
     #[serde(default)]
     is_paused: bool,
     status: Option<String>,
@@ -52,7 +54,8 @@ impl PrefectReader {
             return Ok(Some(Cause::Reported { summary: summary.to_owned(), error: None }));
         };
         let request = Request::get(format!("/flow_runs/{}", percent_encode_value(&run.id)));
-        let FlowRun { state, work_pool_name, run_count, .. } = self.connection.read(&request).await?;
+        let FlowRun { state, work_pool_name, work_queue_id, run_count, .. } =
+            self.connection.read(&request).await?;
         let Some(state) = state else { return Ok(None) };
         let mut summary =
             format!("the run is {}", bounded_text(state.name.as_deref().unwrap_or(&state.kind)));
@@ -62,10 +65,15 @@ impl PrefectReader {
             summary += ", and never started";
             error = self.read_error_line(&run.id).await.ok().flatten().or(error);
         }
-        if let ("SCHEDULED", Some(pool)) = (state.kind.as_str(), work_pool_name)
-            && let Ok(Some(condition)) = self.describe_pool(&pool).await
-        {
-            summary = format!("{summary}, and the work pool {} {condition}", bounded_text(&pool));
+        if state.kind == "SCHEDULED" {
+            for (kind, key) in [("pool", work_pool_name), ("queue", work_queue_id)] {
+                if let Some(key) = key
+                    && let Ok(Some(obstacle)) = self.describe_queue(kind, &key).await
+                {
+                    summary = format!("{summary}, and the work {kind} {obstacle}");
+                    break;
+                }
+            }
         }
         Ok(Some(Cause::Reported { summary, error: error.as_deref().map(bounded_text) }))
     }
@@ -77,16 +85,18 @@ impl PrefectReader {
         Ok(first.first().and_then(|log| log.message.trim().lines().next_back()).map(str::to_owned))
     }
 
-    async fn describe_pool(&self, name: &str) -> Result<Option<&'static str>, RequestError> {
-        let request = Request::get(format!("/work_pools/{}", percent_encode_value(name)));
-        let pool: WorkPool = self.connection.read(&request).await?;
+    /// Returns the name of a `pool` or `queue` with the reason why it starts no runs, if there is one.
+    async fn describe_queue(&self, kind: &str, key: &str) -> Result<Option<String>, RequestError> {
+        let request = Request::get(format!("/work_{kind}s/{}", percent_encode_value(key)));
+        let queue: Queue = self.connection.read(&request).await?;
         let is_full =
-            pool.concurrency_limit.zip(pool.active_slots).is_some_and(|(limit, used)| used >= limit);
-        Ok(match pool.status.as_deref() {
-            _ if pool.is_paused => Some("is paused"),
+            queue.concurrency_limit.zip(queue.active_slots).is_some_and(|(limit, used)| used >= limit);
+        let condition = match queue.status.as_deref() {
+            _ if queue.is_paused => Some("is paused"),
             Some("NOT_READY") => Some("has no worker online"),
             Some(_) | None => is_full.then_some("is full"),
-        })
+        };
+        Ok(condition.map(|condition| format!("{} {condition}", bounded_text(&queue.name))))
     }
 
     /// Returns the runs that Prefect shows as running, although their heartbeats have stopped.

@@ -57,6 +57,7 @@ pub(in crate::reader) struct FlowRun {
     pub(in crate::reader) id: String,
     pub(in crate::reader) deployment_id: Option<String>,
     pub(in crate::reader) work_pool_name: Option<String>,
+    pub(in crate::reader) work_queue_id: Option<String>,
     pub(in crate::reader) state: Option<State>,
     pub(in crate::reader) run_count: u64,
     created: Time,
