@@ -8,6 +8,7 @@ mod connector;
 mod dagster;
 mod definition;
 mod engine_type;
+mod gauge;
 mod history;
 mod kubernetes;
 mod prefect;
@@ -22,6 +23,7 @@ pub use connector::{Connector, EngineRoute, EngineSource, Purpose};
 pub use definition::{Definition, Retention};
 pub(crate) use definition::{DueTimes, bounded_labels};
 pub use engine_type::EngineType;
+pub use gauge::{EngineGauge, GaugeReading, PipelineGauge, PoolGauge};
 pub(crate) use timetable::parse_cron;
 #[doc(hidden)]
 pub use translation::translate_lists;

@@ -4,6 +4,7 @@
 
 mod alerts;
 mod clock;
+mod counts;
 mod debt;
 mod history;
 mod norms;
@@ -13,6 +14,7 @@ mod settings;
 mod verdict;
 
 pub use alerts::{Alerts, Notice};
+pub use counts::{count_failed_attempts, count_gaps};
 pub use debt::Debt;
 pub use history::{SUCCESSES_NEEDED, is_certainly_well};
 pub use norms::Norms;

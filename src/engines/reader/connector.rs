@@ -81,6 +81,20 @@ impl EngineSource {
     }
 }
 
+impl EngineClient {
+    /// Returns a reader on this connection. For a cluster, it reads the CronJobs of `namespace`.
+    #[must_use]
+    pub fn reader(&self, namespace: Option<&str>) -> Box<dyn Reader> {
+        let connection = self.connection.clone();
+        match self.engine() {
+            EngineKind::Airflow => Box::new(AirflowReader::new(AirflowApi::over(connection))),
+            EngineKind::Prefect => Box::new(PrefectReader::new(connection, Purpose::Scan)),
+            EngineKind::Dagster => Box::new(DagsterReader::new(connection)),
+            EngineKind::Kubernetes => Box::new(KubernetesReader(Cluster::new(connection, namespace))),
+        }
+    }
+}
+
 fn link_to(engine: EngineType, endpoint: Endpoint, login: Login) -> Link {
     let kind = match engine {
         EngineType::Airflow => return Link::Airflow(endpoint, login),
