@@ -348,6 +348,13 @@ impl Analyzer {
         Some(self.policies.get(index)?.detector.scaler()?.learned(self.window))
     }
 
+    /// Returns since when the jobs of the goal at `index` have been waiting without a break, if they are.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn waiting_since(&self, index: usize) -> Option<UnixMillis> {
+        self.policies.get(index)?.detector.scaler()?.waiting_since(self.window)
+    }
+
     /// Returns the size that the load needs, if the policy at `index` sizes a pool and has an estimate
     /// (ANA-C11).
     #[must_use]

@@ -13,6 +13,7 @@ mod outdated_agents;
 pub mod pages;
 pub mod paging;
 pub mod patterns;
+pub mod premise;
 pub mod proposals;
 mod responses;
 pub mod routes;

@@ -62,6 +62,7 @@ routes! {
     HEADS = "/v1/heads", AGENT_AND_READER_SCOPES;
     PATTERNS = "/v1/patterns", AGENT_AND_READER_SCOPES;
     PLANS = "/v1/plans", AGENT_AND_READER_SCOPES;
+    PREMISE = "/v1/premise", AGENT_AND_READER_SCOPES;
     ROOT = "/v1/roots/{epoch}", AGENT_AND_READER_SCOPES;
     ROSTER = "/v1/rosters/{shard}", AGENT_AND_READER_SCOPES;
     RECEIPTS = "/v1/receipts", AGENT_SCOPES;

@@ -12,7 +12,8 @@ use std::{
 use crate::keys::BacktestKeys;
 use quorate_consensus::{Block, Command, CommittedBlock, Payload, QuorumCertificate, certify::Endorsement};
 use quorate_cycle::{
-    Cycle, CycleConfig, CycleDriver, CycleResult, DriverOutput, DriverStart, OutgoingBatch, ReportSchedule,
+    Cycle, CycleConfig, CycleDriver, CycleResult, DriverOutput, DriverStart, OutgoingBatch, RecentVetoes,
+    ReportSchedule, VetoedChange,
 };
 use quorate_documents::{
     certified::Certified,
@@ -53,6 +54,8 @@ enum BacktestCommitteeEvent {
 pub(crate) enum CommitteeNotification {
     /// A control cycle ran at the first replica.
     Decided(Box<CycleResult>),
+    /// A veto started to apply in that cycle.
+    Vetoed(Box<VetoedChange>),
     /// A new head of a shard is certified at enough replicas to include an honest one.
     Head(Shard),
     /// The first replica applied a change to its replicated state.
@@ -86,6 +89,7 @@ pub(crate) struct BacktestCommittee {
     next_event_seq: u64,
     tick_interval: Millis,
     notifications: Vec<CommitteeNotification>,
+    vetoes: RecentVetoes,
     head_certifiers: BTreeMap<(HeadNumber, Shard), BTreeSet<ReplicaIndex>>,
     /// The windows that were closed elsewhere, and are not reported yet.
     provided: BTreeMap<WindowIndex, WindowResult>,
@@ -135,6 +139,7 @@ impl BacktestCommittee {
             next_event_seq: 0,
             tick_interval: ReportSchedule::check_interval(parameters),
             notifications: Vec::new(),
+            vetoes: RecentVetoes::default(),
             head_certifiers: BTreeMap::new(),
             provided: BTreeMap::new(),
             #[cfg(test)]
@@ -283,7 +288,11 @@ impl BacktestCommittee {
                 }
             }
             DriverOutput::Decided(decided) if is_first => {
+                let vetoes = self.replicas[me.as_usize()].driver.cycle().vetoes_in(decided.cycle);
+                let new = vetoes.filter(|vetoed| self.vetoes.insert(vetoed));
                 self.notifications.push(CommitteeNotification::Decided(Box::new(decided)));
+                self.notifications
+                    .extend(new.map(|vetoed| CommitteeNotification::Vetoed(Box::new(vetoed.clone()))));
             }
             DriverOutput::ServeHead(head) => {
                 let number = head.document().number;

@@ -42,9 +42,10 @@ pub mod queue;
 pub mod recorded;
 
 pub use keys::{OWNER_NAME, agent_key};
+pub use quorate_cycle::VetoedChange;
 pub use run::{
-    BacktestEndReason, BacktestEvent, BacktestPlant, BacktestResult, BacktestSettings, DEFAULT_START,
-    PlantFailure, SettingsError, run, run_from,
+    BacktestDetail, BacktestEndReason, BacktestEvent, BacktestPlant, BacktestResult, BacktestSettings,
+    DEFAULT_START, PlantFailure, SettingsError, run, run_from,
 };
 
 #[cfg(test)]

@@ -27,14 +27,14 @@ use crate::{
     keys::BacktestKeys,
     run::with_backtest_keys,
 };
-use quorate_cycle::CycleResult;
+use quorate_cycle::{CycleResult, VetoedChange};
 use quorate_documents::{
     finding::{Certainty, Symptom},
     genesis::Genesis,
     plan::{DesiredState, Risk},
     policy::{Approvals, IfWorse, PolicyMode, SuccessCriterion, split_instance_name},
 };
-use quorate_explain::text::{describe_change, describe_symptom};
+use quorate_explain::text::{describe_change, describe_symptom, describe_veto};
 use quorate_knowledge::log::change::FoldChange;
 use quorate_monitor::Batch;
 use quorate_plan::{PolicyDecision, PolicyReport};
@@ -76,6 +76,8 @@ pub enum ReplayEventKind {
     Cleared,
     /// The policy made a plan.
     Plan { target: TargetId, from: DesiredState, to: DesiredState },
+    /// A veto started to hold back the policy's plan.
+    Vetoed,
 }
 
 /// The totals of one policy. Those of a policy with `for_each` cover all its instances.
@@ -192,6 +194,7 @@ impl ReplayLoop {
                         on_change(&change);
                         self.apply_if_plan(*change, now);
                     }
+                    CommitteeNotification::Vetoed(vetoed) => self.record_veto(&vetoed, now),
                     CommitteeNotification::Head(_) => {}
                 }
             }
@@ -204,6 +207,23 @@ impl ReplayLoop {
         for receipt in self.agents[index].apply_at_once(&plan, now) {
             self.committee.submit(receipt, now);
         }
+    }
+
+    fn record_veto(&mut self, vetoed: &VetoedChange, at_ms: UnixMillis) {
+        if at_ms > self.end {
+            return;
+        }
+        let text = describe_veto(vetoed, &self.genesis);
+        let ReplayOutcome { events, totals, .. } = &mut self.outcome;
+        totals_of(totals, &vetoed.author).last_held = Some(vetoed.veto.to_string());
+        let policy = vetoed.author.clone();
+        events.push(ReplayEvent {
+            at_ms,
+            policy,
+            kind: ReplayEventKind::Vetoed,
+            text,
+            cooldown: Millis::ZERO,
+        });
     }
 
     fn record_cycle(&mut self, result: &CycleResult) {

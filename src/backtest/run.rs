@@ -13,7 +13,7 @@ use crate::{
     keys::{BacktestKeys, OWNER_NAME, agent_key},
     protocol::{CostAndViolations, OrderedTargetState, PlantAnswer, PlantOrder, StepRange, VERSION},
 };
-use quorate_cycle::CycleResult;
+use quorate_cycle::{CycleResult, VetoedChange};
 use quorate_documents::{
     genesis::{Genesis, GenesisError},
     plan::Plan,
@@ -94,6 +94,16 @@ pub enum BacktestEvent<'a> {
     Answered(Millis, &'a PlantAnswer),
 }
 
+/// An event that is passed to the observer of [`run_from`].
+#[derive(Debug)]
+pub enum BacktestDetail<'a> {
+    Event(BacktestEvent<'a>),
+    /// The replicated state changed.
+    Changed(&'a FoldChange),
+    /// A veto started to apply at this time since the start.
+    Vetoed(Millis, &'a VetoedChange),
+}
+
 /// The reason why a backtest ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BacktestEndReason {
@@ -136,18 +146,21 @@ pub fn run(
     plant: &mut impl BacktestPlant,
     watch: &mut dyn FnMut(BacktestEvent<'_>),
 ) -> Result<BacktestResult, SettingsError> {
-    run_from(DEFAULT_START, genesis, settings, plant, watch, &mut |_| {})
+    run_from(DEFAULT_START, genesis, settings, plant, &mut |detail| {
+        if let BacktestDetail::Event(event) = detail {
+            watch(event);
+        }
+    })
 }
 
-/// Like [`run`], from the start of the window that contains `start`. Also passes every change of the replicated state to
-/// `on_change`.
+/// Like [`run`], from the start of the window that contains `start`. Also passes every change of the replicated state and
+/// every veto to `watch`.
 pub fn run_from(
     start: UnixMillis,
     genesis: &Genesis,
     settings: BacktestSettings,
     plant: &mut impl BacktestPlant,
-    watch: &mut dyn FnMut(BacktestEvent<'_>),
-    on_change: &mut dyn FnMut(&FoldChange),
+    watch: &mut dyn FnMut(BacktestDetail<'_>),
 ) -> Result<BacktestResult, SettingsError> {
     let window = genesis.parameters.window;
     let step = settings.step;
@@ -164,7 +177,7 @@ pub fn run_from(
     let (mut last, mut account): (Option<PlantAnswer>, Option<CostAndViolations>) = (None, None);
     while span.now.since(begin).plus(step) <= settings.at_most {
         span = StepRange { from: span.now, now: span.now.plus(step) };
-        world.advance(span.now, watch, on_change);
+        world.advance(span.now, watch);
         let order = PlantOrder { v: VERSION, now_ms: span.now, desired: world.desired_states() };
         let answer = match plant.step(&order, span) {
             Ok(answer) => answer,
@@ -176,7 +189,7 @@ pub fn run_from(
         world.update_digest(&order.to_line());
         world.update_digest(&serde_json::to_vec(&answer).expect("an answer is valid JSON"));
         world.committee.ingest(&counters.convert(&answer, begin, genesis), span.now);
-        watch(BacktestEvent::Answered(span.now.since(begin), &answer));
+        watch(BacktestDetail::Event(BacktestEvent::Answered(span.now.since(begin), &answer)));
         account = answer.account.or(account);
         let is_done = answer.done;
         last = Some(answer);
@@ -248,12 +261,7 @@ impl BacktestCluster {
     }
 
     /// Runs all events that are due up to `until`, in time order.
-    fn advance(
-        &mut self,
-        until: UnixMillis,
-        watch: &mut dyn FnMut(BacktestEvent<'_>),
-        on_change: &mut dyn FnMut(&FoldChange),
-    ) {
+    fn advance(&mut self, until: UnixMillis, watch: &mut dyn FnMut(BacktestDetail<'_>)) {
         loop {
             let event = self.committee.next_event_at();
             let pull = self.pulls.first_key_value().map(|((at, shard), ())| (*at, *shard));
@@ -264,9 +272,6 @@ impl BacktestCluster {
                 }
                 Some(_) | None if event <= until => {
                     for news in self.committee.advance() {
-                        if let CommitteeNotification::Changed(change) = &news {
-                            on_change(change);
-                        }
                         self.handle_notification(&news, event, watch);
                     }
                 }
@@ -290,19 +295,23 @@ impl BacktestCluster {
         &mut self,
         news: &CommitteeNotification,
         now: UnixMillis,
-        watch: &mut dyn FnMut(BacktestEvent<'_>),
+        watch: &mut dyn FnMut(BacktestDetail<'_>),
     ) {
         let since = now.since(self.started_at);
         match news {
-            CommitteeNotification::Decided(decided) => watch(BacktestEvent::Decided(since, decided)),
+            CommitteeNotification::Decided(decided) => {
+                watch(BacktestDetail::Event(BacktestEvent::Decided(since, decided)));
+            }
+            CommitteeNotification::Vetoed(vetoed) => watch(BacktestDetail::Vetoed(since, vetoed)),
             CommitteeNotification::Head(shard) => {
                 self.pulls.insert((now.plus(POLL_INTERVAL), *shard), ());
             }
             CommitteeNotification::Changed(change) => {
+                watch(BacktestDetail::Changed(change));
                 if let FoldChange::PlanLogged(certified) = change.as_ref() {
                     self.plans += 1;
                     self.update_digest(&certified.document().to_bytes());
-                    watch(BacktestEvent::Logged(since, certified.document()));
+                    watch(BacktestDetail::Event(BacktestEvent::Logged(since, certified.document())));
                 }
             }
         }

@@ -29,6 +29,7 @@ mod snapshot;
 mod submissions;
 #[cfg(test)]
 mod tests;
+mod vetoes;
 mod visibility;
 
 use std::{
@@ -87,6 +88,7 @@ use reports::DoubleReportDetector;
 pub use signing_records::SigningRecord;
 use signing_records::{SigningRecords, SigningStatus};
 use submissions::PlanSubmission;
+pub use vetoes::{RecentVetoes, Veto, VetoedChange, is_threshold_on_gauge, veto_of_rollback};
 pub use visibility::{TelemetryProblemTracker, UndecidedReason, straddles_threshold, undecided_reason};
 
 /// The configuration that a replica needs to run the control cycle.
@@ -174,7 +176,7 @@ pub struct CycleResult {
     /// The plans that were derived, with the digests of their bodies.
     pub plans: Vec<(Digest, Plan)>,
     /// The encoded [`EvidenceBundle`](quorate_plan::EvidenceBundle) that the plans were derived from and
-    /// refer to.
+    /// refer to. After a veto, some of them may refer to a second one in [`FoldedBlock::bundles`].
     pub bundle: Option<Arc<[u8]>>,
 }
 
@@ -226,6 +228,8 @@ pub struct Cycle {
     submissions: BTreeMap<EndorsementSubject, PlanSubmission>,
     /// The plans that the newest control cycle derived.
     newest_plans: BTreeSet<PlanIdentity>,
+    /// The vetoes of the newest block that ran a control cycle. Only explanations read them.
+    vetoes: Vec<VetoedChange>,
     /// The number of repeated plans that this replica signs per cycle while it is overloaded (rule DRIVER-6).
     repeat_limit: Option<u64>,
     /// The cycle number of the most recently certified plan, and the time of its certification.
@@ -276,6 +280,7 @@ impl Cycle {
             submitted_evidence: BTreeMap::new(),
             submissions: BTreeMap::new(),
             newest_plans: BTreeSet::new(),
+            vetoes: Vec::new(),
             repeat_limit: None,
             last_certified: (CycleNumber::ZERO, UnixMillis::ZERO),
             clock: UnixMillis::ZERO,
@@ -577,6 +582,11 @@ impl Cycle {
             self.submit_evidence(evidence);
         }
         let newest = applied.newest_closed_window().map(MergedWindow::without_series);
+        if newest.is_some()
+            && !folded.changes.iter().any(|change| matches!(change, FoldChange::WindowClosed(_)))
+        {
+            self.vetoes.clear();
+        }
         let mut findings = Vec::new();
         for change in applied.changes {
             findings = self.process_change(&change, findings, &mut folded.changes);

@@ -1,10 +1,13 @@
-//! Runs the planner on a closed window, and endorses its plans.
+//! Runs the planner on a closed window, and endorses the plans that no veto applies to.
 //!
 //! Invariant: the plans equal those that the planner derives from the complete snapshot.
 
 use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 
-use crate::{Cycle, CycleOutput, CycleResult, FoldedBlock};
+use crate::{
+    Cycle, CycleOutput, CycleResult, FoldedBlock, Purpose,
+    vetoes::{Planned, VetoCheck, plan_with_vetoes},
+};
 use quorate_consensus::certify::{EndorsementSubject, SubjectKind};
 use quorate_documents::{
     advice::ADVICE_TYPE,
@@ -12,7 +15,6 @@ use quorate_documents::{
     plan::{PLAN_TYPE, Plan, PlanReason},
 };
 use quorate_knowledge::log::change::MergedWindow;
-use quorate_plan::{PlanningResult, plan, plan_from_partial_snapshot};
 use quorate_types::{CycleNumber, Digest, TargetId};
 
 /// What stays the same when a plan is derived again because it was not logged.
@@ -44,6 +46,14 @@ fn plans_to_skip<'a>(
     places.zip(repeats).filter(|(place, _)| place % count >= limit).map(|(_, plan)| plan).collect()
 }
 
+fn subject_of(plan: &Plan) -> EndorsementSubject {
+    EndorsementSubject {
+        number: plan.seq.number(),
+        kind: SubjectKind::Plan,
+        of: plan.target.as_str().to_owned(),
+    }
+}
+
 impl Cycle {
     /// Derives the plans, including shadow-mode plans, for the newest closed window, and endorses them.
     pub(crate) fn derive_and_endorse_plans(
@@ -65,11 +75,7 @@ impl Cycle {
         for plan in planned.plans {
             let mut body = plan.to_bytes();
             body.shrink_to_fit();
-            let subject = EndorsementSubject {
-                number: plan.seq.number(),
-                kind: SubjectKind::Plan,
-                of: plan.target.as_str().to_owned(),
-            };
+            let subject = subject_of(&plan);
             let is_skipped = skipped.contains(&PlanIdentity::new(&plan));
             plans.push((Digest::of(&body), plan));
             if !is_skipped {
@@ -77,8 +83,10 @@ impl Cycle {
             }
         }
         let has_skipped = !skipped.is_empty();
-        let bundle = planned.bundle.map(Arc::from);
-        folded.bundles.extend(bundle.clone());
+        let bundles = Vec::from_iter(planned.bundles.into_iter().map(Arc::from));
+        let bundle = bundles.first().cloned();
+        folded.bundles.extend(bundles);
+        self.vetoes.extend(planned.vetoes);
         self.outputs.push_back(CycleOutput::Decided(CycleResult {
             cycle: closed.cycle,
             window: closed.window,
@@ -90,6 +98,7 @@ impl Cycle {
         for (subject, body) in documents {
             self.endorse(&subject, PLAN_TYPE, body);
         }
+        self.expect_endorsements(&planned.unsigned);
         for (policy, advice) in planned.advice {
             folded.changes.extend(self.state.record_advice(&policy, &advice));
             let subject =
@@ -104,8 +113,19 @@ impl Cycle {
         self.handle_certifications(unfounded);
     }
 
+    /// Accepts the peers' endorsements of vetoed plans, because a release without the veto signs them in good faith.
+    fn expect_endorsements(&mut self, plans: &[Plan]) {
+        if matches!(self.purpose, Purpose::Storing) {
+            return;
+        }
+        for plan in plans {
+            let output = self.collector.start_collecting(&subject_of(plan), PLAN_TYPE, plan.to_bytes());
+            self.handle_certifications(output);
+        }
+    }
+
     /// Copies the state of all targets only if the cycle needs it, which most cycles of a large fleet do not.
-    fn run_planner(&self, closed: &MergedWindow, findings: &[Finding]) -> PlanningResult {
+    fn run_planner(&self, closed: &MergedWindow, findings: &[Finding]) -> Planned {
         let earlier = self.analyzer.remembered_findings().filter(|finding| finding.window != closed.window);
         let known: Vec<Finding> = findings.iter().chain(earlier).cloned().collect();
         let genesis = self.state.genesis();
@@ -118,13 +138,15 @@ impl Cycle {
             snapshot
         };
         let complete = LazyCell::new(|| snapshot(&|_| true));
+        let plan_from =
+            |snapshot: &_| plan_with_vetoes(VetoCheck::new(self, snapshot, &known), &|| &complete);
         // A second snapshot of most targets would cost more than it saves.
         if 2 * affected.len() > genesis.targets.len() {
-            return plan(&complete, &known);
+            return plan_from(&complete);
         }
         let partial = snapshot(&|index| affected.contains(&index));
-        let planned = plan_from_partial_snapshot(&partial, &|| &complete, &known);
-        debug_assert_eq!(planned, plan(&complete, &known));
+        let planned = plan_from(&partial);
+        debug_assert_eq!(planned, plan_from(&complete));
         planned
     }
 }

@@ -74,7 +74,7 @@ impl Cycle {
 }
 
 /// Returns a policy's target, unless the policy is in shadow mode for any reason (PLAN-12, PLAN-28).
-fn acting_target<'a>(policy: &'a Policy, genesis: &Genesis) -> Option<&'a TargetId> {
+pub(crate) fn acting_target<'a>(policy: &'a Policy, genesis: &Genesis) -> Option<&'a TargetId> {
     let action = policy.action.as_ref()?;
     let modes = [action.controls.mode, genesis.target(&action.target)?.mode];
     (modes == [PolicyMode::Act; 2] && check_witness_independence(policy, action, genesis).is_ok())

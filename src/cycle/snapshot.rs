@@ -124,6 +124,7 @@ impl Cycle {
         self.collector.set_documents_per_cycle(self.state.genesis().policies.len());
         self.collector.reset_to_cycle(self.state.cycle().number());
         self.newest_plans.clear();
+        self.vetoes.clear();
         self.drop_logged_submissions();
         Ok(())
     }

@@ -29,6 +29,7 @@ use crate::{
     holds,
     problems::InputActivity,
     text::{describe_change, describe_stop_details, escape_line, format_date},
+    vetoes,
 };
 use quorate_cycle::Cycle;
 use quorate_documents::{
@@ -256,8 +257,12 @@ impl<'a> ChainWalk<'a> {
         }
         self.shadow_obstacle(action).map_or(Ok(()), Err)?;
         self.pass(Link::Mode, "act");
+        self.mention_dropped_plan(&action.target);
         self.check_stops(action)?;
         self.leaving_obstacle(action).map_or(Ok(()), Err)?;
+        if let Some(veto) = self.evaluation.veto(self.index) {
+            return Err(vetoes::obstacle(veto));
+        }
         // A halt does not end by itself, so it comes before any cooldown. It allows rollbacks.
         if matches!(decision, PolicyDecision::Held { .. }) {
             self.halt(action).map_or(Ok(()), Err)?;
@@ -309,7 +314,10 @@ impl<'a> ChainWalk<'a> {
         };
         let detail = if let PolicyDecision::Advised { from, to, .. } = decision {
             let limits = target.map(|target| target.kind.limits());
-            format!("shadow; it would plan {}", describe_change(*from, *to, limits.as_ref()))
+            let veto = self.evaluation.veto(self.index);
+            let veto =
+                veto.map_or_else(String::new, |veto| format!(", which would be vetoed, because {veto}"));
+            format!("shadow; it would plan {}{veto}", describe_change(*from, *to, limits.as_ref()))
         } else if let PolicyDecision::Held { why } = decision {
             format!("shadow; it would not act now anyway: {why}")
         } else {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::worst_series::WorstSeries;
-use quorate_cycle::{Cycle, CycleResult};
+use quorate_cycle::{Cycle, CycleResult, Veto};
 use quorate_documents::{finding::Finding, genesis::Genesis, policy::Condition, reading::IndicatorReading};
 use quorate_knowledge::log::change::MergedWindow;
 use quorate_plan::{PolicyDecision, QuietReason};
@@ -23,6 +23,7 @@ pub(crate) struct Evaluation {
     /// The decisions other than "no symptom", each with the cycle that made it.
     decisions: BTreeMap<usize, (PolicyDecision, CycleNumber)>,
     findings: BTreeMap<usize, Finding>,
+    vetoes: BTreeMap<usize, Veto>,
     /// Why detectors cannot produce findings yet.
     unready: BTreeMap<usize, String>,
     /// The policies whose events a plan or a manual change has already responded to.
@@ -45,6 +46,9 @@ impl Evaluation {
             .findings
             .iter()
             .filter_map(|finding| Some((genesis.policy_index(finding.policy.as_deref()?)?, finding.clone())));
+        let vetoes = cycle
+            .vetoes_in(result.cycle)
+            .filter_map(|vetoed| Some((genesis.policy_index(&vetoed.author)?, vetoed.veto.clone())));
         let unready = cycle
             .unready_detectors()
             // The chain reports a bottleneck after the finding.
@@ -61,6 +65,7 @@ impl Evaluation {
                 .map(|(index, line)| (index, (line.decision.clone(), result.cycle)))
                 .collect(),
             findings: findings.collect(),
+            vetoes: vetoes.collect(),
             unready: unready.collect(),
             answered: if has_holds { cycle.state().answered_policies() } else { BTreeSet::new() },
         };
@@ -77,6 +82,7 @@ impl Evaluation {
             {
                 this.decisions.insert(index, decision);
                 this.findings.insert(index, finding);
+                this.vetoes.extend(before.vetoes.remove_entry(&index));
             }
         }
         this
@@ -110,6 +116,7 @@ impl Evaluation {
             extra_readings,
             decisions: moved(self.decisions, earlier),
             findings: moved(self.findings, earlier),
+            vetoes: moved(self.vetoes, earlier),
             unready: moved(self.unready, earlier),
             ..self
         }
@@ -124,6 +131,10 @@ impl Evaluation {
 
     pub(crate) fn finding(&self, policy: usize) -> Option<&Finding> {
         self.findings.get(&policy)
+    }
+
+    pub(crate) fn veto(&self, policy: usize) -> Option<&Veto> {
+        self.vetoes.get(&policy)
     }
 
     pub(crate) fn unready_reason(&self, policy: usize) -> Option<&str> {

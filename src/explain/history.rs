@@ -152,7 +152,7 @@ pub enum HistoryKind {
     Resume,
     /// Something other than a plan changed a target.
     ManualChange,
-    /// A target became unreadable or readable, or its plan or policy was put on hold.
+    /// A target became unreadable or readable, its plan or policy was put on hold, or a change was vetoed.
     Target,
     /// An operator made another request, such as signing a policy change or binding an agent's key.
     Request,

@@ -2,7 +2,7 @@
 //! ([`HistoryEntry`]), and what is wrong ([`problems`]).
 //!
 //! A [`DecisionRecorder`] observes the committed blocks and the results of control cycles. It is not part of
-//! the replicated state, and no decision depends on it. Invariant: its records depend only on the log, so
+//! the replicated state, and nothing that a replica signs depends on it. Invariant: its records depend only on the log, so
 //! honest replicas record the same, and a database that is refilled from the journal gets the same rows.
 
 mod chain;
@@ -14,6 +14,7 @@ pub mod problems;
 mod recorder;
 pub mod text;
 mod thresholds;
+mod vetoes;
 mod worst_series;
 
 pub use chain::LocalFacts;

@@ -15,7 +15,7 @@ use crate::{
     problems::{JobCounts, progress_limit},
     thresholds::PolicyThresholds,
 };
-use quorate_cycle::{Cycle, CycleResult, FoldedBlock};
+use quorate_cycle::{Cycle, CycleResult, FoldedBlock, RecentVetoes};
 use quorate_documents::{
     finding::{Certainty, Symptom},
     genesis::Genesis,
@@ -79,6 +79,7 @@ pub struct DecisionRecorder {
     has_recorded_thresholds: bool,
     /// The policies whose symptom has started and not ended.
     firing: BTreeSet<String>,
+    vetoes: RecentVetoes,
     /// The policies whose symptom has ended without samples, and until when that may turn out to be a loss.
     unobserved_ends: BTreeMap<String, UnixMillis>,
     /// The end of the newest window that closed with a quorum of reports.
@@ -102,6 +103,7 @@ impl DecisionRecorder {
             recorded: Vec::new(),
             has_recorded_thresholds: false,
             firing,
+            vetoes: RecentVetoes::default(),
             unobserved_ends: BTreeMap::new(),
         }
     }
@@ -178,6 +180,16 @@ impl DecisionRecorder {
         })
     }
 
+    /// Returns a policy's main reading in the newest window, if a quorum has reported that window.
+    #[must_use]
+    pub fn confirmed_reading(&self, policy: &str) -> Option<IndicatorReading> {
+        let window = &self.evaluation.as_ref()?.window;
+        if window.finality != Finality::Confirmed {
+            return None;
+        }
+        window.readings.get(self.genesis.policy_index(policy)?).copied()
+    }
+
     /// Describes the main reading of each policy that had a value in the newest window.
     #[must_use]
     pub fn current_readings(&self) -> BTreeMap<String, String> {
@@ -252,6 +264,7 @@ impl DecisionRecorder {
                 changed_target(change).and_then(|target| self.by_target.get(target)).into_iter().flatten(),
             );
         }
+        self.record_vetoes(cycle, results, &mut history);
         let mut record = BlockRecord { entries: history.entries, thresholds, ..BlockRecord::default() };
         // An unconfirmed window changes the reason of every policy, and the stored window already shows it.
         if self.evaluation.as_ref().is_some_and(|it| it.window.finality == Finality::Confirmed) {
@@ -265,6 +278,15 @@ impl DecisionRecorder {
                 touched.into_iter().filter_map(|index| self.reason_if_changed(cycle, index)).collect();
         }
         record
+    }
+
+    /// These entries come last in their block, so that the others have the same ordinals in every release.
+    fn record_vetoes(&mut self, cycle: &Cycle, results: &[&CycleResult], history: &mut HistoryBuilder<'_>) {
+        for vetoed in results.iter().flat_map(|result| cycle.vetoes_in(result.cycle)) {
+            if self.vetoes.insert(vetoed) {
+                history.add_veto(vetoed);
+            }
+        }
     }
 
     /// Evaluates a window that closed under `before`, for the members that are in force now.

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use quorate_cycle::VetoedChange;
 use quorate_documents::{
     finding::{Finding, Symptom},
     genesis::Genesis,
@@ -350,6 +351,14 @@ pub fn describe_stop_details(until: Option<UnixMillis>, reason: Option<&str>) ->
     until
         + &reason
             .map_or_else(String::new, |reason| format!(" (\"{}\")", escape_line(reason).replace('"', "'")))
+}
+
+/// Describes a vetoed change and the reason.
+#[must_use]
+pub fn describe_veto(vetoed: &VetoedChange, genesis: &Genesis) -> String {
+    let VetoedChange { target, from, to, veto, .. } = vetoed;
+    let limits = genesis.target(target).map(|target| target.kind.limits());
+    format!("{target}: {} is vetoed, because {veto}", describe_change(*from, *to, limits.as_ref()))
 }
 
 #[cfg(test)]

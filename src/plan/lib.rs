@@ -154,7 +154,9 @@ pub use bundle::{BundleError, EvidenceBundle, MAX_BUNDLE_BYTES};
 pub use calendars::calendar_hold;
 pub use check::{CheckContext, PlanViolation, check, check_with_context};
 pub use cooldown::MAX_CONSECUTIVE_FAILURES;
-pub use planner::{PlanningResult, plan, plan_from_partial_snapshot};
+pub use planner::{
+    PlanFilter, PlanSource, PlanningResult, plan, plan_from_partial_snapshot, plan_with_filter,
+};
 pub use report::{
     ChangeLimit, HoldReason, PlanningReport, PolicyDecision, PolicyReport, Precedence, QuietReason,
     ShadowReason,

@@ -77,6 +77,31 @@ pub fn plan_from_partial_snapshot<'a>(
     complete: &dyn Fn() -> &'a Snapshot<'a>,
     findings: &[Finding],
 ) -> PlanningResult {
+    plan_with_filter(snapshot, complete, findings, &mut |_, _| true)
+}
+
+/// The policy or the proposal from which a plan was derived.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub enum PlanSource<'a> {
+    Policy(&'a Policy),
+    Proposal(&'a Proposal),
+}
+
+/// Decides whether to keep a plan. It is called once for each plan, in order.
+#[doc(hidden)]
+pub type PlanFilter<'a> = dyn FnMut(PlanSource<'_>, &Plan) -> bool + 'a;
+
+/// Like [`plan_from_partial_snapshot`], but a plan that `keep` rejects claims no target and uses no limit. Its policy
+/// is reported as having only a finding. The bundle replays to the result only if nothing was rejected.
+#[doc(hidden)]
+#[must_use]
+pub fn plan_with_filter<'a>(
+    snapshot: &Snapshot<'_>,
+    complete: &dyn Fn() -> &'a Snapshot<'a>,
+    findings: &[Finding],
+    keep: &mut PlanFilter<'_>,
+) -> PlanningResult {
     let policies: LazyCell<BTreeMap<&str, &Policy>, _> = LazyCell::new(|| {
         snapshot.genesis.policies.iter().map(|policy| (policy.name.as_str(), policy)).collect()
     });
@@ -91,10 +116,13 @@ pub fn plan_from_partial_snapshot<'a>(
     // The closure shortens the lifetime to that of the findings.
     let complete = || -> &Snapshot<'_> { complete() };
     let mut cycle = CyclePlanner::new(snapshot, &complete, &findings);
-    let mut planned = PlanningResult { plans: cycle.plan_proposals(), ..PlanningResult::default() };
+    let mut planned = PlanningResult { plans: cycle.plan_proposals(keep), ..PlanningResult::default() };
     let mut decisions = vec![None; snapshot.genesis.policies.len()];
     for (index, policy) in cycle.policies_by_priority() {
         let decision = match cycle.decide(index, policy) {
+            Ok((PolicyOutput::Plan(plan), _)) if !keep(PlanSource::Policy(policy), &plan) => {
+                PolicyDecision::Found
+            }
             Ok((PolicyOutput::Plan(plan), decision)) => {
                 cycle.mark_target_as_planned(&plan.target, policy);
                 if let Some(quota) =

@@ -403,6 +403,9 @@ impl ControlTask {
             self.oversight.on_block_folded(&folded, state, since_close, now);
         }
         self.events.record_changes(changes, since_close);
+        for bundle in &folded.bundles {
+            self.feed.add_bundle(bundle);
+        }
         self.status_builder.apply_block(&folded, state);
         self.publish_status();
         self.published.publish_outcomes(changes, block);
@@ -424,9 +427,6 @@ impl ControlTask {
             .chain(self.driver.cycle().policies_with_symptom());
         self.metrics.record_findings(self.driver.cycle().state().genesis().reporting_policies(), found);
         self.status_builder.update_blocked_policies(&decided.report, self.driver.cycle());
-        if let Some(bundle) = &decided.bundle {
-            self.feed.add_bundle(bundle);
-        }
         self.events.emit_plans_derived(decided);
     }
 

@@ -275,6 +275,23 @@ for number, line in enumerate(sys.stdin, 1):
 }
 
 #[test]
+fn a_gauge_that_is_exported_less_often_than_the_cooldown_causes_one_plan_for_each_sample() {
+    let plant = r#"python3 -c '
+import json, sys
+for number, line in enumerate(sys.stdin, 1):
+    sample = {"source": "tank", "name": "tank.level", "kind": "gauge", "value": 500, "attributes": {"tank": "north"}}
+    samples = [sample] * (number % 60 == 0)
+    print(json.dumps({"v": 1, "now_ms": json.loads(line)["now_ms"], "samples": samples, "done": number == 170}), flush=True)
+'"#;
+    let lines = stdout_json_lines(&backtest(DRAIN_POLICY, plant, &[]));
+    let events =
+        Vec::from_iter(lines.iter().filter(|line| line["event"] == "plan" || line["event"] == "veto"));
+    assert_eq!(Vec::from_iter(events.iter().map(|line| &line["event"])), ["plan", "veto", "plan"]);
+    let reason = events[1]["text"].as_str().expect("a veto has a reason");
+    assert!(reason.contains("the gauge has no sample since the target changed"), "{reason}");
+}
+
+#[test]
 fn a_simulation_that_ignores_its_input_is_killed_with_its_child_processes() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let number = directory.path().join("number");

@@ -77,6 +77,11 @@ impl Scaler {
         self.state.newest?.unlimited.and(self.state.learner.judge.bottleneck)
     }
 
+    pub(crate) fn waiting_since(&self, window: Millis) -> Option<UnixMillis> {
+        let since = self.model.checks()?.progress.waiting_since()?;
+        Some(UnixMillis::ZERO.plus(ModelTime::new(window).millis(since)))
+    }
+
     pub(crate) fn learned(&self, window: Millis) -> LearnedScaling {
         let (time, learner) = (ModelTime::new(window), &self.state.learner);
         let assumed = self.model.assumed(time);

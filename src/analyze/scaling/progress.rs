@@ -123,6 +123,12 @@ impl Progress {
         self.backlog_age > self.periods[0].seconds && waiting >= self.periods[0].finished
     }
 
+    /// Returns since when jobs have been waiting without a break, if they are.
+    pub(super) fn waiting_since(&self) -> Option<f64> {
+        let (counted_at, _) = self.counted?;
+        (self.backlog_age > 0.0).then_some(counted_at - self.backlog_age)
+    }
+
     pub(super) fn is_stalled(&self) -> bool {
         self.overdue >= OVERDUE_JOBS
     }

@@ -40,8 +40,7 @@ pub fn measure_export_intervals<E: From<SettingsError>>(
         let rule = format!("quorate, metrics every {seconds} s");
         on_progress(&rule);
         let mut plant = fresh.clone().with_export_interval(Millis::from_secs(seconds));
-        let finished =
-            quorate_backtest::run_from(start, genesis, settings, &mut plant, &mut |_| {}, &mut |_| {})?;
+        let finished = quorate_backtest::run_from(start, genesis, settings, &mut plant, &mut |_| {})?;
         on_row(ComparisonRow::from_run(rule, &plant, &finished))?;
     }
     Ok(())

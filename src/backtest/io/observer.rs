@@ -7,13 +7,16 @@ use std::{
     fmt,
 };
 
-use quorate_backtest::protocol::{PlantAnswer, PlantSampleKind};
+use quorate_backtest::{
+    VetoedChange,
+    protocol::{PlantAnswer, PlantSampleKind},
+};
 use quorate_documents::{
     finding::{Finding, Symptom},
     genesis::Genesis,
     policy::{ActionKind, Policy, Statistic},
 };
-use quorate_explain::text::describe_symptom;
+use quorate_explain::text::{describe_symptom, describe_veto};
 use quorate_plan::{HoldReason, PolicyDecision, PolicyReport};
 use quorate_runtime::config_file::suggestion_suffix;
 use quorate_types::{Millis, Quantity, UnixMillis, format_duration};
@@ -37,6 +40,22 @@ impl fmt::Display for BottleneckLine {
     }
 }
 
+/// The start of a veto.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "veto")]
+pub struct VetoLine {
+    after_ms: u64,
+    policy: String,
+    text: String,
+}
+
+impl fmt::Display for VetoLine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { after_ms, policy, text } = self;
+        write!(f, "{:>8}.{:03} s  {text} (by {policy})", after_ms / 1000, after_ms % 1000)
+    }
+}
+
 /// A policy that made no plan.
 #[derive(Debug, Serialize)]
 pub struct IdlePolicy {
@@ -57,6 +76,8 @@ pub struct RunObserver {
     /// Each policy's last action or attempt, which is more informative than a later quiet decision.
     decisions: BTreeMap<String, PolicyDecision>,
     planned: BTreeSet<String>,
+    /// The reason of each policy's last veto.
+    vetoes: BTreeMap<String, String>,
     /// The policies whose pool has a bottleneck now.
     limited: BTreeSet<String>,
     /// The time of each metric's last sample, and its longest pause before that.
@@ -104,6 +125,16 @@ impl RunObserver {
         })
     }
 
+    /// Records the start of a veto, and returns its line.
+    pub fn record_veto(&mut self, after: Millis, vetoed: &VetoedChange, genesis: &Genesis) -> VetoLine {
+        self.vetoes.insert(vetoed.author.clone(), vetoed.veto.to_string());
+        VetoLine {
+            after_ms: after.as_millis(),
+            policy: vetoed.author.clone(),
+            text: describe_veto(vetoed, genesis),
+        }
+    }
+
     /// Records which metrics the plant sent in one step.
     pub fn record_answer(&mut self, answer: &PlantAnswer) {
         self.now = answer.now_ms;
@@ -122,8 +153,14 @@ impl RunObserver {
 
     /// Returns the policies that have made no plan so far.
     pub fn idle_policies(&self) -> Vec<IdlePolicy> {
+        let describe = |policy: &String, last: &PolicyDecision| match self.vetoes.get(policy) {
+            // The planner reports only the finding of a vetoed policy.
+            Some(veto) if *last == PolicyDecision::Found => format!("vetoed: {veto}"),
+            Some(_) | None => last.to_string(),
+        };
         let idle = self.decisions.iter().filter(|(policy, _)| !self.planned.contains(*policy));
-        idle.map(|(policy, last)| IdlePolicy { policy: policy.clone(), why: last.to_string() }).collect()
+        idle.map(|(policy, last)| IdlePolicy { policy: policy.clone(), why: describe(policy, last) })
+            .collect()
     }
 
     /// Returns a warning for each series that a pool is sized by and that is missing, of the wrong kind, or a gauge

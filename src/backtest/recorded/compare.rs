@@ -29,6 +29,7 @@ pub fn compare(file: Vec<ReplayEvent>, baseline: Vec<ReplayEvent>) -> Vec<(Side,
         ReplayEventKind::Cleared => (0, event.policy.clone()),
         ReplayEventKind::Fired => (1, event.policy.clone()),
         ReplayEventKind::Plan { target, .. } => (2, target.to_string()),
+        ReplayEventKind::Vetoed => (3, event.policy.clone()),
     };
     let mut unmatched: BTreeMap<_, VecDeque<ReplayEvent>> = BTreeMap::new();
     baseline.into_iter().for_each(|event| unmatched.entry(subject(&event)).or_default().push_back(event));

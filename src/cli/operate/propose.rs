@@ -169,6 +169,8 @@ async fn follow(
     loop {
         let code = match status.proposal.state {
             ProposalState::Waiting if wait => None,
+            // Another agent may still apply its plan.
+            ProposalState::Refused { .. } if status.delay.is_some() => None,
             ProposalState::Approved | ProposalState::Planned => None,
             ProposalState::Waiting | ProposalState::Shadow => Some(ExitCode::Degraded),
             ProposalState::Refused { .. } => Some(ExitCode::Refused),
@@ -197,11 +199,13 @@ async fn follow(
         if status.proposal.state == ProposalState::Waiting {
             return Ok(ExitCode::Degraded);
         }
-        return Err(Failure::operation_error(anyhow!("the proposal is still in progress after --timeout"))
-            .with_hint(format!(
-                "follow it with `quorate proposal list --target {}`; do not propose it again",
-                proposal.0
-            )));
+        return Err(Failure::operation_error(anyhow!(
+            "the proposal is still in progress after --timeout{delay}"
+        ))
+        .with_hint(format!(
+            "follow it with `quorate proposal list --target {}`; do not propose it again",
+            proposal.0
+        )));
     }
 }
 

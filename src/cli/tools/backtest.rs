@@ -23,7 +23,7 @@ use crate::{
     output::{CliOutput, print_error, terminal_width},
 };
 use quorate_backtest::{
-    BacktestEndReason, BacktestEvent, BacktestResult, BacktestSettings, SettingsError,
+    BacktestDetail, BacktestEndReason, BacktestEvent, BacktestResult, BacktestSettings, SettingsError,
     arrivals::{self, JobDurationModel, WorkloadJob},
     baseline::BaselineScenario,
     protocol::{CostAndViolations, OrderedTargetState, PlantAnswer},
@@ -232,19 +232,24 @@ fn run_and_print(
     }
     let mut reported = Ok(());
     let mut observer = RunObserver::default();
-    let mut watch = |event: BacktestEvent<'_>| match event {
+    let mut charts = arguments.report.as_ref().map(|path| (path, BacktestCharts::new(genesis)));
+    let mut watch = |detail: BacktestDetail<'_>| match detail {
         _ if reported.is_err() => {}
-        BacktestEvent::Logged(after, plan) => reported = output.event(&PlanLine::from_plan(after, plan)),
-        BacktestEvent::Decided(after, decided) => {
+        BacktestDetail::Event(BacktestEvent::Logged(after, plan)) => {
+            reported = output.event(&PlanLine::from_plan(after, plan));
+        }
+        BacktestDetail::Event(BacktestEvent::Decided(after, decided)) => {
             observer.record_decisions(&decided.report.policies);
             let record = |finding| observer.record_finding(after, finding, genesis);
             reported = decided.findings.iter().filter_map(record).try_for_each(|line| output.event(&line));
         }
-        BacktestEvent::Answered(_, answer) => observer.record_answer(answer),
+        BacktestDetail::Event(BacktestEvent::Answered(_, answer)) => observer.record_answer(answer),
+        BacktestDetail::Vetoed(after, vetoed) => {
+            reported = output.event(&observer.record_veto(after, vetoed, genesis));
+        }
+        BacktestDetail::Changed(change) => charts.iter_mut().for_each(|(_, charts)| charts.record(change)),
     };
-    let mut charts = arguments.report.as_ref().map(|path| (path, BacktestCharts::new(genesis)));
-    let mut on_change = |change: &_| charts.iter_mut().for_each(|(_, charts)| charts.record(change));
-    let finished = run_from(start, genesis, settings, plant, &mut watch, &mut on_change)?;
+    let finished = run_from(start, genesis, settings, plant, &mut watch)?;
     reported?;
     let end = BacktestEndRecord::new(start, &finished, &observer, genesis);
     let written = charts.map(|(path, charts)| {

@@ -48,6 +48,13 @@ impl ChainWalk<'_> {
         plans.any(|plan| plan.applied && plan.at > since) && self.unapplied_plans() == 0
     }
 
+    /// Adds why the agent has recently dropped a plan for the target, if it has.
+    pub(super) fn mention_dropped_plan(&mut self, target: &TargetId) {
+        if let Some(error) = self.engine_error(target).filter(EngineError::is_dropped_plan) {
+            self.pass(Link::Agent, format!("the agent received plan {}, and {}", error.seq, error.text));
+        }
+    }
+
     fn engine_error(&self, target: &TargetId) -> Option<EngineError> {
         self.local.engine_error?(target)
     }
@@ -62,7 +69,16 @@ impl ChainWalk<'_> {
         let stop =
             if is_suspended { format!("`quorate stop --target {target}` and ") } else { String::new() };
         let obstacle = match self.engine_error(target).filter(|error| error.seq.number() > 0) {
-            Some(error) if failed > 0 => {
+            // A single plan may have met a recovery that the replicas had not read yet.
+            Some(error) if error.is_dropped_plan() && failed > 1 => blocked(
+                "plans_dropped",
+                "the agent keeps dropping its plans".to_owned(),
+                error.text,
+            )
+            .next(
+                "act on the agent's reason: ask the person who paused it, or compare the engine with `quorate why`",
+            ),
+            Some(error) if !error.is_dropped_plan() && failed > 0 => {
                 blocked("engine_refuses", format!("the engine refuses to change {target}"), error.text).next(
                     format!(
                         "fix that error, then end the backoff with {stop}`quorate resume --target {target}`"

@@ -12,13 +12,16 @@ use crate::{
     holds,
     problems::{ProblemKey, ProblemKind, Subject},
     text::describe_symptom,
+    vetoes,
 };
+use quorate_cycle::Veto;
 use quorate_documents::{
     finding::{Certainty, Finding, Interval, Symptom},
     governance::{CalendarBound, SizeBounds},
     plan::DesiredState,
     policy::{
-        ActionKind, Condition, PolicyAction, SuccessCriterion, TargetKind, ThresholdSide, split_instance_name,
+        ActionKind, Condition, PolicyAction, PolicyMode, SuccessCriterion, TargetKind, ThresholdSide,
+        split_instance_name,
     },
     reading::IndicatorReading,
 };
@@ -467,6 +470,8 @@ impl ChainWalk<'_> {
         };
         if let Some(obstacle) = self.standing_hold(action).or_else(|| self.pending_approval()) {
             judged(Verdict::Held, obstacle)
+        } else if let Some(veto) = self.evaluation.veto(self.index) {
+            judged(self.verdict_on_veto(action, veto), vetoes::obstacle(veto))
         } else if let Some((Verdict::Held, why)) = hold {
             let is_unseen = matches!(why, HoldReason::Proposal { .. }) && self.is_held_unattended(action);
             let verdict = if is_unseen { Verdict::Unanswered } else { Verdict::Held };
@@ -485,6 +490,34 @@ impl ChainWalk<'_> {
         } else {
             Judgement::new(Verdict::InProgress, None)
         }
+    }
+
+    fn verdict_on_veto(&self, action: &PolicyAction, veto: &Veto) -> Verdict {
+        match veto {
+            Veto::StaleSample { .. } => Verdict::InProgress,
+            // The policy that made the pause pages already.
+            Veto::PagedPause { paused_by } if self.is_acting(paused_by) => Verdict::Held,
+            // The cap itself pages, once for all of a template's targets.
+            Veto::PauseCap { .. } if self.pause_cap().is_some() => Verdict::Held,
+            Veto::ScheduledPause { .. } => Verdict::Held,
+            // People set the pace of approvals.
+            Veto::TooManyChanging { .. }
+                if action.controls.approvals.needed > 0 || self.releases_idle_capacity(action) =>
+            {
+                Verdict::Held
+            }
+            Veto::TooManyChanging { .. }
+            | Veto::ResumedByPerson { .. }
+            | Veto::MissingCompletions
+            | Veto::PauseCap { .. }
+            | Veto::PagedPause { .. }
+            | Veto::PauseFromBeforeRestore => Verdict::Unanswered,
+        }
+    }
+
+    fn is_acting(&self, policy: &str) -> bool {
+        let action = self.cycle.state().genesis().policy(policy).and_then(|policy| policy.action.as_ref());
+        action.is_some_and(|action| action.controls.mode == PolicyMode::Act)
     }
 
     /// Returns whether a plan is from the newest control cycle or the one before it.

@@ -24,8 +24,11 @@ impl ChainWalk<'_> {
         let engine = self.engine();
         // Other advice is about tuning the policy, which can wait for the morning.
         let is_stuck = judgement.is_some_and(|judgement| judgement.verdict == Verdict::Unanswered);
-        let repair =
-            obstacle.filter(|obstacle| is_stuck && matches!(obstacle.step.link, Link::Agent | Link::Target));
+        let repair = obstacle.filter(|obstacle| {
+            is_stuck
+                && (matches!(obstacle.step.link, Link::Agent | Link::Target)
+                    || obstacle.reason.starts_with("veto_"))
+        });
         let next = match repair.and_then(|obstacle| obstacle.next.as_deref()) {
             _ if self.has_paused_its_target() => format!("Fix the cause, then resume it in {engine}"),
             _ if self.is_pausing(judgement) => {
@@ -131,6 +134,9 @@ impl ChainWalk<'_> {
             words(split_instance_name(&self.policy.name).map_or(&self.policy.name, |(template, _)| template));
         let metric = metric_name(&self.policy.indicator);
         let fact = match self.policy.condition {
+            _ if self.policy.calendar_condition().is_some() => {
+                return " does not follow its calendar".to_owned();
+            }
             Condition::Failing(_) => return " keeps failing".to_owned(),
             Condition::Capacity(_) | Condition::Goal(_) | Condition::Brake { .. } => {
                 return " cannot keep up with its work".to_owned();
@@ -153,6 +159,9 @@ impl ChainWalk<'_> {
     fn what_was_seen(&self) -> String {
         let at = format_time(self.window_end());
         let indicator = &self.policy.indicator;
+        if let Some(schedule) = self.policy.calendar_condition() {
+            return format!("At {at}, the calendar {} called for a change.", schedule.calendar);
+        }
         match (&self.policy.condition, self.reading().value(), self.symptom()) {
             (Condition::Threshold { enter, leave, .. }, Some(value), _) => {
                 let unit = self.unit();

@@ -7,6 +7,7 @@ use crate::{
     evaluation::Evaluation,
     text::{describe_change, describe_selector, describe_symptom, format_count, format_date},
 };
+use quorate_cycle::VetoedChange;
 use quorate_documents::{
     certified::Certified,
     finding::{Finding, Symptom},
@@ -128,6 +129,19 @@ impl HistoryBuilder<'_> {
         let what = format!("would have planned for {target}: {}", self.describe_change(target, from, to));
         self.add_for_policy(HistoryKind::ShadowPlan, policy, &what).why =
             finding.map(|it| describe_cause(policy, it));
+    }
+
+    pub(crate) fn add_veto(&mut self, vetoed: &VetoedChange) {
+        let VetoedChange { author, target, from, to, veto, is_advice, .. } = vetoed;
+        let verb = if *is_advice { "would have been" } else { "was" };
+        let what = format!("{verb} vetoed for {target}: {}", self.describe_change(target, *from, *to));
+        let entry = self.add(HistoryKind::Target, author, &what);
+        entry.targets.push(target.to_string());
+        if !Proposal::is_label(author) {
+            entry.policies.push(author.clone());
+        }
+        entry.outcome = Some("vetoed".to_owned());
+        entry.why = Some(veto.to_string());
     }
 
     /// Adds the entry for a change that needs no other context than the newest evaluation.
@@ -463,7 +477,7 @@ fn describe_cause(policy: &Policy, finding: &Finding) -> String {
 const fn describe_refusal(refusal: Refusal) -> &'static str {
     match refusal {
         Refusal::Expired => "the plan had expired",
-        Refusal::Precondition => "the target was not in the state that the plan assumes",
+        Refusal::Precondition => "the target or its symptom was not as the plan assumes",
         Refusal::TargetFailed => "the target could not be read or changed; the agent's log has the error",
         Refusal::Limits => "the plan violates the target's limits",
         Refusal::Contradiction => "the quorum signed two different documents with the same number",

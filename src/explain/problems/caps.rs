@@ -6,13 +6,16 @@
 use std::collections::BTreeMap;
 
 use super::{Fault, ProblemKind, Subject, tracker::Tracker};
+use quorate_cycle::{Cycle, Veto};
 use quorate_documents::{pattern::split_halt_name, policy::split_instance_name};
 use quorate_knowledge::fold::ReplicatedState;
 use quorate_types::TargetId;
 
 /// Makes the cap the cause of the symptoms that page, and returns the faults of the caps.
-pub(super) fn join_capped_pages(tracker: &mut Tracker, state: &ReplicatedState) -> Vec<Fault> {
-    let caps = reached_caps(state, tracker.paging_symptoms().map(|fault| fault.problem.subject.name()));
+pub(super) fn join_capped_pages(tracker: &mut Tracker, cycle: &Cycle) -> Vec<Fault> {
+    let mut caps = BTreeMap::from_iter(shared_caps(cycle));
+    let paging = tracker.paging_symptoms().map(|fault| fault.problem.subject.name());
+    caps.extend(reached_caps(cycle.state(), paging));
     let mut causes = BTreeMap::new();
     for fault in tracker.paging_symptoms() {
         let Some((template, _)) = split_instance_name(fault.problem.subject.name()) else { continue };
@@ -25,6 +28,17 @@ pub(super) fn join_capped_pages(tracker: &mut Tracker, state: &ReplicatedState) 
     causes.extend(caps);
     let fault = |(template, cause)| Fault::new(ProblemKind::PauseCap, Subject::Policy(template), cause);
     causes.into_iter().map(fault).collect()
+}
+
+/// Iterates over the templates that other authors' pauses hold back, with the cause.
+fn shared_caps(cycle: &Cycle) -> impl Iterator<Item = (String, String)> {
+    let vetoes = cycle.vetoes_in(cycle.state().cycle());
+    let capped = vetoes.filter(|vetoed| !vetoed.is_advice && matches!(vetoed.veto, Veto::PauseCap { .. }));
+    capped.filter_map(|vetoed| {
+        let policy = cycle.state().genesis().policy(&vetoed.author)?;
+        let (template, _) = split_instance_name(&policy.name)?;
+        Some((template.to_owned(), format!("{}, so look for a common cause", vetoed.veto)))
+    })
 }
 
 /// Returns the templates that are at their cap, with the cause. Targets that page count too, because their pauses are

@@ -4,7 +4,7 @@
 
 use super::{
     Fault, InputActivity, Moment, ProblemKind, Subject, limits::stranded_targets, patterns::pattern_faults,
-    progress_limit, proposals::overdue_rollbacks, watch::time_between,
+    progress_limit, watch::time_between,
 };
 use crate::text::format_date;
 use quorate_documents::pattern::split_halt_name;
@@ -92,9 +92,5 @@ pub(super) fn state_faults(state: &ReplicatedState) -> impl Iterator<Item = Faul
         Fault::new(ProblemKind::UntrackedPause, Subject::Target(target.id.to_string()), cause)
             .about_a_pause(true)
     });
-    halts
-        .chain(untracked)
-        .chain(pattern_faults(state))
-        .chain(overdue_rollbacks(state))
-        .chain(stranded_targets(state))
+    halts.chain(untracked).chain(pattern_faults(state)).chain(stranded_targets(state))
 }

@@ -1,20 +1,31 @@
 //! The faults of proposals whose change has outlasted its time.
 
+use std::collections::BTreeMap;
+
 use super::{Fault, ProblemKind, Subject, progress_limit};
+use quorate_cycle::veto_of_rollback;
 use quorate_knowledge::{
     fold::ReplicatedState,
-    proposal::{NEVER_DUE, ProposalState},
+    proposal::{NEVER_DUE, Proposal, ProposalState},
 };
 
-/// Iterates over the overdue rollbacks. No other problem would page for them.
-pub(super) fn overdue_rollbacks(state: &ReplicatedState) -> impl Iterator<Item = Fault> {
-    let overdue = state.proposals().iter().filter(|proposal| state.has_outlasted_its_hold(proposal));
+/// Iterates over the overdue rollbacks. No other problem would page for them. `dropped` has the agents' reasons, by target.
+pub(super) fn overdue_rollbacks(
+    state: &ReplicatedState,
+    dropped: &BTreeMap<String, String>,
+) -> impl Iterator<Item = Fault> {
+    let overdue = state.proposals().iter().filter(|proposal| {
+        state.has_outlasted_its_hold(proposal)
+            && (is_left_to_a_person(proposal) || veto_of_rollback(state, proposal).is_none())
+    });
     overdue.filter_map(|proposal| {
         let target = &proposal.change.target;
         let controls = state.operator_state().target(state.genesis().target_index(target)?)?;
         let label = proposal.label();
-        let cause = if matches!(proposal.state, ProposalState::Restoring { due_ms: Some(NEVER_DUE), .. }) {
+        let cause = if is_left_to_a_person(proposal) {
             format!("{label} may have been undone before a recovery, so this pause may be a person's; resume it in the engine if it is not")
+        } else if let Some(reason) = dropped.get(target.as_str()) {
+            format!("the agent was to end {label}, but {reason}; ask them before you resume it")
         } else if let Some(obstacle) = state.restore_obstacle(proposal) {
             format!("{label} cannot be rolled back yet: {obstacle}; change that setting, or change the target in the engine")
         } else if matches!(proposal.state, ProposalState::Restoring { .. }) {
@@ -26,4 +37,8 @@ pub(super) fn overdue_rollbacks(state: &ReplicatedState) -> impl Iterator<Item =
         fault.shown_after = progress_limit(&state.genesis().parameters);
         (!controls.is_stopped()).then_some(fault)
     })
+}
+
+const fn is_left_to_a_person(proposal: &Proposal) -> bool {
+    matches!(proposal.state, ProposalState::Restoring { due_ms: Some(NEVER_DUE), .. })
 }

@@ -16,6 +16,7 @@ use super::{
     loop_faults::{Progress, state_faults},
     patterns::{MissingTargets, excuse_leaving_members, find_missing_targets, missing_target_faults},
     policies::Review,
+    proposals::overdue_rollbacks,
     restarts::Starts,
     tracker::{Observation, Tracker},
 };
@@ -24,11 +25,12 @@ use crate::{
     chain::{Evidence, PolicyReview, Verdict},
 };
 use quorate_cycle::Cycle;
+use quorate_documents::engine_errors::EngineError;
 use quorate_documents::genesis::Parameters;
 use quorate_knowledge::{fold::ReplicatedState, log::change::FoldChange, windows::snapshot::Finality};
 use quorate_monitor::{Catalog, UnselectedSeries};
 use quorate_paging::{Ending, Health, Incident, Input};
-use quorate_types::{Millis, SourceId, UnixMillis};
+use quorate_types::{Millis, SourceId, TargetId, UnixMillis};
 
 /// The kinds that a review of the policies judges. Their faults stay listed between two reviews.
 pub(super) const POLICY_KINDS: [ProblemKind; 3] =
@@ -90,6 +92,8 @@ pub struct ProblemWatch {
     inputs: InputActivity,
     missing_targets: MissingTargets,
     bursts: PossibleBursts,
+    /// Why an agent has recently dropped a plan, by target.
+    dropped_plans: BTreeMap<String, String>,
     /// The faults from the last review of the policies that do not page.
     notes: BTreeMap<ProblemKey, Fault>,
 }
@@ -109,6 +113,7 @@ impl ProblemWatch {
             progress: Progress::new(now),
             missing_targets: MissingTargets::new(),
             bursts: PossibleBursts::default(),
+            dropped_plans: BTreeMap::new(),
             notes: BTreeMap::new(),
         };
         // A process that keeps restarting may never get to its first assessment.
@@ -212,7 +217,7 @@ impl ProblemWatch {
         self.inputs.record_repeated_gaps(with_gaps);
         self.memory.readings.retain(|name, _| genesis.policy(name).is_some());
         self.memory.ended.retain(|name| genesis.policy(name).is_some());
-        let caps = join_capped_pages(&mut self.memory.faults, cycle.state());
+        let caps = join_capped_pages(&mut self.memory.faults, cycle);
         self.notes.extend(caps.into_iter().map(|fault| (fault.problem.key(), fault)));
     }
 
@@ -221,11 +226,19 @@ impl ProblemWatch {
         self.missing_targets = find_missing_targets(unselected, state, now.wall);
     }
 
+    /// Takes the agents' recent errors.
+    pub fn record_engine_errors(&mut self, errors: &BTreeMap<TargetId, EngineError>) {
+        let dropped = errors.iter().filter(|(_, error)| error.is_dropped_plan());
+        self.dropped_plans =
+            dropped.map(|(target, error)| (target.to_string(), error.text.clone())).collect();
+    }
+
     /// Lists the problems. `faults` are those that the replica's components show at this moment.
     pub fn assess(&mut self, faults: Vec<Fault>, state: &ReplicatedState, now: Moment) -> Vec<Problem> {
         let mut faults = self.progress.add_faults(faults, &self.inputs, state, now);
         faults.extend(self.restart_fault(now));
         faults.extend(state_faults(state).chain(missing_target_faults(&self.missing_targets)));
+        faults.extend(overdue_rollbacks(state, &self.dropped_plans));
         faults.extend(self.notes.values().cloned());
         let paging = self.memory.faults.entries.values().filter(|entry| entry.health.is_paging());
         faults.extend(

@@ -161,8 +161,8 @@ const fn words(kind: Kind) -> Words {
         ),
         Kind::NotRestored => (
             "still has a temporary change that should have ended",
-            "quorate made that change, and has not been able to undo it.",
-            Some("Undo it yourself. `quorate why NAME` shows the change"),
+            "quorate made that change, and has not undone it.",
+            Some("Undo it yourself, unless someone wants it to stay. `quorate why NAME` shows the change"),
         ),
         Kind::UntrackedPause => (
             "is paused, perhaps by quorate",

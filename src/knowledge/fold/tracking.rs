@@ -68,6 +68,13 @@ pub struct TargetView {
 }
 
 impl TargetView {
+    /// Returns the time of the receipt or observation that the stored state is from, by the agent's clock.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn observed_at(&self) -> UnixMillis {
+        self.as_of
+    }
+
     /// Returns whether an observation would change the stored state (FOLD-S2).
     #[must_use]
     pub fn would_change_state(&self, kind: &TargetKind, observation: &TargetObservation) -> bool {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::CyclePlanner;
+use super::{CyclePlanner, PlanFilter, PlanSource};
 use quorate_documents::{
     finding::Certainty,
     plan::{
@@ -17,7 +17,7 @@ const PLAN_LIFETIME: Millis = Millis::from_secs(15 * 60);
 
 impl CyclePlanner<'_> {
     /// Returns the plans for the proposals that are due, oldest first, and reserves their targets.
-    pub(super) fn plan_proposals(&mut self) -> Vec<Plan> {
+    pub(super) fn plan_proposals(&mut self, keep: &mut PlanFilter<'_>) -> Vec<Plan> {
         let (snapshot, mut plans) = (self.snapshot, Vec::new());
         let due = &snapshot.restraints.proposals.due;
         let failed = snapshot
@@ -31,7 +31,10 @@ impl CyclePlanner<'_> {
             let target = &proposal.change.target;
             let is_free = !rolling_back.contains(target) && !self.proposed_targets.contains_key(target);
             let Some(index) = snapshot.genesis.target_index(target).filter(|_| is_free) else { continue };
-            if let Some(plan) = self.plan_proposal(proposal, index).filter(|plan| self.check(plan).is_ok()) {
+            if let Some(plan) = self.plan_proposal(proposal, index)
+                && self.check(&plan).is_ok()
+                && keep(PlanSource::Proposal(proposal), &plan)
+            {
                 self.changing.set_changing(snapshot.genesis, index, true);
                 self.proposed_targets.insert(target, proposal);
                 plans.push(plan);

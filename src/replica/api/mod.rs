@@ -24,6 +24,7 @@ mod patterns;
 mod pending;
 mod plans;
 mod policies;
+mod premise;
 mod proposals;
 mod receipts;
 mod rejections;
@@ -126,6 +127,7 @@ pub fn router(api: AgentApi) -> Router {
     Router::new()
         .merge(heads::router())
         .merge(plans::router())
+        .merge(premise::router())
         .merge(bundles::router())
         .merge(advice::router())
         .merge(roots::router())

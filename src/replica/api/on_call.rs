@@ -9,9 +9,9 @@ use super::ApiError;
 use crate::observability::recent_history::RecentHistory;
 use quorate_api::status::StatusSnapshot;
 use quorate_config::ReplicaConfig;
-use quorate_explain::Explanation;
+use quorate_cycle::Cycle;
+use quorate_explain::{DecisionRecorder, Explanation};
 use quorate_ingest::lineage::SharedLineageState;
-use quorate_knowledge::fold::ReplicatedState;
 use quorate_runtime::causes::error_chain;
 use quorate_store::{ArchiveReader, ConnectError};
 use quorate_types::Height;
@@ -25,11 +25,11 @@ const MAX_QUEUED_READS: usize = 2;
 pub(crate) enum Question {
     /// Explain these policies.
     Why { policies: Vec<String>, answer: oneshot::Sender<Vec<Explanation>> },
-    /// Describe the main reading of each policy.
-    Readings(oneshot::Sender<BTreeMap<String, String>>),
-    /// Run a short function on the state.
-    Read(Box<dyn FnOnce(&ReplicatedState) + Send>),
+    /// Run a short function on the control cycle.
+    Read(Box<ReadCycle>),
 }
+
+type ReadCycle = dyn FnOnce(&Cycle, &DecisionRecorder) + Send;
 
 /// The data behind these routes.
 #[derive(Clone, Debug)]
@@ -66,24 +66,23 @@ impl OnCallSources {
         )
     }
 
-    /// Returns what `read` finds in the replicated state. Callers wait in order, so none can starve another.
-    pub(super) async fn read_state<T: Send + 'static>(
+    /// Returns what `read` finds in the control cycle. Callers wait in order, so none can starve another.
+    pub(super) async fn read_cycle<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&ReplicatedState) -> T + Send + 'static,
+        read: impl FnOnce(&Cycle, &DecisionRecorder) -> T + Send + 'static,
     ) -> Result<T, ApiError> {
         let (answer, answered) = oneshot::channel();
         let permit = Arc::clone(&self.read_permits).acquire_owned().await.map_err(|_| ApiError::Stopping)?;
-        let question = Question::Read(Box::new(move |state| drop((answer.send(read(state)), permit))));
+        let question = Question::Read(Box::new(move |cycle, recorder| {
+            drop((answer.send(read(cycle, recorder)), permit));
+        }));
         self.questions.send(question).await.map_err(|_| ApiError::Stopping)?;
         answered.await.map_err(|_| ApiError::Stopping)
     }
 
     /// Returns the main reading of each policy as text.
     pub(super) async fn current_readings(&self) -> Result<BTreeMap<String, String>, ApiError> {
-        let (answer, answered) = oneshot::channel();
-        let _permit = self.read_permits.acquire().await.map_err(|_| ApiError::Stopping)?;
-        self.questions.send(Question::Readings(answer)).await.map_err(|_| ApiError::Stopping)?;
-        answered.await.map_err(|_| ApiError::Stopping)
+        self.read_cycle(|_, recorder| recorder.current_readings()).await
     }
 
     /// Returns the database, or an error stating that `purpose` needs one.

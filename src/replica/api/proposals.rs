@@ -16,11 +16,12 @@ use quorate_api::{
     proposals::{ProposalCheck, ProposalStatus, ProposalsPage, ProposerStatus, TargetOverview},
     routes,
 };
-use quorate_documents::{plan::DesiredState, policy::PolicyMode};
-use quorate_explain::text::describe_stop_details;
+use quorate_cycle::Cycle;
+use quorate_documents::{head::Mode, plan::DesiredState, policy::PolicyMode};
+use quorate_explain::text::{describe_stop_details, format_date};
 use quorate_knowledge::{
     fold::ReplicatedState,
-    proposal::{ProposalRefusal, ProposalState, ProposedChange},
+    proposal::{Proposal, ProposalRefusal, ProposalState, ProposedChange},
 };
 use quorate_types::{Digest, KeyId, Millis, TargetId};
 
@@ -60,16 +61,22 @@ async fn get_proposals(
     query: Result<Query<ProposalsQuery>, QueryRejection>,
 ) -> Result<Json<ProposalsPage>, ApiError> {
     let Query(query) = query?;
-    sources.read_state(move |state| build_page(state, &query)).await.map(Json)
+    sources.read_cycle(move |cycle, _| build_page(cycle, &query)).await.map(Json)
 }
 
-fn build_page(state: &ReplicatedState, ProposalsQuery { target, after }: &ProposalsQuery) -> ProposalsPage {
+fn build_page(cycle: &Cycle, ProposalsQuery { target, after }: &ProposalsQuery) -> ProposalsPage {
+    let state = cycle.state();
     let (book, mut page) = (state.proposals(), ProposalsPage::default());
     let range = match target {
         Some(target) => (Bound::Included(target), Bound::Included(target)),
         None => (after.as_ref().map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded),
     };
-    let delay = state.proposal_delays();
+    let by_rules = state.proposal_delays();
+    let delay = |proposal: &Proposal| {
+        by_rules(proposal)
+            .or_else(|| veto_delay(cycle, proposal))
+            .or_else(|| other_agent_delay(state, proposal))
+    };
     for (target, proposals) in book.by_target().range::<TargetId, _>(range) {
         let statuses = proposals.iter().map(|it| ProposalStatus { proposal: it.clone(), delay: delay(it) });
         page.proposals.extend(statuses);
@@ -85,6 +92,29 @@ fn build_page(state: &ReplicatedState, ProposalsQuery { target, after }: &Propos
     }
     page.target = target.as_ref().and_then(|target| describe_target(state, target));
     page
+}
+
+fn veto_delay(cycle: &Cycle, proposal: &Proposal) -> Option<ProposalRefusal> {
+    let why = format!("it waits, vetoed because {}", cycle.veto_of_proposal(proposal)?);
+    Some(ProposalRefusal { limit: "veto".to_owned(), why, nearest: None, retry_ms: None })
+}
+
+/// Returns why a refused proposal may still be applied. The first receipt refuses it, but its plan stays valid.
+fn other_agent_delay(state: &ReplicatedState, proposal: &Proposal) -> Option<ProposalRefusal> {
+    let (_, digest) = proposal.plan?;
+    let index = state.genesis().target_index(&proposal.change.target)?;
+    let controls = state.operator_state().target(index)?;
+    let plan = state.newest_plan(&proposal.change.target).filter(|plan| plan.digest() == digest)?.document();
+    let is_valid = controls.mode() == Mode::Act
+        && state.now()? <= plan.expires_at
+        && state.target(index)?.state == plan.preconditions.state;
+    let is_refused = matches!(proposal.state, ProposalState::Refused { .. });
+    (is_refused && is_valid && controls.bound_agent_keys().count() > 1).then(|| ProposalRefusal {
+        limit: "other_agent".to_owned(),
+        why: format!("another agent may still apply it until {}", format_date(plan.expires_at)),
+        nearest: None,
+        retry_ms: None,
+    })
 }
 
 fn describe_target(state: &ReplicatedState, target: &TargetId) -> Option<TargetOverview> {
@@ -140,8 +170,8 @@ async fn get_check(
         let change = ProposedChange { target, from, to, reason: String::new(), hold, finding };
         let result = state.try_proposal(Digest::ZERO, keyid, &change);
         let shadow = result.as_ref().is_ok_and(|it| it.state == ProposalState::Shadow);
-        let needs = result.as_ref().ok().and_then(quorate_knowledge::proposal::Proposal::missing_approvals);
+        let needs = result.as_ref().ok().and_then(Proposal::missing_approvals);
         Ok(Json(ProposalCheck { from, refusal: result.err(), shadow, needs }))
     };
-    sources.read_state(check).await?
+    sources.read_cycle(move |cycle, _| check(cycle.state())).await?
 }

@@ -120,6 +120,7 @@ impl OnCallRecorder {
             engine_errors: self.agents.engine_errors(now.wall),
             removed: RemovedStops::new(state.operator_state(), state.operators()),
         };
+        problems.watch.record_engine_errors(&context.engine_errors);
         let mut faults = list_faults(status.snapshot(), &state.genesis().parameters, &context);
         faults.extend(problems.silence_faults(&status.snapshot().replica));
         faults.extend(self.agents.failing_agents(state, now.wall));
@@ -137,9 +138,7 @@ impl OnCallRecorder {
     pub(super) fn answer(&self, question: Question, cycle: &Cycle, status: &ReplicaStatusBuilder) {
         let (policies, answer) = match question {
             Question::Why { policies, answer } => (policies, answer),
-            Question::Read(read) => return read(cycle.state()),
-            // The client may have disconnected.
-            Question::Readings(answer) => return drop(answer.send(self.recorder.current_readings())),
+            Question::Read(read) => return read(cycle, &self.recorder),
         };
         let problems = self.problems.lock();
         let snapshot = status.snapshot();

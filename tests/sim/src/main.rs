@@ -9,11 +9,16 @@ use clap::{
     builder::{PossibleValuesParser, TypedValueParser},
 };
 use quorate_sim::{
-    Scenario, SeedOutcome, SimulationReport, adversary::AdversaryKind, authority, conduct, epochs, liveness,
-    report::BUSY_COMMITS_PER_HOUR, run, run_traced, stress, whole_loop,
+    Scenario, SeedOutcome, SimulationReport,
+    adversary::AdversaryKind,
+    authority::{self, vetoes},
+    conduct, epochs, liveness,
+    report::BUSY_COMMITS_PER_HOUR,
+    run, run_traced, stress, whole_loop,
 };
 use quorate_types::Protocol;
 use std::{
+    collections::BTreeMap,
     fmt::Display,
     io::{self, Write as _},
     num::NonZero,
@@ -84,6 +89,8 @@ enum SimCommand {
     WholeLoop(SeedArgs),
     /// Compare what agents may apply and undo with a reference model, over sequences of requests and faults
     Authority(SeedArgs),
+    /// Compare the plans that replicas sign or veto with a reference model, while several authors compete
+    Vetoes(SeedArgs),
     /// Run stress scenarios: large commands, overload, short pauses, unfair leaders and restarts at critical
     /// moments
     Stress {
@@ -107,6 +114,7 @@ fn main() -> ExitCode {
         Some(SimCommand::Conduct) => run_conduct_table(),
         Some(SimCommand::WholeLoop(seeds)) => simulate_whole_loop(seeds),
         Some(SimCommand::Authority(seeds)) => check_authority(seeds),
+        Some(SimCommand::Vetoes(seeds)) => check_vetoes(seeds),
         Some(SimCommand::Stress { seeds, protocol }) => simulate_stress(seeds, protocol),
         Some(SimCommand::Epochs(seeds)) => simulate_epochs(seeds),
         None => simulate(&arguments),
@@ -137,6 +145,25 @@ fn check_authority(seeds: SeedArgs) -> io::Result<bool> {
     writeln!(io::stdout(), "{summary}")?;
     Ok(summary.violations == 0
         && (summary.sequences < SEQUENCES_FOR_ALL_PAIRS || summary.missing_pairs().is_empty()))
+}
+
+/// Runs the selected sequences. Returns whether all agree with the model.
+fn check_vetoes(seeds: SeedArgs) -> io::Result<bool> {
+    let mut violations = 0;
+    let mut sequences_by_veto = BTreeMap::<String, u64>::new();
+    let mut collect = |outcome: vetoes::VetoOutcome| {
+        violations += u64::from(outcome.violation.is_some());
+        outcome.vetoes.into_iter().for_each(|veto| *sequences_by_veto.entry(veto).or_default() += 1);
+        outcome.violation.map_or(Ok(()), |why| writeln!(io::stdout(), "seed {}: {why}", outcome.seed))
+    };
+    let untraced = |seed| vetoes::run(seed, &mut |_| {});
+    match seeds.seed {
+        Some(seed) if seeds.trace => collect(print_trace(|trace| vetoes::run(seed, trace))?)?,
+        Some(seed) => collect(untraced(seed))?,
+        None => run_in_parallel(seeds, untraced, |outcome| outcome.violation.is_some(), collect)?,
+    }
+    writeln!(io::stdout(), "violations={violations} sequences with each veto={sequences_by_veto:?}")?;
+    Ok(violations == 0)
 }
 
 /// Runs and prints the liveness cases. Returns whether all stayed within their limits.

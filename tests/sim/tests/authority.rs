@@ -1,7 +1,9 @@
 //! Compares the production code with the reference model of spec/agents.md, over the first sequences.
 //! `just authority` runs 100,000, in which every ordered pair of operations must occur.
 
-use quorate_sim::authority::run;
+use std::collections::BTreeSet;
+
+use quorate_sim::authority::{run, vetoes};
 
 #[test]
 fn agents_may_apply_and_undo_exactly_what_the_model_allows() {
@@ -11,4 +13,17 @@ fn agents_may_apply_and_undo_exactly_what_the_model_allows() {
             panic!("{violation}\nreplay: quorate-sim authority --seed {seed} --trace");
         }
     }
+}
+
+#[test]
+fn replicas_veto_what_the_model_forbids_and_sign_what_it_demands() {
+    let mut applied = BTreeSet::new();
+    for seed in 0..200 {
+        let outcome = vetoes::run(seed, &mut |_| {});
+        if let Some(violation) = outcome.violation {
+            panic!("{violation}\nreplay: quorate-sim vetoes --seed {seed} --trace");
+        }
+        applied.extend(outcome.vetoes);
+    }
+    assert_eq!(applied.len(), 8, "every veto must occur: {applied:?}");
 }

@@ -144,6 +144,7 @@ impl fmt::Display for TimelineLine<'_> {
             ReplayEventKind::Fired => write!(f, "fired    {policy}: {text}"),
             ReplayEventKind::Cleared => write!(f, "cleared  {policy}"),
             ReplayEventKind::Plan { .. } => write!(f, "plan     {text} (by {policy})"),
+            ReplayEventKind::Vetoed => write!(f, "veto     {text} (by {policy})"),
         }
     }
 }

@@ -20,7 +20,7 @@ use crate::{
 use quorate_documents::{
     head::{Mode, SHARD_TARGETS},
     plan::{DesiredState, Limits, Plan, PlanReason},
-    policy::{Condition, PolicyMode, Statistic, Target, TargetKind, ThresholdSide},
+    policy::{Condition, Policy, PolicyMode, Statistic, Target, TargetKind, ThresholdSide},
     root::RequestKind,
 };
 use quorate_types::{CycleNumber, KeyId, Millis, Quantity, TargetId, UnixMillis};
@@ -393,6 +393,13 @@ impl ReplicatedState {
     pub fn paused_by(&self, index: usize) -> Option<&str> {
         let author = self.targets.provenance(index)?.paused_by.as_ref()?;
         Some(self.heir_of_pause(index).map_or(author.name.as_str(), |heir| heir.name.as_str()))
+    }
+
+    /// Returns the policy in force that made this plan.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn policy_of_plan(&self, plan: &Plan) -> Option<&Policy> {
+        self.genesis.policies.get(*self.policies.get(&plan.policy)?)
     }
 
     /// Returns the author of a plan that is being logged, or that is a target's newest.

@@ -40,6 +40,7 @@ fn generate_document() -> Value {
         api::windows::describe,
         api::charts::describe,
         api::review::describe,
+        api::premise::describe,
         api::proposals::describe,
         api::why::describe,
         api::bundles::describe,

@@ -11,13 +11,14 @@ mod requests;
 mod run;
 mod script;
 mod setup;
+pub mod vetoes;
 
 use std::{collections::BTreeSet, fmt};
 
 use strum::IntoEnumIterator as _;
 
+use self::run::Run;
 pub use self::script::Operation;
-use self::{run::Run, script::Step};
 
 /// The result of one sequence.
 #[derive(Debug)]
@@ -34,7 +35,7 @@ pub fn run(seed: u64, trace: &mut dyn FnMut(&str)) -> SequenceOutcome {
     let steps = script::generate(seed);
     let mut whole = Run::new(None);
     let violation = whole.execute(&steps).err().map(|why| {
-        let short = shrink(steps);
+        let short = shrink(steps, |steps| Run::new(None).execute(steps).is_ok());
         let why = Run::new(Some(trace)).execute(&short).err().unwrap_or(why);
         short.iter().fold(why, |text, step| format!("{text}\n    {step:?}"))
     });
@@ -42,12 +43,12 @@ pub fn run(seed: u64, trace: &mut dyn FnMut(&str)) -> SequenceOutcome {
 }
 
 /// Removes steps from a failing sequence for as long as it still fails.
-fn shrink(mut steps: Vec<Step>) -> Vec<Step> {
+fn shrink<Step>(mut steps: Vec<Step>, passes: impl Fn(&[Step]) -> bool) -> Vec<Step> {
     loop {
         let before = steps.len();
         for index in (0..before).rev() {
             let removed = steps.remove(index);
-            if Run::new(None).execute(&steps).is_ok() {
+            if passes(&steps) {
                 steps.insert(index, removed);
             }
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::setup::replica_key;
+use super::setup::{recovery_root, replica_key};
 use quorate_consensus::{Block, Command, CommittedBlock, Payload, QuorumCertificate};
 use quorate_cycle::{Cycle, CycleConfig, CycleDriver, DriverOutput, DriverStart};
 use quorate_documents::{
@@ -10,11 +10,11 @@ use quorate_documents::{
     genesis::Genesis,
     head::Head,
     observation::WindowSummary,
-    root::{Roots, VerifiedRoot},
+    root::{RecoveryPoint, Roots, VerifiedRoot},
 };
 use quorate_knowledge::{fold::ReplicatedState, log::command::EncodedCommand};
 use quorate_monitor::{UnseenSources, WindowResult};
-use quorate_types::{Height, ReplicaIndex, UnixMillis, View};
+use quorate_types::{EpochOrigin, Height, ReplicaIndex, UnixMillis, View};
 
 pub(super) struct Replica {
     genesis: Genesis,
@@ -56,6 +56,10 @@ impl Replica {
             head: None,
             summary: WindowSummary::default(),
         }
+    }
+
+    pub(super) const fn cycle(&self) -> &Cycle {
+        self.driver.cycle()
     }
 
     pub(super) const fn state(&self) -> &ReplicatedState {
@@ -123,6 +127,17 @@ impl Replica {
         let snapshot = ended.snapshot_in_chunks().expect("the state is small");
         let next = ended.state().next_root().expect("the epoch has ended");
         self.roots.push(VerifiedRoot::clone(next).with_origin(snapshot.id().to_epoch_origin(last)));
+        self.start_from(&snapshot.to_bytes(), DriverStart::default(), now)
+    }
+
+    /// Starts a new epoch from the current state, as a restore from a backup does.
+    pub(super) fn restore(&mut self, now: UnixMillis) -> Result<(), String> {
+        let snapshot = self.cycle().snapshot_in_chunks().expect("the state is small");
+        let EpochOrigin { height, root: state, chunks, bytes, .. } =
+            snapshot.id().to_epoch_origin(self.tip.height);
+        let point = RecoveryPoint { height, state, chunks, bytes };
+        let next = recovery_root(self.roots.newest_root(), point);
+        self.roots.push(next.with_origin(point.origin()));
         self.start_from(&snapshot.to_bytes(), DriverStart::default(), now)
     }
 

@@ -2,17 +2,42 @@
 
 use super::{
     model::{HOLD, PAUSED, RUNNING, Request, State},
+    replica::Replica,
     script::{Action, Configuration, Person, Target},
     setup::{self, BOT, id_of, key_of, to_desired, to_state},
 };
 use quorate_knowledge::{
     fold::ReplicatedState,
+    log::command::ControlCommand,
     operator_request::{
-        OperatorAction, StopMode, TargetSelection, policy_list::PolicyList, target_list::TargetChange,
+        OperatorAction, OperatorRequest, REQUEST_LIFETIME, StopMode, TargetSelection,
+        policy_list::PolicyList, target_list::TargetChange,
     },
     proposal::{ProposalAction, ProposalState, ProposedChange},
 };
-use quorate_types::Millis;
+use quorate_types::{Digest, KeyId, Millis, UnixMillis};
+
+/// Signs a request with this counter, adds it to the next block, and returns its digest.
+pub(super) fn submit(
+    replica: &mut Replica,
+    (by, counter): (Person, u64),
+    request: OperatorAction,
+    now: UnixMillis,
+) -> Digest {
+    let committee = replica.state().committee();
+    let body = OperatorRequest {
+        v: 1,
+        cluster: committee.cluster(),
+        epoch: committee.epoch(),
+        counter,
+        expires_at: now.plus(REQUEST_LIFETIME),
+        request,
+    };
+    replica
+        .pending
+        .push(ControlCommand::OperatorRequest { envelope: body.sign(key_of(by)).to_json() }.encode());
+    Digest::of(&body.to_bytes())
+}
 
 /// Returns `None` if the target has nothing that the action could refer to. A new proposal's ID is left as zeros.
 pub(super) fn for_action(
@@ -43,7 +68,9 @@ pub(super) fn for_action(
         (Action::Resume, _) => {
             let seen =
                 state.operators().iter().map(|(key, _)| (key, state.operator_state().request_counter(key)));
-            (OperatorAction::Resume { targets, seen: seen.collect() }, Request::Resume(target))
+            // The stop that follows a restore has no operator.
+            let seen = seen.chain([(KeyId::ZERO, 0)]).collect();
+            (OperatorAction::Resume { targets, seen }, Request::Resume(target))
         }
         (Action::Approve, Some(proposal)) => (
             about_proposal(ProposalAction::Approve { target: id, proposal }),

@@ -11,7 +11,7 @@ use super::{
     replica::Replica,
     requests,
     script::{Action, Operation, Person, Scope, Step, Target},
-    setup::{self, INITIAL_SLOTS, WINDOW, id_of, key_of, to_state},
+    setup::{self, INITIAL_SLOTS, WINDOW, id_of, to_state},
 };
 use quorate_cycle::{CycleResult, DriverOutput};
 use quorate_documents::plan::{self, PlanReason};
@@ -20,14 +20,14 @@ use quorate_knowledge::{
         change::{FoldChange, PlanEffect, TargetUpdate},
         command::ControlCommand,
     },
-    operator_request::{OperatorAction, OperatorRequest, REQUEST_LIFETIME},
+    operator_request::OperatorAction,
     windows::snapshot::Finality,
 };
 use quorate_plan::{HoldReason, PolicyDecision};
 use quorate_types::{Digest, Millis, Quantity, TargetId, UnixMillis};
 
 /// The second at which a run starts. The grace period of a window has just ended.
-const START: u64 = 1_800_000_002;
+pub(super) const START: u64 = 1_800_000_002;
 
 type Check = Result<(), String>;
 
@@ -57,15 +57,15 @@ pub(super) struct Run<'a> {
     trace: Option<&'a mut dyn FnMut(&str)>,
 }
 
-const fn at_second(second: u64) -> UnixMillis {
+pub(super) const fn at_second(second: u64) -> UnixMillis {
     UnixMillis::new(second * 1_000)
 }
 
-const fn second_of(time: UnixMillis) -> u64 {
+pub(super) const fn second_of(time: UnixMillis) -> u64 {
     time.as_millis() / 1_000
 }
 
-fn target_of(id: &TargetId) -> Target {
+pub(super) fn target_of(id: &TargetId) -> Target {
     *Target::VARIANTS.iter().find(|target| id_of(**target) == *id).expect("there are no other targets")
 }
 
@@ -179,22 +179,10 @@ impl<'a> Run<'a> {
 
     fn sign(&mut self, by: Person, action: OperatorAction, mut request: Request) {
         self.counter += 1;
-        let committee = self.replica.state().committee();
-        let body = OperatorRequest {
-            v: 1,
-            cluster: committee.cluster(),
-            epoch: committee.epoch(),
-            counter: self.counter,
-            expires_at: at_second(self.clock).plus(REQUEST_LIFETIME),
-            request: action,
-        };
-        let digest = Digest::of(&body.to_bytes());
+        let digest = requests::submit(&mut self.replica, (by, self.counter), action, at_second(self.clock));
         if let Request::Propose { id, .. } = &mut request {
             *id = *digest.as_bytes();
         }
-        self.replica
-            .pending
-            .push(ControlCommand::OperatorRequest { envelope: body.sign(key_of(by)).to_json() }.encode());
         self.signed = Some(Signed { digest, by, request, at: self.clock });
     }
 

@@ -190,7 +190,7 @@ impl Step {
     }
 }
 
-fn pick<T: Copy>(rng: &mut Stream, among: &[T]) -> T {
+pub(super) fn pick<T: Copy>(rng: &mut Stream, among: &[T]) -> T {
     among[rng.index(among.len())]
 }
 

@@ -21,8 +21,8 @@ use quorate_documents::{
         SuccessCriterion, TargetKind, ThresholdSide,
     },
     root::{
-        EpochParameters, OperatorScope, ROOT_TYPE, RequestKind, Root, RootOperator, RootOwner, RootReplica,
-        VerifiedRoot,
+        EpochParameters, OperatorScope, ROOT_TYPE, RecoveryPoint, RequestKind, Root, RootOperator, RootOwner,
+        RootReplica, VerifiedRoot,
     },
     rules::Rules,
 };
@@ -116,7 +116,7 @@ pub(super) fn targets(configuration: &Configuration) -> Vec<policy::Target> {
 }
 
 /// Returns a policy that acts while the gauge with its own name is 1.
-fn policy(name: &str, change: ActionKind, on_stale: OnStale, controls: PolicyControls) -> Policy {
+pub(super) fn policy(name: &str, change: ActionKind, on_stale: OnStale, controls: PolicyControls) -> Policy {
     let is_template = !matches!(change, ActionKind::AddSlots(_));
     let target = if is_template {
         TargetId::new(ForEach::OWN_TARGET).expect("it is valid")
@@ -293,6 +293,15 @@ pub(super) fn first_root(genesis: &Genesis, scopes: &BTreeMap<Person, Scope>) ->
 }
 
 pub(super) fn next_root_envelope(before: &VerifiedRoot, scopes: &BTreeMap<Person, Scope>) -> Vec<u8> {
+    sign(&next_root(before, scopes))
+}
+
+pub(super) fn recovery_root(before: &VerifiedRoot, point: RecoveryPoint) -> VerifiedRoot {
+    let root = Root { recovery: Some(point), ..next_root(before, &BTreeMap::new()) };
+    VerifiedRoot::verify_successor(before.as_predecessor(), &sign(&root)).expect("an owner signed the root")
+}
+
+fn next_root(before: &VerifiedRoot, scopes: &BTreeMap<Person, Scope>) -> Root {
     let committee = before.committee();
     let mut root = Root {
         v: 2,
@@ -304,7 +313,7 @@ pub(super) fn next_root_envelope(before: &VerifiedRoot, scopes: &BTreeMap<Person
         ..before.root().clone()
     };
     root.replicas[0].address = Some("replica.invalid:7100".to_owned());
-    sign(&root)
+    root
 }
 
 fn sign(root: &Root) -> Vec<u8> {

@@ -1,0 +1,264 @@
+//! Decides which veto applies to a change.
+//!
+//! Invariant: no limit keeps a plan from being rolled back.
+
+use std::{cell::OnceCell, collections::BTreeMap};
+
+use super::{Veto, limits::SharedLimits};
+use crate::{Cycle, scaling::acting_target};
+use quorate_documents::{
+    finding::{Finding, Symptom},
+    genesis::Genesis,
+    plan::{DesiredState, PlanReason},
+    policy::{ActionKind, Condition, JobSeries, Policy, Statistic},
+    reading::IndicatorReading,
+    root::RECOVERY_SEQUENCE_OFFSET,
+};
+use quorate_knowledge::{
+    fold::ReplicatedState,
+    proposal::{Proposal, ProposalState},
+    windows::snapshot::{Snapshot, TargetState},
+};
+use quorate_plan::{PlanSource, calendar_hold};
+use quorate_types::{TargetId, UnixMillis};
+
+const PAUSED: DesiredState = DesiredState::Paused {};
+const RUNNING: DesiredState = DesiredState::Running {};
+
+/// What a plan would do, or what a policy in shadow mode advises.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Change<'a> {
+    pub(super) source: PlanSource<'a>,
+    pub(super) target: &'a TargetId,
+    pub(super) from: DesiredState,
+    pub(super) to: DesiredState,
+    pub(super) purpose: Purpose,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// It responds to a symptom, a calendar or a proposal.
+    Response,
+    Fallback,
+    Rollback,
+}
+
+impl From<PlanReason> for Purpose {
+    fn from(reason: PlanReason) -> Self {
+        match reason {
+            PlanReason::Threshold
+            | PlanReason::Absence
+            | PlanReason::Capacity
+            | PlanReason::Detector
+            | PlanReason::Expression
+            | PlanReason::Proposal => Self::Response,
+            PlanReason::Fallback => Self::Fallback,
+            PlanReason::Rollback => Self::Rollback,
+        }
+    }
+}
+
+/// Checks the changes of one control cycle, in the planner's order.
+pub(crate) struct VetoCheck<'a> {
+    cycle: &'a Cycle,
+    state: &'a ReplicatedState,
+    genesis: &'a Genesis,
+    pub(super) snapshot: &'a Snapshot<'a>,
+    pub(super) findings: &'a [Finding],
+    /// Most cycles make no plan, and counting visits every target.
+    limits: OnceCell<SharedLimits<'a>>,
+    /// The findings of this window, by policy.
+    current: OnceCell<BTreeMap<&'a str, &'a Finding>>,
+}
+
+impl<'a> VetoCheck<'a> {
+    pub(crate) const fn new(cycle: &'a Cycle, snapshot: &'a Snapshot<'a>, findings: &'a [Finding]) -> Self {
+        Self {
+            cycle,
+            state: &cycle.state,
+            genesis: snapshot.genesis,
+            snapshot,
+            findings,
+            limits: OnceCell::new(),
+            current: OnceCell::new(),
+        }
+    }
+
+    /// Returns the first veto that applies.
+    pub(super) fn veto(&self, change: Change<'_>) -> Option<Veto> {
+        let index = self.genesis.target_index(change.target)?;
+        let own = match (change.source, change.purpose) {
+            (PlanSource::Policy(policy), Purpose::Rollback) => {
+                return self.doubtful_resume(change, policy, index);
+            }
+            (PlanSource::Proposal(proposal), Purpose::Rollback) => {
+                return veto_of_rollback(self.state, proposal);
+            }
+            (PlanSource::Policy(policy), Purpose::Response) => self
+                .doubtful_resume(change, policy, index)
+                .or_else(|| self.stale_evidence(change, policy, index))
+                .or_else(|| self.missing_completions(change, policy)),
+            (PlanSource::Policy(policy), Purpose::Fallback) => self.doubtful_resume(change, policy, index),
+            (PlanSource::Proposal(_), Purpose::Response | Purpose::Fallback) => None,
+        };
+        own.or_else(|| self.limits().veto(change, index))
+    }
+
+    /// Counts a change that has passed [`Self::veto`] towards the limits.
+    pub(super) fn accept(&mut self, change: Change<'_>) {
+        self.limits();
+        if let Some(limits) = self.limits.get_mut()
+            && let Some(index) = self.genesis.target_index(change.target)
+        {
+            limits.count(change, index);
+        }
+    }
+
+    /// Returns the purpose of the plan that a policy derives from its finding in this window.
+    pub(super) fn purpose_of(&self, policy: &Policy) -> Purpose {
+        let is_blind = self.finding_of(policy).is_some_and(|finding| finding.symptom == Symptom::Blind);
+        if is_blind { Purpose::Fallback } else { Purpose::Response }
+    }
+
+    fn limits(&self) -> &SharedLimits<'a> {
+        self.limits.get_or_init(|| SharedLimits::new(self.state, self.snapshot))
+    }
+
+    fn finding_of(&self, policy: &Policy) -> Option<&Finding> {
+        let current = self.current.get_or_init(|| {
+            let findings = self.findings.iter().filter(|finding| finding.window == self.snapshot.window);
+            findings.filter_map(|finding| Some((finding.policy.as_deref()?, finding))).collect()
+        });
+        current.get(policy.name.as_str()).copied()
+    }
+
+    fn stale_evidence(&self, change: Change<'_>, policy: &Policy, index: usize) -> Option<Veto> {
+        // A retry or a notification does not change what a gauge shows.
+        if !is_threshold_on_gauge(policy) || !change.to.is_persistent() {
+            return None;
+        }
+        let view = self.state.target_view(index)?;
+        let by_hand = view.restraints.changed_by_hand;
+        if change.to == PAUSED
+            && let Some(at) = by_hand.max(self.proposed_resume(change.target))
+            && self.finding_of(policy)?.since <= at
+        {
+            return Some(Veto::ResumedByPerson { at });
+        }
+        // A plan that needs approval is applied long after it was logged.
+        let by_plan =
+            last_applied_plan(self.state.target(index)?).map(|logged| logged.max(view.observed_at()));
+        let changed_at = by_hand.max(by_plan)?;
+        let sampled_until = self.state.last_sampled(self.genesis.policy_index(&policy.name)?)?;
+        // The sample may be from any time in its window.
+        let sampled_from = sampled_until.minus(self.genesis.parameters.window);
+        (sampled_from < changed_at).then_some(Veto::StaleSample { changed_at })
+    }
+
+    /// Returns when an operator's proposal last resumed the target.
+    fn proposed_resume(&self, target: &TargetId) -> Option<UnixMillis> {
+        let proposals = self.state.proposals().by_target().get(target)?;
+        let resumes = proposals.iter().filter(|proposal| {
+            !proposal.is_from_proposer
+                && proposal.change.to == RUNNING
+                && proposal.state == ProposalState::Applied
+        });
+        resumes.map(|proposal| proposal.updated_ms).max()
+    }
+
+    fn missing_completions(&self, change: Change<'_>, policy: &Policy) -> Option<Veto> {
+        // A pool without workers has nothing that could export the counter.
+        let grows =
+            change.from.numeric_value() > Some(0) && change.to.numeric_value() > change.from.numeric_value();
+        if !grows || !matches!(policy.condition, Condition::Goal(_)) {
+            return None;
+        }
+        let index = self.genesis.policy_index(&policy.name)?;
+        let position = JobSeries::Completions.position_in(&policy.job_series())?;
+        let readings = self.genesis.readings_for_policy(index, &self.snapshot.readings);
+        // A goal whose counter has never had a sample works by its gauges, like one that names no counter.
+        let IndicatorReading::NoSamples { since: Some(ended), .. } = *readings.get(position)? else {
+            return None;
+        };
+        let learned = self.cycle.learned_scaling(index)?;
+        // Many engines export a counter only while it rises, so the silence of an idle pool says nothing.
+        let was_busy = self.cycle.analyzer.waiting_since(index).is_some_and(|since| since < ended);
+        let assumes_stall = learned.is_stalled || learned.lacks_completions && was_busy;
+        assumes_stall.then_some(Veto::MissingCompletions)
+    }
+
+    fn doubtful_resume(&self, change: Change<'_>, policy: &Policy, index: usize) -> Option<Veto> {
+        if change.to != RUNNING {
+            return None;
+        }
+        if policy.calendar_condition().is_some()
+            && let Some(pauser) = self.pausing_policy(change.target, index)
+            && pauser.calendar_condition().is_none()
+            && self.genesis.governance.asks_for_page(&pauser.name)
+        {
+            return Some(Veto::PagedPause { paused_by: pauser.name.clone() });
+        }
+        let may_undo_manual_pause = policy.action.as_ref()?.change == ActionKind::ResumeManualPause
+            && change.purpose != Purpose::Fallback;
+        // Only a recovery lets the cycle number leap this far (FOLD-N8).
+        let cycles_since_pause = self
+            .snapshot
+            .cycle
+            .number()
+            .saturating_sub(self.state.newest_plan(change.target)?.document().seq.number());
+        (!may_undo_manual_pause && cycles_since_pause >= RECOVERY_SEQUENCE_OFFSET)
+            .then_some(Veto::PauseFromBeforeRestore)
+    }
+
+    fn pausing_policy(&self, target: &TargetId, index: usize) -> Option<&Policy> {
+        if self.genesis.rules.derives_modes() {
+            return self.genesis.policy(self.state.paused_by(index)?);
+        }
+        // Earlier rules do not record who paused a target.
+        let plan = self.state.newest_plan(target)?.document();
+        if plan.desired == PAUSED { self.state.policy_of_plan(plan) } else { None }
+    }
+}
+
+/// Returns the veto that would delay the end of a proposal's hold now.
+#[must_use]
+pub fn veto_of_rollback(state: &ReplicatedState, proposal: &Proposal) -> Option<Veto> {
+    if proposal.change.from != RUNNING || !proposal.holds_target() {
+        return None;
+    }
+    let genesis = state.genesis();
+    let now = state.now()?;
+    let is_due = |policy: &Policy| {
+        policy.calendar_condition().is_some_and(|schedule| {
+            let calendar = genesis.governance.calendars.get(&schedule.calendar);
+            calendar.and_then(|calendar| calendar.contains(now)) == Some(schedule.is_during)
+        })
+    };
+    let pauser = policies_for(genesis, &proposal.change.target).find(|policy| {
+        policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause)
+            && is_due(policy)
+            && acting_target(policy, genesis).is_some()
+            && calendar_hold(genesis, policy, now).is_none()
+    })?;
+    Some(Veto::ScheduledPause { policy: pauser.name.clone() })
+}
+
+fn policies_for<'a>(genesis: &'a Genesis, target: &TargetId) -> impl Iterator<Item = &'a Policy> {
+    let policies = genesis.policies.iter();
+    policies.filter(move |policy| policy.action.as_ref().is_some_and(|action| action.target == *target))
+}
+
+fn last_applied_plan(target: &TargetState) -> Option<UnixMillis> {
+    target.recent_plans.iter().rfind(|plan| plan.applied).map(|plan| plan.at)
+}
+
+/// Returns whether the policy compares a level with a threshold, so that one reading can show its recovery.
+#[must_use]
+pub fn is_threshold_on_gauge(policy: &Policy) -> bool {
+    matches!(policy.condition, Condition::Threshold { .. })
+        && matches!(
+            policy.indicator.statistic,
+            Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean
+        )
+        && policy.calendar_condition().is_none()
+}

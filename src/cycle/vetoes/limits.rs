@@ -1,0 +1,182 @@
+//! Counts the changes of all authors against each pattern's `max_changing` and each template's cap on pauses.
+//!
+//! The planner counts a waiting plan or a pause only against its own template (PLAN-44, PLAN-45).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    Veto,
+    conditions::{Change, Purpose},
+};
+use quorate_documents::{
+    certified::Certified,
+    genesis::{Genesis, Template},
+    plan::{DesiredState, PlanReason},
+    policy::{Policy, PolicyMode},
+};
+use quorate_knowledge::{fold::ReplicatedState, proposal::Proposal, windows::snapshot::Snapshot};
+use quorate_plan::PlanSource;
+
+/// A limit on how many targets of a group may be in some state. The targets are indexes.
+#[derive(Debug, Default)]
+struct Limit {
+    most: usize,
+    group: BTreeSet<usize>,
+    counted: BTreeSet<usize>,
+}
+
+impl Limit {
+    fn has_no_room_for(&self, target: usize) -> bool {
+        let others = self.counted.len() - usize::from(self.counted.contains(&target));
+        self.group.contains(&target) && others >= self.most
+    }
+
+    fn count(&mut self, target: usize) {
+        if self.group.contains(&target) {
+            self.counted.insert(target);
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct SharedLimits<'a> {
+    genesis: &'a Genesis,
+    /// By the name of the pattern.
+    changing: BTreeMap<&'a str, Limit>,
+    /// A template has one cap for its listed targets, and one for the members of each pattern.
+    pauses: Vec<(&'a Template, Limit)>,
+}
+
+impl<'a> SharedLimits<'a> {
+    pub(super) fn new(state: &'a ReplicatedState, snapshot: &Snapshot<'a>) -> Self {
+        let genesis = snapshot.genesis;
+        let capped =
+            genesis.templates().iter().filter(|template| template.policy.has_pause_cap(genesis.rules));
+        let pauses = capped
+            .flat_map(|template| pause_caps(state, snapshot, template).map(move |limit| (template, limit)));
+        Self { genesis, changing: changing_limits(state, snapshot), pauses: pauses.collect() }
+    }
+
+    pub(super) fn veto(&self, change: Change<'_>, target: usize) -> Option<Veto> {
+        if let Some((pattern, limit)) = self.changing.iter().find(|(_, limit)| limit.has_no_room_for(target))
+        {
+            return Some(Veto::TooManyChanging { pattern: (*pattern).to_owned(), most: limit.most });
+        }
+        if !is_capped_pause(change) {
+            return None;
+        }
+        let (template, limit) = self
+            .pauses
+            .iter()
+            .find(|(template, limit)| limit.has_no_room_for(target) && self.binds(template, change.source))?;
+        Some(Veto::PauseCap { template: template.policy.name.clone(), most: limit.most })
+    }
+
+    pub(super) fn count(&mut self, change: Change<'_>, target: usize) {
+        for limit in self.changing.values_mut() {
+            limit.count(target);
+        }
+        if is_capped_pause(change) {
+            for (_, limit) in &mut self.pauses {
+                limit.count(target);
+            }
+        }
+    }
+
+    /// Returns whether the cap of `template` applies to this author.
+    fn binds(&self, template: &Template, source: PlanSource<'_>) -> bool {
+        let PlanSource::Policy(policy) = source else {
+            // As in PLAN-44, a template in shadow mode may exist only to guide a proposer.
+            return true;
+        };
+        match self.genesis.template_for_policy(policy).filter(|own| own.policy.acts_on_each_target()) {
+            // Otherwise another template's default would override an explicit `max_paused`.
+            Some(own) => own.places == template.places,
+            None => {
+                template.policy.action.as_ref().is_some_and(|action| action.controls.mode == PolicyMode::Act)
+            }
+        }
+    }
+}
+
+fn is_capped_pause(change: Change<'_>) -> bool {
+    let is_capped_author = match change.source {
+        PlanSource::Policy(policy) => is_capped_policy(policy),
+        PlanSource::Proposal(proposal) => proposal.is_from_proposer,
+    };
+    is_capped_author && change.to == (DesiredState::Paused {}) && change.purpose == Purpose::Response
+}
+
+fn is_capped_policy(policy: &Policy) -> bool {
+    policy.calendar_condition().is_none()
+}
+
+fn changing_limits<'a>(state: &ReplicatedState, snapshot: &Snapshot<'a>) -> BTreeMap<&'a str, Limit> {
+    let genesis = snapshot.genesis;
+    let mut limits: BTreeMap<&str, Limit> = BTreeMap::new();
+    for (index, target) in genesis.present_targets() {
+        let Some(pattern) = target.pattern().and_then(|name| genesis.pattern(name)) else { continue };
+        let limit = limits.entry(pattern.name()).or_default();
+        limit.most = pattern.max_changing as usize;
+        limit.group.insert(index);
+        let is_changing =
+            snapshot.targets.get(&target.id).is_some_and(|known| known.changing_until.is_some());
+        // A rollback is issued again and again while its agent is dead, so it would use the limit for good.
+        let is_waiting = snapshot.awaiting.contains_key(&target.id)
+            && state
+                .newest_plan(&target.id)
+                .is_some_and(|plan| plan.document().reason != PlanReason::Rollback);
+        if is_changing || is_waiting {
+            limit.count(index);
+        }
+    }
+    limits
+}
+
+fn pause_caps(
+    state: &ReplicatedState,
+    snapshot: &Snapshot<'_>,
+    template: &Template,
+) -> impl Iterator<Item = Limit> + use<> {
+    let genesis = state.genesis();
+    let mut by_pattern: BTreeMap<Option<&str>, Limit> = BTreeMap::new();
+    for index in template.targets.iter().copied() {
+        let limit = by_pattern.entry(genesis.targets[index].pattern()).or_default();
+        limit.group.insert(index);
+        if !state.is_taken_over(index)
+            && (has_capped_pause(state, index) || awaits_capped_pause(state, snapshot, index))
+        {
+            limit.count(index);
+        }
+    }
+    let mut limits = Vec::from_iter(by_pattern.into_values());
+    for limit in &mut limits {
+        limit.most = genesis.governance.pause_cap(&template.policy.name, limit.group.len());
+    }
+    limits.into_iter()
+}
+
+fn has_capped_pause(state: &ReplicatedState, index: usize) -> bool {
+    let Some(author) = state.paused_by(index) else { return false };
+    if Proposal::is_label(author) {
+        // An operator's proposal counts as a manual pause (FOLD-U5).
+        return state.target_view(index).is_some_and(|view| !view.restraints.is_paused_by_hand);
+    }
+    state.genesis().policy(author).is_some_and(is_capped_policy)
+}
+
+/// Returns whether the target has a capped pause that may still be approved or applied.
+fn awaits_capped_pause(state: &ReplicatedState, snapshot: &Snapshot<'_>, index: usize) -> bool {
+    let Some(plan) = state.plan_without_receipt(index).map(Certified::document) else { return false };
+    if !snapshot.awaiting.contains_key(&plan.target)
+        || plan.desired != (DesiredState::Paused {})
+        || Purpose::from(plan.reason) != Purpose::Response
+    {
+        return false;
+    }
+    if plan.reason == PlanReason::Proposal {
+        let mut proposals = state.proposals().by_target().get(&plan.target).into_iter().flatten();
+        return proposals.any(|proposal| proposal.id == plan.policy && proposal.is_from_proposer);
+    }
+    state.policy_of_plan(plan).is_some_and(is_capped_policy)
+}
