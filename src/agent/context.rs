@@ -8,7 +8,7 @@ use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -22,7 +22,7 @@ use crate::{
     event_sink::AgentEventSink,
     fault::{ResponseFault, ResponseFaultCounts},
     insight::AgentStatusHandle,
-    listing::OwnLists,
+    listing::{EngineLister, OwnLists},
     pull::{AgentReplicaClient, RequestRoundResult},
     reporter::Observations,
     roster::ShardRoster,
@@ -143,6 +143,8 @@ pub(crate) struct AgentContext {
     /// Whether the agent only simulates an engine, for `quorate dev`.
     pub(crate) is_simulated: AtomicBool,
     pub(crate) own_lists: OwnLists,
+    /// The engines that an agent with a configuration file can read.
+    pub(crate) listers: OnceLock<Vec<EngineLister>>,
     pub(crate) clock_tolerance: Millis,
     pub(crate) envelopes_dir: Option<PathBuf>,
     pub(crate) status: AgentStatusHandle,
@@ -171,6 +173,7 @@ impl AgentContext {
             is_stale_after_default: AtomicBool::new(false),
             is_simulated: AtomicBool::new(false),
             own_lists: OwnLists::default(),
+            listers: OnceLock::new(),
             observations: Observations::default(),
             clock_tolerance: settings.clock_tolerance,
             envelopes_dir: settings.envelopes_dir,

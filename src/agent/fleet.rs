@@ -155,11 +155,11 @@ impl FleetAgent {
         stop: impl Future<Output = ()>,
     ) -> Result<(), AgentError> {
         let context = Arc::clone(self.follower.context());
-        let listers = targets.listers();
+        let listers = context.listers.get_or_init(|| targets.listers());
         if !listers.is_empty() && !context.is_simulated.load(Relaxed) {
             context.own_lists.start(context.paths.read_missing_members());
         }
-        let listing = Box::pin(report_objects(&context, &listers, targets.owners()));
+        let listing = Box::pin(report_objects(&context, listers, targets.owners()));
         let mut assignment = WorkerAssignment::new(Arc::clone(&context), targets)?;
         tokio::select! {
             biased;

@@ -8,6 +8,7 @@
 //! of them is honest. A replica that lies, stalls or is down has no other effect.
 
 mod background;
+mod premise;
 mod receipts;
 
 pub(crate) use background::FetchedRoster;

@@ -12,12 +12,16 @@ mod apply;
 mod events;
 mod grant;
 mod observe;
+mod premise;
 mod receipts;
 
 pub(crate) use observe::build_probe_plan;
 
 pub(crate) use self::grant::TargetAuthorization;
-use self::{apply::ChangeTiming, events::LastEmittedEvents, grant::WorkerPermission, receipts::Backoff};
+use self::{
+    apply::ChangeTiming, events::LastEmittedEvents, grant::WorkerPermission, premise::Confirmation,
+    receipts::Backoff,
+};
 use crate::{
     actuator::{Actuator, ActuatorError},
     context::{AgentContext, AgentHaltState, AgentScope, AgentView, MIN_POLL_INTERVAL, ShardView},
@@ -46,9 +50,9 @@ use quorate_runtime::{
 use quorate_types::{CycleNumber, Digest, Millis, Shard, TargetId, UnixMillis};
 
 /// The maximum number of steps (such as fetching a plan, or reading or changing the target) that a worker
-/// performs per polling round. One decision needs at most one plan fetch and one read, and one more change
-/// may follow it.
-const STEPS_PER_ROUND: usize = 6;
+/// performs per polling round. One decision needs at most one plan fetch, two reads and the check of its
+/// premise, and one more change may follow it.
+const STEPS_PER_ROUND: usize = 8;
 /// The backoff for retrying a target that could not be read. A `Retry-After` delay from the engine is honored
 /// for up to one minute.
 const ENGINE_BREAKER_LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
@@ -92,6 +96,10 @@ pub(crate) struct TargetWorker<A> {
     refused_heads: u64,
     /// The time at which the worker retries a failed operation, without waiting for the next poll for heads.
     retry_at: Option<Instant>,
+    /// The time before which the engine is not asked about a premise again.
+    premise_retry_at: Option<Instant>,
+    /// The number of consecutive failures to ask the engine who paused the target.
+    premise_retries: u8,
     fetch_backoff: Backoff,
     receipt_backoff: Backoff,
     /// Whether a proof that the quorum signed conflicting documents was already saved at startup. If so, an
@@ -138,6 +146,8 @@ impl<A: Actuator> TargetWorker<A> {
             changed_at: UnixMillis::ZERO,
             refused_heads: 0,
             retry_at: None,
+            premise_retry_at: None,
+            premise_retries: 0,
             fetch_backoff: Backoff::default(),
             receipt_backoff: Backoff::default(),
             was_stopped_at_start: context.equivocation_proof().is_some(),
@@ -240,23 +250,15 @@ impl<A: Actuator> TargetWorker<A> {
     /// the latest head, because an operator may stop the target during a read or while it waits for a permit.
     async fn run_steps(&mut self) -> Result<(), AgentError> {
         use AgentStep::{AlreadyBack, AlreadyThere, Apply, Discard, Fetch, Read, Refuse, Stop, Wait};
-        let (mut plan, mut observed, mut judged_by) = (None, None, None);
+        let mut plan = None;
+        let mut observed = None;
+        let mut judged_by = None;
+        let mut confirmed = None;
         for _ in 0..STEPS_PER_ROUND {
             let has_risen = self.copy_latest_roots_and_head().await?;
             let premises = self.decision_inputs(self.head.as_deref(), self.freshness);
-            let permission = self.check_permission().await?;
-            self.should_exit = permission == WorkerPermission::Exit;
-            if !permission.allows_a_step(premises.1) {
-                self.stop_observing();
+            if !self.may_take_step(has_risen, premises.1).await? {
                 return Ok(());
-            }
-            // Only a new head can end the hold, and deciding again would mean re-parsing the old head.
-            let is_held = self.last_emitted.idle == Some(IdleReason::StaleOnHold);
-            if (is_held && premises.1 && !has_risen) || self.context.halt.borrow().is_halted() {
-                return Ok(());
-            }
-            if has_risen && is_held {
-                self.last_emitted.idle = None;
             }
             let is_unlisted = self.is_unlisted(premises.1);
             if judged_by.as_ref() != Some(&premises) {
@@ -295,12 +297,17 @@ impl<A: Actuator> TargetWorker<A> {
                     return self.emit_document_refused(refusal.to_string()).await;
                 }
                 Stop(proof) => return self.context.halt_on_contradiction(*proof),
-                Apply { plan, before, aim } => return Box::pin(self.apply(*plan, before, aim)).await,
-                AlreadyThere { plan, state } => {
-                    self.emit_plan_verified(&plan).await?;
-                    self.emit(AgentEvent::AlreadyThere { seq: plan.document().seq, state }).await?;
-                    return Box::pin(self.finish_plan(*plan, ReceiptOutcome::Noop {}, state, state)).await;
+                // The check can take seconds, so the step is decided again after it.
+                Apply { plan, before, aim } if confirmed != Some((plan.digest(), aim)) => {
+                    confirmed = Some((plan.digest(), aim));
+                    match Box::pin(self.confirm_premise(*plan, before, aim)).await? {
+                        Confirmation::Confirmed => {}
+                        Confirmation::ConfirmedSlowly => observed = None,
+                        Confirmation::Unconfirmed => return Ok(()),
+                    }
                 }
+                Apply { plan, before, aim } => return Box::pin(self.apply(*plan, before, aim)).await,
+                AlreadyThere { plan, state } => return Box::pin(self.finish_as_noop(*plan, state)).await,
                 AlreadyBack { plan, state } => {
                     return Box::pin(self.finish_rollback(*plan, state, state)).await;
                 }
@@ -308,6 +315,26 @@ impl<A: Actuator> TargetWorker<A> {
             }
         }
         Ok(())
+    }
+
+    async fn may_take_step(&mut self, has_new_head: bool, are_heads_stale: bool) -> Result<bool, AgentError> {
+        let permission = self.check_permission().await?;
+        self.should_exit = permission == WorkerPermission::Exit;
+        if !permission.allows_a_step(are_heads_stale) {
+            self.stop_observing();
+            return Ok(false);
+        }
+        Ok(!self.stays_on_hold(has_new_head, are_heads_stale) && !self.context.halt.borrow().is_halted())
+    }
+
+    /// Returns whether a hold under stale heads lasts. Only a new head can end it, and deciding again would mean
+    /// parsing the old head again.
+    fn stays_on_hold(&mut self, has_new_head: bool, are_heads_stale: bool) -> bool {
+        let is_held = self.last_emitted.idle == Some(IdleReason::StaleOnHold);
+        if is_held && has_new_head {
+            self.last_emitted.idle = None;
+        }
+        is_held && are_heads_stale && !has_new_head
     }
 
     /// Discards the target's last observed state, and cancels the next periodic read of that state.

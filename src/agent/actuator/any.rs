@@ -66,6 +66,14 @@ impl Actuator for AnyActuator {
         if let Self::Keda(keda) = self { keda.has_delivered().await } else { Ok(true) }
     }
 
+    async fn find_other_pauser(&self) -> Result<Option<String>, ActuatorError> {
+        match self {
+            Self::Airflow(airflow) => airflow.find_other_pauser().await,
+            Self::Kubernetes(object) => object.find_other_pauser().await,
+            Self::Exec(_) | Self::Http(_) | Self::WorkerPool(_) | Self::Keda(_) => Ok(None),
+        }
+    }
+
     fn is_atomic(&self) -> bool {
         matches!(self, Self::Kubernetes(_) | Self::Keda(_))
     }

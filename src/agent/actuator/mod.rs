@@ -57,6 +57,12 @@ pub trait Actuator: Send + Sync {
         async { Ok(()) }
     }
 
+    /// Returns who paused the target last, if the engine shows that it was not an agent. Returns `None` if the engine
+    /// or the login cannot tell. After an error, the agent does not resume the target yet.
+    fn find_other_pauser(&self) -> impl Future<Output = Result<Option<String>, ActuatorError>> + Send {
+        async { Ok(None) }
+    }
+
     /// Returns whether a change either sets exactly the requested state or does nothing. Any other state is then
     /// someone else's change, and not a failure of the target.
     fn is_atomic(&self) -> bool {

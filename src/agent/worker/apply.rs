@@ -64,6 +64,16 @@ impl<A: Actuator> TargetWorker<A> {
         self.finish_plan(plan, ReceiptOutcome::Refused { why }, state, state).await
     }
 
+    pub(super) async fn finish_as_noop(
+        &mut self,
+        plan: Certified<Plan>,
+        state: DesiredState,
+    ) -> Result<(), AgentError> {
+        self.emit_plan_verified(&plan).await?;
+        self.emit(AgentEvent::AlreadyThere { seq: plan.document().seq, state }).await?;
+        self.finish_plan(plan, ReceiptOutcome::Noop {}, state, state).await
+    }
+
     pub(super) async fn apply(
         &mut self,
         plan: Certified<Plan>,

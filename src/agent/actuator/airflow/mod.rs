@@ -29,6 +29,7 @@
 //!
 //! Invariant: a request that fails authentication is retried at most once, with a new token.
 
+mod audit_log;
 mod list;
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
@@ -537,6 +538,11 @@ struct AirflowDagResponse {
 }
 
 impl Actuator for AirflowActuator {
+    async fn find_other_pauser(&self) -> Result<Option<String>, ActuatorError> {
+        let AirflowTarget::Dag(id) = &self.target else { return Ok(None) };
+        audit_log::find_other_pauser(&self.api, id).await
+    }
+
     async fn read(&self, plan: &Plan) -> Result<DesiredState, ActuatorError> {
         match (plan.desired, &self.target) {
             (DesiredState::Slots { .. }, AirflowTarget::Pool(name)) => {

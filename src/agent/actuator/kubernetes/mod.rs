@@ -28,6 +28,7 @@ use quorate_engines::kubernetes::{
 use quorate_execute::agent::{ApplyGoal, PlanAttempt};
 use quorate_types::Millis;
 
+const FIELD_MANAGER: &str = "quorate";
 /// The number of patches to try. Controllers change an object's version with every status update.
 const MAX_PATCH_ATTEMPTS: usize = 8;
 /// The number of targets of one kind in one namespace from which one list replaces their periodic reads.
@@ -53,6 +54,7 @@ pub struct KubernetesActuator {
 struct VersionedState {
     state: DesiredState,
     version: String,
+    other_suspender: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -66,6 +68,32 @@ struct KubernetesObject {
 struct ObjectMetadata {
     name: String,
     resource_version: String,
+    #[serde(default)]
+    managed_fields: Vec<ManagedFields>,
+}
+
+/// The fields whose present values one client has set.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ManagedFields {
+    #[serde(default)]
+    manager: String,
+    #[serde(default)]
+    fields_v1: serde_json::Value,
+}
+
+impl ObjectMetadata {
+    fn find_other_suspender(&self) -> Option<String> {
+        let owners =
+            self.managed_fields.iter().filter(|owned| owned.fields_v1.pointer("/f:spec/f:suspend").is_some());
+        let managers = Vec::from_iter(owners.map(|owned| owned.manager.as_str()));
+        // A client that applies the same value again becomes a second owner.
+        if managers.contains(&FIELD_MANAGER) {
+            None
+        } else {
+            managers.first().map(|name| format!("the client {name}"))
+        }
+    }
 }
 
 #[derive(Deserialize)]
@@ -120,7 +148,11 @@ impl KubernetesActuator {
     async fn get(&self, control: Control) -> Result<VersionedState, ActuatorError> {
         let action = format!("read {}", self.resource);
         let object: KubernetesObject = self.api.call(&action, &self.resource.path(control), None).await?;
-        Ok(VersionedState { state: object.spec.state(control), version: object.metadata.resource_version })
+        Ok(VersionedState {
+            other_suspender: object.metadata.find_other_suspender(),
+            state: object.spec.state(control),
+            version: object.metadata.resource_version,
+        })
     }
 }
 
@@ -148,6 +180,11 @@ impl Actuator for KubernetesActuator {
         self.api.call::<IgnoredAny>(&action, &path, Some(&json!({}))).await.map(drop)
     }
 
+    async fn find_other_pauser(&self) -> Result<Option<String>, ActuatorError> {
+        let last_read = self.last_read.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(last_read.as_ref().and_then(|read| read.other_suspender.clone()))
+    }
+
     async fn set(&self, plan: &Certified<Plan>, aim: ApplyGoal, _: PlanAttempt) -> Result<(), ActuatorError> {
         let control = self.control_for(plan.document())?;
         let state = aim.target_state_for(plan.document());
@@ -162,7 +199,7 @@ impl Actuator for KubernetesActuator {
             None => self.get(control).await?,
         };
         let action = format!("change {}", self.resource);
-        let path = format!("{}?fieldManager=quorate", self.resource.path(control));
+        let path = format!("{}?fieldManager={FIELD_MANAGER}", self.resource.path(control));
         let mut said = "its version changed before every attempt".to_owned();
         for _ in 0..MAX_PATCH_ATTEMPTS {
             let patch = json!({ "metadata": { "resourceVersion": expected.version }, "spec": spec });

@@ -1,0 +1,259 @@
+//! Checks, just before a write, that what a plan assumes is still true (ADR 0028).
+//!
+//! Invariant: a check can only drop or delay a plan. It never changes what is written.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use tokio::{runtime::Handle, sync::oneshot, time::Instant};
+
+use super::TargetWorker;
+use crate::{
+    actuator::Actuator, error::AgentError, event::AgentEvent, listing::EngineLister, reporter::FailedStep,
+};
+use quorate_api::premise::{GaugePremise, ServedPremise};
+use quorate_documents::{
+    certified::Certified,
+    engine_errors::EngineError,
+    finding::Interval,
+    plan::{DesiredState, Plan, PlanReason},
+    receipt::Refusal,
+};
+use quorate_engines::{
+    RequestError,
+    discovery::EngineClient,
+    reader::{EngineGauge, GaugeReading, PipelineGauge},
+};
+use quorate_execute::agent::ApplyGoal;
+use quorate_runtime::{causes::error_chain, clock::wall_clock};
+use quorate_types::{Quantity, TargetId};
+
+/// The time after which an engine that could not answer a check is asked again.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The number of times that a plan waits for such an engine.
+const MAX_RETRIES: u8 = 3;
+/// The duration of a check after which the target is read again before the write.
+const MAX_READ_AGE: Duration = Duration::from_millis(500);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Confirmation {
+    Confirmed,
+    /// The target must be read again, because it may have changed meanwhile.
+    ConfirmedSlowly,
+    /// The plan was dropped, or waits for a later round.
+    Unconfirmed,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum PremiseCheck {
+    Holds,
+    /// The reason completes "it dropped the plan, because".
+    Gone(String),
+    /// The gauge could not be read.
+    Unknown(String),
+    /// The request for who paused the target failed.
+    UnknownPauser(String),
+}
+
+impl<A: Actuator> TargetWorker<A> {
+    /// `state` is the target's state, which was just read.
+    pub(super) async fn confirm_premise(
+        &mut self,
+        plan: Certified<Plan>,
+        state: DesiredState,
+        aim: ApplyGoal,
+    ) -> Result<Confirmation, AgentError> {
+        let started = Instant::now();
+        if let Some(at) = self.premise_retry_at.filter(|at| started < *at) {
+            self.schedule_retry(at);
+            return Ok(Confirmation::Unconfirmed);
+        }
+        let check = self.run_unless_interrupted(self.check_premise(&plan, aim)).await;
+        let retries = std::mem::take(&mut self.premise_retries);
+        match check {
+            Some(PremiseCheck::Holds) if started.elapsed() > MAX_READ_AGE => {
+                return Ok(Confirmation::ConfirmedSlowly);
+            }
+            Some(PremiseCheck::Holds) => return Ok(Confirmation::Confirmed),
+            Some(PremiseCheck::Gone(reason)) => self.drop_plan(plan, state, &reason).await?,
+            Some(PremiseCheck::Unknown(error) | PremiseCheck::UnknownPauser(error))
+                if retries < MAX_RETRIES =>
+            {
+                self.premise_retries = retries + 1;
+                self.postpone_plan(plan.document(), error).await?;
+            }
+            // Without a receipt, the replicas would plan again and again, and never page.
+            Some(PremiseCheck::Unknown(_)) => {
+                self.refuse_plan(plan, Refusal::TargetFailed, Some(state)).await?;
+            }
+            // A broken record must not keep a target paused for good.
+            Some(PremiseCheck::UnknownPauser(_)) => return Ok(Confirmation::ConfirmedSlowly),
+            None => {}
+        }
+        Ok(Confirmation::Unconfirmed)
+    }
+
+    async fn check_premise(&self, plan: &Certified<Plan>, aim: ApplyGoal) -> PremiseCheck {
+        let document = plan.document();
+        let resumes = aim.target_state_for(document) == (DesiredState::Running {});
+        if aim != ApplyGoal::Desired || matches!(document.reason, PlanReason::Rollback | PlanReason::Fallback)
+        {
+            // These have no symptom and never undo a person's pause, so the replicas have nothing to add.
+            return if resumes { self.check_last_pause().await } else { PremiseCheck::Holds };
+        }
+        let answers_symptom = document.desired.is_persistent()
+            && matches!(document.reason, PlanReason::Threshold | PlanReason::Absence);
+        if !resumes && !answers_symptom {
+            return PremiseCheck::Holds;
+        }
+        let ServedPremise { premise, has_gone } =
+            self.context.replicas.fetch_premise(&self.trust.target, plan.digest()).await;
+        if has_gone {
+            return PremiseCheck::Gone("the replicas have read that its symptom is over".to_owned());
+        }
+        let in_engine = match &premise.gauge {
+            Some(gauge) => self.check_gauge(gauge).await,
+            None => PremiseCheck::Holds,
+        };
+        if in_engine == PremiseCheck::Holds && resumes && premise.resumes_own_pause {
+            return self.check_last_pause().await;
+        }
+        in_engine
+    }
+
+    async fn check_last_pause(&self) -> PremiseCheck {
+        match self.actuator.find_other_pauser().await {
+            Ok(None) => PremiseCheck::Holds,
+            Ok(Some(who)) => PremiseCheck::Gone(format!("{who} paused the target last")),
+            Err(error) => PremiseCheck::UnknownPauser(error_chain(&error)),
+        }
+    }
+
+    /// Reads a watcher's gauge of the target's own object from its engine, if the agent has a connection that can.
+    async fn check_gauge(&self, premise: &GaugePremise) -> PremiseCheck {
+        let target = &self.trust.target;
+        let labels = self
+            .rounds
+            .borrow()
+            .shard_of(target)
+            .and_then(|shard| Some(shard.roster.entry(target)?.labels.clone()));
+        let labels = labels.unwrap_or_default();
+        let Some((gauge, object)) = find_own_gauge(premise, target, &labels) else {
+            return PremiseCheck::Holds;
+        };
+        let listers = self.context.listers.get().into_iter().flatten();
+        let can_read = |lister: &&EngineLister| {
+            lister.selects(target, &labels) && gauge.may_exist_in(lister.client.engine(), object)
+        };
+        for lister in listers.filter(can_read) {
+            let what = format!("{} of {object}", premise.name);
+            return match read_gauge(&lister.client, gauge, object).await {
+                Ok(GaugeReading::NoSuchObject) => continue,
+                Ok(GaugeReading::Value(value))
+                    if premise.is_ended_by(Interval::point(Quantity::from_u64(value))) =>
+                {
+                    PremiseCheck::Gone(format!("{what} is {value} in the engine"))
+                }
+                Ok(GaugeReading::Value(_)) => PremiseCheck::Holds,
+                Ok(GaugeReading::Unknown) => {
+                    PremiseCheck::Unknown(format!("the engine does not show {what}"))
+                }
+                Err(error) => PremiseCheck::Unknown(format!("cannot read {what}: {}", error_chain(&error))),
+            };
+        }
+        PremiseCheck::Holds
+    }
+
+    /// Refuses a plan whose premise has gone. This refusal starts no backoff.
+    async fn drop_plan(
+        &mut self,
+        plan: Certified<Plan>,
+        state: DesiredState,
+        reason: &str,
+    ) -> Result<(), AgentError> {
+        let seq = plan.document().seq;
+        let reported = EngineError::for_dropped_plan(seq, reason);
+        self.context.observations.record_error(&self.trust.target, FailedStep::Change, reported);
+        self.emit(AgentEvent::Warning { message: format!("dropped plan {seq}, because {reason}") }).await?;
+        self.refuse_plan(plan, Refusal::Precondition, Some(state)).await
+    }
+
+    /// Leaves the plan for a later round.
+    async fn postpone_plan(&mut self, plan: &Plan, error: String) -> Result<(), AgentError> {
+        let at = Instant::now() + RETRY_DELAY;
+        self.premise_retry_at = Some(at);
+        self.schedule_retry(at);
+        self.context.observations.record_error(
+            &self.trust.target,
+            FailedStep::Change,
+            EngineError::new(plan.seq, &error),
+        );
+        if self.last_emitted.error.replace(error.clone()).as_ref() == Some(&error) {
+            return Ok(());
+        }
+        self.emit(AgentEvent::TargetFailed { seq: plan.seq, error }).await
+    }
+}
+
+/// Returns the gauge and its object, if that is the target. Any other object may be in an engine that the agent lacks.
+fn find_own_gauge<'a>(
+    premise: &'a GaugePremise,
+    target: &TargetId,
+    labels: &BTreeMap<String, String>,
+) -> Option<(EngineGauge, &'a str)> {
+    let gauge = EngineGauge::from_metric(&premise.name)?;
+    let object = premise.attributes.get(gauge.label())?;
+    let is_own =
+        target.as_str().ends_with(&format!("/{object}")) || labels.values().any(|value| value == object);
+    // Only the watcher remembers resumes, so the agent may count more attempts, but never fewer.
+    let is_comparable = premise.is_above || gauge != EngineGauge::Pipeline(PipelineGauge::FailedAttempts);
+    (is_own && is_comparable).then_some((gauge, object))
+}
+
+/// Reads on a thread of its own, because a reader's futures cannot move between threads. Dropping this future ends it.
+async fn read_gauge(
+    client: &EngineClient,
+    gauge: EngineGauge,
+    object: &str,
+) -> Result<GaugeReading, RequestError> {
+    // The name of a CronJob starts with its namespace.
+    let reader = client.reader(object.split_once('/').map(|(namespace, _)| namespace));
+    let object = object.to_owned();
+    let (mut sender, receiver) = oneshot::channel();
+    tokio::task::spawn_blocking(move || {
+        Handle::current().block_on(async {
+            tokio::select! {
+                () = sender.closed() => {}
+                reading = gauge.read(&*reader, &object, wall_clock()) => drop(sender.send(reading)),
+            }
+        });
+    });
+    receiver.await.unwrap_or(Ok(GaugeReading::Unknown))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{BTreeMap, GaugePremise, TargetId, find_own_gauge};
+
+    #[test]
+    fn only_a_watcher_s_gauge_of_the_target_itself_is_read_again() {
+        let rows = [
+            ("quorate_pipeline_failed_attempts", "pipeline", "orders", true, true),
+            ("quorate_pipeline_failed_attempts", "pipeline", "orders", false, false),
+            ("quorate_pipeline_failed_attempts", "pipeline", "ders", true, false),
+            ("quorate_pipeline_gaps", "pipeline", "orders", false, true),
+            ("quorate_pool_waiting_tasks", "pool", "etl", true, false),
+            ("failures_in_a_row", "pipeline", "orders", true, false),
+        ];
+        let target = TargetId::new("airflow/dag/orders").expect("it is valid");
+        for (name, label, object, is_above, is_read) in rows {
+            let premise = GaugePremise {
+                name: name.to_owned(),
+                attributes: [(label.to_owned(), object.to_owned())].into(),
+                is_above,
+                threshold: "3".to_owned(),
+                until: "2".to_owned(),
+            };
+            assert_eq!(find_own_gauge(&premise, &target, &BTreeMap::new()).is_some(), is_read, "{premise:?}");
+        }
+    }
+}
