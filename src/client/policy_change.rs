@@ -12,13 +12,16 @@ pub use progress::PolicyProgress;
 
 use std::collections::BTreeSet;
 
-use crate::{ClusterConnection, served_genesis};
+use crate::{ClientError, ClusterConnection, served_genesis};
 use quorate_api::ServedPolicies;
 use quorate_config::{
     PolicyDiff, PolicyFile,
     coverage::{CoverageReport, cut_off_sources},
 };
-use quorate_documents::genesis::{Genesis, format_truncated_names};
+use quorate_documents::{
+    genesis::{Genesis, format_truncated_names},
+    governance::Proposer,
+};
 use quorate_knowledge::{
     fold::{owners_of_affected_patterns, preview_members, requested_change_digest},
     operator_request::{
@@ -59,7 +62,7 @@ impl PolicyChange {
         let served = cluster.await_policies(|_| true).await?;
         let in_force = served_genesis(&served)?;
         let bound = cluster.client.fetch_bound_keys(file.key_sources(&in_force), &cluster.root).await;
-        let file = file.with_bound_keys(&in_force, &bound.map_err(crate::ClientError::from)?)?;
+        let file = file.with_bound_keys(&in_force, &bound.map_err(ClientError::from)?)?;
         Self::compare(file, served, cluster).await
     }
 
@@ -168,6 +171,26 @@ impl PolicyChange {
             "after this change no relay carries {}, which policies read",
             format_truncated_names(sources)
         ))
+    }
+
+    /// Names the disabled proposers that the change would enable, because the cluster disables a key and not a name.
+    pub async fn warning_on_enabled_proposers(
+        &self,
+        cluster: &ClusterConnection,
+    ) -> Result<Option<String>, ClientError> {
+        let has_new_key = |name: &String, before: &Proposer| {
+            self.genesis.governance.proposers.get(name).is_some_and(|after| after.key_id() != before.key_id())
+        };
+        let proposers = self.in_force.governance.proposers.iter();
+        let mut names = Vec::from_iter(
+            proposers.filter(|(name, before)| has_new_key(name, before)).map(|(name, _)| name.clone()),
+        );
+        if !names.is_empty() {
+            let known = Box::pin(cluster.fetch_proposals()).await?.proposers;
+            names.retain(|name| known.get(name).is_some_and(|status| !status.record.disabled_by.is_empty()));
+        }
+        Ok((!names.is_empty())
+            .then(|| format!("a new key enables the disabled proposer {}", names.join(", "))))
     }
 
     /// Returns a note if the cluster keeps relays or sources that the file does not mention.

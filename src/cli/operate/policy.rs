@@ -97,7 +97,7 @@ struct ApplyArguments {
     /// The policy file [default: the team's]
     #[arg(env = POLICY_VARIABLE, hide_env = true)]
     file: PathBuf,
-    /// Sign the change even if it leaves a source that policies read without a relay
+    /// Sign the change even if it leaves a source that policies read without a relay, or enables a disabled proposer
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -130,6 +130,9 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
             let wanted = PolicyChange::from_file(file, &replicas).await?;
             wanted.note_on_kept_relays().map_or(Ok(()), |note| output.human_line(note))?;
             warn_of_ended_holds(&wanted, &replicas, output).await?;
+            if let Some(warning) = wanted.warning_on_enabled_proposers(&replicas).await? {
+                output.warn(warning)?;
+            }
             output.event(&Printed(&wanted.progress(&replicas.root)))?;
             Ok(ExitCode::Done)
         }
@@ -209,6 +212,13 @@ async fn apply(
     if let Some(warning) = wanted.cut_off_warning().filter(|_| !arguments.force) {
         return Err(Failure::refusal_error(anyhow::anyhow!("nothing was signed, because {warning}"))
             .with_hint("keep the [[relay]], or add --force if the telemetry arrives in another way"));
+    }
+    if let Some(warning) = wanted.warning_on_enabled_proposers(&session.replicas).await? {
+        if !arguments.force {
+            return Err(Failure::refusal_error(anyhow::anyhow!("nothing was signed, because {warning}"))
+                .with_hint("add --force to enable it, or keep its old key until it may act again"));
+        }
+        output.warn(warning)?;
     }
     output.event(&Printed(&wanted.sign(session).await?))?;
     Ok(ExitCode::Done)

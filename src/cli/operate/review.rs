@@ -174,9 +174,12 @@ impl ReviewRun {
                     Vec::from_iter(signatures.iter().map(|signature| signature.operator.as_str())).join(", ");
                 output.human_line(format_args!("policy change {digest:?}, signed by {by}"))?;
                 output.event(&Printed(&change.progress(&self.cluster().root)))?;
+                let warning = change.warning_on_enabled_proposers(self.cluster()).await?;
+                let answer = if warning.is_some() { "enable" } else { "sign" };
+                warning.map_or(Ok(()), |warning| output.warn(warning))?;
                 if self.me.as_ref().is_some_and(|me| !change.needs_owner(&me.owner)) {
                     output.human_line("this change needs no signature from your owner")?;
-                } else if let Some((_, session)) = self.ask(&["sign"]).await? {
+                } else if let Some((_, session)) = self.ask(&[answer]).await? {
                     output.event(&Printed(&change.sign(session).await?))?;
                 }
             }

@@ -11,7 +11,7 @@ use crate::{
     ConsoleError,
     context::Context,
     pages::plan::plan_cards,
-    parts::{address, card, empty, named_link},
+    parts::{address, card, empty, named_link, notice},
 };
 use quorate_api::on_call::ReviewItem;
 use quorate_client::{
@@ -287,7 +287,9 @@ async fn policy_change(
     let text = format!("{}{}", change.diff, coverage.unwrap_or_default());
     let diff = html! { pre { @for line in text.lines() { span class=[class(line)] { (line) } } } };
     let signed = html! { ul.list { @for signature in &signatures { li { (signature.operator) " for " (signature.owner) ", valid until " (date(signature.until_ms)) } } } };
+    let warning = change.warning_on_enabled_proposers(cluster).await?;
     let content = html! {
+        @if let Some(warning) = warning { (notice(Tone::Warning, &html! { "With this change, " (warning) "." })) }
         (card("Differences from the policies in force", &html! { (crate::parts::Trust::Verified) }, &diff))
         (card("Signatures", &confirmed(), &signed))
     };
