@@ -190,7 +190,8 @@ impl PolicyFile {
             .chain(self.outline.page_inputs(&declared).into_iter().map(str::to_owned));
         let needs_no_action =
             BTreeSet::from_iter(witnesses.chain(self.outline.governance.pages.iter().cloned()));
-        let cron_jobs = Vec::from_iter(declared.iter().filter_map(advice::cron_job_note));
+        let risks_of = |policy| [advice::cron_job_note(policy), advice::false_reading_note(policy)];
+        let risks = Vec::from_iter(declared.iter().flat_map(risks_of).flatten());
         let notes = self.outline.declarations().filter_map(move |(policy, indices)| match &policy.action {
             None if matches!(policy.condition, Condition::Conservation { .. }) => None,
             None if needs_no_action.contains(&policy.name) => None,
@@ -204,7 +205,7 @@ impl PolicyFile {
                 )),
             },
         });
-        notes.chain(cron_jobs)
+        notes.chain(risks)
     }
 
     /// Returns a warning for each policy that works against another one or against the setting `ha_labels`, for each

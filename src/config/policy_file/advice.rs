@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use quorate_documents::{
     genesis::Genesis,
     policy::{
-        ActionKind, Condition, DirectionState, IfWorse, Indicator, Policy, PolicyAction, PolicyMode,
-        TargetKind,
+        ActionKind, Condition, DetectorSpec, DirectionState, IfWorse, Indicator, Policy, PolicyAction,
+        PolicyMode, Statistic, TargetKind, ThresholdSide,
     },
 };
-use quorate_types::TargetId;
+use quorate_types::{Millis, TargetId};
 
 /// Returns the most important note about a policy's action, if there is one.
 pub(super) fn policy_action_note(
@@ -157,6 +157,30 @@ pub(super) fn cron_job_note(policy: &Policy) -> Option<String> {
             policy.name
         )
     })
+}
+
+/// Warns about a policy that can act on a false reading, which no veto can tell from a true one (ADR 0028).
+pub(super) fn false_reading_note(policy: &Policy) -> Option<String> {
+    let action = policy.action.as_ref()?;
+    if action.change == ActionKind::Notify || !action.witnesses.is_empty() {
+        return None;
+    }
+    let is_instant = policy.over.is_none() && policy.calendar_condition().is_none();
+    let risk = if let Condition::Threshold { side: ThresholdSide::Below, hold: Millis::ZERO, .. } =
+        policy.condition
+        && policy.indicator.statistic == Statistic::Increase
+    {
+        "a rolling deploy makes its counter read too low; add `for` or `over`"
+    } else if let Condition::Absence { .. } = policy.condition {
+        "a sender flushes early, which shortens its usual interval; give `absent` a duration"
+    } else if let Condition::Detection { detection, hold: Millis::ZERO } = &policy.condition
+        && matches!(**detection, DetectorSpec::Limit { .. })
+    {
+        "`reaches` mistakes one jump, such as a change of unit, for a trend; add `for`"
+    } else {
+        return None;
+    };
+    is_instant.then(|| format!("policy {} can act wrongly when {risk}", policy.name))
 }
 
 /// Warns that a witness also guards a fallback. Otherwise one source could cause a plan by falling silent.

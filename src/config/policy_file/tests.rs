@@ -585,6 +585,29 @@ fn a_policy_that_cannot_act_gets_an_advisory_note() {
 }
 
 #[test]
+fn a_policy_that_can_act_on_a_false_reading_gets_a_note() {
+    for (statistic, when, notes) in [
+        ("increase", "below = 1, until = 2", 1),
+        ("increase", "below = 1, until = 2, for = '1m'", 0),
+        ("increase", "below = 1, until = 2, over = '5m'", 0),
+        ("increase", "above = 2, until = 1", 0),
+        ("last", "below = 1, until = 2", 0),
+        ("last", "absent = 3", 1),
+        ("last", "absent = '5m'", 0),
+        ("last", "reaches = { limit = 9, within = '1h' }", 1),
+        ("last", "reaches = { limit = 9, within = '1h' }, for = '5m'", 0),
+    ] {
+        let text = format!(
+            "[[target]]\nid = 'a'\nswitch = {{ initially = 'running' }}\ncooldown = '5m'\nplans_per_hour = 2\n\
+             [[policy]]\nname = 'p'\nseries = {{ source = 'a', name = 'b' }}\nstatistic = '{statistic}'\nwhen = {{ {when} }}\n\
+             then = {{ target = 'a', pause = true, risk = 'low' }}\n"
+        );
+        let found = PolicyFile::parse("good.toml", &text).expect(when).advisory_notes();
+        assert_eq!(found.iter().filter(|note| note.contains("can act wrongly")).count(), notes, "{when}");
+    }
+}
+
+#[test]
 fn a_policy_that_suspends_a_cron_job_is_told_about_the_missed_run() {
     for (kind, target, notes) in [
         ("cronjob", "[policy.then]\ntarget = 'kubernetes/cronjob/a/b'", 1),
