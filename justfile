@@ -20,7 +20,7 @@ rig_path := justfile_directory() / "tests/support"
 pipeline_python := 'QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" ' + \
     'PYTHONPATH="' + rig_path + ':examples/airflow" python3 -B'
 
-# The same for tests/readers.
+# The same for tests/readers and tests/vetoes.
 reader_python := replace(pipeline_python, ":examples/airflow", ":tests/pipelines:examples/airflow")
 
 [private]
@@ -69,9 +69,10 @@ whole-loop seeds="10000":
     cargo run --locked --profile sim --quiet -p quorate-sim -- whole-loop --seeds {{seeds}}
 
 # CI runs 1,000 sequences and 12 stops.
-# Compare what agents may apply and undo with a reference model, then send 200 stops during real epoch changes
+# Compare what agents may apply and undo, and what replicas veto, with reference models, then send 200 stops during real epoch changes
 authority sequences="100000":
     cargo run --locked --profile sim --quiet -p quorate-sim -- authority --seeds {{sequences}}
+    cargo run --locked --profile sim --quiet -p quorate-sim -- vetoes --seeds $(({{sequences}} / 10))
     QUORATE_STOPS=200 cargo test --locked --test integration -- --nocapture epochs::stops
 
 # CI runs 13 seeds.
@@ -128,6 +129,20 @@ paging tests="*" seconds="600":
 
 # The part of `paging` that CI runs
 paging-short: (paging "delivery" "50")
+
+# Set QUORATE_PROGRAM to test an existing binary.
+# Check the vetoes and the agent's checks with real processes and a mock of Airflow (takes a minute)
+vetoes: (_pipeline-programs "debug")
+    {{reader_python}} -m unittest discover --start-directory tests/vetoes
+
+# Requires Postgres, PyPI and the git history.
+# Check the agent's checks on a real Airflow, and run every mix of release 0.3.0 and this one (takes 15 minutes)
+vetoes-long: (_pipeline-programs "debug")
+    {{reader_python}} tests/vetoes/real_airflow.py
+    mkdir -p target/release-0.3.0
+    git archive 8ff64f67 | tar --extract --directory target/release-0.3.0
+    cd target/release-0.3.0 && cargo build --quiet --locked --bin quorate --target-dir target
+    {{reader_python}} tests/vetoes/mixed_releases.py target/release-0.3.0/target/debug/quorate
 
 # Check the Alertmanager example and its routes (needs amtool)
 alertmanager:
@@ -271,7 +286,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs demo console manual one-team slow-tests commit-seeds sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health paging soak threads fleet-life patterns pattern-churn scorecard airflow-reader airflow-situations readers watch-soak bench-scan recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
+    for step in docs demo console manual one-team slow-tests commit-seeds sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health paging soak threads fleet-life patterns pattern-churn scorecard airflow-reader airflow-situations readers vetoes-long watch-soak bench-scan recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")
