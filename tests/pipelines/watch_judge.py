@@ -54,7 +54,7 @@ class Held:
 
     @property
     def is_member(self) -> bool:
-        return self.alert[0] != self.page
+        return self.alert[0].startswith("summary/")
 
 
 def list_pages(alert: dict[str, Any]) -> Iterator[tuple[str, str]]:
