@@ -24,6 +24,7 @@ pub use definition::{Definition, Retention};
 pub(crate) use definition::{DueTimes, bounded_labels};
 pub use engine_type::EngineType;
 pub use gauge::{EngineGauge, GaugeReading, PipelineGauge, PoolGauge};
+pub use time::Time;
 pub(crate) use timetable::parse_cron;
 #[doc(hidden)]
 pub use translation::translate_lists;

@@ -113,7 +113,10 @@ pub(crate) struct TargetSelector {
 /// The actuator settings of one `[[engine.target]]` table, with placeholders not yet substituted.
 #[derive(Debug)]
 enum ActuatorConfig {
-    Airflow(AirflowSettings),
+    Airflow {
+        settings: AirflowSettings,
+        reruns: bool,
+    },
     /// The object, as `KIND/NAMESPACE/NAME`.
     Kubernetes(String),
     Keda,
@@ -400,16 +403,21 @@ impl AgentFileValidator<'_> {
             return Err(wrong("`id` must list at least one target"));
         }
         let (mut ways, mut texts) = (Vec::new(), Vec::new());
+        let reruns = table.airflow_failed_runs.is_some();
         let of_airflow = [
             table.airflow_pool.map(AirflowTarget::Pool),
             table.airflow_dag.map(AirflowTarget::Dag),
             table.airflow_failed_tasks.map(AirflowTarget::FailedTasks),
+            table.airflow_failed_runs.map(AirflowTarget::FailedTasks),
         ];
         for mut target in of_airflow.into_iter().flatten() {
             let airflow =
                 airflow.ok_or_else(|| wrong("this target's engine needs `airflow = { url = ... }`"))?;
             texts.push(target.name_mut().clone());
-            ways.push(ActuatorConfig::Airflow(self.build_airflow_settings(airflow, target)?));
+            ways.push(ActuatorConfig::Airflow {
+                settings: self.build_airflow_settings(airflow, target)?,
+                reruns,
+            });
         }
         if let Some(words) = table.command {
             let (program, arguments) = words.split_first().ok_or_else(|| wrong("`command` is empty"))?;
@@ -440,7 +448,7 @@ impl AgentFileValidator<'_> {
         ways.extend(table.http_file.map(|path| ActuatorConfig::Http(self.base_dir.join(path))));
         ways.extend(table.worker_pool.map(|pool| ActuatorConfig::WorkerPool { slots: pool.slots }));
         let through = ways.pop().filter(|_| ways.is_empty()).ok_or_else(|| {
-            wrong("give exactly one of airflow_pool, airflow_dag, airflow_failed_tasks, kubernetes, keda, http_file, command and worker_pool")
+            wrong("give exactly one of airflow_pool, airflow_dag, airflow_failed_tasks, airflow_failed_runs, kubernetes, keda, http_file, command and worker_pool")
         })?;
         if !texts.is_empty() {
             let parts: Vec<&str> = texts.iter().flat_map(|text| placeholder_names(text)).collect();

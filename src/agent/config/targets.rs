@@ -126,7 +126,7 @@ fn open_engine(
     let mut tables: Vec<EngineTargetTable> = Vec::new();
     for (cover, through) in &table.targets {
         let prototype = match through {
-            ActuatorConfig::Airflow(settings) => {
+            ActuatorConfig::Airflow { settings, reruns } => {
                 let shared = tables.iter().find_map(|earlier| {
                     let ActuatorPrototype::Airflow(airflow, _) = &earlier.prototype else { return None };
                     Some(airflow.for_target(settings.target.clone()))
@@ -134,7 +134,7 @@ fn open_engine(
                 let airflow = shared
                     .unwrap_or_else(|| AirflowActuator::sharing(settings.clone(), &client, airflow.clone()));
                 ActuatorPrototype::Airflow(
-                    airflow.map_err(|error| error_chain(&error))?,
+                    airflow.map_err(|error| error_chain(&error))?.with_reruns(*reruns),
                     settings.target.clone(),
                 )
             }

@@ -112,14 +112,13 @@ async fn targets_of_one_engine_are_read_by_their_own_names_and_share_one_login()
             "/auth/token"
         ]
     );
-    assert_eq!(
-        targets.unmatched(),
-        [
-            "airflow/dag/{dag_id}",
-            "airflow/failed-tasks/{dag_id}",
-            "kubernetes/deployment/scaled-by-keda/{name}",
-            "trial/a",
-            "trial/b"
-        ]
-    );
+    let unmatched = [
+        "airflow/dag/{dag_id}",
+        "airflow/failed-tasks/{dag_id}",
+        "airflow/gaps/{dag_id}",
+        "kubernetes/deployment/scaled-by-keda/{name}",
+        "trial/a",
+        "trial/b",
+    ];
+    assert_eq!(targets.unmatched(), unmatched);
 }

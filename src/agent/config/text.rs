@@ -94,6 +94,7 @@ pub(super) struct RawTargetConfig {
     pub(super) airflow_pool: Option<String>,
     pub(super) airflow_dag: Option<String>,
     pub(super) airflow_failed_tasks: Option<String>,
+    pub(super) airflow_failed_runs: Option<String>,
     pub(super) kubernetes: Option<String>,
     #[serde(default)]
     pub(super) keda: bool,

@@ -11,7 +11,7 @@ use quorate_types::UnixMillis;
 
 /// A time in the format of RFC 3339.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Time(pub(crate) UnixMillis);
+pub struct Time(pub UnixMillis);
 
 impl<'de> Deserialize<'de> for Time {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {

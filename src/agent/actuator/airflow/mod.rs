@@ -31,6 +31,7 @@
 
 mod audit_log;
 mod list;
+mod reruns;
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
@@ -155,6 +156,8 @@ pub struct AirflowActuator {
     /// The cached lists of DAGs and pools, shared by all targets of this Airflow.
     lists: Arc<[AirflowListCache; 2]>,
     target: AirflowTarget,
+    /// Whether a retry clears whole runs. The released `AirflowTarget` cannot have another variant for that.
+    reruns: bool,
     recording_delay: Millis,
 }
 
@@ -183,6 +186,7 @@ impl AirflowActuator {
             api: api.unwrap_or_else(|| settings.open_api(Endpoint::new(client.clone(), url))),
             lists: Arc::new([DAG_LIST, POOL_LIST].map(AirflowListCache::new)),
             target: settings.target,
+            reruns: false,
             recording_delay: MAX_RECORDING_DELAY,
         })
     }
@@ -194,8 +198,14 @@ impl AirflowActuator {
             api: self.api.clone(),
             lists: Arc::clone(&self.lists),
             target,
+            reruns: self.reruns,
             recording_delay: self.recording_delay,
         })
+    }
+
+    /// Sets whether a target of failed tasks reruns whole runs.
+    pub(crate) fn with_reruns(self, reruns: bool) -> Self {
+        Self { reruns, ..self }
     }
 
     /// Reads the Airflow version and the target once, to verify the URL, credentials and name at startup.
@@ -553,6 +563,13 @@ impl Actuator for AirflowActuator {
                 let AirflowDagResponse { is_paused } = self.get_dag(id).await?;
                 Ok(switch_state(is_paused))
             }
+            (DesiredState::Retried { after, until }, AirflowTarget::FailedTasks(id)) if self.reruns => {
+                let Limits::Tasks { most, .. } = plan.limits else {
+                    return Err(self.kind_mismatch_error(plan));
+                };
+                let owed = reruns::list_owed(&self.api, id, TaskFailurePeriod { after, until }, most).await?;
+                Ok(if owed.is_empty() { plan.desired } else { plan.preconditions.state })
+            }
             (DesiredState::Retried { after, until }, AirflowTarget::FailedTasks(id)) => {
                 let period = self.wait_for_recorded_failures(after, until).await;
                 let failed = self.list_failed_tasks(id, period).await?;
@@ -589,6 +606,9 @@ impl Actuator for AirflowActuator {
             (DesiredState::Running {}, AirflowTarget::Dag(id)) => self.set_paused(id, false).await,
             (DesiredState::Retried { after, until }, AirflowTarget::FailedTasks(id)) => {
                 match (aim, &document.limits) {
+                    (ApplyGoal::Desired, Limits::Tasks { most, .. }) if self.reruns => {
+                        reruns::rerun(&self.api, id, TaskFailurePeriod { after, until }, *most).await
+                    }
                     (ApplyGoal::Desired, Limits::Tasks { most, .. }) => {
                         let period = self.wait_for_recorded_failures(after, until).await;
                         self.retry_failed_tasks(id, period, *most).await
