@@ -9,6 +9,7 @@ mod metrics;
 mod scope;
 
 pub use metrics::{MetricsPoller, Poll};
+pub(crate) use metrics::{TagLimits, limits_runs, needs_pool};
 pub use scope::DiscoveryScope;
 
 use axum::http::{HeaderName, StatusCode};

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use quorate_types::UnixMillis;
+use quorate_types::{Millis, UnixMillis};
 
 /// The longest text to keep from an engine. It holds any of Airflow's names, and the useful part of an error.
 const MAX_TEXT_CHARS: usize = 300;
@@ -20,6 +20,9 @@ pub struct Component {
     pub is_healthy: bool,
     pub last_heartbeat: Option<UnixMillis>,
 }
+
+/// The longest time since a task has ended in which its pool's backlog counts as moving.
+const MAX_STANDSTILL: Millis = Millis::from_secs(10 * 60);
 
 /// A limit on the tasks that run at once.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,8 +40,16 @@ pub struct PoolLoad {
 pub struct Backlog {
     /// The number of waiting tasks of pipelines that are not paused. A large one is a lower bound.
     pub waiting: u64,
-    /// Whether tasks wait, and none of the pool's tasks has ended recently.
-    pub is_stalled: bool,
+    /// Whether one of the pool's tasks has ended since [`Self::moving_since`].
+    pub is_moving: bool,
+}
+
+impl Backlog {
+    /// Returns the time after which a task must have ended, given since when the oldest one waits. An earlier end may
+    /// have been the last before hung tasks filled the pool.
+    pub(crate) fn moving_since(oldest_wait: Option<UnixMillis>, now: UnixMillis) -> UnixMillis {
+        now.minus(MAX_STANDSTILL).max(oldest_wait.unwrap_or_default())
+    }
 }
 
 /// A fault that is certain and needs a person, but is not one pipeline's.

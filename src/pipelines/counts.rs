@@ -9,8 +9,10 @@ const GAP_WINDOW: usize = 20;
 /// Counts the failures that each had the chance to benefit from a fix. Runs that fail together are one attempt.
 #[must_use]
 pub fn count_failed_attempts(pipeline: &Pipeline) -> u64 {
-    let manual_successes =
-        pipeline.runs.iter().filter(|run| !run.is_automatic()).filter_map(Run::succeeded_at);
+    // A backfill of an older day says nothing about the days that fail.
+    let newest_success = pipeline.runs.automatic_successes().next_back().map(|run| run.due);
+    let manual = pipeline.runs.iter().filter(|run| !run.is_automatic() && Some(run.due) >= newest_success);
+    let manual_successes = manual.filter_map(Run::succeeded_at);
     let resumes = pipeline.pauses.iter().filter_map(|pause| pause.during.end);
     let last_repair = manual_successes.chain(resumes).max().unwrap_or_default();
     let since_success = pipeline.runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
@@ -32,14 +34,14 @@ pub fn count_failed_attempts(pipeline: &Pipeline) -> u64 {
     if is_catching_up { 0 } else { attempts }
 }
 
-/// Counts the recent failed runs, if the newest run has succeeded.
+/// Counts the recent failed runs that were due after a time, if the newest run has succeeded.
 #[must_use]
-pub fn count_gaps(pipeline: &Pipeline) -> u64 {
+pub fn count_gaps(pipeline: &Pipeline, due_after: UnixMillis) -> u64 {
     let mut newest_first = pipeline.runs.automatic().rev().take(GAP_WINDOW);
     if newest_first.next().and_then(Run::succeeded_at).is_none() {
         return 0;
     }
-    newest_first.filter(|run| run.failed_at().is_some()).count() as u64
+    newest_first.filter(|run| run.failed_at().is_some() && run.due > due_after).count() as u64
 }
 
 #[cfg(test)]
@@ -65,7 +67,8 @@ mod tests {
 
     #[test]
     fn only_separate_failures_since_the_last_repair_are_attempts() {
-        let rows: [(&[_], u64); 7] = [
+        let rows: [(&[_], u64); 8] = [
+            (&[('s', 3, 4), ('f', 10, 11), ('f', 20, 21), ('S', 1, 23), ('f', 30, 31)], 3),
             (&[('f', 1, 2), ('s', 3, 4), ('f', 10, 11), ('f', 20, 21), ('f', 30, 31)], 3),
             (&[('f', 10, 11), ('f', 20, 21), ('f', 30, 31), ('o', 40, 0)], 3),
             (&[('f', 10, 35), ('f', 20, 36), ('f', 30, 37)], 1),
@@ -81,7 +84,9 @@ mod tests {
 
     #[test]
     fn failed_runs_are_gaps_only_after_the_newest_run_has_succeeded() {
-        assert_eq!(count_gaps(&pipeline(&[('f', 1, 2), ('s', 3, 4), ('f', 5, 6), ('s', 7, 8)])), 2);
-        assert_eq!(count_gaps(&pipeline(&[('f', 1, 2), ('s', 3, 4), ('f', 5, 6)])), 0);
+        let recovered = pipeline(&[('f', 1, 2), ('s', 3, 4), ('f', 5, 6), ('s', 7, 8)]);
+        assert_eq!(count_gaps(&recovered, UnixMillis::ZERO), 2);
+        assert_eq!(count_gaps(&recovered, UnixMillis::new(1)), 1);
+        assert_eq!(count_gaps(&pipeline(&[('f', 1, 2), ('s', 3, 4), ('f', 5, 6)]), UnixMillis::ZERO), 0);
     }
 }

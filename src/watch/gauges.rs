@@ -7,7 +7,7 @@ use quorate_engines::{
     facts::PoolLoad,
     reader::{PipelineGauge, PoolGauge},
 };
-use quorate_pipelines::Status;
+use quorate_pipelines::{Status, count_gaps};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Metric {
@@ -44,7 +44,7 @@ const FAILED_ATTEMPTS: Metric = Metric {
 };
 const GAPS: Metric = Metric {
     name: PipelineGauge::Gaps.name(),
-    help: "Failed runs among the last 20 automatic ones, if the newest has succeeded",
+    help: "Failed runs among the last 20 automatic ones that no plan has covered, if the newest has succeeded",
 };
 const POOL_SLOTS: Metric =
     Metric { name: PoolGauge::Slots.name(), help: "The pool's size; an unlimited pool has none" };
@@ -53,9 +53,9 @@ const POOL_WAITING: Metric = Metric {
     name: PoolGauge::WaitingTasks.name(),
     help: "Tasks of unpaused pipelines that wait because the pool is full, counted up to 100",
 };
-const POOL_STALLED: Metric = Metric {
-    name: PoolGauge::Stalled.name(),
-    help: "1 if tasks wait for the full pool, and none of its tasks has ended in 10 minutes",
+const POOL_MOVING: Metric = Metric {
+    name: PoolGauge::MovingBacklog.name(),
+    help: "The waiting tasks if one of the pool's tasks has ended since they began to wait and within 10 minutes, or else 0",
 };
 
 /// Returns the name of each gauge that a watcher can have.
@@ -70,7 +70,7 @@ pub fn gauge_names() -> impl Iterator<Item = String> {
         POOL_SLOTS,
         POOL_USED,
         POOL_WAITING,
-        POOL_STALLED,
+        POOL_MOVING,
     ];
     metrics.into_iter().map(Metric::full_name)
 }
@@ -96,6 +96,11 @@ pub(crate) fn list_gauges(
     for entry in fleet.entries() {
         let pipeline = Some(("pipeline", &entry.definition.labels.name));
         add(PAUSED, pipeline, entry.definition.is_paused.into());
+        // A gauge that stopped would page as lost, and a team that ignores a pipeline wants no remedy for it.
+        if entry.settings.ignore {
+            add(FAILED_ATTEMPTS, pipeline, 0);
+            add(GAPS, pipeline, 0);
+        }
         // Without the list of changes, a run may have ended unnoticed.
         let is_current = fleet.changes_error.is_none()
             && !entry.is_stale
@@ -116,13 +121,13 @@ pub(crate) fn list_gauges(
             pipeline,
             if clock.is_some() { PipelineGauge::FailedAttempts.value(&entry.records) } else { 0 },
         );
-        add(GAPS, pipeline, PipelineGauge::Gaps.value(&entry.records));
+        add(GAPS, pipeline, count_gaps(&entry.records, entry.reruns_after));
     }
     let pool_gauges = [
         (POOL_USED, PoolGauge::UsedSlots),
         (POOL_SLOTS, PoolGauge::Slots),
         (POOL_WAITING, PoolGauge::WaitingTasks),
-        (POOL_STALLED, PoolGauge::Stalled),
+        (POOL_MOVING, PoolGauge::MovingBacklog),
     ];
     for pool in pools {
         for (metric, gauge) in pool_gauges {

@@ -97,7 +97,7 @@ class Watch(page.PageTest):
     def check_gauges(self, lab):
         self.wait_for_gauge('quorate_pipeline_failed_attempts{engine="airflow",pipeline="billing"} 0')
         self.wait_for_gauge('quorate_pool_waiting_tasks{engine="airflow",pool="narrow"} 1')
-        self.wait_for_gauge('quorate_pool_stalled{engine="airflow",pool="narrow"} 1')
+        self.wait_for_gauge('quorate_pool_moving_backlog{engine="airflow",pool="narrow"} 0')
         lab.set_paused("waiter", True)
         self.wait_for_gauge('quorate_pool_waiting_tasks{engine="airflow",pool="narrow"} 0')
 

@@ -13,6 +13,9 @@ mod failing_jobs;
 mod prefect;
 mod sparse;
 
+pub(crate) use dagster::{limits_runs, needs_pool};
+pub(crate) use dagster_tags::TagLimits;
+
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,6 +3,7 @@
 //! Invariant: no query asks for a schedule's next tick, because one schedule without a next date fails it for all.
 
 mod instance;
+mod pools;
 mod runs;
 mod ticks;
 mod workspace;
@@ -18,7 +19,7 @@ use crate::{
     RequestError,
     connection::{Connection, Request},
     discovery::without_graphql_errors,
-    facts::{Cause, Component, Unscheduled, bounded_text},
+    facts::{Cause, Component, PoolLoad, Unscheduled, bounded_text},
     percent_encode_value,
 };
 use quorate_pipelines::{Run, Runs};
@@ -111,6 +112,10 @@ impl Reader for DagsterReader {
             Some(run) => Box::pin(self.explain_run(&run.id)),
             None => answer(None),
         }
+    }
+
+    fn read_pools<'a>(&'a self, _: &'a dyn Fn(&str) -> bool, now: UnixMillis) -> Read<'a, Vec<PoolLoad>> {
+        Box::pin(self.list_pools(now))
     }
 
     fn count_unscheduled(&self, _: UnixMillis) -> Read<'_, Vec<Unscheduled>> {

@@ -19,7 +19,7 @@ pub enum PoolGauge {
     Slots,
     UsedSlots,
     WaitingTasks,
-    Stalled,
+    MovingBacklog,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ impl PipelineGauge {
     pub fn value(self, pipeline: &Pipeline) -> u64 {
         match self {
             Self::FailedAttempts => count_failed_attempts(pipeline),
-            Self::Gaps => count_gaps(pipeline),
+            Self::Gaps => count_gaps(pipeline, UnixMillis::ZERO),
         }
     }
 }
@@ -55,7 +55,7 @@ impl PoolGauge {
             Self::Slots => "pool_slots",
             Self::UsedSlots => "pool_used_slots",
             Self::WaitingTasks => "pool_waiting_tasks",
-            Self::Stalled => "pool_stalled",
+            Self::MovingBacklog => "pool_moving_backlog",
         }
     }
 
@@ -66,7 +66,9 @@ impl PoolGauge {
             Self::Slots => pool.slots,
             Self::UsedSlots => Some(pool.used_slots),
             Self::WaitingTasks => Some(pool.backlog?.waiting),
-            Self::Stalled => Some(pool.backlog?.is_stalled.into()),
+            Self::MovingBacklog => {
+                pool.backlog.map(|backlog| if backlog.is_moving { backlog.waiting } else { 0 })
+            }
         }
     }
 }
@@ -87,7 +89,8 @@ impl EngineGauge {
     pub fn from_metric(metric: &str) -> Option<Self> {
         let name = metric.strip_prefix("quorate_")?;
         let pipelines = [PipelineGauge::FailedAttempts, PipelineGauge::Gaps];
-        let pools = [PoolGauge::Slots, PoolGauge::UsedSlots, PoolGauge::WaitingTasks, PoolGauge::Stalled];
+        let pools =
+            [PoolGauge::Slots, PoolGauge::UsedSlots, PoolGauge::WaitingTasks, PoolGauge::MovingBacklog];
         let of_pipeline = pipelines.into_iter().find(|gauge| gauge.name() == name).map(Self::Pipeline);
         of_pipeline.or_else(|| pools.into_iter().find(|gauge| gauge.name() == name).map(Self::Pool))
     }
@@ -105,7 +108,7 @@ impl EngineGauge {
     #[must_use]
     pub fn may_exist_in(self, engine: EngineKind, object: &str) -> bool {
         match self {
-            Self::Pool(_) => engine == EngineKind::Airflow,
+            Self::Pool(_) => engine != EngineKind::Kubernetes,
             // The name of a CronJob starts with its namespace.
             Self::Pipeline(_) => engine != EngineKind::Kubernetes || object.contains('/'),
         }

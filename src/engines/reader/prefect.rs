@@ -3,6 +3,7 @@
 //! Invariant: a watcher keeps to a small part of the rate limit that an account shares with its flows.
 
 mod causes;
+mod pools;
 pub(super) mod wire;
 
 use std::{
@@ -28,7 +29,7 @@ use super::{
 use crate::{
     RequestError,
     connection::{Connection, Request},
-    facts::{Cause, Unscheduled},
+    facts::{Cause, PoolLoad, Unscheduled},
     http::MAX_PAGES,
     percent_encode_value,
 };
@@ -159,6 +160,10 @@ impl Reader for PrefectReader {
 
     fn find_cause<'a>(&'a self, _: &'a Definition, run: Option<&'a Run>) -> Read<'a, Option<Cause>> {
         Box::pin(self.explain(run))
+    }
+
+    fn read_pools<'a>(&'a self, _: &'a dyn Fn(&str) -> bool, now: UnixMillis) -> Read<'a, Vec<PoolLoad>> {
+        Box::pin(self.list_pools(now))
     }
 
     fn count_unscheduled(&self, now: UnixMillis) -> Read<'_, Vec<Unscheduled>> {

@@ -42,6 +42,10 @@ pub struct Entry {
     /// Whether the pipeline has changed, and its history must be read to confirm how.
     pub(crate) is_stale: bool,
     pub(crate) omits_owed_runs: bool,
+    /// The runs that were due until then are covered by plans, or are too old for one.
+    pub(crate) reruns_after: UnixMillis,
+    /// What a policy is doing about its problem, as a sentence.
+    pub(crate) remedy: Option<String>,
     pub(crate) past_notices: Vec<SentNotice>,
     /// The time from which `past_notices` are known, if that is later than was asked for.
     pub(crate) past_cut_at: Option<UnixMillis>,
@@ -78,6 +82,8 @@ impl Entry {
             planned: None,
             is_stale: false,
             omits_owed_runs: false,
+            reruns_after: UnixMillis::ZERO,
+            remedy: None,
             past_notices: Vec::new(),
             past_cut_at: None,
         };

@@ -11,13 +11,12 @@ use crate::{
     connection::Request,
     facts::{Backlog, PoolLoad},
     percent_encode_value,
+    reader::time::Time,
 };
-use quorate_types::{Millis, UnixMillis};
+use quorate_types::UnixMillis;
 
 /// The most full pools whose backlog is read. Each takes two requests.
-const MAX_BACKLOGS: usize = 8;
-/// How long no task of a full pool must have ended for it to count as stalled.
-const STALL_TIME: Millis = Millis::from_secs(10 * 60);
+const MAX_BACKLOGS: usize = 16;
 
 #[derive(Debug, Deserialize)]
 struct ListedPool {
@@ -32,6 +31,15 @@ struct ListedPool {
 #[derive(Debug, Deserialize)]
 struct WaitingTask {
     dag_id: String,
+    pool_slots: u64,
+    /// Airflow 2 lacks it.
+    scheduled_when: Option<Time>,
+}
+
+impl ListedPool {
+    fn open_slots(&self) -> u64 {
+        u64::try_from(self.slots).map_or(u64::MAX, |slots| slots.saturating_sub(self.occupied_slots))
+    }
 }
 
 impl AirflowReader {
@@ -49,17 +57,20 @@ impl AirflowReader {
             other => other?,
         };
         let mut listed = Vec::from_iter(listed.into_values());
-        listed.sort_by_key(|pool| std::cmp::Reverse(pool.scheduled_slots));
+        // A full pool that may grow needs its backlog most.
+        listed.sort_by_key(|pool| {
+            let is_fixed = pool.slots <= 1 || pool.name == "default_pool";
+            (is_fixed, pool.open_slots(), std::cmp::Reverse(pool.scheduled_slots))
+        });
         let mut backlogs_read = 0;
         let mut pools = Vec::new();
         for pool in listed {
             let slots = u64::try_from(pool.slots).ok();
-            let is_full = slots.is_some_and(|slots| pool.occupied_slots >= slots);
-            let backlog = if !is_full || pool.scheduled_slots == 0 {
+            let backlog = if pool.scheduled_slots <= pool.open_slots() {
                 Some(Backlog::default())
             } else if backlogs_read < MAX_BACKLOGS {
                 backlogs_read += 1;
-                self.read_backlog(&pool.name, &can_run, now).await?
+                self.read_backlog(&pool, &can_run, now).await?
             } else {
                 None
             };
@@ -70,20 +81,27 @@ impl AirflowReader {
 
     async fn read_backlog(
         &self,
-        pool: &str,
+        pool: &ListedPool,
         can_run: impl Fn(&str) -> bool,
         now: UnixMillis,
     ) -> Result<Option<Backlog>, RequestError> {
-        let in_pool = format!("pool={}", percent_encode_value(pool));
+        let in_pool = format!("pool={}", percent_encode_value(&pool.name));
         let list = format!("{}?{in_pool}&state=scheduled", self.all_tasks_path());
         let page: Page<WaitingTask> = self.api.read(&Request::get(page_path(&list, 0))).await?;
-        let waiting = page.entries.iter().filter(|task| can_run(&task.dag_id)).count() as u64;
+        let unpaused = page.entries.iter().filter(|task| can_run(&task.dag_id));
+        // A task may need several slots. One that fits waits for something else, such as its DAG's limit.
+        let runnable = unpaused.clone().filter(|task| task.pool_slots > pool.open_slots());
+        let waiting = runnable.clone().count() as u64;
         if waiting == 0 {
             // The tasks of paused DAGs may have crowded out the others.
-            return Ok((page.entries.len() >= page.total_entries).then(Backlog::default));
+            return Ok(
+                (unpaused.count() > 0 || page.entries.len() >= page.total_entries).then(Backlog::default)
+            );
         }
-        let since = query_time(now.minus(STALL_TIME));
-        let ended = format!("{in_pool}&state=success&state=failed&end_date_gte={since}");
-        Ok(Some(Backlog { waiting, is_stalled: !self.has_tasks(&ended).await? }))
+        let oldest_wait = runnable.filter_map(|task| Some(task.scheduled_when?.0)).min();
+        let since = query_time(Backlog::moving_since(oldest_wait, now));
+        // The scheduler ends an empty task at once, and without a slot.
+        let ended = format!("{in_pool}&state=success&state=failed&duration_gte=0.01&end_date_gte={since}");
+        Ok(Some(Backlog { waiting, is_moving: self.has_tasks(&ended).await? }))
     }
 }

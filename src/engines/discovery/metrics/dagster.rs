@@ -162,13 +162,13 @@ fn pool_samples(data: &Value, ended: &[Value]) -> Vec<Value> {
 }
 
 /// Returns whether a run stays in the queue while this pool is full.
-pub(super) fn needs_pool(data: &Value, run: &Value, pool: &Value) -> bool {
+pub(crate) fn needs_pool(data: &Value, run: &Value, pool: &Value) -> bool {
     let field = if limits_runs(data) { "allPools" } else { "rootConcurrencyKeys" };
     items(&run[field]).any(|name| name == pool)
 }
 
 /// Returns whether pools limit whole runs, which claim no slots.
-pub(super) fn limits_runs(data: &Value) -> bool {
+pub(crate) fn limits_runs(data: &Value) -> bool {
     data["instance"]["poolConfig"]["poolGranularity"] == "run"
 }
 

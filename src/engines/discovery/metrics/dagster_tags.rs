@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 use super::items;
 
-pub(super) struct TagLimits {
+pub(crate) struct TagLimits {
     rules: Vec<Value>,
 }
 
 impl TagLimits {
-    pub(super) fn new(data: &Value) -> Self {
+    pub(crate) fn new(data: &Value) -> Self {
         let text = data["instance"]["runQueueConfig"]["tagConcurrencyLimitsYaml"].as_str();
         Self {
             rules: text.and_then(|text| yaml_serde::from_str::<Vec<Value>>(text).ok()).unwrap_or_default(),
@@ -31,7 +31,7 @@ impl TagLimits {
     }
 
     /// Counts how many of the `queued` runs could start together, beside the runs in progress.
-    pub(super) fn count_startable<'a>(&self, data: &Value, queued: impl Iterator<Item = &'a Value>) -> u64 {
+    pub(crate) fn count_startable<'a>(&self, data: &Value, queued: impl Iterator<Item = &'a Value>) -> u64 {
         let mut used = BTreeMap::<String, u64>::new();
         for (name, _) in items(&data["running"]["results"]).flat_map(|run| self.of_run(run)) {
             *used.entry(name).or_default() += 1;

@@ -1,0 +1,116 @@
+//! Reads how full Dagster's concurrency pools are, and whether the work that waits for a full one is moving.
+//!
+//! Invariant: it takes one request, and a second only while work waits.
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::DagsterReader;
+use crate::{
+    RequestError,
+    discovery::{TagLimits, limits_runs, needs_pool},
+    facts::{Backlog, PoolLoad},
+    reader::time::from_seconds,
+};
+use quorate_types::{Millis, UnixMillis};
+
+const LOAD_QUERY: &str = "{
+  queued: runsOrError(filter: {statuses: [QUEUED]}, limit: 1000) { ... on Runs { results { creationTime rootConcurrencyKeys allPools tags { key value } } } }
+  running: runsOrError(filter: {statuses: [STARTING, STARTED, CANCELING]}, limit: 1000) { ... on Runs { results { rootConcurrencyKeys allPools tags { key value } } } }
+  instance { poolConfig { poolGranularity } runQueueConfig { tagConcurrencyLimitsYaml } }
+  limits: instance { concurrencyLimits { concurrencyKey limit activeSlotCount assignedStepRunIds pendingSteps { enqueuedTimestamp assignedTimestamp } } }
+}";
+const ENDED_QUERY: &str = "query ($since: Float!) {
+  ended: runsOrError(filter: {statuses: [SUCCESS, FAILURE], updatedAfter: $since}, limit: 1000) { ... on Runs { results { runId endTime allPools } } }
+}";
+/// A step that got its slot after waiting for longer than this has taken that of a step that ended.
+const MIN_WAIT: Millis = Millis::from_secs(2);
+
+#[derive(Deserialize)]
+struct Load {
+    limits: Limits,
+    /// The runs and the settings of the run queue.
+    #[serde(flatten)]
+    queue: Value,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Limits {
+    concurrency_limits: Vec<Pool>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Pool {
+    concurrency_key: String,
+    limit: Option<u64>,
+    active_slot_count: u64,
+    assigned_step_run_ids: Vec<Value>,
+    /// It includes the steps that have a slot.
+    pending_steps: Vec<Step>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Step {
+    enqueued_timestamp: f64,
+    assigned_timestamp: Option<f64>,
+}
+
+impl DagsterReader {
+    pub(super) async fn list_pools(&self, now: UnixMillis) -> Result<Vec<PoolLoad>, RequestError> {
+        let Load { limits, queue } = self.query(LOAD_QUERY, json!({})).await?;
+        let mut loads = Vec::from_iter(limits.concurrency_limits.iter().map(|pool| pool.load(&queue, now)));
+        let Some(earliest) = loads.iter().filter_map(|(_, since)| *since).min() else {
+            return Ok(loads.into_iter().map(|(load, _)| load).collect());
+        };
+        let data: Value = self.query(ENDED_QUERY, json!({ "since": earliest.as_millis() / 1_000 })).await?;
+        for ((load, since), pool) in loads.iter_mut().zip(&limits.concurrency_limits) {
+            let Some((backlog, since)) = load.backlog.as_mut().zip(*since) else { continue };
+            backlog.is_moving = runs(&data, "ended").any(|run| {
+                let mut pools = run["allPools"].as_array().into_iter().flatten();
+                // A run that was killed has ended without freeing its slot.
+                pools.any(|name| *name == load.name)
+                    && !pool.assigned_step_run_ids.contains(&run["runId"])
+                    && run["endTime"].as_f64().is_some_and(|ended| from_seconds(ended) > since)
+            });
+        }
+        Ok(loads.into_iter().map(|(load, _)| load).collect())
+    }
+}
+
+impl Pool {
+    /// Returns the load. If its steps do not show that it is moving, also returns after when a run must have ended.
+    fn load(&self, queue: &Value, now: UnixMillis) -> (PoolLoad, Option<UnixMillis>) {
+        let name = json!(self.concurrency_key);
+        let own_runs = |status| runs(queue, status).filter(|run| needs_pool(queue, run, &name));
+        let used_slots =
+            if limits_runs(queue) { own_runs("running").count() as u64 } else { self.active_slot_count };
+        let waiting_steps = self.pending_steps.iter().filter(|step| step.assigned_timestamp.is_none());
+        let mut backlog = Backlog::default();
+        if self.limit.is_some_and(|limit| used_slots >= limit) {
+            // More slots do not help a run that a tag limit holds back.
+            let startable = TagLimits::new(queue).count_startable(queue, own_runs("queued"));
+            backlog.waiting = waiting_steps.clone().count() as u64 + startable;
+        }
+        let waits = waiting_steps.map(|step| step.enqueued_timestamp);
+        let waits = waits.chain(own_runs("queued").filter_map(|run| run["creationTime"].as_f64()));
+        let since = Backlog::moving_since(waits.map(from_seconds).min(), now);
+        backlog.is_moving = self.pending_steps.iter().any(|step| {
+            let earliest = since.max(from_seconds(step.enqueued_timestamp).plus(MIN_WAIT));
+            step.assigned_timestamp.is_some_and(|assigned| from_seconds(assigned) > earliest)
+        });
+        let load = PoolLoad {
+            name: self.concurrency_key.clone(),
+            slots: self.limit,
+            used_slots,
+            backlog: Some(backlog),
+        };
+        (load, (backlog.waiting > 0 && !backlog.is_moving).then_some(since))
+    }
+}
+
+fn runs<'a>(data: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
+    data[list]["results"].as_array().into_iter().flatten()
+}
