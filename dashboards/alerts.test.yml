@@ -703,6 +703,28 @@ tests:
               summary: "The replica at r0 cannot poll some metrics of its engine: run `quorate status`"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratepollfailing
 
+  - name: A pipeline's page and a dead watcher fire from one replica, and a warning does not
+    interval: 1m
+    input_series:
+      - {series: 'quorate_problem{kind="pipeline",subject="orders",severity="page",instance="r0"}', values: '1+0x5'}
+      - {series: 'quorate_problem{kind="pipeline",subject="billing",severity="warning",instance="r0"}', values: '1+0x5'}
+      - {series: 'quorate_problem{kind="watcher_down",subject="r1",severity="page",instance="r1"}', values: '1+0x5'}
+    alert_rule_test:
+      - alertname: QuoratePipelineBroken
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: page, kind: pipeline, subject: orders}
+            exp_annotations:
+              summary: "The pipeline orders needs a person: run `quorate status`"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratepipelinebroken
+      - alertname: QuorateWatcherDown
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: page, instance: r1}
+            exp_annotations:
+              summary: "The watcher beside the replica at r1 is down, so no pipeline is checked"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratewatcherdown
+
   - name: A finding without an action fires the alert if most replicas report it, and the runbook link uses the configured base
     interval: 1m
     external_labels: {runbook_base: "https://wiki.example/quorate"}

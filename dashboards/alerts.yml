@@ -141,6 +141,23 @@ groups:
           summary: "The replica at {{ $labels.instance }} {{ if eq $labels.kind `restarting` }}keeps restarting{{ else }}has almost no disk space left{{ end }}"
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratereplicafailing'
 
+      # Only the replica beside the watcher lists these two.
+      - alert: QuoratePipelineBroken
+        expr: max by (kind, subject) (quorate_problem{kind=~"pipeline|engine",severity="page"})
+        labels:
+          severity: page
+        annotations:
+          summary: "The {{ $labels.kind }} {{ $labels.subject }} needs a person: run `quorate status`"
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratepipelinebroken'
+
+      - alert: QuorateWatcherDown
+        expr: max by (instance) (quorate_problem{kind="watcher_down",severity="page"})
+        labels:
+          severity: page
+        annotations:
+          summary: "The watcher beside the replica at {{ $labels.instance }} is down, so no pipeline is checked"
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratewatcherdown'
+
       # Only the replica beside the poller lists it.
       - alert: QuoratePollFailing
         expr: max by (instance) (quorate_problem{kind="poll_failing",severity="page"})

@@ -23,6 +23,7 @@ pub mod status;
 #[doc(hidden)]
 pub mod testing;
 pub mod tokens;
+pub mod watcher;
 
 pub use outcome::{HeadMark, RequestEffect, RequestOutcome};
 pub use outdated_agents::OutdatedAgents;

@@ -54,6 +54,7 @@ routes! {
     POLICIES_TEXT = "/v1/policies/text", READER_SCOPES;
     PROPOSALS = "/v1/proposals", READER_SCOPES;
     PROPOSAL_CHECK = "/v1/proposals/check", READER_SCOPES;
+    REMEDIES = "/v1/remedies", READER_SCOPES;
     REMOVED_TARGETS = "/v1/removed-targets", READER_SCOPES;
     REMOVED_STOPS = "/v1/removed-targets/stops", READER_SCOPES;
     REPLICAS = "/v1/replicas", READER_SCOPES;

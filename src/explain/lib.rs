@@ -12,6 +12,7 @@ mod history;
 mod holds;
 pub mod problems;
 mod recorder;
+pub mod remedies;
 pub mod text;
 mod thresholds;
 mod vetoes;

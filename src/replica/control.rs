@@ -23,6 +23,7 @@ mod events;
 mod feed;
 mod on_call;
 mod oversight;
+mod own_watcher;
 pub(crate) mod problems;
 pub(crate) mod publisher;
 mod reviews;

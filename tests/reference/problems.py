@@ -18,7 +18,8 @@ def render() -> list[str]:
     paging = {variant.name: variant.description for variant in rust.described_variants(SOURCE, "Paging")}
     rows = read_rows()
     alerts = alerts_by_kind()
-    if unknown := alerts.keys() - {rust.snake_case(row["name"]) for row in rows}:
+    # Only the metric has the incidents of a watcher, under these two kinds.
+    if unknown := alerts.keys() - {rust.snake_case(row["name"]) for row in rows} - {"pipeline", "engine"}:
         raise SourceError(f"{ALERTS} selects unknown kinds of problem: {sorted(unknown)}")
     blocks = [
         "# Problems",

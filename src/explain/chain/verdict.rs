@@ -7,6 +7,7 @@ use super::{
     ChainWalk,
     losses::{Loss, repeated_gaps},
 };
+use crate::remedies::is_remedy;
 use crate::{
     explanation::{Link, Obstacle},
     holds,
@@ -691,7 +692,8 @@ impl ChainWalk<'_> {
             |wanted: i64| amount - wanted.max(min) >= i64::from(action.controls.down.dead_band.max(1));
         let change_if = |is_possible, otherwise| if is_possible { Demand::Change } else { otherwise };
         Some(match action.change {
-            ActionKind::AddSlots(1..) if !self.restores_capacity(action) => {
+            // A backlog at the limit is a fault only if it delays a pipeline, for which the watcher pages.
+            ActionKind::AddSlots(1..) if !self.restores_capacity(action) && !is_remedy(self.policy) => {
                 change_if(can_rise_to(max), Demand::BeyondLimit)
             }
             ActionKind::AddSlots(1..) => change_if(can_rise_to(max), Demand::Met),

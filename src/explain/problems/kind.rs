@@ -155,6 +155,10 @@ kinds! {
     PollFailing(Degraded, Lasting, Telemetry)
         "NAME has been failing to poll its engine" / "replicas fail to poll their engine", lacks "some polled metrics",
         next "fix the cause of the error, or remove the policies that read these metrics";
+    /// The watcher that `quorate up` runs beside this replica has not reported for three minutes.
+    WatcherDown(Degraded, AtOnce, Telemetry)
+        "the watcher of NAME has been down" / "watchers are down", lacks "its watcher",
+        next "read the log of `quorate up`, and run `quorate check watch.toml`";
     /// A peer is unreachable, or does not vote. It pages if one more failure would stop the cluster.
     ReplicaDown(Degraded, Lasting, Links)
         "NAME has been down" / "replicas are down", lacks "replica NAME",
@@ -380,6 +384,7 @@ impl ProblemKind {
                 | Self::Restarting
                 | Self::DiskFull
                 | Self::PollFailing
+                | Self::WatcherDown
                 | Self::Silenced
         )
     }

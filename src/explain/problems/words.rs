@@ -117,6 +117,11 @@ const fn words(kind: Kind) -> Words {
             UNWATCHED,
             Some("Check that the engine is up, and fix the cause of the error"),
         ),
+        Kind::WatcherDown => (
+            "has stopped watching your pipelines",
+            UNWATCHED,
+            Some("Read the log of `quorate up`, and run `quorate check watch.toml` in its directory"),
+        ),
         Kind::ReplicaDown => (
             "is down",
             "If one more of its servers fails, quorate may stop watching your pipelines.",

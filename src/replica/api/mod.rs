@@ -28,6 +28,7 @@ mod premise;
 mod proposals;
 mod receipts;
 mod rejections;
+mod remedies;
 mod removed_targets;
 mod request_log;
 mod review;
@@ -128,6 +129,7 @@ pub fn router(api: AgentApi) -> Router {
         .merge(heads::router())
         .merge(plans::router())
         .merge(premise::router())
+        .merge(remedies::router())
         .merge(bundles::router())
         .merge(advice::router())
         .merge(roots::router())

@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use super::reviews::ReviewSchedule;
+use super::{own_watcher::OwnWatcher, reviews::ReviewSchedule};
 use crate::{PollFailureFile, observability::chat_events, status::problems::SharedProblems};
 use quorate_api::status::{NotReadyReason, ServiceLevel, StatusSnapshot};
 use quorate_config::OnCallSettings;
@@ -49,6 +49,7 @@ pub(crate) struct Identity {
 pub(super) struct ProblemState {
     pub(super) watch: ProblemWatch,
     pub(super) poll_failure: PollFailureFile,
+    pub(super) watcher: OwnWatcher,
     pager: Pager,
     settings: OnCallSettings,
     stopwatch: Stopwatch,
@@ -96,12 +97,14 @@ impl ProblemHandle {
             id: format!("quorate/{cluster}/{:.8}", key.to_string()),
             name: format!("server {me}{host}, in cluster {cluster}"),
         };
-        let first = assess(&mut watch, &[], None, &settings.links, now);
+        let mut watcher = OwnWatcher::new(data_dir, now.wall);
+        let first = assess(&mut watch, &mut watcher, &[], None, &settings.links, now);
         let pager = Pager::start(settings.delivery.clone(), sender, file, first);
         shared.set_has_destinations(pager.has_destinations());
         Self(Arc::new(Mutex::new(ProblemState {
             watch,
             poll_failure: PollFailureFile::new(data_dir),
+            watcher,
             pager,
             settings,
             stopwatch: Stopwatch::start(),
@@ -180,7 +183,9 @@ impl ProblemState {
 
     pub(super) fn publish(&mut self, problems: Vec<Problem>, state: &ReplicatedState) {
         let now = self.now();
-        self.pager.publish(assess(&mut self.watch, &problems, Some(state), &self.settings.links, now));
+        let links = &self.settings.links;
+        self.pager.publish(assess(&mut self.watch, &mut self.watcher, &problems, Some(state), links, now));
+        self.shared.publish_incidents(self.watcher.incidents(now.wall));
         let pages = problems.iter().filter(|problem| problem.severity == Severity::Page);
         let mut ended =
             std::mem::replace(&mut self.paging, pages.map(|page| (page.key(), page.clone())).collect());
@@ -201,12 +206,15 @@ impl ProblemState {
 
 fn assess(
     watch: &mut ProblemWatch,
+    watcher: &mut OwnWatcher,
     problems: &[Problem],
     state: Option<&ReplicatedState>,
     links: &PageLinks,
     now: Moment,
 ) -> Assessment {
-    let Incidents { open: mut incidents, endings } = watch.incidents(problems, state, now);
+    let mut incidents = watch.incidents(problems, state, now);
+    watcher.join(&mut incidents, state.map(ReplicatedState::genesis), now);
+    let Incidents { open: mut incidents, endings } = incidents;
     for incident in &mut incidents {
         incident.message.link = links.find(&incident.subjects);
     }

@@ -4,7 +4,10 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_api::status::{StatusSnapshot, infer_problems};
+use quorate_api::{
+    status::{StatusSnapshot, infer_problems},
+    watcher::ReportedIncident,
+};
 use quorate_explain::problems::{Problem, ProblemKind, Severity, Subject};
 use quorate_runtime::clock::{Stopwatch, steady_clock};
 use quorate_types::Millis;
@@ -22,6 +25,8 @@ pub(crate) struct SharedProblems(Arc<Mutex<Published>>);
 struct Published {
     /// The newest list with its age, once there is one.
     list: Option<(Vec<Problem>, Stopwatch)>,
+    /// Those of the watcher beside this replica. Only the metrics show them.
+    incidents: Vec<ReportedIncident>,
     has_destinations: bool,
     last_scrape: Option<Stopwatch>,
 }
@@ -29,6 +34,14 @@ struct Published {
 impl SharedProblems {
     pub(crate) fn publish(&self, problems: Vec<Problem>) {
         self.lock().list = Some((problems, Stopwatch::start()));
+    }
+
+    pub(crate) fn publish_incidents(&self, incidents: &[ReportedIncident]) {
+        self.lock().incidents = incidents.to_vec();
+    }
+
+    pub(crate) fn incidents(&self) -> Vec<ReportedIncident> {
+        self.lock().incidents.clone()
     }
 
     pub(crate) fn set_has_destinations(&self, has_destinations: bool) {

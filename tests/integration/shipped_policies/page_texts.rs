@@ -174,6 +174,7 @@ fn faults() -> Vec<Fault> {
         Fault::new(Kind::DiskFull, replica(), "97 MiB are free"),
         Fault::new(Kind::PollFailing, replica(), "the metric dagster.failing_triggers is missing")
             .details(["cannot read the schedules and sensors: this schedule has no next date".to_owned()]),
+        Fault::new(Kind::WatcherDown, replica(), "no pipeline is being checked"),
         Fault::new(Kind::ReplicaDown, replica(), "the cluster has no replica to spare")
             .details(["its peers cannot connect to r3 at 10.0.0.4:7100".to_owned()]),
         Fault::new(Kind::Evidence, replica(), "double_vote"),

@@ -41,6 +41,7 @@ fn generate_document() -> Value {
         api::charts::describe,
         api::review::describe,
         api::premise::describe,
+        api::remedies::describe,
         api::proposals::describe,
         api::why::describe,
         api::bundles::describe,

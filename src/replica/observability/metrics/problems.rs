@@ -11,7 +11,9 @@ use tokio::sync::watch;
 
 use crate::status::problems::SharedProblems;
 use quorate_api::status::StatusSnapshot;
+use quorate_api::watcher::IncidentScope;
 use quorate_documents::policy::split_instance_name;
+use quorate_explain::problems::Severity;
 use quorate_explain::problems::{ProblemKind, Subject};
 use quorate_types::CommitteeSize;
 
@@ -47,7 +49,13 @@ impl Collector for ProblemMetrics {
                 MetricType::Gauge,
             )?)?;
         }
+        let incidents = self.problems.incidents();
         let mut counts = BTreeMap::<[&str; 3], u64>::new();
+        for incident in &incidents {
+            let kind = if incident.scope == IncidentScope::Pipeline { "pipeline" } else { "engine" };
+            let severity = if incident.is_page { Severity::Page } else { Severity::Warning };
+            *counts.entry([kind, &incident.name, severity.into()]).or_default() += 1;
+        }
         let mut named_instances = 0;
         for problem in &problems {
             let name = problem.subject.name();

@@ -1,0 +1,22 @@
+//! `GET /v1/remedies`: tells a watcher what has been done about its pipelines.
+
+use axum::{Json, Router, routing::get};
+
+use super::{AgentApi, ApiError, OnCallSources};
+use quorate_api::{routes, watcher::ServedRemedies};
+
+pub(super) fn router() -> Router<AgentApi> {
+    Router::new().route(routes::REMEDIES, get(get_remedies))
+}
+
+#[cfg(test)]
+pub(super) fn describe(document: &mut super::OpenApiBuilder) {
+    document
+        .get("/v1/remedies", "What the policies that read a watcher's gauges have done about each pipeline")
+        .json_response::<ServedRemedies>(200, "The remedies");
+}
+
+async fn get_remedies(sources: OnCallSources) -> Result<Json<ServedRemedies>, ApiError> {
+    let remedies = sources.read_cycle(|cycle, recorder| recorder.remedies(cycle)).await?;
+    Ok(Json(ServedRemedies { remedies }))
+}
