@@ -20,6 +20,9 @@ pub enum PagingRefusal {
     /// The replica belongs to another party, or the token lacks the scope.
     #[error("{0}")]
     Forbidden(String),
+    /// It has understood the request and refused it, for example because of an unknown name.
+    #[error("{0}")]
+    Invalid(String),
     #[error("{0}")]
     Failed(String),
 }
@@ -57,6 +60,7 @@ fn parse<T: DeserializeOwned>(response: &HttpResponse) -> Result<T, PagingRefusa
     let error = serde_json::from_slice(&response.body)
         .map_or_else(|_| format!("it responded with {}", response.status), |ErrorBody { error }| error);
     Err(match response.status.as_u16() {
+        400 => PagingRefusal::Invalid(error),
         403 => PagingRefusal::Forbidden(error),
         404 => PagingRefusal::Failed(
             "it lacks this route, so it runs an earlier release or is not a replica".to_owned(),

@@ -33,7 +33,7 @@ pub use database_url::DatabaseUrl;
 pub use example::{POLICY_EXAMPLE, REPLICA_EXAMPLE};
 pub use on_call::OnCallSettings;
 pub use policy_diff::{DifferenceKind, PolicyDiff, PolicyDiffEntry};
-pub use policy_edit::{enable_policy, without_defaults};
+pub use policy_edit::{enable_policy, expand_group, is_in_group, without_defaults};
 pub use policy_file::{
     DiscoveredState, DiscoveryProposal, EngineListing, GenesisDefaults, IncompleteTarget, MetricLabel,
     PolicyFile, warnings_under_rules,

@@ -24,6 +24,25 @@ struct Action {
     risk: Option<Spanned<String>>,
 }
 
+/// Returns whether a policy belongs to a group, as `pool-size.up` does to `pool-size`.
+#[must_use]
+pub fn is_in_group(policy: &str, group: &str) -> bool {
+    policy.strip_prefix(group).is_some_and(|rest| rest.starts_with('.'))
+}
+
+/// Returns the names of the policies with an action in the group `name`, or only that name if it is a policy's or no group's.
+///
+/// # Errors
+/// Returns [`ConfigError`] if the file is invalid.
+pub fn expand_group(source: ConfigText<'_>, name: &str) -> Result<Vec<String>, ConfigError> {
+    let Policies { policy: policies } = source.parse()?;
+    let is_policy = policies.iter().any(|policy| policy.name == name);
+    let members =
+        policies.into_iter().filter(|policy| policy.then.is_some() && is_in_group(&policy.name, name));
+    let members = Vec::from_iter(members.map(|policy| policy.name));
+    Ok(if is_policy || members.is_empty() { vec![name.to_owned()] } else { members })
+}
+
 /// Returns the text in which the policy `name` has `mode = "act"`.
 ///
 /// # Errors

@@ -12,6 +12,7 @@ use super::{
     agreement::Agreement,
     parts::{Trust, notice, prose},
     source::{Link, Source, View},
+    watcher::WatcherLink,
 };
 use quorate_client::{Progress, operator::RequestCommittedEvent, pending_plan::PlanDescriber};
 use quorate_documents::{genesis::Genesis, root::Operator};
@@ -21,6 +22,7 @@ use quorate_types::Digest;
 /// The state shared by all console requests.
 pub(crate) struct Console {
     pub(crate) source: Source,
+    pub(crate) watcher: Option<WatcherLink>,
     pub(crate) is_read_only: bool,
     pub(crate) plans: Mutex<PlanDescriber>,
     /// What waiting plans and policy changes would change, by the digests of the policies in force and of the item.

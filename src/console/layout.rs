@@ -112,10 +112,11 @@ impl Context {
     fn footer(&self) -> String {
         let committee = self.link.roots.newest_root().committee();
         let updated = self.view.as_ref().map(|view| format!(" · updated {}", format_time(view.fetched_ms)));
+        let epoch = self.uses("committee").then(|| format!(" · epoch {}", committee.epoch()));
         format!(
-            "Cluster {:.12} · epoch {}{}",
+            "Cluster {:.12}{}{}",
             committee.cluster().to_string(),
-            committee.epoch(),
+            epoch.unwrap_or_default(),
             updated.unwrap_or_default()
         )
     }

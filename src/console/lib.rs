@@ -15,6 +15,7 @@ mod pages;
 mod parts;
 mod source;
 mod waiting;
+mod watcher;
 
 pub use error::ConsoleError;
 
@@ -22,6 +23,7 @@ use axum::{Router, http::header, middleware, routing::get};
 use serde::Serialize;
 use std::{
     net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
     sync::Arc,
 };
 use tokio::{
@@ -32,6 +34,7 @@ use tokio::{
 use self::{
     context::Console,
     source::{Link, Source},
+    watcher::WatcherLink,
 };
 use quorate_client::{ClusterAccess, Progress, ProgressLevel, operator::RequestCommittedEvent};
 use quorate_config::key_file::random_secret_key;
@@ -43,6 +46,8 @@ use quorate_types::Digest;
 pub struct ConsoleSettings {
     /// It must name a root.
     pub access: ClusterAccess,
+    /// The file with the URL of the team's watcher, which changes at each start.
+    pub watcher_url_file: Option<PathBuf>,
     /// The port on 127.0.0.1, or 0 for any free one.
     pub port: u16,
     /// Whether to offer no actions, and use the key only to connect.
@@ -71,7 +76,7 @@ impl RunningConsole {
         settings: ConsoleSettings,
         on_commit: impl Fn(&RequestCommittedEvent) + Send + Sync + 'static,
     ) -> Result<Self, ConsoleError> {
-        let ConsoleSettings { access, port, is_read_only, progress } = settings;
+        let ConsoleSettings { access, watcher_url_file, port, is_read_only, progress } = settings;
         let link = Link::open(&access, None).await?;
         link.check_replica_count()?;
         if link.signer.is_some() && link.operator().is_none() && !is_read_only {
@@ -83,6 +88,7 @@ impl RunningConsole {
         let address = listener.local_addr()?;
         let secret = format!("{:.32}", Digest::of(&random_secret_key()?.to_seed()[..]).to_string());
         let console = Console {
+            watcher: watcher_url_file.map(|file| WatcherLink::new(file, &access)).transpose()?,
             source: Source::start(access, link),
             is_read_only,
             plans: Mutex::default(),
@@ -109,6 +115,7 @@ fn router(console: Console, secret: &str) -> Router {
     };
     Router::new()
         .route("/{secret}/", get(pages::overview::show))
+        .route("/{secret}/silence", get(pages::pipelines::ask).post(pages::pipelines::silence))
         .route("/{secret}/targets", get(pages::lists::targets))
         .route("/{secret}/policies", get(pages::lists::policies))
         .route("/{secret}/target", get(pages::detail::target))

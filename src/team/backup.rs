@@ -17,7 +17,7 @@ use crate::{
     database,
     directory::{
         AGENT_CONFIG, CONSOLE_URL, DATABASE_URL, LOCK, LOST_AND_FOUND, OWNER_KEY, POSTGRES, POSTGRES_URL,
-        REPLICA_CONFIG, REPLICA_DATA, REQUESTS, Staging, create_private,
+        REPLICA_CONFIG, REPLICA_DATA, REQUESTS, Staging, WATCH_CONFIG, create_private,
     },
     error::at,
     restore::read_table,
@@ -118,7 +118,8 @@ pub async fn back_up(
 
 /// Returns the existing files that a value in the copy's configuration names, and that a restore would not bring back.
 fn list_outside_files(original: &Path, copy: &TeamDirectory) -> Vec<PathBuf> {
-    let tables = [REPLICA_CONFIG, AGENT_CONFIG, REQUESTS].map(|name| read_table(&copy.join(name)));
+    let tables =
+        [REPLICA_CONFIG, AGENT_CONFIG, WATCH_CONFIG, REQUESTS].map(|name| read_table(&copy.join(name)));
     let mut values: Vec<Value> = tables.into_iter().flatten().map(Value::Table).collect();
     let mut outside = Vec::new();
     while let Some(value) = values.pop() {

@@ -1,6 +1,5 @@
 //! Creates a team's directory: its keys, its signed root, the starter policy, and the files of its replica and its agent.
 
-use base64::{Engine as _, prelude::BASE64_STANDARD};
 use std::{
     fs,
     net::{Ipv4Addr, SocketAddr},
@@ -16,6 +15,8 @@ use crate::{
     engine::check_version,
     error::at,
     list_members,
+    requests::write_requests,
+    watcher::{WatcherSetup, copy_delivery, write_watcher},
 };
 use quorate_client::profile::Profile;
 use quorate_config::{
@@ -29,7 +30,8 @@ use quorate_engines::{SecretSource, discovery::EngineKind, kubernetes::Kubeconfi
 use quorate_runtime::clock::wall_clock;
 
 const PARTY: &str = "team";
-const SECRET: &str = "engine.secret";
+pub(crate) const SECRET: &str = "engine.secret";
+const WEBHOOK_URL: &str = "webhook.url";
 
 #[derive(Debug)]
 pub struct TeamSettings {
@@ -40,15 +42,20 @@ pub struct TeamSettings {
     /// The ports for peers, for clients with keys, and for telemetry.
     pub ports: [u16; 3],
     pub database_url_file: Option<PathBuf>,
+    pub webhook_url_file: Option<PathBuf>,
+    /// Without a watcher, the starter reads the engine's own metrics.
+    pub watcher: Option<WatcherSetup>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct EngineAccess {
     pub url: Option<String>,
     pub user: Option<String>,
     /// The user's password, or without a user a token.
-    pub secret_file: Option<PathBuf>,
+    pub secret: Option<SecretSource>,
     pub ca_file: Option<PathBuf>,
+    pub header_file: Option<PathBuf>,
+    pub namespace: Option<String>,
     pub allows_http: bool,
     pub kubeconfig: Option<PathBuf>,
     pub kube_context: Option<String>,
@@ -63,7 +70,10 @@ pub async fn create(destination: &TeamDirectory, settings: &TeamSettings) -> Res
     write_replica(directory, settings).await?;
     write_agent(directory, settings)?;
     let genesis = list_members(directory, &genesis).await?;
-    check_version(directory).await?;
+    match &settings.watcher {
+        Some(setup) => write_watcher(directory, settings, setup)?,
+        None => check_version(directory).await?,
+    }
     staging.publish(directory.path())?;
     Ok(genesis)
 }
@@ -86,7 +96,8 @@ fn write_cluster(directory: &TeamDirectory, settings: &TeamSettings) -> Result<G
         scope: OperatorScope::UNLIMITED,
     };
     draft.add_member::<TeamError>(member, |message| Ok(replica.sign(message)))?;
-    let text = settings.starter.policy_text(PARTY, agent.public());
+    let watched = settings.watcher.as_ref().map(|setup| setup.engine.as_str());
+    let text = settings.starter.policy_text(watched, PARTY, agent.public());
     let file = PolicyFile::parse("the starter policy", &text)?;
     let agents = file.targets_without_agent().map(|target| (target.clone(), agent.public())).collect();
     draft.set_policies(
@@ -116,6 +127,13 @@ async fn write_replica(directory: &TeamDirectory, settings: &TeamSettings) -> Re
     };
     keys.extend(peer_keys(&format!("{}:{peer}", settings.host), peer));
     keys.extend(page_links(settings).map(|links| ("page_links".to_owned(), links)));
+    if let Some(file) = settings.watcher.as_ref().and_then(|setup| setup.file.as_deref()) {
+        keys.extend(copy_delivery(directory, file)?);
+    }
+    if let Some(file) = &settings.webhook_url_file {
+        directory.write(WEBHOOK_URL, SecretSource::File(file.clone()).read()?.expose())?;
+        keys.insert("webhook_url_file".to_owned(), WEBHOOK_URL.into());
+    }
     if let Some(file) = &settings.database_url_file {
         let url = SecretSource::File(file.clone()).read()?;
         database::require_unused(url.expose()).await?;
@@ -169,6 +187,7 @@ fn write_agent(directory: &TeamDirectory, settings: &TeamSettings) -> Result<(),
             target = [
                 { id = "airflow/dag/{dag_id}", airflow_dag = "{target.dag_id}" },
                 { id = "airflow/pool/{pool}", airflow_pool = "{target.pool}" },
+                { id = "airflow/gaps/{dag_id}", airflow_failed_runs = "{target.dag_id}" },
             ]
         },
         Starter::Prefect => {
@@ -218,11 +237,30 @@ fn write_agent(directory: &TeamDirectory, settings: &TeamSettings) -> Result<(),
             }
         }
     };
-    if let Some(file) = &access.ca_file {
-        directory.write("engine-ca.pem", fs::read(file).map_err(at(file))?)?;
-        engine.insert("ca_file".to_owned(), "engine-ca.pem".into());
+    // Temporal's URL is only for the watcher, and so are the files that go with it.
+    if settings.starter.has_remedies() || access.url.is_none() {
+        engine.extend(copy_connection_files(directory, access)?);
     }
     write_agent_file(directory, Some(engine))
+}
+
+/// Copies the engine's CA and a proxy's headers, and returns the keys that name the copies.
+pub(crate) fn copy_connection_files(
+    directory: &TeamDirectory,
+    access: &EngineAccess,
+) -> Result<Table, TeamError> {
+    let files = [
+        ("ca_file", "engine-ca.pem", &access.ca_file),
+        ("header_file", "engine.headers", &access.header_file),
+    ];
+    let mut keys = Table::new();
+    for (key, name, file) in files {
+        if let Some(file) = file {
+            directory.write(name, fs::read(file).map_err(at(file))?)?;
+            keys.insert(key.to_owned(), name.into());
+        }
+    }
+    Ok(keys)
 }
 
 fn write_agent_file(directory: &TeamDirectory, engine: Option<Table>) -> Result<(), TeamError> {
@@ -238,56 +276,25 @@ fn write_agent_file(directory: &TeamDirectory, engine: Option<Table>) -> Result<
 }
 
 /// Returns the agent's keys for a Kubernetes cluster, so that `kubectl config use-context` cannot redirect its changes.
-fn pin_cluster(kubeconfig: Option<&Path>, context: Option<&str>) -> Result<Table, TeamError> {
+pub(crate) fn pin_cluster(kubeconfig: Option<&Path>, context: Option<&str>) -> Result<Table, TeamError> {
     let origin = KubeconfigOrigin::resolve(kubeconfig, context)?;
     let file = origin.file.as_deref().map(absolute).transpose()?;
     Ok(table([("kubeconfig", file.as_deref()), ("context", origin.context.as_deref())]))
 }
 
 /// Copies the engine's secret, so that a backup has it. Returns the agent's keys for the login.
-fn write_login(directory: &TeamDirectory, access: &EngineAccess) -> Result<Table, TeamError> {
-    if let Some(file) = &access.secret_file {
-        directory.write(SECRET, SecretSource::File(file.clone()).read()?.expose())?;
+pub(crate) fn write_login(directory: &TeamDirectory, access: &EngineAccess) -> Result<Table, TeamError> {
+    if let Some(secret) = &access.secret {
+        directory.write(SECRET, secret.read()?.expose())?;
     }
     let secret_key = if access.user.is_some() { "password_file" } else { "token_file" };
     let mut login = table([
         ("url", access.url.as_deref()),
         ("user", access.user.as_deref()),
-        (secret_key, access.secret_file.as_ref().and(Some(SECRET))),
+        (secret_key, access.secret.as_ref().and(Some(SECRET))),
     ]);
     login.extend(access.allows_http.then(|| ("in_clear".to_owned(), true.into())));
     Ok(login)
-}
-
-/// Writes the requests of the `http` actuator, with the engine's login.
-fn write_requests(directory: &TeamDirectory, settings: &TeamSettings, text: &str) -> Result<(), TeamError> {
-    let access = &settings.engine;
-    let mut requests: Table = quorate_runtime::config_file::ConfigText { file: "--url", text }.parse()?;
-    if access.secret_file.is_some() {
-        let (file, headers) = if let Some(user) = &access.user {
-            let password = SecretSource::File(directory.join(SECRET)).read()?;
-            directory
-                .write("engine.basic", BASE64_STANDARD.encode(format!("{user}:{}", password.expose())))?;
-            ("engine.basic", toml! { authorization = "Basic {secret.login}" })
-        } else {
-            let mut headers = toml! { authorization = "Bearer {secret.login}" };
-            let is_dagster = settings.starter == Starter::Dagster;
-            headers
-                .extend(is_dagster.then(|| ("dagster-cloud-api-token".to_owned(), "{secret.login}".into())));
-            (SECRET, headers)
-        };
-        for (_, request) in requests.iter_mut().filter(|(name, _)| *name != "state") {
-            request
-                .as_table_mut()
-                .and_then(|request| request.insert("headers".to_owned(), headers.clone().into()));
-        }
-        let in_clear = access.allows_http;
-        requests.extend(toml! {
-            in_clear = in_clear
-            secret = { login = { file = file } }
-        });
-    }
-    directory.write(REQUESTS, requests.to_string())
 }
 
 fn table<const N: usize>(entries: [(&str, Option<&str>); N]) -> Table {

@@ -23,6 +23,8 @@ const SYSTEM_DIRECTORY: &str = "/var/lib/quorate/team";
 pub(crate) const REPLICA_CONFIG: &str = "replica.toml";
 pub(crate) const REPLICA_DATA: &str = "replica";
 pub(crate) const AGENT_CONFIG: &str = "agent.toml";
+pub(crate) const WATCH_CONFIG: &str = "watch.toml";
+pub(crate) const WATCH_STATE: &str = "watch";
 pub(crate) const PROFILE: &str = "profile.toml";
 pub(crate) const REQUESTS: &str = "requests.toml";
 pub(crate) const OWNER_KEY: &str = "owner.key";
@@ -51,6 +53,14 @@ impl TeamDirectory {
     pub fn find(given: Option<&Path>) -> Result<Self, TeamError> {
         let directory = Self::locate(given);
         if directory.profile().exists() { Ok(directory) } else { Err(TeamError::Missing(directory.0)) }
+    }
+
+    /// Returns the team to which this policy file or profile belongs.
+    #[must_use]
+    pub fn owning(file: &Path) -> Option<Self> {
+        let file = std::path::absolute(file).ok()?;
+        let team = Self::find(Some(file.parent()?)).ok()?;
+        [team.policy(), team.profile()].contains(&file).then_some(team)
     }
 
     #[must_use]
@@ -86,6 +96,17 @@ impl TeamDirectory {
     #[must_use]
     pub fn console_url(&self) -> PathBuf {
         self.0.join(CONSOLE_URL)
+    }
+
+    /// Returns the watcher's file, if the team has a watcher.
+    #[must_use]
+    pub fn watch_config(&self) -> Option<PathBuf> {
+        Some(self.join(WATCH_CONFIG)).filter(|path| path.exists())
+    }
+
+    #[must_use]
+    pub fn watch_state(&self) -> PathBuf {
+        self.join(WATCH_STATE)
     }
 
     pub(crate) fn join(&self, name: &str) -> PathBuf {

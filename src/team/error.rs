@@ -24,6 +24,14 @@ pub enum TeamError {
     Exists(PathBuf),
     #[error("`quorate up` or `quorate backup` is already running in {0}")]
     InUse(PathBuf),
+    #[error(
+        "a watcher is using {0}; stop it first, because `quorate up` takes its place and continues its pages"
+    )]
+    WatcherRuns(PathBuf),
+    #[error(
+        "only Airflow, Prefect and Dagster have a starter for the watcher, and agent.toml names none of them"
+    )]
+    NoRemedies,
     #[error("the replica has no state to back up yet; start it, and try again after its first window")]
     NoState,
     #[error("the archive would be lost together with {0}; write it to another disk")]

@@ -1,4 +1,4 @@
-//! One team's deployment: a replica, its agent and its database in one directory. Also backs up and restores replicas.
+//! One team's deployment: a watcher, a replica, its agent and its database in one directory. Also backs up and restores replicas.
 //!
 //! It only arranges the parts that any cluster has, and makes no decisions. Invariant: a directory appears complete or
 //! not at all.
@@ -11,9 +11,12 @@ mod directory;
 mod engine;
 mod error;
 mod polling;
+mod requests;
 mod restore;
 mod starter;
 mod supervise;
+mod switch;
+mod watcher;
 
 pub use backup::{Backup, back_up};
 pub use create::{EngineAccess, TeamSettings, create};
@@ -24,3 +27,5 @@ pub use polling::{needs_polling, poll_metrics};
 pub use restore::{RestoreOutcome, RestoreSettings, remember_root, restore};
 pub use starter::{Starter, prometheus_names};
 pub use supervise::Supervisor;
+pub use switch::switch_to_remedies;
+pub use watcher::{WatcherSetup, add_watcher};

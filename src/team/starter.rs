@@ -32,17 +32,45 @@ approvals = 0
 ";
 
 impl Starter {
-    /// Returns the policy file of a new deployment, in which no policy acts yet. Each pattern names its owner and
-    /// agent, so that the file also applies to a cluster that no longer has the pattern.
-    pub(crate) fn policy_text(self, owner: &str, agent: PublicKey) -> String {
-        let text = match self {
+    /// Returns the policies that act on a watcher's gauges, if the engine has such a starter.
+    pub(crate) const fn remedies(self) -> Option<&'static str> {
+        match self {
+            Self::Airflow => Some(include_str!("../../examples/remedies/airflow.toml")),
+            Self::Prefect => Some(include_str!("../../examples/remedies/prefect.toml")),
+            Self::Dagster => Some(include_str!("../../examples/remedies/dagster.toml")),
+            Self::Temporal | Self::Argo | Self::Kubernetes => None,
+        }
+    }
+
+    #[must_use]
+    pub const fn has_remedies(self) -> bool {
+        self.remedies().is_some()
+    }
+
+    /// Returns the policies that act on the engine's own metrics.
+    pub(crate) const fn on_pushed_metrics(self) -> &'static str {
+        match self {
             Self::Airflow => include_str!("../../examples/starters/airflow.toml"),
             Self::Prefect => include_str!("../../examples/starters/prefect.toml"),
             Self::Dagster => include_str!("../../examples/starters/dagster.toml"),
             Self::Temporal => include_str!("../../examples/starters/temporal.toml"),
             Self::Argo => include_str!("../../examples/starters/argo.toml"),
             Self::Kubernetes => include_str!("../../examples/starters/kubernetes.toml"),
-        };
+        }
+    }
+
+    /// Returns the remedies for the watcher's engine with this name, in shadow mode.
+    pub(crate) fn remedies_for(self, engine: &str) -> Option<String> {
+        let selector = |name: &str| format!("engine = \"{name}\"");
+        Some(in_shadow_mode(&self.remedies()?.replace(&selector(self.into()), &selector(engine))))
+    }
+
+    /// Returns the policy file of a new deployment, in which no policy acts yet. Each pattern names its owner and
+    /// agent, so that the file also applies to a cluster that no longer has the pattern. `watched` is the watcher's name
+    /// for the engine.
+    pub(crate) fn policy_text(self, watched: Option<&str>, owner: &str, agent: PublicKey) -> String {
+        let remedies = watched.and_then(|engine| self.remedies_for(engine));
+        let text = remedies.unwrap_or_else(|| in_shadow_mode(self.on_pushed_metrics()));
         let agent = Digest::from_bytes(agent.to_bytes());
         let keys = format!("\nowner = \"{owner}\"\nagent = \"{agent}\"");
         let text = if text.contains(PATTERN_HEADER) {
@@ -50,7 +78,8 @@ impl Starter {
         } else {
             format!("{text}\n# Give each target that you add these keys:{}\n", keys.replace('\n', "\n# "))
         };
-        text.replace("mode = \"act\"", "mode = \"shadow\"") + LONE_OPERATOR
+        let commented = "\n# [[target]]";
+        text.replace(commented, &format!("{commented}{}", keys.replace('\n', "\n# "))) + LONE_OPERATOR
     }
 
     /// Returns whether `quorate up` asks the engine for its metrics, which are therefore not in Prometheus.
@@ -86,6 +115,10 @@ impl Starter {
     }
 }
 
+fn in_shadow_mode(text: &str) -> String {
+    text.replace("mode = \"act\"", "mode = \"shadow\"")
+}
+
 /// Returns the metrics that the policies read from the starters' sources, each with its usual name in Prometheus.
 #[must_use]
 pub fn prometheus_names(genesis: &Genesis) -> BTreeSet<(String, String)> {
@@ -100,7 +133,7 @@ pub fn prometheus_names(genesis: &Genesis) -> BTreeSet<(String, String)> {
             }
             ("airflow", name) if name.ends_with("_heartbeat") => name + "_total",
             ("temporal-core-sdk", name) if name.ends_with("_latency") => name + "_count",
-            ("airflow" | "temporal-core-sdk", name) => name,
+            ("airflow" | "temporal-core-sdk" | "watch", name) => name,
             ("workflows-controller", name) => format!("argo_workflows_{name}"),
             _ => return None,
         };
@@ -123,9 +156,12 @@ mod tests {
         let agent = generate_secret_key(&directory.path().join("agent.key")).expect("it is writable");
         let defaults = GenesisDefaults { rules: Rules::NEWEST, ..GenesisDefaults::default() };
         for starter in Starter::value_variants() {
-            let text = starter.policy_text("team", agent.public());
-            let file = PolicyFile::parse("policy.toml", &text).expect("it is valid");
-            assert!(file.genesis(&defaults).is_ok(), "{starter:?}");
+            for watched in [None, Some("prod")] {
+                let text = starter.policy_text(watched, "team", agent.public());
+                let file = PolicyFile::parse("policy.toml", &text).expect("it is valid");
+                assert!(file.genesis(&defaults).is_ok(), "{starter:?}");
+                assert_eq!(text.contains("engine = \"prod\""), watched.is_some() && starter.has_remedies());
+            }
         }
     }
 

@@ -1,6 +1,6 @@
-//! Keeps a team's replica, agent and private Postgres running.
+//! Keeps a team's watcher, replica, agent and private Postgres running.
 //!
-//! The replica keeps running while the agent or Postgres fails, because it is the replica that reports that. Invariant: no child
+//! The watcher and the replica each keep running while the rest fails, because they page. Invariant: no child
 //! outlives this process, because its standard input closes.
 
 use std::{convert::Infallible, env, ffi::OsString, path::PathBuf, process::Stdio, time::Duration};
@@ -11,7 +11,7 @@ use tokio::{
 
 use crate::{
     TeamDirectory, TeamError, database,
-    directory::{AGENT_CONFIG, POSTGRES_URL, REPLICA_CONFIG},
+    directory::{AGENT_CONFIG, POSTGRES_URL, REPLICA_CONFIG, WATCH_CONFIG},
     error::at,
 };
 use quorate_dev::postgres::PrivatePostgres;
@@ -40,6 +40,8 @@ pub struct Supervisor {
     postgres: Option<PrivatePostgres>,
     replica: Service,
     agent: Option<Service>,
+    /// It starts once the directory has its file.
+    watcher: Service,
     _lock: FileLock,
 }
 
@@ -55,8 +57,12 @@ struct Service {
 }
 
 impl Supervisor {
-    /// Locks the directory and starts the database. The children print in the format `output`.
-    pub async fn new(directory: TeamDirectory, output: &str) -> Result<Self, TeamError> {
+    /// Locks the directory and starts the database. The children print in the format `output`. The watcher also gets `watch_flags`.
+    pub async fn new(
+        directory: TeamDirectory,
+        output: &str,
+        watch_flags: Vec<OsString>,
+    ) -> Result<Self, TeamError> {
         let lock = directory.try_lock()?.ok_or_else(|| TeamError::InUse(directory.path().to_owned()))?;
         let program = env::current_exe().map_err(at(directory.path()))?;
         let service = |name, command: &[&str], config| {
@@ -74,6 +80,14 @@ impl Supervisor {
         };
         let mut replica = service("the replica", &["run"], REPLICA_CONFIG);
         let agent = directory.needs_agent().then(|| service("the agent", &["agent", "run"], AGENT_CONFIG));
+        let mut watcher = service("the watcher", &["watch"], WATCH_CONFIG);
+        watcher.arguments.extend(["--state-dir".into(), directory.watch_state().into()]);
+        watcher.arguments.extend(["--beside".into(), directory.join(REPLICA_CONFIG).into()]);
+        watcher.arguments.extend(watch_flags);
+        // Postgres can take long to start, or fail.
+        if directory.watch_config().is_some() {
+            watcher.start()?;
+        }
         let mut postgres = None;
         let has_private_postgres = directory.replica_config()?.database.is_none();
         if has_private_postgres {
@@ -88,7 +102,7 @@ impl Supervisor {
             directory.write(POSTGRES_URL, &url)?;
             replica.arguments.extend(["--database-url".into(), url.into()]);
         }
-        Ok(Self { directory, has_private_postgres, postgres, replica, agent, _lock: lock })
+        Ok(Self { directory, has_private_postgres, postgres, replica, agent, watcher, _lock: lock })
     }
 
     /// Starts the children, and starts again those that exit. Returns when that cannot help.
@@ -96,7 +110,12 @@ impl Supervisor {
         let mut postgres = Box::pin(keep_postgres_running(&self.directory, &mut self.postgres));
         let has_private_postgres = self.has_private_postgres;
         loop {
-            self.replica.keep_running(true)?;
+            let has_watcher = self.directory.watch_config().is_some();
+            // Ending this process would end the watcher's pages, which include one about the replica.
+            self.replica.keep_running(!has_watcher)?;
+            if has_watcher {
+                self.watcher.keep_running(false)?;
+            }
             self.agent.iter_mut().try_for_each(|agent| agent.keep_running(false))?;
             tokio::select! {
                 () = &mut postgres, if has_private_postgres => {}
@@ -105,9 +124,9 @@ impl Supervisor {
         }
     }
 
-    /// Stops the agent, the replica and then Postgres, so that each can finish its work.
+    /// Stops the agent, the watcher, the replica and then Postgres, so that each can finish its work.
     pub async fn stop(self) -> Result<(), TeamError> {
-        for service in self.agent.into_iter().chain([self.replica]) {
+        for service in self.agent.into_iter().chain([self.watcher, self.replica]) {
             let Some((mut child, input)) = service.running else { continue };
             drop(input);
             if tokio::time::timeout(STOP_TIMEOUT, child.wait()).await.is_err() {

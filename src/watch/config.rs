@@ -25,6 +25,7 @@ use quorate_runtime::{
     http::server::TlsFiles,
     text_file,
 };
+use quorate_types::SourceId;
 
 /// A file with every key, its default and the reason for it.
 pub const WATCH_EXAMPLE: &str = include_str!("watch.example.toml");
@@ -38,6 +39,8 @@ pub struct WatchFile {
     pub http: Option<SocketAddr>,
     pub listener: ListenerConfig,
     pub metrics_to: Option<String>,
+    pub source: Option<SourceId>,
+    pub replica: Option<String>,
     pub metrics_ca_file: Option<PathBuf>,
     pub metrics_token_file: Option<PathBuf>,
     pub webhook_url_file: Option<PathBuf>,
@@ -55,6 +58,8 @@ struct RawFile {
     tls_key: Option<PathBuf>,
     tokens: Option<PathBuf>,
     metrics_to: Option<String>,
+    source: Option<SourceId>,
+    replica: Option<String>,
     metrics_ca_file: Option<PathBuf>,
     metrics_token_file: Option<PathBuf>,
     webhook_url_file: Option<PathBuf>,
@@ -145,6 +150,8 @@ impl WatchFile {
                 tokens: beside(&raw.tokens),
             },
             metrics_to: raw.metrics_to.clone(),
+            source: raw.source.clone(),
+            replica: raw.replica.clone(),
             metrics_ca_file: beside(&raw.metrics_ca_file),
             metrics_token_file: beside(&raw.metrics_token_file),
             webhook_url_file: raw.webhook_url_file.clone(),

@@ -9,6 +9,7 @@ mod gather;
 mod memory;
 mod polling;
 mod quota;
+mod remedies;
 mod screening;
 #[cfg(test)]
 mod tests;

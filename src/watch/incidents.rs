@@ -67,6 +67,8 @@ pub(crate) enum FaultKind {
     /// Another needed component is down.
     Component,
     FailedQueries,
+    /// The replica beside this watcher does not answer, so nothing is done about this engine.
+    Replica,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -77,6 +79,7 @@ pub(crate) struct Incidents {
     pub(crate) was_scheduler_down: bool,
     component: EngineFault,
     failed_queries: EngineFault,
+    replica: EngineFault,
     subjects: BTreeMap<String, Tracked>,
     /// It is `None` until the pipelines have been judged once.
     subjects_seen_at: Option<UnixMillis>,
@@ -124,6 +127,7 @@ impl Incidents {
         let has_ended = match kind {
             FaultKind::Outage => self.outage.observe(fault, MIN_PAGING_OUTAGE, now),
             FaultKind::Component => self.component.observe(fault, MIN_PAGING_OUTAGE, now),
+            FaultKind::Replica => self.replica.observe(fault, MIN_PAGING_UNKNOWN, now),
             FaultKind::FailedQueries => self.failed_queries.observe(fault, MIN_PAGING_UNKNOWN, now),
         };
         Endings::from_iter(has_ended.then(|| (kind.key(name), Ending::Recovered)))
@@ -196,6 +200,7 @@ impl Incidents {
             (FaultKind::Outage, &self.outage),
             (FaultKind::Component, &self.component),
             (FaultKind::FailedQueries, &self.failed_queries),
+            (FaultKind::Replica, &self.replica),
         ];
         let to_incident = |(kind, fault): (FaultKind, &EngineFault)| {
             let urgency = if fault.health.is_paging() { Urgency::Page } else { Urgency::Warning };
@@ -206,11 +211,12 @@ impl Incidents {
 }
 
 impl FaultKind {
-    fn key(self, name: &EngineName) -> String {
+    pub(crate) fn key(self, name: &EngineName) -> String {
         let fault = match self {
             Self::Outage => "down",
             Self::Component => "component",
             Self::FailedQueries => "partly-unknown",
+            Self::Replica => "no-replica",
         };
         format!("{ENGINE_KEY_PREFIX}{name}/{fault}")
     }

@@ -7,6 +7,7 @@ mod check;
 mod config;
 mod fleet;
 mod gauges;
+mod history;
 mod incidents;
 mod report;
 mod status;
@@ -17,6 +18,9 @@ pub use check::check_names;
 pub use config::{EngineName, EngineSettings, WATCH_EXAMPLE, WatchFile};
 pub use fleet::{Depth, Entry, Fleet, Progress, Stage};
 pub use gauges::gauge_names;
+pub use history::{IncidentChange, IncidentEvent};
 pub use report::{EngineProblem, PipelineExplanation, PipelineReport, Report, Summary};
 pub use status::{EngineStatus, ListedIncident, WatchStatus};
-pub use watcher::{DEFAULT_WATCH_ADDRESS, MetricsTarget, StartError, WatchSettings, Watcher};
+pub use watcher::{
+    ClusterLinks, DEFAULT_WATCH_ADDRESS, MetricsTarget, ReplicaAddress, StartError, WatchSettings, Watcher,
+};

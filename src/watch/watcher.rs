@@ -4,6 +4,7 @@
 
 mod engine;
 mod export;
+mod replica;
 mod server;
 mod shared;
 mod snapshot;
@@ -14,16 +15,20 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use tokio::{net::TcpListener, sync::watch};
 
-pub use self::export::MetricsTarget;
 use self::{engine::EngineReader, shared::SharedState, state::WatchState};
+pub use self::{export::MetricsTarget, replica::ReplicaAddress};
 use crate::config::EngineSettings;
-use quorate_api::listener::{ApiListener, ListenerConfig, ListenerSetupError};
+use quorate_api::{
+    listener::{ApiListener, ListenerConfig, ListenerSetupError},
+    watcher::URL_FILE,
+};
 use quorate_disk::FileLock;
 use quorate_engines::AccessError;
 use quorate_pager::PagerSettings;
 use quorate_pipelines::Override;
 use quorate_runtime::{
     causes::error_chain,
+    durable::replace_private_file,
     http::server::{ListenError, listen},
 };
 
@@ -45,7 +50,17 @@ pub struct WatchSettings {
     pub state_dir: PathBuf,
     pub http: SocketAddr,
     pub listener: ListenerConfig,
+    pub cluster: ClusterLinks,
+}
+
+/// How a watcher works with a cluster. Each part is optional.
+#[derive(Debug, Default)]
+pub struct ClusterLinks {
     pub metrics_to: Option<MetricsTarget>,
+    /// The replica from which it learns of plans.
+    pub replica: Option<ReplicaAddress>,
+    /// The file through which a replica on this machine learns of its incidents.
+    pub report_file: Option<PathBuf>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -69,14 +84,14 @@ pub struct Watcher {
     api: ApiListener,
     socket: TcpListener,
     url: String,
-    metrics_to: Option<MetricsTarget>,
+    cluster: ClusterLinks,
     _lock: FileLock,
 }
 
 impl Watcher {
     /// Takes the state directory and the address, and continues to deliver the pages that were open. Reads no engine.
     pub async fn start(settings: WatchSettings) -> Result<Self, StartError> {
-        let WatchSettings { engines, overrides, delivery, state_dir, http, listener, metrics_to } = settings;
+        let WatchSettings { engines, overrides, delivery, state_dir, http, listener, cluster } = settings;
         let mut connected = Vec::new();
         for EngineSettings { name, source } in engines {
             let failure = |error| StartError::Engine { name: name.to_string(), source: Box::new(error) };
@@ -87,6 +102,8 @@ impl Watcher {
         let lock = state::lock(&state_dir)?;
         let socket = listen(http).await?;
         let url = listener.url(socket.local_addr().unwrap_or(http));
+        replace_private_file(&state_dir.join(URL_FILE), url.as_bytes())
+            .map_err(|source| StartError::StateDirectory { path: state_dir.clone(), source })?;
         let (file, state) = WatchState::read(&state_dir, &connected);
         let mut readers = Vec::new();
         for (name, connector) in connected {
@@ -95,8 +112,8 @@ impl Watcher {
             readers.push(EngineReader::new(name, connector, overrides, memory));
         }
         let snapshots = readers.iter().map(EngineReader::snapshot).collect();
-        let shared = Arc::new(SharedState::start(snapshots, state.sender_id, overrides, delivery, file));
-        Ok(Self { shared, readers, api, socket, url, metrics_to, _lock: lock })
+        let shared = Arc::new(SharedState::start(snapshots, state, overrides, delivery, file));
+        Ok(Self { shared, readers, api, socket, url, cluster, _lock: lock })
     }
 
     /// Returns the URL of the watcher's page.
@@ -112,18 +129,16 @@ impl Watcher {
 
     /// Runs until `shutdown` completes, and then sends what is due. Open pages stay open.
     pub async fn run(self, shutdown: impl Future<Output = ()>) {
-        let Self { shared, readers, api, socket, metrics_to, _lock, .. } = self;
+        let Self { shared, readers, api, socket, cluster, _lock, .. } = self;
         let (stop, stopped) = watch::channel(false);
         let routes = server::routes(Arc::clone(&shared), api.metrics());
         let server = tokio::spawn(api.serve(socket, routes, stopped));
-        let reading = readers
-            .into_iter()
-            .enumerate()
-            .map(|(index, reader)| follow(reader, index, &shared, metrics_to.as_ref()));
+        let reading =
+            readers.into_iter().enumerate().map(|(index, reader)| follow(reader, index, &shared, &cluster));
         tokio::select! {
             () = shutdown => {}
             _ = join_all(reading) => {}
-            () = keep_publishing(&shared) => {}
+            () = keep_publishing(&shared, &cluster) => {}
         }
         stop.send_replace(true);
         shared.pager.stop().await;
@@ -131,29 +146,31 @@ impl Watcher {
     }
 }
 
-async fn follow(
-    mut reader: EngineReader,
-    index: usize,
-    shared: &SharedState,
-    metrics_to: Option<&MetricsTarget>,
-) {
+async fn follow(mut reader: EngineReader, index: usize, shared: &SharedState, cluster: &ClusterLinks) {
     loop {
         // After a slow read, the next one still waits a moment, so that an engine that struggles is not read without a break.
         let next = tokio::time::Instant::now() + POLL_INTERVAL;
-        let endings = reader.read().await;
+        let endings = reader.read(cluster.replica.as_ref()).await;
         let snapshot = shared.update(index, reader.snapshot(), endings);
-        if let Some(target) = metrics_to {
-            shared.set_export_error(
-                target.post(&snapshot.gauges()).await.err().map(|error| error_chain(&error)),
-            );
+        write_report(shared, cluster);
+        if let Some(target) = &cluster.metrics_to {
+            let posted = target.post(&snapshot.gauges()).await;
+            shared.set_error("post the gauges", posted.err().map(|error| error_chain(&error)));
         }
         tokio::time::sleep_until(next.max(tokio::time::Instant::now() + POLL_INTERVAL / 6)).await;
     }
 }
 
-async fn keep_publishing(shared: &SharedState) {
+async fn keep_publishing(shared: &SharedState, cluster: &ClusterLinks) {
     loop {
+        write_report(shared, cluster);
         tokio::time::sleep(PUBLISH_INTERVAL).await;
         shared.publish();
     }
+}
+
+fn write_report(shared: &SharedState, cluster: &ClusterLinks) {
+    let Some(path) = &cluster.report_file else { return };
+    let write = || replace_private_file(path, &serde_json::to_vec(&shared.report())?);
+    shared.set_error("pass its incidents to the replica", write().err().map(|error| error.to_string()));
 }

@@ -83,7 +83,9 @@ class Polling(unittest.TestCase):
             del cluster.environment["QUORATE_REPLICAS"]
             cluster.ingest_url = f"http://127.0.0.1:{BASE_PORT + 2}"
             url = f"http://127.0.0.1:{BASE_PORT + 10}"
-            cluster.run("init", "--engine=dagster", f"--url={url}", f"--base-port={BASE_PORT}")
+            cluster.run(
+                "init", "--engine=dagster", "--pushed-metrics", f"--url={url}", f"--base-port={BASE_PORT}"
+            )
             cluster.config = cluster.directory / "team/replica.toml"
             cluster.configure('page_after = "10s"')
             self.preamble = (cluster.directory / "team/policy.toml").read_text().split("[[policy]]")[0]

@@ -1,16 +1,24 @@
 //! Decides whether a command asks a watcher instead of replicas, and sends its requests.
 //!
-//! Invariant: without `--watcher`, a command asks a watcher only if it would otherwise find no replica.
+//! Invariant: without `--watcher`, a command asks a watcher instead of replicas only if it would otherwise find none.
 
-use std::time::Duration;
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use anyhow::anyhow;
 use serde::{Deserialize, de::DeserializeOwned};
 
-use crate::{Failure, common::connection::ClusterFlags};
+use crate::{
+    Failure,
+    common::connection::{AccessFlags, ClusterFlags},
+};
+use quorate_api::watcher::URL_FILE;
 use quorate_client::access::{DEV_REPLICA_URLS, DIRECTORY_VARIABLE};
 use quorate_explain::text::escape_line;
 use quorate_runtime::http::client::{HttpClient, ResponseLimits};
+use quorate_team::TeamDirectory;
 use quorate_watch::DEFAULT_WATCH_ADDRESS;
 
 const PROBE_LIMITS: ResponseLimits = ResponseLimits { timeout: Duration::from_secs(3), body_bytes: 4_096 };
@@ -69,7 +77,38 @@ async fn is_only_local_service(cluster: &ClusterFlags) -> bool {
     true
 }
 
+/// Returns the file with the URL of the team's watcher, if this root is that of a team that has one.
+pub(crate) fn team_url_file(root: Option<&Path>) -> Option<PathBuf> {
+    let team = TeamDirectory::owning(root?)?;
+    team.watch_config().map(|_| team.watch_state().join(URL_FILE))
+}
+
 impl WatcherClient {
+    /// Returns the watcher of the team that the flags select, if it has one.
+    pub(crate) fn of_team(access: &AccessFlags) -> Option<Result<Self, Failure>> {
+        let file = team_url_file(access.root.as_deref())?;
+        Some(match std::fs::read_to_string(file) {
+            Ok(url) => access
+                .reach
+                .client(std::slice::from_ref(&url))
+                .map(|client| Self { client: client.direct(), url }),
+            Err(_) => {
+                Err(Failure::operation_error(anyhow!("the watcher has never started; run `quorate up`")))
+            }
+        })
+    }
+
+    /// Asks the team's watcher, if there is one.
+    pub(crate) async fn ask_team<T: DeserializeOwned>(
+        access: &AccessFlags,
+        path: &str,
+    ) -> Option<Result<T, Failure>> {
+        Some(match Self::of_team(access)? {
+            Ok(watcher) => watcher.get(path).await,
+            Err(failure) => Err(failure),
+        })
+    }
+
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
         #[derive(Deserialize)]
         struct ErrorBody {
@@ -77,8 +116,9 @@ impl WatcherClient {
         }
 
         let response = self.client.get(&format!("{}{path}", self.url), LIMITS).await.map_err(|error| {
-            Failure::operation_error(error)
-                .with_hint("check that `quorate watch` is running, and listens at this address")
+            Failure::operation_error(error).with_hint(
+                "check that `quorate watch` or `quorate up` is running, and listens at this address",
+            )
         })?;
         let not_a_watcher =
             || anyhow!("{} responded with {}, but not as a watcher does", self.url, response.status);

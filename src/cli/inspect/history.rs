@@ -2,19 +2,24 @@
 //!
 //! Invariant: an entry that too few replicas have is marked as unconfirmed.
 
-use std::fmt;
+use std::{collections::VecDeque, fmt};
 
 use crate::{
     ExitCode, Failure,
     common::{
         connection::ClusterFlags,
         time::{TypedTime, parse_time},
+        watcher::WatcherClient,
     },
-    output::{CliOutput, Printed},
+    output::{CliOutput, OutputFormat, Printed},
 };
 use quorate_api::on_call::HistoryPage;
 use quorate_client::history::{HistoryLine, fetch_newest, merge, missing_parts};
-use quorate_explain::{HistoryEntry, text::format_date};
+use quorate_explain::{
+    HistoryEntry,
+    text::{escape_line, format_date},
+};
+use quorate_watch::IncidentEvent;
 
 const HELP_EXAMPLES: &str = "\
 Examples:
@@ -30,7 +35,7 @@ Exit codes: 0 done, 1 no replica responds or a name is unknown.";
 /// The number of lines of a policy change's diff that the human-readable output shows.
 const MAX_DIFF_LINES: usize = 30;
 
-/// Show what happened: findings, plans, approvals, stops and policy changes
+/// Show what happened: incidents, findings, plans, approvals, stops and policy changes
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP_EXAMPLES)]
 pub(crate) struct HistoryArgs {
@@ -49,12 +54,16 @@ pub(crate) struct HistoryArgs {
     /// Show at most this many entries, the newest ones
     #[arg(long, value_name = "COUNT", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     limit: u32,
+    /// With -o jsonl: also print the incidents of a team's watcher
+    #[arg(long)]
+    incidents: bool,
     #[command(flatten)]
     replicas: ClusterFlags,
 }
 
 pub(crate) async fn run(arguments: HistoryArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let HistoryArgs { since, until, target, policy, limit, replicas } = arguments;
+    let mut incidents = fetch_incidents(&arguments, output).await?;
+    let HistoryArgs { since, until, target, policy, limit, replicas, .. } = arguments;
     if let (Some(since), Some(until)) = (&since, &until)
         && since.at > until.at
     {
@@ -78,14 +87,71 @@ pub(crate) async fn run(arguments: HistoryArgs, output: CliOutput) -> Result<Exi
     for missing in missing_parts(&pages, answers.needed) {
         output.warn(format_args!("the history lacks {missing}"))?;
     }
-    if has_more {
+    let mut times = Vec::from_iter(lines.iter().map(|line| line.entry.time_ms));
+    times.extend(incidents.iter().map(|incident| incident.time_ms));
+    times.sort_unstable();
+    let mut skipped = times.len().saturating_sub(limit as usize);
+    if has_more || skipped > 0 {
         output.warn("older entries are left out; raise --limit, or use --until")?;
     }
-    if lines.is_empty() {
+    if times.is_empty() {
         output.human_line("no entries")?;
     }
-    lines.iter().try_for_each(|line| output.event(&Printed(line)))?;
+    let mut lines = lines.iter().peekable();
+    for _ in times {
+        let is_shown = skipped == 0;
+        skipped = skipped.saturating_sub(1);
+        let is_earlier =
+            |line: &&HistoryLine<'_>| incidents.front().is_none_or(|next| line.entry.time_ms <= next.time_ms);
+        match lines.next_if(is_earlier) {
+            Some(line) if is_shown => output.event(&Printed(line))?,
+            Some(_) => {}
+            None => {
+                if let Some(incident) = incidents.pop_front().filter(|_| is_shown) {
+                    output.event(&Printed(&incident))?;
+                }
+            }
+        }
+    }
     Ok(ExitCode::Done)
+}
+
+/// Returns the incidents of the team's watcher that the flags select, oldest first.
+async fn fetch_incidents(
+    arguments: &HistoryArgs,
+    output: CliOutput,
+) -> Result<VecDeque<IncidentEvent>, Failure> {
+    if arguments.policy.is_some() || output.format() == OutputFormat::Jsonl && !arguments.incidents {
+        return Ok(VecDeque::new());
+    }
+    let answer = WatcherClient::ask_team(&arguments.replicas.access, quorate_api::routes::HISTORY).await;
+    let mut incidents: VecDeque<IncidentEvent> = match answer.transpose() {
+        Ok(incidents) => incidents.unwrap_or_default(),
+        Err(failure) => {
+            output.warn(format_args!("the history lacks the incidents of pipelines: {failure}"))?;
+            VecDeque::new()
+        }
+    };
+    incidents.retain(|IncidentEvent { time_ms, name, .. }| {
+        arguments.since.as_ref().is_none_or(|since| since.at <= *time_ms)
+            && arguments.until.as_ref().is_none_or(|until| *time_ms <= until.at)
+            && arguments.target.as_ref().is_none_or(|target| target.ends_with(&format!("/{name}")))
+    });
+    Ok(incidents)
+}
+
+impl fmt::Display for Printed<'_, IncidentEvent> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let IncidentEvent { time_ms, change, title, .. } = self.0;
+        write!(
+            f,
+            "{}  {:<13}  {}: {}",
+            format_date(*time_ms),
+            "incident",
+            change.as_str(),
+            escape_line(title)
+        )
+    }
 }
 
 impl fmt::Display for Printed<'_, HistoryLine<'_>> {

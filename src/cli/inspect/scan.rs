@@ -5,7 +5,7 @@
 use std::{
     cell::Cell,
     io::{IsTerminal as _, stderr},
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -105,6 +105,24 @@ pub(crate) async fn run(arguments: ScanArgs, output: CliOutput) -> Result<ExitCo
     output.record(&report.summary)?;
     written.transpose()?;
     Ok(if report.summary.status == Status::Well { ExitCode::Done } else { ExitCode::Degraded })
+}
+
+/// Prints the problems of each engine in a watcher's file.
+pub(crate) async fn print_engines(path: &Path, output: CliOutput) -> Result<(), Failure> {
+    let file = WatchFile::read(path).map_err(Failure::config_error)?;
+    for engine in &file.engines {
+        let connector = engine.source.open().map_err(access_failure)?;
+        let (reader, product) = connector.connect(Purpose::Scan).await.map_err(Failure::operation_error)?;
+        output.human_line(format_args!("reading {product} at {}", connector.url()))?;
+        let progress = progress_printer(output);
+        let overrides = file.overrides.iter().map(|table| engine.name.localize(table)).collect();
+        let read = Fleet::read(reader, overrides, Depth::Problems, &progress).await;
+        let mut fleet = read.map_err(Failure::operation_error)?;
+        fleet.find_causes(&progress).await;
+        fleet.count_unscheduled().await;
+        output.human_line(format_args!("{}\n", Report::new(&fleet, None)))?;
+    }
+    Ok(())
 }
 
 /// Returns a receiver that prints a line of progress now and then, to standard error.

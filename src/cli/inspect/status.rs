@@ -72,6 +72,9 @@ pub struct StatusArgs {
     /// is ready and has reported a complete window
     #[arg(long = "wait-ready", alias = "wait-whole", value_name = "SECONDS", num_args = 0..=1, default_missing_value = "300", conflicts_with = "watcher")]
     wait_whole: Option<u64>,
+    /// With -o jsonl: also print a record with the incidents of a team's watcher, and count them in the exit code
+    #[arg(long)]
+    incidents: bool,
     #[command(flatten)]
     watcher: WatcherFlag,
     #[command(flatten)]
@@ -87,6 +90,35 @@ pub async fn run(arguments: StatusArgs, reported: CliOutput) -> Result<ExitCode,
     {
         return show_watcher(&watcher, reported).await;
     }
+    let is_about_replicas = arguments.dependencies || arguments.wait_whole.is_some();
+    let are_pipelines_well = is_about_replicas || show_pipelines(&arguments, reported).await?;
+    let code = show_replicas(arguments, reported).await?;
+    Ok(if code == ExitCode::Done && !are_pipelines_well { ExitCode::Degraded } else { code })
+}
+
+/// Prints the incidents of the team's watcher, if there is one. Returns whether nobody is needed for them.
+async fn show_pipelines(arguments: &StatusArgs, output: CliOutput) -> Result<bool, Failure> {
+    if output.format() == OutputFormat::Jsonl && !arguments.incidents {
+        return Ok(true);
+    }
+    let access = &arguments.cluster.access;
+    match WatcherClient::ask_team::<WatchStatus>(access, quorate_api::routes::INCIDENTS).await {
+        None => Ok(true),
+        Some(Ok(status)) => {
+            output.record(&status)?;
+            output.human_line(format_args!("pipelines: {status}\n\nquorate itself:"))?;
+            Ok(status.is_healthy())
+        }
+        Some(Err(failure)) => {
+            output.warn(format_args!(
+                "the pipelines are unknown, because the watcher does not answer: {failure}"
+            ))?;
+            Ok(false)
+        }
+    }
+}
+
+async fn show_replicas(arguments: StatusArgs, reported: CliOutput) -> Result<ExitCode, Failure> {
     let Connection { client, urls, .. } = arguments.cluster.to_access().connect().await?;
     arguments.beside.iter().try_for_each(|url| client.check_address(url)).map_err(Failure::usage_error)?;
     let mut lines = fetch_all_statuses(&client, &urls).await;

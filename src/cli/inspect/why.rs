@@ -11,25 +11,28 @@ use crate::{
         connection::ClusterFlags,
         proposals::ProposalEvent,
         time::{TypedTime, parse_time},
-        watcher::WatcherFlag,
+        watcher::{WatcherClient, WatcherFlag},
     },
     output::{CliOutput, Printed},
 };
 use quorate_api::proposals::{ProposalStatus, ProposalsPage, TargetOverview};
 use quorate_client::{
-    ReplicaClient,
+    ClientError, ReplicaClient,
     answers::{Replicas, fetch_page},
+    served_genesis,
     why::{WhyLine, fetch_all, merge},
 };
+use quorate_config::is_in_group;
 use quorate_documents::genesis::format_truncated_names;
 use quorate_engines::percent_encode_value;
 use quorate_explain::{
     Explanation, Step,
+    remedies::pipeline_of,
     text::{format_count, format_date, format_elapsed, format_time},
 };
 use quorate_knowledge::proposal::ProposalState;
 use quorate_runtime::clock::wall_clock;
-use quorate_types::TargetId;
+use quorate_types::{TargetId, UnixMillis};
 use quorate_watch::PipelineExplanation;
 
 const HELP_EXAMPLES: &str = "\
@@ -51,7 +54,7 @@ const MAX_SHOWN_IN_FULL: usize = 5;
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP_EXAMPLES)]
 pub(crate) struct WhyArgs {
-    /// A policy, a target to explain all its policies, or for a watcher a pipeline
+    /// A pipeline, a policy, or a target to explain all its policies
     #[arg(value_name = "NAME")]
     name: String,
     /// Explain an earlier time, such as "2h ago", 03:00 or 2026-03-01T03:00:00Z
@@ -85,9 +88,40 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
         }
         output.human_line(format_args!("at {time}"))?;
     }
-    let replicas = arguments.replicas.to_access().connect_to_all().await?;
+    let path = format!("{}?name={}", quorate_api::routes::PIPELINES, percent_encode_value(name));
+    let pipelines =
+        WatcherClient::ask_team::<Vec<PipelineExplanation>>(&arguments.replicas.access, &path).await;
+    let pipelines = pipelines.and_then(Result::ok).filter(|_| at.is_none()).unwrap_or_default();
+    pipelines.iter().try_for_each(|pipeline| output.event(pipeline))?;
+    let mut explained = explain_policies(&arguments.replicas, name, at, output).await;
+    if explained.is_err() {
+        for policy in find_related(&arguments.replicas, name).await.unwrap_or_default() {
+            explained = explain_policies(&arguments.replicas, &policy, at, output).await;
+        }
+    }
+    if pipelines.is_empty() { explained } else { Ok(ExitCode::Done) }
+}
+
+/// Returns the remedies for the pipeline with this name, and the policies in the group with this name.
+async fn find_related(cluster: &ClusterFlags, name: &str) -> Result<Vec<String>, ClientError> {
+    let replica = cluster.to_access().connect_to_one().await?;
+    let genesis = replica.with_members(served_genesis(&replica.fetch_policies().await?)?).await?;
+    let remedies =
+        genesis.policies.iter().filter(|policy| pipeline_of(policy).is_some_and(|(_, own)| own == name));
+    let grouped =
+        genesis.declarations().map(|(policy, _)| policy).filter(|policy| is_in_group(&policy.name, name));
+    Ok(remedies.chain(grouped).map(|policy| policy.name.clone()).collect())
+}
+
+async fn explain_policies(
+    cluster: &ClusterFlags,
+    name: &str,
+    at: Option<UnixMillis>,
+    output: CliOutput,
+) -> Result<ExitCode, Failure> {
+    let replicas = cluster.to_access().connect_to_all().await?;
     let answers =
-        replicas.ask_all(|replica| fetch_all(replica, name.clone(), at), BTreeMap::is_empty).await?;
+        replicas.ask_all(|replica| fetch_all(replica, name.to_owned(), at), BTreeMap::is_empty).await?;
     let lines = merge(&answers, at);
     if at.is_none() && TargetId::new(name).is_ok() {
         show_target(&replicas, name, output).await?;

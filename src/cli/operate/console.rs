@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::{
     ExitCode, Failure,
-    common::connection::ClusterFlags,
+    common::{connection::ClusterFlags, watcher::team_url_file},
     output::{CliOutput, Printed},
 };
 use quorate_client::ClusterAccess;
@@ -54,7 +54,9 @@ pub(crate) async fn start(
     is_read_only: bool,
     output: CliOutput,
 ) -> Result<RunningConsole, Failure> {
-    let settings = ConsoleSettings { access, port, is_read_only, progress: output.progress() };
+    let watcher_url_file = team_url_file(access.root.as_deref());
+    let settings =
+        ConsoleSettings { access, watcher_url_file, port, is_read_only, progress: output.progress() };
     Ok(RunningConsole::start(settings, move |event| drop(output.timestamped_event(event))).await?)
 }
 

@@ -9,7 +9,11 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     ExitCode, Failure,
-    common::{connection::ClusterFlags, text::parse_reason, watcher::WatcherFlag},
+    common::{
+        connection::ClusterFlags,
+        text::parse_reason,
+        watcher::{WatcherClient, WatcherFlag},
+    },
     output::CliOutput,
 };
 use quorate_api::{
@@ -179,20 +183,37 @@ async fn ask<T: DeserializeOwned + Send + 'static>(
     request: &impl Serialize,
     describe: impl Fn(T) -> Vec<ResultLine>,
 ) -> Result<Answers, Failure> {
+    let mut teams_watcher = None;
     let (client, urls) = if let Some(watcher) = senders.watcher.connect(&senders.cluster).await? {
         (watcher.client, vec![watcher.url])
     } else {
+        teams_watcher = WatcherClient::of_team(&senders.cluster.access);
         let Connection { client, urls, .. } = senders.cluster.to_access().connect().await?;
         (client, urls)
     };
-    let responses = post_to_all(&client, &urls, path, request).await;
+    let mut responses = Vec::new();
+    let mut urls = urls;
+    if let Some(watcher) = teams_watcher {
+        let watcher = watcher?;
+        responses = post_to_all(&watcher.client, std::slice::from_ref(&watcher.url), path, request).await;
+        // The watcher has all the replica's destinations, and one test page is enough.
+        if path == routes::TEST_PAGE && responses.iter().all(Result::is_ok) {
+            urls.clear();
+        }
+        urls.insert(0, watcher.url);
+    }
+    let asked = responses.len();
+    responses.extend(post_to_all(&client, &urls[asked..], path, request).await);
+    // A pipeline's name is unknown to the replica, and a policy's to the watcher.
+    let is_accepted = asked > 0 && responses.iter().any(Result::is_ok);
     let are_all_refused =
         responses.iter().all(|response| matches!(response, Err(PagingRefusal::Forbidden(_))));
     let mut lines = Vec::new();
     for (url, response) in urls.iter().zip(responses) {
         let described = response.map_or_else(
             |refusal| {
-                let skipped = matches!(refusal, PagingRefusal::Forbidden(_));
+                let skipped = matches!(refusal, PagingRefusal::Forbidden(_))
+                    || is_accepted && matches!(refusal, PagingRefusal::Invalid(_));
                 vec![ResultLine { error: Some(refusal.to_string()), skipped, ..ResultLine::default() }]
             },
             &describe,

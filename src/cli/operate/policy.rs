@@ -3,12 +3,16 @@
 //! A change takes effect only after operators of enough owners have signed the same policies. Invariant: the
 //! operator signs exactly the diff that was printed, against active policies confirmed by f+1 replicas.
 
+mod change;
+mod list;
 pub(crate) mod series;
+mod starter;
 mod zones;
 
 use anyhow::Context as _;
 use std::{fmt, path::PathBuf};
 
+use self::change::{ApplyArguments, apply, prepare_change, warn_of_ended_holds};
 use crate::{
     ExitCode, Failure,
     common::{
@@ -18,19 +22,15 @@ use crate::{
     },
     output::{CliOutput, Printed},
 };
-use quorate_client::{
-    ClusterConnection, OperatorSession,
-    policy_change::{PolicyChange, PolicyProgress},
-};
-use quorate_config::{
-    PolicyFile, enable_policy, time_zones::time_zone_warnings, warnings_under_rules, without_defaults,
-};
+use quorate_client::policy_change::{PolicyChange, PolicyProgress};
+use quorate_config::{PolicyFile, enable_policy, expand_group, warnings_under_rules, without_defaults};
 use quorate_knowledge::operator_request::OperatorAction;
-use quorate_runtime::{clock::wall_clock, config_file::ConfigText, text_file};
+use quorate_runtime::{config_file::ConfigText, text_file};
 use quorate_types::Utc;
 
 const HELP_EXAMPLES: &str = "\
 Examples:
+  quorate policy list
   quorate policy enable keeps-failing
       let a policy of your team's file act
   quorate policy show --brief > policy.toml
@@ -58,6 +58,16 @@ enum PolicyCommand {
     /// Validate a policy file; with --replica or `QUORATE_REPLICAS`, also check that its series exist
     #[command(hide = true)]
     Check(series::PolicyCheckArgs),
+    /// List the active policies, what each does, and whether it may act
+    List(ReplicaQueryArgs),
+    /// Show how a team's policies differ from the starter that acts on the watcher's gauges, or move to that starter
+    Starter {
+        /// Start the watcher, and sign the change
+        #[arg(long)]
+        apply: bool,
+        #[command(flatten)]
+        arguments: ApplyArguments,
+    },
     /// Print the active policies as a policy file
     Show {
         /// Leave out the settings that have their default value
@@ -68,7 +78,7 @@ enum PolicyCommand {
     },
     /// Set a policy's mode to "act" in a policy file that matches the active policies, and apply that file
     Enable {
-        /// The policy's name
+        /// The policy's name, or the part of several names before a dot
         name: String,
         #[command(flatten)]
         apply: ApplyArguments,
@@ -92,18 +102,6 @@ struct DiffArguments {
     replicas: ReplicaQueryArgs,
 }
 
-#[derive(Debug, clap::Args)]
-struct ApplyArguments {
-    /// The policy file [default: the team's]
-    #[arg(env = POLICY_VARIABLE, hide_env = true)]
-    file: PathBuf,
-    /// Sign the change even if it leaves a source that policies read without a relay, or enables a disabled proposer
-    #[arg(long)]
-    force: bool,
-    #[command(flatten)]
-    operator: OperatorArguments,
-}
-
 /// Runs `quorate policy`.
 ///
 /// # Errors
@@ -112,6 +110,8 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
     match arguments.command {
         PolicyCommand::Check(arguments) => series::run(arguments, output).await.map(|_| ExitCode::Done),
         PolicyCommand::Enable { name, apply } => Box::pin(enable(&name, apply, output)).await,
+        PolicyCommand::List(replicas) => Box::pin(list::run(replicas, output)).await,
+        PolicyCommand::Starter { apply, arguments } => Box::pin(starter::run(apply, arguments, output)).await,
         PolicyCommand::Zones(arguments) => zones::run(&arguments, output),
         PolicyCommand::Show { brief, replicas } => {
             let output = output.beside_document();
@@ -150,13 +150,18 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
 
 async fn enable(name: &str, arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode, Failure> {
     let file = arguments.file.display().to_string();
-    let text = text_file::read(&arguments.file).context(file.clone()).map_err(Failure::config_error)?;
-    let text = enable_policy(ConfigText { file: &file, text: &text }, name).map_err(Failure::config_error)?;
+    let mut text = text_file::read(&arguments.file).context(file.clone()).map_err(Failure::config_error)?;
+    let names = expand_group(ConfigText { file: &file, text: &text }, name).map_err(Failure::config_error)?;
+    for name in &names {
+        text = enable_policy(ConfigText { file: &file, text: &text }, name).map_err(Failure::config_error)?;
+    }
     let edited = PolicyFile::parse(&file, &text).map_err(Failure::config_error)?;
     let (session, wanted) = prepare_change(edited, &arguments, output).await?;
     // An outdated file would undo every change that was made from another copy, such as a freeze.
     let mut other_changes = wanted.diff.clone();
-    other_changes.policies.retain(|entry| entry.name != name || entry.keys.keys().ne(["then.mode"]));
+    other_changes
+        .policies
+        .retain(|entry| !names.contains(&entry.name) || entry.keys.keys().ne(["then.mode"]));
     if !other_changes.is_empty() {
         output.human_line(&other_changes)?;
         let error = anyhow::anyhow!("nothing was signed, because {file} differs from the active policies");
@@ -171,77 +176,13 @@ async fn enable(name: &str, arguments: ApplyArguments, output: CliOutput) -> Res
         failure
             .with_hint("the change is signed; make it in the file too, or the next `policy apply` undoes it")
     })?;
-    output.human_line(format_args!("{file}: policy {name} has mode = \"act\""))?;
+    for name in &names {
+        output.human_line(format_args!("{file}: policy {name} has mode = \"act\""))?;
+    }
     output.human_line(format_args!(
         "  next: `quorate why {name}`, and `quorate backup FILE` to keep the change"
     ))?;
     Ok(code)
-}
-
-async fn prepare_change(
-    file: PolicyFile,
-    arguments: &ApplyArguments,
-    output: CliOutput,
-) -> Result<(OperatorSession, PolicyChange), Failure> {
-    file.conflict_warnings().iter().try_for_each(|warning| output.warn(warning))?;
-    let session = arguments.operator.open_session(output).await?;
-    let wanted = PolicyChange::from_file(file, &session.replicas).await?;
-    Ok((session, wanted))
-}
-
-async fn apply(
-    wanted: PolicyChange,
-    arguments: &ApplyArguments,
-    session: &OperatorSession,
-    output: CliOutput,
-) -> Result<ExitCode, Failure> {
-    wanted.note_on_kept_relays().map_or(Ok(()), |note| output.human_line(note))?;
-    if wanted.diff.is_empty() {
-        output.event(&Printed(&wanted.progress(&session.replicas.root)))?;
-        return Ok(ExitCode::Done);
-    }
-    output.human_line(&wanted.diff)?;
-    time_zone_warnings(&wanted.genesis.governance, wall_clock())
-        .iter()
-        .chain(&warnings_under_rules(&wanted.genesis))
-        .try_for_each(|warning| output.warn(warning))?;
-    warn_of_ended_holds(&wanted, &session.replicas, output).await?;
-    if let Some(coverage) = wanted.coverage_report() {
-        output.human_line(coverage)?;
-    }
-    if let Some(warning) = wanted.cut_off_warning().filter(|_| !arguments.force) {
-        return Err(Failure::refusal_error(anyhow::anyhow!("nothing was signed, because {warning}"))
-            .with_hint("keep the [[relay]], or add --force if the telemetry arrives in another way"));
-    }
-    if let Some(warning) = wanted.warning_on_enabled_proposers(&session.replicas).await? {
-        if !arguments.force {
-            return Err(Failure::refusal_error(anyhow::anyhow!("nothing was signed, because {warning}"))
-                .with_hint("add --force to enable it, or keep its old key until it may act again"));
-        }
-        output.warn(warning)?;
-    }
-    output.event(&Printed(&wanted.sign(session).await?))?;
-    Ok(ExitCode::Done)
-}
-
-async fn warn_of_ended_holds(
-    wanted: &PolicyChange,
-    replicas: &ClusterConnection,
-    output: CliOutput,
-) -> Result<(), Failure> {
-    // The warning is only advice, so a failed query must not prevent the change.
-    let proposals = Box::pin(replicas.fetch_proposals()).await.unwrap_or_default().proposals;
-    for held in proposals.iter().map(|status| &status.proposal).filter(|proposal| proposal.holds_target()) {
-        let target = &held.change.target;
-        if wanted.genesis.target(target).is_none() && wanted.genesis.covering_pattern(target).is_none() {
-            output.warn(format_args!(
-                "removing {target} ends {}, so nothing will return it to {}; do that in the engine",
-                held.label(),
-                held.change.from
-            ))?;
-        }
-    }
-    Ok(())
 }
 
 impl fmt::Display for Printed<'_, PolicyProgress> {

@@ -11,15 +11,19 @@ use crate::{
     common::engine::{EngineSourceArgs, access_failure},
     output::CliOutput,
 };
-use quorate_api::listener::{ListenerConfig, ListenerFlags};
+use quorate_api::{
+    listener::{ListenerConfig, ListenerFlags},
+    watcher::REPORT_FILE,
+};
+use quorate_config::{OnCallSettings, ReplicaConfig, ReplicaFlags};
 use quorate_engines::reader::EngineType;
 use quorate_runtime::{
     lifecycle::{notify_ready, wait_for_shutdown_request},
     telemetry::{self, TelemetryConfig},
 };
 use quorate_watch::{
-    DEFAULT_WATCH_ADDRESS, EngineName, EngineSettings, MetricsTarget, StartError, WatchFile, WatchSettings,
-    Watcher,
+    ClusterLinks, DEFAULT_WATCH_ADDRESS, EngineName, EngineSettings, MetricsTarget, ReplicaAddress,
+    StartError, WatchFile, WatchSettings, Watcher,
 };
 
 const HELP_EXAMPLES: &str = "\
@@ -58,6 +62,9 @@ pub(crate) struct WatchArgs {
     /// Also post the gauges to this replica or relay; --ca and --token-file apply to it
     #[arg(long, value_name = "URL")]
     metrics_to: Option<String>,
+    /// The file of the replica that `quorate up` runs beside this watcher
+    #[arg(long, value_name = "FILE", hide = true)]
+    beside: Option<PathBuf>,
     #[command(flatten)]
     listener: ListenerFlags,
     #[command(flatten)]
@@ -80,13 +87,17 @@ pub(crate) async fn run(arguments: WatchArgs, output: CliOutput) -> Result<ExitC
     drop(output.human_line(format_args!("watching, and listening on {}", watcher.url())));
     if !watcher.has_destinations() {
         drop(output.warn(
-            "no destination is set, so a page reaches nobody; pass --webhook-url-file, or see docs/paging.md",
+            "no destination is set, so a page reaches nobody; set a webhook, as docs/paging.md describes",
         ));
     }
     notify_ready();
     watcher.run(wait_for_shutdown_request()).await;
     telemetry.shutdown().await;
     Ok(ExitCode::Done)
+}
+
+pub(crate) fn default_state_dir() -> Option<PathBuf> {
+    Some(quorate_client::user_directory("XDG_STATE_HOME", ".local/state")?.join("watch"))
 }
 
 impl WatchArgs {
@@ -97,36 +108,59 @@ impl WatchArgs {
         if let Some(path) = &self.webhook_url_file {
             file.webhook_url_file = Some(std::path::absolute(path).map_err(Failure::usage_error)?);
         }
-        let delivery = file.read_delivery().map_err(Failure::config_error)?;
-        let own_directory =
-            || Some(quorate_client::user_directory("XDG_STATE_HOME", ".local/state")?.join("watch"));
-        let state_dir = self.state_dir.or(file.state_dir).or_else(own_directory);
+        let mut delivery = file.read_delivery().map_err(Failure::config_error)?;
+        let mut default_address = DEFAULT_WATCH_ADDRESS;
+        if let Some(path) = &self.beside {
+            delivery.extend(OnCallSettings::read(Some(path)).map_err(Failure::config_error)?.delivery);
+            default_address.set_port(0);
+        }
+        let cluster = self.link_to_cluster(&file)?;
+        let state_dir = self.state_dir.or(file.state_dir).or_else(default_state_dir);
         let state_dir = state_dir.ok_or_else(|| {
             Failure::usage_error(anyhow!("there is no home directory, so pass --state-dir"))
         })?;
-        let reach = self.reach.with_defaults(file.metrics_ca_file, file.metrics_token_file);
-        let metrics_to = match self.metrics_to.or(file.metrics_to) {
-            Some(url) if quorate_engines::web_address(&url).is_none() => {
-                let error = anyhow!("the URL for the gauges contains a login, which errors would show");
-                return Err(Failure::usage_error(error).with_hint("remove it, and pass --token-file"));
-            }
-            Some(url) => Some(MetricsTarget { client: reach.client(std::slice::from_ref(&url))?, url }),
-            None => None,
-        };
         let listener = ListenerConfig {
             tls: self.listener.tls_files().or(file.listener.tls),
             tokens: self.listener.tokens.or(file.listener.tokens),
         };
-        let http = self.http.or(file.http).unwrap_or(DEFAULT_WATCH_ADDRESS);
-        Ok(WatchSettings {
-            engines,
-            overrides: file.overrides,
-            delivery,
-            state_dir,
-            http,
-            listener,
-            metrics_to,
-        })
+        let http = self.http.or(file.http).unwrap_or(default_address);
+        Ok(WatchSettings { engines, overrides: file.overrides, delivery, state_dir, http, listener, cluster })
+    }
+
+    fn link_to_cluster(&self, file: &WatchFile) -> Result<ClusterLinks, Failure> {
+        let mut metrics_to = self.metrics_to.clone().or(file.metrics_to.clone());
+        let mut replica = file.replica.clone();
+        let mut report_file = None;
+        if let Some(path) = &self.beside {
+            let flags = ReplicaFlags { config: Some(path.clone()), ..ReplicaFlags::default() };
+            let config = ReplicaConfig::resolve(flags).map_err(Failure::config_error)?;
+            // Only the user knows the name in a certificate, and has given it as --metrics-to.
+            let plain_url = config.entrance.tls.is_none().then(|| format!("http://{}", config.http));
+            replica = replica.or(plain_url).or(metrics_to.clone());
+            metrics_to = metrics_to.or(replica.clone());
+            std::fs::create_dir_all(&config.data_dir).map_err(Failure::operation_error)?;
+            report_file = Some(config.data_dir.join(REPORT_FILE));
+        }
+        let reach =
+            self.reach.clone().with_defaults(file.metrics_ca_file.clone(), file.metrics_token_file.clone());
+        let connect = |url: &String| {
+            if quorate_engines::web_address(url).is_none() {
+                let error =
+                    anyhow!("the URL of a replica or relay contains a login, which errors would show");
+                return Err(Failure::usage_error(error).with_hint("remove it, and pass --token-file"));
+            }
+            let client = reach.client(std::slice::from_ref(url))?;
+            Ok(if self.beside.is_some() { client.direct() } else { client })
+        };
+        let mut links = ClusterLinks { report_file, ..ClusterLinks::default() };
+        if let Some(url) = metrics_to {
+            let source = file.source.as_ref().map_or("watch", |source| source.as_str()).to_owned();
+            links.metrics_to = Some(MetricsTarget { client: connect(&url)?, url, source });
+        }
+        if let Some(url) = replica {
+            links.replica = Some(ReplicaAddress { client: connect(&url)?, url });
+        }
+        Ok(links)
     }
 
     fn choose_engines(&self, file: &WatchFile) -> Result<Vec<EngineSettings>, Failure> {

@@ -8,18 +8,37 @@ use std::{
 };
 
 use crate::{
-    ExitCode, Failure, common::profile::selects_team, operate::targets::EngineConnectionArgs,
-    output::CliOutput,
+    ExitCode, Failure,
+    common::{engine::EngineLoginArgs, profile::selects_team},
+    inspect::scan,
+    output::{CliOutput, OutputFormat},
+    services::watch::default_state_dir,
 };
+use quorate_engines::{SecretSource, reader::EngineRoute};
 use quorate_runtime::http::client::is_confidential;
-use quorate_team::{EngineAccess, Starter, TeamDirectory, TeamSettings, create};
+use quorate_team::{EngineAccess, Starter, TeamDirectory, TeamSettings, WatcherSetup, create};
+use quorate_watch::{EngineSettings, WatchFile};
+
+const NO_SETTINGS: &str = "The watcher reads the engine's own records, so the engine needs no change.";
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "For one team")]
 pub(crate) struct TeamFlags {
-    /// Create one replica and its agent for this engine, with the starter policy in shadow mode
+    /// Create a watcher, one replica and its agent for this engine, with the starter policy in shadow mode
     #[arg(long, value_name = "NAME", conflicts_with_all = ["policy", "replicas", "replica", "one_agent"])]
     pub(crate) engine: Option<Starter>,
+    /// File with the URL of a Slack-compatible webhook, which gets the pages and warnings
+    #[arg(long, value_name = "FILE", requires = "engine")]
+    webhook_url_file: Option<PathBuf>,
+    /// Take over the watcher that has this file, with its state; without --url, the agent gets its login
+    #[arg(long, value_name = "FILE", requires = "engine")]
+    config: Option<PathBuf>,
+    /// Take over the open incidents and silences in this watcher's directory [default with --config: the file's]
+    #[arg(long, value_name = "DIR", requires = "engine")]
+    state_dir: Option<PathBuf>,
+    /// Create no watcher, and use the starter that acts and pages on the engine's own metrics
+    #[arg(long, requires = "engine", conflicts_with_all = ["config", "state_dir", "namespace"])]
+    pushed_metrics: bool,
     /// File with the URL of an empty Postgres database [default: a private server in the directory]
     #[arg(long, value_name = "FILE", requires = "engine")]
     database_url_file: Option<PathBuf>,
@@ -27,7 +46,30 @@ pub(crate) struct TeamFlags {
     #[arg(long, value_name = "HOST", value_parser = super::parse_host, requires = "engine")]
     host: Option<String>,
     #[command(flatten)]
-    access: EngineConnectionArgs,
+    access: ConnectionFlags,
+}
+
+/// Unlike in `watch`, Temporal takes both a URL for its watcher and a kubeconfig for its workers.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Engine connection")]
+struct ConnectionFlags {
+    /// URL of the engine's web interface, with its path prefix if it has one
+    #[arg(long, value_name = "URL")]
+    url: Option<String>,
+    /// Namespace of Temporal, Kubernetes or Argo to watch [default: Temporal's `default`, or all of a cluster]
+    #[arg(long, value_name = "NAME", requires = "engine")]
+    namespace: Option<String>,
+    /// Kubeconfig file [default: $KUBECONFIG, the pod's service account, or ~/.kube/config]
+    #[arg(long, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// Context in the kubeconfig file [default: its current context]
+    #[arg(long, value_name = "NAME")]
+    kube_context: Option<String>,
+    #[command(flatten)]
+    login: EngineLoginArgs,
+    /// File with extra headers for a proxy in front of the engine, one `Name: value` on each line
+    #[arg(long, value_name = "FILE", requires = "url")]
+    header_file: Option<PathBuf>,
 }
 
 pub(crate) async fn run(
@@ -38,26 +80,75 @@ pub(crate) async fn run(
 ) -> Result<ExitCode, Failure> {
     let last_port =
         base_port.checked_add(2).ok_or_else(|| Failure::usage_error(anyhow!("--base-port is too high")))?;
+    let file = flags.config.as_deref().map(WatchFile::read).transpose().map_err(Failure::config_error)?;
+    let watched = file.as_ref().map(|file| find_engine(file, starter)).transpose()?;
+    let engine = match watched.map(|watched| &watched.source.route) {
+        Some(EngineRoute::Url(access)) if starter.has_remedies() && flags.access.url.is_none() => {
+            watchers_access(access.clone())
+        }
+        Some(_) | None => flags.access.engine_access(starter)?,
+    };
+    let has_watcher = !flags.pushed_metrics && (file.is_some() || flags.access.reaches_pipelines(starter));
+    let files_state = file.as_ref().and_then(|file| file.state_dir.clone().or_else(default_state_dir));
+    let watcher = has_watcher.then(|| WatcherSetup {
+        engine: watched.map_or_else(|| <&str>::from(starter).to_owned(), |watched| watched.name.to_string()),
+        file: flags.config.clone(),
+        state_dir: flags.state_dir.clone().or(files_state.filter(|path| path.exists())),
+    });
     let settings = TeamSettings {
         starter,
-        engine: engine_access(starter, &flags.access)?,
+        engine,
         host: flags.host.clone().unwrap_or_else(|| "127.0.0.1".to_owned()),
         ports: [base_port, base_port + 1, last_port],
         database_url_file: flags.database_url_file.clone(),
+        webhook_url_file: flags.webhook_url_file.clone(),
+        watcher,
     };
     let directory = TeamDirectory::locate(directory);
     let genesis = super::unless_interrupted(create(&directory, &settings)).await?;
+    if let Some(path) = directory.watch_config().filter(|_| output.format() == OutputFormat::Human) {
+        // The directory is complete, and the watcher pages for an engine that it cannot read.
+        if let Err(failure) = scan::print_engines(&path, output).await {
+            output.warn(format_args!("the watcher cannot read the engine yet: {failure}"))?;
+        }
+    }
     let metrics_url = format!("http://127.0.0.1:{last_port}");
+    let has_remedies = has_watcher && starter.has_remedies();
     output.event(&TeamCreated {
         directory: directory.path(),
         policy: directory.policy(),
         targets: genesis.present_targets().count(),
-        settings: starter.metrics_settings(&metrics_url),
+        settings: if has_remedies { NO_SETTINGS.to_owned() } else { starter.metrics_settings(&metrics_url) },
         metrics_url,
-        is_polled: starter.is_polled(),
+        is_polled: has_remedies || starter.is_polled(),
     })?;
     print_how_to_select(&directory, output)?;
     Ok(ExitCode::Done)
+}
+
+fn find_engine(file: &WatchFile, starter: Starter) -> Result<&EngineSettings, Failure> {
+    let kind = <&str>::from(starter);
+    let mut engines = file.engines.iter().filter(|engine| <&str>::from(engine.source.engine) == kind);
+    match (engines.next(), engines.next()) {
+        (Some(engine), None) => Ok(engine),
+        (None | Some(_), _) => Err(Failure::config_error(anyhow!(
+            "the watcher's file must have exactly one [[engine]] of the type {kind}, on which the policies will act"
+        ))
+        .with_hint("add any others to the team's watch.toml afterwards")),
+    }
+}
+
+fn watchers_access(access: quorate_engines::EngineAccess) -> EngineAccess {
+    let quorate_engines::EngineAccess { url, user, secret, ca_file, header_file, allows_http } = access;
+    EngineAccess {
+        url: Some(url),
+        user,
+        secret,
+        ca_file,
+        header_file,
+        allows_http,
+        ..EngineAccess::default()
+    }
 }
 
 /// Prints the variable that makes commands use this directory, unless they already do.
@@ -71,31 +162,48 @@ pub(super) fn print_how_to_select(directory: &TeamDirectory, output: CliOutput) 
     Ok(())
 }
 
-fn engine_access(starter: Starter, flags: &EngineConnectionArgs) -> Result<EngineAccess, Failure> {
-    let secret_file = flags.login.secret_file();
-    let wrong = |message: &str| Err(Failure::usage_error(anyhow!("{message}")));
-    match (starter, &flags.url) {
-        (Starter::Argo, Some(_)) => {
-            wrong("Argo takes no --url, because its starter policy only reads metrics")
+impl ConnectionFlags {
+    /// Returns whether these flags say where the engine's pipelines are.
+    const fn reaches_pipelines(&self, starter: Starter) -> bool {
+        let names_cluster =
+            self.kubeconfig.is_some() || self.kube_context.is_some() || self.namespace.is_some();
+        self.url.is_some() || names_cluster && matches!(starter, Starter::Kubernetes | Starter::Argo)
+    }
+
+    fn engine_access(&self, starter: Starter) -> Result<EngineAccess, Failure> {
+        let secret = self.login.secret_file().map(SecretSource::File);
+        let has_secret = secret.is_some() || self.header_file.is_some();
+        let names_cluster =
+            self.kubeconfig.is_some() || self.kube_context.is_some() || self.namespace.is_some();
+        let wrong = |message: &str| Err(Failure::usage_error(anyhow!("{message}")));
+        match (starter, &self.url) {
+            (Starter::Argo | Starter::Kubernetes, Some(_)) => {
+                wrong("this engine takes no --url, because it is reached through --kubeconfig")
+            }
+            (_, None) if starter.has_remedies() => {
+                wrong("this engine needs --url, or a watcher's file as --config")
+            }
+            _ if starter.has_remedies() && names_cluster => wrong(
+                "--kubeconfig, --kube-context and --namespace apply only to Temporal, Kubernetes and Argo",
+            ),
+            (Starter::Airflow, _) if secret.is_none() => {
+                wrong("Airflow needs a login: --user with --password-file, or --engine-token-file")
+            }
+            (_, Some(url)) if has_secret && !self.login.in_clear && !is_confidential(url) => wrong(
+                "the login would be sent unencrypted; use https://, or pass --allow-http if you trust the network",
+            ),
+            (_, url) => Ok(EngineAccess {
+                url: url.clone(),
+                user: self.login.user.clone(),
+                secret,
+                ca_file: self.login.engine_ca.clone(),
+                header_file: self.header_file.clone(),
+                namespace: self.namespace.clone(),
+                allows_http: self.login.in_clear,
+                kubeconfig: self.kubeconfig.clone(),
+                kube_context: self.kube_context.clone(),
+            }),
         }
-        (Starter::Temporal | Starter::Kubernetes, Some(_)) => wrong(
-            "this engine takes no --url; Temporal's workers and Kubernetes are reached through --kubeconfig",
-        ),
-        (Starter::Airflow, _) if secret_file.is_none() => {
-            wrong("Airflow needs a login: --user with --password-file, or --engine-token-file")
-        }
-        (_, Some(url)) if secret_file.is_some() && !flags.login.in_clear && !is_confidential(url) => wrong(
-            "the login would be sent unencrypted; use https://, or pass --allow-http if you trust the network",
-        ),
-        (_, url) => Ok(EngineAccess {
-            url: url.clone(),
-            user: flags.login.user.clone(),
-            secret_file,
-            ca_file: flags.login.engine_ca.clone(),
-            allows_http: flags.login.in_clear,
-            kubeconfig: flags.kubeconfig.clone(),
-            kube_context: flags.kube_context.clone(),
-        }),
     }
 }
 

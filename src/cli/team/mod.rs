@@ -48,6 +48,8 @@ impl From<TeamError> for Failure {
             }
             TeamError::Exists(_)
             | TeamError::InUse(_)
+            | TeamError::WatcherRuns(_)
+            | TeamError::NoRemedies
             | TeamError::Damaged { .. }
             | TeamError::CommitteeMember(_)
             | TeamError::OlderThanRoot { .. }

@@ -1,8 +1,10 @@
-//! `quorate up`: runs a team's replica, agent, database and console until shutdown is requested.
+//! `quorate up`: runs a team's watcher, replica, agent, database and console until shutdown is requested.
 
 use std::{
+    ffi::OsString,
+    fs,
     io::{self, IsTerminal as _},
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -12,6 +14,7 @@ use crate::{
     operate::console,
     output::{CliOutput, OutputFormat, Printed},
 };
+use quorate_api::watcher::REPORT_FILE;
 use quorate_client::{ClusterAccess, profile::Profile};
 use quorate_runtime::{
     durable::replace_private_file,
@@ -26,9 +29,9 @@ Examples:
   quorate up --console-port 7103
       keep the console's port, for an SSH tunnel
 
-It restarts the replica, the agent or Postgres if one exits. The console's address, with its secret, is in the directory's console.url.
+It restarts the watcher, the replica, the agent or Postgres if one exits. The console's address, with its secret, is in the directory's console.url.
 
-Exit codes: 0 shut down on request, 1 the replica keeps failing, 2 there is no directory, 4 it is already running, 78 a \
+Exit codes: 0 shut down on request, 1 the replica keeps failing and there is no watcher, 2 there is no directory, 4 it is already running, 78 a \
 file is invalid.";
 
 /// The delay between attempts to reach a replica that is still starting.
@@ -36,7 +39,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// A replica normally starts within this many attempts.
 const FAILURES_BEFORE_WARNING: u64 = 40;
 
-/// Run one team's replica, agent, database and console
+/// Run one team's watcher, replica, agent, database and console
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct UpArgs {
@@ -45,7 +48,7 @@ pub(crate) struct UpArgs {
     /// The console's port on 127.0.0.1 [default: one that the system picks]
     #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
     console_port: u16,
-    /// Send the metrics of Prefect or Dagster to this relay, once there are several replicas [default: the replica]
+    /// Send the watcher's gauges and polled metrics to this relay, once there are several replicas [default: the replica]
     #[arg(long, env = "QUORATE_METRICS_TO", value_name = "URL")]
     metrics_to: Option<String>,
     #[command(flatten)]
@@ -65,6 +68,11 @@ pub(crate) async fn run(arguments: UpArgs, output: CliOutput) -> Result<ExitCode
         return Err(Failure::config_error(error)
             .with_hint("pass its URL as --metrics-to, with --ca and --token-file"));
     }
+    if is_guarded && arguments.metrics_to.is_none() && directory.watch_config().is_some() {
+        output.warn("the replica has `tls` or `tokens`, so its remedies need --metrics-to, with --ca and --token-file")?;
+    }
+    announce_watcher(&directory, &config.data_dir).map_err(Failure::operation_error)?;
+    let watch_flags = arguments.watch_flags();
     let metrics_url = arguments.metrics_to.unwrap_or_else(|| format!("http://{}", config.http));
     let client = arguments.client.client(std::slice::from_ref(&metrics_url))?.direct();
     // Without a readable profile, the console reports the error, and polling continues.
@@ -74,7 +82,11 @@ pub(crate) async fn run(arguments: UpArgs, output: CliOutput) -> Result<ExitCode
     super::init::print_how_to_select(&directory, output)?;
     let shutdown = tokio::spawn(wait_for_shutdown_request());
     let format = if output.format() == OutputFormat::Jsonl { "jsonl" } else { "human" };
-    let mut supervisor = Supervisor::new(directory.clone(), format).await?;
+    let mut supervisor = Supervisor::new(directory.clone(), format, watch_flags).await?;
+    if directory.watch_config().is_some() {
+        // The watcher pages even if the replica never starts.
+        notify_ready();
+    }
     let console = async {
         let started = start_console(&directory, arguments.console_port, output).await;
         notify_ready();
@@ -90,6 +102,27 @@ pub(crate) async fn run(arguments: UpArgs, output: CliOutput) -> Result<ExitCode
     supervisor.stop().await?;
     telemetry.shutdown().await;
     ended
+}
+
+impl UpArgs {
+    fn watch_flags(&self) -> Vec<OsString> {
+        let flags = [
+            ("--metrics-to", self.metrics_to.clone().map(OsString::from)),
+            ("--ca", self.client.ca.clone().map(OsString::from)),
+            ("--token-file", self.client.token_file.clone().map(OsString::from)),
+        ];
+        flags.into_iter().filter_map(|(flag, value)| Some([flag.into(), value?])).flatten().collect()
+    }
+}
+
+/// Tells the replica whether to expect a watcher, so that one that never starts is missed too.
+fn announce_watcher(directory: &TeamDirectory, data_dir: &Path) -> io::Result<()> {
+    let report = data_dir.join(REPORT_FILE);
+    match (directory.watch_config().is_some(), report.exists()) {
+        (true, false) => fs::create_dir_all(data_dir).and_then(|()| replace_private_file(&report, b"")),
+        (false, true) => fs::remove_file(report),
+        (true, true) | (false, false) => Ok(()),
+    }
 }
 
 fn cluster_access(directory: &TeamDirectory, operator_key: Option<PathBuf>) -> ClusterAccess {
@@ -124,7 +157,7 @@ async fn start_console(
         output.human_line(format_args!("the console's address is in {}", file.display()))?;
     }
     output.human_line(
-        "  next: `quorate why POLICY` shows what a policy sees, and `quorate policy enable POLICY` lets it act",
+        "  next: `quorate status` shows what is broken, and `quorate policy list` what quorate can do about it",
     )?;
     Ok(console)
 }

@@ -1,10 +1,11 @@
-//! The pages that only show. Those that lead to a signature are in [`super::actions`].
+//! The pages that sign nothing. Those that lead to a signature are in [`super::actions`].
 
 pub(super) mod committee;
 pub(super) mod detail;
 pub(super) mod hazards;
 pub(super) mod lists;
 pub(super) mod overview;
+pub(super) mod pipelines;
 pub(super) mod plan;
 pub(super) mod review;
 mod timeline;

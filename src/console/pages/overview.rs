@@ -22,14 +22,23 @@ const MAX_LISTED: usize = 5;
 const MAX_ENTRIES: usize = 12;
 
 pub(crate) async fn show(context: Context) -> Response {
-    context.respond(".", build(&context).await)
+    let (pipelines, page) = tokio::join!(super::pipelines::section(&context), build(&context));
+    // The pipelines matter most while the replica is down.
+    let mut page = page.unwrap_or_else(|page| *page);
+    if let Some((section, are_well)) = pipelines {
+        page.content = html! { (section) (page.content) };
+        if !are_well {
+            "(!) Overview".clone_into(&mut page.title);
+        }
+    }
+    context.respond(".", Ok(page))
 }
 
 async fn build(context: &Context) -> Result<Page, Box<Page>> {
     let loaded @ Loaded { view, agreement, .. } = context.loaded()?;
     let stale = stale_head(loaded).filter(|_| view.health.level != ServiceLevel::Holding);
     let (tone, headline) = match (view.health.level, view.health.severity()) {
-        _ if stale.is_some() => (Tone::Bad, "no recent head is certified, so agents apply nothing"),
+        _ if stale.is_some() => (Tone::Bad, "nothing has been certified recently, so agents apply nothing"),
         (ServiceLevel::Holding | ServiceLevel::Blind, _) => (Tone::Bad, view.health.headline()),
         (ServiceLevel::Full | ServiceLevel::Degraded, severity) => {
             (severity.map_or(Tone::Good, tone_of), view.health.headline())
@@ -56,7 +65,11 @@ async fn build(context: &Context) -> Result<Page, Box<Page>> {
     } };
     let (first, rest) = headline.split_at(1);
     let content = html! {
-        h1.health.(tone.class()) { (first.to_uppercase()) (rest) }
+        @if context.console.watcher.is_some() {
+            h2 { "quorate itself: " (badge(tone, headline)) }
+        } @else {
+            h1.health.(tone.class()) { (first.to_uppercase()) (rest) }
+        }
         (tiles(context, loaded))
         div.columns {
             (card("Problems", &resume, &problem_list(context, &view.health, &problems)))
@@ -132,7 +145,7 @@ fn tiles(context: &Context, Loaded { view, agreement, genesis }: Loaded<'_>) -> 
     let quorum = context.link.roots.newest_root().committee().size().quorum();
     html! {
         div.tiles {
-            (tile("committee", "Replicas ready", format!("{ready} of {}", view.statuses.len()), html! { "a quorum is " (quorum) }))
+            (tile("committee", "Replicas ready", format!("{ready} of {}", view.statuses.len()), html! { @if quorum > 1 { "a quorum is " (quorum) } }))
             (tile(if stopped > 0 { "targets?show=stopped" } else { "targets" }, "Targets", status.targets.len().to_string(), html! { (stopped) " stopped" }))
             (tile(if firing.is_empty() { "policies" } else { "policies?show=firing" }, "Policies firing", firing.len().to_string(), html! { "of " (genesis.policies.len()) }))
         }

@@ -104,6 +104,17 @@ impl PagerSettings {
         }
     }
 
+    /// Adds the destinations and routes of `other`. A destination whose name is taken is left out.
+    pub fn extend(&mut self, other: Self) {
+        for receiver in other.receivers {
+            if self.receivers.iter().all(|own| own.destination.name != receiver.destination.name) {
+                self.receivers.push(receiver);
+            }
+        }
+        self.routes.extend(other.routes);
+        self.omits_error_text |= other.omits_error_text;
+    }
+
     #[must_use]
     pub const fn has_destinations(&self) -> bool {
         !self.receivers.is_empty()

@@ -70,7 +70,8 @@ impl EngineName {
     }
 
     /// Returns a table as it applies to this engine's pipelines. Its name may start with that of the engine.
-    pub(crate) fn localize(&self, table: &Override) -> Override {
+    #[must_use]
+    pub fn localize(&self, table: &Override) -> Override {
         let own_name = table.name.as_ref().and_then(|name| name.strip_prefix(&format!("{self}/")));
         Override { name: own_name.map(str::to_owned).or(table.name.clone()), ..table.clone() }
     }

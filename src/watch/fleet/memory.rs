@@ -56,6 +56,8 @@ struct PipelineMemory {
     definition: Option<Definition>,
     #[serde(skip_serializing_if = "Option::is_none")]
     absent_since: Option<UnixMillis>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reruns_after: Option<UnixMillis>,
 }
 
 impl FleetMemory {
@@ -99,6 +101,7 @@ impl FleetMemory {
         entry.records.pauses.clone_from(&known.pauses);
         entry.records.next_due = known.missed;
         entry.records.created = known.created;
+        entry.reruns_after = known.reruns_after.unwrap_or_default();
         entry.remembered_successes.clone_from(&known.successes);
         entry.remembered_failure.clone_from(&known.failure);
         let has_new_schedule =
@@ -149,6 +152,7 @@ impl Fleet {
                 failure: entry.remembered_failure.clone(),
                 definition: is_needed_later.then(|| entry.definition.clone()),
                 absent_since: None,
+                reruns_after: Some(entry.reruns_after).filter(|time| *time > UnixMillis::ZERO),
             };
             self.memory.pipelines.insert(id.clone(), known);
         }

@@ -23,7 +23,7 @@ use quorate_types::{Millis, UnixMillis};
 
 /// How long a pipeline that has vanished stays a warning. Most were removed on purpose.
 const VANISHED_WARNING_TIME: Millis = Millis::from_secs(86_400);
-const ONLY_WATCHES: &str = "quorate only watches, and has changed nothing.";
+const NO_ACTION: &str = "quorate has changed nothing.";
 
 /// Writes the messages about one engine.
 #[derive(Clone, Copy, Debug)]
@@ -201,7 +201,12 @@ impl EngineMessages<'_> {
         let parts = [words::describe_problem(entry), cause, expected].into_iter().flatten();
         message.seen = Vec::from_iter(parts.map(|part| format!("{}.", capitalize(&part)))).join(" ");
         message.errors.extend(error);
-        ONLY_WATCHES.clone_into(&mut message.action);
+        let mut pauses = entry.records.pauses.iter();
+        message.action = if pauses.any(|pause| pause.is_by_quorate && pause.during.end.is_none()) {
+            format!("Only a person resumes this {noun}.")
+        } else {
+            entry.remedy.clone().unwrap_or_else(|| NO_ACTION.to_owned())
+        };
         let is_plain =
             name.chars().all(|character| character.is_ascii_alphanumeric() || "-_./".contains(character));
         let name = if is_plain && !name.starts_with('-') { name } else { "NAME" };
@@ -253,7 +258,7 @@ impl EngineMessages<'_> {
         Message {
             since: component.last_heartbeat.unwrap_or(self.now).min(self.now),
             seen: format!("{last_sign} {effect}"),
-            action: ONLY_WATCHES.to_owned(),
+            action: NO_ACTION.to_owned(),
             next: format!("Read the {}'s log, and start it again.", component.name),
             ..self.message(&format!("{}'s {}", self.product(), component.name), "is down")
         }
@@ -292,6 +297,21 @@ impl EngineMessages<'_> {
             next,
             errors: vec![error],
             ..self.message(self.product(), "cannot be read")
+        }
+    }
+
+    /// Describes a replica that does not say what it has done.
+    pub(crate) fn about_replica(&self, error: String) -> Message {
+        Message {
+            seen: format!(
+                "Its replica does not answer. {}s still page, but nothing is paused or resized.",
+                capitalize(self.noun())
+            ),
+            action: "quorate keeps trying.".to_owned(),
+            next: "Read the log of `quorate up` or of the replica, and run `quorate doctor`. If the address is wrong, set `replica` in the watcher's file.".to_owned(),
+            errors: vec![error],
+            link: None,
+            ..self.message("quorate", &format!("cannot act on {}", self.product()))
         }
     }
 
@@ -380,6 +400,9 @@ fn next_step(entry: &Entry, engine: EngineType) -> String {
             format!("Open the run, and read {log}. Resume the {noun} once it is fixed.")
         }
         Some(run) if run.failed_at().is_some() => format!("Open the run, and read {log}."),
+        Some(_) | None if entry.definition.is_paused => {
+            format!("Open its last failed run, and read {log}. Resume the {noun} once it is fixed.")
+        }
         Some(_) => "Open the run, and see what holds it up.".to_owned(),
         None => format!("Open the {noun}, and check its schedule and its active runs."),
     }

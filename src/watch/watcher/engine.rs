@@ -5,7 +5,7 @@
 use std::{collections::BTreeSet, num::NonZeroU16, sync::Arc, time::Duration};
 
 use super::{
-    LOG_TARGET,
+    LOG_TARGET, ReplicaAddress,
     snapshot::{LatestRead, Snapshot},
     state::EngineMemory,
 };
@@ -63,12 +63,14 @@ impl EngineReader {
     }
 
     /// Reads the engine once. Returns why the pages that have ended did so.
-    pub(super) async fn read(&mut self) -> Endings {
+    pub(super) async fn read(&mut self, replica: Option<&ReplicaAddress>) -> Endings {
         let started = wall_clock();
         match tokio::time::timeout(READ_TIMEOUT, self.read_pipelines()).await {
             Ok(Ok(())) => {
+                let mut endings = self.read_remedies(replica).await;
                 let pools_error = self.read_details().await;
-                self.record_success(pools_error.as_ref())
+                endings.extend(self.record_success(pools_error.as_ref()));
+                endings
             }
             Ok(Err(error)) => self.record_failure(Some(&error), started),
             Err(_) => self.record_failure(None, started),
@@ -103,6 +105,25 @@ impl EngineReader {
         self.current.fleet = Some(fleet);
         reader.set_budget(reader.quota().or(Some(MAX_REQUESTS_PER_MINUTE))).await;
         Ok(())
+    }
+
+    async fn read_remedies(&mut self, replica: Option<&ReplicaAddress>) -> Endings {
+        let Snapshot { name, fleet: Some(fleet), memory, latest, .. } = &mut self.current else {
+            return Endings::new();
+        };
+        let mut fault = None;
+        if let Some(replica) = replica {
+            match replica.fetch_remedies().await {
+                Ok(remedies) => fleet.apply_remedies(name, &remedies).await,
+                // The two start together, and the replica takes longer.
+                Err(_) if matches!(latest, LatestRead::None) => return Endings::new(),
+                Err(error) => {
+                    let messages = EngineMessages { name, url: &memory.url, now: wall_clock() };
+                    fault = Some(messages.about_replica(error_chain(&error)));
+                }
+            }
+        }
+        memory.incidents.observe_fault(name, FaultKind::Replica, fault, wall_clock())
     }
 
     /// Reads the causes and the pools. Returns why the pools could not be read, if so.

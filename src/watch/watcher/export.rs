@@ -20,8 +20,6 @@ use quorate_runtime::{
     http::client::{HttpClient, HttpError, ResponseLimits},
 };
 
-/// The source under which replicas file the gauges.
-const SOURCE: &str = "watch";
 /// The number of gauges in one request, which then has about 200 KB.
 const GAUGES_PER_REQUEST: usize = 1_000;
 const LIMITS: ResponseLimits = ResponseLimits { timeout: Duration::from_secs(5), body_bytes: 64 * 1024 };
@@ -31,6 +29,8 @@ const LIMITS: ResponseLimits = ResponseLimits { timeout: Duration::from_secs(5),
 pub struct MetricsTarget {
     pub client: HttpClient,
     pub url: String,
+    /// The source under which replicas file the gauges.
+    pub source: String,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -52,7 +52,8 @@ impl MetricsTarget {
             json!({ "name": name, "kind": "gauge", "value": value, "at_ms": now, "attributes": attributes })
         };
         for part in gauges.chunks(GAUGES_PER_REQUEST) {
-            let body = json!({ "source": SOURCE, "samples": Value::from_iter(part.iter().map(to_sample)) });
+            let body =
+                json!({ "source": self.source, "samples": Value::from_iter(part.iter().map(to_sample)) });
             let response = self.client.post(&url, "application/json", body.to_string(), LIMITS).await?;
             if !response.status.is_success() {
                 let excerpt = response_excerpt(&response, []);

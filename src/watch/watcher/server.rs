@@ -20,7 +20,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{LOG_TARGET, POLL_INTERVAL, export::GaugeCollector, shared::SharedState};
-use crate::{PipelineExplanation, Report, WatchStatus};
+use crate::{IncidentEvent, PipelineExplanation, Report, WatchStatus};
 use quorate_api::{
     listener::ListenerMetrics,
     paging::{SilenceRequest, SilenceResponse, TestPageRequest, TestPageResponse, TestPageResult},
@@ -48,6 +48,7 @@ pub(super) fn routes(shared: Arc<SharedState>, listener: ListenerMetrics) -> Rou
         .route(routes::WATCH_PAGE, get(serve_page))
         .route(routes::INCIDENTS, get(serve_incidents))
         .route(routes::PIPELINES, get(serve_pipelines))
+        .route(routes::HISTORY, get(serve_history))
         .route(routes::SILENCES, post(post_silence))
         .route(routes::TEST_PAGE, post(post_test_page))
         .route(routes::LIVE, get(async || Json(json!({"live": true, "service": "watch"}))))
@@ -71,6 +72,10 @@ async fn serve_page(State(shared): State<Arc<SharedState>>) -> Html<String> {
 
 async fn serve_incidents(State(shared): State<Arc<SharedState>>) -> Json<WatchStatus> {
     Json(shared.status())
+}
+
+async fn serve_history(State(shared): State<Arc<SharedState>>) -> Json<Vec<IncidentEvent>> {
+    Json(shared.history())
 }
 
 async fn serve_pipelines(

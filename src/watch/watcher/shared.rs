@@ -14,13 +14,15 @@ use super::{
 };
 use crate::{
     Fleet, PipelineExplanation, Report,
-    incidents::Endings,
+    history::{History, IncidentChange, IncidentEvent, list_changes},
+    incidents::{Endings, FaultKind},
     status::{EngineStatus, ListedIncident, WatchStatus},
     unmatched::{list_unmatched_routes, list_unmatched_tables},
 };
+use quorate_api::watcher::{IncidentScope, ReportedIncident, WatcherReport};
 use quorate_pager::{Assessment, Pager, PagerSettings, Sender, StateFile, host_name};
-use quorate_paging::{Incident, Labels, Route, Urgency};
-use quorate_pipelines::Override;
+use quorate_paging::{Labels, Route};
+use quorate_pipelines::{Override, Status};
 use quorate_runtime::clock::{Stopwatch, wall_clock};
 use quorate_types::Millis;
 
@@ -35,14 +37,15 @@ pub(super) struct SharedState {
     overrides: Vec<Override>,
     started: Stopwatch,
     engines: Mutex<Vec<Arc<Snapshot>>>,
-    /// Why the latest gauges could not be posted.
-    export_error: Mutex<Option<String>>,
+    history: Mutex<History>,
+    /// Why each of the tasks that failed in its latest attempt did so.
+    errors: Mutex<BTreeMap<&'static str, String>>,
 }
 
 impl SharedState {
     pub(super) fn start(
         engines: Vec<Arc<Snapshot>>,
-        sender_id: String,
+        WatchState { sender_id, history, .. }: WatchState,
         overrides: Vec<Override>,
         delivery: PagerSettings,
         file: StateFile,
@@ -50,7 +53,8 @@ impl SharedState {
         let host = host_name().map_or_else(String::new, |host| format!(" on {host}"));
         let sender = Sender { id: sender_id.clone(), name: format!("the watcher{host}") };
         let routes = delivery.routes().to_vec();
-        let first = Assessment { state: store(&sender_id, &engines), ..assess(&engines, Millis::ZERO) };
+        let first =
+            Assessment { state: store(&sender_id, &engines, &history), ..assess(&engines, Millis::ZERO) };
         let pager = Pager::start(delivery, sender, file, first);
         Self {
             pager,
@@ -59,18 +63,22 @@ impl SharedState {
             overrides,
             started: Stopwatch::start(),
             engines: Mutex::new(engines),
-            export_error: Mutex::default(),
+            history: Mutex::new(history),
+            errors: Mutex::default(),
         }
     }
 
     /// Takes the result of a read, and returns the same snapshot.
     pub(super) fn update(&self, index: usize, snapshot: Arc<Snapshot>, endings: Endings) -> Arc<Snapshot> {
         let mut engines = lock(&self.engines);
-        log_changes(&engines[index].incidents(), &snapshot.incidents());
+        let changes = list_changes(&engines[index].incidents(), &snapshot.incidents(), wall_clock());
+        changes.iter().for_each(log_change);
+        let mut history = lock(&self.history);
+        history.extend(changes);
         engines[index] = Arc::clone(&snapshot);
         self.pager.publish(Assessment {
             endings,
-            state: store(&self.sender_id, &engines),
+            state: store(&self.sender_id, &engines, &history),
             ..assess(&engines, self.started.elapsed())
         });
         snapshot
@@ -80,16 +88,45 @@ impl SharedState {
         self.pager.publish(assess(&lock(&self.engines), self.started.elapsed()));
     }
 
-    pub(super) fn set_export_error(&self, error: Option<String>) {
-        let mut latest = lock(&self.export_error);
-        match (&*latest, &error) {
+    /// Records the result of a task that is repeated. `task` completes "cannot".
+    pub(super) fn set_error(&self, task: &'static str, error: Option<String>) {
+        let mut errors = lock(&self.errors);
+        match (errors.remove(task), &error) {
             (None, Some(error)) => {
-                tracing::warn!(target: LOG_TARGET, error, "cannot post the gauges; retrying after each read");
+                tracing::warn!(target: LOG_TARGET, error, "cannot {task}; it keeps trying");
             }
-            (Some(_), None) => tracing::info!(target: LOG_TARGET, "posting the gauges works again"),
+            (Some(_), None) => tracing::info!(target: LOG_TARGET, "it can {task} again"),
             (None, None) | (Some(_), Some(_)) => {}
         }
-        *latest = error;
+        errors.extend(error.map(|error| (task, error)));
+    }
+
+    pub(super) fn history(&self) -> Vec<IncidentEvent> {
+        lock(&self.history).0.iter().cloned().collect()
+    }
+
+    /// Returns the incidents for the replica beside this watcher.
+    pub(super) fn report(&self) -> WatcherReport {
+        let mut incidents = Vec::new();
+        for engine in self.engines() {
+            for incident in engine.incidents() {
+                let listed = ListedIncident::new(&engine.name, incident, &[]);
+                let scope = if listed.key == FaultKind::Outage.key(&engine.name) {
+                    IncidentScope::Outage
+                } else if listed.is_about_engine() {
+                    IncidentScope::Engine
+                } else {
+                    IncidentScope::Pipeline
+                };
+                incidents.push(ReportedIncident {
+                    scope,
+                    is_page: listed.level == Status::Page,
+                    engine: listed.engine,
+                    name: listed.name,
+                });
+            }
+        }
+        WatcherReport { at: wall_clock(), incidents }
     }
 
     pub(super) fn engines(&self) -> Vec<Arc<Snapshot>> {
@@ -138,7 +175,7 @@ impl SharedState {
 
     fn list_notes(&self, engines: &[Arc<Snapshot>]) -> Vec<String> {
         let mut notes = Vec::from_iter(
-            lock(&self.export_error).iter().map(|error| format!("the gauges cannot be posted: {error}")),
+            lock(&self.errors).iter().map(|(task, error)| format!("the watcher cannot {task}: {error}")),
         );
         notes.extend(self.pager.save_error().map(|error| format!("the state cannot be saved: {error}")));
         if let Some(subjects) = self.subjects() {
@@ -194,27 +231,17 @@ fn assess(engines: &[Arc<Snapshot>], uptime: Millis) -> Assessment {
     }
 }
 
-fn store(sender_id: &str, engines: &[Arc<Snapshot>]) -> Option<serde_json::Value> {
+fn store(sender_id: &str, engines: &[Arc<Snapshot>], history: &History) -> Option<serde_json::Value> {
     let engines = engines.iter().map(|engine| (engine.name.to_string(), engine.memory.clone())).collect();
-    serde_json::to_value(WatchState { sender_id: sender_id.to_owned(), engines }).ok()
+    serde_json::to_value(WatchState { sender_id: sender_id.to_owned(), engines, history: history.clone() })
+        .ok()
 }
 
-fn log_changes(before: &[Incident], after: &[Incident]) {
-    let mut before = BTreeMap::from_iter(before.iter().map(|incident| (&incident.key, incident)));
-    for Incident { key, urgency, message, .. } in after {
-        match (before.remove(key).map(|earlier| earlier.urgency), urgency) {
-            (None | Some(Urgency::Warning), Urgency::Page) => {
-                tracing::warn!(target: LOG_TARGET, key, "page: {}", message.title);
-            }
-            (None, Urgency::Warning) => tracing::info!(target: LOG_TARGET, key, "warning: {}", message.title),
-            (Some(Urgency::Page), Urgency::Warning) => {
-                tracing::info!(target: LOG_TARGET, key, "now only a warning: {}", message.title);
-            }
-            (Some(Urgency::Page), Urgency::Page) | (Some(Urgency::Warning), Urgency::Warning) => {}
-        }
-    }
-    for Incident { key, message, .. } in before.into_values() {
-        tracing::info!(target: LOG_TARGET, key, "ended: {}", message.title);
+fn log_change(IncidentEvent { change, key, title, .. }: &IncidentEvent) {
+    if *change == IncidentChange::Page {
+        tracing::warn!(target: LOG_TARGET, key, "page: {title}");
+    } else {
+        tracing::info!(target: LOG_TARGET, key, "{}: {title}", change.as_str());
     }
 }
 

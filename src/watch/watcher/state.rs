@@ -12,7 +12,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{LOG_TARGET, StartError};
-use crate::{config::EngineName, fleet::FleetMemory, incidents::Incidents};
+use crate::{config::EngineName, fleet::FleetMemory, history::History, incidents::Incidents};
 use quorate_disk::FileLock;
 use quorate_engines::reader::Connector;
 use quorate_pager::{STATE_FILE, StateFile, host_name};
@@ -23,6 +23,8 @@ pub(super) struct WatchState {
     /// The start of the keys of this watcher's pages. It is stored, because a container's host name changes.
     pub(super) sender_id: String,
     pub(super) engines: BTreeMap<String, EngineMemory>,
+    #[serde(default)]
+    pub(super) history: History,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -47,7 +49,7 @@ impl WatchState {
             let first_url = engines.first().map(|(_, connector)| connector.url());
             let identity = format!("{:?} {} {first_url:?}", host_name(), path.display());
             let sender_id = format!("quorate/watch/{:.8}", Digest::of(identity.as_bytes()).to_string());
-            return (file, Self { sender_id, engines: BTreeMap::new() });
+            return (file, Self { sender_id, engines: BTreeMap::new(), history: History::default() });
         };
         for (name, connector) in engines {
             let name = name.to_string();

@@ -78,7 +78,9 @@ impl fmt::Display for StatusSummary<'_> {
         let ready = self.lines.iter().filter(|line| line.is_ready()).count();
         let asked = self.lines.len();
         let StatusSnapshot { quorum, replicas, targets, .. } = median;
-        write(format!("replicas  {ready} of {asked} ready; the quorum is {quorum} of {replicas}"))?;
+        let needed =
+            if *replicas > 1 { format!("; the quorum is {quorum} of {replicas}") } else { String::new() };
+        write(format!("replicas  {ready} of {asked} ready{needed}"))?;
         let stopped = targets.iter().filter(|target| !target.stopped_by.is_empty()).count();
         write(format!("targets   {}, of which {stopped} stopped", targets.len()))?;
         write(format!(

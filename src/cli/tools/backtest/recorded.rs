@@ -29,7 +29,7 @@ use quorate_backtest_io::{
 use quorate_client::{ReplicaClient, served_genesis};
 use quorate_config::{GenesisDefaults, PolicyFile};
 use quorate_documents::{genesis::Genesis, policy::TargetKind, rules::Rules};
-use quorate_explain::text::format_date;
+use quorate_explain::{remedies::is_remedy, text::format_date};
 use quorate_knowledge::fold::preview_members;
 use quorate_runtime::clock::wall_clock;
 use quorate_team::{TeamDirectory, list_members, prometheus_names};
@@ -37,6 +37,10 @@ use quorate_types::{Millis, UnixMillis};
 
 /// The value of `--compare-with` that selects the policies in force.
 const CLUSTER: &str = "cluster";
+
+const NO_GAUGES: &str =
+    "These policies read the watcher's gauges, which Prometheus has only once it scrapes the watcher.
+  next: `quorate scan --since 7d` estimates last week's pages from the engine's own records";
 
 const DEFAULT_PERIOD: Millis = Millis::from_secs(7 * 86_400);
 
@@ -98,7 +102,7 @@ pub(super) async fn run(
 ) -> Result<ExitCode, Failure> {
     let team = path.is_none().then(|| TeamDirectory::find(None)).transpose();
     let team = team.map_err(|error| Failure::from(error).with_hint("or name a policy file with --policy"))?;
-    let team = team.or_else(|| path.and_then(team_of_policy));
+    let team = team.or_else(|| path.and_then(TeamDirectory::owning));
     let own = team.as_ref().map(TeamDirectory::policy).unwrap_or_default();
     let path = path.unwrap_or(&own);
     let requested = requested_period(flags, output)?;
@@ -134,7 +138,14 @@ pub(super) async fn run(
         ));
     }
     let input = if let Some(url) = &flags.prometheus {
-        replay_prometheus(url, flags, &names, &mut replays).await.map_err(prometheus_failure)?
+        match replay_prometheus(url, flags, &names, &mut replays).await {
+            Err(error @ PrometheusError::NoSamples { .. }) if replays.file.policies.iter().all(is_remedy) => {
+                output.warn(error)?;
+                output.human_line(NO_GAUGES)?;
+                return Ok(ExitCode::Done);
+            }
+            other => other.map_err(prometheus_failure)?,
+        }
     } else {
         let in_force = in_force.expect("without --prometheus, the parser requires --history");
         replay_history(flags, &in_force, &mut replays).await?
@@ -155,13 +166,6 @@ pub(super) async fn run(
         output.human_line("  next: `quorate up`, and then `quorate policy enable NAME`")
     })?;
     Ok(ExitCode::Done)
-}
-
-/// Returns the team whose own policy file is `path`.
-fn team_of_policy(path: &Path) -> Option<TeamDirectory> {
-    let path = std::path::absolute(path).ok()?;
-    let team = TeamDirectory::find(Some(path.parent()?)).ok()?;
-    (team.policy() == path).then_some(team)
 }
 
 /// Starts the patterns' switches as running. A member's initial state is the one in which it joined, and Airflow
@@ -280,15 +284,15 @@ fn build_genesis(file: &PolicyFile, in_force: Option<&Genesis>) -> Result<Genesi
 
 #[cfg(test)]
 mod tests {
-    use super::{TeamDirectory, team_of_policy};
+    use super::TeamDirectory;
 
     #[test]
     fn naming_a_teams_policy_file_selects_that_team() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let team = TeamDirectory::locate(Some(directory.path()));
-        assert!(team_of_policy(&team.policy()).is_none());
+        assert!(TeamDirectory::owning(&team.policy()).is_none());
         std::fs::write(team.profile(), "").expect("it is writable");
-        assert!(team_of_policy(&team.policy()).is_some());
-        assert!(team_of_policy(&team.path().join("other.toml")).is_none());
+        assert!(TeamDirectory::owning(&team.policy()).is_some());
+        assert!(TeamDirectory::owning(&team.path().join("other.toml")).is_none());
     }
 }

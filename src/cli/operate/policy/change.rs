@@ -1,0 +1,90 @@
+//! Compares a policy file with the active policies, and signs the change.
+
+use std::path::PathBuf;
+
+use crate::{
+    ExitCode, Failure,
+    common::{operator::OperatorArguments, profile::POLICY_VARIABLE},
+    output::{CliOutput, Printed},
+};
+use quorate_client::{ClusterConnection, OperatorSession, policy_change::PolicyChange};
+use quorate_config::{PolicyFile, time_zones::time_zone_warnings, warnings_under_rules};
+use quorate_runtime::clock::wall_clock;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct ApplyArguments {
+    /// The policy file [default: the team's]
+    #[arg(env = POLICY_VARIABLE, hide_env = true)]
+    pub(super) file: PathBuf,
+    /// Sign the change even if it leaves a source that policies read without a relay, or enables a disabled proposer
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    operator: OperatorArguments,
+}
+
+pub(super) async fn prepare_change(
+    file: PolicyFile,
+    arguments: &ApplyArguments,
+    output: CliOutput,
+) -> Result<(OperatorSession, PolicyChange), Failure> {
+    file.conflict_warnings().iter().try_for_each(|warning| output.warn(warning))?;
+    let session = arguments.operator.open_session(output).await?;
+    let wanted = PolicyChange::from_file(file, &session.replicas).await?;
+    Ok((session, wanted))
+}
+
+pub(super) async fn apply(
+    wanted: PolicyChange,
+    arguments: &ApplyArguments,
+    session: &OperatorSession,
+    output: CliOutput,
+) -> Result<ExitCode, Failure> {
+    wanted.note_on_kept_relays().map_or(Ok(()), |note| output.human_line(note))?;
+    if wanted.diff.is_empty() {
+        output.event(&Printed(&wanted.progress(&session.replicas.root)))?;
+        return Ok(ExitCode::Done);
+    }
+    output.human_line(&wanted.diff)?;
+    time_zone_warnings(&wanted.genesis.governance, wall_clock())
+        .iter()
+        .chain(&warnings_under_rules(&wanted.genesis))
+        .try_for_each(|warning| output.warn(warning))?;
+    warn_of_ended_holds(&wanted, &session.replicas, output).await?;
+    if let Some(coverage) = wanted.coverage_report() {
+        output.human_line(coverage)?;
+    }
+    if let Some(warning) = wanted.cut_off_warning().filter(|_| !arguments.force) {
+        return Err(Failure::refusal_error(anyhow::anyhow!("nothing was signed, because {warning}"))
+            .with_hint("keep the [[relay]], or add --force if the telemetry arrives in another way"));
+    }
+    if let Some(warning) = wanted.warning_on_enabled_proposers(&session.replicas).await? {
+        if !arguments.force {
+            return Err(Failure::refusal_error(anyhow::anyhow!("nothing was signed, because {warning}"))
+                .with_hint("add --force to enable it, or keep its old key until it may act again"));
+        }
+        output.warn(warning)?;
+    }
+    output.event(&Printed(&wanted.sign(session).await?))?;
+    Ok(ExitCode::Done)
+}
+
+pub(super) async fn warn_of_ended_holds(
+    wanted: &PolicyChange,
+    replicas: &ClusterConnection,
+    output: CliOutput,
+) -> Result<(), Failure> {
+    // The warning is only advice, so a failed query must not prevent the change.
+    let proposals = Box::pin(replicas.fetch_proposals()).await.unwrap_or_default().proposals;
+    for held in proposals.iter().map(|status| &status.proposal).filter(|proposal| proposal.holds_target()) {
+        let target = &held.change.target;
+        if wanted.genesis.target(target).is_none() && wanted.genesis.covering_pattern(target).is_none() {
+            output.warn(format_args!(
+                "removing {target} ends {}, so nothing will return it to {}; do that in the engine",
+                held.label(),
+                held.change.from
+            ))?;
+        }
+    }
+    Ok(())
+}

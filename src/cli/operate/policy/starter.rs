@@ -1,0 +1,84 @@
+//! `quorate policy starter`: moves a team from the starter that reads pushed metrics to the watcher and its remedies.
+//!
+//! Invariant: the policies that page are removed only after the watcher has read the engine.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow};
+
+use super::change::{ApplyArguments, apply, prepare_change};
+use crate::{
+    ExitCode, Failure,
+    common::{connection::AccessFlags, files::rewrite_file, watcher::WatcherClient},
+    output::CliOutput,
+};
+use quorate_config::PolicyFile;
+use quorate_runtime::{config_file::ConfigText, durable::replace_private_file, text_file};
+use quorate_team::{TeamDirectory, add_watcher, switch_to_remedies};
+use quorate_watch::WatchStatus;
+
+/// How often to ask the watcher whether it has read the engine. That takes 80 s for 1,000 DAGs.
+const MAX_ATTEMPTS: u32 = 300;
+/// The attempts within which a running `quorate up` has started the watcher.
+const START_ATTEMPTS: u32 = 15;
+
+pub(super) async fn run(
+    should_apply: bool,
+    arguments: ApplyArguments,
+    output: CliOutput,
+) -> Result<ExitCode, Failure> {
+    let file = arguments.file.display().to_string();
+    let team = TeamDirectory::owning(&arguments.file).ok_or_else(|| {
+        Failure::usage_error(anyhow!("{file} is not the policy file of a team's directory"))
+    })?;
+    let before = text_file::read(&arguments.file).context(file.clone()).map_err(Failure::config_error)?;
+    let text = switch_to_remedies(&team, ConfigText { file: &file, text: &before })?;
+    let parse = || {
+        PolicyFile::parse("the new policies", &text).map_err(|error| {
+            Failure::config_error(error)
+                .with_hint("first remove your own policies' references to the old starter, and list pools that have their own [[target]] in `except` of pool-size")
+        })
+    };
+    if !should_apply {
+        let (_, wanted) = prepare_change(parse()?, &arguments, output).await?;
+        output.record(&wanted.diff)?;
+        if wanted.diff.is_empty() {
+            output.human_line("this team has the newest starter")?;
+        } else {
+            output.human_line(&wanted.diff)?;
+            output.human_line("Nothing was changed. The watcher would page in place of the removed policies, and the new ones start in shadow mode.")?;
+            output.human_line("  next: `quorate policy starter --apply`")?;
+        }
+        return Ok(ExitCode::Done);
+    }
+    // A change that cannot be made must not leave a second source of pages behind.
+    prepare_change(parse()?, &arguments, output).await?;
+    add_watcher(&team)?;
+    output.human_line("waiting for the watcher to read the engine")?;
+    await_watcher(&team).await?;
+    let (session, wanted) = prepare_change(parse()?, &arguments, output).await?;
+    let code = apply(wanted, &arguments, &session, output).await?;
+    if text != before {
+        let copy = arguments.file.with_added_extension("before");
+        replace_private_file(&copy, before.as_bytes()).map_err(Failure::operation_error)?;
+        rewrite_file(&arguments.file, &text)?;
+        output.human_line(format_args!("{} has the earlier policies", copy.display()))?;
+    }
+    output.human_line("  next: `quorate policy list`, and `quorate backup FILE` to keep the change")?;
+    Ok(code)
+}
+
+async fn await_watcher(team: &TeamDirectory) -> Result<(), Failure> {
+    let access = AccessFlags { root: Some(team.profile()), ..AccessFlags::default() };
+    for attempt in 0..MAX_ATTEMPTS {
+        match WatcherClient::ask_team::<WatchStatus>(&access, quorate_api::routes::INCIDENTS).await {
+            Some(Ok(status)) if status.engines.iter().all(|engine| engine.read_at_ms.is_some()) => {
+                return Ok(());
+            }
+            Some(Err(_)) | None if attempt >= START_ATTEMPTS => break,
+            Some(_) | None => tokio::time::sleep(Duration::from_secs(1)).await,
+        }
+    }
+    Err(Failure::operation_error(anyhow!("nothing was signed, because the watcher has not read the engine"))
+        .with_hint("restart `quorate up` with this release, check `quorate status`, and run this again; or delete watch.toml, and restart it"))
+}

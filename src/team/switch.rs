@@ -1,0 +1,154 @@
+//! Replaces the starter that reads pushed metrics with the remedies, in the text of a team's policy file.
+//!
+//! Invariant: the team's own policies, targets and comments stay, and no remedy covers an object that it had excepted.
+
+use toml::{Table, Value};
+
+use crate::{TeamDirectory, TeamError, watcher::find_agents_engine};
+use quorate_runtime::config_file::ConfigText;
+
+/// The step of the remedies' pools, with which one plan reaches either limit.
+const FULL_STEP: i64 = 256;
+
+/// A table at the top level with its subtables, and the comments above it.
+#[derive(Debug)]
+struct Block {
+    text: String,
+    keys: Table,
+}
+
+/// Returns the new text of the team's policy file.
+pub fn switch_to_remedies(directory: &TeamDirectory, source: ConfigText<'_>) -> Result<String, TeamError> {
+    source.parse::<Table>()?;
+    let (starter, _) = find_agents_engine(directory)?;
+    let remedies = starter.remedies_for(starter.into()).ok_or(TeamError::NoRemedies)?;
+    Ok(switch(source.text, starter.on_pushed_metrics(), &remedies))
+}
+
+fn switch(text: &str, old_starter: &str, remedies: &str) -> String {
+    if ["quorate_pool_moving_backlog", "quorate_pipeline_failed_attempts"]
+        .iter()
+        .any(|gauge| text.contains(gauge))
+    {
+        return text.to_owned();
+    }
+    // The old starter's introduction describes what it did.
+    let introduction = old_starter.split_inclusive("\n\n").next().unwrap_or_default();
+    let own = split(&text.replacen(introduction, "", 1));
+    let old = split(old_starter);
+    let is_old = |block: &Block| block.name().is_some() && old.iter().any(|old| old.name() == block.name());
+    let mut step = FULL_STEP;
+    let mut switched = String::new();
+    for block in own.iter().filter(|block| !is_old(block)) {
+        let is_within = |old: &Block| {
+            old.pattern()
+                .zip(block.pattern())
+                .is_some_and(|(old, own)| own.starts_with(old.trim_end_matches('*')))
+        };
+        let is_old_pattern = old.iter().any(is_within);
+        match block.limit_pool().filter(|_| is_old_pattern) {
+            Some((pattern, own_step)) => {
+                step = step.min(own_step);
+                switched += &pattern;
+            }
+            None => switched += &block.text,
+        }
+    }
+    for remedy in split(remedies) {
+        let Some(name) = remedy.name() else { continue };
+        let family = name.split('.').next();
+        // A remedy whose predecessor the team has removed is not wanted.
+        let Some(earlier) = own.iter().find(|block| block.name() == family) else { continue };
+        for line in remedy.text.lines() {
+            switched += &match earlier.table("policy").and_then(|policy| policy.get("for_each")) {
+                Some(targets) if line.starts_with("for_each =") => format!("for_each = {targets}"),
+                Some(_) | None => line.replace(&FULL_STEP.to_string(), &step.to_string()),
+            };
+            switched.push('\n');
+        }
+    }
+    switched
+}
+
+fn split(text: &str) -> Vec<Block> {
+    let mut texts = vec![String::new()];
+    let mut above = String::new();
+    for line in text.lines() {
+        above += line;
+        above.push('\n');
+        let code = line.split('#').next().unwrap_or_default().trim();
+        let name = code.trim_matches(['[', ']', ' ']);
+        if code.starts_with('[') && name.chars().all(|letter| letter.is_ascii_lowercase() || letter == '_') {
+            texts.push(String::new());
+        }
+        if let Some(current) = texts.last_mut().filter(|_| !code.is_empty()) {
+            *current += &std::mem::take(&mut above);
+        }
+    }
+    texts.push(above);
+    texts.into_iter().map(|text| Block { keys: text.parse().unwrap_or_default(), text }).collect()
+}
+
+impl Block {
+    fn table(&self, kind: &str) -> Option<&Table> {
+        self.keys.get(kind)?.get(0)?.as_table()
+    }
+
+    fn name(&self) -> Option<&str> {
+        self.table("policy")?.get("name")?.as_str()
+    }
+
+    fn pattern(&self) -> Option<&str> {
+        self.table("pattern")?.get("target")?.as_str()
+    }
+
+    /// Returns a pattern of pools with a constant step, in which each returns to its size and one of one slot never grows, and that step.
+    fn limit_pool(&self) -> Option<(String, i64)> {
+        let mut pattern = self.table("pattern")?.clone();
+        let pool = pattern.get_mut("pool")?.as_table_mut()?;
+        let step = pool.get("max_step").and_then(Value::as_integer).unwrap_or(FULL_STEP);
+        let max = pool.get("max")?.to_string();
+        pool.insert("max".to_owned(), format!("min({}, initial * initial)", max.trim_matches('"')).into());
+        pool.insert("max_step".to_owned(), step.into());
+        let min = pool.get("min")?.to_string();
+        if min.trim_matches('"') != "initial" {
+            pool.insert("min".to_owned(), format!("max({}, initial)", min.trim_matches('"')).into());
+        }
+        let comments = self.text.lines().filter_map(|line| Some(format!("#{}\n", line.split_once('#')?.1)));
+        let comments = Vec::from_iter(comments).concat();
+        let lines = pattern.iter().map(|(key, value)| format!("{key} = {value}\n"));
+        Some((format!("\n{comments}[[pattern]]\n{}", Vec::from_iter(lines).concat()), step))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::switch;
+    use crate::Starter;
+    use quorate_config::PolicyFile;
+
+    #[test]
+    fn a_team_keeps_its_own_policies_and_exceptions() {
+        let own = "\n# Ours.\n[[policy]]\nname = 'lag'\nseries = { name = 'lag' }\nstatistic = 'last'\n\
+                   page = true\n[policy.when]\nabove = 2\nuntil = 1\n";
+        for starter in [Starter::Airflow, Starter::Prefect, Starter::Dagster] {
+            let old = starter.on_pushed_metrics();
+            let (before, after) = old.split_once("name = \"pool-size\"\n").expect("it has that policy");
+            let (targets, after) = after.split_once('\n').expect("its next line names the targets");
+            let (pools, _) = targets.split_once("*\"").expect("it has a pattern");
+            let text =
+                format!("{before}name = \"pool-size\"\n{pools}*\", except = ['*/db'] }}\n{after}{own}");
+            let remedies = starter.remedies_for(starter.into()).expect("it has remedies");
+            let switched = switch(&text, old, &remedies);
+            let file = PolicyFile::parse("policy.toml", &switched).expect(&switched);
+            let names = Vec::from_iter(
+                file.placeholder_genesis().declarations().map(|(policy, _)| policy.name.clone()),
+            );
+            let expected = if starter == Starter::Airflow { "keeps-failing " } else { "" };
+            assert_eq!(names.join(" "), format!("lag {expected}pool-size.up pool-size.down"));
+            assert!(switched.contains(own) && switched.contains("initial * initial"), "{switched}");
+            assert_eq!(switched.matches("\"*/db\"").count(), 2, "{switched}");
+            assert_eq!(switch(&switched, old, &remedies), switched);
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Gives a team's directory its watcher: a new one, or the file and the state of one that has run by itself.
+//!
+//! Invariants: every secret is copied into the directory, so that a backup has it; and the destinations are in the
+//! replica's file, which the watcher also reads, so that one list serves both.
+
+use std::{
+    fs::{self, DirBuilder, File},
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+};
+
+use clap::ValueEnum as _;
+use toml::{Table, Value};
+
+use crate::{
+    Starter, TeamDirectory, TeamError, TeamSettings,
+    create::{copy_connection_files, pin_cluster, write_login},
+    directory::{AGENT_CONFIG, WATCH_CONFIG, WATCH_STATE},
+    error::at,
+    restore::read_table,
+};
+use quorate_disk::{FileLock, LOCK_FILE};
+use quorate_engines::SecretSource;
+use quorate_pager::STATE_FILE;
+
+const DELIVERY_KEYS: [&str; 4] = ["webhook_url_file", "destination", "route", "send_error_text"];
+/// `quorate up` decides these.
+const CLUSTER_KEYS: [&str; 6] =
+    ["state_dir", "metrics_to", "metrics_ca_file", "metrics_token_file", "source", "replica"];
+/// The keys that name a file, and do not end in `_file`. A kubeconfig is not copied, because it names further files.
+const OTHER_FILE_KEYS: [&str; 3] = ["tls_certificate", "tls_key", "tokens"];
+
+#[derive(Debug)]
+pub struct WatcherSetup {
+    /// The watcher's name for the team's engine.
+    pub engine: String,
+    /// The file of an existing watcher.
+    pub file: Option<PathBuf>,
+    /// The state directory of an existing watcher, whose open pages then continue.
+    pub state_dir: Option<PathBuf>,
+}
+
+pub(crate) fn write_watcher(
+    directory: &TeamDirectory,
+    settings: &TeamSettings,
+    setup: &WatcherSetup,
+) -> Result<(), TeamError> {
+    if let Some(state_dir) = &setup.state_dir {
+        copy_state(directory, state_dir)?;
+    }
+    if let Some(file) = &setup.file {
+        let mut keys = read_table(file)?;
+        keys.retain(|key, _| !DELIVERY_KEYS.contains(&key) && !CLUSTER_KEYS.contains(&key));
+        copy_named_files(directory, &mut keys, &file.with_file_name(""), "watch")?;
+        return write_file(directory, &keys);
+    }
+    let access = &settings.engine;
+    let mut engine = match access.url {
+        Some(_) => write_login(directory, access)?,
+        None => pin_cluster(access.kubeconfig.as_deref(), access.kube_context.as_deref())?,
+    };
+    engine.extend(copy_connection_files(directory, access)?);
+    engine.extend(access.namespace.clone().map(|namespace| ("namespace".to_owned(), namespace.into())));
+    write_engine(directory, settings.starter, engine)
+}
+
+/// Gives a directory a watcher with its agent's login, unless it has one.
+pub fn add_watcher(directory: &TeamDirectory) -> Result<(), TeamError> {
+    if directory.watch_config().is_some() {
+        return Ok(());
+    }
+    let (starter, engine) = find_agents_engine(directory)?;
+    write_engine(directory, starter, engine)
+}
+
+/// Returns the agent's engine for which there are remedies, with the keys of its connection.
+pub(crate) fn find_agents_engine(directory: &TeamDirectory) -> Result<(Starter, Table), TeamError> {
+    let agent = read_table(&directory.join(AGENT_CONFIG))?;
+    for engine in agent.get("engine").and_then(Value::as_array).into_iter().flatten() {
+        for starter in Starter::value_variants().iter().filter(|starter| starter.has_remedies()) {
+            let Some(Value::Table(login)) = engine.get(<&str>::from(*starter)) else { continue };
+            let mut keys = login.clone();
+            keys.remove("timeout");
+            for key in ["ca_file", "header_file"] {
+                keys.extend(engine.get(key).map(|file| (key.to_owned(), file.clone())));
+            }
+            return Ok((*starter, keys));
+        }
+    }
+    Err(TeamError::NoRemedies)
+}
+
+/// `keys` are named as in an agent's file.
+fn write_engine(directory: &TeamDirectory, starter: Starter, mut keys: Table) -> Result<(), TeamError> {
+    let allows_http = keys.remove("in_clear");
+    keys.extend(allows_http.map(|value| ("allow_http".to_owned(), value)));
+    // A watcher refuses a login in its URL, because every link would show it.
+    if let Some(Value::String(url)) = keys.get_mut("url")
+        && let Ok(mut parsed) = url::Url::parse(url)
+        && !parsed.username().is_empty()
+        && parsed.set_username("").and(parsed.set_password(None)).is_ok()
+    {
+        *url = parsed.into();
+    }
+    keys.insert("type".to_owned(), <&str>::from(starter).into());
+    write_file(directory, &Table::from_iter([("engine".to_owned(), vec![keys].into())]))
+}
+
+fn write_file(directory: &TeamDirectory, keys: &Table) -> Result<(), TeamError> {
+    let comment =
+        "# `quorate config example --watch` explains every key. The destinations of replica.toml apply too.";
+    directory.write(WATCH_CONFIG, format!("{comment}\n{keys}"))
+}
+
+/// Returns the destinations and routes of a watcher's file, with copies of their secrets.
+pub(crate) fn copy_delivery(directory: &TeamDirectory, file: &Path) -> Result<Table, TeamError> {
+    let mut keys = read_table(file)?;
+    keys.retain(|key, _| DELIVERY_KEYS.contains(&key));
+    copy_named_files(directory, &mut keys, &file.with_file_name(""), "paging")?;
+    Ok(keys)
+}
+
+/// Copies the files that `keys` name relative to `origin`, and makes the keys name the copies.
+fn copy_named_files(
+    directory: &TeamDirectory,
+    keys: &mut Table,
+    origin: &Path,
+    prefix: &str,
+) -> Result<(), TeamError> {
+    let mut copied = Vec::new();
+    for (key, value) in keys.iter() {
+        // A service does not have this shell's variables, and neither does a backup.
+        if let Some((stem, variable)) = key.strip_suffix("_env").zip(value.as_str()) {
+            let name = format!("{prefix}.{stem}_file");
+            directory.write(&name, SecretSource::Environment(variable.to_owned()).read()?.expose())?;
+            copied.push((format!("{stem}_file"), name.into()));
+        }
+    }
+    keys.retain(|key, _| !key.ends_with("_env"));
+    for (key, value) in keys.iter_mut() {
+        let name = format!("{prefix}.{key}");
+        if let Value::Array(items) = value {
+            for (number, table) in (1..).zip(items.iter_mut().filter_map(Value::as_table_mut)) {
+                copy_named_files(directory, table, origin, &format!("{name}{number}"))?;
+            }
+        } else if let Value::String(text) = value {
+            let file = origin.join(&*text);
+            if key == "kubeconfig" {
+                *text = std::path::absolute(&file).map_err(at(&file))?.display().to_string();
+            } else if key.ends_with("_file") || OTHER_FILE_KEYS.contains(&key.as_str()) {
+                directory.write(&name, fs::read(&file).map_err(at(&file))?)?;
+                *text = name;
+            }
+        }
+    }
+    keys.extend(copied);
+    Ok(())
+}
+
+fn copy_state(directory: &TeamDirectory, state_dir: &Path) -> Result<(), TeamError> {
+    let lock = state_dir.join(LOCK_FILE);
+    let _lock = File::options()
+        .append(true)
+        .open(&lock)
+        .and_then(|file| FileLock::try_acquire(&file))
+        .map_err(at(&lock))?
+        .ok_or_else(|| TeamError::WatcherRuns(state_dir.to_owned()))?;
+    let state = state_dir.join(STATE_FILE);
+    DirBuilder::new().mode(0o700).create(directory.watch_state()).map_err(at(directory.path()))?;
+    directory.write(&format!("{WATCH_STATE}/{STATE_FILE}"), fs::read(&state).map_err(at(&state))?)
+}
