@@ -75,7 +75,7 @@ def dashboard_violations(board):
 
 class Dashboards(unittest.TestCase):
     def test_each_dashboard_matches_the_schema_and_keeps_its_uid(self):
-        for name in ("cluster", "decisions"):
+        for name in ("cluster", "decisions", "pipelines"):
             board = load(name)
             self.assertEqual((board["uid"], list(dashboard_violations(board))), (f"quorate-{name}", []))
 

@@ -1,4 +1,4 @@
-# Loads cluster.json and decisions.json from the directory below.
+# Loads the dashboards from the directory below.
 apiVersion: 1
 providers:
   - name: quorate
