@@ -562,6 +562,10 @@ patterns *flags:
     PYTHONPATH="{{rig_path}}:examples/airflow" exec python3 -B tests/patterns/real_engines.py \
         "${CARGO_TARGET_DIR:-target}/release/quorate" {{flags}}
 
+# Requires Postgres, Chromium and PyPI. Set QUORATE_PROGRAM to test an existing binary.
+# Follow docs/one-team.md and docs/remedies.md against a real Airflow, with the console in a browser (takes five minutes)
+remedies: (_console-python "debug" "-m unittest discover --start-directory tests/one_team" "")
+
 # Follow docs/one-team.md, then crash, restore twice and grow to four parties (takes five minutes, mostly waiting)
 one-team:
     [ -n "${QUORATE_PROGRAM:-}" ] || cargo test --locked --workspace --exclude quorate-sim --no-run --quiet
@@ -573,7 +577,7 @@ one-team:
 # Score the starter policies against a real Airflow, Temporal, Prefect and Dagster
 scorecard *flags:
     [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --release --bin quorate
-    PYTHONPATH="{{rig_path}}:examples/airflow" exec python3 -B tests/scorecard/scorecard.py \
+    PYTHONPATH="{{rig_path}}:tests/pipelines:tests/readers:examples/airflow" exec python3 -B tests/scorecard/scorecard.py \
         "${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/release/quorate}" {{flags}}
 
 # Measure a pattern with 5,000 members and 50 changes a minute

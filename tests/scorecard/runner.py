@@ -90,7 +90,7 @@ class Run:
         cluster.environment["QUORATE_DIR"] = str(cluster.data)
         cluster.replicas = [f"http://127.0.0.1:{cluster.base_port + 2}"]
         self.engine.start()
-        flags = self.engine.init_flags()
+        flags = ["--pushed-metrics", *self.engine.init_flags()]
         cluster.run("init", f"--engine={self.engine.name}", f"--base-port={cluster.base_port}", *flags)
         # One team needs no relay. This one feeds the recorder, and some situations restart it.
         cluster.start("up", "up", f"--metrics-to={cluster.url('relay')}")

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Literal
 
-Kind = Literal["pause", "resume", "grow", "shrink", "page"]
+Kind = Literal["pause", "resume", "grow", "shrink", "rerun", "page"]
 # An expectation without a deadline: the loop may do it, but need not.
 ALLOWED = math.inf
 # How long a needless page can take. A problem that lasts pages after ten minutes by default.
@@ -80,9 +80,9 @@ class Trial:
         self.is_lingering = True
         time.sleep(seconds)
 
-    def allow_resize(self, kind: Kind, first: int) -> None:
+    def allow_resize(self, kind: Kind, first: int, since: float | None = None) -> None:
         """Allows a pool to grow to twice its first size, or requires it to return to that size."""
-        self.allow(kind)
+        self.allow(kind, since=since)
         self.windows[-1].sizes = first, 2 * first
         self.windows[-1].goal = first if kind == "shrink" else None
 

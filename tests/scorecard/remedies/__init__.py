@@ -1,0 +1,1 @@
+"""The scorecard of the starters in examples/remedies, which act on a watcher's gauges."""
