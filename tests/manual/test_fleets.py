@@ -20,7 +20,8 @@ class Fleets(page.PageTest):
         self.environment["QUORATE_DIR"] = str(self.directory / "team")
         self.shell(f"umask 077; echo '{ENGINE['PASSWORD']}' > password")
         self.shell(
-            f"quorate init --pushed-metrics --engine airflow --url {airflow.url} --user quorate --password-file password"
+            f"quorate init --pushed-metrics --engine airflow --url {airflow.url} "
+            "--user quorate --password-file password"
         )
         self.start("quorate up", "up.log")
         rig.wait_until((self.directory / "team/console.url").exists, "the team to start")

@@ -32,7 +32,8 @@ class Recovery(PageTest):
         self.shell(f"""
             mkdir backups
             (umask 077 && echo {ENGINE["PASSWORD"]} >password)
-            quorate init --pushed-metrics --engine airflow --url {airflow.url} --user quorate --password-file password
+            quorate init --pushed-metrics --engine airflow --url {airflow.url} \
+                --user quorate --password-file password
         """)
         up = self.up()
         self.shell("quorate stop --target airflow/dag/daily --reason migration")
