@@ -16,7 +16,7 @@ use quorate_types::{Millis, UnixMillis};
 
 const LOAD_QUERY: &str = "{
   queued: runsOrError(filter: {statuses: [QUEUED]}, limit: 1000) { ... on Runs { results { creationTime rootConcurrencyKeys allPools tags { key value } } } }
-  running: runsOrError(filter: {statuses: [STARTING, STARTED, CANCELING]}, limit: 1000) { ... on Runs { results { rootConcurrencyKeys allPools tags { key value } } } }
+  running: runsOrError(filter: {statuses: [STARTING, STARTED, CANCELING]}, limit: 1000) { ... on Runs { results { status rootConcurrencyKeys allPools tags { key value } } } }
   instance { poolConfig { poolGranularity } runQueueConfig { tagConcurrencyLimitsYaml } }
   limits: instance { concurrencyLimits { concurrencyKey limit activeSlotCount assignedStepRunIds pendingSteps { enqueuedTimestamp assignedTimestamp } } }
 }";
@@ -85,8 +85,13 @@ impl Pool {
     fn load(&self, queue: &Value, now: UnixMillis) -> (PoolLoad, Option<UnixMillis>) {
         let name = json!(self.concurrency_key);
         let own_runs = |status| runs(queue, status).filter(|run| needs_pool(queue, run, &name));
-        let used_slots =
-            if limits_runs(queue) { own_runs("running").count() as u64 } else { self.active_slot_count };
+        let used_slots = if limits_runs(queue) {
+            own_runs("running").count() as u64
+        } else {
+            // Dagster's queue reserves a slot for a run whose process is starting, which can take many seconds.
+            self.active_slot_count
+                + own_runs("running").filter(|run| run["status"] == "STARTING").count() as u64
+        };
         let waiting_steps = self.pending_steps.iter().filter(|step| step.assigned_timestamp.is_none());
         let mut backlog = Backlog::default();
         if self.limit.is_some_and(|limit| used_slots >= limit) {
