@@ -10,7 +10,7 @@ use quorate_cycle::Cycle;
 use quorate_documents::{
     finding::Certainty,
     plan::DesiredState,
-    policy::{Policy, Selector, TargetKind, split_instance_name},
+    policy::{ActionKind, Policy, Selector, TargetKind, split_instance_name},
 };
 use quorate_knowledge::fold::ReplicatedState;
 use quorate_types::UnixMillis;
@@ -40,6 +40,14 @@ pub fn is_remedy(policy: &Policy) -> bool {
         selector.name.starts_with("quorate_pipeline_") || selector.name.starts_with("quorate_pool_")
     };
     policy.action.is_some() && policy.selectors().iter().any(is_from_watcher)
+}
+
+/// Returns whether a remedy only shrinks a pool. Its condition is the absence of a backlog, which is the normal state.
+#[must_use]
+pub fn only_shrinks(policy: &Policy) -> bool {
+    let shrinks =
+        policy.action.as_ref().is_some_and(|action| matches!(action.change, ActionKind::AddSlots(..0)));
+    shrinks && is_remedy(policy)
 }
 
 /// Returns the engine, if the policy selects one, and the pipeline whose gauge a remedy reads.

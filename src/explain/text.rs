@@ -100,7 +100,8 @@ pub fn describe_change(from: DesiredState, to: DesiredState, limits: Option<&Lim
             format!("notify: {policy}, firing since {}", format_time(since))
         }
         (_, DesiredState::Retried { after, until }, _) if after < until => {
-            format!("retry the failures from {} to {}", format_time(after), format_time(until))
+            // The period is often a whole day, so times without dates would look equal.
+            format!("retry the failures from {} to {}", format_date(after), format_date(until))
         }
         _ => format!("{from} -> {to}"),
     }

@@ -84,10 +84,10 @@ async fn build(context: &Context) -> Result<Page, Box<Page>> {
 fn stale_head(Loaded { view, genesis, .. }: Loaded<'_>) -> Option<Problem> {
     let text = match &view.heads {
         Some(heads) if view.fetched_ms.since(heads.time) <= genesis.parameters.stale_after => return None,
-        Some(heads) => format!("the newest certified head is from {}", format_time(heads.time)),
-        None => "no replica serves a head that this epoch's committee has certified".to_owned(),
+        Some(heads) => format!("the replicas last signed for their targets at {}", format_time(heads.time)),
+        None => "no replica serves a signed state of the targets".to_owned(),
     };
-    let next = "check that a quorum of replicas runs, and that this machine's clock is right".to_owned();
+    let next = "check that the replicas run, and that this machine's clock is right".to_owned();
     Some(Problem {
         next,
         severity: Severity::Page,

@@ -113,7 +113,7 @@ impl ChainWalk<'_> {
     }
 
     fn too_few_reports(&self) -> Box<Obstacle> {
-        let detail = format!("{} reported the last window, which is less than a quorum", self.reporters());
+        let detail = format!("only {} reported the last window", self.reporters());
         Obstacle::new((Link::Telemetry, StepState::Blocked), "unconfirmed", "too few replicas report", detail)
             .next("see `quorate status`")
     }

@@ -181,10 +181,8 @@ impl<'a> ChainWalk<'a> {
         (from, to): (DesiredState, DesiredState),
     ) -> Check {
         let Some(plan) = self.newest_plan().filter(|plan| plan.document.seq == seq) else {
-            let detail = format!(
-                "{} is derived, but not logged with a quorum's signatures yet",
-                describe_change(from, to, None)
-            );
+            let detail =
+                format!("{} is derived, but not signed and logged yet", describe_change(from, to, None));
             return Err(awaits_certificate(detail));
         };
         self.pass_certificate(&plan);

@@ -63,11 +63,11 @@ impl Progress {
         let limit = progress_limit(parameters);
         let needs_heads = state.genesis().present_targets().next().is_some();
         let (last, cause) = if time_between(self.last_window.elapsed, now.elapsed) > limit {
-            (self.last_window, "no window closes with a quorum of reports")
+            (self.last_window, "too few replicas report their telemetry")
         } else if needs_heads
             && time_between(self.last_head.elapsed, now.elapsed) > limit.plus(parameters.stale_after)
         {
-            (self.last_head, "no head is certified, so agents apply nothing")
+            (self.last_head, "the replicas sign nothing, so agents apply nothing")
         } else {
             return None;
         };

@@ -33,7 +33,7 @@ use quorate_documents::{
     genesis::{Genesis, Parameters},
     head::Head,
 };
-use quorate_explain::{problems::Problem, text::format_elapsed};
+use quorate_explain::{problems::Problem, remedies::only_shrinks, text::format_elapsed};
 use quorate_knowledge::{
     fold::ReplicatedState,
     log::change::{FoldChange, MergedWindow},
@@ -349,7 +349,11 @@ impl ReplicaStatusBuilder {
     pub(crate) fn apply_block(&mut self, folded: &FoldedBlock, state: &ReplicatedState) {
         for change in &folded.changes {
             if let FoldChange::Found { finding, .. } = change {
-                self.add_finding(finding);
+                let genesis = state.genesis();
+                let index = finding.policy.as_deref().and_then(|name| genesis.policy_index(name));
+                if !index.is_some_and(|index| only_shrinks(&genesis.policies[index])) {
+                    self.add_finding(finding);
+                }
             } else if let FoldChange::WindowClosed(closed) = change {
                 self.record_closed_window(closed);
                 let witnesses = state.genesis().goal_witnesses();

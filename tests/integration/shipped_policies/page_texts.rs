@@ -168,7 +168,7 @@ fn faults() -> Vec<Fault> {
             Subject::Cluster,
             "it never goes back, so the loop resumes at 2027-01-15 09:00:00 UTC",
         ),
-        Fault::new(Kind::Stalled, Subject::Cluster, "no window closes with a quorum of reports"),
+        Fault::new(Kind::Stalled, Subject::Cluster, "too few replicas report their telemetry"),
         Fault::new(Kind::Restarting, replica(), "it has started 5 times in 160 s")
             .since(Some(START_TIME.minus(Millis::from_secs(150)))),
         Fault::new(Kind::DiskFull, replica(), "97 MiB are free"),
