@@ -58,6 +58,8 @@ pub struct PagingMemory {
     starts: Starts,
     /// The open pages. A new process needs them before it has the policies, which give their names and routes.
     pages: Vec<Incident>,
+    /// The keys of those that are held back, because a page of the watcher stands for them.
+    joined: BTreeSet<String>,
 }
 
 impl PagingMemory {
@@ -68,6 +70,10 @@ impl PagingMemory {
         self.readings.retain(|_, readings| readings.is_paging());
         self.pages.iter_mut().for_each(|page| page.is_confirmed = false);
         Self { starts: Starts::default(), ..self }
+    }
+
+    pub fn joined_pages(&self) -> impl Iterator<Item = &String> {
+        self.joined.iter()
     }
 
     pub fn paging_problems(&self) -> impl Iterator<Item = &Problem> {
@@ -130,6 +136,12 @@ impl ProblemWatch {
     #[must_use]
     pub const fn memory(&self) -> &PagingMemory {
         &self.memory
+    }
+
+    /// Stores which pages are held back, so that a new process does not send them.
+    pub fn set_joined_pages(&mut self, keys: BTreeSet<String>) {
+        self.memory.faults.has_changed |= self.memory.joined != keys;
+        self.memory.joined = keys;
     }
 
     /// Returns whether the memory has changed since the last call.

@@ -2,7 +2,11 @@
 //!
 //! Invariant: a page of the replica is held back only while another page stands for its cause, and briefly afterwards.
 
-use std::{collections::BTreeMap, fs, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::PathBuf,
+};
 
 use quorate_api::watcher::{IncidentScope, REPORT_FILE, ReportedIncident, WatcherReport};
 use quorate_documents::{
@@ -10,7 +14,7 @@ use quorate_documents::{
     policy::{Policy, split_instance_name},
 };
 use quorate_explain::{
-    problems::{Fault, Incidents, Moment, ProblemKind, Subject},
+    problems::{Fault, Incidents, Moment, PagingMemory, ProblemKind, Subject},
     remedies::is_remedy,
 };
 use quorate_paging::{Ending, Urgency};
@@ -24,6 +28,7 @@ const RECOVERY_TIME: Millis = Millis::from_secs(5 * 60);
 #[derive(Debug)]
 pub(super) struct OwnWatcher {
     path: PathBuf,
+    /// From when the watcher has had the time to report.
     started: UnixMillis,
     /// It is `None` if this replica has no watcher.
     report: Option<WatcherReport>,
@@ -32,9 +37,15 @@ pub(super) struct OwnWatcher {
 }
 
 impl OwnWatcher {
-    pub(super) fn new(data_dir: &std::path::Path, started: UnixMillis) -> Self {
-        let mut watcher =
-            Self { path: data_dir.join(REPORT_FILE), started, report: None, joined: BTreeMap::new() };
+    pub(super) fn new(data_dir: &std::path::Path, memory: &PagingMemory, now: UnixMillis) -> Self {
+        // Only a report can end the page for a watcher that is down.
+        let was_down = memory.paging_problems().any(|problem| problem.kind == ProblemKind::WatcherDown);
+        let mut watcher = Self {
+            path: data_dir.join(REPORT_FILE),
+            started: if was_down { UnixMillis::ZERO } else { now },
+            report: None,
+            joined: memory.joined_pages().map(|key| (key.clone(), Millis::ZERO)).collect(),
+        };
         watcher.refresh();
         watcher
     }
@@ -80,6 +91,10 @@ impl OwnWatcher {
         }
     }
 
+    pub(super) fn joined_keys(&self) -> BTreeSet<String> {
+        self.joined.keys().cloned().collect()
+    }
+
     fn stands_for(&self, key: &str, genesis: Option<&Genesis>, now: UnixMillis) -> bool {
         let key = key.strip_prefix("warning/").unwrap_or(key);
         let (kind, name) = key.split_once('/').unwrap_or((key, ""));
@@ -87,18 +102,15 @@ impl OwnWatcher {
         let policies = genesis.map_or(&[][..], |genesis| &genesis.policies);
         let mut remedies = policies.iter().filter(|policy| is_remedy(policy));
         let has_page = |policy: &Policy, scope| self.has_page(policy, scope, now);
-        let lacks_gauges = |policy: &Policy| {
-            self.is_down(now)
-                || has_page(policy, IncidentScope::Outage)
-                || has_page(policy, IncidentScope::Engine)
-        };
+        let lacks_gauges = |policy: &Policy| self.is_down(now) || has_page(policy, IncidentScope::Outage);
         if is(ProblemKind::NoTelemetry) || is(ProblemKind::SourceSilent) {
             let reads_source = |policy: &Policy| {
                 let mut sources =
                     policy.selectors().into_iter().filter_map(|selector| selector.source.as_ref());
                 name.is_empty() || sources.any(|source| source.as_str() == name)
             };
-            remedies.any(|policy| reads_source(policy) && lacks_gauges(policy))
+            let is_explained = |policy| lacks_gauges(policy) || has_page(policy, IncidentScope::Engine);
+            remedies.any(|policy| reads_source(policy) && is_explained(policy))
         } else if is(ProblemKind::TargetUnreadable) || is(ProblemKind::PatternUnlisted) {
             // The name of a target starts with the type of its engine.
             let is_in_engine =
@@ -147,7 +159,9 @@ fn target_of(policy: &Policy) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use super::{IncidentScope, MAX_SILENCE, OwnWatcher, ReportedIncident, UnixMillis, WatcherReport};
+    use super::{
+        IncidentScope, MAX_SILENCE, OwnWatcher, PagingMemory, ReportedIncident, UnixMillis, WatcherReport,
+    };
     use quorate_config::PolicyFile;
     use quorate_types::Millis;
 
@@ -185,14 +199,14 @@ mod tests {
             ("prod", IncidentScope::Pipeline, true, Millis::ZERO, "x.xx....."),
             ("prod", IncidentScope::Pipeline, false, Millis::ZERO, "........."),
             ("prod", IncidentScope::Outage, true, Millis::ZERO, "xx..x.x.."),
-            ("prod", IncidentScope::Engine, true, Millis::ZERO, "xx..x...."),
+            ("prod", IncidentScope::Engine, true, Millis::ZERO, "....x...."),
             ("staging", IncidentScope::Outage, true, Millis::ZERO, "........."),
             ("prod", IncidentScope::Outage, true, late, "xx..x...."),
         ];
         for (engine, scope, is_page, age, expected) in rows {
             let incident =
                 ReportedIncident { engine: engine.to_owned(), name: "a".to_owned(), scope, is_page };
-            let mut watcher = OwnWatcher::new("missing".as_ref(), UnixMillis::ZERO);
+            let mut watcher = OwnWatcher::new("missing".as_ref(), &PagingMemory::default(), UnixMillis::ZERO);
             watcher.report = Some(WatcherReport { at: UnixMillis::ZERO, incidents: vec![incident] });
             let now = UnixMillis::ZERO.plus(age);
             let joined = KEYS.map(|key| watcher.stands_for(key, Some(file.placeholder_genesis()), now));

@@ -97,7 +97,7 @@ impl ProblemHandle {
             id: format!("quorate/{cluster}/{:.8}", key.to_string()),
             name: format!("server {me}{host}, in cluster {cluster}"),
         };
-        let mut watcher = OwnWatcher::new(data_dir, now.wall);
+        let mut watcher = OwnWatcher::new(data_dir, watch.memory(), now.wall);
         let first = assess(&mut watch, &mut watcher, &[], None, &settings.links, now);
         let pager = Pager::start(settings.delivery.clone(), sender, file, first);
         shared.set_has_destinations(pager.has_destinations());
@@ -214,6 +214,7 @@ fn assess(
 ) -> Assessment {
     let mut incidents = watch.incidents(problems, state, now);
     watcher.join(&mut incidents, state.map(ReplicatedState::genesis), now);
+    watch.set_joined_pages(watcher.joined_keys());
     let Incidents { open: mut incidents, endings } = incidents;
     for incident in &mut incidents {
         incident.message.link = links.find(&incident.subjects);
