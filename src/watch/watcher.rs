@@ -18,6 +18,7 @@ use tokio::{net::TcpListener, sync::watch};
 use self::{engine::EngineReader, shared::SharedState, state::WatchState};
 pub use self::{export::MetricsTarget, replica::ReplicaAddress};
 use crate::config::EngineSettings;
+use quorate_api::watcher::WatcherReport;
 use quorate_api::{
     listener::{ApiListener, ListenerConfig, ListenerSetupError},
     watcher::URL_FILE,
@@ -171,6 +172,14 @@ async fn keep_publishing(shared: &SharedState, cluster: &ClusterLinks) {
 
 fn write_report(shared: &SharedState, cluster: &ClusterLinks) {
     let Some(path) = &cluster.report_file else { return };
-    let write = || replace_private_file(path, &serde_json::to_vec(&shared.report())?);
+    let mut report = shared.report();
+    // A watcher that keeps crashing must not look alive.
+    if shared.is_new()
+        && let Ok(bytes) = std::fs::read(path)
+        && let Ok(earlier) = serde_json::from_slice::<WatcherReport>(&bytes)
+    {
+        report.at = earlier.at;
+    }
+    let write = || replace_private_file(path, &serde_json::to_vec(&report)?);
     shared.set_error("pass its incidents to the replica", write().err().map(|error| error.to_string()));
 }

@@ -105,6 +105,10 @@ impl SharedState {
         lock(&self.history).0.iter().cloned().collect()
     }
 
+    pub(super) fn is_new(&self) -> bool {
+        self.started.elapsed() < MIN_WORKING_TIME
+    }
+
     /// Returns the incidents for the replica beside this watcher.
     pub(super) fn report(&self) -> WatcherReport {
         let mut incidents = Vec::new();
