@@ -193,8 +193,13 @@ async fn ask<T: DeserializeOwned + Send + 'static>(
     };
     let mut responses = Vec::new();
     let mut urls = urls;
-    if let Some(watcher) = teams_watcher {
-        let watcher = watcher?;
+    let mut lines = Vec::new();
+    if let Some(Err(failure)) = &teams_watcher {
+        // The replica pages for such a watcher, so it must still be asked.
+        let error = Some(failure.to_string());
+        lines.push(ResultLine { url: "the watcher".to_owned(), error, ..ResultLine::default() });
+    }
+    if let Some(Ok(watcher)) = teams_watcher {
         responses = post_to_all(&watcher.client, std::slice::from_ref(&watcher.url), path, request).await;
         // The watcher has all the replica's destinations, and one test page is enough.
         if path == routes::TEST_PAGE && responses.iter().all(Result::is_ok) {
@@ -208,7 +213,6 @@ async fn ask<T: DeserializeOwned + Send + 'static>(
     let is_accepted = asked > 0 && responses.iter().any(Result::is_ok);
     let are_all_refused =
         responses.iter().all(|response| matches!(response, Err(PagingRefusal::Forbidden(_))));
-    let mut lines = Vec::new();
     for (url, response) in urls.iter().zip(responses) {
         let described = response.map_or_else(
             |refusal| {
