@@ -125,6 +125,17 @@ pub(crate) async fn print_engines(path: &Path, output: CliOutput) -> Result<(), 
     Ok(())
 }
 
+/// Returns whether the first engine of a watcher's file lists no pipeline, or does not let this login list them.
+pub(crate) async fn offers_no_pipelines(path: &Path) -> bool {
+    let file = WatchFile::read(path).ok();
+    let Some(connector) = file.and_then(|file| file.engines.first()?.source.open().ok()) else { return false };
+    let list = async { connector.connect(Purpose::Scan).await?.0.list(wall_clock()).await };
+    match list.await {
+        Ok(listing) => listing.pipelines.is_empty(),
+        Err(error) => error.status().is_some_and(|status| matches!(status.as_u16(), 403 | 404)),
+    }
+}
+
 /// Returns a receiver that prints a line of progress now and then, to standard error.
 fn progress_printer(output: CliOutput) -> impl Fn(Progress) {
     let (on_terminal, in_log) = PROGRESS_INTERVALS;

@@ -106,6 +106,17 @@ pub(crate) async fn run(
     };
     let directory = TeamDirectory::locate(directory);
     let genesis = super::unless_interrupted(create(&directory, &settings)).await?;
+    // A team that only scales Deployments passes these flags for its agent, and must not be paged for an empty list.
+    let may_be_for_agent = file.is_none() && flags.access.url.is_none() && flags.access.namespace.is_none();
+    if may_be_for_agent
+        && let Some(path) = directory.watch_config()
+        && scan::offers_no_pipelines(&path).await
+    {
+        std::fs::remove_file(path).map_err(Failure::operation_error)?;
+        output.human_line(
+            "  note: this login sees no pipelines, so there is no watcher; --namespace always adds one",
+        )?;
+    }
     if let Some(path) = directory.watch_config().filter(|_| output.format() == OutputFormat::Human) {
         // The directory is complete, and the watcher pages for an engine that it cannot read.
         if let Err(failure) = scan::print_engines(&path, output).await {
