@@ -32,6 +32,10 @@ pub enum TeamError {
         "only Airflow, Prefect and Dagster have a starter for the watcher, and agent.toml names none of them"
     )]
     NoRemedies,
+    #[error(
+        "the remedies need a constant step; set `max_step` of the pattern {0} to a number, and try again"
+    )]
+    StepFormula(String),
     #[error("the replica has no state to back up yet; start it, and try again after its first window")]
     NoState,
     #[error("the archive would be lost together with {0}; write it to another disk")]

@@ -22,21 +22,20 @@ pub fn switch_to_remedies(directory: &TeamDirectory, source: ConfigText<'_>) -> 
     source.parse::<Table>()?;
     let (starter, _) = find_agents_engine(directory)?;
     let remedies = starter.remedies_for(starter.into()).ok_or(TeamError::NoRemedies)?;
-    Ok(switch(source.text, starter.on_pushed_metrics(), &remedies))
+    switch(source.text, starter.on_pushed_metrics(), &remedies)
 }
 
-fn switch(text: &str, old_starter: &str, remedies: &str) -> String {
-    if ["quorate_pool_moving_backlog", "quorate_pipeline_failed_attempts"]
-        .iter()
-        .any(|gauge| text.contains(gauge))
-    {
-        return text.to_owned();
-    }
+fn switch(text: &str, old_starter: &str, remedies: &str) -> Result<String, TeamError> {
     // The old starter's introduction describes what it did.
     let introduction = old_starter.split_inclusive("\n\n").next().unwrap_or_default();
     let own = split(&text.replacen(introduction, "", 1));
     let old = split(old_starter);
-    let is_old = |block: &Block| block.name().is_some() && old.iter().any(|old| old.name() == block.name());
+    let is_old = |block: &Block| {
+        block.name().is_some() && old.iter().any(|old| old.name() == block.name()) && !block.reads_watcher()
+    };
+    if !own.iter().any(is_old) {
+        return Ok(text.to_owned());
+    }
     let mut step = FULL_STEP;
     let mut switched = String::new();
     for block in own.iter().filter(|block| !is_old(block)) {
@@ -45,20 +44,26 @@ fn switch(text: &str, old_starter: &str, remedies: &str) -> String {
                 .zip(block.pattern())
                 .is_some_and(|(old, own)| own.starts_with(old.trim_end_matches('*')))
         };
-        let is_old_pattern = old.iter().any(is_within);
-        match block.limit_pool().filter(|_| is_old_pattern) {
-            Some((pattern, own_step)) => {
-                step = step.min(own_step);
-                switched += &pattern;
-            }
-            None => switched += &block.text,
+        let Some((old_pattern, (pattern, own_step))) =
+            old.iter().find(|old| is_within(old)).zip(block.limit_pool())
+        else {
+            switched += &block.text;
+            continue;
+        };
+        // Replacing a team's own formula would loosen its limit.
+        if block.step_formula().is_some_and(|formula| Some(formula) != old_pattern.step_formula()) {
+            return Err(TeamError::StepFormula(block.pattern().unwrap_or_default().to_owned()));
         }
+        step = step.min(own_step);
+        switched += &pattern;
     }
     for remedy in split(remedies) {
         let Some(name) = remedy.name() else { continue };
         let family = name.split('.').next();
         // A remedy whose predecessor the team has removed is not wanted.
-        let Some(earlier) = own.iter().find(|block| block.name() == family) else { continue };
+        let Some(earlier) = own.iter().find(|block| block.name() == family && is_old(block)) else {
+            continue;
+        };
         for line in remedy.text.lines() {
             switched += &match earlier.table("policy").and_then(|policy| policy.get("for_each")) {
                 Some(targets) if line.starts_with("for_each =") => format!("for_each = {targets}"),
@@ -67,7 +72,7 @@ fn switch(text: &str, old_starter: &str, remedies: &str) -> String {
             switched.push('\n');
         }
     }
-    switched
+    Ok(switched)
 }
 
 fn split(text: &str) -> Vec<Block> {
@@ -102,6 +107,15 @@ impl Block {
         self.table("pattern")?.get("target")?.as_str()
     }
 
+    fn reads_watcher(&self) -> bool {
+        let metric = || self.table("policy")?.get("series")?.get("name")?.as_str();
+        metric().is_some_and(|metric| metric.starts_with("quorate_pipeline_"))
+    }
+
+    fn step_formula(&self) -> Option<&str> {
+        self.table("pattern")?.get("pool")?.get("max_step")?.as_str()
+    }
+
     /// Returns a pattern of pools with a constant step, in which each returns to its size and one of one slot never grows, and that step.
     fn limit_pool(&self) -> Option<(String, i64)> {
         let mut pattern = self.table("pattern")?.clone();
@@ -129,7 +143,7 @@ mod tests {
 
     #[test]
     fn a_team_keeps_its_own_policies_and_exceptions() {
-        let own = "\n# Ours.\n[[policy]]\nname = 'lag'\nseries = { name = 'lag' }\nstatistic = 'last'\n\
+        let own = "\n# Not quorate_pool_moving_backlog.\n[[policy]]\nname = 'lag'\nseries = { name = 'lag' }\nstatistic = 'last'\n\
                    page = true\n[policy.when]\nabove = 2\nuntil = 1\n";
         for starter in [Starter::Airflow, Starter::Prefect, Starter::Dagster] {
             let old = starter.on_pushed_metrics();
@@ -139,7 +153,7 @@ mod tests {
             let text =
                 format!("{before}name = \"pool-size\"\n{pools}*\", except = ['*/db'] }}\n{after}{own}");
             let remedies = starter.remedies_for(starter.into()).expect("it has remedies");
-            let switched = switch(&text, old, &remedies);
+            let switched = switch(&text, old, &remedies).expect("it can be moved");
             let file = PolicyFile::parse("policy.toml", &switched).expect(&switched);
             let names = Vec::from_iter(
                 file.placeholder_genesis().declarations().map(|(policy, _)| policy.name.clone()),
@@ -148,7 +162,8 @@ mod tests {
             assert_eq!(names.join(" "), format!("lag {expected}pool-size.up pool-size.down"));
             assert!(switched.contains(own) && switched.contains("initial * initial"), "{switched}");
             assert_eq!(switched.matches("\"*/db\"").count(), 2, "{switched}");
-            assert_eq!(switch(&switched, old, &remedies), switched);
+            assert_eq!(switch(&switched, old, &remedies).ok(), Some(switched));
+            assert!(switch(&text.replace("max_step = \"", "max_step = \"2 * "), old, &remedies).is_err());
         }
     }
 }

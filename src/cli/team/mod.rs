@@ -50,6 +50,7 @@ impl From<TeamError> for Failure {
             | TeamError::InUse(_)
             | TeamError::WatcherRuns(_)
             | TeamError::NoRemedies
+            | TeamError::StepFormula(_)
             | TeamError::Damaged { .. }
             | TeamError::CommitteeMember(_)
             | TeamError::OlderThanRoot { .. }
