@@ -34,6 +34,14 @@ pub struct Verdict {
     pub(crate) progress: Progress,
 }
 
+impl Verdict {
+    /// Returns the time of the repair that has put off the page, if there is one.
+    #[must_use]
+    pub const fn repaired_at(&self) -> Option<UnixMillis> {
+        self.progress.repair
+    }
+}
+
 /// The events that end a page: the newest automatic success, and the repair since then.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Progress {

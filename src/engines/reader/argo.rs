@@ -61,8 +61,8 @@ struct WorkflowSpec {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct TtlStrategy {
-    seconds_after_success: Option<u32>,
-    seconds_after_completion: Option<u32>,
+    seconds_after_success: Option<i64>,
+    seconds_after_completion: Option<i64>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -260,6 +260,7 @@ fn find_start_of_kept_successes(cron: &CronWorkflow, runs: &Runs, now: UnixMilli
     }
     let strategy = &cron.spec.workflow_spec.ttl_strategy;
     let ttl = strategy.seconds_after_success.or(strategy.seconds_after_completion);
+    let ttl = ttl.and_then(|seconds| u32::try_from(seconds).ok());
     // A success that has outlived the TTL is from before it was set, so newer ones may have expired.
     let kept_from = ttl.map_or(UnixMillis::ZERO, |seconds| now.minus(Millis::from_secs(seconds.into())));
     runs.iter().find(|run| run.succeeded_at() >= Some(kept_from)).map(|run| run.due)

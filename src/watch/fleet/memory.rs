@@ -130,7 +130,11 @@ impl Fleet {
                 let lacks_creation_time = verdict.status == Status::Unknown;
                 let runs = &entry.records.runs;
                 let newest = runs.iter().rfind(|run| run.succeeded_at().is_some());
-                let repair = newest.filter(|run| !run.is_automatic());
+                // Without the first repair, each further manual success would count as one.
+                let repaired_at = verdict.repaired_at();
+                let repair =
+                    runs.iter().find(|run| repaired_at.is_some() && run.succeeded_at() == repaired_at);
+                let repair = repair.or(newest).filter(|run| !run.is_automatic());
                 let automatic = runs.automatic_successes().rev().take(REMEMBERED_SUCCESSES);
                 entry.remembered_successes = automatic.chain(repair).cloned().collect();
                 let owed = runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
