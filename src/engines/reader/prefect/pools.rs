@@ -28,6 +28,7 @@ struct Queue {
     is_paused: bool,
     concurrency_limit: Option<u64>,
     active_slots: Option<u64>,
+    status: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -52,6 +53,11 @@ struct PoolRun {
 }
 
 impl Queue {
+    fn holds_runs_back(&self) -> bool {
+        let has_no_worker = self.status.as_deref() == Some("NOT_READY");
+        self.is_paused || self.is_full() || has_no_worker
+    }
+
     fn is_full(&self) -> bool {
         self.concurrency_limit.zip(self.active_slots).is_some_and(|(limit, used)| used >= limit)
     }
@@ -146,7 +152,7 @@ impl PrefectReader {
         let mut late = Vec::from_iter(late.into_iter().chain(&alone));
         let path = format!("/work_pools/{}/queues/filter", percent_encode_value(&pool.name));
         let (queues, _) = self.read_page::<Queue>(&path, &json!({}), 0).await?;
-        for queue in queues.iter().filter(|queue| queue.is_paused || queue.is_full()) {
+        for queue in queues.iter().filter(|queue| queue.holds_runs_back()) {
             late.retain(|run| run.work_queue_id.as_ref() != Some(&queue.id));
         }
         let ids = Vec::from_iter(late.iter().filter_map(|run| run.deployment_id.as_ref()));
