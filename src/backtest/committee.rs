@@ -25,7 +25,7 @@ use quorate_knowledge::{
     log::{change::FoldChange, command::EncodedCommand},
     windows::selection::SeriesSelection,
 };
-use quorate_monitor::{Batch, IngestOutcome, Monitor, MonitorParameters, WindowResult};
+use quorate_monitor::{Batch, IngestOutcome, Monitor, MonitorParameters, PolicyReads, WindowResult};
 use quorate_types::{Digest, HeadNumber, Millis, ReplicaIndex, Shard, UnixMillis, View, WindowIndex};
 
 /// The time that one replica's signature on a plan or head takes to reach another replica, typical for a link
@@ -322,5 +322,6 @@ pub(crate) fn new_monitor(genesis: &Genesis, selection: Arc<SeriesSelection>, be
         Monitor::new(MonitorParameters::from_cluster_parameters(genesis.rules, &genesis.parameters), begin);
     monitor.set_lookback(genesis.parameters.longest_hold);
     monitor.set_selection(selection);
+    monitor.set_policy_reads(Arc::new(PolicyReads::from_genesis(genesis)));
     monitor
 }

@@ -22,6 +22,7 @@ mod capacity;
 mod catalog;
 mod classic;
 mod coverage;
+mod crashes;
 pub mod delivery;
 mod gaps;
 pub mod heartbeat;
@@ -32,6 +33,7 @@ mod origins;
 mod overflow;
 mod partition;
 mod point;
+mod policy_reads;
 mod quota;
 mod reason;
 mod recent_losses;
@@ -72,5 +74,6 @@ pub use windows::{MAX_DELTAS_PER_SERIES, MAX_OPEN_WINDOWS, PartitionLimits};
 #[doc(hidden)]
 pub use {
     classic::HistogramScrape,
+    policy_reads::PolicyReads,
     senders::{INSTANCE_LABEL, PointContext, PointRole, SCRAPE_METRIC, SenderId},
 };

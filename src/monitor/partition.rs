@@ -184,9 +184,15 @@ impl SourcePartition {
         evicted
     }
 
-    /// Removes and returns the sources of which a sender has stopped without a final export.
-    pub(crate) fn take_cut_off_sources(&mut self) -> BTreeSet<SourceId> {
+    /// Removes and returns the known series of the senders that have stopped without a final export.
+    pub(crate) fn take_cut_off_series(&mut self) -> BTreeSet<SeriesKey> {
         std::mem::take(&mut self.senders.cut_off)
+    }
+
+    /// Returns each series with each of its senders that has a sample since `time`, and has not ended it.
+    pub(crate) fn senders_since(&self, time: UnixMillis) -> impl Iterator<Item = (&SeriesKey, SenderId)> {
+        let streams = self.senders.streams_since(time);
+        streams.filter_map(|stream| Some((&*self.index.entry(stream.series)?.key, stream.sender)))
     }
 
     /// Removes and returns the counters whose first value may be either a burst or an old total.
@@ -199,7 +205,7 @@ impl SourcePartition {
         std::mem::take(&mut self.senders.ended)
     }
 
-    fn oldest_window(&self) -> Option<WindowIndex> {
+    pub(crate) fn oldest_window(&self) -> Option<WindowIndex> {
         self.windows.oldest_window().into_iter().chain(self.senders.exports.oldest_window()).min()
     }
 

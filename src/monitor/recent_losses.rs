@@ -3,9 +3,12 @@
 //!
 //! Invariant: when a limit is reached, a loss is widened and never dropped.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
-use crate::{coverage::LossScope, series::MAX_SOURCES};
+use crate::{coverage::LossScope, senders::SenderId, series::MAX_SOURCES};
 use quorate_documents::observation::{IncompleteSeries, SeriesKey};
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_types::{SourceId, UnixMillis};
@@ -36,8 +39,19 @@ struct SourceLosses {
     values: BTreeMap<SeriesKey, UnixMillis>,
 }
 
+/// A time in which the replica was not listening, although it knows the senders from before.
+#[derive(Clone, Debug)]
+struct Downtime {
+    until: UnixMillis,
+    /// The senders of each series that have not exported it since.
+    awaited: BTreeMap<SeriesKey, BTreeSet<SenderId>>,
+    /// Whether the first report is still to come, in which any series may lack a sample.
+    affects_all: bool,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct RecentLosses {
+    downtime: Option<Downtime>,
     all: Option<UnixMillis>,
     /// The newest loss that may affect any source without a dedicated partition.
     others: Option<UnixMillis>,
@@ -51,6 +65,7 @@ pub(crate) struct RecentLosses {
 impl RecentLosses {
     pub(crate) const fn new(started_at: UnixMillis) -> Self {
         Self {
+            downtime: None,
             all: Some(started_at),
             others: None,
             sources: BTreeMap::new(),
@@ -111,6 +126,40 @@ impl RecentLosses {
         *lost_at = until.max(*lost_at);
     }
 
+    /// Records that the replica was not listening until `until`.
+    pub(crate) fn record_downtime(&mut self, until: UnixMillis) {
+        let awaited = self.downtime.take().map(|earlier| earlier.awaited).unwrap_or_default();
+        self.downtime = Some(Downtime { until, awaited, affects_all: true });
+    }
+
+    pub(crate) const fn has_downtime(&self) -> bool {
+        self.downtime.is_some()
+    }
+
+    /// Keeps each series incomplete until these senders have exported it after the downtime.
+    pub(crate) fn await_senders<'a>(&mut self, senders: impl Iterator<Item = (&'a SeriesKey, SenderId)>) {
+        let Some(downtime) = &mut self.downtime else { return };
+        for (series, sender) in senders {
+            downtime.awaited.entry(series.clone()).or_default().insert(sender);
+        }
+    }
+
+    /// Stops waiting for the senders that are back. `senders_since` lists those with a sample since a given time.
+    pub(crate) fn record_exports<'a, I>(&mut self, senders_since: impl FnOnce(UnixMillis) -> I)
+    where
+        I: Iterator<Item = (&'a SeriesKey, SenderId)>,
+    {
+        let Some(downtime) = &mut self.downtime else { return };
+        downtime.affects_all = false;
+        for (series, sender) in senders_since(downtime.until) {
+            if let Some(awaited) = downtime.awaited.get_mut(series) {
+                awaited.remove(&sender);
+            }
+        }
+        downtime.awaited.retain(|_, senders| !senders.is_empty());
+        self.downtime.take_if(|downtime| downtime.awaited.is_empty());
+    }
+
     /// Gives a source that now gets a dedicated partition the losses of the shared one.
     pub(crate) fn inherit_shared_losses(&mut self, source: &SourceId) {
         if let Some(until) = self.others {
@@ -133,6 +182,7 @@ impl RecentLosses {
     /// Forgets the losses that ended at or before `time`.
     pub(crate) fn forget_until(&mut self, time: UnixMillis) {
         let is_recent = |until: &UnixMillis| *until > time;
+        self.downtime.take_if(|downtime| !is_recent(&downtime.until));
         self.all = self.all.filter(is_recent);
         self.others = self.others.filter(is_recent);
         self.added.retain(|(since, _)| is_recent(since));
@@ -147,29 +197,40 @@ impl RecentLosses {
 
     /// Returns the time before which the series may have lost samples, if that is recent.
     pub(crate) fn lost_until(&self, key: &SeriesKey, has_quota: bool) -> Option<UnixMillis> {
+        self.lost_while_running(key, has_quota).max(self.down_until(key))
+    }
+
+    fn lost_while_running(&self, key: &SeriesKey, has_quota: bool) -> Option<UnixMillis> {
         let own = self.sources.get(&key.source).and_then(|losses| {
             losses.all.max(losses.metrics.get(&key.name).max(losses.series.get(key)).copied())
         });
         own.max(self.all).max(self.others.filter(|_| !has_quota))
     }
 
+    fn down_until(&self, key: &SeriesKey) -> Option<UnixMillis> {
+        let downtime = self.downtime.as_ref()?;
+        (downtime.affects_all || downtime.awaited.contains_key(key)).then_some(downtime.until)
+    }
+
     /// Returns whether the replica has received every sample of the series for a whole lookback.
     pub(crate) fn is_complete(&self, key: &SeriesKey, has_quota: bool) -> bool {
-        self.lost_until(key, has_quota).is_none()
+        self.down_until(key).is_none() && self.is_complete_but_for_downtime(key, has_quota)
+    }
+
+    pub(crate) fn is_complete_but_for_downtime(&self, key: &SeriesKey, has_quota: bool) -> bool {
+        self.lost_while_running(key, has_quota).is_none()
             && self.sources.get(&key.source).is_none_or(|losses| !losses.values.contains_key(key))
             && !self.added.iter().any(|(_, added)| added.is_read_by_selector(key))
     }
 
-    /// Returns the list for a report, if it is not empty. `also` are further series whose values are lower bounds.
-    pub(crate) fn to_list(&self, also: Vec<SeriesKey>, cut_off: Vec<SourceId>) -> Option<IncompleteSeries> {
+    /// Adds the losses to a report's list, and returns it unless it is empty.
+    pub(crate) fn complete_list(&self, mut list: IncompleteSeries) -> Option<IncompleteSeries> {
         let everything = IncompleteSeries { everything: true, ..IncompleteSeries::default() };
-        if self.all.is_some() {
+        if self.all.is_some() || self.downtime.as_ref().is_some_and(|downtime| downtime.affects_all) {
             return Some(everything);
         }
-        let mut list =
-            IncompleteSeries { unnamed_sources: self.others.is_some(), ..IncompleteSeries::default() };
-        list.series.extend(also);
-        list.cut_off.extend(cut_off);
+        list.unnamed_sources = self.others.is_some();
+        list.series.extend(self.downtime.iter().flat_map(|downtime| downtime.awaited.keys()).cloned());
         list.selectors.extend(
             self.added.iter().flat_map(|(_, added)| added.selectors()).map(|selector| {
                 (selector.source.clone(), selector.name.clone(), selector.attributes.clone())

@@ -26,6 +26,11 @@ impl SelectionTracker {
         Self { current: None, pinned: BTreeMap::new(), has_leftovers: false }
     }
 
+    /// Returns a tracker with the current selection, and no open window.
+    pub(crate) fn to_empty(&self) -> Self {
+        Self { current: self.current.clone(), ..Self::new() }
+    }
+
     /// Sets the current selection (the set of series that reports include). Returns whether it changed.
     pub(crate) fn set_current(&mut self, selection: Arc<SeriesSelection>) -> bool {
         let differs = !self.is_current(&selection);

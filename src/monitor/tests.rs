@@ -3,6 +3,7 @@
 mod awaited;
 mod losses;
 mod partitions;
+mod restarts;
 mod selections;
 mod senders;
 

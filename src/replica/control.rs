@@ -206,6 +206,7 @@ impl ControlTask {
         self.on_call.finish_replay();
         self.driver.finish_replay(started_at);
         self.execute_outputs().await;
+        self.windows.finish_replay(self.driver.cycle());
         self.publish_status();
         drop(restoring);
     }
@@ -257,7 +258,8 @@ impl ControlTask {
         let series = closed.summary.series.len();
         let unseen = closed.unseen.clone();
         // After a start, slow senders have not exported yet, so their counters have no first value.
-        let lacks_history = closed.summary.incomplete_series().is_some_and(|list| list.everything);
+        let lacks_history = closed.summary.incomplete_series().is_some_and(|list| list.everything)
+            || self.windows.awaits_senders();
         // Signing a large report takes long, and a borrow would block the consensus task meanwhile.
         let observed = self.consensus.borrow().observed.clone();
         let now = clock::steady_clock();

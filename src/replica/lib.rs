@@ -183,7 +183,11 @@ impl Replica {
                 running.stop().await;
             }
         });
-        tokio::join!(self.lasting.lineage.close(), self.lasting.pager.stop());
+        tokio::join!(
+            self.lasting.lineage.close(),
+            self.lasting.pager.stop(),
+            self.lasting.telemetry_log.flush()
+        );
     }
 }
 

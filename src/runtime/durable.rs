@@ -82,6 +82,13 @@ fn sync_parent_directory(path: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
+/// Returns the bytes that this process may still write to the disk that holds `path`.
+#[doc(hidden)]
+pub fn free_bytes(path: &Path) -> io::Result<u64> {
+    let disk = rustix::fs::statvfs(path)?;
+    Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
 #[cfg(test)]
 mod tests {
     use super::{ReadPermission, create_file, replace_file, replace_private_file};

@@ -21,6 +21,7 @@ use crate::harness::{
     poll_until_some,
     processes::{self, Signal},
 };
+use quorate_config::{ReplicaConfig, ReplicaFlags};
 use quorate_dev::postgres::PrivatePostgres;
 use quorate_documents::root::VerifiedRoot;
 use quorate_runtime::clock::wall_clock;
@@ -93,7 +94,7 @@ fn a_single_replica_completes_a_control_cycle() {
 /// `status --wait-ready` waits for this window. If it came sooner, a rolling restart could fit between two
 /// exports of a slow sender, and no replica would count the events between them.
 #[test]
-fn a_restarted_replica_has_no_complete_window_until_slow_senders_have_exported() {
+fn a_replica_without_its_telemetry_log_has_no_complete_window_until_slow_senders_have_exported() {
     let window = Millis::new(500);
     let longest_hold = window.times(9);
     let options =
@@ -101,6 +102,10 @@ fn a_restarted_replica_has_no_complete_window_until_slow_senders_have_exported()
     let mut cluster = DevTestCluster::start(&options);
     cluster.kill(&[0]);
     let killed_at = wall_clock();
+    let config = ReplicaFlags { config: Some(cluster.replica_file(0)), ..ReplicaFlags::default() };
+    let data_dir = ReplicaConfig::resolve(config).expect("the file is valid").data_dir;
+    // It is missing if the replica had not written to it yet.
+    drop(fs::remove_dir_all(data_dir.join("telemetry-log")));
     cluster.restart(0);
     let complete = cluster.wait_for("a complete window", || cluster.status(0)?.windows.whole);
     let waited = complete.end_time(window).since(killed_at);

@@ -46,9 +46,34 @@ pub(crate) struct Faults {
     pub(crate) outage: Option<Range<Time>>,
     /// The time at which all replicas start.
     started: Time,
+    /// The times at which all replicas continue from their logs at once, as the only replica of a team does.
+    pub(crate) resumes: Vec<Resume>,
+}
+
+/// A downtime of all replicas. Senders repeat their requests after it.
+#[derive(Debug)]
+pub(crate) struct Resume {
+    pub(crate) downtime: Range<Time>,
+    /// The window length that a short epoch in the downtime had, if any.
+    other_window: Option<Millis>,
 }
 
 impl Faults {
+    /// Returns two restarts of all replicas and no other loss. With an odd seed, the second also changes the window.
+    pub(crate) fn draw_resumes(seed: u64) -> Self {
+        let mut random = Random::new(!seed);
+        let mut resumes = Vec::new();
+        for earliest in [100_000, 260_000] {
+            let stop = earliest + random.below(60_000);
+            let changes_window = seed % 2 == 1 && !resumes.is_empty();
+            // A replica keeps listening while its window changes.
+            let length = if changes_window { 0 } else { random.below(25_000) };
+            let other_window = changes_window.then_some(Millis::from_secs(7));
+            resumes.push(Resume { downtime: stop..stop + length, other_window });
+        }
+        Self { resumes, ..Self::default() }
+    }
+
     pub(crate) fn draw(seed: u64) -> Self {
         let mut random = Random::new(!seed);
         let first = 20_000 + random.below(60_000);
@@ -57,18 +82,19 @@ impl Faults {
         let lie = [-1_000, 0, 7, 1_000][usize::try_from(random.below(4)).expect("it is small")];
         let from = 20_000 + random.below(40_000);
         let outage = (random.below(3) == 0).then(|| from..from + 1_000 + random.below(240_000));
-        Self { lie, restarts, outage, started: 0 }
+        Self { lie, restarts, outage, ..Self::default() }
     }
 
     /// Returns the faults that a backtest from `started` on has in common with a cluster: none but the liar.
-    pub(crate) const fn without_losses(&self, started: Time) -> Self {
-        Self { lie: self.lie, restarts: Vec::new(), outage: None, started }
+    pub(crate) fn without_losses(&self, started: Time) -> Self {
+        Self { lie: self.lie, started, ..Self::default() }
     }
 
     fn hold_back(&self, requests: &mut [Request]) {
-        let Some(outage) = &self.outage else { return };
-        for request in requests.iter_mut().filter(|request| outage.contains(&request.arrives)) {
-            request.arrives = outage.end;
+        for outage in self.outage.iter().chain(self.resumes.iter().map(|resume| &resume.downtime)) {
+            for request in requests.iter_mut().filter(|request| outage.contains(&request.arrives)) {
+                request.arrives = outage.end;
+            }
         }
     }
 
@@ -105,6 +131,8 @@ pub(crate) struct Outcome {
     pub(crate) firings: Firings,
     /// The digests of each window's summaries, and of the replicated state after them.
     pub(crate) digests: Vec<Digest>,
+    /// The certain increases of all counters in the first replica's reports.
+    pub(crate) events: Quantity,
     firing: BTreeSet<String>,
 }
 
@@ -118,6 +146,16 @@ impl Outcome {
         self.firing.retain(|firing| analyzer.policies_with_symptom().any(|policy| policy == firing));
         self.firing.extend(found);
     }
+}
+
+fn count_events(summary: &WindowSummary) -> Quantity {
+    let increases = summary.series.values().filter_map(|summary| {
+        let SeriesSummary::Combined(series) = summary else { return None };
+        let CombinedValue::Growth(growth) = &series.value else { return None };
+        Some(&growth.increases)
+    });
+    let dated = increases.flatten().filter(|(age, _)| age.windows().is_some());
+    dated.fold(Quantity::ZERO, |sum, (_, increase)| sum.plus(*increase))
 }
 
 /// Decodes a request, of whose points only NaN may be refused.
@@ -136,6 +174,35 @@ fn start_monitor(genesis: &Genesis, selection: &Arc<SeriesSelection>, time: Unix
     monitor
 }
 
+/// The monitors of the four replicas, and the restarts that are still to come.
+struct Monitors<'a> {
+    monitors: [Monitor; 4],
+    restarts: Vec<Option<Time>>,
+    resumes: &'a [Resume],
+}
+
+impl Monitors<'_> {
+    /// Performs the restarts up to `until`, after which a replica has nothing, and the resumes up to `now`.
+    fn restart(&mut self, until: Time, now: Time, origin: i64, start: impl Fn(Time) -> Monitor) {
+        for (monitor, restart) in self.monitors.iter_mut().zip(&mut self.restarts) {
+            if let Some(time) = restart.take_if(|time| *time <= until) {
+                *monitor = start(time);
+            }
+        }
+        while let [resume, later @ ..] = self.resumes
+            && resume.downtime.end <= now
+        {
+            let at = UnixMillis::new((origin + resume.downtime.end).cast_unsigned());
+            for monitor in &mut self.monitors {
+                for window in resume.other_window.into_iter().chain([monitor.window_length()]) {
+                    monitor.resume(window, at);
+                }
+            }
+            self.resumes = later;
+        }
+    }
+}
+
 pub(crate) fn run(genesis: &Genesis, mut requests: Vec<Request>, faults: &Faults, origin: i64) -> Outcome {
     faults.hold_back(&mut requests);
     let unix = |time: Time| UnixMillis::new((origin + time).cast_unsigned());
@@ -147,31 +214,28 @@ pub(crate) fn run(genesis: &Genesis, mut requests: Vec<Request>, faults: &Faults
         ReplicatedState::new(genesis.clone(), committee, Operators::default()).expect("the genesis is valid");
     let selection = Arc::clone(state.selection());
     let start = |time| start_monitor(genesis, &selection, unix(time));
-    let mut monitors = [faults.started; 4].map(start);
-    let mut restarts: Vec<Option<Time>> = faults.restarts.iter().copied().map(Some).collect();
+    let restarts = faults.restarts.iter().copied().map(Some).collect();
+    let mut replicas =
+        Monitors { monitors: [faults.started; 4].map(start), restarts, resumes: &faults.resumes };
     let mut requests = requests.into_iter().peekable();
     let mut analyzer = Analyzer::new(genesis);
     let mut outcome = Outcome::default();
     for end in (faults.started / WINDOW + 1..=DURATION / WINDOW).map(|window| window * WINDOW) {
         let now = end + genesis.parameters.grace.as_millis().cast_signed();
-        let mut restart_due = |monitors: &mut [Monitor; 4], until: Time| {
-            for (monitor, restart) in monitors.iter_mut().zip(&mut restarts) {
-                if let Some(time) = restart.take_if(|time| *time <= until) {
-                    *monitor = start(time);
-                }
-            }
-        };
         while let Some(request) = requests.next_if(|request| request.arrives < now) {
-            restart_due(&mut monitors, request.arrives);
+            replicas.restart(request.arrives, request.arrives, origin, start);
             let batch = decode(genesis, &request);
-            for monitor in &mut monitors {
+            for monitor in &mut replicas.monitors {
                 monitor.ingest(&batch, unix(request.arrives));
             }
         }
         // During an outage, no request arrives that would trigger the restart.
-        restart_due(&mut monitors, end - WINDOW);
+        replicas.restart(end - WINDOW, now, origin, start);
+        if faults.resumes.iter().any(|resume| resume.downtime.start <= now && end <= resume.downtime.end) {
+            continue;
+        }
         let window = WindowIndex::from_time(unix(end - 1), genesis.parameters.window);
-        for ((index, monitor), key) in (0..).zip(&mut monitors).zip(&keys) {
+        for ((index, monitor), key) in (0..).zip(&mut replicas.monitors).zip(&keys) {
             let is_cut_off =
                 faults.outage.as_ref().is_some_and(|outage| outage.start < now && outage.end >= now);
             let from = unix(end - WINDOW);
@@ -183,6 +247,9 @@ pub(crate) fn run(genesis: &Genesis, mut requests: Vec<Request>, faults: &Faults
             let is_whole = closed.as_ref().is_some_and(|closed| closed.unseen.is_empty());
             let unheard = if is_whole { UnconfirmedSources::Nobody } else { UnconfirmedSources::Anybody };
             let mut summary = closed.map(|closed| closed.summary).unwrap_or_default();
+            if index == 0 {
+                outcome.events = outcome.events.plus(count_events(&summary));
+            }
             if index == 3 {
                 faults.falsify(&mut summary);
             }

@@ -16,7 +16,7 @@ mod transcript;
 use std::{collections::BTreeMap, ops::Range};
 
 use self::{
-    cluster::{Faults, Firings},
+    cluster::{Faults, Firings, Outcome},
     policies::{OVER, genesis},
     prometheus::Prometheus,
     requests::to_float,
@@ -52,11 +52,23 @@ struct Case {
 }
 
 impl Case {
+    fn new(seed: u64, faults: Faults) -> Self {
+        let job = Job::draw(seed);
+        let grace = genesis(&job).parameters.grace.as_millis().cast_signed();
+        Self { job, faults, grace }
+    }
+
     /// Returns whether no sender started or ended, no replica started and nothing was lost, in the `period` before `end`.
     fn is_settled(&self, end: Time, period: Time) -> bool {
         let restarts = self.faults.restarts.iter().map(|time| (*time, time + 2 * WINDOW));
         let outage = self.faults.outage.iter().map(|outage| (outage.start - WINDOW, outage.end + 2 * WINDOW));
+        let resumes = self
+            .faults
+            .resumes
+            .iter()
+            .map(|resume| (resume.downtime.start - 2 * WINDOW, resume.downtime.end + 2 * WINDOW));
         restarts
+            .chain(resumes)
             .chain(outage)
             .chain(self.job.deploy)
             .chain([(0, 0)])
@@ -214,29 +226,49 @@ struct Score {
     exact_increases: u32,
     incidents: u32,
     compared_firings: usize,
+    events_across_restarts: f64,
 }
 
 impl Score {
     fn check_seed(&mut self, seed: u64, prometheus: &Prometheus) {
-        let job = Job::draw(seed);
-        let genesis = genesis(&job);
-        let case = Case {
-            job,
-            faults: Faults::draw(seed),
-            grace: genesis.parameters.grace.as_millis().cast_signed(),
-        };
+        let case = Case::new(seed, Faults::draw(seed));
         prometheus.write(&requests::for_prometheus(&case.job, ORIGIN, case.grace));
+        let outcome = self.check_readings(seed, &case, prometheus);
+        assert!(outcome.readings.len() >= 45, "seed {seed}: only {} windows closed", outcome.readings.len());
+        let context = format!("seed {seed} ({:?}, {:?})", case.job.transport, case.faults);
+        let wrong = [self.check_incident(&case, &outcome.firings), self.check_backtest(case, prometheus)];
+        self.violations.extend(wrong.into_iter().flatten().map(|what| format!("{context}: {what}")));
+        self.check_resumes(seed, prometheus);
+    }
+
+    /// Checks that a restart of all replicas, and a change of their window, neither loses an event nor counts one twice.
+    fn check_resumes(&mut self, seed: u64, prometheus: &Prometheus) {
+        let case = Case::new(seed, Faults::draw_resumes(seed));
+        let events = self.check_readings(seed, &case, prometheus).events;
+        let requests = requests::for_replicas(&case.job, ORIGIN);
+        let expected = cluster::run(&genesis(&case.job), requests, &Faults::default(), ORIGIN).events;
+        self.events_across_restarts += expected.to_f64();
+        if events != expected {
+            let Case { job, faults, .. } = case;
+            self.violations.push(format!(
+                "seed {seed} ({:?}, {faults:?}): {events} of {expected} events were reported",
+                job.transport
+            ));
+        }
+    }
+
+    fn check_readings(&mut self, seed: u64, case: &Case, prometheus: &Prometheus) -> Outcome {
+        let genesis = genesis(&case.job);
         let outcome = cluster::run(&genesis, requests::for_replicas(&case.job, ORIGIN), &case.faults, ORIGIN);
-        let windows = outcome.readings;
-        assert!(windows.len() >= 45, "seed {seed}: only {} windows closed", windows.len());
+        let windows = &outcome.readings;
         for (index, policy) in genesis.policies.iter().enumerate() {
             let is_counter = policy.indicator.statistic == Statistic::Increase;
             let answers = (!is_counter)
                 .then(|| prometheus.query(&prometheus::promql(&case.job, &policy.indicator), ORIGIN));
             let violation = windows.iter().find_map(|(end, readings)| {
                 let answer = answers.as_ref().and_then(|answers| answers.get(end).copied());
-                let what = self.check_reading(&case, policy, (*end, readings[index]), answer)?;
-                let Case { job, faults, .. } = &case;
+                let what = self.check_reading(case, policy, (*end, readings[index]), answer)?;
+                let Case { job, faults, .. } = case;
                 let name = &policy.name;
                 Some(format!(
                     "seed {seed} ({:?}, {faults:?}), {name} at {end}: {what}: {:?}",
@@ -245,9 +277,7 @@ impl Score {
             });
             self.violations.extend(violation);
         }
-        let context = format!("seed {seed} ({:?}, {:?})", case.job.transport, case.faults);
-        let wrong = [self.check_incident(&case, &outcome.firings), self.check_backtest(case, prometheus)];
-        self.violations.extend(wrong.into_iter().flatten().map(|what| format!("{context}: {what}")));
+        outcome
     }
 
     /// Returns what is wrong with the firings of the policies that watch for the incident, if anything.
@@ -386,6 +416,7 @@ fn readings_contain_the_true_value_and_are_decisive() {
     println!("{exact_levels} of {settled_levels} settled levels were a single value");
     println!("{exact_increases} of {settled_increases} settled increases were a single value");
     println!("{} firings were compared with a backtest", score.compared_firings);
+    println!("{} events were counted across restarts of all replicas", score.events_across_restarts);
     assert!(
         score.violations.is_empty(),
         "{} violations:\n{}",

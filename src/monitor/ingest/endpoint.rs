@@ -48,6 +48,7 @@ use crate::{
         MAX_RELAY_ID_BYTES,
     },
     task::{LogThrottle, MonitorHandle},
+    telemetry_log::LoggedRequest,
 };
 use quorate_monitor::{Batch, IngestOutcome, LossCause, RequestOrigin};
 use quorate_types::{Millis, SourceId};
@@ -294,7 +295,7 @@ impl IngestEndpoint {
         Self {
             result_timeout,
             body_memory: reading::memory_budget(MAX_TENANT_BODY_BYTES),
-            decoding: DecoderPool::new(monitor.rules()),
+            decoding: DecoderPool::with_types(monitor.rules(), monitor.metric_types.clone()),
             monitor,
             counters: Arc::default(),
             refused_log: Arc::default(),
@@ -332,6 +333,7 @@ impl IngestEndpoint {
             }
         };
         let content_encoding = encoding.map(str::to_owned);
+        let logged = (LoggedRequest::new(form, encoding, tenant), body.clone());
         let encoded = EncodedBody { body, form, content_encoding, reservation: capacity.map(Arc::new) };
         let batch = match self.decoding.decode_with_hints(encoded, tenant, self.monitor.type_hints()).await {
             Ok(batch) => batch,
@@ -350,9 +352,19 @@ impl IngestEndpoint {
         if batch.has_unattributed_loss() {
             self.monitor.record_unread_request(client, tenant, LossCause::InvalidPoint, self.monitor.now());
         }
+        self.ingest_batch(batch, form, tenant, logged).await
+    }
+
+    async fn ingest_batch(
+        &self,
+        batch: Batch,
+        form: BodyFormat,
+        tenant: Option<&AllowedSources>,
+        logged: (LoggedRequest, Bytes),
+    ) -> IngestResponse {
         let as_decoded = IngestOutcome::from_decoded_batch(&batch);
         let over_quota = batch.filter_quota_losses(&self.monitor.counters().sources_over_quota());
-        let Ok(counted) = self.monitor.enqueue_batch(batch, tenant) else {
+        let Ok(counted) = self.monitor.enqueue_request(batch, tenant, Some(logged)) else {
             return IngestResponse::Overloaded(form);
         };
         match tokio::time::timeout(self.result_timeout, counted).await {

@@ -1,7 +1,7 @@
 //! Telemetry ingest: the HTTP endpoint, a decoder for each format, and the task that owns the monitor.
 //!
 //! [`endpoint`] receives a request, [`form`] selects its decoder, and [`task`] passes the decoded batch to
-//! the monitor. [`recording`] reads requests that were saved earlier. This crate does not analyze the
+//! the monitor. [`telemetry_log`] keeps recent requests for the next monitor, and [`recording`] reads requests that were saved earlier. This crate does not analyze the
 //! telemetry.
 
 mod aliases;
@@ -18,4 +18,5 @@ pub mod recording;
 pub mod relays;
 mod remote_write;
 pub mod task;
+pub mod telemetry_log;
 pub mod totals;

@@ -5,11 +5,14 @@
 //!
 //! Invariant: a window closes only after all batches queued before the close request have been processed.
 
+mod history;
+
+use axum::body::Bytes;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
 use tokio::{
@@ -23,12 +26,13 @@ use crate::{
     origins::SharedOrigins,
     permits::{AllowedSources, PermitPool, QuotaPermit},
     relays::Heartbeat,
-    remote_write::TypeHints,
+    remote_write::{MetricTypes, TypeHints},
+    telemetry_log::{Event, LoggedRequest, TelemetryLog},
 };
 use quorate_documents::{genesis::Genesis, rules::Rules};
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_monitor::{
-    AlreadyClosed, Batch, Catalog, IngestOutcome, IngestTally, LossCause, Monitor, Origins,
+    AlreadyClosed, Batch, Catalog, IngestOutcome, IngestTally, LossCause, Monitor, Origins, PolicyReads,
     QuotaLossesBySource, RefusalReason, RequestOrigin, SourceCounts, UnselectedSeries, WindowResult,
 };
 use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
@@ -64,6 +68,7 @@ enum MonitorRequest {
         batch: Box<Batch>,
         client: Option<AllowedSources>,
         held: [QuotaPermit; 2],
+        logged: Option<Box<(LoggedRequest, Bytes)>>,
         reply: oneshot::Sender<IngestOutcome>,
     },
     Close {
@@ -84,6 +89,7 @@ pub struct MonitorCounters {
     over_quota: Mutex<Arc<QuotaLossesBySource>>,
     unselected: Mutex<Arc<Vec<UnselectedSeries>>>,
     catalog: Mutex<Arc<Catalog>>,
+    awaits_senders: AtomicBool,
 }
 
 impl MonitorCounters {
@@ -144,6 +150,13 @@ impl MonitorCounters {
     #[must_use]
     pub fn catalog(&self) -> Arc<Catalog> {
         Arc::clone(&self.catalog.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Returns whether the newest closed window lacked a sender that is known from before a restart.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_senders(&self) -> bool {
+        self.awaits_senders.load(Relaxed)
     }
 
     fn record(&self, ingested: &IngestOutcome) {
@@ -213,6 +226,10 @@ pub struct MonitorHandle {
     lookback: watch::Sender<Millis>,
     /// Signals that series are decoded under other names from now on.
     renamed: watch::Sender<()>,
+    policy_reads: watch::Sender<Option<Arc<PolicyReads>>>,
+    /// The types that clients have declared, which a replay adds to.
+    pub(crate) metric_types: MetricTypes,
+    start: watch::Sender<Option<history::Start>>,
     clock: fn() -> UnixMillis,
 }
 
@@ -241,11 +258,39 @@ pub fn spawn_resumed(
     origins: SharedOrigins,
     clock: fn() -> UnixMillis,
 ) -> (MonitorHandle, JoinHandle<()>) {
-    let (mut handle, mut owner) = create_task(monitor, clock);
-    (handle.origins, owner.origins) = (origins.clone(), origins);
+    let (handle, task) = create_shared_task(monitor, lineage, origins, clock);
+    (handle, tokio::spawn(task.run()))
+}
+
+/// Starts the task like [`spawn_resumed`], with a log of its requests. It only queues them until
+/// [`MonitorHandle::replay_log`] is called.
+#[doc(hidden)]
+#[must_use]
+pub fn spawn_with_log(
+    monitor: Monitor,
+    lineage: SharedLineageState,
+    origins: SharedOrigins,
+    log: TelemetryLog,
+    clock: fn() -> UnixMillis,
+) -> MonitorHandle {
+    let (handle, task) = create_shared_task(monitor, lineage, origins, clock);
+    tokio::spawn(task.run_after_replay(log, &handle));
+    handle
+}
+
+fn create_shared_task(
+    monitor: Monitor,
+    lineage: SharedLineageState,
+    origins: SharedOrigins,
+    clock: fn() -> UnixMillis,
+) -> (MonitorHandle, MonitorTask) {
+    let (mut handle, mut task) = create_task(monitor, clock);
+    handle.origins = origins.clone();
+    task.origins = origins;
     lineage.set_rules(handle.rules);
-    (handle.lineage, owner.lineage) = (lineage.clone(), lineage);
-    (handle, tokio::spawn(owner.run()))
+    handle.lineage = lineage.clone();
+    task.lineage = lineage;
+    (handle, task)
 }
 
 /// Creates the monitor task and its handle, without starting the task.
@@ -270,6 +315,9 @@ pub(crate) fn create_task(monitor: Monitor, clock: fn() -> UnixMillis) -> (Monit
         selection: watch::Sender::default(),
         lookback: watch::Sender::default(),
         renamed: watch::Sender::default(),
+        policy_reads: watch::Sender::default(),
+        metric_types: MetricTypes::default(),
+        start: watch::Sender::default(),
         clock,
     };
     let owner = MonitorTask {
@@ -284,6 +332,8 @@ pub(crate) fn create_task(monitor: Monitor, clock: fn() -> UnixMillis) -> (Monit
         selection: handle.selection.subscribe(),
         lookback: handle.lookback.subscribe(),
         renamed: handle.renamed.subscribe(),
+        policy_reads: handle.policy_reads.subscribe(),
+        telemetry_log: None,
         log_state: BTreeMap::new(),
     };
     (handle, owner)
@@ -305,6 +355,8 @@ pub(crate) struct MonitorTask {
     selection: watch::Receiver<Option<Arc<SeriesSelection>>>,
     lookback: watch::Receiver<Millis>,
     renamed: watch::Receiver<()>,
+    policy_reads: watch::Receiver<Option<Arc<PolicyReads>>>,
+    telemetry_log: Option<TelemetryLog>,
     /// The log rate limits for each source. The key `None` covers all sources that are not tracked
     /// individually because they have no series.
     log_state: BTreeMap<Option<SourceId>, SourceLogState>,
@@ -356,10 +408,14 @@ impl MonitorTask {
             self.apply_recorded_losses();
             // Send errors are ignored, because the requester may have stopped waiting.
             match message {
-                MonitorRequest::Ingest { batch, client, held, reply } => {
+                MonitorRequest::Ingest { batch, client, held, logged, reply } => {
                     // Sources listed in a token cannot be forged, so each gets a reserved quota.
                     client.iter().flat_map(|client| &*client.0).for_each(|source| self.reserve_quota(source));
-                    let ingested = self.monitor.ingest(&batch, (self.clock)());
+                    let now = (self.clock)();
+                    if let Some((request, body)) = logged.map(|logged| *logged) {
+                        self.log_event(Event::Request(request), body, now);
+                    }
+                    let ingested = self.monitor.ingest(&batch, now);
                     drop((batch, held));
                     self.counters.record(&ingested);
                     let _ = reply.send(ingested);
@@ -384,7 +440,10 @@ impl MonitorTask {
             let start = window.start(self.monitor.window_length());
             self.monitor.record_loss(&lineage::lineage_source_id(), LossCause::MissingEvents, start, start);
         }
-        self.monitor.close(window)
+        self.counters.awaits_senders.store(self.monitor.awaits_senders(), Relaxed);
+        let closed = self.monitor.close(window)?;
+        self.log_closed_window(&closed);
+        Ok(closed)
     }
 
     fn apply_policy_updates(&mut self) {
@@ -403,6 +462,11 @@ impl MonitorTask {
         if self.renamed.has_changed().unwrap_or(false) {
             self.renamed.mark_unchanged();
             self.monitor.record_renamed_series((self.clock)());
+        }
+        if self.policy_reads.has_changed().unwrap_or(false)
+            && let Some(counts) = self.policy_reads.borrow_and_update().clone()
+        {
+            self.monitor.set_policy_reads(counts);
         }
         if self.selection.has_changed().unwrap_or(false) {
             let selection = self.selection.borrow_and_update().clone();
@@ -524,9 +588,20 @@ impl MonitorHandle {
         batch: Batch,
         client: Option<&AllowedSources>,
     ) -> Result<oneshot::Receiver<IngestOutcome>, IngestError> {
+        self.enqueue_request(batch, client, None)
+    }
+
+    /// Like [`Self::enqueue_batch`], with the request from which the batch was decoded, for the log.
+    pub(crate) fn enqueue_request(
+        &self,
+        batch: Batch,
+        client: Option<&AllowedSources>,
+        logged: Option<(LoggedRequest, Bytes)>,
+    ) -> Result<oneshot::Receiver<IngestOutcome>, IngestError> {
         let named = client.is_none().then(|| self.sole_named_source(&batch)).flatten();
         let client = client.or(named.as_ref());
-        let units = batch.memory_bytes().div_ceil(BYTES_PER_PERMIT);
+        let body_bytes = logged.as_ref().map_or(0, |(_, body)| body.len());
+        let units = (batch.memory_bytes() + body_bytes).div_ceil(BYTES_PER_PERMIT);
         let held =
             (self.batches.quota_for(client).try_acquire(1), self.memory.quota_for(client).try_acquire(units));
         let (permit, memory, capacity) = match (held, self.messages.try_reserve()) {
@@ -543,6 +618,7 @@ impl MonitorHandle {
             batch: Box::new(batch),
             client: client.cloned(),
             held: [permit, memory],
+            logged: logged.map(Box::new),
             reply,
         });
         Ok(answer)
@@ -579,6 +655,12 @@ impl MonitorHandle {
     /// Sets the series to include in reports. The change applies before any later request.
     pub fn set_selection(&self, selection: Arc<SeriesSelection>) {
         self.selection.send_replace(Some(selection));
+    }
+
+    /// Sets what the policies do with their series, which changes with a pattern's members.
+    #[doc(hidden)]
+    pub fn set_policy_reads(&self, genesis: &Genesis) {
+        self.policy_reads.send_replace(Some(Arc::new(PolicyReads::from_genesis(genesis))));
     }
 
     pub(crate) fn set_named_sources(&self, sources: BTreeSet<SourceId>) {

@@ -21,7 +21,11 @@ impl Monitor {
     /// # Errors
     /// Returns [`AlreadyClosed`] if the window is already closed or ended before the monitor started.
     pub fn close(&mut self, window: WindowIndex) -> Result<WindowResult, AlreadyClosed> {
+        let unreported = if window < self.oldest_open { None } else { self.finish_unreported(window) };
         let mut kinds = self.close_partitions(window)?;
+        if let Some(unreported) = unreported {
+            unreported.add_to(&mut kinds, window, self.parameters.window);
+        }
         let selection = self.selecting.close(window);
         let mut heartbeats = SortedSummaries::new();
         let mut awaited = SummariesByKind::new();
@@ -39,25 +43,8 @@ impl Monitor {
         let mut incomplete = None;
         if self.parameters.rules.tracks_senders() {
             drop_replaced_series(&mut kinds);
-            self.catalog.record_export_intervals(
-                &kinds,
-                self.parameters.window,
-                window.end_time(self.parameters.window),
-            );
-            let partitions = self.dedicated.values_mut().chain([&mut self.others]);
-            self.catalog.record_large_first_values(
-                partitions.flat_map(SourcePartition::take_large_first_values),
-                window.end_time(self.parameters.window),
-            );
-            let partitions = self.dedicated.values_mut().chain([&mut self.others]);
-            self.catalog.record_ended_series(
-                partitions.flat_map(SourcePartition::take_ended_series),
-                window.end_time(self.parameters.window),
-                self.lookback.times(2),
-            );
-            let partitions = self.dedicated.values_mut().chain([&mut self.others]);
-            let cut_off = partitions.flat_map(SourcePartition::take_cut_off_sources).collect();
-            incomplete = self.recent_losses.to_list(lower_bounds, cut_off);
+            self.update_catalog(window, &kinds);
+            incomplete = self.list_incomplete_series(window, &mut kinds, lower_bounds);
         } else if let Some(selection) = &selection {
             awaited = self.awaited_series(window, selection, lower_bounds);
         }
@@ -69,9 +56,45 @@ impl Monitor {
         let (summary, left_out) = self.summarize(window, kinds, awaited, heartbeats, incomplete);
         let unseen = self.coverage.close(window, |source| self.dedicated.contains_key(source));
         self.rounds.record_data_losses(&unseen, window, self.parameters.window);
+        self.crashes.record_unseen(&unseen);
         self.update_source_statistics(window, &unseen);
         let selection = selection.map(|selection| selection.digest());
         Ok(WindowResult { window, summary, unseen: UnseenSources { selection, ..unseen }, left_out })
+    }
+
+    fn update_catalog(&mut self, window: WindowIndex, kinds: &SortedSummaries) {
+        let end = window.end_time(self.parameters.window);
+        self.catalog.record_export_intervals(kinds, self.parameters.window, end);
+        let partitions = self.dedicated.values_mut().chain([&mut self.others]);
+        self.catalog
+            .record_large_first_values(partitions.flat_map(SourcePartition::take_large_first_values), end);
+        let partitions = self.dedicated.values_mut().chain([&mut self.others]);
+        let ended = partitions.flat_map(SourcePartition::take_ended_series);
+        self.catalog.record_ended_series(ended, end, self.lookback.times(2));
+    }
+
+    /// Returns a report's list of what may be incomplete.
+    fn list_incomplete_series(
+        &mut self,
+        window: WindowIndex,
+        kinds: &mut SortedSummaries,
+        lower_bounds: Vec<SeriesKey>,
+    ) -> Option<IncompleteSeries> {
+        let end = window.end_time(self.parameters.window);
+        let partitions = self.dedicated.values_mut().chain([&mut self.others]);
+        let cut_off = Vec::from_iter(partitions.flat_map(SourcePartition::take_cut_off_series));
+        let mut list =
+            IncompleteSeries { series: lower_bounds.into_iter().collect(), ..IncompleteSeries::default() };
+        match &self.policy_reads {
+            Some(counts) => self.crashes.record(counts, &cut_off, end, &mut list),
+            None => list.cut_off = cut_off.into_iter().map(|series| series.source).collect(),
+        }
+        let list = self.recent_losses.complete_list(list);
+        self.crashes.hide_totals(kinds, list.as_ref(), end, self.lookback);
+        let partitions = self.dedicated.values().chain([&self.others]);
+        self.recent_losses
+            .record_exports(|since| partitions.flat_map(move |partition| partition.senders_since(since)));
+        list
     }
 
     /// Builds a report's body. Returns it with the number of series that were left out.
@@ -149,7 +172,7 @@ impl Monitor {
         Ok(kinds.into_iter().collect())
     }
 
-    fn close_partitions(&mut self, window: WindowIndex) -> Result<SortedSummaries, AlreadyClosed> {
+    pub(super) fn close_partitions(&mut self, window: WindowIndex) -> Result<SortedSummaries, AlreadyClosed> {
         if window < self.oldest_open {
             return Err(AlreadyClosed { window, oldest_open: self.oldest_open });
         }
@@ -169,6 +192,7 @@ impl Monitor {
                 lookback: self.lookback,
                 losses: &self.recent_losses,
                 failed_scrapes,
+                sums: self.policy_reads.as_ref().map(|reads| &reads.sums),
                 has_quota,
             };
             forgotten.extend(share.close(&closing, &mut kinds, &mut without_baseline));

@@ -8,6 +8,7 @@ mod before_rules_4;
 mod closing;
 mod points;
 mod results;
+mod resuming;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,10 +16,13 @@ use std::{
 };
 
 pub use self::results::{AlreadyClosed, IngestOutcome, UnseenSources, WindowResult};
+use self::resuming::Unreported;
 use crate::{
+    PolicyReads,
     before_rules_4::awaited::ExportTracker,
     catalog::Catalog,
     coverage::{CoverageTracker, LossScope},
+    crashes::Crashes,
     liveness::ActiveSources,
     loss::LossCause,
     origins::Origins,
@@ -118,6 +122,10 @@ pub struct Monitor {
     /// that closes.
     lower_bounds: Vec<SeriesKey>,
     catalog: Catalog,
+    unreported: Option<Unreported>,
+    /// It is `None` until it is set, and a crashed sender then affects its whole source, and no sum is widened.
+    policy_reads: Option<Arc<PolicyReads>>,
+    crashes: Crashes,
 }
 
 impl Monitor {
@@ -145,6 +153,9 @@ impl Monitor {
             rounds: ExportTracker::new(started_at),
             lower_bounds: Vec::new(),
             catalog: Catalog::new(),
+            unreported: None,
+            policy_reads: None,
+            crashes: Crashes::new(),
         }
     }
 
@@ -177,6 +188,12 @@ impl Monitor {
                 .chain([&mut self.others])
                 .for_each(|share| share.unselected.invalidate());
         }
+    }
+
+    /// Sets what the policies do with their series.
+    #[doc(hidden)]
+    pub fn set_policy_reads(&mut self, counts: Arc<PolicyReads>) {
+        self.policy_reads = Some(counts);
     }
 
     /// Sets how long a value lasts without a newer sample: the cluster's `longest_hold`. Only rules 4 use it.

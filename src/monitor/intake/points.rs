@@ -214,18 +214,20 @@ impl Monitor {
         let tracks_senders = self.parameters.rules.tracks_senders();
         let is_end = point.sample.measure == SampleValue::Ended;
         let window = WindowIndex::from_time(time, self.parameters.window);
+        let oldest_open =
+            self.unreported.as_ref().map_or(self.oldest_open, |unreported| unreported.oldest_open);
         // Prometheus dates an end marker back to the scrape that did not happen, and a timeout to its start.
         let is_backdated = || {
             is_end
                 || is_failed_scrape(point, context.role)
-                    && self.oldest_open.start(self.parameters.window).since(time) <= SCRAPE_TIMEOUT
+                    && oldest_open.start(self.parameters.window).since(time) <= SCRAPE_TIMEOUT
         };
-        let is_late = window < self.oldest_open && !(tracks_senders && is_backdated());
-        let window = window.max(self.oldest_open);
+        let is_late = window < oldest_open && !(tracks_senders && is_backdated());
+        let window = window.max(oldest_open);
         if !is_late && time > self.latest_accepted_timestamp(now) {
             return Err(RefusalReason::Future);
         }
-        if window.index() - self.oldest_open.index() >= MAX_OPEN_WINDOWS {
+        if window.index().saturating_sub(self.oldest_open.index()) >= MAX_OPEN_WINDOWS {
             return Err(RefusalReason::NotOpenYet);
         }
         let (has_quota, share) =

@@ -48,7 +48,8 @@ pub(super) struct SeriesCombiner<'a> {
     unfinished: Vec<(SenderId, UnixMillis, Option<Millis>)>,
     /// The longest export interval of any stream, including those that no longer have a value.
     longest_interval: Option<Millis>,
-    pub(super) was_reset: bool,
+    /// The senders whose running total has fallen in this window.
+    pub(super) reset_senders: Vec<SenderId>,
     /// Whether a stream got an end marker in this window, and whether any may still have a value.
     has_end_marker: bool,
     may_continue: bool,
@@ -75,7 +76,7 @@ impl<'a> SeriesCombiner<'a> {
         self.recent_times.extend(stream.is_recent_counter(window.closing).then_some(stream.newest));
         let interval = stream.established_interval(window);
         self.longest_interval = self.longest_interval.max(interval);
-        self.was_reset |= stream.was_reset_in(window.closing);
+        self.reset_senders.extend(stream.was_reset_in(window.closing).then_some(window.key.sender));
         if stream.is_recent_counter(window.closing) && stream.is_unfinished(window) {
             // A counter that is older than this replica belongs to a process that runs for long.
             let assumed = stream.is_undated().then(|| longest_export_interval(window.closing.lookback));
@@ -224,7 +225,7 @@ impl<'a> SeriesCombiner<'a> {
         self.recent_times.clear();
         self.unfinished.clear();
         self.longest_interval = None;
-        self.was_reset = false;
+        self.reset_senders.clear();
         self.has_end_marker = false;
         self.may_continue = false;
     }
@@ -383,7 +384,7 @@ impl Part<'_> {
     }
 }
 
-const fn constant(value: Quantity) -> CombinedLevel {
+pub(super) const fn constant(value: Quantity) -> CombinedLevel {
     CombinedLevel {
         last: value,
         min: value,

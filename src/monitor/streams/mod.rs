@@ -1,13 +1,14 @@
 //! Tracks the stream of each sender of a series, and combines the streams in every window (rules 4).
 //!
 //! `spec/readings.md` is the contract. `stream` has the timing of one stream, `counter` computes its
-//! increases, `combine` turns the streams of a series into its entry in a report, and `turnover` relates the series of a metric.
+//! increases, `combine` turns the streams of a series into its entry in a report, and `turnover` and `dropouts` relate the series of a metric.
 //!
 //! Invariant: the result depends only on the set of each window's samples, and an evicted counter is never counted from
 //! zero again.
 
 mod combine;
 mod counter;
+mod dropouts;
 pub(crate) mod drops;
 mod histogram;
 pub(crate) mod quota;
@@ -32,6 +33,7 @@ use crate::{
     windows::{CumulativeSamples, StreamKey, WindowSamples},
 };
 use quorate_documents::observation::{SeriesKey, SeriesSummary};
+use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
 /// The most events per second that a counter without a recent start time is believed to have had before its first sample.
@@ -55,6 +57,8 @@ pub(crate) struct Closing<'a> {
     pub(crate) lookback: Millis,
     pub(crate) losses: &'a RecentLosses,
     pub(crate) failed_scrapes: &'a FailedScrapes,
+    /// The series that some policy adds up, if that is known.
+    pub(crate) sums: Option<&'a SeriesSelection>,
     /// Whether the partition belongs to one source.
     pub(crate) has_quota: bool,
 }
@@ -79,8 +83,8 @@ impl Closing<'_> {
 pub(crate) struct SenderStreams {
     streams: BTreeMap<StreamKey, Stream>,
     pub(crate) exports: Exports,
-    /// The sources that have lost a sender since the last report.
-    pub(crate) cut_off: BTreeSet<SourceId>,
+    /// The series that have lost a sender since the last report.
+    pub(crate) cut_off: BTreeSet<SeriesKey>,
     /// The counters that have appeared since the last report with a value that may be a burst or an old total.
     pub(crate) large_first_values: Vec<(SeriesKey, Quantity)>,
     /// The series that their senders have ended since the last report.
@@ -139,6 +143,7 @@ impl SenderStreams {
         let mut cursor = samples.cursor();
         let mut combiner = SeriesCombiner::default();
         let mut overdue = BTreeSet::new();
+        let mut cut_off = BTreeSet::new();
         let mut turnover = TurnoverFinder::default();
         while let Some(series) = streams.peek().map(|(key, _)| key.series) {
             let entry = index.entry(series);
@@ -163,7 +168,7 @@ impl SenderStreams {
             }
             *summaries.slot(series) = combined.map(SeriesSummary::Combined);
             if let Some(source) = entry.map(|entry| &entry.key.source) {
-                self.cut_off.extend(combiner.was_reset.then(|| source.clone()));
+                cut_off.extend(combiner.reset_senders.iter().map(|sender| (source, *sender)));
                 overdue.extend(combiner.newly_overdue(closing).map(|(sender, at)| (source, sender, at)));
             }
             if combiner.has_ended() {
@@ -172,22 +177,38 @@ impl SenderStreams {
             combiner.clear();
         }
         turnover.mark(index, export_spread(closing.length), &mut summaries);
-        self.record_cut_off_senders(overdue, export_spread(closing.length));
+        self.keep_dropouts(closing, &exports, index, &mut summaries);
+        cut_off.extend(self.find_cut_off_senders(overdue, export_spread(closing.length)));
+        self.record_cut_off_series(&cut_off, index);
         self.exports.finish(exports, closing.oldest_live());
         self.exporting_since =
             self.exports.has_senders().then(|| self.exporting_since.unwrap_or(closing.end()));
         summaries
     }
 
-    /// Records the sources of the senders whose last export was not a final one. A counter that began shortly before a
-    /// final export cannot show that it came early, but the sender's older ones do.
-    fn record_cut_off_senders(
-        &mut self,
-        overdue: BTreeSet<(&SourceId, SenderId, UnixMillis)>,
-        spread: Millis,
-    ) {
-        if overdue.is_empty() {
+    fn record_cut_off_series(&mut self, senders: &BTreeSet<(&SourceId, SenderId)>, index: &SeriesIndex) {
+        if senders.is_empty() {
             return;
+        }
+        for key in self.streams.keys() {
+            if let Some(entry) = index.entry(key.series)
+                && senders.contains(&(&entry.key.source, key.sender))
+            {
+                self.cut_off.insert(SeriesKey::clone(&entry.key));
+            }
+        }
+    }
+
+    /// Returns the senders whose last export was not a final one. A counter that began shortly before a
+    /// final export cannot show that it came early, but the sender's older ones do.
+    fn find_cut_off_senders<'a>(
+        &self,
+        overdue: BTreeSet<(&'a SourceId, SenderId, UnixMillis)>,
+        spread: Millis,
+    ) -> Vec<(&'a SourceId, SenderId)> {
+        let mut cut_off = Vec::new();
+        if overdue.is_empty() {
+            return cut_off;
         }
         let counters = self.streams.iter().filter(|(key, _)| key.start > UnixNanos::ZERO);
         let timed = BTreeSet::from_iter(
@@ -198,9 +219,10 @@ impl SenderStreams {
                 timed.range((sender, at.minus(spread), false)..=(sender, at.plus(spread), true));
             // A young counter whose only gap has a lost export seems early, which an older one disproves.
             if last_export.clone().next().is_none() || !last_export.all(|(_, _, is_early)| *is_early) {
-                self.cut_off.insert(source.clone());
+                cut_off.push((source, sender));
             }
         }
+        cut_off
     }
 
     fn add_new_streams(
@@ -265,7 +287,13 @@ impl SenderStreams {
         index: &SeriesIndex,
     ) -> Option<UnixMillis> {
         let is_complete = || closing.losses.is_complete(&entry.key, closing.has_quota);
-        let earlier = self.exports.earlier(key.sender).filter(|_| is_complete());
+        // A downtime does not change what an export from before it lacked, but a loss is known only for one lookback.
+        let was_whole = |export: &Export| {
+            export.at > closing.end().minus(closing.lookback)
+                && closing.losses.is_complete_but_for_downtime(&entry.key, closing.has_quota)
+        };
+        let earlier =
+            self.exports.earlier(key.sender).filter(|earlier| is_complete() || was_whole(&earlier.export));
         let own = earlier.filter(|_| key.sender.is_one_process());
         if key.start >= self.started_at && key.start > index.latest_evicted_start(key.series) {
             // Whichever process has the counter, it would have exported it within the last lookback.
@@ -349,6 +377,13 @@ impl SenderStreams {
             }
         }
         lost
+    }
+
+    /// Returns the streams that have a sample since `time`, and have not ended.
+    pub(crate) fn streams_since(&self, time: UnixMillis) -> impl Iterator<Item = &StreamKey> {
+        let recent =
+            self.streams.iter().filter(move |(_, stream)| !stream.has_ended && stream.newest >= time);
+        recent.map(|(key, _)| key)
     }
 
     pub(crate) fn has_series(&self, series: SeriesId) -> bool {

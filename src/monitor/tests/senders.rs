@@ -15,20 +15,20 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
-const WINDOW: Millis = Millis::from_secs(10);
+pub(super) const WINDOW: Millis = Millis::from_secs(10);
 /// The first window after the monitor has run for a lookback.
-const FIRST: u64 = 100;
+pub(super) const FIRST: u64 = 100;
 
-fn key(name: &str) -> SeriesKey {
+pub(super) fn key(name: &str) -> SeriesKey {
     let source = SourceId::new("engine").expect("a valid name");
     SeriesKey { source, name: name.to_owned(), attributes: Attributes::new(), resource: Attributes::new() }
 }
 
-fn time(seconds: u64) -> UnixMillis {
+pub(super) fn time(seconds: u64) -> UnixMillis {
     WindowIndex::new(FIRST).start(WINDOW).plus(Millis::from_secs(seconds))
 }
 
-fn monitor(streams: usize) -> Monitor {
+pub(super) fn monitor(streams: usize) -> Monitor {
     let defaults = MonitorParameters::from_cluster_parameters(Rules::Four, &Parameters::for_window(WINDOW));
     let share = PartitionLimits { streams, ..PartitionLimits::DEFAULT };
     let mut monitor = Monitor::new(MonitorParameters { share, ..defaults }, time(0).minus(WINDOW.times(9)));
@@ -37,25 +37,41 @@ fn monitor(streams: usize) -> Monitor {
 }
 
 /// Ingests one point whose period is given in seconds. A start of 0 is unknown.
-fn send(monitor: &mut Monitor, sender: SenderId, name: &str, (start, at): (u64, u64), measure: SampleValue) {
+pub(super) fn send(
+    monitor: &mut Monitor,
+    sender: SenderId,
+    name: &str,
+    period: (u64, u64),
+    measure: SampleValue,
+) {
+    send_to(monitor, sender, &key(name), period, measure);
+}
+
+pub(super) fn send_to(
+    monitor: &mut Monitor,
+    sender: SenderId,
+    series: &SeriesKey,
+    (start, at): (u64, u64),
+    measure: SampleValue,
+) {
     let kind =
         if matches!(measure, SampleValue::Growth(..)) { MetricKind::RisingSum } else { MetricKind::Gauge };
     let start = if start == 0 { UnixNanos::ZERO } else { UnixNanos::from_millis(time(start)) };
     let mut batch = Batch::default();
     batch.set_context(PointContext::new(sender, PointRole::Exported));
-    batch.push(&key(name), MetricSample { kind, start, time: UnixNanos::from_millis(time(at)), measure });
+    batch.push(series, MetricSample { kind, start, time: UnixNanos::from_millis(time(at)), measure });
     monitor.ingest(&batch, time(at));
 }
 
-fn count(temporality: Temporality, value: u64) -> SampleValue {
+pub(super) fn count(temporality: Temporality, value: u64) -> SampleValue {
     SampleValue::Growth(temporality, Amount::new(Quantity::from_u64(value), Quantity::ZERO))
 }
 
-fn close(monitor: &mut Monitor, window: u64) -> WindowResult {
+pub(super) fn close(monitor: &mut Monitor, window: u64) -> WindowResult {
     monitor.close(WindowIndex::new(FIRST + window)).expect("the window is open")
 }
 
-fn growth(closed: &WindowResult) -> CombinedGrowth {
+pub(super) fn growth(closed: &WindowResult) -> CombinedGrowth {
     let Some(SeriesSummary::Combined(series)) = closed.summary.series.get(&key("done")) else {
         panic!("the counter is not reported: {closed:?}");
     };

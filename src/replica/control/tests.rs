@@ -159,7 +159,7 @@ impl ControlFixture {
         let (consensus_sender, consensus) = watch::channel(ConsensusStatus::default());
         let (reported_sender, replica_events) = mpsc::channel(1_024);
         let (stop, stopping) = watch::channel(false);
-        let (monitor, ..) = start_monitor(&genesis(), Default::default(), Default::default());
+        let (monitor, ..) = start_monitor(&genesis(), Default::default(), Default::default(), None);
         let around = ControlContext {
             injected_fault: watch::Sender::new(None),
             data_dir: std::env::temp_dir(),

@@ -4,6 +4,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
+use quorate_cycle::Cycle;
 use quorate_ingest::task::{MonitorHandle, PendingClose};
 use quorate_knowledge::fold::ReplicatedState;
 use quorate_monitor::{Catalog, IngestTally, UnselectedSeries, WindowResult};
@@ -34,6 +35,17 @@ impl WindowCloser {
     /// Applies a change of members, which changes the series but not the sources.
     pub(super) fn apply_members(&self, state: &ReplicatedState) {
         self.monitor.set_selection(Arc::clone(state.selection()));
+        self.monitor.set_policy_reads(state.genesis());
+    }
+
+    /// Starts the monitor, now that the journal has given it the policies in force.
+    pub(super) fn finish_replay(&self, cycle: &Cycle) {
+        let window = cycle.state().genesis().parameters.window;
+        self.monitor.replay_log(cycle.newest_reported_window().map(|reported| reported.end_time(window)));
+    }
+
+    pub(super) fn awaits_senders(&self) -> bool {
+        self.monitor.counters().awaits_senders()
     }
 
     pub(super) async fn begin_close(&mut self, window: WindowIndex) {

@@ -55,6 +55,7 @@ use quorate_documents::{
 use quorate_execute::feed::{Feed, MAX_BUNDLES, RestoredDocuments};
 use quorate_ingest::{
     endpoint::EndpointCounters, lineage::SharedLineageState, origins::SharedOrigins, task::MonitorHandle,
+    telemetry_log::TelemetryLog,
 };
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_monitor::{Monitor, MonitorParameters};
@@ -79,6 +80,7 @@ pub(crate) struct CrossEpochState {
     monitor: MonitorHandle,
     pub(crate) lineage: LineageFile,
     origins: SharedOrigins,
+    pub(crate) telemetry_log: TelemetryLog,
     /// The task that periodically saves the routes by which each source's telemetry arrives. It ends when
     /// this field is dropped.
     saving: JoinSet<()>,
@@ -108,8 +110,13 @@ impl CrossEpochState {
         let lineage = LineageFile::read(&config.data_dir);
         let origins = SharedOrigins::load(&config.data_dir);
         let saving = JoinSet::new();
-        let (monitor, ingest_endpoint, ingest_counters) =
-            start_monitor(&member.genesis, lineage.lineage.clone(), origins.clone());
+        let telemetry_log = TelemetryLog::open(&config.data_dir);
+        let (monitor, ingest_endpoint, ingest_counters) = start_monitor(
+            &member.genesis,
+            lineage.lineage.clone(),
+            origins.clone(),
+            Some(telemetry_log.clone()),
+        );
         let status = watch::Sender::new(initial_status(config, member));
         let monitor_parameters = monitor_parameters(&member.genesis);
         let metrics = Arc::new(Metrics::new());
@@ -133,6 +140,7 @@ impl CrossEpochState {
             monitor,
             lineage,
             origins,
+            telemetry_log,
             saving,
             ingest_endpoint,
             ingest_counters,
@@ -151,8 +159,7 @@ impl CrossEpochState {
     }
 
     /// Starts the tasks that save lineage and source routes to disk. Also restarts the monitor if its
-    /// parameters, such as the window length, have changed. Such a restart loses one window, as a process
-    /// restart does.
+    /// parameters, such as the window length, have changed. The new monitor replays the telemetry log.
     async fn apply_genesis(&mut self, genesis: &Genesis, config: &ReplicaConfig) {
         self.lineage.start_saving().await;
         if self.saving.is_empty() {
@@ -161,8 +168,12 @@ impl CrossEpochState {
         if std::mem::take(&mut self.needs_new_monitor)
             || self.monitor_parameters != monitor_parameters(genesis)
         {
-            (self.monitor, self.ingest_endpoint, self.ingest_counters) =
-                start_monitor(genesis, self.lineage.lineage.clone(), self.origins.clone());
+            (self.monitor, self.ingest_endpoint, self.ingest_counters) = start_monitor(
+                genesis,
+                self.lineage.lineage.clone(),
+                self.origins.clone(),
+                Some(self.telemetry_log.clone()),
+            );
             self.monitor_parameters = monitor_parameters(genesis);
         }
     }
@@ -447,9 +458,15 @@ pub(crate) fn start_monitor(
     genesis: &Genesis,
     lineage: SharedLineageState,
     origins: SharedOrigins,
+    log: Option<TelemetryLog>,
 ) -> (MonitorHandle, Router, Arc<EndpointCounters>) {
     let monitor = Monitor::new(monitor_parameters(genesis), clock::steady_clock());
-    let (monitor, _) = quorate_ingest::task::spawn_resumed(monitor, lineage, origins, clock::steady_clock);
+    let monitor = match log {
+        Some(log) => {
+            quorate_ingest::task::spawn_with_log(monitor, lineage, origins, log, clock::steady_clock)
+        }
+        None => quorate_ingest::task::spawn_resumed(monitor, lineage, origins, clock::steady_clock).0,
+    };
     monitor.set_sources_from_genesis(genesis);
     monitor.set_selection(Arc::new(SeriesSelection::from_genesis(genesis)));
     let (endpoint, counters) = quorate_ingest::endpoint::routes(monitor.clone());

@@ -104,16 +104,16 @@ impl DecodeQueue {
 /// source of each data point.
 impl Default for DecoderPool {
     fn default() -> Self {
-        Self::new(Rules::NEWEST)
+        Self::with_types(Rules::NEWEST, MetricTypes::default())
     }
 }
 
 impl DecoderPool {
     /// Creates a pool that decodes bodies under the given rules version.
-    pub(crate) fn new(rules: Rules) -> Self {
+    pub(crate) fn with_types(rules: Rules, types: MetricTypes) -> Self {
         Self {
             rules,
-            types: MetricTypes::default(),
+            types,
             quick: DecodeQueue::new(MAX_QUEUED_SMALL_BODIES, SMALL_BODY_WORKERS),
             quick_bytes: PermitPool::new(MAX_QUEUED_SMALL_BYTES),
             large: DecodeQueue::new(MAX_QUEUED_LARGE_BODIES, LARGE_BODY_WORKERS),

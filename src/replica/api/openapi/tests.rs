@@ -91,7 +91,7 @@ fn replica_router() -> Router {
     let (agents, _) = api_with_feed(feed);
     let genesis = agents.in_force.borrow().genesis.clone();
     let (monitor, endpoint, endpoint_counters) =
-        start_monitor(&genesis, Default::default(), Default::default());
+        start_monitor(&genesis, Default::default(), Default::default(), None);
     let sources = MetricSources {
         status: watch::channel(snapshot()).1,
         consensus: watch::channel(Default::default()).1,

@@ -33,7 +33,9 @@ use quorate_explain::{
     problems::{Moment, PagingMemory, ProblemWatch},
 };
 use quorate_knowledge::log::change::FoldChange;
-use quorate_monitor::{LossCause, Monitor, MonitorParameters, Origins, RequestOrigin, heartbeat::Heartbeat};
+use quorate_monitor::{
+    LossCause, Monitor, MonitorParameters, Origins, PolicyReads, RequestOrigin, heartbeat::Heartbeat,
+};
 use quorate_types::{
     ConductCounter, ConductCounts, Height, Millis, ReplicaIndex, SourceId, TargetId, UnixMillis,
 };
@@ -428,5 +430,6 @@ impl ReplicaProcess {
         self.named.iter().for_each(|source| self.origins.register_named_source(source));
         self.monitor.set_named_sources(self.named.clone());
         self.monitor.set_selection(Arc::clone(state.selection()));
+        self.monitor.set_policy_reads(Arc::new(PolicyReads::from_genesis(state.genesis())));
     }
 }

@@ -1,0 +1,95 @@
+//! Keeps a level in its metric's sums, as a possible part, after its sender has stopped exporting it without saying why.
+//!
+//! Many senders export a gauge only when it is set, so its last value may still be true. Invariant: such a series only
+//! widens a range, and has no value by itself.
+
+use std::collections::BTreeMap;
+
+use super::{Closing, SenderStreams, combine::constant, stream::StreamValue};
+use crate::{
+    point::MetricKind,
+    senders::{SenderId, WindowExports},
+    series::{SeriesIndex, SeriesTable},
+};
+use quorate_documents::observation::{
+    SeriesSummary,
+    combined::{CombinedLevel, CombinedSeries, CombinedValue, Freshness, LevelDoubt, Turnover},
+};
+use quorate_types::{Millis, Quantity, UnixMillis};
+
+/// With the default settings, a series that was really removed is forgotten before its range can cause a page.
+const KEPT_FOR_LOOKBACKS: u64 = 5;
+
+impl SenderStreams {
+    pub(super) fn keep_dropouts(
+        &mut self,
+        closing: &Closing<'_>,
+        exports: &WindowExports,
+        index: &SeriesIndex,
+        summaries: &mut SeriesTable<SeriesSummary>,
+    ) {
+        // Some senders leave out a series instead of sending 0, and the page for a maximum must end with it.
+        let Some(sums) = closing.sums else { return };
+        let oldest_kept = closing.end().minus(closing.lookback.times(KEPT_FOR_LOOKBACKS));
+        let still_exports = |sender: SenderId| {
+            sender == SenderId::UNKNOWN
+                || exports.contains_key(&sender)
+                || self
+                    .exports
+                    .earlier(sender)
+                    .is_some_and(|earlier| earlier.export.at >= closing.oldest_live())
+        };
+        let mut dropouts = Vec::new();
+        for (key, stream) in &self.streams {
+            if let StreamValue::Level(last) = stream.value
+                && (oldest_kept..closing.oldest_live()).contains(&stream.newest)
+                && !stream.has_ended
+                && summaries.slot(key.series).is_none()
+                && still_exports(key.sender)
+            {
+                dropouts.push((stream.newest, *key, last));
+            }
+        }
+        if dropouts.is_empty() {
+            return;
+        }
+        let mut latest_starts = BTreeMap::new();
+        for (key, stream) in self.streams.iter().filter(|(_, stream)| stream.is_live(closing)) {
+            let Some(entry) = index.entry(key.series) else { continue };
+            let latest =
+                latest_starts.entry((&entry.key.source, &entry.key.name)).or_insert(UnixMillis::ZERO);
+            *latest = stream.first.max(*latest);
+        }
+        // Of several senders of one series, the newest is written last.
+        dropouts.sort_unstable();
+        for (newest, key, last) in dropouts {
+            let Some((entry, stream)) = index.entry(key.series).zip(self.streams.get_mut(&key)) else {
+                continue;
+            };
+            // Without other series, there is no sum that could seem complete.
+            let Some(latest_start) = latest_starts.get(&(&entry.key.source, &entry.key.name)) else {
+                continue;
+            };
+            let may_be_replaced = *latest_start > stream.first.max(newest.minus(closing.lookback));
+            if !may_be_replaced && sums.is_read_by_selector(&entry.key) {
+                stream.is_unreachable = true;
+                *summaries.slot(key.series) = Some(possible_level(entry.kind, last));
+            }
+        }
+    }
+}
+
+fn possible_level(kind: MetricKind, last: Quantity) -> SeriesSummary {
+    let doubt = if kind == MetricKind::Sum {
+        LevelDoubt::Sum { fall: Quantity::ZERO, rise: Quantity::ZERO }
+    } else {
+        LevelDoubt::None
+    };
+    SeriesSummary::Combined(CombinedSeries {
+        freshness: Freshness::LongUnreachable,
+        interval: Millis::ZERO,
+        value: CombinedValue::Level(CombinedLevel { doubt, ..constant(last) }),
+        totals: None,
+        turnover: Turnover::None,
+    })
+}
