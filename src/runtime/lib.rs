@@ -12,6 +12,7 @@ pub mod dependencies;
 pub mod durable;
 pub mod http;
 pub mod lifecycle;
+pub mod prometheus;
 pub mod secret_file;
 pub mod telemetry;
 pub mod text_file;

@@ -143,6 +143,8 @@ fn copy_named_files(
             for (number, table) in (1..).zip(items.iter_mut().filter_map(Value::as_table_mut)) {
                 copy_named_files(directory, table, origin, &format!("{name}{number}"))?;
             }
+        } else if let Value::Table(table) = value {
+            copy_named_files(directory, table, origin, &name)?;
         } else if let Value::String(text) = value {
             let file = origin.join(&*text);
             if key == "kubeconfig" {

@@ -1,16 +1,19 @@
-//! Compares a watcher's file with the pipelines that its engines have.
+//! Compares a watcher's file with the pipelines that its engines have, and tries its queries.
 //!
 //! Invariant: a name is reported only if every engine has answered, because the missing one may have it.
 
 use crate::{
     WatchFile,
-    config::EngineSettings,
+    config::{EngineSettings, PrometheusSettings},
     unmatched::{list_unmatched_routes, list_unmatched_tables, to_subject},
+    watcher::queries::{RunningQuery, SERVER_NAME, newest_due_time},
 };
+use futures_util::future::join_all;
 use quorate_engines::{AccessError, RequestError, reader::Purpose};
+use quorate_explain::text::escape_line;
 use quorate_paging::Labels as Subject;
 use quorate_pipelines::Labels;
-use quorate_runtime::{causes::error_chain, clock::wall_clock};
+use quorate_runtime::{causes::error_chain, clock::wall_clock, prometheus::PrometheusClient};
 
 #[derive(Debug, thiserror::Error)]
 enum ListingError {
@@ -24,7 +27,7 @@ enum ListingError {
 pub async fn check_names(file: &WatchFile) -> Vec<String> {
     let mut warnings = Vec::new();
     let mut pipelines = Vec::new();
-    let mut subjects = vec![Subject::named("quorate")];
+    let mut subjects = vec![Subject::named("quorate"), Subject::named(SERVER_NAME)];
     for engine in &file.engines {
         match list_pipelines(engine).await {
             Ok(listed) => {
@@ -45,6 +48,38 @@ pub async fn check_names(file: &WatchFile) -> Vec<String> {
         warnings.extend(list_unmatched_routes(&file.routes(), &subjects));
     }
     warnings
+}
+
+/// Runs each query once. Returns a note with each result, and a warning for each failure.
+pub async fn check_queries(
+    settings: &PrometheusSettings,
+    client: &PrometheusClient,
+) -> (Vec<String>, Vec<String>) {
+    let at = newest_due_time(settings.interval);
+    let mut queries = RunningQuery::list(settings, client);
+    // The note must show whether a value is real.
+    queries.iter_mut().for_each(|running| running.query.missing = None);
+    let results = join_all(queries.iter_mut().map(|query| query.evaluate(at))).await;
+    let mut notes = Vec::new();
+    let mut warnings = Vec::new();
+    for (query, result) in settings.queries.iter().zip(results) {
+        let name = &query.name;
+        let values = match result {
+            Ok(values) => values,
+            Err(error) => {
+                warnings.push(format!("the query {name} fails: {}", escape_line(&error_chain(&error))));
+                continue;
+            }
+        };
+        notes.push(match (values.first_key_value(), query.missing) {
+            (Some((labels, value)), _) => {
+                format!("the query {name} returns {} series, such as {labels:?} = {value}", values.len())
+            }
+            (None, Some(value)) => format!("the query {name} returns no number now, which counts as {value}"),
+            (None, None) => format!("the query {name} returns no number now, so its gauge is unknown"),
+        });
+    }
+    (notes, warnings)
 }
 
 async fn list_pipelines(engine: &EngineSettings) -> Result<Vec<Labels>, ListingError> {

@@ -3,10 +3,12 @@
 //! `quorate scan` reads only the last from it. Invariant: an unknown key, and a table that sets nothing, are errors.
 
 mod engine;
+mod queries;
 #[cfg(test)]
 mod tests;
 
 pub use engine::{EngineName, EngineSettings};
+pub use queries::PrometheusSettings;
 
 use std::{
     net::SocketAddr,
@@ -16,7 +18,10 @@ use std::{
 use serde::Deserialize;
 use toml::Spanned;
 
-use self::engine::{RawEngine, read_engines};
+use self::{
+    engine::{RawEngine, read_engines},
+    queries::{RawPrometheus, RawQuery, read_queries},
+};
 use quorate_api::listener::ListenerConfig;
 use quorate_pager::{DestinationText, PagerSettings, PagerText, RouteText};
 use quorate_pipelines::{Override, Settings};
@@ -35,6 +40,8 @@ pub const WATCH_EXAMPLE: &str = include_str!("watch.example.toml");
 pub struct WatchFile {
     pub engines: Vec<EngineSettings>,
     pub overrides: Vec<Override>,
+    /// It is `None` without queries.
+    pub prometheus: Option<PrometheusSettings>,
     pub state_dir: Option<PathBuf>,
     pub http: Option<SocketAddr>,
     pub listener: ListenerConfig,
@@ -74,6 +81,9 @@ struct RawFile {
     route: Vec<RouteText>,
     #[serde(default)]
     pipeline: Vec<Spanned<RawOverride>>,
+    prometheus: Option<RawPrometheus>,
+    #[serde(default)]
+    query: Vec<RawQuery>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -96,7 +106,7 @@ impl WatchFile {
         let Ok(text) = text_file::read(path) else { return false };
         let has_line = |name: &str| text.lines().any(|line| line.replace([' ', '\t'], "").starts_with(name));
         let has_destination = has_line("[[destination]]") || has_line("webhook_url_file=");
-        if has_line("metrics_to=") || has_line("state_dir=") && has_destination {
+        if has_line("metrics_to=") || has_line("[[query]]") || has_line("state_dir=") && has_destination {
             return true;
         }
         if !has_line("[[engine]]") && !has_line("[[pipeline]]") {
@@ -143,6 +153,7 @@ impl WatchFile {
                 .iter()
                 .map(|table| read_override(table, source))
                 .collect::<Result<_, _>>()?,
+            prometheus: read_queries(raw.prometheus.as_ref(), &raw.query, source, &directory)?,
             state_dir: beside(&raw.state_dir),
             http: raw.http,
             listener: ListenerConfig {
@@ -159,6 +170,12 @@ impl WatchFile {
             text: text.to_owned(),
             raw,
         })
+    }
+
+    /// Returns the source under which the gauges are posted.
+    #[must_use]
+    pub fn source_or_default(&self) -> SourceId {
+        self.source.clone().unwrap_or_else(|| SourceId::new("watch").expect("the name is valid"))
     }
 
     /// Checks the destinations and routes, without reading their secrets.

@@ -14,8 +14,8 @@ mod status;
 mod unmatched;
 mod watcher;
 
-pub use check::check_names;
-pub use config::{EngineName, EngineSettings, WATCH_EXAMPLE, WatchFile};
+pub use check::{check_names, check_queries};
+pub use config::{EngineName, EngineSettings, PrometheusSettings, WATCH_EXAMPLE, WatchFile};
 pub use fleet::{Depth, Entry, Fleet, Progress, Stage};
 pub use gauges::gauge_names;
 pub use history::{IncidentChange, IncidentEvent};

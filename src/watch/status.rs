@@ -8,7 +8,6 @@ use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    config::EngineName,
     incidents::{DORMANT_SUFFIX, ENGINE_KEY_PREFIX},
     report::{format_past, heading, tone},
 };
@@ -63,7 +62,7 @@ pub struct ListedIncident {
 }
 
 impl ListedIncident {
-    pub(crate) fn new(engine: &EngineName, incident: Incident, silences: &[Silence]) -> Self {
+    pub(crate) fn new(engine: &impl ToString, incident: Incident, silences: &[Silence]) -> Self {
         let Message { title, since, seen, action, next, link, errors, .. } = incident.message;
         let subject = incident.subjects.into_iter().next().unwrap_or_default();
         let matching = silences.iter().filter(|silence| subject.has_name(&silence.name));

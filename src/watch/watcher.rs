@@ -4,6 +4,7 @@
 
 mod engine;
 mod export;
+pub(crate) mod queries;
 mod replica;
 mod server;
 mod shared;
@@ -12,16 +13,15 @@ mod state;
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, join3};
 use tokio::{net::TcpListener, sync::watch};
 
 use self::{engine::EngineReader, shared::SharedState, state::WatchState};
 pub use self::{export::MetricsTarget, replica::ReplicaAddress};
-use crate::config::EngineSettings;
-use quorate_api::watcher::WatcherReport;
+use crate::config::{EngineSettings, PrometheusSettings};
 use quorate_api::{
     listener::{ApiListener, ListenerConfig, ListenerSetupError},
-    watcher::URL_FILE,
+    watcher::{URL_FILE, WatcherReport},
 };
 use quorate_disk::FileLock;
 use quorate_engines::AccessError;
@@ -31,6 +31,7 @@ use quorate_runtime::{
     causes::error_chain,
     durable::replace_private_file,
     http::server::{ListenError, listen},
+    prometheus::{PrometheusClient, SetupError},
 };
 
 const LOG_TARGET: &str = "quorate::watch";
@@ -47,6 +48,8 @@ const PUBLISH_INTERVAL: Duration = Duration::from_secs(10);
 pub struct WatchSettings {
     pub engines: Vec<EngineSettings>,
     pub overrides: Vec<Override>,
+    /// The queries, which are evaluated only if there is a place to post their gauges.
+    pub prometheus: Option<PrometheusSettings>,
     pub delivery: PagerSettings,
     pub state_dir: PathBuf,
     pub http: SocketAddr,
@@ -68,6 +71,8 @@ pub struct ClusterLinks {
 pub enum StartError {
     #[error("cannot use the login for the engine {name}")]
     Engine { name: String, source: Box<AccessError> },
+    #[error("cannot use the [prometheus] table")]
+    Prometheus(#[from] SetupError),
     #[error("cannot write to the state directory {}", path.display())]
     StateDirectory { path: PathBuf, source: std::io::Error },
     #[error("another watcher is using {}; stop it, or give this one its own --state-dir and --http", .0.display())]
@@ -82,6 +87,7 @@ pub enum StartError {
 pub struct Watcher {
     shared: Arc<SharedState>,
     readers: Vec<EngineReader>,
+    prometheus: Option<(PrometheusClient, PrometheusSettings)>,
     api: ApiListener,
     socket: TcpListener,
     url: String,
@@ -92,13 +98,15 @@ pub struct Watcher {
 impl Watcher {
     /// Takes the state directory and the address, and continues to deliver the pages that were open. Reads no engine.
     pub async fn start(settings: WatchSettings) -> Result<Self, StartError> {
-        let WatchSettings { engines, overrides, delivery, state_dir, http, listener, cluster } = settings;
+        let WatchSettings { engines, overrides, prometheus, delivery, state_dir, http, listener, cluster } =
+            settings;
         let mut connected = Vec::new();
         for EngineSettings { name, source } in engines {
             let failure = |error| StartError::Engine { name: name.to_string(), source: Box::new(error) };
             let connector = source.open().map_err(failure)?;
             connected.push((name, connector));
         }
+        let prometheus = prometheus.as_ref().map(PrometheusSettings::open).transpose()?.zip(prometheus);
         let api = ApiListener::open(&listener, http)?;
         let lock = state::lock(&state_dir)?;
         let socket = listen(http).await?;
@@ -114,7 +122,7 @@ impl Watcher {
         }
         let snapshots = readers.iter().map(EngineReader::snapshot).collect();
         let shared = Arc::new(SharedState::start(snapshots, state, overrides, delivery, file));
-        Ok(Self { shared, readers, api, socket, url, cluster, _lock: lock })
+        Ok(Self { shared, readers, prometheus, api, socket, url, cluster, _lock: lock })
     }
 
     /// Returns the URL of the watcher's page.
@@ -130,16 +138,20 @@ impl Watcher {
 
     /// Runs until `shutdown` completes, and then sends what is due. Open pages stay open.
     pub async fn run(self, shutdown: impl Future<Output = ()>) {
-        let Self { shared, readers, api, socket, cluster, _lock, .. } = self;
+        let Self { shared, readers, prometheus, api, socket, cluster, _lock, .. } = self;
         let (stop, stopped) = watch::channel(false);
         let routes = server::routes(Arc::clone(&shared), api.metrics());
         let server = tokio::spawn(api.serve(socket, routes, stopped));
         let reading =
             readers.into_iter().enumerate().map(|(index, reader)| follow(reader, index, &shared, &cluster));
+        let querying = async {
+            if let Some(((client, settings), target)) = prometheus.as_ref().zip(cluster.metrics_to.as_ref()) {
+                queries::keep_posting(settings, client, target, &shared).await;
+            }
+        };
         tokio::select! {
             () = shutdown => {}
-            _ = join_all(reading) => {}
-            () = keep_publishing(&shared, &cluster) => {}
+            _ = join3(join_all(reading), querying, keep_publishing(&shared, &cluster)) => {}
         }
         stop.send_replace(true);
         shared.pager.stop().await;

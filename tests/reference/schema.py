@@ -19,6 +19,7 @@ SCALARS = {
     "DurationText": "duration",
     "KeyText": "public key",
     "LimitText": "integer or formula",
+    "MissingText": "number or string",
     "PageLinks": "list of pairs",
     "PathBuf": "path",
     "SilenceLimit": "number or duration",

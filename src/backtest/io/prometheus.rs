@@ -1,15 +1,11 @@
 //! Reads raw samples from a Prometheus-compatible server for a backtest, page by page.
 //!
 //! It sends one request at a time, shortens its pages when the server refuses one as too large, and waits when
-//! the server is busy. Invariant: the cluster's token is never sent to this server.
+//! the server is busy. A gauge that a watcher gets from a query is evaluated for the past too.
 
-use axum::{
-    body::Bytes,
-    http::{HeaderMap, HeaderName, HeaderValue, Method},
-};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, de::DeserializeOwned};
-use std::{error::Error, io::Read as _, ops::Range, path::Path, time::Duration};
+use std::{error::Error, ops::Range, time::Duration};
 
 use crate::replays::Replays;
 use quorate_backtest::recorded::prometheus::{
@@ -19,12 +15,13 @@ use quorate_documents::policy::{Policy, Statistic};
 use quorate_explain::text::{escape_line, format_count, format_date};
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_runtime::{
-    causes::error_chain,
-    config_file::{ConfigError, suggestion_suffix},
-    http::client::{HttpClient, HttpError, HttpResponse, ResponseLimits, is_confidential},
-    secret_file::open_secret,
+    config_file::suggestion_suffix,
+    http::client::ResponseLimits,
+    prometheus::{
+        GaugeQuery, PrometheusClient, QueryResults as GaugeResults, RecentSeries, RequestFailure, Response,
+    },
 };
-use quorate_types::{Millis, UnixMillis, WindowIndex};
+use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 
 /// The timeout is slightly above the server's default of two minutes, so that its own error arrives first.
 const RESPONSE_LIMITS: ResponseLimits =
@@ -42,16 +39,10 @@ const MAX_PAGE_STEPS: u64 = 8_640;
 const MAX_RETRIES: u32 = 6;
 const MAX_RETRY_WAIT: Duration = Duration::from_secs(60);
 
-const MAX_HEADER_FILE_BYTES: u64 = 64 * 1024;
-
 /// The reason why a server's samples could not be replayed. Texts from the server are escaped and shortened.
 #[derive(Debug, thiserror::Error)]
 pub enum PrometheusError {
-    #[error("the --prometheus URL must not contain a user name, a password, a query or a fragment")]
-    UrlHasExtras,
-    #[error(transparent)]
-    Address(#[from] HttpError),
-    /// The CA file, the header file or the policies are invalid.
+    /// The policies are invalid.
     #[error(transparent)]
     Config(Box<dyn Error + Send + Sync>),
     #[error("cannot use the mapping: {error}{suggestion}")]
@@ -62,38 +53,44 @@ pub enum PrometheusError {
     NoSamples { url: String, period: Range<UnixMillis>, suggestions: Vec<String> },
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RequestFailure {
-    Unreachable,
-    NotPrometheus,
-    Unauthorized,
-    InvalidQuery,
-    TooLarge,
-    Overloaded,
+/// The queries whose results a watcher posts as gauges.
+#[derive(Debug)]
+pub struct WatcherQueries {
+    pub source: SourceId,
+    pub interval: Millis,
+    pub queries: Vec<GaugeQuery>,
 }
 
-/// A client for one Prometheus-compatible server.
+/// Reads one Prometheus-compatible server.
 #[derive(Debug)]
 pub struct PrometheusReader {
-    client: HttpClient,
+    client: PrometheusClient,
     url: String,
-    headers: HeaderMap,
-    has_answered: bool,
-}
-
-#[derive(Deserialize)]
-struct Response<T> {
-    data: T,
-    #[serde(default, deserialize_with = "quorate_types::null_as_empty")]
-    warnings: Vec<String>,
-    #[serde(default, rename = "isPartial")]
-    is_partial: bool,
+    watcher: Option<WatcherQueries>,
 }
 
 #[derive(Deserialize)]
 struct Matrix {
     #[serde(deserialize_with = "quorate_types::null_as_empty")]
     result: Vec<RangeSeries>,
+}
+
+/// A watcher's query, with the state of its evaluation.
+struct Gauge {
+    source: SourceId,
+    interval: Millis,
+    query: GaugeQuery,
+    recent: RecentSeries,
+}
+
+impl Gauge {
+    /// Returns the times at which the watcher would have evaluated it.
+    fn times_in(&self, period: &Range<UnixMillis>) -> Vec<UnixMillis> {
+        let index = |time: UnixMillis| time.as_millis().div_ceil(self.interval.as_millis());
+        (index(period.start)..index(period.end))
+            .map(|index| WindowIndex::new(index).start(self.interval))
+            .collect()
+    }
 }
 
 /// The results of one query for one page.
@@ -104,18 +101,9 @@ struct QueryResults {
 }
 
 impl PrometheusReader {
-    /// Reads the files of CA certificates and of `Name: value` headers. Sends no request.
-    pub fn new(url: &str, ca: Option<&Path>, headers: Option<&Path>) -> Result<Self, PrometheusError> {
-        if url.contains(['@', '?', '#']) {
-            return Err(PrometheusError::UrlHasExtras);
-        }
-        let client = HttpClient::with_ca(ca).map_err(config_error)?;
-        client.check_address(url)?;
-        let headers = headers.map(read_headers).transpose()?.unwrap_or_default();
-        if headers.contains_key("authorization") && !is_confidential(url) {
-            return Err(HttpError::TokenInClear(url.to_owned()).into());
-        }
-        Ok(Self { client, url: url.trim_end_matches('/').to_owned(), headers, has_answered: false })
+    #[must_use]
+    pub fn new(client: PrometheusClient, watcher: Option<WatcherQueries>) -> Self {
+        Self { url: client.url().to_owned(), client, watcher }
     }
 
     /// Replays the requested period, and returns a description of the input.
@@ -127,7 +115,9 @@ impl PrometheusReader {
         let geneses = replays.geneses();
         let policies = geneses.iter().flat_map(|genesis| &genesis.policies);
         let selection = SeriesSelection::new(policies.flat_map(Policy::selectors));
-        let queries = plan_queries(&geneses, mapping).map_err(|error| mapping_error(error, &selection))?;
+        let mut queries =
+            plan_queries(&geneses, mapping).map_err(|error| mapping_error(error, &selection))?;
+        let mut gauges = self.take_gauges(&selection, &mut queries);
         // A step must lie within one window of each replay.
         let windows = geneses.iter().map(|genesis| genesis.parameters.window.as_millis());
         let step = Millis::new(windows.fold(0, greatest_common_divisor));
@@ -141,7 +131,9 @@ impl PrometheusReader {
             steps = steps.min(end - next);
             let from = WindowIndex::new(next).start(step);
             let to = WindowIndex::new(next + steps).start(step);
-            let results = match self.query_all(&queries, from..to, step, replays).await {
+            let mut page =
+                SamplePage::new(&selection, from, step, usize::try_from(steps).unwrap_or(usize::MAX));
+            match self.fill_page(&mut page, (&queries, &mut gauges), from..to, step, replays).await {
                 Err(PrometheusError::Request(RequestFailure::TooLarge, _)) if steps > 1 => {
                     steps /= 2;
                     most_steps = steps;
@@ -151,13 +143,7 @@ impl PrometheusReader {
                     let message = format!("{} rejects the query even for one window: {why}", self.url);
                     return Err(PrometheusError::Request(failure, message));
                 }
-                results => results?,
-            };
-            let mut page =
-                SamplePage::new(&selection, from, step, usize::try_from(steps).unwrap_or(usize::MAX));
-            for (query, results) in queries.iter().zip(results) {
-                page.add(query, &results.samples, &mut replays.coverage);
-                page.add_ends(query, &results.ends, replays.file.parameters.grace);
+                other => other?,
             }
             has_samples |= page.has_samples;
             next += steps;
@@ -187,6 +173,77 @@ impl PrometheusReader {
         }
         replays.warnings.extend(suggestions);
         Ok(self.url)
+    }
+
+    /// Returns the watcher's queries that a policy reads, and removes their gauges from the stored metrics to fetch.
+    fn take_gauges(&mut self, selection: &SeriesSelection, stored: &mut Vec<MetricQuery>) -> Vec<Gauge> {
+        let Some(WatcherQueries { source, interval, mut queries }) = self.watcher.take() else {
+            return Vec::new();
+        };
+        queries.retain(|query| selection.selects_metric(&source, &query.name));
+        stored.retain(|stored| {
+            !stored.is_only_for(&source) || queries.iter().all(|query| query.name != stored.metric)
+        });
+        let to_gauge =
+            |query| Gauge { source: source.clone(), interval, query, recent: RecentSeries::default() };
+        queries.into_iter().map(to_gauge).collect()
+    }
+
+    async fn fill_page(
+        &mut self,
+        page: &mut SamplePage<'_>,
+        (queries, gauges): (&[MetricQuery], &mut [Gauge]),
+        period: Range<UnixMillis>,
+        step: Millis,
+        replays: &mut Replays,
+    ) -> Result<(), PrometheusError> {
+        // A page is repeated with a shorter period if any request is too large, so all are sent before any is used.
+        let results = self.query_all(queries, period.clone(), step, replays).await?;
+        let mut responses = Vec::new();
+        let any_scrape = GaugeQuery { name: String::new(), expression: "count(up)".to_owned(), missing: None };
+        let mut scrapes: Option<Response<GaugeResults>> = None;
+        for gauge in gauges {
+            let times = gauge.times_in(&period);
+            if let Some((first, last)) = times.first().zip(times.last()) {
+                let parameters = |query: &GaugeQuery| query.parameters(&(*first..=*last), gauge.interval);
+                let response: Response<GaugeResults> =
+                    match self.get(GaugeQuery::PATH, &parameters(&gauge.query), replays).await {
+                        Err(PrometheusError::Request(failure, why)) => {
+                            return Err(PrometheusError::Request(
+                                failure,
+                                format!("the query {}: {why}", gauge.query.name),
+                            ));
+                        }
+                        other => other?,
+                    };
+                if scrapes.is_none() {
+                    scrapes = Some(self.get(GaugeQuery::PATH, &parameters(&any_scrape), replays).await?);
+                }
+                responses.push((gauge, times, response));
+            }
+        }
+        for (query, results) in queries.iter().zip(results) {
+            page.add(query, &results.samples, &mut replays.coverage);
+            page.add_ends(query, &results.ends, replays.file.parameters.grace);
+        }
+        for (Gauge { source, query, recent, .. }, times, response) in responses {
+            for at in times {
+                // A server without any scrape was not running, so the watcher's request would have failed.
+                let scraped = scrapes.as_ref().map(|scrapes| any_scrape.read(scrapes, at, recent));
+                if scraped.and_then(Result::ok).is_none_or(|count| count.is_empty()) {
+                    recent.record_failure(at);
+                }
+                match query.read(&response, at, recent) {
+                    Ok(values) => page.add_gauge(source, &query.name, at, values, &mut replays.coverage),
+                    Err(error) => replays.warn(format!(
+                        "the query {} has no value at some times: {}",
+                        query.name,
+                        escape_line(&error.to_string())
+                    )),
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Returns each query's samples in `period`, and possibly some from outside.
@@ -237,9 +294,8 @@ impl PrometheusReader {
     ) -> Result<Vec<RangeSeries>, PrometheusError> {
         let parameters = format!("query={}&{times}", utf8_percent_encode(expression, NON_ALPHANUMERIC));
         let response: Response<Matrix> = self.get(&format!("/api/v1/{route}"), &parameters, replays).await?;
-        let partial = response.is_partial.then(|| "a response is partial".to_owned());
-        for warning in response.warnings.into_iter().chain(partial) {
-            replays.warn(format!("samples may be missing; the server warns: {}", shorten(&warning)));
+        for warning in response.warnings() {
+            replays.warn(format!("samples may be missing; the server warns: {}", escape_line(&warning)));
         }
         Ok(response.data.result)
     }
@@ -249,43 +305,18 @@ impl PrometheusReader {
         path: &str,
         query: &str,
         replays: &Replays,
-    ) -> Result<T, PrometheusError> {
-        let shown = format!("{}{path}", self.url);
-        let address = format!("{shown}?{query}");
+    ) -> Result<Response<T>, PrometheusError> {
         let mut retries = 0;
         loop {
-            let response = self
-                .client
-                .send(Method::GET, &address, self.headers.clone(), Bytes::new(), RESPONSE_LIMITS)
-                .await;
-            let retry_after = response.as_ref().ok().and_then(|response| response.retry_after);
-            let (failure, message) = match response.map_err(|error| error.with_address(&shown)) {
-                Ok(response) if response.status.is_success() => {
-                    self.has_answered = true;
-                    let why = match serde_json::from_slice(&response.body) {
-                        Ok(parsed) => return Ok(parsed),
-                        Err(error) => shorten(&error.to_string()),
-                    };
-                    (
-                        RequestFailure::NotPrometheus,
-                        format!("{shown} does not respond like Prometheus: {why}"),
-                    )
-                }
-                Ok(response) => classify_refusal(&shown, &response),
-                Err(error @ (HttpError::Timeout { .. } | HttpError::TooLarge { .. }))
-                    if self.has_answered =>
-                {
-                    (RequestFailure::TooLarge, error.to_string())
-                }
-                Err(error @ HttpError::Unreachable { .. }) if self.has_answered => {
-                    (RequestFailure::Overloaded, error_chain(&error))
-                }
-                Err(error) => (RequestFailure::Unreachable, error_chain(&error)),
+            let error = match self.client.get(path, query, RESPONSE_LIMITS).await {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
             };
-            if failure != RequestFailure::Overloaded || retries == MAX_RETRIES {
-                return Err(PrometheusError::Request(failure, message));
+            let message = escape_line(&error.message).into_owned();
+            if error.failure != RequestFailure::Overloaded || retries == MAX_RETRIES {
+                return Err(PrometheusError::Request(error.failure, message));
             }
-            let wait = retry_after.unwrap_or(Duration::from_secs(1 << retries)).min(MAX_RETRY_WAIT);
+            let wait = error.retry_after.unwrap_or(Duration::from_secs(1 << retries)).min(MAX_RETRY_WAIT);
             (replays.on_progress)(format_args!("{message}; retrying in {} s", wait.as_secs()));
             tokio::time::sleep(wait).await;
             retries += 1;
@@ -305,8 +336,7 @@ impl PrometheusReader {
             return Vec::new();
         }
         // The names only improve the hints, so a failure to list them is not an error.
-        let response =
-            self.get::<Response<Option<Vec<String>>>>("/api/v1/label/__name__/values", "", replays).await;
+        let response = self.get::<Option<Vec<String>>>("/api/v1/label/__name__/values", "", replays).await;
         let names = response.ok().and_then(|response| response.data).unwrap_or_default();
         let suggest = |query: &MetricQuery| {
             let metric = &query.metric;
@@ -345,23 +375,6 @@ fn find_exported_name<'a>(metric: &str, statistics: &[Statistic], names: &'a [St
     candidates.find_map(|candidate| names.iter().find(|name| **name == candidate)).map(String::as_str)
 }
 
-fn classify_refusal(shown: &str, response: &HttpResponse) -> (RequestFailure, String) {
-    let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
-    let text = String::from_utf8_lossy(&response.body);
-    let why = shorten(body["error"].as_str().unwrap_or(text.trim()));
-    let is_limit = body["errorType"] == "timeout"
-        || ["limit", "exceed", "too many"].iter().any(|word| why.contains(word));
-    let failure = match response.status.as_u16() {
-        413 | 422 | 504 => RequestFailure::TooLarge,
-        400 | 500 | 503 if is_limit => RequestFailure::TooLarge,
-        429 | 500 | 502 | 503 => RequestFailure::Overloaded,
-        400 => RequestFailure::InvalidQuery,
-        401 | 403 => RequestFailure::Unauthorized,
-        _ => RequestFailure::NotPrometheus,
-    };
-    (failure, format!("{shown} responds with {}: {why}", response.status))
-}
-
 fn greatest_common_divisor(one: u64, other: u64) -> u64 {
     if other == 0 { one } else { greatest_common_divisor(other, one % other) }
 }
@@ -382,30 +395,6 @@ fn mapping_error(error: MappingError, selection: &SeriesSelection) -> Prometheus
         | MappingError::NotASelector(_) => String::new(),
     };
     PrometheusError::Mapping { error, suggestion }
-}
-
-/// Returns the start of a server's message as one line.
-fn shorten(text: &str) -> String {
-    escape_line(&text.chars().take(300).collect::<String>()).into_owned()
-}
-
-fn read_headers(path: &Path) -> Result<HeaderMap, PrometheusError> {
-    let invalid = |why: String| config_error(ConfigError::for_whole_file(&path.display().to_string(), why));
-    let mut text = String::new();
-    let mut file = open_secret(path).map_err(config_error)?.take(MAX_HEADER_FILE_BYTES + 1);
-    let length = file.read_to_string(&mut text).map_err(|error| invalid(error.to_string()))?;
-    if length as u64 > MAX_HEADER_FILE_BYTES {
-        return Err(invalid("the file is larger than 64 KiB".to_owned()));
-    }
-    let lines =
-        text.trim_start_matches('\u{feff}').lines().zip(1..).filter(|(line, _)| !line.trim().is_empty());
-    let parse = |(line, number): (&str, usize)| {
-        let header = line.split_once(':').and_then(|(name, value)| {
-            Some((HeaderName::try_from(name.trim()).ok()?, HeaderValue::try_from(value.trim()).ok()?))
-        });
-        header.ok_or_else(|| invalid(format!("line {number} does not have the form `Name: value`")))
-    };
-    lines.map(parse).collect()
 }
 
 #[cfg(test)]

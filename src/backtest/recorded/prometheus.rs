@@ -12,13 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use self::mapping::MetricType;
 pub use self::mapping::{MappingError, MetricQuery, NameMapping, plan_queries, to_classic_name};
 use super::{Coverage, RecordedStep};
-use quorate_documents::observation::SeriesKey;
+use quorate_documents::observation::{AttributeValue, Attributes, SeriesKey};
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_monitor::{
     Amount, Batch, HistogramScrape, MetricKind, MetricSample, PointContext, PointRole, SampleValue, SenderId,
     Temporality, UnixNanos,
 };
-use quorate_types::{Millis, Quantity, UnixMillis};
+use quorate_types::{Millis, Quantity, SourceId, UnixMillis};
 
 /// One series in the response to a range selector or a range query.
 #[derive(Debug, Deserialize)]
@@ -143,6 +143,37 @@ impl<'a> SamplePage<'a> {
                 (at, scrape.to_amount().map(|total| SampleValue::Growth(Temporality::Restarting, total)))
             });
             self.add_series(&stream, MetricKind::Histogram, samples, coverage);
+        }
+    }
+
+    /// Adds the values that a watcher would have posted at one time, by their labels.
+    pub fn add_gauge(
+        &mut self,
+        source: &SourceId,
+        name: &str,
+        at: UnixMillis,
+        values: BTreeMap<BTreeMap<String, String>, f64>,
+        coverage: &mut Coverage,
+    ) {
+        self.fetched += values.len();
+        for (labels, value) in values {
+            let attributes =
+                labels.into_iter().map(|(label, text)| (label, AttributeValue::Text(text))).collect();
+            let key = SeriesKey {
+                source: source.clone(),
+                name: name.to_owned(),
+                attributes,
+                resource: Attributes::new(),
+            };
+            if self.selection.is_read_by_selector(&key) {
+                let sample = (at, Quantity::from_f64(value).ok().map(SampleValue::Level));
+                self.add_series(
+                    &(key, SenderId::default()),
+                    MetricKind::Gauge,
+                    std::iter::once(sample),
+                    coverage,
+                );
+            }
         }
     }
 

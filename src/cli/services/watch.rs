@@ -79,9 +79,10 @@ pub(crate) async fn run(arguments: WatchArgs, output: CliOutput) -> Result<ExitC
     let telemetry = telemetry::init(&config).map_err(Failure::usage_error)?;
     let watcher = Watcher::start(settings).await.map_err(|error| match error {
         StartError::InUse(_) | StartError::Listen(_) => Failure::operation_error(error),
-        StartError::Engine { .. } | StartError::StateDirectory { .. } | StartError::Listener(_) => {
-            Failure::config_error(error)
-        }
+        StartError::Engine { .. }
+        | StartError::Prometheus(_)
+        | StartError::StateDirectory { .. }
+        | StartError::Listener(_) => Failure::config_error(error),
     })?;
     // A closed terminal must not stop the pages.
     drop(output.human_line(format_args!("watching, and listening on {}", watcher.url())));
@@ -115,6 +116,12 @@ impl WatchArgs {
             default_address.set_port(0);
         }
         let cluster = self.link_to_cluster(&file)?;
+        if file.prometheus.is_some() && cluster.metrics_to.is_none() {
+            return Err(Failure::config_error(anyhow!(
+                "the file has queries, but no place to post their gauges"
+            ))
+            .with_hint("set `metrics_to` to the URL of a replica or a relay"));
+        }
         let state_dir = self.state_dir.or(file.state_dir).or_else(default_state_dir);
         let state_dir = state_dir.ok_or_else(|| {
             Failure::usage_error(anyhow!("there is no home directory, so pass --state-dir"))
@@ -124,7 +131,16 @@ impl WatchArgs {
             tokens: self.listener.tokens.or(file.listener.tokens),
         };
         let http = self.http.or(file.http).unwrap_or(default_address);
-        Ok(WatchSettings { engines, overrides: file.overrides, delivery, state_dir, http, listener, cluster })
+        Ok(WatchSettings {
+            engines,
+            overrides: file.overrides,
+            prometheus: file.prometheus,
+            delivery,
+            state_dir,
+            http,
+            listener,
+            cluster,
+        })
     }
 
     fn link_to_cluster(&self, file: &WatchFile) -> Result<ClusterLinks, Failure> {
@@ -154,7 +170,7 @@ impl WatchArgs {
         };
         let mut links = ClusterLinks { report_file, ..ClusterLinks::default() };
         if let Some(url) = metrics_to {
-            let source = file.source.as_ref().map_or("watch", |source| source.as_str()).to_owned();
+            let source = file.source_or_default().to_string();
             links.metrics_to = Some(MetricsTarget { client: connect(&url)?, url, source });
         }
         if let Some(url) = replica {
@@ -180,8 +196,11 @@ impl WatchArgs {
                 Err(Failure::usage_error(anyhow!("both --engine and the file name an engine"))
                     .with_hint("remove the flags, and add an [[engine]] table for each engine"))
             }
-            (None, true) => Err(Failure::config_error(anyhow!("the file has no [[engine]] table"))
-                .with_hint("add one, or pass --engine and --url")),
+            (None, true) if file.prometheus.is_some() => Ok(Vec::new()),
+            (None, true) => {
+                Err(Failure::config_error(anyhow!("the file has no [[engine]] or [[query]] table"))
+                    .with_hint("add one, or pass --engine and --url"))
+            }
         }
     }
 }

@@ -24,7 +24,7 @@ use quorate_config::{
     coverage::CoverageReport,
 };
 use quorate_runtime::{causes::error_chain, telemetry};
-use quorate_watch::{DEFAULT_WATCH_ADDRESS, WATCH_EXAMPLE, WatchFile, check_names};
+use quorate_watch::{DEFAULT_WATCH_ADDRESS, WATCH_EXAMPLE, WatchFile, check_names, check_queries};
 
 /// Check a configuration file, or print an example
 #[derive(Debug, clap::Args)]
@@ -168,7 +168,7 @@ fn check_agent_config(path: &Path) -> Result<ConfigCheckReport, Failure> {
     Ok(ConfigCheckReport::new(path, "agent", Vec::new(), Vec::from_iter(warning)))
 }
 
-/// Checks a watcher's file. If it `asks_engines`, it also looks for names that match none of their pipelines.
+/// Checks a watcher's file. If it `asks_engines`, it also runs the queries, and looks for names that match no pipeline.
 fn check_watch_file(path: &Path, asks_engines: bool) -> Result<ConfigCheckReport, Failure> {
     let file = WatchFile::read(path).map_err(Failure::config_error)?;
     file.check_delivery().map_err(Failure::config_error)?;
@@ -183,7 +183,7 @@ fn check_watch_file(path: &Path, asks_engines: bool) -> Result<ConfigCheckReport
             .push("it has no destination, so a page reaches nobody without --webhook-url-file".to_owned()),
         Err(error) => warnings.push(refused(&error)),
     }
-    if file.engines.is_empty() {
+    if file.engines.is_empty() && file.prometheus.is_none() {
         notes.push(
             "it has no [[engine]], so its names were not checked; `quorate scan --config` does that"
                 .to_owned(),
@@ -196,6 +196,15 @@ fn check_watch_file(path: &Path, asks_engines: bool) -> Result<ConfigCheckReport
         warnings.extend(logins.iter().map(|error| refused(error)));
         if asks_engines && logins.is_empty() {
             warnings.extend(check_names(&file).await);
+        }
+        match file.prometheus.as_ref().map(|settings| (settings, settings.open())) {
+            Some((_, Err(error))) => warnings.push(refused(&error)),
+            Some((settings, Ok(client))) if asks_engines => {
+                let (results, failures) = check_queries(settings, &client).await;
+                notes.extend(results);
+                warnings.extend(failures);
+            }
+            Some(_) | None => {}
         }
         Ok(())
     })?;

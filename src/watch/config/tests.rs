@@ -27,7 +27,14 @@ fn the_example_is_read_with_paths_that_start_at_its_directory() {
 #[test]
 fn a_mistake_is_named_with_its_line() {
     let engine = |more: &str| format!("{ENGINE}{more}");
+    let query = |name: &str, missing: &str| format!("[[query]]\nname = '{name}'\nexpr = 'up'\n{missing}\n");
+    let queries = |tables: String| format!("[prometheus]\nurl = 'http://localhost:9090'\n{tables}");
     for (text, expected) in [
+        (query("a", "missing = 0"), ":2:8: a query needs a [prometheus] table"),
+        (queries(query("a", "")), "missing"),
+        (queries(query("a", "missing = 'zero'")), ":6:11: `missing` must be a number"),
+        (queries(query("quorate_a", "missing = 0")), "only the watcher's own gauges"),
+        (queries(query("a", "missing = 0.5").repeat(2)), ":8:8: an earlier query has this name"),
         (
             "[[pipeline]]\ndedline = '2h'".to_owned(),
             ":2:1: `dedline` is not known here; did you mean `deadline`?",

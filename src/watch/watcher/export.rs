@@ -43,7 +43,6 @@ pub(super) enum ExportError {
 
 impl MetricsTarget {
     pub(super) async fn post(&self, gauges: &[Gauge]) -> Result<(), ExportError> {
-        let url = format!("{}/v1/samples", self.url.trim_end_matches('/').trim_end_matches("/v1/samples"));
         let now = wall_clock();
         let to_sample = |Gauge { metric, labels, value }: &Gauge| {
             let attributes =
@@ -51,11 +50,17 @@ impl MetricsTarget {
             let name = metric.full_name();
             json!({ "name": name, "kind": "gauge", "value": value, "at_ms": now, "attributes": attributes })
         };
-        for part in gauges.chunks(GAUGES_PER_REQUEST) {
-            let body =
-                json!({ "source": self.source, "samples": Value::from_iter(part.iter().map(to_sample)) });
+        self.post_samples(&Vec::from_iter(gauges.iter().map(to_sample))).await
+    }
+
+    pub(super) async fn post_samples(&self, samples: &[Value]) -> Result<(), ExportError> {
+        let url = format!("{}/v1/samples", self.url.trim_end_matches('/').trim_end_matches("/v1/samples"));
+        for part in samples.chunks(GAUGES_PER_REQUEST) {
+            let body = json!({ "source": self.source, "samples": part });
             let response = self.client.post(&url, "application/json", body.to_string(), LIMITS).await?;
-            if !response.status.is_success() {
+            let answer: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+            let has_rejected = answer["rejected"].as_object().is_some_and(|reasons| !reasons.is_empty());
+            if has_rejected || !response.status.is_success() {
                 let excerpt = response_excerpt(&response, []);
                 return Err(ExportError::Refused { url, status: response.status, excerpt });
             }

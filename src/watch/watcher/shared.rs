@@ -9,6 +9,7 @@ use std::{
 
 use super::{
     LOG_TARGET,
+    queries::{MIN_WARNING_FAILURE, SERVER_NAME},
     snapshot::{LatestRead, Snapshot},
     state::WatchState,
 };
@@ -21,7 +22,7 @@ use crate::{
 };
 use quorate_api::watcher::{IncidentScope, ReportedIncident, WatcherReport};
 use quorate_pager::{Assessment, Pager, PagerSettings, Sender, StateFile, host_name};
-use quorate_paging::{Labels, Route};
+use quorate_paging::{Incident, Labels, Route};
 use quorate_pipelines::{Override, Status};
 use quorate_runtime::clock::{Stopwatch, wall_clock};
 use quorate_types::Millis;
@@ -38,6 +39,8 @@ pub(super) struct SharedState {
     started: Stopwatch,
     engines: Mutex<Vec<Arc<Snapshot>>>,
     history: Mutex<History>,
+    /// The incident for the queries that fail now.
+    query_incident: Mutex<Option<Incident>>,
     /// Why each of the tasks that failed in its latest attempt did so.
     errors: Mutex<BTreeMap<&'static str, String>>,
 }
@@ -64,6 +67,7 @@ impl SharedState {
             started: Stopwatch::start(),
             engines: Mutex::new(engines),
             history: Mutex::new(history),
+            query_incident: Mutex::default(),
             errors: Mutex::default(),
         }
     }
@@ -79,13 +83,25 @@ impl SharedState {
         self.pager.publish(Assessment {
             endings,
             state: store(&self.sender_id, &engines, &history),
-            ..assess(&engines, self.started.elapsed())
+            ..self.assess(&engines)
         });
         snapshot
     }
 
     pub(super) fn publish(&self) {
-        self.pager.publish(assess(&lock(&self.engines), self.started.elapsed()));
+        self.pager.publish(self.assess(&lock(&self.engines)));
+    }
+
+    fn assess(&self, engines: &[Arc<Snapshot>]) -> Assessment {
+        let mut assessment = assess(engines, self.started.elapsed());
+        let has_lasted =
+            |incident: &Incident| wall_clock().since(incident.message.since) >= MIN_WARNING_FAILURE;
+        assessment.incidents.extend(lock(&self.query_incident).clone().filter(has_lasted));
+        assessment
+    }
+
+    pub(super) fn set_query_incident(&self, incident: Option<Incident>) {
+        *lock(&self.query_incident) = incident;
     }
 
     /// Records the result of a task that is repeated. `task` completes "cannot".
@@ -141,7 +157,7 @@ impl SharedState {
     pub(super) fn subjects(&self) -> Option<Vec<Labels>> {
         let engines = self.engines();
         let destinations = self.pager.circuit_breakers().map(|breaker| Labels::named(breaker.status().name));
-        let own = destinations.chain([Labels::named("quorate")]);
+        let own = destinations.chain(["quorate", SERVER_NAME].map(Labels::named));
         let are_all_read = engines.iter().all(|engine| engine.fleet.is_some());
         are_all_read.then(|| engines.iter().flat_map(|engine| engine.subjects()).chain(own).collect())
     }
@@ -154,6 +170,8 @@ impl SharedState {
             let listed = engine.incidents().into_iter();
             incidents.extend(listed.map(|incident| ListedIncident::new(&engine.name, incident, &silences)));
         }
+        let of_queries = lock(&self.query_incident).clone();
+        incidents.extend(of_queries.map(|incident| ListedIncident::new(&SERVER_NAME, incident, &silences)));
         incidents.sort_by_key(|incident| (incident.level, incident.since_ms));
         let to_status = |engine: &Arc<Snapshot>| {
             let summary = engine.fleet.as_ref().map(|fleet| Report::new(fleet, None).summary);

@@ -66,6 +66,8 @@ pub struct MetricQuery {
     pub(super) metric_type: MetricType,
     /// The source of all results. If it is `None`, the `job` label is the source.
     source: Option<SourceId>,
+    /// The source that all the policies' selectors name, if there is one.
+    only_source: Option<SourceId>,
     /// The sources of this metric that other queries provide.
     mapped_sources: Vec<SourceId>,
     /// The attribute names that policies use, by Prometheus label.
@@ -190,6 +192,12 @@ fn split_selector(text: &str) -> Result<(&str, Option<&str>), MappingError> {
 }
 
 impl MetricQuery {
+    /// Returns whether the policies read this metric from no other source.
+    #[must_use]
+    pub fn is_only_for(&self, source: &SourceId) -> bool {
+        self.only_source.as_ref() == Some(source)
+    }
+
     fn new(
         usage: &MetricUsage<'_>,
         name: &str,
@@ -226,11 +234,13 @@ impl MetricQuery {
         let is_job = |matcher: &&str| matcher.starts_with("job=") && matcher.matches('"').count() == 2;
         let job = matchers.split(',').map(str::trim).find(is_job).unwrap_or_default();
         let selectors = names.iter().map(|name| format!("{{__name__={}{matchers}}}", quote(name))).collect();
+        let is_shared = |_: &SourceId| usage.selectors.iter().all(|other| other.source == first.source);
         Ok(Self {
             metric: first.name.clone(),
             selectors,
             metric_type,
             source: None,
+            only_source: first.source.clone().filter(is_shared),
             mapped_sources: Vec::new(),
             attributes,
             scrapes: format!("up{{{job}}}"),

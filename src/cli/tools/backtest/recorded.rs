@@ -23,7 +23,7 @@ use quorate_backtest_io::{
     history::{
         HistoryError, {self},
     },
-    prometheus::{PrometheusError, PrometheusReader, RequestFailure},
+    prometheus::{PrometheusError, PrometheusReader, WatcherQueries},
     replays::{MAX_PERIOD, Replays},
 };
 use quorate_client::{ReplicaClient, served_genesis};
@@ -31,9 +31,13 @@ use quorate_config::{GenesisDefaults, PolicyFile};
 use quorate_documents::{genesis::Genesis, policy::TargetKind, rules::Rules};
 use quorate_explain::{remedies::is_remedy, text::format_date};
 use quorate_knowledge::fold::preview_members;
-use quorate_runtime::clock::wall_clock;
+use quorate_runtime::{
+    clock::wall_clock,
+    prometheus::{PrometheusClient, RequestFailure, SetupError},
+};
 use quorate_team::{TeamDirectory, list_members, prometheus_names};
 use quorate_types::{Millis, UnixMillis};
+use quorate_watch::WatchFile;
 
 /// The value of `--compare-with` that selects the policies in force.
 const CLUSTER: &str = "cluster";
@@ -56,7 +60,7 @@ pub(super) struct MetricsReplayFlags {
     #[expect(clippy::doc_markdown, reason = "this is help text")]
     prometheus: Option<String>,
     /// Read the statistics that the cluster has stored for each window
-    #[arg(long, conflicts_with_all = ["map", "map_label", "prometheus_headers", "prometheus_ca"])]
+    #[arg(long, conflicts_with_all = ["map", "map_label", "prometheus_headers", "prometheus_ca", "queries"])]
     history: bool,
     /// The start of the period, such as "2d ago", 03:00 or 2026-03-01 [default: 7 days before its end]
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
@@ -84,6 +88,9 @@ pub(super) struct MetricsReplayFlags {
     /// CA certificates (PEM) for verifying the server [default: the system's trust store]
     #[arg(long, value_name = "FILE")]
     prometheus_ca: Option<PathBuf>,
+    /// A watcher's file, whose queries are then evaluated for the past [default: the team's watch.toml]
+    #[arg(long, value_name = "FILE")]
+    queries: Option<PathBuf>,
     #[command(flatten)]
     replicas: ClusterFlags,
 }
@@ -138,7 +145,7 @@ pub(super) async fn run(
         ));
     }
     let input = if let Some(url) = &flags.prometheus {
-        match replay_prometheus(url, flags, &names, &mut replays).await {
+        match open_prometheus(url, flags, team.as_ref())?.replay(&names, &mut replays).await {
             Err(error @ PrometheusError::NoSamples { .. }) if replays.file.policies.iter().all(is_remedy) => {
                 output.warn(error)?;
                 output.human_line(NO_GAUGES)?;
@@ -179,24 +186,35 @@ fn with_running_members(mut genesis: Genesis) -> Genesis {
     genesis
 }
 
-async fn replay_prometheus(
+fn open_prometheus(
     url: &str,
     flags: &MetricsReplayFlags,
-    names: &NameMapping,
-    replays: &mut Replays,
-) -> Result<String, PrometheusError> {
-    let reader =
-        PrometheusReader::new(url, flags.prometheus_ca.as_deref(), flags.prometheus_headers.as_deref())?;
-    reader.replay(names, replays).await
+    team: Option<&TeamDirectory>,
+) -> Result<PrometheusReader, Failure> {
+    let path = flags.queries.clone().or_else(|| team?.watch_config());
+    let file =
+        path.as_deref().map(WatchFile::read).transpose().map_err(Failure::config_error)?.unwrap_or_default();
+    // The watcher's login goes only to the watcher's server.
+    let same =
+        file.prometheus.as_ref().filter(|own| own.url.trim_end_matches('/') == url.trim_end_matches('/'));
+    let ca = flags.prometheus_ca.as_deref().or_else(|| same?.ca_file.as_deref());
+    let headers = flags.prometheus_headers.as_deref().or_else(|| same?.header_file.as_deref());
+    let client = PrometheusClient::new(url, ca, headers).map_err(|error| match error {
+        SetupError::UrlHasExtras => {
+            Failure::usage_error(error).with_hint("put `Authorization: Basic ...` into --prometheus-headers")
+        }
+        SetupError::Address(_) => Failure::usage_error(error),
+        SetupError::File(_) => Failure::config_error(error),
+    })?;
+    let source = file.source_or_default();
+    let watcher =
+        file.prometheus.map(|own| WatcherQueries { source, interval: own.interval, queries: own.queries });
+    Ok(PrometheusReader::new(client, watcher))
 }
 
 fn prometheus_failure(error: PrometheusError) -> Failure {
     let hint = match &error {
-        PrometheusError::UrlHasExtras => {
-            return Failure::usage_error(error)
-                .with_hint("put `Authorization: Basic ...` into --prometheus-headers");
-        }
-        PrometheusError::Address(_) | PrometheusError::Mapping { .. } => return Failure::usage_error(error),
+        PrometheusError::Mapping { .. } => return Failure::usage_error(error),
         PrometheusError::Config(_) => return Failure::config_error(error),
         PrometheusError::NoSamples { suggestions, .. } => &suggestions.join("\n        "),
         PrometheusError::Request(failure, _) => match failure {
@@ -205,7 +223,7 @@ fn prometheus_failure(error: PrometheusError) -> Failure {
                 "--prometheus takes the URL without /api/v1, such as http://HOST:9090 or https://HOST/prometheus"
             }
             RequestFailure::Unauthorized => "pass credentials with --prometheus-headers",
-            RequestFailure::InvalidQuery => "check the selectors in --map",
+            RequestFailure::InvalidQuery => "check the selectors in --map, and the watcher's queries",
             RequestFailure::TooLarge => "select fewer series with --map",
             RequestFailure::Overloaded => "check that the server is running and not overloaded",
         },

@@ -1,0 +1,192 @@
+//! A client for the query API of a Prometheus-compatible server, for backtests and for a watcher's queries.
+//!
+//! It sends each request once. Invariant: the cluster's token is never sent to this server.
+
+mod gauges;
+
+use axum::{
+    body::Bytes,
+    http::{HeaderMap, HeaderName, HeaderValue, Method},
+};
+use serde::{Deserialize, de::DeserializeOwned};
+use std::{error::Error, io::Read as _, path::Path, time::Duration};
+
+pub use self::gauges::{GaugeQuery, Labels, QueryError, QueryResults, RecentSeries};
+use crate::{
+    causes::error_chain,
+    config_file::ConfigError,
+    http::client::{HttpClient, HttpError, HttpResponse, ResponseLimits, is_confidential},
+    secret_file::open_secret,
+};
+
+const MAX_HEADER_FILE_BYTES: u64 = 64 * 1024;
+/// A shorter header, such as the number of a tenant, would be found in any text.
+const MIN_SECRET_BYTES: usize = 6;
+
+#[derive(Debug, thiserror::Error)]
+pub enum SetupError {
+    #[error("the URL of Prometheus must not contain a user name, a password, a query or a fragment")]
+    UrlHasExtras,
+    #[error(transparent)]
+    Address(#[from] HttpError),
+    /// The CA file or the header file is invalid.
+    #[error(transparent)]
+    File(Box<dyn Error + Send + Sync>),
+}
+
+/// A failed request. The server's text in its message is shortened, but not escaped.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct RequestError {
+    pub failure: RequestFailure,
+    pub message: String,
+    pub retry_after: Option<Duration>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestFailure {
+    Unreachable,
+    NotPrometheus,
+    Unauthorized,
+    InvalidQuery,
+    TooLarge,
+    Overloaded,
+}
+
+/// The body of a successful response.
+#[derive(Debug, Deserialize)]
+pub struct Response<T> {
+    pub data: T,
+    #[serde(default, deserialize_with = "quorate_types::null_as_empty")]
+    warnings: Vec<String>,
+    #[serde(default, rename = "isPartial")]
+    is_partial: bool,
+}
+
+impl<T> Response<T> {
+    /// Returns the signs that data is missing.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        // Prometheus 2 lists its hints about a metric's name among the warnings.
+        let warnings = self.warnings.iter().filter(|warning| !warning.starts_with("PromQL info"));
+        warnings
+            .map(|warning| shorten(warning))
+            .chain(self.is_partial.then(|| "a response is partial".to_owned()))
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct PrometheusClient {
+    client: HttpClient,
+    url: String,
+    headers: HeaderMap,
+    has_answered: bool,
+}
+
+impl PrometheusClient {
+    /// Reads the files of CA certificates and of `Name: value` headers. Sends no request.
+    pub fn new(url: &str, ca: Option<&Path>, headers: Option<&Path>) -> Result<Self, SetupError> {
+        if url.contains(['@', '?', '#']) {
+            return Err(SetupError::UrlHasExtras);
+        }
+        let client = HttpClient::with_ca(ca).map_err(file_error)?;
+        client.check_address(url)?;
+        let headers = headers.map(read_headers).transpose()?.unwrap_or_default();
+        if headers.contains_key("authorization") && !is_confidential(url) {
+            return Err(HttpError::TokenInClear(url.to_owned()).into());
+        }
+        Ok(Self { client, url: url.trim_end_matches('/').to_owned(), headers, has_answered: false })
+    }
+
+    #[must_use]
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Sends a request with encoded `parameters`. Once the server has answered one, a timeout counts as a result that is
+    /// too large, and a lost connection as overload.
+    pub async fn get<T: DeserializeOwned>(
+        &mut self,
+        path: &str,
+        parameters: &str,
+        limits: ResponseLimits,
+    ) -> Result<Response<T>, RequestError> {
+        let shown = format!("{}{path}", self.url);
+        let address = format!("{shown}?{parameters}");
+        let response =
+            self.client.send(Method::GET, &address, self.headers.clone(), Bytes::new(), limits).await;
+        let fail = |failure, message| RequestError { failure, message, retry_after: None };
+        match response.map_err(|error| error.with_address(&shown)) {
+            Ok(response) if response.status.is_success() => {
+                self.has_answered = true;
+                serde_json::from_slice(&response.body).map_err(|error| {
+                    let why = shorten(&error.to_string());
+                    fail(
+                        RequestFailure::NotPrometheus,
+                        format!("{shown} does not respond like Prometheus: {why}"),
+                    )
+                })
+            }
+            Ok(response) => Err(classify_refusal(&shown, &response, &self.headers)),
+            Err(error @ (HttpError::Timeout { .. } | HttpError::TooLarge { .. })) if self.has_answered => {
+                Err(fail(RequestFailure::TooLarge, error.to_string()))
+            }
+            Err(error @ HttpError::Unreachable { .. }) if self.has_answered => {
+                Err(fail(RequestFailure::Overloaded, error_chain(&error)))
+            }
+            Err(error) => Err(fail(RequestFailure::Unreachable, error_chain(&error))),
+        }
+    }
+}
+
+fn classify_refusal(shown: &str, response: &HttpResponse, sent: &HeaderMap) -> RequestError {
+    let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    let text = String::from_utf8_lossy(&response.body);
+    let why = shorten(&hide_headers(body["error"].as_str().unwrap_or(text.trim()), sent));
+    let is_limit = body["errorType"] == "timeout"
+        || ["limit", "exceed", "too many"].iter().any(|word| why.contains(word));
+    let failure = match response.status.as_u16() {
+        413 | 422 | 504 => RequestFailure::TooLarge,
+        400 | 500 | 503 if is_limit => RequestFailure::TooLarge,
+        429 | 500 | 502 | 503 => RequestFailure::Overloaded,
+        400 => RequestFailure::InvalidQuery,
+        401 | 403 => RequestFailure::Unauthorized,
+        _ => RequestFailure::NotPrometheus,
+    };
+    let message = format!("{shown} responds with {}: {why}", response.status);
+    RequestError { failure, message, retry_after: response.retry_after }
+}
+
+/// A gateway may quote the credential that it refuses, with or without its scheme.
+fn hide_headers(text: &str, sent: &HeaderMap) -> String {
+    let secrets = sent.values().filter_map(|value| value.to_str().ok()?.split_whitespace().last());
+    secrets
+        .filter(|secret| secret.len() >= MIN_SECRET_BYTES)
+        .fold(text.to_owned(), |text, secret| text.replace(secret, "[hidden]"))
+}
+
+fn shorten(text: &str) -> String {
+    text.chars().take(300).collect()
+}
+
+fn file_error(error: impl Error + Send + Sync + 'static) -> SetupError {
+    SetupError::File(Box::new(error))
+}
+
+fn read_headers(path: &Path) -> Result<HeaderMap, SetupError> {
+    let invalid = |why: String| file_error(ConfigError::for_whole_file(&path.display().to_string(), why));
+    let mut text = String::new();
+    let mut file = open_secret(path).map_err(file_error)?.take(MAX_HEADER_FILE_BYTES + 1);
+    let length = file.read_to_string(&mut text).map_err(|error| invalid(error.to_string()))?;
+    if length as u64 > MAX_HEADER_FILE_BYTES {
+        return Err(invalid("the file is larger than 64 KiB".to_owned()));
+    }
+    let lines =
+        text.trim_start_matches('\u{feff}').lines().zip(1..).filter(|(line, _)| !line.trim().is_empty());
+    let parse = |(line, number): (&str, usize)| {
+        let header = line.split_once(':').and_then(|(name, value)| {
+            Some((HeaderName::try_from(name.trim()).ok()?, HeaderValue::try_from(value.trim()).ok()?))
+        });
+        header.ok_or_else(|| invalid(format!("line {number} does not have the form `Name: value`")))
+    };
+    lines.map(parse).collect()
+}
