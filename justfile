@@ -137,12 +137,24 @@ vetoes: (_pipeline-programs "debug")
 
 # Requires Postgres, PyPI and the git history.
 # Check the agent's checks on a real Airflow, and run every mix of release 0.3.0 and this one (takes 15 minutes)
-vetoes-long: (_pipeline-programs "debug")
+vetoes-long: (_pipeline-programs "debug") _release-0-3-0
     {{reader_python}} tests/vetoes/real_airflow.py
+    {{reader_python}} tests/vetoes/mixed_releases.py target/release-0.3.0/target/debug/quorate
+
+# Requires Prometheus, which `scripts/setup test` installs. Set QUORATE_PROGRAM to test an existing binary.
+# Check that restarts lose no event, and that a policy on a PromQL query survives an outage (takes two minutes)
+metrics: (_pipeline-programs "debug")
+    {{pipeline_python}} -m unittest discover --start-directory tests/metrics
+
+# Requires the git history.
+# Check that no replica loses its standing while monitors of release 0.3.0 and this one are mixed (takes ten minutes)
+metrics-mixed: (_pipeline-programs "debug") _release-0-3-0
+    {{pipeline_python}} tests/metrics/mixed_releases.py target/release-0.3.0/target/debug/quorate
+
+_release-0-3-0:
     mkdir -p target/release-0.3.0
     git archive 8ff64f67 | tar --extract --directory target/release-0.3.0
     cd target/release-0.3.0 && cargo build --quiet --locked --bin quorate --target-dir target
-    {{reader_python}} tests/vetoes/mixed_releases.py target/release-0.3.0/target/debug/quorate
 
 # Check the Alertmanager example and its routes (needs amtool)
 alertmanager:
@@ -286,7 +298,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs demo console manual one-team slow-tests commit-seeds sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health paging soak threads fleet-life patterns pattern-churn scorecard airflow-reader airflow-situations readers vetoes-long watch-soak bench-scan recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
+    for step in docs demo console manual one-team slow-tests commit-seeds sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health paging soak threads fleet-life patterns pattern-churn scorecard airflow-reader airflow-situations readers vetoes-long metrics-mixed watch-soak bench-scan recovery-times bench-fleet bench-history bench-dashboards postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")

@@ -61,6 +61,10 @@ class Telemetry(page.PageTest):
         rig.wait_until(lambda: '"source":"app","name":"up"' in list_series(), "remote write")
         self.assertNotIn('"source":"unlisted"', list_series())
         self.assertNotIn('"replica":"first"', list_series())
+        self.save("[[query]]", "watch.toml")
+        watcher = self.start_block("quorate watch", "watch.log")
+        rig.wait_until(lambda: '"name":"failures_per_minute"' in list_series(), "the query's gauge")
+        page.interrupt(watcher)
         page.interrupt(prometheus)
 
         page.interrupt(script)
