@@ -25,7 +25,7 @@ pub(super) fn overdue_rollbacks(
         let cause = if is_left_to_a_person(proposal) {
             format!("{label} may have been undone before a recovery, so this pause may be a person's; resume it in the engine if it is not")
         } else if let Some(reason) = dropped.get(target.as_str()) {
-            format!("the agent was to end {label}, but {reason}; ask them before you resume it")
+            format!("the agent was to end {label}, but {reason}; ask them before you resume it, or leave it to them with `quorate stop --target {target}`")
         } else if let Some(obstacle) = state.restore_obstacle(proposal) {
             format!("{label} cannot be rolled back yet: {obstacle}; change that setting, or change the target in the engine")
         } else if matches!(proposal.state, ProposalState::Restoring { .. }) {

@@ -4,11 +4,11 @@
 
 use axum::{
     Json, Router,
-    extract::{Query, rejection::QueryRejection},
+    extract::{Query, State, rejection::QueryRejection},
     routing::get,
 };
 use serde::Deserialize;
-use std::ops::Bound;
+use std::{collections::BTreeMap, ops::Bound};
 
 use super::{AgentApi, ApiError, OnCallSources};
 use quorate_api::{
@@ -17,12 +17,13 @@ use quorate_api::{
     routes,
 };
 use quorate_cycle::Cycle;
-use quorate_documents::{head::Mode, plan::DesiredState, policy::PolicyMode};
+use quorate_documents::{engine_errors::EngineError, head::Mode, plan::DesiredState, policy::PolicyMode};
 use quorate_explain::text::{describe_stop_details, format_date};
 use quorate_knowledge::{
     fold::ReplicatedState,
     proposal::{Proposal, ProposalRefusal, ProposalState, ProposedChange},
 };
+use quorate_runtime::clock::steady_clock;
 use quorate_types::{Digest, KeyId, Millis, TargetId};
 
 pub(super) fn router() -> Router<AgentApi> {
@@ -57,14 +58,16 @@ struct ProposalsQuery {
 }
 
 async fn get_proposals(
+    State(api): State<AgentApi>,
     sources: OnCallSources,
     query: Result<Query<ProposalsQuery>, QueryRejection>,
 ) -> Result<Json<ProposalsPage>, ApiError> {
     let Query(query) = query?;
-    sources.read_cycle(move |cycle, _| build_page(cycle, &query)).await.map(Json)
+    let errors = api.heard.engine_errors(steady_clock());
+    sources.read_cycle(move |cycle, _| build_page(cycle, &errors, &query)).await.map(Json)
 }
 
-fn build_page(cycle: &Cycle, ProposalsQuery { target, after }: &ProposalsQuery) -> ProposalsPage {
+fn build_page(cycle: &Cycle, errors: &BTreeMap<TargetId, EngineError>, ProposalsQuery { target, after }: &ProposalsQuery) -> ProposalsPage {
     let state = cycle.state();
     let (book, mut page) = (state.proposals(), ProposalsPage::default());
     let range = match target {
@@ -73,7 +76,8 @@ fn build_page(cycle: &Cycle, ProposalsQuery { target, after }: &ProposalsQuery) 
     };
     let by_rules = state.proposal_delays();
     let delay = |proposal: &Proposal| {
-        by_rules(proposal)
+        dropped_rollback(errors, proposal)
+            .or_else(|| by_rules(proposal))
             .or_else(|| veto_delay(cycle, proposal))
             .or_else(|| other_agent_delay(state, proposal))
     };
@@ -92,6 +96,16 @@ fn build_page(cycle: &Cycle, ProposalsQuery { target, after }: &ProposalsQuery) 
     }
     page.target = target.as_ref().and_then(|target| describe_target(state, target));
     page
+}
+
+fn dropped_rollback(errors: &BTreeMap<TargetId, EngineError>, proposal: &Proposal) -> Option<ProposalRefusal> {
+    let error = errors.get(&proposal.change.target).filter(|error| error.is_dropped_plan())?;
+    matches!(proposal.state, ProposalState::Restoring { .. }).then(|| ProposalRefusal {
+        limit: "agent".to_owned(),
+        why: format!("the agent was to end it, but {}", error.text),
+        nearest: None,
+        retry_ms: None,
+    })
 }
 
 fn veto_delay(cycle: &Cycle, proposal: &Proposal) -> Option<ProposalRefusal> {
