@@ -103,7 +103,7 @@ fn find_caveat(answered: &[(&ReplicaStatusResult, &StatusSnapshot)]) -> Option<&
     if answered.iter().any(|(line, _)| !line.is_fully_ready()) {
         Some("running, but still starting: it has not seen all senders yet")
     } else if answered.iter().all(|(_, status)| status.policies.count == 0) {
-        Some("running, but it has no policies, so it watches nothing")
+        Some("running, but it has no policies, so it acts on nothing")
     } else if answered.iter().all(|(line, _)| line.can_page == Some(false)) {
         Some("running, but a page would reach nobody: add a destination (docs/paging.md), or scrape /metrics")
     } else {
