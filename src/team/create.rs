@@ -16,8 +16,10 @@ use crate::{
     error::at,
     list_members,
     requests::write_requests,
+    starter::complete_policy_text,
     watcher::{WatcherSetup, copy_delivery, write_watcher},
 };
+use quorate_agent::ListingError;
 use quorate_client::profile::Profile;
 use quorate_config::{
     GenesisDefaults, PolicyFile,
@@ -26,12 +28,18 @@ use quorate_config::{
     policy_text,
 };
 use quorate_documents::{genesis::Genesis, root::OperatorScope, rules::Rules};
-use quorate_engines::{SecretSource, discovery::EngineKind, kubernetes::KubeconfigOrigin};
+use quorate_engines::{
+    SecretSource,
+    discovery::{EngineKind, ListError},
+    kubernetes::KubeconfigOrigin,
+};
 use quorate_runtime::clock::wall_clock;
 
 const PARTY: &str = "team";
 pub(crate) const SECRET: &str = "engine.secret";
 const WEBHOOK_URL: &str = "webhook.url";
+const NO_POLICIES: &str =
+    "# The watcher pages without any policy. docs/engines.md has policies that scale workers.\n";
 
 #[derive(Debug)]
 pub struct TeamSettings {
@@ -61,14 +69,46 @@ pub struct EngineAccess {
     pub kube_context: Option<String>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Policies {
+    Starter,
+    None,
+}
+
 /// Creates the directory, unless the engine or the database refuses its login. Returns the genesis, with the engine's
 /// objects as members.
 pub async fn create(destination: &TeamDirectory, settings: &TeamSettings) -> Result<Genesis, TeamError> {
+    match write_directory(destination, settings, Policies::Starter).await {
+        Err(error) if settings.watcher.is_some() && lacks_workers(&error, settings) => {
+            write_directory(destination, settings, Policies::None).await
+        }
+        created => created,
+    }
+}
+
+/// Returns whether the Deployments that the starter would scale are out of reach. A watcher does not need them.
+fn lacks_workers(error: &TeamError, settings: &TeamSettings) -> bool {
+    if let TeamError::Engine(ListingError::Engine(error)) = error {
+        return matches!(error, ListError::UnknownNamespace(_)) || error.is_forbidden_workload_list();
+    }
+    let names_cluster = settings.engine.kubeconfig.is_some() || settings.engine.kube_context.is_some();
+    matches!(error, TeamError::Kubeconfig(_)) && settings.starter == Starter::Temporal && !names_cluster
+}
+
+async fn write_directory(
+    destination: &TeamDirectory,
+    settings: &TeamSettings,
+    policies: Policies,
+) -> Result<Genesis, TeamError> {
     let staging = Staging::new(destination.path())?;
     let directory = &staging.directory;
-    let genesis = write_cluster(directory, settings)?;
+    let genesis = write_cluster(directory, settings, policies)?;
     write_replica(directory, settings).await?;
-    write_agent(directory, settings)?;
+    if policies == Policies::None && settings.starter == Starter::Temporal {
+        write_agent_file(directory, None)?;
+    } else {
+        write_agent(directory, settings)?;
+    }
     let genesis = list_members(directory, &genesis).await?;
     match &settings.watcher {
         Some(setup) => write_watcher(directory, settings, setup)?,
@@ -78,7 +118,11 @@ pub async fn create(destination: &TeamDirectory, settings: &TeamSettings) -> Res
     Ok(genesis)
 }
 
-fn write_cluster(directory: &TeamDirectory, settings: &TeamSettings) -> Result<Genesis, TeamError> {
+fn write_cluster(
+    directory: &TeamDirectory,
+    settings: &TeamSettings,
+    policies: Policies,
+) -> Result<Genesis, TeamError> {
     let [peer, api, _] = settings.ports.map(|port| format!("{}:{port}", settings.host));
     let new_key = |name| generate_secret_key(&directory.join(name));
     let owner = new_key(OWNER_KEY)?;
@@ -97,7 +141,11 @@ fn write_cluster(directory: &TeamDirectory, settings: &TeamSettings) -> Result<G
     };
     draft.add_member::<TeamError>(member, |message| Ok(replica.sign(message)))?;
     let watched = settings.watcher.as_ref().map(|setup| setup.engine.as_str());
-    let text = settings.starter.policy_text(watched, PARTY, agent.public());
+    let starter = match policies {
+        Policies::Starter => settings.starter.policies_for(watched),
+        Policies::None => NO_POLICIES.to_owned(),
+    };
+    let text = complete_policy_text(&starter, PARTY, agent.public());
     let file = PolicyFile::parse("the starter policy", &text)?;
     let agents = file.targets_without_agent().map(|target| (target.clone(), agent.public())).collect();
     draft.set_policies(

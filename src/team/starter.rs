@@ -65,21 +65,10 @@ impl Starter {
         Some(in_shadow_mode(&self.remedies()?.replace(&selector(self.into()), &selector(engine))))
     }
 
-    /// Returns the policy file of a new deployment, in which no policy acts yet. Each pattern names its owner and
-    /// agent, so that the file also applies to a cluster that no longer has the pattern. `watched` is the watcher's name
-    /// for the engine.
-    pub(crate) fn policy_text(self, watched: Option<&str>, owner: &str, agent: PublicKey) -> String {
+    /// Returns the policies of a new deployment, of which none acts yet. `watched` is the watcher's name for the engine.
+    pub(crate) fn policies_for(self, watched: Option<&str>) -> String {
         let remedies = watched.and_then(|engine| self.remedies_for(engine));
-        let text = remedies.unwrap_or_else(|| in_shadow_mode(self.on_pushed_metrics()));
-        let agent = Digest::from_bytes(agent.to_bytes());
-        let keys = format!("\nowner = \"{owner}\"\nagent = \"{agent}\"");
-        let text = if text.contains(PATTERN_HEADER) {
-            text.replace(PATTERN_HEADER, &format!("{PATTERN_HEADER}{keys}"))
-        } else {
-            format!("{text}\n# Give each target that you add these keys:{}\n", keys.replace('\n', "\n# "))
-        };
-        let commented = "\n# [[target]]";
-        text.replace(commented, &format!("{commented}{}", keys.replace('\n', "\n# "))) + LONE_OPERATOR
+        remedies.unwrap_or_else(|| in_shadow_mode(self.on_pushed_metrics()))
     }
 
     /// Returns whether `quorate up` asks the engine for its metrics, which are therefore not in Prometheus.
@@ -113,6 +102,20 @@ impl Starter {
             ),
         }
     }
+}
+
+/// Returns a policy file. Each pattern names its owner and agent, so that the file also applies to a cluster that no
+/// longer has the pattern.
+pub(crate) fn complete_policy_text(text: &str, owner: &str, agent: PublicKey) -> String {
+    let agent = Digest::from_bytes(agent.to_bytes());
+    let keys = format!("\nowner = \"{owner}\"\nagent = \"{agent}\"");
+    let text = if text.contains(PATTERN_HEADER) {
+        text.replace(PATTERN_HEADER, &format!("{PATTERN_HEADER}{keys}"))
+    } else {
+        format!("{text}\n# Give each target that you add these keys:{}\n", keys.replace('\n', "\n# "))
+    };
+    let commented = "\n# [[target]]";
+    text.replace(commented, &format!("{commented}{}", keys.replace('\n', "\n# "))) + LONE_OPERATOR
 }
 
 fn in_shadow_mode(text: &str) -> String {
@@ -157,7 +160,8 @@ mod tests {
         let defaults = GenesisDefaults { rules: Rules::NEWEST, ..GenesisDefaults::default() };
         for starter in Starter::value_variants() {
             for watched in [None, Some("prod")] {
-                let text = starter.policy_text(watched, "team", agent.public());
+                let text =
+                    super::complete_policy_text(&starter.policies_for(watched), "team", agent.public());
                 let file = PolicyFile::parse("policy.toml", &text).expect("it is valid");
                 assert!(file.genesis(&defaults).is_ok(), "{starter:?}");
                 assert_eq!(text.contains("engine = \"prod\""), watched.is_some() && starter.has_remedies());

@@ -40,6 +40,7 @@ mod scan;
 mod shipped_policies;
 mod store;
 mod stress;
+mod team;
 mod traffic;
 mod tutorial;
 mod wrong_input;

@@ -200,7 +200,8 @@ impl PrometheusReader {
         // A page is repeated with a shorter period if any request is too large, so all are sent before any is used.
         let results = self.query_all(queries, period.clone(), step, replays).await?;
         let mut responses = Vec::new();
-        let any_scrape = GaugeQuery { name: String::new(), expression: "count(up)".to_owned(), missing: None };
+        let any_scrape =
+            GaugeQuery { name: String::new(), expression: "count(up)".to_owned(), missing: None };
         let mut scrapes: Option<Response<GaugeResults>> = None;
         for gauge in gauges {
             let times = gauge.times_in(&period);

@@ -128,7 +128,9 @@ pub(crate) async fn print_engines(path: &Path, output: CliOutput) -> Result<(), 
 /// Returns whether the first engine of a watcher's file lists no pipeline, or does not let this login list them.
 pub(crate) async fn offers_no_pipelines(path: &Path) -> bool {
     let file = WatchFile::read(path).ok();
-    let Some(connector) = file.and_then(|file| file.engines.first()?.source.open().ok()) else { return false };
+    let Some(connector) = file.and_then(|file| file.engines.first()?.source.open().ok()) else {
+        return false;
+    };
     let list = async { connector.connect(Purpose::Scan).await?.0.list(wall_clock()).await };
     match list.await {
         Ok(listing) => listing.pipelines.is_empty(),

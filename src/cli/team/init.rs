@@ -108,7 +108,9 @@ pub(crate) async fn run(
     let genesis = super::unless_interrupted(create(&directory, &settings)).await?;
     // A team that only scales Deployments passes these flags for its agent, and must not be paged for an empty list.
     let may_be_for_agent = file.is_none() && flags.access.url.is_none() && flags.access.namespace.is_none();
+    let has_policies = genesis.declarations().next().is_some();
     if may_be_for_agent
+        && has_policies
         && let Some(path) = directory.watch_config()
         && scan::offers_no_pipelines(&path).await
     {
@@ -124,14 +126,23 @@ pub(crate) async fn run(
         }
     }
     let metrics_url = format!("http://127.0.0.1:{last_port}");
-    let has_remedies = has_watcher && starter.has_remedies();
+    let needs_no_metrics = has_watcher && starter.has_remedies() || !has_policies;
+    if !has_policies {
+        output.human_line(
+            "  note: the starter's worker Deployments were not found, so there is only a watcher",
+        )?;
+    }
     output.event(&TeamCreated {
         directory: directory.path(),
         policy: directory.policy(),
         targets: genesis.present_targets().count(),
-        settings: if has_remedies { NO_SETTINGS.to_owned() } else { starter.metrics_settings(&metrics_url) },
+        settings: if needs_no_metrics {
+            NO_SETTINGS.to_owned()
+        } else {
+            starter.metrics_settings(&metrics_url)
+        },
         metrics_url,
-        is_polled: has_remedies || starter.is_polled(),
+        is_polled: needs_no_metrics || starter.is_polled(),
     })?;
     print_how_to_select(&directory, output)?;
     Ok(ExitCode::Done)

@@ -59,10 +59,7 @@ fn the_events_of_unreported_windows_count_once_in_the_first_report() {
     // A relay delivers what it has queued, and repeats what it has delivered.
     send(&mut monitor, process(1), "done", (1, 15), count(Temporality::Cumulative, 13));
     send(&mut monitor, process(1), "done", (1, 25), count(Temporality::Cumulative, 20));
-    assert!(
-        monitor.close(WindowIndex::new(FIRST + 3)).is_err(),
-        "the relay has not retried yet"
-    );
+    assert!(monitor.close(WindowIndex::new(FIRST + 3)).is_err(), "the relay has not retried yet");
     let first = close(&mut monitor, 4);
     assert_eq!(increases(&first), [dated(3, 7), dated(4, 3)]);
     assert_eq!(growth(&first).newest, Quantity::ZERO, "they are not one export's increase");

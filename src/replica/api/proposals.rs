@@ -67,7 +67,11 @@ async fn get_proposals(
     sources.read_cycle(move |cycle, _| build_page(cycle, &errors, &query)).await.map(Json)
 }
 
-fn build_page(cycle: &Cycle, errors: &BTreeMap<TargetId, EngineError>, ProposalsQuery { target, after }: &ProposalsQuery) -> ProposalsPage {
+fn build_page(
+    cycle: &Cycle,
+    errors: &BTreeMap<TargetId, EngineError>,
+    ProposalsQuery { target, after }: &ProposalsQuery,
+) -> ProposalsPage {
     let state = cycle.state();
     let (book, mut page) = (state.proposals(), ProposalsPage::default());
     let range = match target {
@@ -98,7 +102,10 @@ fn build_page(cycle: &Cycle, errors: &BTreeMap<TargetId, EngineError>, Proposals
     page
 }
 
-fn dropped_rollback(errors: &BTreeMap<TargetId, EngineError>, proposal: &Proposal) -> Option<ProposalRefusal> {
+fn dropped_rollback(
+    errors: &BTreeMap<TargetId, EngineError>,
+    proposal: &Proposal,
+) -> Option<ProposalRefusal> {
     let error = errors.get(&proposal.change.target).filter(|error| error.is_dropped_plan())?;
     matches!(proposal.state, ProposalState::Restoring { .. }).then(|| ProposalRefusal {
         limit: "agent".to_owned(),
