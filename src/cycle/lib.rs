@@ -88,7 +88,7 @@ use reports::DoubleReportDetector;
 pub use signing_records::SigningRecord;
 use signing_records::{SigningRecords, SigningStatus};
 use submissions::PlanSubmission;
-pub use vetoes::{RecentVetoes, Veto, VetoedChange, is_threshold_on_gauge, veto_of_rollback};
+pub use vetoes::{RecentVetoes, Veto, VetoedChange, is_remedy, is_threshold_on_gauge, veto_of_rollback};
 pub use visibility::{TelemetryProblemTracker, UndecidedReason, straddles_threshold, undecided_reason};
 
 /// The configuration that a replica needs to run the control cycle.

@@ -15,7 +15,7 @@ use std::{
 
 use crate::Cycle;
 pub(crate) use conditions::VetoCheck;
-pub use conditions::{is_threshold_on_gauge, veto_of_rollback};
+pub use conditions::{is_remedy, is_threshold_on_gauge, veto_of_rollback};
 use quorate_documents::plan::DesiredState;
 use quorate_knowledge::proposal::Proposal;
 use quorate_types::{CycleNumber, TargetId, UnixMillis, Utc};

@@ -7,10 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{DecisionRecorder, LocalFacts};
 use quorate_cycle::Cycle;
+pub use quorate_cycle::is_remedy;
 use quorate_documents::{
     finding::Certainty,
     plan::DesiredState,
-    policy::{ActionKind, Policy, Selector, TargetKind, split_instance_name},
+    policy::{ActionKind, Policy, TargetKind, split_instance_name},
 };
 use quorate_knowledge::fold::ReplicatedState;
 use quorate_types::UnixMillis;
@@ -31,15 +32,6 @@ pub struct Remedy {
     pub reruns_after: Option<UnixMillis>,
     /// How far its plan has come, or why it has none, while the policy has its symptom.
     pub progress: Option<String>,
-}
-
-/// Returns whether a policy acts on a watcher's gauges. The watcher then pages for whatever it cannot fix.
-#[must_use]
-pub fn is_remedy(policy: &Policy) -> bool {
-    let is_from_watcher = |selector: &&Selector| {
-        selector.name.starts_with("quorate_pipeline_") || selector.name.starts_with("quorate_pool_")
-    };
-    policy.action.is_some() && policy.selectors().iter().any(is_from_watcher)
 }
 
 /// Returns whether a remedy only shrinks a pool. Its condition is the absence of a backlog, which is the normal state.

@@ -10,7 +10,7 @@ use quorate_documents::{
     finding::{Finding, Symptom},
     genesis::Genesis,
     plan::{DesiredState, PlanReason},
-    policy::{ActionKind, Condition, JobSeries, Policy, Statistic},
+    policy::{ActionKind, Condition, JobSeries, Policy, Selector, Statistic},
     reading::IndicatorReading,
     root::RECOVERY_SEQUENCE_OFFSET,
 };
@@ -194,7 +194,7 @@ impl<'a> VetoCheck<'a> {
         if policy.calendar_condition().is_some()
             && let Some(pauser) = self.pausing_policy(change.target, index)
             && pauser.calendar_condition().is_none()
-            && self.genesis.governance.asks_for_page(&pauser.name)
+            && (self.genesis.governance.asks_for_page(&pauser.name) || is_remedy(pauser))
         {
             return Some(Veto::PagedPause { paused_by: pauser.name.clone() });
         }
@@ -250,6 +250,16 @@ fn policies_for<'a>(genesis: &'a Genesis, target: &TargetId) -> impl Iterator<It
 
 fn last_applied_plan(target: &TargetState) -> Option<UnixMillis> {
     target.recent_plans.iter().rfind(|plan| plan.applied).map(|plan| plan.at)
+}
+
+/// Returns whether a policy acts on a watcher's gauges. The watcher then pages for whatever it cannot fix.
+#[doc(hidden)]
+#[must_use]
+pub fn is_remedy(policy: &Policy) -> bool {
+    let is_from_watcher = |selector: &&Selector| {
+        selector.name.starts_with("quorate_pipeline_") || selector.name.starts_with("quorate_pool_")
+    };
+    policy.action.is_some() && policy.selectors().iter().any(is_from_watcher)
 }
 
 /// Returns whether the policy compares a level with a threshold, so that one reading can show its recovery.
