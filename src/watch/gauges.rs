@@ -121,7 +121,8 @@ pub(crate) fn list_gauges(
             pipeline,
             if clock.is_some() { PipelineGauge::FailedAttempts.value(&entry.records) } else { 0 },
         );
-        add(GAPS, pipeline, count_gaps(&entry.records, entry.reruns_after));
+        let is_paused = entry.definition.is_paused;
+        add(GAPS, pipeline, if is_paused { 0 } else { count_gaps(&entry.records, entry.reruns_after) });
     }
     let pool_gauges = [
         (POOL_USED, PoolGauge::UsedSlots),

@@ -128,6 +128,10 @@ impl EngineGauge {
                 else {
                     return Ok(GaugeReading::NoSuchObject);
                 };
+                // A rerun would wait for the resume, and use up the only attempt.
+                if gauge == PipelineGauge::Gaps && definition.is_paused {
+                    return Ok(GaugeReading::Value(0));
+                }
                 let history = reader.read_history(definition, None, None, now).await?;
                 let mut records = Pipeline { runs: history.runs, ..Pipeline::default() };
                 definition.describe(&mut records, history.planned, now);
