@@ -10,7 +10,7 @@ use quorate_documents::{
     object_list::SkippedObjects,
     observation::{AttributeValue, SeriesKey},
     pattern::{base_of, object_target_id},
-    policy::{Selector, Target, split_instance_name},
+    policy::{ActionKind, Selector, Target, split_instance_name},
 };
 use quorate_knowledge::fold::ReplicatedState;
 use quorate_monitor::UnselectedSeries;
@@ -85,6 +85,10 @@ pub(super) fn find_missing_targets(
     let keys = Vec::from_iter(recent.map(UnselectedSeries::key));
     for template in genesis.templates().iter().map(|template| &template.policy) {
         let Some(names) = &template.for_each else { continue };
+        // Only the listed pipelines are safe to rerun, and no pattern can cover the others.
+        if template.action.as_ref().is_some_and(|action| action.change == ActionKind::Retry) {
+            continue;
+        }
         let covers = names.target_matcher();
         for selector in template.selectors().into_iter().filter(|selector| selector.has_placeholder()) {
             let ids = keys.iter().filter_map(|key| implied_target(selector, key, &names.target));
