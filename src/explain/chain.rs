@@ -196,6 +196,10 @@ impl<'a> ChainWalk<'a> {
         let inputs = self.blind_dependency().map_or(own_inputs, Err);
         // A plan in flight matters even if its symptom has ended.
         let walked = self.check_plan_in_flight().and(inputs).and_then(|()| self.check_decision());
+        // The usual reason to drop a plan is that its symptom has ended.
+        if let Some(action) = &self.policy.action {
+            self.mention_dropped_plan(&action.target);
+        }
         walked.err().unwrap_or_else(|| awaits_cycle("the state has changed since the last control cycle"))
     }
 
@@ -257,7 +261,6 @@ impl<'a> ChainWalk<'a> {
         }
         self.shadow_obstacle(action).map_or(Ok(()), Err)?;
         self.pass(Link::Mode, "act");
-        self.mention_dropped_plan(&action.target);
         self.check_stops(action)?;
         self.leaving_obstacle(action).map_or(Ok(()), Err)?;
         if let Some(veto) = self.evaluation.veto(self.index) {

@@ -258,11 +258,11 @@ impl AgentActivity {
     }
 
     /// Returns the error of each failed plan once.
-    pub(crate) fn take_new_engine_errors(&self) -> Vec<(TargetId, String)> {
+    pub(crate) fn take_new_engine_errors(&self) -> Vec<(TargetId, EngineError)> {
         let mut received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let targets = std::mem::take(&mut received.new_errors).into_iter();
         targets
-            .filter_map(|target| Some((target.clone(), received.engine_errors.get(&target)?.0.text.clone())))
+            .filter_map(|target| Some((target.clone(), received.engine_errors.get(&target)?.0.clone())))
             .collect()
     }
 

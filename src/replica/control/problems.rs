@@ -13,7 +13,7 @@ use super::{own_watcher::OwnWatcher, reviews::ReviewSchedule};
 use crate::{PollFailureFile, observability::chat_events, status::problems::SharedProblems};
 use quorate_api::status::{NotReadyReason, ServiceLevel, StatusSnapshot};
 use quorate_config::OnCallSettings;
-use quorate_documents::genesis::Genesis;
+use quorate_documents::{engine_errors::EngineError, genesis::Genesis};
 use quorate_explain::{
     HistoryEntry, HistoryKind,
     problems::{
@@ -163,9 +163,13 @@ impl ProblemState {
         }
     }
 
-    pub(super) fn post_engine_error(&self, target: &TargetId, error: &str, genesis: &Genesis) {
-        let error = (!self.settings.delivery.omits_error_text()).then_some(error);
-        self.pager.push_event(&chat_events::for_engine_error(target, error, genesis, steady_clock()));
+    pub(super) fn post_engine_error(&self, target: &TargetId, error: &EngineError, genesis: &Genesis) {
+        let text = (!self.settings.delivery.omits_error_text()).then_some(&*error.text);
+        let mut event = chat_events::for_engine_error(target, text, genesis, steady_clock());
+        if error.is_dropped_plan() {
+            event.title = "Plan dropped";
+        }
+        self.pager.push_event(&event);
     }
 
     /// Returns a note for each silence, so that every view of the problems shows it.
