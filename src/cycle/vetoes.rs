@@ -37,6 +37,8 @@ pub enum Veto {
     TooManyChanging { pattern: String, most: usize },
     /// The pauses of all policies and proposers use up a template's cap.
     PauseCap { template: String, most: usize },
+    /// A template's cap held a remedy's pause back, and people have since resumed the targets that it did pause.
+    ResumedAtCap { template: String },
     /// A calendar would resume a pause that pages.
     PagedPause { paused_by: String },
     /// A policy would resume a pause that a person may have renewed in the history that a restore lost.
@@ -65,6 +67,12 @@ impl fmt::Display for Veto {
                 write!(
                     f,
                     "policies and proposers together have reached the cap of {template} on pauses, which is {most}"
+                )
+            }
+            Self::ResumedAtCap { template } => {
+                write!(
+                    f,
+                    "people have resumed targets at the cap of {template}, so a common cause may be fixed"
                 )
             }
             Self::PagedPause { paused_by } => {

@@ -39,6 +39,10 @@ pub(crate) fn obstacle(veto: &Veto) -> Box<Obstacle> {
             new(Link::BlastRadius, Blocked, "veto_pause_cap", "too many targets are paused already")
                 .next("look for a common cause, then resume the paused targets in the engine")
         }
+        Veto::ResumedAtCap { .. } => {
+            new(Link::BlastRadius, Blocked, "veto_resumed_at_cap", "other targets were resumed during this symptom")
+                .next("if it is still broken, pause it in the engine")
+        }
         Veto::PagedPause { .. } => {
             new(Link::Target, Blocked, "veto_paged_pause", "the target is paused until a person resumes it")
                 .next("fix the cause, then resume it in the engine")

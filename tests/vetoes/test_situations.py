@@ -48,6 +48,11 @@ def pause_policy(name="errors", mode="act", cooldown="2s"):
     """
 
 
+def remedy():
+    """Returns `pause_policy` on gauges that are named like a watcher's."""
+    return pause_policy().replace('name = "{target.dag}"', 'name = "quorate_pipeline_{target.dag}"')
+
+
 class Engine(Airflow):
     """Adds an audit log, a record of the agents' writes, and injected errors."""
 
@@ -201,6 +206,7 @@ class Agents(Situation):
         self.airflow.errors = {}
         self.wait_for_log("agent", "the replicas have read that its symptom is over")
         self.wait_for_output("not as the plan assumes", "history", "--target=airflow/dag/a")
+        self.wait_for_output("its symptom is over", "why", "errors@airflow/dag/a")
         self.assertEqual(self.airflow.writes, [])
 
     def test_a_gauge_that_the_agent_cannot_read_again_pages(self):
@@ -232,6 +238,7 @@ class Agents(Situation):
         self.wait_for_output("not as the plan assumes", "history", "--target=airflow/dag/a")
         self.wait_for_state("b", is_paused=False)
         self.wait_for_output("ada paused the target last", "status", "--details")
+        self.wait_for_output("ada paused the target last", "why", "airflow/dag/a")
         self.assertEqual(self.airflow.writes, ["a", "b", "b"])
 
     def test_the_end_of_a_hold_resumes_if_the_audit_log_is_forbidden(self):
@@ -271,6 +278,34 @@ class Replica(Situation):
         cluster.wait_until(lambda: "look for a common cause" in str(self.slack.messages), "the cap's page")
         self.assertIn("have reached the cap of errors", str(self.slack.messages))
         self.assertEqual(self.airflow.writes, ["a", "b", "c"])
+
+    def test_a_remedy_does_not_fill_the_room_that_a_persons_resumes_have_made(self):
+        self.start(remedy(), longest_hold="20s")
+        self.cluster.gauges |= {f"quorate_pipeline_{dag}": BAD for dag in DAGS}
+        self.cluster.wait_until(lambda: len(self.airflow.writes) == 3, "three pauses")
+        (spared,) = set(DAGS) - set(self.airflow.writes)
+        for dag in self.airflow.writes:
+            self.wait_for_output("applied", "history", f"--target=airflow/dag/{dag}")
+            self.airflow.set_by_hand(dag, is_paused=False)
+        self.wait_for_output("a common cause may be fixed", "why", f"errors@airflow/dag/{spared}")
+        self.assertNotIn(spared, self.airflow.writes)
+
+    def test_a_calendar_does_not_resume_what_a_remedy_has_paused(self):
+        calendar = """
+        [[calendar]]
+        name = "past"
+        time_zone = "UTC"
+        once = [{ from = "2020-01-01", to = "2020-01-02" }]
+
+        [[policy]]
+        name = "reopen"
+        when = { outside = "past" }
+        then = { target = "airflow/dag/a", resume = true, risk = "low", mode = "act" }
+        """
+        self.start(remedy() + calendar, longest_hold="20s")
+        self.cluster.gauges["quorate_pipeline_a"] = BAD
+        self.wait_for_output("only a person resumes it", "why", "reopen")
+        self.assertEqual(self.airflow.writes, ["a"])
 
 
 class Commands(Situation):

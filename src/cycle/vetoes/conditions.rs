@@ -101,7 +101,16 @@ impl<'a> VetoCheck<'a> {
             (PlanSource::Policy(policy), Purpose::Fallback) => self.doubtful_resume(change, policy, index),
             (PlanSource::Proposal(_), Purpose::Response | Purpose::Fallback) => None,
         };
-        own.or_else(|| self.limits().veto(change, index))
+        own.or_else(|| self.limits().veto(change, index)).or_else(|| self.resumed_at_cap(change, index))
+    }
+
+    fn resumed_at_cap(&self, change: Change<'_>, index: usize) -> Option<Veto> {
+        let PlanSource::Policy(policy) = change.source else { return None };
+        // The fold lowers a count of failures in this situation (FOLD-R13), but cannot lower a gauge.
+        if !is_remedy(policy) {
+            return None;
+        }
+        self.limits().veto_after_resumes(change, index, self.finding_of(policy)?.since)
     }
 
     /// Counts a change that has passed [`Self::veto`] towards the limits.
@@ -140,7 +149,7 @@ impl<'a> VetoCheck<'a> {
         let view = self.state.target_view(index)?;
         let by_hand = view.restraints.changed_by_hand;
         if change.to == PAUSED
-            && let Some(at) = by_hand.max(self.proposed_resume(change.target))
+            && let Some(at) = by_hand.max(proposed_resume(self.state, change.target))
             && self.finding_of(policy)?.since <= at
         {
             return Some(Veto::ResumedByPerson { at });
@@ -153,17 +162,6 @@ impl<'a> VetoCheck<'a> {
         // The sample may be from any time in its window.
         let sampled_from = sampled_until.minus(self.genesis.parameters.window);
         (sampled_from < changed_at).then_some(Veto::StaleSample { changed_at })
-    }
-
-    /// Returns when an operator's proposal last resumed the target.
-    fn proposed_resume(&self, target: &TargetId) -> Option<UnixMillis> {
-        let proposals = self.state.proposals().by_target().get(target)?;
-        let resumes = proposals.iter().filter(|proposal| {
-            !proposal.is_from_proposer
-                && proposal.change.to == RUNNING
-                && proposal.state == ProposalState::Applied
-        });
-        resumes.map(|proposal| proposal.updated_ms).max()
     }
 
     fn missing_completions(&self, change: Change<'_>, policy: &Policy) -> Option<Veto> {
@@ -248,7 +246,18 @@ fn policies_for<'a>(genesis: &'a Genesis, target: &TargetId) -> impl Iterator<It
     policies.filter(move |policy| policy.action.as_ref().is_some_and(|action| action.target == *target))
 }
 
-fn last_applied_plan(target: &TargetState) -> Option<UnixMillis> {
+/// Returns when an operator's proposal last resumed the target.
+pub(super) fn proposed_resume(state: &ReplicatedState, target: &TargetId) -> Option<UnixMillis> {
+    let proposals = state.proposals().by_target().get(target)?;
+    let resumes = proposals.iter().filter(|proposal| {
+        !proposal.is_from_proposer
+            && proposal.change.to == RUNNING
+            && proposal.state == ProposalState::Applied
+    });
+    resumes.map(|proposal| proposal.updated_ms).max()
+}
+
+pub(super) fn last_applied_plan(target: &TargetState) -> Option<UnixMillis> {
     target.recent_plans.iter().rfind(|plan| plan.applied).map(|plan| plan.at)
 }
 

@@ -2,11 +2,14 @@
 //!
 //! The planner counts a waiting plan or a pause only against its own template (PLAN-44, PLAN-45).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use super::{
     Veto,
-    conditions::{Change, Purpose},
+    conditions::{Change, Purpose, last_applied_plan, proposed_resume},
 };
 use quorate_documents::{
     certified::Certified,
@@ -16,6 +19,10 @@ use quorate_documents::{
 };
 use quorate_knowledge::{fold::ReplicatedState, proposal::Proposal, windows::snapshot::Snapshot};
 use quorate_plan::PlanSource;
+use quorate_types::{Millis, UnixMillis};
+
+/// How long a resume at a cap spares the other targets. By then, a daily pipeline has run again.
+const RESUME_COUNTS_FOR: Millis = Millis::from_secs(25 * 3_600);
 
 /// A limit on how many targets of a group may be in some state. The targets are indexes.
 #[derive(Debug, Default)]
@@ -23,6 +30,8 @@ struct Limit {
     most: usize,
     group: BTreeSet<usize>,
     counted: BTreeSet<usize>,
+    /// For a cap on pauses, the recent ones that a person has ended.
+    ended: Vec<Range<UnixMillis>>,
 }
 
 impl Limit {
@@ -70,6 +79,27 @@ impl<'a> SharedLimits<'a> {
             .iter()
             .find(|(template, limit)| limit.has_no_room_for(target) && self.binds(template, change.source))?;
         Some(Veto::PauseCap { template: template.policy.name.clone(), most: limit.most })
+    }
+
+    /// Returns the veto for a pause that a cap would still prevent, had people resumed nothing since its symptom began.
+    /// They resume targets once the common cause is fixed, and this target may just not have run since.
+    pub(super) fn veto_after_resumes(
+        &self,
+        change: Change<'_>,
+        target: usize,
+        since: UnixMillis,
+    ) -> Option<Veto> {
+        let was_full = |(template, limit): &&(&Template, Limit)| {
+            let ended = || limit.ended.iter().filter(|pause| pause.end >= since);
+            ended().map(|pause| pause.end).min().is_some_and(|first_resume| {
+                let at_once = ended().filter(|pause| pause.start <= first_resume).count();
+                limit.group.contains(&target)
+                    && self.binds(template, change.source)
+                    && limit.counted.len() + at_once >= limit.most
+            })
+        };
+        let (template, _) = self.pauses.iter().find(was_full)?;
+        is_capped_pause(change).then(|| Veto::ResumedAtCap { template: template.policy.name.clone() })
     }
 
     pub(super) fn count(&mut self, change: Change<'_>, target: usize) {
@@ -147,6 +177,8 @@ fn pause_caps(
             && (has_capped_pause(state, index) || awaits_capped_pause(state, snapshot, index))
         {
             limit.count(index);
+        } else {
+            limit.ended.extend(pause_ended_by_person(state, index));
         }
     }
     let mut limits = Vec::from_iter(by_pattern.into_values());
@@ -154,6 +186,21 @@ fn pause_caps(
         limit.most = genesis.governance.pause_cap(&template.policy.name, limit.group.len());
     }
     limits.into_iter()
+}
+
+/// Returns the period of a running target's last capped pause, if a person has recently ended it.
+fn pause_ended_by_person(state: &ReplicatedState, index: usize) -> Option<Range<UnixMillis>> {
+    let (id, target) = (&state.genesis().targets[index].id, state.target(index)?);
+    let plan = state.newest_plan(id)?.document();
+    let period = if plan.desired == (DesiredState::Paused {}) {
+        state.policy_of_plan(plan).filter(|policy| is_capped_policy(policy))?;
+        last_applied_plan(target)?..state.target_view(index)?.restraints.changed_by_hand?
+    } else {
+        // The state no longer shows when the pause began.
+        UnixMillis::ZERO..proposed_resume(state, id)?
+    };
+    let is_recent = state.now()?.since(period.end) <= RESUME_COUNTS_FOR;
+    (is_recent && target.state == (DesiredState::Running {})).then_some(period)
 }
 
 fn has_capped_pause(state: &ReplicatedState, index: usize) -> bool {

@@ -509,6 +509,7 @@ impl ChainWalk<'_> {
             }
             Veto::TooManyChanging { .. }
             | Veto::ResumedByPerson { .. }
+            | Veto::ResumedAtCap { .. }
             | Veto::MissingCompletions
             | Veto::PauseCap { .. }
             | Veto::PagedPause { .. }
