@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    io::{self, BufRead as _, BufReader, BufWriter, Read as _},
+    io::{self, BufRead as _, BufReader, Read, Write},
     path::{Component, Path, PathBuf},
 };
 
@@ -45,28 +45,29 @@ pub(crate) fn list_files(directory: &Path, is_wanted: &dyn Fn(&str) -> bool) -> 
     Ok(files)
 }
 
-/// Writes all files below `directory` to a new archive.
-pub(crate) fn pack(directory: &Path, at_ms: UnixMillis, archive: &Path) -> io::Result<()> {
+/// Writes all files below `directory` as an archive.
+pub(crate) fn pack(directory: &Path, at_ms: UnixMillis, output: &mut dyn Write) -> io::Result<()> {
     let names = list_files(directory, &|_| true)?;
     let mut manifest = Manifest { format: FORMAT, at_ms, sha256: BTreeMap::new() };
-    let mut tar = tar::Builder::new(BufWriter::new(create_private(archive, 0)?));
+    let mut tar = tar::Builder::new(output);
     for name in names {
-        tar.append_path_with_name(directory.join(&name), &name)?;
-        manifest.sha256.insert(name.clone(), checksum(&directory.join(name))?);
+        let path = directory.join(&name);
+        tar.append_path_with_name(&path, &name)?;
+        manifest.sha256.insert(name, copy_with_checksum(File::open(path)?, &mut io::sink())?);
     }
     let path = directory.join(MANIFEST);
     serde_json::to_writer(create_private(&path, 0)?, &manifest)?;
     tar.append_path_with_name(path, MANIFEST)?;
-    tar.into_inner()?.into_inner().map(drop).map_err(io::IntoInnerError::into_error)
+    tar.finish()
 }
 
-/// Unpacks and verifies an archive. Returns the time of the backup.
-pub(crate) fn unpack(archive: File, directory: &Path) -> io::Result<UnixMillis> {
+/// Verifies an archive, and unpacks it if there is a `directory`. Returns the time of the backup.
+pub(crate) fn unpack(archive: &mut dyn Read, directory: Option<&Path>) -> io::Result<UnixMillis> {
     let invalid = |cause: &str| io::Error::new(io::ErrorKind::InvalidData, cause);
     let mut found = BTreeMap::new();
-    for entry in tar::Archive::new(BufReader::new(archive)).entries()? {
+    for entry in tar::Archive::new(archive).entries()? {
         // The library would quote the bytes that it cannot read.
-        let mut entry = entry.map_err(|_| invalid("it is not a whole tar file"))?;
+        let entry = entry.map_err(|_| invalid("it is not a whole tar file"))?;
         let name = entry.path()?.into_owned();
         if !name.components().all(|part| matches!(part, Component::Normal(_)))
             || !entry.header().entry_type().is_file()
@@ -81,19 +82,21 @@ pub(crate) fn unpack(archive: File, directory: &Path) -> io::Result<UnixMillis> 
                 Manifest { .. } => Err(invalid("a newer release has written it")),
             };
         }
-        let path = directory.join(&name);
-        let mut file = create_private(&path, entry.header().mode()?)?;
-        io::copy(&mut entry, &mut file)?;
-        found.insert(name, checksum(&path)?);
+        let mut output: Box<dyn Write> = match directory {
+            Some(directory) => Box::new(create_private(&directory.join(&name), entry.header().mode()?)?),
+            None => Box::new(io::sink()),
+        };
+        found.insert(name, copy_with_checksum(entry, &mut output)?);
     }
     Err(invalid("it ends before its list of checksums"))
 }
 
-fn checksum(path: &Path) -> io::Result<String> {
-    let mut reader = BufReader::with_capacity(1 << 20, File::open(path)?);
+fn copy_with_checksum(input: impl Read, output: &mut dyn Write) -> io::Result<String> {
+    let mut reader = BufReader::with_capacity(1 << 20, input);
     let mut hash = Sha256::new();
     while let length @ 1.. = reader.fill_buf()?.len() {
         hash.update(reader.buffer());
+        output.write_all(reader.buffer())?;
         reader.consume(length);
     }
     Ok(base16ct::lower::encode_string(&hash.finalize()))
@@ -101,19 +104,21 @@ fn checksum(path: &Path) -> io::Result<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{File, UnixMillis, fs, pack, unpack};
+    use super::{UnixMillis, fs, pack, unpack};
 
     #[test]
     fn only_a_whole_and_unchanged_archive_is_accepted() {
         let root = tempfile::tempdir().expect("a temporary directory");
-        let [files, archive] = ["files", "backup.tar"].map(|name| root.path().join(name));
+        let [files, out] = ["files", "out"].map(|name| root.path().join(name));
         fs::create_dir_all(files.join("replica")).expect("it is writable");
         fs::write(files.join("replica/started"), "contents").expect("it is writable");
-        pack(&files, UnixMillis::new(7), &archive).expect("it is writable");
-        let whole = fs::read(&archive).expect("it exists");
+        let mut whole = Vec::new();
+        pack(&files, UnixMillis::new(7), &mut whole).expect("it is readable");
         let unpacked = |bytes: &[u8]| {
-            fs::write(&archive, bytes).expect("it is writable");
-            unpack(File::open(&archive).expect("it exists"), &root.path().join("out")).ok()
+            let [verified, unpacked] =
+                [None, Some(&*out)].map(|directory| unpack(&mut &*bytes, directory).ok());
+            assert_eq!(verified, unpacked);
+            unpacked
         };
         assert_eq!(unpacked(&whole), Some(UnixMillis::new(7)));
         assert_eq!(fs::read(root.path().join("out/replica/started")).expect("it exists"), b"contents");

@@ -4,16 +4,18 @@
 //! agent's state after it, because the database must not be ahead of the journal, nor the journal ahead of the agent.
 
 use std::{
+    env,
     fs::{self, File},
-    io,
-    os::unix::fs::MetadataExt as _,
+    io::{self, Write as _},
+    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
 use toml::{Table, Value, toml};
 
 use crate::{
     TeamDirectory, TeamError,
-    archive::{list_files, pack},
+    archive::{list_files, pack, unpack},
+    compression::{read_decompressed, write_compressed},
     database,
     directory::{
         AGENT_CONFIG, CONSOLE_URL, DATABASE_URL, LOCK, LOST_AND_FOUND, OWNER_KEY, POSTGRES, POSTGRES_URL,
@@ -52,15 +54,19 @@ pub struct Backup {
     pub has_owner_key: bool,
     /// The files that the configuration names, and that the archive lacks.
     pub outside: Vec<PathBuf>,
+    /// False if the destination can be written, but not read.
+    pub is_verified: bool,
+    /// False if the destination gives every file the same mode, which lets others read it.
+    pub is_private: bool,
 }
 
-/// Backs up the replica that `flags` describe, or else a whole team's directory.
+/// Backs up the replica that `flags` describe, or else a whole team's directory. Without a path, the archive goes to
+/// standard output.
 pub async fn back_up(
-    archive: &Path,
+    archive: Option<&Path>,
     directory: Option<&Path>,
     mut flags: ReplicaFlags,
 ) -> Result<Backup, TeamError> {
-    let archive = std::path::absolute(archive).map_err(at(archive))?;
     let team = match &flags.config {
         None => Some(TeamDirectory::find(directory)?),
         Some(file) if file.ends_with(REPLICA_CONFIG) => {
@@ -70,25 +76,21 @@ pub async fn back_up(
         }
         Some(_) => None,
     };
-    if archive.exists() {
-        return Err(TeamError::Exists(archive));
+    if let Some(archive) = archive {
+        check_destination(&std::path::absolute(archive).map_err(at(archive))?, team.as_ref())?;
     }
     if let Some(team) = &team {
         flags.config = Some(team.join(REPLICA_CONFIG));
-        let resolved = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        if resolved(&archive.with_file_name("")).starts_with(resolved(team.path())) {
-            return Err(TeamError::ArchiveInside(team.path().to_owned()));
-        }
     }
     let config_file = flags.config.clone().unwrap_or_default();
     let config = ReplicaConfig::resolve(flags)?;
     if !config.data_dir.exists() {
         return Err(TeamError::NoState);
     }
-    // Creating the directory would hide a volume that is not mounted.
-    let parent = archive.with_file_name("");
-    fs::metadata(&parent).map_err(at(&parent))?;
-    let staging = Staging::new(&archive)?;
+    // /tmp is often in memory. A container may have no writable directory but the replica's.
+    let temporary =
+        env::var_os("TMPDIR").filter(|path| !path.is_empty()).unwrap_or_else(|| "/var/tmp".into());
+    let staging = Staging::temporary(temporary.as_ref()).or_else(|_| Staging::temporary(&config.data_dir))?;
     let copy = &staging.directory;
     let has_database = dump_database(&config, team.as_ref(), &copy.join(DUMP)).await?;
     copy_identity(&config, &config_file, copy)?;
@@ -110,10 +112,61 @@ pub async fn back_up(
     }
     let original = std::path::absolute(&config_file).map_err(at(&config_file))?.with_file_name("");
     let outside = list_outside_files(&original, copy);
-    let packed = copy.join("archive.partial");
-    pack(copy.path(), time, &packed).map_err(at(&archive))?;
-    staging.publish(&packed)?;
-    Ok(Backup { at: time, has_database, replicas, has_owner_key: copy.join(OWNER_KEY).exists(), outside })
+    let has_owner_key = copy.join(OWNER_KEY).exists();
+    let (is_verified, is_private) = match archive {
+        Some(archive) => write_archive(copy.path(), time, archive)?,
+        None => {
+            let mut output = io::stdout().lock();
+            let written = pack(copy.path(), time, &mut output).and_then(|()| output.flush());
+            written.map_err(|source| TeamError::NotWritten { path: "standard output".into(), source })?;
+            (true, true)
+        }
+    };
+    Ok(Backup { at: time, has_database, replicas, has_owner_key, outside, is_verified, is_private })
+}
+
+fn check_destination(archive: &Path, team: Option<&TeamDirectory>) -> Result<(), TeamError> {
+    if archive.exists() {
+        return Err(TeamError::Exists(archive.to_owned()));
+    }
+    let parent = archive.with_file_name("");
+    let resolved = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    if let Some(team) = team.filter(|team| resolved(&parent).starts_with(resolved(team.path()))) {
+        return Err(TeamError::ArchiveInside(team.path().to_owned()));
+    }
+    // Creating the directory would hide a volume that is not mounted.
+    fs::metadata(&parent).map(drop).map_err(at(&parent))
+}
+
+/// Writes one new file, and reads it back. Returns whether that was possible, and whether the file is private.
+fn write_archive(copy: &Path, time: UnixMillis, archive: &Path) -> Result<(bool, bool), TeamError> {
+    let file = File::options().write(true).create_new(true).mode(0o600).open(archive).map_err(at(archive))?;
+    let write = || {
+        write_compressed(&file, archive, |output| pack(copy, time, output))?;
+        if let Err(error) = file.sync_all()
+            && !matches!(error.kind(), io::ErrorKind::Unsupported | io::ErrorKind::InvalidInput)
+        {
+            return Err(error);
+        }
+        let is_private = file.metadata()?.mode().trailing_zeros() >= 6;
+        // A bucket that is mounted as a directory stores a file when it is closed.
+        drop(file);
+        // Not every file system can flush a directory.
+        drop(std::path::absolute(archive).and_then(|path| File::open(path.with_file_name(""))?.sync_all()));
+        match File::open(archive) {
+            Ok(written) => {
+                read_decompressed(written, |input| unpack(input, None)).map(|_| (true, is_private))
+            }
+            Err(error)
+                if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported) =>
+            {
+                Ok((false, is_private))
+            }
+            Err(error) => Err(error),
+        }
+    };
+    let written = write().inspect_err(|_| drop(fs::remove_file(archive)));
+    written.map_err(|source| TeamError::NotWritten { path: archive.to_owned(), source })
 }
 
 /// Returns the existing files that a value in the copy's configuration names, and that a restore would not bring back.

@@ -114,7 +114,7 @@ async fn write_directory(
         Some(setup) => write_watcher(directory, settings, setup)?,
         None => check_version(directory).await?,
     }
-    staging.publish(directory.path())?;
+    staging.publish()?;
     Ok(genesis)
 }
 

@@ -14,7 +14,7 @@ use crate::{
 };
 use quorate_config::{ReplicaConfig, ReplicaFlags};
 use quorate_disk::FileLock;
-use quorate_runtime::durable::replace_private_file;
+use quorate_runtime::{clock::wall_clock, durable::replace_private_file};
 
 pub const DIRECTORY_VARIABLE: &str = quorate_client::access::DIRECTORY_VARIABLE;
 /// The directory of root and of the Debian package's user, who owns its parent.
@@ -168,8 +168,17 @@ impl Staging {
         Ok(Self { directory: TeamDirectory(path), destination: destination.to_owned() })
     }
 
-    /// Moves `staged`, which is this directory or a file in it, to the destination.
-    pub(crate) fn publish(&self, staged: &Path) -> Result<(), TeamError> {
+    /// Creates a directory in `parent` that is never published.
+    pub(crate) fn temporary(parent: &Path) -> Result<Self, TeamError> {
+        let name = format!("quorate-{}-{}.partial", std::process::id(), wall_clock().as_millis());
+        let path = std::path::absolute(parent.join(name)).map_err(at(parent))?;
+        DirBuilder::new().mode(0o700).create(&path).map_err(at(parent))?;
+        Ok(Self { directory: TeamDirectory(path.clone()), destination: path })
+    }
+
+    /// Moves the directory to the destination.
+    pub(crate) fn publish(&self) -> Result<(), TeamError> {
+        let staged = self.directory.path();
         let publish = || -> io::Result<()> {
             rustix::fs::syncfs(File::open(staged)?)?;
             if staged.starts_with(&self.destination) {
@@ -227,7 +236,7 @@ mod tests {
             let staging = Staging::new(&link).expect("it is empty");
             staging.directory.write(PROFILE, "").expect("it is writable");
             if is_published {
-                staging.publish(staging.directory.path()).expect("it is writable");
+                staging.publish().expect("it is writable");
             }
             drop(staging);
             assert_eq!(volume.join(PROFILE).exists(), is_published);

@@ -38,10 +38,12 @@ pub enum TeamError {
     StepFormula(String),
     #[error("the replica has no state to back up yet; start it, and try again after its first window")]
     NoState,
+    #[error("cannot write the backup to {path}")]
+    NotWritten { path: PathBuf, source: io::Error },
     #[error("the archive would be lost together with {0}; write it to another disk")]
     ArchiveInside(PathBuf),
     #[error(
-        "{path} is damaged or incomplete, so nothing was changed: {cause}. If it is compressed or encrypted, undo that first; otherwise restore another backup"
+        "{path} is damaged or incomplete, so nothing was changed: {cause}. If it is encrypted, undo that first; otherwise restore another backup"
     )]
     Damaged { path: PathBuf, cause: io::Error },
     #[error(

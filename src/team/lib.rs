@@ -5,6 +5,7 @@
 
 mod archive;
 mod backup;
+mod compression;
 mod create;
 mod database;
 mod directory;

@@ -6,6 +6,7 @@
 use std::{
     fs::{self, File},
     io,
+    os::fd::AsFd as _,
     path::{Path, PathBuf},
 };
 use toml::Table;
@@ -14,6 +15,7 @@ use crate::{
     TeamDirectory, TeamError,
     archive::unpack,
     backup::{DUMP, read_membership},
+    compression::read_decompressed,
     create::peer_keys,
     database,
     directory::{AGENT_CONFIG, DATABASE_URL, OWNER_KEY, PROFILE, REPLICA_CONFIG, REPLICA_DATA, Staging},
@@ -33,6 +35,7 @@ use quorate_types::{Envelope, Epoch, UnixMillis};
 
 #[derive(Debug)]
 pub struct RestoreSettings {
+    /// The path `-` means standard input.
     pub archive: PathBuf,
     pub owner_keys: Vec<PathBuf>,
     /// Files with a root or a list of roots that may be newer than the backup.
@@ -57,12 +60,18 @@ pub async fn restore(
     settings: &RestoreSettings,
 ) -> Result<RestoreOutcome, TeamError> {
     let path = &settings.archive;
-    let archive = File::open(path).map_err(at(path))?;
+    let is_stdin = path.as_os_str() == "-";
+    let archive =
+        if is_stdin { io::stdin().as_fd().try_clone_to_owned().map(File::from) } else { File::open(path) };
+    let archive = archive.map_err(at(path))?;
+    let is_pipe = is_stdin || path == Path::new("/dev/stdin") || !path.is_file();
     let staging = Staging::new(destination.path())?;
     let copy = &staging.directory;
-    let backup_time = unpack(archive, copy.path()).map_err(|cause| match cause.raw_os_error() {
-        Some(_) => at(destination.path())(cause),
-        None => TeamError::Damaged { path: path.clone(), cause },
+    let unpacked = read_decompressed(archive, |input| unpack(input, Some(copy.path())));
+    let backup_time = unpacked.map_err(|cause| match (cause.raw_os_error(), cause.kind()) {
+        (Some(_), _) => at(destination.path())(cause),
+        (None, io::ErrorKind::NotFound) => at(path)(cause),
+        (None, _) => TeamError::Damaged { path: path.clone(), cause },
     })?;
     let mut member = read_membership(copy)?;
     if let replicas @ 2.. = member.root.committee().size().replicas() {
@@ -102,8 +111,12 @@ pub async fn restore(
     StateFile::mark_as_restored(&data).map_err(at(&data))?;
     load_database(copy, keys.contains_key("database_url_file")).await?;
     let listed = serde_json::to_vec(&roots).expect("envelopes are valid JSON");
-    let record = replace_file(&record, &listed).map(|()| record);
-    staging.publish(copy.path())?;
+    let record = if is_pipe {
+        Err(io::Error::other("it is a pipe"))
+    } else {
+        replace_file(&record, &listed).map(|()| record)
+    };
+    staging.publish()?;
     Ok(RestoreOutcome { backup_time, epoch, api: replica.api, record })
 }
 

@@ -1,10 +1,17 @@
 //! `quorate backup` and `quorate restore`.
 
 use serde::Serialize;
-use std::{fmt, path::PathBuf};
+use std::{
+    fmt,
+    io::{IsTerminal as _, stdout},
+    path::PathBuf,
+};
 
 use super::{DirectoryFlag, init::print_how_to_select, unless_interrupted};
-use crate::{ExitCode, Failure, output::CliOutput};
+use crate::{
+    ExitCode, Failure,
+    output::{CliOutput, is_stdout},
+};
 use quorate_config::ReplicaFlags;
 use quorate_explain::text::format_date;
 use quorate_team::{RestoreSettings, TeamDirectory, back_up, restore};
@@ -14,8 +21,9 @@ const BACKUP_EXAMPLES: &str = "\
 Examples:
   quorate backup /mnt/backups/quorate.tar
       a team's directory, with its database
-  quorate backup r0.tar --config replica.toml
-      any other replica
+  quorate backup r0.tar.gz --config replica.toml
+      any other replica, compressed
+  quorate backup - | gpg --encrypt --recipient backups > quorate.tar.gpg
 
 The replica can keep running. The archive holds secret keys and passwords, and is not encrypted.
 
@@ -36,7 +44,7 @@ Exit codes: 0 restored, 1 failed, 2 usage, 4 refused, and nothing was changed.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = BACKUP_EXAMPLES)]
 pub(crate) struct BackupArgs {
-    /// The new archive, a tar file
+    /// The new tar file, or - for standard output; it is compressed if it ends in .gz, .zst, .xz or .bz2
     file: PathBuf,
     #[command(flatten)]
     directory: DirectoryFlag,
@@ -60,7 +68,7 @@ pub(crate) struct BackupArgs {
 #[derive(Debug, clap::Args)]
 #[command(after_help = RESTORE_EXAMPLES)]
 pub(crate) struct RestoreArgs {
-    /// The archive
+    /// The archive, or - for standard input
     file: PathBuf,
     #[command(flatten)]
     directory: DirectoryFlag,
@@ -87,9 +95,23 @@ pub(crate) async fn run_backup(arguments: BackupArgs, output: CliOutput) -> Resu
         flags.database_url_file = database_url_file;
         flags.database_url = database_url;
     }
+    let archive = Some(&*file).filter(|file| !is_stdout(file));
+    if archive.is_none() && stdout().is_terminal() {
+        return Err(Failure::usage_error(anyhow::anyhow!(
+            "the archive holds secret keys, so it is not written to a terminal"
+        )));
+    }
+    // Nothing but the archive may go to standard output.
+    let output = if archive.is_some() { output } else { CliOutput::default().beside_document() };
     output.human_line("copying the database and the journal")?;
-    let backup = unless_interrupted(back_up(&file, directory.dir.as_deref(), flags)).await?;
+    let backup = unless_interrupted(back_up(archive, directory.dir.as_deref(), flags)).await?;
     output.event(&BackupWritten { file, at_ms: backup.at, has_database: backup.has_database })?;
+    if !backup.is_verified {
+        output.warn("the archive cannot be read back, so it is not verified")?;
+    }
+    if !backup.is_private {
+        output.warn("this file system lets other users read the archive")?;
+    }
     if !backup.has_database {
         output.warn("the archive has no history; if the replica has a database, pass --database-url-file")?;
     }
@@ -157,7 +179,7 @@ impl fmt::Display for BackupWritten {
             self.file.display(),
             format_date(self.at_ms)
         )?;
-        writeln!(f, "It holds secret keys and passwords, so only you can read it.")?;
+        writeln!(f, "It holds secret keys and passwords.")?;
         write!(f, "  next: encrypt it, and copy it to another machine")
     }
 }

@@ -1,0 +1,100 @@
+//! Compresses and decompresses an archive with the system's programs, as `tar` does.
+
+use std::{
+    fs::File,
+    io::{self, BufRead as _, BufReader, BufWriter, Read, Write},
+    path::Path,
+    process::{Child, Command, Stdio},
+};
+
+struct Format {
+    program: &'static str,
+    extensions: &'static [&'static str],
+    magic: &'static [u8],
+}
+
+const FORMATS: [Format; 4] = [
+    Format { program: "gzip", extensions: &["gz", "tgz"], magic: b"\x1f\x8b" },
+    Format { program: "zstd", extensions: &["zst", "tzst", "zstd"], magic: b"\x28\xb5\x2f\xfd" },
+    Format { program: "xz", extensions: &["xz", "txz"], magic: b"\xfd7zXZ\0" },
+    Format { program: "bzip2", extensions: &["bz2", "tbz2"], magic: b"BZh" },
+];
+
+impl Format {
+    fn start(&self, flag: &str, output: Stdio) -> io::Result<Child> {
+        let program = self.program;
+        let child = Command::new(program).arg(flag).stdin(Stdio::piped()).stdout(output).spawn();
+        child.map_err(|error| {
+            io::Error::new(
+                error.kind(),
+                format!("it needs the program {program}, which does not start: {error}"),
+            )
+        })
+    }
+}
+
+/// Passes what `write` produces to `file`, compressed if the extension of `name` says so.
+pub(crate) fn write_compressed(
+    file: &File,
+    name: &Path,
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> io::Result<()> {
+    let write_all = |output: &mut dyn Write| {
+        let mut buffered = BufWriter::new(output);
+        write(&mut buffered).and_then(|()| buffered.flush())
+    };
+    let extension = name.extension().unwrap_or_default();
+    let has_extension =
+        |format: &&Format| format.extensions.iter().any(|known| extension.eq_ignore_ascii_case(known));
+    let Some(format) = FORMATS.iter().find(has_extension) else { return write_all(&mut &*file) };
+    let mut child = format.start("-c", file.try_clone()?.into())?;
+    let written = child.stdin.take().map_or(Ok(()), |mut input| write_all(&mut input));
+    match child.wait()? {
+        status if status.success() => written,
+        status => Err(io::Error::other(format!("{} has failed ({status})", format.program))),
+    }
+}
+
+/// Calls `read` with the contents of `input`, decompressed if they are in a known format.
+pub(crate) fn read_decompressed<T>(
+    input: impl Read + Send,
+    read: impl FnOnce(&mut dyn Read) -> io::Result<T>,
+) -> io::Result<T> {
+    let mut input = BufReader::new(input);
+    let start = input.fill_buf()?;
+    let Some(format) = FORMATS.iter().find(|format| start.starts_with(format.magic)) else {
+        return read(&mut input);
+    };
+    let mut child = format.start("-dc", Stdio::piped())?;
+    let (mut to_child, from_child) = child.stdin.take().zip(child.stdout.take()).expect("both are piped");
+    let result = std::thread::scope(|scope| {
+        // A failure here cuts the contents short, which `read` notices.
+        scope.spawn(move || io::copy(&mut input, &mut to_child));
+        let mut contents = BufReader::new(from_child);
+        read(&mut contents).inspect(|_| drop(io::copy(&mut contents, &mut io::sink())))
+    });
+    child.wait()?;
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{File, read_decompressed, write_compressed};
+
+    #[test]
+    fn the_name_selects_the_compression_and_the_content_reveals_it() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let text = "journal ".repeat(100_000);
+        for (name, is_compressed) in [("backup.tar", false), ("backup.tar.gz", true), ("BACKUP.TGZ", true)] {
+            let path = directory.path().join(name);
+            let file = File::create(&path).expect("it is writable");
+            write_compressed(&file, &path, |output| output.write_all(text.as_bytes()))
+                .expect("it is writable");
+            assert_eq!(file.metadata().expect("it exists").len() < 10_000, is_compressed, "{name}");
+            let read = read_decompressed(File::open(&path).expect("it exists"), |input| {
+                std::io::read_to_string(input)
+            });
+            assert!(read.expect("it is whole") == text, "{name}");
+        }
+    }
+}
