@@ -4,8 +4,15 @@
 
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use sqlx::AssertSqlSafe;
-use std::{env, fs::File, path::Path, process::Stdio};
-use tokio::process::Command;
+use std::{
+    env, io,
+    path::{Path, PathBuf},
+    process::{ExitStatus, Stdio},
+};
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+    process::{ChildStdin, ChildStdout, Command},
+};
 use url::Url;
 
 use crate::{
@@ -13,7 +20,7 @@ use crate::{
     directory::{POSTGRES, create_private},
     error::at,
 };
-use quorate_dev::postgres::{PrivatePostgres, program_path};
+use quorate_dev::postgres::{PrivatePostgres, program_path, program_paths};
 use quorate_store::DatabaseAddress;
 
 const DATABASE_NAME: &str = "quorate";
@@ -42,13 +49,19 @@ pub(crate) async fn require_unused(url: &str) -> Result<(), TeamError> {
 
 pub(crate) async fn dump(url: &str, file: &Path) -> Result<(), TeamError> {
     let output = create_private(file, 0).map_err(at(file))?;
-    run("pg_dump", &["--format=custom"], url, Stdio::null(), output.into()).await
+    let program = program_path("pg_dump");
+    let status = connect(&program, url).arg("--format=custom").stdout(output).status().await;
+    require_success("pg_dump", status.map_err(at(&program))?)
 }
 
 /// Loads the replica's schema completely or not at all. Its role may be unable to create the dump's other objects, such
 /// as an administrator's extensions.
 pub(crate) async fn load(url: &str, file: &Path) -> Result<(), TeamError> {
-    let Some(schema) = find_schema(file).await? else { return Ok(()) };
+    let (restorer, contents) = list_contents(file).await?;
+    let schema =
+        |line: &str| Some(line.split_once(" TABLE DATA ")?.1.split_once(" replica_meta ")?.0.to_owned());
+    // The replica had not created its tables yet.
+    let Some(schema) = contents.lines().find_map(schema) else { return Ok(()) };
     let mut connection = DatabaseAddress::parse(url).map_err(TeamError::DatabaseUrl)?.connect().await?;
     let query = "SELECT format('CREATE SCHEMA %I', $1::text) WHERE to_regnamespace(quote_ident($1)) IS NULL";
     let create: Option<String> =
@@ -56,48 +69,76 @@ pub(crate) async fn load(url: &str, file: &Path) -> Result<(), TeamError> {
     if let Some(create) = create {
         sqlx::query(AssertSqlSafe(create)).execute(&mut connection).await?;
     }
-    let input = File::open(file).map_err(at(file))?;
-    let flags =
-        ["--single-transaction", "--no-owner", "--no-privileges", "--strict-names", "--schema", &schema];
-    run("pg_restore", &flags, url, input.into(), Stdio::null()).await
+    let mut script = Command::new(&restorer)
+        .args([
+            "--single-transaction",
+            "--no-owner",
+            "--no-privileges",
+            "--strict-names",
+            "--file=-",
+            "--schema",
+        ])
+        .arg(schema)
+        .arg(file)
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .map_err(at(&restorer))?;
+    let psql = restorer.with_file_name("psql");
+    let mut session = connect(&psql, url)
+        .args(["--no-psqlrc", "--quiet", "--set=ON_ERROR_STOP=1"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .spawn()
+        .map_err(at(&psql))?;
+    let (from, to) = script.stdout.take().zip(session.stdin.take()).expect("both are piped");
+    let copied = copy_script(from, to).await;
+    require_success("psql", session.wait().await.map_err(at(&psql))?)?;
+    require_success("pg_restore", script.wait().await.map_err(at(&restorer))?)?;
+    copied.map_err(at(file))
 }
 
-/// Returns the schema of the replica's tables in a dump, or `None` if it had not created them yet.
-async fn find_schema(dump: &Path) -> Result<Option<String>, TeamError> {
-    let name = "pg_restore";
-    let program = program_path(name);
-    let mut command = Command::new(&program);
-    let child = command.arg("--list").arg(dump).stdout(Stdio::piped()).spawn().map_err(at(&program))?;
-    let listed = child.wait_with_output().await.map_err(at(&program))?;
-    if !listed.status.success() {
-        return Err(TeamError::Exited { name, status: listed.status });
+/// Copies a script without the setting that a server before version 17 would refuse.
+async fn copy_script(from: ChildStdout, mut to: ChildStdin) -> io::Result<()> {
+    let mut from = BufReader::new(from);
+    let mut line = Vec::new();
+    while !line.starts_with(b"CREATE ") {
+        line.clear();
+        if from.read_until(b'\n', &mut line).await? == 0 {
+            break;
+        }
+        if !line.starts_with(b"SET transaction_timeout") {
+            to.write_all(&line).await?;
+        }
     }
-    let schema =
-        |line: &str| Some(line.split_once(" TABLE DATA ")?.1.split_once(" replica_meta ")?.0.to_owned());
-    Ok(String::from_utf8_lossy(&listed.stdout).lines().find_map(schema))
+    tokio::io::copy_buf(&mut from, &mut to).await.map(drop)
 }
 
-async fn run(
-    name: &'static str,
-    flags: &[&str],
-    url: &str,
-    input: Stdio,
-    output: Stdio,
-) -> Result<(), TeamError> {
-    let program = program_path(name);
+/// Returns the first installed `pg_restore` that is new enough for a dump, and its list of the dump's contents.
+async fn list_contents(dump: &Path) -> Result<(PathBuf, String), TeamError> {
+    let mut error = String::new();
+    for program in program_paths("pg_restore") {
+        match Command::new(&program).arg("--list").arg(dump).output().await {
+            Ok(listed) if listed.status.success() => {
+                return Ok((program, String::from_utf8_lossy(&listed.stdout).into_owned()));
+            }
+            Ok(listed) => String::from_utf8_lossy(&listed.stderr).trim().clone_into(&mut error),
+            Err(cause) => error = cause.to_string(),
+        }
+    }
+    Err(TeamError::UnreadableDump(error))
+}
+
+/// Returns the command for a program that connects to a database.
+fn connect(program: &Path, url: &str) -> Command {
     let (url, password) = split_password(&with_system_authorities(url));
-    let mut command = Command::new(&program);
+    let mut command = Command::new(program);
+    command.args(["--no-password", "--dbname", &url]).stdin(Stdio::null()).kill_on_drop(true);
+    command.envs(password.map(|password| ("PGPASSWORD", password)));
     command
-        .args(flags)
-        .args(["--no-password", "--dbname", &url])
-        .stdin(input)
-        .stdout(output)
-        .kill_on_drop(true);
-    let status = command
-        .envs(password.map(|password| ("PGPASSWORD", password)))
-        .status()
-        .await
-        .map_err(at(&program))?;
+}
+
+fn require_success(name: &'static str, status: ExitStatus) -> Result<(), TeamError> {
     if status.success() { Ok(()) } else { Err(TeamError::Exited { name, status }) }
 }
 

@@ -40,6 +40,10 @@ pub enum TeamError {
     NoState,
     #[error("cannot write the backup to {path}")]
     NotWritten { path: PathBuf, source: io::Error },
+    #[error(
+        "no installed pg_restore can read the dump, which needs one as new as the backup's pg_dump ({0})"
+    )]
+    UnreadableDump(String),
     #[error("the archive would be lost together with {0}; write it to another disk")]
     ArchiveInside(PathBuf),
     #[error(

@@ -33,6 +33,9 @@ use quorate_replica::Membership;
 use quorate_runtime::{clock::wall_clock, config_file::ConfigText, durable::replace_file};
 use quorate_types::{Envelope, Epoch, UnixMillis};
 
+/// Under another name than that of a new dump, later backups keep it.
+const UNLOADED_DUMP: &str = "unloaded-history.dump";
+
 #[derive(Debug)]
 pub struct RestoreSettings {
     /// The path `-` means standard input.
@@ -53,6 +56,8 @@ pub struct RestoreOutcome {
     pub api: Option<String>,
     /// The file that lists the recovery roots of this archive, or why it could not be written.
     pub record: io::Result<PathBuf>,
+    /// The dump of a history that could not be loaded, and the reason.
+    pub unloaded: Option<(PathBuf, TeamError)>,
 }
 
 pub async fn restore(
@@ -109,7 +114,14 @@ pub async fn restore(
     copy.write(REPLICA_CONFIG, keys.to_string())?;
     let data = copy.join(REPLICA_DATA);
     StateFile::mark_as_restored(&data).map_err(at(&data))?;
-    load_database(copy, keys.contains_key("database_url_file")).await?;
+    let unloaded = match load_database(copy, keys.contains_key("database_url_file")).await {
+        // With these settings, the replica would not start.
+        Err(error @ (TeamError::DatabaseInUse | TeamError::DatabaseUrl(_))) => return Err(error),
+        loaded => loaded.err().map(|error| (destination.join(UNLOADED_DUMP), error)),
+    };
+    if unloaded.is_some() {
+        fs::rename(copy.join(DUMP), copy.join(UNLOADED_DUMP)).map_err(at(destination.path()))?;
+    }
     let listed = serde_json::to_vec(&roots).expect("envelopes are valid JSON");
     let record = if is_pipe {
         Err(io::Error::other("it is a pipe"))
@@ -117,7 +129,7 @@ pub async fn restore(
         replace_file(&record, &listed).map(|()| record)
     };
     staging.publish()?;
-    Ok(RestoreOutcome { backup_time, epoch, api: replica.api, record })
+    Ok(RestoreOutcome { backup_time, epoch, api: replica.api, record, unloaded })
 }
 
 pub(crate) fn read_table(file: &Path) -> Result<Table, TeamError> {
@@ -255,8 +267,9 @@ async fn load_database(copy: &TeamDirectory, is_external: bool) -> Result<(), Te
         database::load(url.expose(), &dump).await?;
     } else {
         let (server, url) = database::start_private(copy).await?;
-        database::load(&url, &dump).await?;
+        let loaded = database::load(&url, &dump).await;
         server.stop().await?;
+        loaded?;
     }
     fs::remove_file(&dump).map_err(at(&dump))
 }

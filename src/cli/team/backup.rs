@@ -14,6 +14,7 @@ use crate::{
 };
 use quorate_config::ReplicaFlags;
 use quorate_explain::text::format_date;
+use quorate_runtime::causes::error_chain;
 use quorate_team::{RestoreSettings, TeamDirectory, back_up, restore};
 use quorate_types::{Epoch, UnixMillis};
 
@@ -142,6 +143,7 @@ pub(crate) async fn run_restore(arguments: RestoreArgs, output: CliOutput) -> Re
         backup_at_ms: restored.backup_time,
         epoch: restored.epoch,
         api: restored.api,
+        unloaded_dump: restored.unloaded.as_ref().map(|(dump, _)| dump.clone()),
         is_team,
     };
     output.warn(
@@ -154,6 +156,15 @@ pub(crate) async fn run_restore(arguments: RestoreArgs, output: CliOutput) -> Re
             "cannot record the new root beside the archive ({error}); to restore it again, pass root-{}.json as --after",
             restored.epoch
         ))?,
+    }
+    if let Some((dump, error)) = &restored.unloaded {
+        output.warn(format_args!(
+            "the history is missing, so `history`, `why --at` and the dashboards lack the time before the backup: {}\n  \
+             Keys, policies, stops and the journal are complete. The replica needs an empty database of its own. To load \
+             the history later, pass {} to pg_restore, as in \"Restore or replace the database\" in docs/recovery.md",
+            error_chain(error),
+            dump.display()
+        ))?;
     }
     output.event(&event)?;
     if is_team {
@@ -191,13 +202,15 @@ struct ReplicaRestored {
     backup_at_ms: UnixMillis,
     epoch: Epoch,
     api: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unloaded_dump: Option<PathBuf>,
     #[serde(skip)]
     is_team: bool,
 }
 
 impl fmt::Display for ReplicaRestored {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { directory, backup_at_ms, epoch, api, is_team } = self;
+        let Self { directory, backup_at_ms, epoch, api, is_team, unloaded_dump: _ } = self;
         let directory = directory.display();
         writeln!(f, "restored the backup of {} to {directory}", format_date(*backup_at_ms))?;
         writeln!(f, "It continues in epoch {epoch}, in which every target is stopped.")?;

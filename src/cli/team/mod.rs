@@ -58,6 +58,7 @@ impl From<TeamError> for Failure {
             | TeamError::Signer(_)
             | TeamError::Root(_) => ExitCode::Refused,
             TeamError::NoState
+            | TeamError::UnreadableDump(_)
             | TeamError::NotWritten { .. }
             | TeamError::MetricsRefused { .. }
             | TeamError::Http(_)

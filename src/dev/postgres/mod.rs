@@ -16,5 +16,5 @@ mod server;
 mod user;
 
 pub use error::{EnsureDatabaseError, PostgresError};
-pub use programs::program_path;
+pub use programs::{program_path, program_paths};
 pub use server::PrivatePostgres;

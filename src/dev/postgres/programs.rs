@@ -18,14 +18,10 @@ pub(super) struct PostgresBinaries(PathBuf);
 
 impl PostgresBinaries {
     pub(super) fn find() -> Result<Self, PostgresError> {
-        let candidates = [directory_from_pg_config(), directory_from_path()]
-            .into_iter()
-            .flatten()
-            .chain(debian_directories());
         let complete = |directory: &PathBuf| {
             ["postgres", "initdb", "pg_ctl"].iter().all(|program| directory.join(program).is_file())
         };
-        candidates.into_iter().find(complete).map(Self).ok_or(PostgresError::NotInstalled)
+        directories().find(complete).map(Self).ok_or(PostgresError::NotInstalled)
     }
 
     pub(super) fn program(&self, name: &str) -> PathBuf {
@@ -39,6 +35,19 @@ impl PostgresBinaries {
 pub fn program_path(name: &str) -> PathBuf {
     let beside_server = PostgresBinaries::find().ok().map(|binaries| binaries.program(name));
     beside_server.filter(|path| path.is_file()).unwrap_or_else(|| name.into())
+}
+
+/// Returns a client program of every installed version, starting with that of [`program_path`].
+#[doc(hidden)]
+#[must_use]
+pub fn program_paths(name: &str) -> Vec<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let others = std::env::split_paths(&path).chain(directories()).map(|directory| directory.join(name));
+    std::iter::once(program_path(name)).chain(others.filter(|program| program.is_file())).collect()
+}
+
+fn directories() -> impl Iterator<Item = PathBuf> {
+    [directory_from_pg_config(), directory_from_path()].into_iter().flatten().chain(debian_directories())
 }
 
 fn directory_from_pg_config() -> Option<PathBuf> {
