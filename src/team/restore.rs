@@ -112,8 +112,9 @@ pub async fn restore(
         replace_key(copy, AGENT_CONFIG, "root_file", root_file)?;
     }
     copy.write(REPLICA_CONFIG, keys.to_string())?;
-    let data = copy.join(REPLICA_DATA);
-    StateFile::mark_as_restored(&data).map_err(at(&data))?;
+    for directory in [copy.join(REPLICA_DATA), copy.watch_state()] {
+        StateFile::mark_as_restored(&directory).map_err(at(&directory))?;
+    }
     let unloaded = match load_database(copy, keys.contains_key("database_url_file")).await {
         // With these settings, the replica would not start.
         Err(error @ (TeamError::DatabaseInUse | TeamError::DatabaseUrl(_))) => return Err(error),

@@ -34,6 +34,8 @@ const MIN_WORKING_TIME: Millis = Millis::from_secs(60);
 pub(super) struct SharedState {
     pub(super) pager: Pager,
     sender_id: String,
+    /// Whether the state comes from a backup.
+    is_restored: bool,
     routes: Vec<Route>,
     overrides: Vec<Override>,
     started: Stopwatch,
@@ -56,12 +58,16 @@ impl SharedState {
         let host = host_name().map_or_else(String::new, |host| format!(" on {host}"));
         let sender = Sender { id: sender_id.clone(), name: format!("the watcher{host}") };
         let routes = delivery.routes().to_vec();
-        let first =
-            Assessment { state: store(&sender_id, &engines, &history), ..assess(&engines, Millis::ZERO) };
+        let is_restored = file.is_restored();
+        let first = Assessment {
+            state: store(&sender_id, &engines, &history),
+            ..assess(&engines, Millis::ZERO, is_restored)
+        };
         let pager = Pager::start(delivery, sender, file, first);
         Self {
             pager,
             sender_id,
+            is_restored,
             routes,
             overrides,
             started: Stopwatch::start(),
@@ -93,7 +99,7 @@ impl SharedState {
     }
 
     fn assess(&self, engines: &[Arc<Snapshot>]) -> Assessment {
-        let mut assessment = assess(engines, self.started.elapsed());
+        let mut assessment = assess(engines, self.started.elapsed(), self.is_restored);
         let has_lasted =
             |incident: &Incident| wall_clock().since(incident.message.since) >= MIN_WARNING_FAILURE;
         assessment.incidents.extend(lock(&self.query_incident).clone().filter(has_lasted));
@@ -240,12 +246,16 @@ impl SharedState {
     }
 }
 
-fn assess(engines: &[Arc<Snapshot>], uptime: Millis) -> Assessment {
+fn assess(engines: &[Arc<Snapshot>], uptime: Millis, is_restored: bool) -> Assessment {
+    let mut incidents = Vec::new();
+    for engine in engines {
+        // A page may have ended after the backup, so it is sent again once a read has confirmed it.
+        let is_confirmed = !is_restored || !matches!(engine.latest, LatestRead::None);
+        let open = engine.memory.incidents.to_deliver(&engine.name);
+        incidents.extend(open.into_iter().map(|incident| Incident { is_confirmed, ..incident }));
+    }
     Assessment {
-        incidents: engines
-            .iter()
-            .flat_map(|engine| engine.memory.incidents.to_deliver(&engine.name))
-            .collect(),
+        incidents,
         // An engine that cannot be read has its own page, so the heartbeat continues.
         is_working: uptime >= MIN_WORKING_TIME
             && engines.iter().all(|engine| !matches!(engine.latest, LatestRead::None)),
