@@ -29,6 +29,7 @@ use quorate_documents::{
     },
     governance::Governance,
     pattern::{Pattern, display_name},
+    pattern::{resolve_protected_names, resolve_target_name},
     plan::DecimalValue,
     policy::{Condition, ForEach, IfWorse, Indicator, Policy, Selector, ThresholdSide},
     rules::Rules,
@@ -565,9 +566,14 @@ fn locate_error(
 
 fn check_for_each(text: Spanned<ForEachText>, source: ConfigText<'_>) -> Result<Box<ForEach>, ConfigError> {
     let (span, ForEachText { target, except }) = (text.span(), text.into_inner());
-    let for_each = ForEach { target, except: except.into_iter().collect() };
+    let for_each = ForEach { target: resolve_target_name(&target), except: resolve_names(&except) };
     for_each.check().map_err(|why| source.error(span, why))?;
     Ok(Box::new(for_each))
+}
+
+/// Returns the names that are signed, for exceptions or freezes that may spell them as the engine does.
+fn resolve_names<'a>(names: impl IntoIterator<Item = &'a String>) -> BTreeSet<String> {
+    names.into_iter().map(|name| resolve_protected_names(name)).collect()
 }
 
 fn check_policy_name(name: &Spanned<String>, source: ConfigText<'_>) -> Result<(), ConfigError> {

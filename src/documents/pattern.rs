@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::{
     limit::{PoolLimits, SizeLimit},
-    objects::{MetricLabel, ObjectKind, object_target_id},
+    objects::{MetricLabel, ObjectKind, object_target_id, resolve_protected_names, resolve_target_name},
 };
 use crate::{
     genesis::{MAX_INSTANCES, MAX_PLANS_PER_HOUR, PLAN_HISTORY_RETENTION, check_labels, check_target_limits},

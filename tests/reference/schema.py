@@ -9,7 +9,7 @@ from rig import REPOSITORY
 
 # The types that are neither a derived struct nor a plain enum, as a user writes them.
 SCALARS = {
-    **dict.fromkeys(["String", "ShortName", "SourceId", "TargetId"], "string"),
+    **dict.fromkeys(["String", "ShortName", "SourceId", "TargetId", "TargetName"], "string"),
     **dict.fromkeys(["u32", "u64", "i32", "NonZeroU16", "NonZeroU32", "NonZeroU64"], "integer"),
     **dict.fromkeys(["NamesText", "StringOrList"], "string or list"),
     **dict.fromkeys(["RowText", "TargetLabels"], "table"),

@@ -23,6 +23,7 @@ use quorate_config::{
 };
 use quorate_documents::{
     genesis::RegisteredRelay,
+    pattern::resolve_target_name,
     policy::matches_glob,
     root::{OperatorScope, RequestKind, VerifiedRoot},
     rules::Rules,
@@ -143,7 +144,7 @@ fn add_members(draft: &mut Draft, party: &str, arguments: &DraftArgs) -> Result<
     }
     let kinds = RequestKind::ALL.iter().copied().filter(|kind| may.iter().any(|name| name == kind.as_str()));
     let scope = OperatorScope {
-        targets: (!on.is_empty()).then(|| on.iter().cloned().collect()),
+        targets: (!on.is_empty()).then(|| on.iter().map(|name| resolve_target_name(name)).collect()),
         requests: (!may.is_empty()).then(|| kinds.collect()),
     };
     let mut add = |role, name: &str, key: Signer, api: Option<&String>| {

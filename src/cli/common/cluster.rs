@@ -1,5 +1,6 @@
 //! Parses the arguments that name replicas and targets.
 
+use quorate_documents::pattern::resolve_target_name;
 use quorate_types::{InvalidName, TargetId};
 
 /// Returns the first address in a comma-separated list such as `QUORATE_REPLICAS`, for flags that take one
@@ -9,5 +10,5 @@ pub(crate) fn parse_first_address(listed: &str) -> Result<String, std::convert::
 }
 
 pub(crate) fn parse_target(name: &str) -> Result<TargetId, InvalidName> {
-    TargetId::new(name)
+    TargetId::new(resolve_target_name(name))
 }

@@ -15,6 +15,7 @@ use crate::{
 };
 use quorate_api::on_call::HistoryPage;
 use quorate_client::history::{HistoryLine, fetch_newest, merge, missing_parts};
+use quorate_documents::pattern::resolve_target_name;
 use quorate_explain::{
     HistoryEntry,
     text::{escape_line, format_date},
@@ -64,6 +65,7 @@ pub(crate) struct HistoryArgs {
 pub(crate) async fn run(arguments: HistoryArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let mut incidents = fetch_incidents(&arguments, output).await?;
     let HistoryArgs { since, until, target, policy, limit, replicas, .. } = arguments;
+    let target = target.as_deref().map(resolve_target_name);
     if let (Some(since), Some(until)) = (&since, &until)
         && since.at > until.at
     {

@@ -23,7 +23,7 @@ use quorate_client::{
     why::{WhyLine, fetch_all, merge},
 };
 use quorate_config::is_in_group;
-use quorate_documents::genesis::format_truncated_names;
+use quorate_documents::{genesis::format_truncated_names, pattern::resolve_target_name};
 use quorate_engines::percent_encode_value;
 use quorate_explain::{
     Explanation, Step,
@@ -68,7 +68,7 @@ pub(crate) struct WhyArgs {
 
 pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     // Chat messages may have a zero-width space after `@`.
-    let name = &arguments.name.replace('\u{200b}', "");
+    let name = &resolve_target_name(&arguments.name.replace('\u{200b}', ""));
     let at = arguments.at.as_ref().map(|time| time.at);
     if let Some(watcher) = arguments.watcher.connect(&arguments.replicas).await? {
         if at.is_some() {

@@ -141,11 +141,11 @@ const DEFAULT_EXPIRY: Millis = Millis::from_secs(15 * 60);
 
 /// Looks up a target by ID in the sorted list of targets.
 fn find_target(
-    id: &Spanned<TargetId>,
+    id: &Spanned<super::text::TargetName>,
     targets: &[FileTarget],
     source: ConfigText<'_>,
 ) -> Result<(TargetId, TargetKind), ConfigError> {
-    let (span, id) = (id.span(), id.get_ref());
+    let (span, id) = (id.span(), &id.get_ref().0);
     let index = targets.binary_search_by_key(&id, |target| &target.id).map_err(|_| {
         let known = targets.iter().map(|target| target.id.as_str());
         source.error(span, format!("there is no target {id}{}", suggestion_suffix(id.as_str(), known)))

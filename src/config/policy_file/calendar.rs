@@ -90,7 +90,7 @@ pub(super) fn check_calendars(
             zone,
             weekly: weekly.iter().map(|period| check_weekly(period, source)).collect::<Result<_, _>>()?,
             once: once.iter().map(|period| check_once(period, source)).collect::<Result<_, _>>()?,
-            freezes: freezes.clone(),
+            freezes: super::resolve_names(freezes),
         };
         if checked.insert(name.get_ref().clone(), calendar).is_some() {
             return Err(source.error(name.span(), format!("calendar {} appears twice", name.get_ref())));

@@ -85,7 +85,7 @@ fn reject_numeric_controls(then: &ThenText, source: ConfigText<'_>) -> Result<()
     ];
     match spans.into_iter().find_map(|(key, span)| span.map(|span| (key, span))) {
         Some((key, span)) => {
-            let target = then.target.as_ref().map_or("such a target", |target| target.get_ref().as_str());
+            let target = then.target.as_ref().map_or("such a target", |target| target.get_ref().0.as_str());
             let message = format!("`{key}` applies only to pools and numbers, and {target} is neither");
             Err(source.error(span, message))
         }

@@ -96,7 +96,7 @@ pub(super) fn check_governance(
         let proposer = Proposer {
             ed25519: text.key.0,
             owner: text.owner.clone(),
-            targets: text.targets.clone(),
+            targets: text.targets.iter().map(|name| super::resolve_target_name(name)).collect(),
             changes: text.changes.clone(),
             max_step: text.max_step,
             per_hour: text.per_hour,

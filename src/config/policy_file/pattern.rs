@@ -75,7 +75,7 @@ impl PatternText {
             ceiling: text.ceiling,
         };
         let outline = Pattern {
-            names: ForEach { target: self.target.into_inner(), except: self.except },
+            names: ForEach { target: self.target.into_inner(), except: super::resolve_names(&self.except) },
             objects,
             pool: self.pool.map(limits),
             cooldown: check_cooldown(&self.cooldown, source)?,

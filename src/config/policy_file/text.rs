@@ -14,6 +14,7 @@ use super::{
 };
 use crate::values::{AttributeLiteral, Decimal, SilenceLimit};
 use quorate_documents::{
+    pattern::resolve_target_name,
     plan::OnStale,
     policy::{DetectorSpec, IfWorse, PolicyMode, Risk, SeriesAggregation, Statistic, TargetLabels},
 };
@@ -330,10 +331,23 @@ pub(super) struct BrakeText {
     pub(super) off: ShortName,
 }
 
+/// A target's name, which may be spelt as in its engine.
+#[derive(Deserialize)]
+#[serde(try_from = "String")]
+pub(super) struct TargetName(pub(super) TargetId);
+
+impl TryFrom<String> for TargetName {
+    type Error = quorate_types::InvalidName;
+
+    fn try_from(name: String) -> Result<Self, Self::Error> {
+        TargetId::new(resolve_target_name(&name)).map(Self)
+    }
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ThenText {
-    pub(super) target: Option<Spanned<TargetId>>,
+    pub(super) target: Option<Spanned<TargetName>>,
     pub(super) add_slots: Option<Spanned<i32>>,
     pub(super) set_slots: Option<Spanned<u32>>,
     pub(super) add: Option<Spanned<i32>>,

@@ -102,6 +102,39 @@ pub fn object_target_id(base: &str, name: &[String]) -> TargetId {
     sanitized_id(&format!("{base}/{}", name.join("/")))
 }
 
+/// Returns the target's name for a text that has an object's name as its engine spells it. Any other text stays as it is.
+#[doc(hidden)]
+#[must_use]
+pub fn resolve_target_name(text: &str) -> String {
+    match text.split_once('@') {
+        // It names a policy's instance.
+        Some((policy, target)) if !policy.contains('/') => {
+            format!("{policy}@{}", resolve_target_name(target))
+        }
+        Some(_) | None if names_objects(text) && !text.contains('*') && TargetId::new(text).is_err() => {
+            sanitized_id(text).to_string()
+        }
+        Some(_) | None => text.to_owned(),
+    }
+}
+
+/// Like [`resolve_target_name`], but also for a pattern. That may then match more, so it must not grant anything.
+#[doc(hidden)]
+#[must_use]
+pub fn resolve_protected_names(text: &str) -> String {
+    let is_valid = |letter: char| letter == '*' || TargetId::new(letter).is_ok();
+    if !names_objects(text) || !text.contains('*') || text.chars().all(is_valid) {
+        return resolve_target_name(text);
+    }
+    let pattern: String = text.chars().map(|letter| if is_valid(letter) { letter } else { '_' }).collect();
+    if pattern.ends_with('*') { pattern } else { pattern + "-*" }
+}
+
+fn names_objects(text: &str) -> bool {
+    let kind = text.split('/').nth(1);
+    kind == Some("*") || ObjectKind::ALL.iter().any(|known| Some(known.segment()) == kind)
+}
+
 pub(super) fn sanitized_id(whole: &str) -> TargetId {
     TargetId::new(whole).ok().filter(|_| whole.len() <= MAX_GENERATED_ID_BYTES).unwrap_or_else(|| {
         let valid = whole.chars().map(|letter| if TargetId::new(letter).is_ok() { letter } else { '_' });
