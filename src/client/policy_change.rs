@@ -66,6 +66,12 @@ impl PolicyChange {
         Self::compare(file, served, cluster).await
     }
 
+    /// Returns the new configuration, with the members that it would keep.
+    #[must_use]
+    pub fn preview(&self) -> Genesis {
+        preview_members(&self.genesis, self.with_members.as_ref().unwrap_or(&self.in_force))
+    }
+
     /// Returns whether a signature for `owner` would count towards the change.
     pub fn needs_owner(&self, owner: &str) -> bool {
         let (must_sign, needed) = self.required_owners();

@@ -25,6 +25,7 @@ mod rules_differences;
 mod scale;
 pub mod signer;
 pub mod time_zones;
+pub mod unmatched;
 mod values;
 mod webhook;
 

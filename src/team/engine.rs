@@ -1,13 +1,20 @@
 //! Asks a team's engine for its objects, with the login of its agent.
 
+use std::collections::BTreeSet;
+
 use crate::{TeamDirectory, TeamError, directory::AGENT_CONFIG};
 use quorate_agent::{
     EngineLister, ListingError, TargetProvider as _,
     config::{AgentFile, ConfiguredTargets},
 };
 use quorate_config::DiscoveredState;
-use quorate_documents::{genesis::Genesis, plan::DesiredState};
+use quorate_documents::{
+    genesis::Genesis,
+    pattern::{base_of, object_target_id},
+    plan::DesiredState,
+};
 use quorate_engines::discovery::EngineKind;
+use quorate_types::TargetId;
 
 pub(crate) fn listers(directory: &TeamDirectory) -> Result<Vec<EngineLister>, TeamError> {
     let path = directory.join(AGENT_CONFIG);
@@ -42,6 +49,23 @@ pub async fn list_members(directory: &TeamDirectory, genesis: &Genesis) -> Resul
         targets.extend(members.take(pattern.max_members as usize));
     }
     Ok(genesis.with_targets(targets).unwrap_or_else(|_| genesis.clone()))
+}
+
+/// Returns the names of all objects of the kinds that the patterns cover, or `None` if the agent cannot list some kind.
+pub async fn list_objects(
+    directory: &TeamDirectory,
+    genesis: &Genesis,
+) -> Result<Option<BTreeSet<TargetId>>, TeamError> {
+    let listers = listers(directory)?;
+    let mut objects = BTreeSet::new();
+    for pattern in genesis.patterns() {
+        let Some(lister) = listers.iter().find(|lister| lister.engine() == pattern.objects.into()) else {
+            return Ok(None);
+        };
+        let names = lister.list(pattern.name()).await?.into_keys();
+        objects.extend(names.map(|name| object_target_id(base_of(pattern.name()), &name)));
+    }
+    Ok(Some(objects))
 }
 
 /// Refuses an engine that is known to be too old for its starter policy.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use crate::ClientFlags;
 use quorate_client::ClusterAccess;
+use quorate_team::TeamDirectory;
 
 /// The flags that identify the cluster and the operator.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -39,6 +40,11 @@ pub(crate) struct ClusterFlags {
 }
 
 impl AccessFlags {
+    /// Returns the team whose cluster the flags select.
+    pub(crate) fn team(&self) -> Option<TeamDirectory> {
+        TeamDirectory::owning(self.root.as_deref()?)
+    }
+
     /// Returns the access to these replicas, or to the default ones if there are none.
     pub(crate) fn access_to(&self, replicas: impl IntoIterator<Item = impl Into<String>>) -> ClusterAccess {
         ClusterAccess {

@@ -17,4 +17,5 @@ pub(super) mod runtime;
 pub(crate) mod signing;
 pub(super) mod text;
 pub(super) mod time;
+pub(crate) mod unmatched;
 pub(crate) mod watcher;

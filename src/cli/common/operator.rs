@@ -35,7 +35,7 @@ pub(crate) struct OperatorArguments {
 pub(crate) struct TargetArguments {
     /// A target's name; repeat for each target
     #[arg(long = "target", value_name = "NAME", value_parser = parse_target)]
-    targets: Vec<TargetId>,
+    pub(crate) targets: Vec<TargetId>,
     /// Select all targets; for `resume`, select all targets that this operator is allowed to resume
     #[arg(long)]
     all: bool,
@@ -68,6 +68,10 @@ impl ReplicaQueryArgs {
 }
 
 impl OperatorArguments {
+    pub(crate) const fn cluster(&self) -> &ClusterFlags {
+        &self.replicas.cluster
+    }
+
     /// Connects with a key that the root lists as an operator's.
     pub(crate) async fn open_session(&self, output: CliOutput) -> Result<OperatorSession, Failure> {
         let session = self.open_session_with_any_key(output).await?;

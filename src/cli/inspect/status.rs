@@ -13,6 +13,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use self::{dependencies::DependencyList, summary::StatusSummary, table::StatusTable};
+use crate::common::unmatched;
 use crate::{
     ExitCode, Failure,
     common::{
@@ -156,6 +157,9 @@ async fn show_replicas(arguments: StatusArgs, reported: CliOutput) -> Result<Exi
         reported.human_line(StatusTable(&escape_texts(&lines)))?;
     } else if reported.format() == OutputFormat::Human {
         reported.human_line(StatusSummary::fetch(&escape_texts(&lines), &client).await)?;
+        if lines.iter().any(|line| line.response.is_ok()) {
+            unmatched::print_for_cluster(&arguments.cluster, reported).await?;
+        }
     }
     let verdict = exit_code(&lines, &health, arguments.wait_whole.is_some());
     let is_late = |line: &&ReplicaStatusResult| arguments.wait_whole.is_some() && !line.is_fully_ready();

@@ -126,8 +126,10 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
         }
         PolicyCommand::Diff(DiffArguments { file, replicas }) => {
             let file = PolicyFile::read(&file).map_err(Failure::config_error)?;
+            let access = &replicas.cluster.access;
             let replicas = replicas.connect(output).await?;
             let wanted = PolicyChange::from_file(file, &replicas).await?;
+            change::report_unmatched_names(&wanted, access, output).await?;
             wanted.note_on_kept_relays().map_or(Ok(()), |note| output.human_line(note))?;
             warn_of_ended_holds(&wanted, &replicas, output).await?;
             if let Some(warning) = wanted.warning_on_enabled_proposers(&replicas).await? {

@@ -2,6 +2,7 @@
 //!
 //! Invariant: this process only submits a signed request. It does not stop anything itself.
 
+use crate::common::unmatched::suggest_target;
 use crate::{
     ExitCode, Failure,
     common::{
@@ -60,13 +61,17 @@ pub struct StopArgs {
 /// Submits the stop request and prints the certified head that reflects it.
 pub async fn run(arguments: StopArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let mode = if arguments.revoke { StopMode::Revoked } else { StopMode::Hold };
+    let named = arguments.targets.targets.clone();
     let targets = arguments.targets.selection();
     let names = describe_targets(&targets);
     let stop = async {
         let session =
             arguments.operator.open_session(output).await.map_err(|failure| not_stopped(failure, &names))?;
-        submit_and_report(&session, stop_request(targets, mode, arguments.reason, arguments.lasts), output)
-            .await
+        let request = stop_request(targets, mode, arguments.reason, arguments.lasts);
+        match submit_and_report(&session, request, output).await {
+            Err(failure) => Err(suggest_target(failure, &named, arguments.operator.cluster()).await),
+            done @ Ok(_) => done,
+        }
     };
     let mut stop = Box::pin(stop);
     output

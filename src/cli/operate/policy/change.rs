@@ -4,11 +4,13 @@ use std::path::PathBuf;
 
 use crate::{
     ExitCode, Failure,
-    common::{operator::OperatorArguments, profile::POLICY_VARIABLE},
+    common::{connection::AccessFlags, operator::OperatorArguments, profile::POLICY_VARIABLE, unmatched},
     output::{CliOutput, Printed},
 };
 use quorate_client::{ClusterConnection, OperatorSession, policy_change::PolicyChange};
-use quorate_config::{PolicyFile, time_zones::time_zone_warnings, warnings_under_rules};
+use quorate_config::{
+    PolicyFile, time_zones::time_zone_warnings, unmatched::KnownObjects, warnings_under_rules,
+};
 use quorate_runtime::clock::wall_clock;
 
 #[derive(Debug, clap::Args)]
@@ -41,6 +43,7 @@ pub(super) async fn apply(
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     wanted.note_on_kept_relays().map_or(Ok(()), |note| output.human_line(note))?;
+    report_unmatched_names(&wanted, &arguments.operator.cluster().access, output).await?;
     if wanted.diff.is_empty() {
         output.event(&Printed(&wanted.progress(&session.replicas.root)))?;
         return Ok(ExitCode::Done);
@@ -67,6 +70,14 @@ pub(super) async fn apply(
     }
     output.event(&Printed(&wanted.sign(session).await?))?;
     Ok(ExitCode::Done)
+}
+
+pub(super) async fn report_unmatched_names(
+    wanted: &PolicyChange,
+    access: &AccessFlags,
+    output: CliOutput,
+) -> Result<(), Failure> {
+    unmatched::print(&unmatched::find(&wanted.preview(), KnownObjects::Members, access).await, output)
 }
 
 pub(super) async fn warn_of_ended_holds(

@@ -11,10 +11,12 @@ use std::{
     path::PathBuf,
 };
 
+use crate::common::unmatched;
 use crate::{Failure, common::connection::AccessFlags, output::CliOutput};
 use quorate_analyze::series::DetectionMethod;
 use quorate_api::{SeriesList, ServedHistogram, ServedSeries};
 use quorate_client::served_genesis;
+use quorate_config::unmatched::KnownObjects;
 use quorate_config::{
     PolicyFile, attribute_text,
     coverage::{CoverageReport, TemplateCoverage},
@@ -71,7 +73,7 @@ pub(crate) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
     let mut instances = Vec::new();
     let outline = file.placeholder_genesis();
     let (in_force, list) =
-        fetch_series_and_policies(&arguments, !outline.templates().is_empty(), &mut warnings).await?.unzip();
+        fetch_series_and_policies(&arguments, needs_members(outline), &mut warnings).await?.unzip();
     let in_force = in_force.flatten();
     let genesis =
         &in_force.as_ref().map_or_else(|| outline.clone(), |in_force| preview_members(outline, in_force));
@@ -105,6 +107,11 @@ pub(crate) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
     let mut notes = file.advisory_notes();
     notes.extend(coverage.take_note(genesis));
     notes.retain(|note| !under_rules.contains(note));
+    let known = if in_force.is_some() { KnownObjects::Members } else { KnownObjects::None };
+    for name in unmatched::find(genesis, known, &arguments.access).await {
+        notes.retain(|note| !name.text.starts_with(note));
+        if name.is_near { &mut warnings } else { &mut notes }.push(name.text);
+    }
     let report = PolicyCheckReport {
         file: arguments.file.display().to_string(),
         policies: genesis.declarations().count(),
@@ -130,6 +137,10 @@ pub(crate) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
     };
     output.event(&report)?;
     Ok(!report.warnings.is_empty())
+}
+
+fn needs_members(outline: &Genesis) -> bool {
+    !outline.templates().is_empty() || !outline.patterns().is_empty()
 }
 
 /// Fetches a replica's series, and its policies if needed. If the replicas come from `QUORATE_REPLICAS`, a
