@@ -66,6 +66,17 @@ impl PolicyChange {
         Self::compare(file, served, cluster).await
     }
 
+    /// Returns how many policies and targets the change removes, each with the number in force.
+    #[must_use]
+    pub fn count_removals(&self) -> [(usize, usize); 2] {
+        let (before, after) = (self.with_members.as_ref().unwrap_or(&self.in_force), self.preview());
+        let kept = BTreeSet::from_iter(after.declarations().map(|(policy, _)| &policy.name));
+        let policies = Vec::from_iter(before.declarations().map(|(policy, _)| kept.contains(&policy.name)));
+        let targets =
+            Vec::from_iter(before.present_targets().map(|(_, target)| after.target(&target.id).is_some()));
+        [policies, targets].map(|stays| (stays.iter().filter(|stays| !**stays).count(), stays.len()))
+    }
+
     /// Returns the new configuration, with the members that it would keep.
     #[must_use]
     pub fn preview(&self) -> Genesis {

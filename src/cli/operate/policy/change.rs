@@ -1,24 +1,32 @@
 //! Compares a policy file with the active policies, and signs the change.
 
-use std::path::PathBuf;
+use std::{
+    fs::File,
+    io::{self, IsTerminal as _, Write as _},
+    path::PathBuf,
+};
 
 use crate::{
     ExitCode, Failure,
     common::{connection::AccessFlags, operator::OperatorArguments, profile::POLICY_VARIABLE, unmatched},
-    output::{CliOutput, Printed},
+    output::{CliOutput, OutputFormat, Printed, print_error},
 };
 use quorate_client::{ClusterConnection, OperatorSession, policy_change::PolicyChange};
 use quorate_config::{
-    PolicyFile, time_zones::time_zone_warnings, unmatched::KnownObjects, warnings_under_rules,
+    DifferenceKind, PolicyFile, time_zones::time_zone_warnings, unmatched::KnownObjects, warnings_under_rules,
 };
 use quorate_runtime::clock::wall_clock;
+
+/// The number of removed policies or targets that is large in any cluster. So is half of them.
+const MANY: usize = 20;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ApplyArguments {
     /// The policy file [default: the team's]
     #[arg(env = POLICY_VARIABLE, hide_env = true)]
     pub(super) file: PathBuf,
-    /// Sign the change even if it leaves a source that policies read without a relay, or enables a disabled proposer
+    /// Sign the change even if it removes much or everything, leaves a source that policies read without a relay, or
+    /// enables a disabled proposer
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -68,8 +76,55 @@ pub(super) async fn apply(
         }
         output.warn(warning)?;
     }
+    if !arguments.force {
+        confirm_removals(&wanted, output).await?;
+    }
     output.event(&Printed(&wanted.sign(session).await?))?;
     Ok(ExitCode::Done)
+}
+
+/// Refuses to remove everything, and asks a person at a terminal before other large removals.
+async fn confirm_removals(wanted: &PolicyChange, output: CliOutput) -> Result<(), Failure> {
+    let refuse = |why: &str| Failure::refusal_error(anyhow::anyhow!("nothing was signed, because {why}"));
+    let new = &wanted.genesis;
+    let removals = wanted.count_removals();
+    let is_empty = new.declarations().next().is_none()
+        && new.present_targets().next().is_none()
+        && new.patterns().is_empty();
+    if is_empty
+        && wanted
+            .diff
+            .policies
+            .iter()
+            .chain(&wanted.diff.beside)
+            .any(|entry| entry.kind == DifferenceKind::Removed)
+    {
+        return Err(refuse("the file has no policies and no targets")
+            .with_hint("`quorate policy show` prints the active ones; to remove them all, add --force"));
+    }
+    let is_large = |(removed, all): &(usize, usize)| *removed >= MANY || *removed > 1 && 2 * removed >= *all;
+    if !removals.iter().any(is_large) {
+        return Ok(());
+    }
+    let [(policies, all_policies), (targets, all_targets)] = removals;
+    let summary =
+        format!("this removes {policies} of {all_policies} policies and {targets} of {all_targets} targets");
+    if !io::stdin().is_terminal() || output.format() != OutputFormat::Human {
+        return Ok(output.warn(summary)?);
+    }
+    let question = format!("{summary}; type yes to sign it: ");
+    // The output may go to a pipe, where nobody would see the question.
+    let terminal = File::options().write(true).open("/dev/tty");
+    if terminal.and_then(|mut terminal| terminal.write_all(question.as_bytes())).is_err() {
+        print_error(question);
+    }
+    let line =
+        tokio::task::spawn_blocking(|| io::stdin().lines().next()).await.map_err(Failure::operation_error)?;
+    if line.and_then(Result::ok).is_some_and(|line| line.trim().eq_ignore_ascii_case("yes")) {
+        Ok(())
+    } else {
+        Err(refuse("you did not confirm it"))
+    }
 }
 
 pub(super) async fn report_unmatched_names(
