@@ -6,10 +6,12 @@
 
 mod kubernetes;
 mod metrics;
+mod permission;
 mod scope;
 
 pub use metrics::{MetricsPoller, Poll};
 pub(crate) use metrics::{TagLimits, limits_runs, needs_pool};
+pub use permission::Permission;
 pub use scope::DiscoveryScope;
 
 use axum::http::{HeaderName, StatusCode};

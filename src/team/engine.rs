@@ -10,10 +10,10 @@ use quorate_agent::{
 use quorate_config::DiscoveredState;
 use quorate_documents::{
     genesis::Genesis,
-    pattern::{base_of, object_target_id},
+    pattern::{Pattern, base_of, object_target_id},
     plan::DesiredState,
 };
-use quorate_engines::discovery::EngineKind;
+use quorate_engines::discovery::{EngineKind, Permission};
 use quorate_types::TargetId;
 
 pub(crate) fn listers(directory: &TeamDirectory) -> Result<Vec<EngineLister>, TeamError> {
@@ -66,6 +66,23 @@ pub async fn list_objects(
         objects.extend(names.map(|name| object_target_id(base_of(pattern.name()), &name)));
     }
     Ok(Some(objects))
+}
+
+/// Returns whether the agent's login may change the members of each of these patterns.
+pub async fn check_permissions<'a>(
+    directory: &TeamDirectory,
+    patterns: impl IntoIterator<Item = &'a Pattern>,
+) -> Result<Vec<(&'a str, Permission)>, TeamError> {
+    let listers = listers(directory)?;
+    let mut permissions = Vec::new();
+    for pattern in patterns {
+        let permission = match listers.iter().find(|lister| lister.engine() == pattern.objects.into()) {
+            Some(lister) => lister.check_permission(pattern.name(), pattern.objects).await,
+            None => Permission::Unknown("agent.toml has no login to their engine".to_owned()),
+        };
+        permissions.push((pattern.name(), permission));
+    }
+    Ok(permissions)
 }
 
 /// Refuses an engine that is known to be too old for its starter policy.

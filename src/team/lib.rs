@@ -22,7 +22,7 @@ mod watcher;
 pub use backup::{Backup, back_up};
 pub use create::{EngineAccess, TeamSettings, create};
 pub use directory::{DIRECTORY_VARIABLE, TeamDirectory};
-pub use engine::{list_members, list_objects};
+pub use engine::{check_permissions, list_members, list_objects};
 pub use error::TeamError;
 pub use polling::{needs_polling, poll_metrics};
 pub use restore::{RestoreOutcome, RestoreSettings, remember_root, restore};

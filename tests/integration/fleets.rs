@@ -269,7 +269,8 @@ async fn agent_check_reports_each_problem_briefly_and_changes_nothing() {
     {
         assert_contains(&passed, words);
     }
-    assert_eq!((passed.lines().count(), calls()), (4, "read\n".repeat(count)), "{passed}");
+    assert_contains(&passed, "only a change would show whether the login may make it");
+    assert_eq!((passed.lines().count(), calls()), (5, "read\n".repeat(count)), "{passed}");
 
     let unbound = run_agent_check(home, "--config agent.toml --key other.key", 1);
     assert_contains(&unbound, &format!("and {} more", count - 3));
@@ -318,7 +319,7 @@ async fn agent_check_reports_each_problem_briefly_and_changes_nothing() {
         records.lines().map(|line| serde_json::from_str(line).expect("it is JSON")).collect();
     let problems =
         records.iter().filter(|record| record["outcome"] == "failed" && record["next"].is_string());
-    assert_eq!((problems.count(), records.len()), (11, 4 + 2 * count));
+    assert_eq!((problems.count(), records.len()), (11, 5 + 2 * count));
 }
 
 /// Has three owners sign an unchanged root, and submits it.

@@ -81,6 +81,14 @@ impl ConfiguredTargets {
         self
     }
 
+    /// Returns whether some target is changed by a command or by the requests in a file, which cannot be tried out.
+    #[must_use]
+    pub fn has_own_requests(&self) -> bool {
+        self.tables
+            .iter()
+            .any(|table| matches!(table.prototype, ActuatorPrototype::Http(_) | ActuatorPrototype::Exec(_)))
+    }
+
     /// Returns one actuator per Airflow and kind of target, for checking logins and versions.
     pub fn airflow_actuators(&self) -> impl Iterator<Item = &AirflowActuator> {
         let mut seen = Vec::new();

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use crate::config::TargetSelector;
 use quorate_api::patterns::ServedPattern;
 use quorate_config::DiscoveredState;
+use quorate_documents::pattern::ObjectKind;
 use quorate_documents::pattern::{base_of, prefix_of};
+use quorate_engines::discovery::Permission;
 use quorate_engines::{
     Login,
     discovery::{DiscoveryScope, EngineClient, EngineKind, ListError},
@@ -72,6 +74,11 @@ impl EngineLister {
 
     pub(crate) fn selects(&self, target: &TargetId, labels: &BTreeMap<String, String>) -> bool {
         self.selectors.iter().any(|selector| selector.match_target(target, labels).is_some())
+    }
+
+    /// Returns whether the login may change the members of the pattern with this name.
+    pub async fn check_permission(&self, pattern: &str, objects: ObjectKind) -> Permission {
+        self.client.check_permission(objects, listing_scope(pattern, self.engine()).1).await
     }
 
     /// Lists the objects of the kind of the pattern with this name. The error says why the list would be incomplete.

@@ -12,6 +12,10 @@ use crate::{
     ExitCode, Failure, common::connection::ClusterFlags, common::profile::selects_team, output::CliOutput,
 };
 use quorate_client::files::read_root;
+use quorate_config::PolicyFile;
+use quorate_engines::discovery::Permission;
+use quorate_runtime::causes::error_chain;
+use quorate_team::{TeamDirectory, check_permissions};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -20,7 +24,7 @@ Examples:
   quorate doctor --dir /etc/quorate --root root.json --operator-key operator.key
 
 It lists the same problems as `quorate status`. It also checks secret files and their permissions, replica.toml, the \
-operator's key, this machine's clock, and the replicas' versions. To check an agent's access to its engine, run `quorate \
+operator's key, this machine's clock, the replicas' versions, and a team's login to its engine. To check another agent's access to its engine, run `quorate \
 agent check` on its machine.
 
 Exit codes: 0 no problems, 3 only warnings, 1 a check failed.";
@@ -61,5 +65,32 @@ pub(crate) async fn run(
         }
     }
     cluster::check(&cluster, &mut report).await;
+    check_login(TeamDirectory::find(Some(&dir)).ok(), &mut report).await;
     report.print(output)
+}
+
+/// Checks that a team's agent may change what its policy file covers.
+async fn check_login(team: Option<TeamDirectory>, report: &mut Report) {
+    if let Some(team) = team
+        && let Ok(file) = PolicyFile::read(&team.policy())
+    {
+        match Box::pin(check_permissions(&team, file.placeholder_genesis().patterns())).await {
+            Ok(permissions) => {
+                for (pattern, permission) in permissions {
+                    let detail = format!("{pattern}: {permission}");
+                    match permission {
+                        Permission::Granted | Permission::Unknown(_) => report.pass("engine", detail),
+                        Permission::Denied | Permission::DeniedForAll => {
+                            report.warn("engine", detail, Permission::ADVICE);
+                        }
+                    }
+                }
+            }
+            Err(error) => report.warn("engine", error_chain(&error), "correct agent.toml"),
+        }
+    }
+    report.otherwise_pass(
+        "engine",
+        "the agents' logins were not checked; run `quorate agent check` on their machines",
+    );
 }

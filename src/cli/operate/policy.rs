@@ -24,6 +24,7 @@ use crate::{
 };
 use quorate_client::policy_change::{PolicyChange, PolicyProgress};
 use quorate_config::{PolicyFile, enable_policy, expand_group, warnings_under_rules, without_defaults};
+use quorate_documents::genesis::Genesis;
 use quorate_knowledge::operator_request::OperatorAction;
 use quorate_runtime::{config_file::ConfigText, text_file};
 use quorate_types::Utc;
@@ -172,6 +173,7 @@ async fn enable(name: &str, arguments: ApplyArguments, output: CliOutput) -> Res
              to make the changes above, run `quorate policy apply`",
         ));
     }
+    report_permissions(&names, &wanted.genesis, &arguments, output).await?;
     let code = apply(wanted, &arguments, &session, output).await?;
     // After a failure, the edit would take effect with the next unrelated change.
     rewrite_file(&arguments.file, &text).map_err(|failure| {
@@ -185,6 +187,28 @@ async fn enable(name: &str, arguments: ApplyArguments, output: CliOutput) -> Res
         "  next: `quorate why {name}`, and `quorate backup FILE` to keep the change"
     ))?;
     Ok(code)
+}
+
+/// Warns if the agent could not apply the plans of these policies, or notes that this was not checked.
+async fn report_permissions(
+    names: &[String],
+    genesis: &Genesis,
+    arguments: &ApplyArguments,
+    output: CliOutput,
+) -> Result<(), Failure> {
+    let policies =
+        genesis.declarations().map(|(policy, _)| policy).filter(|policy| names.contains(&policy.name));
+    let globs = Vec::from_iter(policies.filter_map(|policy| Some(&policy.for_each.as_ref()?.target)));
+    let patterns =
+        genesis.patterns().iter().filter(|pattern| globs.iter().any(|glob| pattern.may_overlap(glob)));
+    match (arguments.operator.cluster().access.team(), Vec::from_iter(patterns)) {
+        (Some(team), patterns) if !patterns.is_empty() => {
+            crate::team::print_permissions(&team, patterns, output).await
+        }
+        (Some(_) | None, _) => Ok(output.human_line(
+            "note: the agent's login was not checked; run `quorate agent check` on the agent's machine",
+        )?),
+    }
 }
 
 impl fmt::Display for Printed<'_, PolicyProgress> {

@@ -125,6 +125,7 @@ pub(crate) async fn run(
             output.warn(format_args!("the watcher cannot read the engine yet: {failure}"))?;
         }
     }
+    super::print_permissions(&directory, Vec::from_iter(genesis.patterns()), output).await?;
     let metrics_url = format!("http://127.0.0.1:{last_port}");
     let needs_no_metrics = has_watcher && starter.has_remedies() || !has_policies;
     if !has_policies {

@@ -6,10 +6,11 @@ pub(crate) mod up;
 
 use std::{net::Ipv6Addr, path::PathBuf};
 
-use crate::{ExitCode, Failure};
-use quorate_documents::root::is_address;
-use quorate_runtime::lifecycle::wait_for_shutdown_request;
-use quorate_team::TeamError;
+use crate::{ExitCode, Failure, output::CliOutput};
+use quorate_documents::{pattern::Pattern, root::is_address};
+use quorate_engines::discovery::Permission;
+use quorate_runtime::{causes::error_chain, lifecycle::wait_for_shutdown_request};
+use quorate_team::{TeamDirectory, TeamError, check_permissions};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct DirectoryFlag {
@@ -25,6 +26,32 @@ fn parse_host(text: &str) -> Result<String, &'static str> {
         Err(_) if !text.contains(':') && is_address(&format!("{text}:1")) => Ok(text.to_owned()),
         Err(_) => Err("give a name or an IP address, without a scheme or a port"),
     }
+}
+
+/// Prints for which of these patterns the agent's login is not known to have the permission for changes.
+pub(crate) async fn print_permissions(
+    team: &TeamDirectory,
+    patterns: Vec<&Pattern>,
+    output: CliOutput,
+) -> Result<(), Failure> {
+    let permissions = match Box::pin(check_permissions(team, patterns)).await {
+        Ok(permissions) => permissions,
+        Err(error) => {
+            return Ok(
+                output.warn(format_args!("the agent's login was not checked: {}", error_chain(&error)))?
+            );
+        }
+    };
+    for (pattern, permission) in permissions {
+        match permission {
+            Permission::Granted => {}
+            Permission::Unknown(_) => output.human_line(format_args!("note: {pattern}: {permission}"))?,
+            Permission::Denied | Permission::DeniedForAll => {
+                output.warn(format_args!("{pattern}: {permission}; {}", Permission::ADVICE))?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Runs `work` until Ctrl-C or SIGTERM. Dropping it then deletes its unfinished files, which hold keys.

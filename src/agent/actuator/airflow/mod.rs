@@ -45,11 +45,13 @@ use crate::engine::EngineLimiter;
 use quorate_documents::{
     certified::Certified,
     genesis::MAX_RETRIED_TASKS,
+    pattern::ObjectKind,
     plan::{DesiredState, Limits, Plan},
 };
 use quorate_engines::{
     Endpoint,
     airflow::{AirflowApi, AirflowLogin, DAG_LIST, POOL_LIST},
+    discovery::{EngineClient, Permission},
     percent_encode_value,
 };
 use quorate_execute::agent::{ApplyGoal, PlanAttempt};
@@ -265,6 +267,23 @@ impl AirflowActuator {
             return Err(ActuatorError::WrongAnswer { doing: "retry Airflow tasks".to_owned(), problem });
         }
         Ok(Some(format!("Airflow is version {version}, but {tried}")))
+    }
+
+    /// Returns the kind of objects that it changes, and whether the login may do that.
+    #[doc(hidden)]
+    pub async fn find_permission(&self) -> (&'static str, Permission) {
+        let client = EngineClient::for_airflow(&self.api);
+        match self.target {
+            AirflowTarget::Pool(_) => {
+                ("Airflow's pools", client.check_permission(ObjectKind::AirflowPool, None).await)
+            }
+            AirflowTarget::Dag(_) => {
+                ("Airflow's DAGs", client.check_permission(ObjectKind::AirflowDag, None).await)
+            }
+            AirflowTarget::FailedTasks(_) => {
+                ("Airflow's runs", Permission::Unknown("there is no check for reruns".to_owned()))
+            }
+        }
     }
 
     async fn get_pool(&self, name: &str) -> Result<(AirflowPoolResponse, u32), ActuatorError> {

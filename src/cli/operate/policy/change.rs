@@ -30,7 +30,7 @@ pub(super) struct ApplyArguments {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    operator: OperatorArguments,
+    pub(super) operator: OperatorArguments,
 }
 
 pub(super) async fn prepare_change(

@@ -12,6 +12,8 @@ use quorate_agent::{
     check::{CheckKind, CheckOutcome, CheckResult, CheckScope, check_agent},
     config::{AgentFile, ConfiguredTargets},
 };
+use quorate_documents::pattern::ObjectKind;
+use quorate_engines::discovery::{EngineKind, Permission};
 use quorate_explain::text::{escape_line, format_count};
 use quorate_runtime::causes::error_chain;
 use quorate_types::{Shard, TargetId};
@@ -42,6 +44,8 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
         if let AnyActuator::Airflow(airflow) = &actuator {
             results.extend(check_airflow(airflow).await);
         }
+        results
+            .extend(matches!(actuator, AnyActuator::Exec(_) | AnyActuator::Http(_)).then(untried_requests));
         let scope = CheckScope::Target(target.clone(), arguments.shard.map(Shard::new));
         results
             .extend(check_agent(&settings, &scope, SingleTarget { target, actuator: Some(actuator) }).await);
@@ -52,7 +56,18 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
         for airflow in targets.airflow_actuators() {
             results.extend(check_airflow(airflow).await);
         }
+        for lister in targets.listers() {
+            let (subject, objects) = match lister.engine() {
+                EngineKind::Prefect => ("Prefect's work pools", ObjectKind::PrefectWorkPool),
+                EngineKind::Dagster => ("Dagster's pools", ObjectKind::DagsterPool),
+                // Their actuators check this.
+                EngineKind::Airflow | EngineKind::Kubernetes => continue,
+            };
+            results.push(permission_result(subject, &lister.client().check_permission(objects, None).await));
+        }
+        results.extend(targets.has_own_requests().then(untried_requests));
         // An Airflow is checked once for each kind of target.
+        results.sort_by(|one, other| one.subject.cmp(&other.subject));
         results.dedup();
         results.extend(check_agent(&settings, &CheckScope::Fleet, targets).await);
     }
@@ -69,13 +84,29 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
     }
 }
 
-async fn check_airflow(airflow: &AirflowActuator) -> Option<CheckResult> {
-    let (detail, outcome) = match airflow.find_version_warning().await {
-        Ok(warning) => (warning?, CheckOutcome::Warning),
-        Err(error) => (error_chain(&error), CheckOutcome::Failed),
-    };
+async fn check_airflow(airflow: &AirflowActuator) -> Vec<CheckResult> {
     let next = "check Airflow's URL and version, and the agent's login";
-    Some(CheckResult { outcome, ..CheckResult::failed(CheckKind::Engine, "Airflow", detail, next) })
+    let failed = |detail| CheckResult::failed(CheckKind::Engine, "Airflow", detail, next);
+    let warning = match airflow.find_version_warning().await {
+        Ok(warning) => warning.map(|detail| CheckResult { outcome: CheckOutcome::Warning, ..failed(detail) }),
+        Err(error) => return vec![failed(error_chain(&error))],
+    };
+    let (subject, permission) = airflow.find_permission().await;
+    warning.into_iter().chain([permission_result(subject, &permission)]).collect()
+}
+
+fn untried_requests() -> CheckResult {
+    permission_result("commands and HTTP requests", &Permission::Unknown("they have no dry run".to_owned()))
+}
+
+fn permission_result(subject: &str, permission: &Permission) -> CheckResult {
+    let failed = CheckResult::failed(CheckKind::Engine, subject, permission, Permission::ADVICE);
+    match permission {
+        Permission::Granted => CheckResult { outcome: CheckOutcome::Ok, next: None, ..failed },
+        Permission::Unknown(_) => CheckResult { outcome: CheckOutcome::Skipped, next: None, ..failed },
+        Permission::DeniedForAll => CheckResult { outcome: CheckOutcome::Warning, ..failed },
+        Permission::Denied => failed,
+    }
 }
 
 /// Returns one line for results that passed in the same way, and a few for problems with the same next step.
@@ -90,7 +121,7 @@ fn summarize(results: &[CheckResult]) -> Vec<String> {
         let [kind, verdict] = [format!("{check:?}"), format!("{outcome:?}")].map(|name| name.to_lowercase());
         let line = |subject: &str, detail: &str| format!("{verdict:<8} {kind:<8} {subject}: {detail}");
         let noun = if check == CheckKind::Replica { "replica" } else { "target" };
-        if outcome < CheckOutcome::Warning && group.len() > 1 {
+        if outcome < CheckOutcome::Warning && group.len() > 1 && check != CheckKind::Engine {
             lines.push(line(&format_count(group.len(), noun), text));
             continue;
         }
