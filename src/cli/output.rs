@@ -3,7 +3,8 @@
 //!
 //! Invariant: writing never panics. A closed pipe returns [`OutputError::Closed`], which makes the command
 //! exit quietly. A message to a closed standard error is dropped. Human-readable output never contains control
-//! characters other than line feeds and tabs, because much of it comes from telemetry, engines and replicas.
+//! characters other than line feeds and tabs, because much of it comes from telemetry, engines and replicas. No line
+//! shows the login in an HTTP URL.
 
 use std::{
     fmt::Display,
@@ -17,7 +18,7 @@ use serde::Serialize;
 
 use quorate_client::{Progress, ProgressLevel};
 use quorate_explain::text::escape_lines;
-use quorate_runtime::clock::wall_clock;
+use quorate_runtime::{clock::wall_clock, http::client::without_logins};
 use quorate_types::Utc;
 
 /// The file name that means standard input or standard output.
@@ -178,15 +179,17 @@ pub(crate) fn print_parser_message(error: &clap::Error) {
 }
 
 fn write_line(writer: &mut impl Write, text: &impl Display) -> Result<(), OutputError> {
-    writeln!(writer, "{}", escape_lines(&text.to_string()))
+    writeln!(writer, "{}", escape_lines(&without_logins(&text.to_string())))
         .and_then(|()| writer.flush())
         .map_err(classify_write_error)
 }
 
 fn write_json_line(writer: &mut impl Write, value: &impl Serialize) -> Result<(), OutputError> {
-    let mut bytes = serde_json::to_vec(value).map_err(OutputError::Unencodable)?;
-    bytes.push(b'\n');
-    writer.write_all(&bytes).and_then(|()| writer.flush()).map_err(classify_write_error)
+    let line = serde_json::to_string(value).map_err(OutputError::Unencodable)? + "\n";
+    writer
+        .write_all(without_logins(&line).as_bytes())
+        .and_then(|()| writer.flush())
+        .map_err(classify_write_error)
 }
 
 fn classify_write_error(error: io::Error) -> OutputError {

@@ -7,7 +7,9 @@ use std::path::PathBuf;
 use crate::{
     Endpoint, HeaderFile, Login, RequestError, SecretError, SecretSource, kubernetes::KubeconfigError,
 };
-use quorate_runtime::http::client::{ClientSettingsError, HttpClient, HttpError, is_confidential};
+use quorate_runtime::http::client::{
+    ClientSettingsError, HttpClient, HttpError, is_confidential, split_login,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EngineAccess {
@@ -41,24 +43,23 @@ impl EngineAccess {
     pub fn open(&self) -> Result<(Endpoint, Login), AccessError> {
         let client = HttpClient::with_ca(self.ca_file.as_deref())?;
         client.check_address(&self.url).map_err(AccessError::Address)?;
-        let has_secret = self.secret.is_some() || self.header_file.is_some();
+        let login = Login::new(self.user.clone(), self.secret.clone()).or_from_url(&self.url);
+        let has_secret = !matches!(login, Login::Anonymous) || self.header_file.is_some();
         if has_secret && !self.allows_http && !is_confidential(&self.url) {
-            return Err(AccessError::Unencrypted(self.url.clone()));
+            return Err(AccessError::Unencrypted(split_login(&self.url).0.into_owned()));
         }
-        let login = Login::new(self.user.clone(), self.secret.clone());
         login.check()?;
         let header_file = self.header_file.as_deref().map(HeaderFile::open).transpose()?;
         Ok((Endpoint { header_file, ..Endpoint::new(client, &self.url) }, login))
     }
 }
 
-/// Returns the URL that links start with, given that or the API's. It is `None` if the URL contains a login.
+/// Returns the URL of the web interface, given that or the API's.
 #[must_use]
-pub fn web_address(url: &str) -> Option<&str> {
-    let authority = url.split_once("://").map_or(url, |(_, rest)| rest).split('/').next();
-    if authority.is_some_and(|authority| authority.contains('@')) {
-        return None;
-    }
-    let url = url.split(['?', '#']).next().unwrap_or(url).trim_end_matches('/');
-    Some(["/api/v2", "/api/v1"].iter().find_map(|api| url.strip_suffix(api)).unwrap_or(url))
+pub fn web_address(url: &str) -> &str {
+    // A password may contain these characters too.
+    let (public, _) = split_login(url);
+    let query = public.find(['?', '#']).map_or(0, |start| public.len() - start);
+    let url = url[..url.len() - query].trim_end_matches('/');
+    ["/api/v2", "/api/v1"].iter().find_map(|api| url.strip_suffix(api)).unwrap_or(url)
 }

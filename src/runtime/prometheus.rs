@@ -15,7 +15,10 @@ pub use self::gauges::{GaugeQuery, Labels, QueryError, QueryResults, RecentSerie
 use crate::{
     causes::error_chain,
     config_file::ConfigError,
-    http::client::{HttpClient, HttpError, HttpResponse, ResponseLimits, is_confidential},
+    http::client::{
+        HttpClient, HttpError, HttpResponse, ResponseLimits, basic_authorization, is_confidential,
+        split_login,
+    },
     secret_file::open_secret,
 };
 
@@ -25,7 +28,7 @@ const MIN_SECRET_BYTES: usize = 6;
 
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
-    #[error("the URL of Prometheus must not contain a user name, a password, a query or a fragment")]
+    #[error("the URL of Prometheus must not contain a query or a fragment")]
     UrlHasExtras,
     #[error(transparent)]
     Address(#[from] HttpError),
@@ -85,16 +88,20 @@ pub struct PrometheusClient {
 impl PrometheusClient {
     /// Reads the files of CA certificates and of `Name: value` headers. Sends no request.
     pub fn new(url: &str, ca: Option<&Path>, headers: Option<&Path>) -> Result<Self, SetupError> {
-        if url.contains(['@', '?', '#']) {
+        let (shown, login) = split_login(url);
+        if shown.contains(['?', '#']) {
             return Err(SetupError::UrlHasExtras);
         }
         let client = HttpClient::with_ca(ca).map_err(file_error)?;
         client.check_address(url)?;
-        let headers = headers.map(read_headers).transpose()?.unwrap_or_default();
-        if headers.contains_key("authorization") && !is_confidential(url) {
-            return Err(HttpError::TokenInClear(url.to_owned()).into());
+        let mut headers = headers.map(read_headers).transpose()?.unwrap_or_default();
+        if let Some(login) = login {
+            headers.entry("authorization").or_insert(basic_authorization(&login));
         }
-        Ok(Self { client, url: url.trim_end_matches('/').to_owned(), headers, has_answered: false })
+        if headers.contains_key("authorization") && !is_confidential(url) {
+            return Err(HttpError::TokenInClear(shown.into_owned()).into());
+        }
+        Ok(Self { client, url: shown.trim_end_matches('/').to_owned(), headers, has_answered: false })
     }
 
     #[must_use]

@@ -29,11 +29,11 @@ use quorate_config::{
 };
 use quorate_documents::{genesis::Genesis, root::OperatorScope, rules::Rules};
 use quorate_engines::{
-    SecretSource,
+    Secret, SecretSource, StoredSecret,
     discovery::{EngineKind, ListError},
     kubernetes::KubeconfigOrigin,
 };
-use quorate_runtime::clock::wall_clock;
+use quorate_runtime::{clock::wall_clock, http::client::split_login};
 
 const PARTY: &str = "team";
 pub(crate) const SECRET: &str = "engine.secret";
@@ -60,13 +60,28 @@ pub struct EngineAccess {
     pub url: Option<String>,
     pub user: Option<String>,
     /// The user's password, or without a user a token.
-    pub secret: Option<SecretSource>,
+    pub secret: Option<StoredSecret>,
     pub ca_file: Option<PathBuf>,
     pub header_file: Option<PathBuf>,
     pub namespace: Option<String>,
     pub allows_http: bool,
     pub kubeconfig: Option<PathBuf>,
     pub kube_context: Option<String>,
+}
+
+impl EngineAccess {
+    /// Takes the login out of the URL, so that it is stored like any other. Another login takes precedence.
+    #[must_use]
+    pub fn with_login_from_url(mut self) -> Self {
+        let Some(given) = self.url.take() else { return self };
+        let (url, login) = split_login(&given);
+        self.url = Some(url.into_owned());
+        if let (None, Some((user, password))) = (&self.secret, login) {
+            self.user = Some(user);
+            self.secret = Some(Secret::from_network(password).into());
+        }
+        self
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -194,8 +209,7 @@ async fn write_replica(directory: &TeamDirectory, settings: &TeamSettings) -> Re
 
 /// Returns the links from pages into the engine's web interface, which is served beside its API.
 fn page_links(settings: &TeamSettings) -> Option<toml::Value> {
-    // A URL with a login must not appear in pages.
-    let url = settings.engine.url.as_deref().filter(|url| !url.contains('@'))?.trim_end_matches('/');
+    let url = settings.engine.url.as_deref()?.trim_end_matches('/');
     let links = match settings.starter {
         Starter::Airflow => {
             vec![("airflow/dag/*", format!("{url}/dags/{{name}}")), ("airflow*", url.to_owned())]

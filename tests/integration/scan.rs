@@ -262,5 +262,6 @@ async fn text_from_the_engine_stays_text_and_is_bounded() {
     );
 
     let with_login = scan(&url.replace("://", "://viewer:hunter2@"), &[]).await;
-    assert!(with_login.code == Some(2) && !with_login.stderr.contains("hunter2"), "{}", with_login.stderr);
+    assert!(with_login.stderr.contains("/auth/token"), "it tries to log in: {}", with_login.stderr);
+    assert!(!with_login.stderr.contains("hunter2"), "{}", with_login.stderr);
 }

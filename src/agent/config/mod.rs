@@ -380,7 +380,8 @@ impl AgentFileValidator<'_> {
         if (secret.is_some() || has_headers) && !in_clear && !is_confidential(url.get_ref()) {
             return wrong("the login would be sent unencrypted; use https://, or set `in_clear = true`");
         }
-        Ok(EngineLogin { engine, url: url.into_inner(), login: Login::new(user, secret) })
+        let login = Login::new(user, secret).or_from_url(url.get_ref());
+        Ok(EngineLogin { engine, url: url.into_inner(), login })
     }
 
     fn parse_patterns(&self, texts: &Spanned<StringOrList>) -> Result<Vec<TargetPattern>, ConfigError> {

@@ -10,6 +10,7 @@ use crate::Failure;
 use quorate_engines::{
     AccessError, Endpoint, EngineAccess, Login, SecretSource,
     reader::{EngineRoute, EngineSource, EngineType},
+    web_address,
 };
 
 /// The engine that `scan` or `watch` reads.
@@ -100,7 +101,7 @@ impl EngineSourceArgs {
             return usage("--namespace applies only to Temporal, Kubernetes and Argo");
         }
         let route = match &self.url {
-            Some(url) => EngineRoute::Url(self.login.access(web_address(url)?, &self.proxy)),
+            Some(url) => EngineRoute::Url(self.login.access(web_address(url), &self.proxy)),
             None if engine.is_in_cluster() => EngineRoute::Kubeconfig {
                 file: self.kubeconfig.clone(),
                 context: self.kube_context.clone(),
@@ -124,12 +125,4 @@ pub(crate) fn access_failure(error: AccessError) -> Failure {
         | AccessError::Headers(_)
         | AccessError::Kubeconfig(_) => Failure::config_error(error),
     }
-}
-
-/// Returns the URL that links start with, given the value of `--url`.
-fn web_address(url: &str) -> Result<&str, Failure> {
-    quorate_engines::web_address(url).ok_or_else(|| {
-        Failure::usage_error(anyhow!("--url contains a login, which every link would show"))
-            .with_hint("remove it, and pass --user with --password-file")
-    })
 }

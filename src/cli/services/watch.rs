@@ -160,13 +160,8 @@ impl WatchArgs {
         let reach =
             self.reach.clone().with_defaults(file.metrics_ca_file.clone(), file.metrics_token_file.clone());
         let connect = |url: &String| {
-            if quorate_engines::web_address(url).is_none() {
-                let error =
-                    anyhow!("the URL of a replica or relay contains a login, which errors would show");
-                return Err(Failure::usage_error(error).with_hint("remove it, and pass --token-file"));
-            }
             let client = reach.client(std::slice::from_ref(url))?;
-            Ok(if self.beside.is_some() { client.direct() } else { client })
+            Ok::<_, Failure>(if self.beside.is_some() { client.direct() } else { client })
         };
         let mut links = ClusterLinks { report_file, ..ClusterLinks::default() };
         if let Some(url) = metrics_to {

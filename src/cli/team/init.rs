@@ -15,7 +15,7 @@ use crate::{
     services::watch::default_state_dir,
 };
 use quorate_engines::{SecretSource, reader::EngineRoute};
-use quorate_runtime::http::client::is_confidential;
+use quorate_runtime::http::client::{is_confidential, split_login};
 use quorate_team::{EngineAccess, Starter, TeamDirectory, TeamSettings, WatcherSetup, create};
 use quorate_watch::{EngineSettings, WatchFile};
 
@@ -166,12 +166,13 @@ fn watchers_access(access: quorate_engines::EngineAccess) -> EngineAccess {
     EngineAccess {
         url: Some(url),
         user,
-        secret,
+        secret: secret.map(Into::into),
         ca_file,
         header_file,
         allows_http,
         ..EngineAccess::default()
     }
+    .with_login_from_url()
 }
 
 /// Prints the variable that makes commands use this directory, unless they already do.
@@ -195,7 +196,8 @@ impl ConnectionFlags {
 
     fn engine_access(&self, starter: Starter) -> Result<EngineAccess, Failure> {
         let secret = self.login.secret_file().map(SecretSource::File);
-        let has_secret = secret.is_some() || self.header_file.is_some();
+        let has_login = secret.is_some() || self.url.as_ref().is_some_and(|url| split_login(url).1.is_some());
+        let has_secret = has_login || self.header_file.is_some();
         let names_cluster =
             self.kubeconfig.is_some() || self.kube_context.is_some() || self.namespace.is_some();
         let wrong = |message: &str| Err(Failure::usage_error(anyhow!("{message}")));
@@ -209,7 +211,7 @@ impl ConnectionFlags {
             _ if starter.has_remedies() && names_cluster => wrong(
                 "--kubeconfig, --kube-context and --namespace apply only to Temporal, Kubernetes and Argo",
             ),
-            (Starter::Airflow, _) if secret.is_none() => {
+            (Starter::Airflow, _) if !has_login => {
                 wrong("Airflow needs a login: --user with --password-file, or --engine-token-file")
             }
             (_, Some(url)) if has_secret && !self.login.in_clear && !is_confidential(url) => wrong(
@@ -218,14 +220,15 @@ impl ConnectionFlags {
             (_, url) => Ok(EngineAccess {
                 url: url.clone(),
                 user: self.login.user.clone(),
-                secret,
+                secret: secret.map(Into::into),
                 ca_file: self.login.engine_ca.clone(),
                 header_file: self.header_file.clone(),
                 namespace: self.namespace.clone(),
                 allows_http: self.login.in_clear,
                 kubeconfig: self.kubeconfig.clone(),
                 kube_context: self.kube_context.clone(),
-            }),
+            }
+            .with_login_from_url()),
         }
     }
 }

@@ -13,6 +13,7 @@ use super::{
     transport::{Reply, Session, Transport},
 };
 use crate::{Secret, SecretError, SecretSource};
+use quorate_runtime::http::client::split_login;
 
 /// The login that a user has configured for an engine.
 #[derive(Clone, Debug)]
@@ -30,6 +31,17 @@ impl Login {
             (Some(user), Some(password)) => Self::Password { user, password },
             (None, Some(token)) => Self::Token(token),
             (_, None) => Self::Anonymous,
+        }
+    }
+
+    /// Returns the login in a URL, unless this is one already.
+    #[must_use]
+    pub fn or_from_url(self, url: &str) -> Self {
+        match (self, split_login(url).1) {
+            (Self::Anonymous, Some((user, password))) => {
+                Self::Password { user, password: Secret::from_network(password).into() }
+            }
+            (login, _) => login,
         }
     }
 

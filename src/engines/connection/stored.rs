@@ -23,8 +23,14 @@ const MAX_HEADER_FILE_BYTES: u64 = 64 * 1024;
 /// A password or token. Clones share the last value.
 #[derive(Clone, Debug)]
 pub struct StoredSecret {
-    source: SecretSource,
+    source: Origin,
     last: LastRead<Secret>,
+}
+
+#[derive(Clone, Debug)]
+enum Origin {
+    Stored(SecretSource),
+    Given(Secret),
 }
 
 /// A secret file with one `Name: value` on each line. Clones share the last content.
@@ -39,14 +45,27 @@ struct LastRead<T>(Arc<Mutex<Option<T>>>);
 
 impl StoredSecret {
     pub fn read(&self) -> Result<Secret, SecretError> {
-        let path = if let SecretSource::File(path) = &self.source { Some(path.as_path()) } else { None };
-        self.last.refresh(path, || self.source.read())
+        match &self.source {
+            Origin::Stored(source @ SecretSource::File(path)) => {
+                self.last.refresh(Some(path), || source.read())
+            }
+            Origin::Stored(source @ SecretSource::Environment(_)) => {
+                self.last.refresh(None, || source.read())
+            }
+            Origin::Given(secret) => Ok(secret.clone()),
+        }
+    }
+}
+
+impl From<Secret> for StoredSecret {
+    fn from(secret: Secret) -> Self {
+        Self { source: Origin::Given(secret), last: LastRead(Arc::default()) }
     }
 }
 
 impl From<SecretSource> for StoredSecret {
     fn from(source: SecretSource) -> Self {
-        Self { source, last: LastRead(Arc::default()) }
+        Self { source: Origin::Stored(source), last: LastRead(Arc::default()) }
     }
 }
 

@@ -15,7 +15,7 @@ use serde::{
 
 use super::{HeaderFile, RequestError, throttle::Throttle};
 use crate::{Secret, http::message_excerpt, redacted_excerpt, sensitive_header};
-use quorate_runtime::http::client::{HttpClient, HttpResponse, ResponseLimits};
+use quorate_runtime::http::client::{HttpClient, HttpResponse, ResponseLimits, split_login};
 
 const JSON: &str = "application/json";
 
@@ -70,7 +70,7 @@ impl Endpoint {
     /// Creates an endpoint without extra headers.
     #[must_use]
     pub fn new(client: HttpClient, url: &str) -> Self {
-        Self { client, url: url.trim_end_matches('/').to_owned(), header_file: None }
+        Self { client, url: split_login(url).0.trim_end_matches('/').to_owned(), header_file: None }
     }
 
     fn extra_headers(&self) -> Result<Session, RequestError> {
@@ -242,9 +242,6 @@ impl Reply {
 
     /// Describes the response in one short line.
     pub(crate) fn excerpt(&self) -> String {
-        if let Some(location) = self.location() {
-            return redacted_excerpt(format!("a redirect to {location}"), &self.secrets);
-        }
         let text = String::from_utf8_lossy(self.body());
         let title = text.split_once("<title>").and_then(|(_, rest)| rest.split_once("</title>"));
         match title {

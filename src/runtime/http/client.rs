@@ -6,6 +6,7 @@
 //! token never leaves this machine unencrypted.
 
 mod identity;
+mod login;
 mod proxy;
 mod settings;
 pub mod trust;
@@ -28,8 +29,12 @@ use hyper_util::{
     rt::{TokioExecutor, TokioTimer},
 };
 
-pub use self::settings::{ClientSettings, ClientSettingsError};
+pub(crate) use self::login::basic_authorization;
 use self::{identity::KeyIdentity, proxy::ProxyConnector, settings::Credentials, trust::TrustStore};
+pub use self::{
+    login::{split_login, without_logins},
+    settings::{ClientSettings, ClientSettingsError},
+};
 use crate::{causes::error_chain, clock::wall_clock, dependencies::InFlightAttempt};
 use quorate_types::{PublicKey, SecretKey, UnixMillis};
 
@@ -203,7 +208,7 @@ impl HttpClient {
     /// # Errors
     /// Returns [`HttpError::Address`] or [`HttpError::TokenInClear`].
     pub fn check_address(&self, address: &str) -> Result<(), HttpError> {
-        self.uri_and_token(address).map(drop)
+        self.uri_and_token(&split_login(address).0).map(drop)
     }
 
     pub async fn get(&self, address: &str, bounds: ResponseLimits) -> Result<HttpResponse, HttpError> {
@@ -236,7 +241,7 @@ impl HttpClient {
     }
 
     /// Sends a request with any method. An `Authorization` header in `headers` takes precedence over the
-    /// client's token.
+    /// client's token, and that over a login in the address.
     pub async fn send(
         &self,
         method: Method,
@@ -258,6 +263,8 @@ impl HttpClient {
         body: Bytes,
         bounds: ResponseLimits,
     ) -> Result<(HttpResponse, HeaderMap), HttpError> {
+        let (address, login) = split_login(address);
+        let address = &*address;
         let (uri, token) = self.uri_and_token(address)?;
         let mut request = Request::new(Body::from(body));
         *request.method_mut() = method;
@@ -266,6 +273,9 @@ impl HttpClient {
         request.headers_mut().entry(header::USER_AGENT).or_insert(USER_AGENT);
         if let Some(token) = token {
             request.headers_mut().entry(header::AUTHORIZATION).or_insert_with(|| token.clone());
+        }
+        if let Some(login) = login {
+            request.headers_mut().entry(header::AUTHORIZATION).or_insert(basic_authorization(&login));
         }
         let timeout = bounds.timeout;
         match tokio::time::timeout(timeout, self.send_and_read_response(address, request, bounds.body_bytes))
@@ -278,7 +288,8 @@ impl HttpClient {
 
     /// Parses and validates the address, and returns it with the token to send there.
     fn uri_and_token(&self, address: &str) -> Result<(Uri, Option<&HeaderValue>), HttpError> {
-        let not_an_address = || HttpError::Address(address.to_owned());
+        // Without a scheme, a login is not recognised.
+        let not_an_address = || HttpError::Address(address.rsplit('@').next().unwrap_or(address).to_owned());
         let uri: Uri = address.parse().map_err(|_| not_an_address())?;
         let (Some("http" | "https"), Some(host)) = (uri.scheme_str(), uri.host()) else {
             return Err(not_an_address());
@@ -326,6 +337,14 @@ impl HttpClient {
         let (Parts { status, headers, .. }, body) = response.into_parts();
         let retry_after = headers.get(header::RETRY_AFTER);
         let retry_after = retry_after.and_then(|value| parse_retry_after(value.to_str().ok()?, wall_clock()));
+        // Every caller quotes the body of a refusal. The query can hold tokens.
+        if let Some(location) =
+            headers.get(header::LOCATION).and_then(|value| value.to_str().ok()?.split('?').next())
+            && status.is_redirection()
+        {
+            let body = format!("a redirect to {}", without_logins(location)).into();
+            return Ok((HttpResponse { status, body, retry_after }, headers));
+        }
         match Limited::new(body, most).collect().await {
             Ok(body) => Ok((HttpResponse { status, body: body.to_bytes(), retry_after }, headers)),
             Err(error) if error.is::<LengthLimitError>() => {
@@ -397,7 +416,8 @@ pub fn record_attempt_outcome(attempt: InFlightAttempt, answer: &Result<HttpResp
 /// Returns whether traffic to this address is encrypted or stays on this machine.
 #[must_use]
 pub fn is_confidential(address: &str) -> bool {
-    address
+    split_login(address)
+        .0
         .parse::<Uri>()
         .is_ok_and(|uri| uri.scheme_str() == Some("https") || uri.host().is_some_and(is_loopback_host))
 }

@@ -42,7 +42,7 @@ pub(super) fn start(
 ) -> Result<(), LogsError> {
     let filter = parse_filter(filter)?;
     let lines = tracing_subscriber::fmt::layer()
-        .with_writer(io::stderr)
+        .with_writer(|| WithoutLogins)
         .with_ansi(format == LogFormat::Text && io::stderr().is_terminal())
         // Otherwise a failed write to standard error would be reported on standard error, which panics.
         .log_internal_errors(false);
@@ -65,6 +65,20 @@ fn parse_filter(filter: &str) -> Result<Targets, LogsError> {
         named.join(",").parse().map_err(refused)?
     };
     Ok(if levels.default_level().is_none() { levels.with_default(LevelFilter::INFO) } else { levels })
+}
+
+/// Standard error, without the logins in URLs. It receives each event in one piece.
+struct WithoutLogins;
+
+impl io::Write for WithoutLogins {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        let text = String::from_utf8_lossy(event);
+        io::stderr().write_all(crate::http::client::without_logins(&text).as_bytes()).map(|()| event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stderr().flush()
+    }
 }
 
 #[cfg(test)]

@@ -156,8 +156,7 @@ impl RawEngine {
     }
 
     fn read_access(&self, url: &str, directory: &Path) -> Result<EngineAccess, &'static str> {
-        let url = web_address(url)
-            .ok_or("url: it has a login, which every link would show; use `user` and `password_file`")?;
+        let url = web_address(url);
         if !url.starts_with("https://") && !url.starts_with("http://") {
             return Err("url: it must start with https:// or http://");
         }

@@ -56,7 +56,6 @@ fn a_mistake_is_named_with_its_line() {
             engine("token_env = 'B'").replace("https", "http"),
             ":1:1: the credentials would be sent unencrypted",
         ),
-        (engine("").replace("//", "//me:secret@"), ":1:1: url: it has a login"),
         (engine("[[route]]\nto = ['pager']"), ":5:6: to: no destination is called \"pager\""),
         ("tls_key = 'key'".to_owned(), "set both `tls_certificate` and `tls_key`"),
     ] {

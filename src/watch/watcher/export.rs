@@ -17,7 +17,7 @@ use crate::gauges::Gauge;
 use quorate_engines::response_excerpt;
 use quorate_runtime::{
     clock::wall_clock,
-    http::client::{HttpClient, HttpError, ResponseLimits},
+    http::client::{HttpClient, HttpError, ResponseLimits, split_login},
 };
 
 /// The number of gauges in one request, which then has about 200 KB.
@@ -62,6 +62,7 @@ impl MetricsTarget {
             let has_rejected = answer["rejected"].as_object().is_some_and(|reasons| !reasons.is_empty());
             if has_rejected || !response.status.is_success() {
                 let excerpt = response_excerpt(&response, []);
+                let url = split_login(&url).0.into_owned();
                 return Err(ExportError::Refused { url, status: response.status, excerpt });
             }
         }

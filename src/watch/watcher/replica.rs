@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 
 use quorate_api::{routes, watcher::ServedRemedies};
 use quorate_explain::remedies::Remedy;
-use quorate_runtime::http::client::{HttpClient, HttpError, ResponseLimits};
+use quorate_runtime::http::client::{HttpClient, HttpError, ResponseLimits, split_login};
 
 const LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(5), body_bytes: 16 * 1024 * 1024 };
@@ -34,7 +34,10 @@ impl ReplicaAddress {
         let response = self.client.get(&url, LIMITS).await?;
         match serde_json::from_slice(&response.body) {
             Ok(ServedRemedies { remedies }) => Ok(remedies),
-            Err(_) => Err(RemedyError::Unexpected { url, status: response.status }),
+            Err(_) => Err(RemedyError::Unexpected {
+                url: split_login(&url).0.into_owned(),
+                status: response.status,
+            }),
         }
     }
 }
