@@ -13,7 +13,7 @@ mod root;
 mod tests;
 mod text;
 
-use std::{fmt, io, path::Path};
+use std::{collections::BTreeSet, fmt, io, path::Path};
 
 use jiff::{civil::Date, tz::TimeZone};
 use serde::Deserialize;
@@ -336,6 +336,40 @@ impl Draft {
             None => list.push(entry),
         }
         Ok(())
+    }
+
+    /// Describes each owner, replica, operator, relay and agent, to show what a change replaces.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn describe_entries(&self) -> BTreeSet<String> {
+        let short = |key: &Digest| format!("with the key {:.8}", key.to_string());
+        let mut entries = BTreeSet::new();
+        for DraftParty { name: party, owner, replicas, operators } in &self.parties {
+            entries.extend(owner.iter().map(|owner| format!("the owner of {party} {}", short(&owner.key))));
+            for DraftKey { name, key, api, .. } in replicas {
+                entries.insert(format!("replica {name} of {party} {}", short(key)));
+                entries.extend(api.iter().map(|api| format!("the API address {api} of replica {name}")));
+            }
+            for DraftKey { name, key, scope, .. } in operators {
+                entries.insert(format!("operator {name} of {party} {}", short(key)));
+                if *scope != OperatorScope::UNLIMITED {
+                    entries.insert(format!("the limits of operator {name} ({scope})"));
+                }
+            }
+        }
+        let Ok(genesis) = self.parse_genesis() else { return entries };
+        for relay in &genesis.relays {
+            entries.extend(
+                relay.sources.iter().map(|source| format!("the relay of {source} {}", short(&relay.ed25519))),
+            );
+        }
+        let agents = genesis.targets.iter().map(|target| (target.id.as_str(), target.agent));
+        for (name, key) in
+            agents.chain(genesis.patterns().iter().map(|pattern| (pattern.name(), pattern.agent)))
+        {
+            entries.insert(format!("the agent of {name} {}", short(&Digest::from_bytes(key.to_bytes()))));
+        }
+        entries
     }
 
     /// Adds a replica's signed statement that it has closed the epoch of the root `epoch` after a loss of

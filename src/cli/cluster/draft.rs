@@ -22,7 +22,7 @@ use quorate_config::{
     signer::Signer,
 };
 use quorate_documents::{
-    genesis::RegisteredRelay,
+    genesis::{RegisteredRelay, format_truncated_names},
     pattern::resolve_target_name,
     policy::matches_glob,
     root::{OperatorScope, RequestKind, VerifiedRoot},
@@ -50,6 +50,9 @@ Pass the file from party to party until all have added their keys. It contains n
 holder. Then create the root with `quorate root`, and each replica's directory with `quorate join`.
 
 Exit codes: 0 written, 2 usage, 4 a key is refused, 78 the draft or the policy file is invalid.";
+
+/// The most replaced entries that are named.
+const MAX_LISTED: usize = 10;
 
 /// Add keys, addresses and policies to the draft that the parties share
 #[derive(Debug, clap::Args)]
@@ -104,11 +107,12 @@ pub fn run(arguments: &DraftArgs, output: CliOutput) -> Result<ExitCode, Failure
     let new = || Draft::new(wall_clock().plus(ROOT_LIFETIME));
     let mut draft = Draft::read(&arguments.file).map_err(Failure::config_error)?.unwrap_or_else(new);
     let party = arguments.party.as_deref().unwrap_or_default();
-    add_members(&mut draft, party, arguments)?;
+    let mut entries = draft.describe_entries();
+    add_members(&mut draft, party, arguments, &mut entries)?;
     if let Some(file) = &arguments.policy {
         let policies = PolicyFile::read(file).map_err(Failure::config_error)?;
         check_parameters(policies.parameters()).map_err(Failure::config_error)?;
-        let agents = read_agent_keys(&arguments.agent, &policies)?;
+        let agents = read_agent_keys(&arguments.agent, &policies, output)?;
         let completion = GenesisDefaults { agents, owner: arguments.party.clone(), rules: Rules::NEWEST };
         draft.set_policies(&policies, &completion).map_err(draft_failure)?;
     }
@@ -130,6 +134,13 @@ pub fn run(arguments: &DraftArgs, output: CliOutput) -> Result<ExitCode, Failure
         draft.add_relay(party, RegisteredRelay { name, ed25519, sources }).map_err(draft_failure)?;
     }
     draft.write(&arguments.file).map_err(draft_failure)?;
+    let dropped = Vec::from_iter(entries.difference(&draft.describe_entries()).cloned());
+    for entry in dropped.iter().take(MAX_LISTED) {
+        output.warn(format_args!("the draft no longer has {entry}"))?;
+    }
+    if let more @ 1.. = dropped.len().saturating_sub(MAX_LISTED) {
+        output.warn(format_args!("it has lost {more} more such entries"))?;
+    }
     if let Some(warning) = draft.parse_genesis().ok().as_ref().and_then(uncarried_sources_warning) {
         output.warn(warning)?;
     }
@@ -137,7 +148,13 @@ pub fn run(arguments: &DraftArgs, output: CliOutput) -> Result<ExitCode, Failure
     Ok(ExitCode::Done)
 }
 
-fn add_members(draft: &mut Draft, party: &str, arguments: &DraftArgs) -> Result<(), Failure> {
+/// Also adds each member to `entries`, because a later flag may replace it.
+fn add_members(
+    draft: &mut Draft,
+    party: &str,
+    arguments: &DraftArgs,
+    entries: &mut BTreeSet<String>,
+) -> Result<(), Failure> {
     let DraftArgs { owner, replica, api, operator, may, on, .. } = arguments;
     if !api.is_empty() && api.len() != replica.len() {
         return Err(Failure::usage_error(anyhow::anyhow!("give --api once for each --replica")));
@@ -151,7 +168,9 @@ fn add_members(draft: &mut Draft, party: &str, arguments: &DraftArgs) -> Result<
         let scope = if role == KeyRole::Operator { scope.clone() } else { OperatorScope::UNLIMITED };
         let member =
             DraftMember { party, role, name, key: key.public(), api: api.map(String::as_str), scope };
-        draft.add_member(member, |message| key.sign(message).map_err(Failure::refusal_error))
+        draft.add_member(member, |message| key.sign(message).map_err(Failure::refusal_error))?;
+        entries.extend(draft.describe_entries());
+        Ok::<_, Failure>(())
     };
     owner.iter().try_for_each(|file| add(KeyRole::Owner, "", Signer::open(file)?, None))?;
     for (index, (address, file)) in replica.iter().enumerate() {
@@ -186,6 +205,7 @@ impl From<DraftError> for Failure {
 fn read_agent_keys(
     given: &[(String, PathBuf)],
     policies: &PolicyFile,
+    output: CliOutput,
 ) -> Result<BTreeMap<TargetId, PublicKey>, Failure> {
     let lacking: Vec<&TargetId> = policies.targets_without_agent().collect();
     let mut agents = BTreeMap::new();
@@ -201,6 +221,14 @@ fn read_agent_keys(
             return Err(Failure::usage_error(error));
         }
         let key = read_public_key_only(file)?;
+        let replaced =
+            meant.iter().filter(|target| agents.get(**target).is_some_and(|earlier| *earlier != key));
+        let replaced = format_truncated_names(replaced);
+        if !replaced.is_empty() {
+            output.warn(format_args!(
+                "--agent {name} replaces the key that an earlier --agent gave to {replaced}"
+            ))?;
+        }
         agents.extend(meant.into_iter().map(|target| (target.clone(), key)));
     }
     Ok(agents)
