@@ -125,18 +125,24 @@ impl ArrivalColumns {
     }
 }
 
-/// Parses a cell as an integer. Accepts a fractional part that is all zeros, as in `3.0`, because some
-/// programs write integers that way.
+/// Parses a cell as an integer. Accepts a fractional part that is all zeros, as in `3.0`, and an exponent, as in
+/// `1.2E+01`, because some programs write integers that way.
 fn parse_integer(cells: &Cells<'_>, column: usize) -> Result<u64, TableError> {
     let number = cells.normalized_number(column)?.unwrap_or_default();
-    let digits = number.split_once('.').map_or(number.as_str(), |(whole, fraction)| {
-        if fraction.bytes().all(|digit| digit == b'0') { whole } else { "" }
-    });
-    let read = if digits.len() > 18 { None } else { digits.parse().ok() };
+    let read = parse_whole_number(&number);
     read.ok_or_else(|| {
         let text = cells.cell(column).unwrap_or_default();
         cells.build_error(Some(column), format!("{text:?} is not a whole number of at most 18 digits"))
     })
+}
+
+fn parse_whole_number(text: &str) -> Option<u64> {
+    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let fraction = fraction.trim_end_matches('0');
+    let zeros = exponent.parse::<u32>().ok()?.checked_sub(u32::try_from(fraction.len()).ok()?)?;
+    let number = format!("{whole}{fraction}").parse::<u64>().ok()?.checked_mul(10_u64.checked_pow(zeros)?)?;
+    (number < 10_u64.pow(18)).then_some(number)
 }
 
 /// Converts the rows of an arrivals file into individual jobs. Returns `None` if there are no jobs or too
@@ -204,6 +210,13 @@ mod tests {
             .expect_err("the requests column would be ignored")
             .to_string();
         assert!(refused.starts_with("line 1: the column requests is not used"), "{refused}");
+    }
+
+    #[test]
+    fn a_whole_number_may_have_a_fraction_or_an_exponent() {
+        let read =
+            ["12", "12.00", "1.2E+01", "1.2e1", "1.25E+01", "1E+18", "-1", ""].map(super::parse_whole_number);
+        assert_eq!(read, [Some(12), Some(12), Some(12), Some(12), None, None, None, None]);
     }
 
     /// Each test case has the contents of an arrivals file and the expected start of the error message.

@@ -67,7 +67,11 @@ impl SecretSource {
                 (format!("the variable {name}"), text)
             }
         };
-        let text = text.trim_end_matches(['\r', '\n']);
+        // Spaces on the secret's own line may be a part of it.
+        let text = match text.split_once(['\r', '\n']) {
+            Some((line, rest)) if rest.trim().is_empty() => line,
+            Some(_) | None => &text,
+        };
         let problem = if text.is_empty() {
             Some("it is empty")
         } else if text.len() as u64 > MAX_SECRET_BYTES {
@@ -123,7 +127,8 @@ mod tests {
         assert!(matches!(source.read(), Err(SecretError::File(SecretFileError::Unreadable { .. }))));
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755))
             .expect("the test owns the path");
-        let rows: [(&[u8], u32, Option<&str>); 7] = [
+        let rows: [(&[u8], u32, Option<&str>); 8] = [
+            (b"s3cret\r\n  \n", 0o600, None),
             (b"s3cret\n", 0o600, None),
             (b"s3cret", 0o640, None),
             (b"s3cret\n", 0o644, Some("chmod 600")),

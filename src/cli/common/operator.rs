@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{cluster::parse_target, connection::ClusterFlags};
+use crate::common::time::seconds_in;
 use crate::{ExitCode, Failure, output::CliOutput};
 use quorate_client::{ClusterConnection, OperatorSession};
 use quorate_knowledge::operator_request::{OperatorAction, TargetSelection};
@@ -12,7 +13,7 @@ use quorate_types::TargetId;
 #[derive(Debug, clap::Args)]
 pub(crate) struct ReplicaQueryArgs {
     /// How long to wait for the result, in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = seconds_in(1..=u64::MAX))]
     pub(crate) timeout: u64,
     #[command(flatten)]
     pub(crate) cluster: ClusterFlags,

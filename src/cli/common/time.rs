@@ -6,7 +6,7 @@ use jiff::{
     civil::{DateTime, Time},
     tz::TimeZone,
 };
-use std::fmt;
+use std::{fmt, ops::RangeInclusive};
 
 use quorate_explain::text::format_date;
 use quorate_runtime::clock::wall_clock;
@@ -71,6 +71,18 @@ pub(crate) fn parse_any_duration(text: &str) -> Result<Millis, InvalidDuration> 
 
 pub(crate) fn parse_positive_duration(text: &str) -> Result<Millis, InvalidDuration> {
     parse_duration_within(text, Millis::new(1)..=Millis::MAX)
+}
+
+/// Returns the parser for a number of seconds in a range, which may also be written as a duration.
+pub(crate) fn seconds_in(range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, String> + Clone {
+    move |text| {
+        let seconds = text.parse().ok().or_else(|| Some(parse_duration(text)?.as_millis().div_ceil(1_000)));
+        match seconds.ok_or("give a number of seconds, or a duration such as 40s or 2m")? {
+            seconds if seconds < *range.start() => Err(format!("it must be at least {} s", range.start())),
+            seconds if seconds > *range.end() => Err(format!("it must be at most {} s", range.end())),
+            seconds => Ok(seconds),
+        }
+    }
 }
 
 /// Parses a duration of at most 100 years, so that adding it to the current time cannot overflow.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use self::{dependencies::DependencyList, summary::StatusSummary, table::StatusTable};
+use crate::common::time::seconds_in;
 use crate::common::unmatched;
 use crate::{
     ExitCode, Failure,
@@ -71,7 +72,7 @@ pub struct StatusArgs {
     beside: Vec<String>,
     /// For rolling restarts: before printing the status, wait up to SECONDS (300 if omitted) until every replica
     /// is ready and has reported a complete window
-    #[arg(long = "wait-ready", alias = "wait-whole", value_name = "SECONDS", num_args = 0..=1, default_missing_value = "300", conflicts_with = "watcher")]
+    #[arg(long = "wait-ready", alias = "wait-whole", value_name = "SECONDS", num_args = 0..=1, default_missing_value = "300", value_parser = seconds_in(0..=u64::MAX), conflicts_with = "watcher")]
     wait_whole: Option<u64>,
     /// With -o jsonl: also print a record with the incidents of a team's watcher, and count them in the exit code
     #[arg(long)]

@@ -17,6 +17,7 @@ use tokio::{net::TcpListener, sync::watch};
 
 use self::destinations::Destinations;
 
+use crate::common::time::seconds_in;
 use crate::{ClientFlags, ExitCode, Failure, output::CliOutput, tools::replay_otlp::parse_ingest_url};
 use quorate_api::listener::{ApiListener, ListenerFlags};
 use quorate_relay::{
@@ -85,7 +86,7 @@ pub struct RelayArgs {
     /// Seconds after which a queued request is dropped. Replicas reject samples for closed windows, so older
     /// requests would only delay new ones. The default is longer than a replica's restart or upgrade.
     #[arg(long, value_name = "SECONDS", default_value_t = 600,
-          value_parser = clap::value_parser!(u64).range(1..=MAX_AGE_LIMIT_SECONDS))]
+          value_parser = seconds_in(1..=MAX_AGE_LIMIT_SECONDS))]
     max_age: u64,
     /// Instead of starting a relay, ask the replicas to stop waiting for a relay that is permanently gone.
     /// `quorate status` shows its ID. Its sources then count as silent unless their telemetry arrives by

@@ -12,6 +12,7 @@ use std::{
 };
 
 use crate::Failure;
+use crate::common::time::seconds_in;
 use quorate_agent::actuator::{
     ActuatorError, AirflowActuator, AirflowLogin, AirflowSettings, AirflowSettingsError, AirflowTarget,
     AnyActuator, ExecActuator, HttpActuator, HttpFile, KedaActuator, KubernetesCluster, PASSWORD_VARIABLE,
@@ -70,7 +71,7 @@ struct ExecArguments {
     #[arg(long = "command-arg", value_name = "TEXT", allow_hyphen_values = true)]
     command_args: Vec<String>,
     /// Timeout in seconds, after which the command is killed
-    #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = seconds_in(1..=u64::MAX))]
     command_timeout: u64,
 }
 
@@ -121,7 +122,7 @@ struct AirflowArguments {
     #[arg(long = "airflow-allow-http", alias = "airflow-in-clear")]
     airflow_in_clear: bool,
     /// Timeout for each request, in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=60))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = seconds_in(1..=60))]
     airflow_timeout: u64,
 }
 
@@ -140,7 +141,7 @@ struct KubernetesArguments {
     #[arg(long, value_name = "NAME")]
     kube_context: Option<String>,
     /// Timeout for each request, in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=60))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = seconds_in(1..=60))]
     kube_timeout: u64,
 }
 

@@ -17,6 +17,7 @@ use super::{
     clear::state_failure,
     show::print_agent_events,
 };
+use crate::common::time::seconds_in;
 use crate::{ClientFlags, ExitCode, Failure, common::cluster::parse_target, output::CliOutput};
 use quorate_agent::{
     Agent, AgentError, AgentReplicaClient, AgentSettings, AgentStatusHandle, AgentTrace, FleetAgent,
@@ -122,10 +123,10 @@ pub(super) struct AgentRunArgs {
     envelopes: Option<PathBuf>,
     /// Seconds without a new head after which the current head is stale [default and minimum: the cluster's
     /// `stale_after`]
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "SECONDS", value_parser = seconds_in(1..=u64::MAX))]
     stale_after: Option<u64>,
     /// Maximum difference between the local clock and the cluster's agreed time, in seconds [default: 30]
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "SECONDS", value_parser = seconds_in(1..=u64::MAX))]
     clock_tolerance: Option<u64>,
     /// OTLP/HTTP endpoint for the agent's traces [default: no export]
     #[arg(long, env = "QUORATE_OTLP_TRACES", value_name = "URL")]
