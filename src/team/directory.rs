@@ -4,8 +4,10 @@ use std::{
     env,
     fs::{self, DirBuilder, File, Permissions},
     io,
+    net::TcpStream,
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use crate::{
@@ -116,6 +118,16 @@ impl TeamDirectory {
     pub fn replica_config(&self) -> Result<ReplicaConfig, TeamError> {
         let flags = ReplicaFlags { config: Some(self.join(REPLICA_CONFIG)), ..ReplicaFlags::default() };
         Ok(ReplicaConfig::resolve(flags)?)
+    }
+
+    /// Returns whether nothing listens at the replica's address. Trying the lock instead could keep `quorate up` from starting.
+    #[must_use]
+    pub fn is_down(&self) -> bool {
+        let keys = read_table(&self.join(REPLICA_CONFIG)).unwrap_or_default();
+        let address = keys.get("http").and_then(|address| address.as_str()?.parse().ok());
+        let connected =
+            address.map(|address| TcpStream::connect_timeout(&address, Duration::from_millis(200)));
+        connected.and_then(Result::err).is_some_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     }
 
     /// Returns whether the agent has an engine to serve. An invalid file counts, so that the agent reports the error.

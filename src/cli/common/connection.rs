@@ -1,8 +1,9 @@
 //! The flags that decide which replicas a command asks, and how it authenticates.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, sync::Once};
 
 use crate::ClientFlags;
+use crate::output::print_error;
 use quorate_client::ClusterAccess;
 use quorate_team::TeamDirectory;
 
@@ -58,6 +59,16 @@ impl AccessFlags {
 
 impl ClusterFlags {
     pub(crate) fn to_access(&self) -> ClusterAccess {
+        static CHECKED: Once = Once::new();
+        // Some commands would retry for a minute without any output.
+        CHECKED.call_once(|| {
+            if let Some(team) = self.access.team().filter(|team| self.replicas.is_empty() && team.is_down()) {
+                print_error(format_args!(
+                    "note: `quorate up` is not running in {}, or is still starting",
+                    team.path().display()
+                ));
+            }
+        });
         self.access.access_to(&self.replicas)
     }
 }

@@ -4,6 +4,8 @@ use anyhow::anyhow;
 use serde::Serialize;
 use std::{
     fmt,
+    io::ErrorKind,
+    net::{Ipv4Addr, TcpListener},
     path::{Path, PathBuf},
 };
 
@@ -14,9 +16,10 @@ use crate::{
     output::{CliOutput, OutputFormat},
     services::watch::default_state_dir,
 };
+use quorate_documents::{genesis::Genesis, pattern::Pattern};
 use quorate_engines::{SecretSource, reader::EngineRoute};
 use quorate_runtime::http::client::{is_confidential, split_login};
-use quorate_team::{EngineAccess, Starter, TeamDirectory, TeamSettings, WatcherSetup, create};
+use quorate_team::{EngineAccess, Starter, TeamDirectory, TeamSettings, WatcherSetup, create, list_objects};
 use quorate_watch::{EngineSettings, WatchFile};
 
 const NO_SETTINGS: &str = "The watcher reads the engine's own records, so the engine needs no change.";
@@ -126,6 +129,7 @@ pub(crate) async fn run(
         }
     }
     super::print_permissions(&directory, Vec::from_iter(genesis.patterns()), output).await?;
+    warn_of_obstacles(&directory, &genesis, settings.ports, output).await?;
     let metrics_url = format!("http://127.0.0.1:{last_port}");
     let needs_no_metrics = has_watcher && starter.has_remedies() || !has_policies;
     if !has_policies {
@@ -147,6 +151,41 @@ pub(crate) async fn run(
     })?;
     print_how_to_select(&directory, output)?;
     Ok(ExitCode::Done)
+}
+
+/// Warns of what would keep `quorate up` from starting, or from covering every object.
+async fn warn_of_obstacles(
+    team: &TeamDirectory,
+    genesis: &Genesis,
+    ports: [u16; 3],
+    output: CliOutput,
+) -> Result<(), Failure> {
+    for port in ports {
+        if TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+            .is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+        {
+            output.warn(format_args!(
+                "port {port} is in use, so `quorate up` cannot start; free it, or delete the directory and pass --base-port"
+            ))?;
+        }
+    }
+    let members = |pattern: &Pattern| {
+        genesis.present_targets().filter(|(_, target)| target.pattern() == Some(pattern.name())).count()
+    };
+    for pattern in
+        genesis.patterns().iter().filter(|pattern| members(pattern) >= pattern.max_members as usize)
+    {
+        let objects = Box::pin(list_objects(team, genesis)).await.ok().flatten().unwrap_or_default();
+        let covers = pattern.names.target_matcher();
+        let count = objects.iter().filter(|id| covers(id)).count();
+        if count > members(pattern) {
+            output.warn(format_args!(
+                "the engine has {count} objects for {}, but `max_members` is {}; raise it in policy.toml, and run `quorate policy apply`",
+                pattern.name(), pattern.max_members
+            ))?;
+        }
+    }
+    Ok(())
 }
 
 fn find_engine(file: &WatchFile, starter: Starter) -> Result<&EngineSettings, Failure> {
