@@ -1,4 +1,4 @@
-//! Tests the commands for one team that need no running deployment.
+//! Tests the commands that set a deployment up, which need no running one.
 
 use crate::harness::cluster::{quorate_command, temp_directory};
 
@@ -17,4 +17,21 @@ fn a_temporal_team_without_kubernetes_gets_only_a_watcher() {
     assert!(output.status.success(), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stdout).contains("there is only a watcher"), "{output:?}");
     assert!(team.join("watch.toml").exists());
+}
+
+#[test]
+fn a_draft_names_the_operator_that_a_repeated_flag_replaces() {
+    let directory = temp_directory();
+    let run = |words: &[&str]| {
+        let output = quorate_command().current_dir(directory.path()).args(words).output().expect("it runs");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).expect("it is text")
+    };
+    run(&["key", "new", "shared.key"]);
+    let draft = ["cluster", "draft", "draft.toml", "--party=acme", "--operator=ada=shared.key"];
+    for _ in 0..2 {
+        assert!(!run(&draft).contains("warning"));
+    }
+    let replaced = run(&[&draft[..], &["--operator=bot=shared.key"]].concat());
+    assert!(replaced.contains("no longer has operator ada of acme"), "{replaced}");
 }
