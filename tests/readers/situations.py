@@ -389,6 +389,8 @@ class Player:
         self.unsupported: dict[str, str] = {}
         self.failures: dict[str, str] = {}
         self.is_watching = False
+        # The preparation and the situations each have the whole limit.
+        self.end = time.monotonic() + TIME_LIMIT_SECONDS
 
     def read_records(self) -> None:
         for name, records in self.lab.records().items():
@@ -400,6 +402,7 @@ class Player:
             log("starting the watcher")
             self.watcher.start()
             self.is_watching = True
+            self.end = time.monotonic() + TIME_LIMIT_SECONDS
 
     def advance(self, name: str, incident: Json | None) -> None:
         """Judges the incident, also after the situation has finished, and runs the script until it waits."""
@@ -420,8 +423,7 @@ class Player:
         self.waits.pop(name, None)
 
     def play(self) -> None:
-        end = time.monotonic() + TIME_LIMIT_SECONDS
-        while self.waits and time.monotonic() < end:
+        while self.waits and time.monotonic() < self.end:
             self.start_watcher_if_ready()
             self.read_records()
             incidents = {one["name"]: one for one in self.watcher.incidents()} if self.is_watching else {}
