@@ -119,7 +119,9 @@ async fn poll<'a>(arguments: &FollowArgs, fleet: &'a mut Option<Fleet>) -> anyho
         None => EngineRoute::Kubeconfig { file: arguments.kubeconfig.clone(), context: None, ca_file },
     };
     let source = EngineSource { engine: arguments.engine, route, namespace: arguments.namespace.clone() };
-    let (reader, _) = source.open()?.connect(Purpose::Scan).await?;
+    // Only a watcher reads a CronWorkflow whose newest Workflow is deleted. For Prefect, a watcher's quota would be slow.
+    let purpose = if source.engine == EngineType::Argo { Purpose::Watch } else { Purpose::Scan };
+    let (reader, _) = source.open()?.connect(purpose).await?;
     let read = Fleet::read(Arc::clone(&reader), Vec::new(), Depth::Problems, &|_| ()).await?;
     reader.set_budget(NonZeroU16::new(arguments.requests_per_minute)).await;
     Ok(fleet.insert(read))

@@ -269,6 +269,9 @@ class Comparison:
             shown, records = scan.pipelines[expected.id], held[expected.id]["records"]
             verdicts = [self.find_verdict(name, records, at) for at in (start, scan.summary["at_ms"])]
             allowed = [(one["status"], sorted(reason for reason, _ in one["problems"])) for one in verdicts]
+            # docs/readers.md: a scan of Argo cannot know how a deleted Workflow ended.
+            if name in TRIMMED and "its newest runs have been deleted" in shown["summary"]:
+                allowed.append(("unknown", []))
             if (shown["status"], sorted(shown["reasons"])) not in allowed:
                 differences[name].append(f"the scan shows {shown}, but the records get {allowed}")
             if (shown["name"], shown["is_paused"]) != (expected.shown_name, expected.is_paused):
