@@ -220,7 +220,10 @@ fn overlap_warnings(genesis: &Genesis) -> Vec<String> {
     }
     let mut shared: BTreeMap<BTreeSet<usize>, Vec<&TargetId>> = BTreeMap::new();
     for (target, policies) in by_target {
-        if policies.len() > 1 && policies.iter().any(|index| declared[*index].0.for_each.is_some()) {
+        // The policies of one group, such as `pool-size.up` and `pool-size.down`, are meant to share targets.
+        let groups =
+            BTreeSet::from_iter(policies.iter().map(|index| declared[*index].0.name.split('.').next()));
+        if groups.len() > 1 && policies.iter().any(|index| declared[*index].0.for_each.is_some()) {
             shared.entry(policies).or_default().push(target);
         }
     }
