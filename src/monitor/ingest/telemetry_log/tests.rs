@@ -127,8 +127,9 @@ async fn a_process_that_never_reports_leaves_its_events_to_the_next() {
 
 #[tokio::test]
 async fn the_log_keeps_five_minutes_and_gives_up_if_one_does_not_fit() {
+    // The limit leaves out the newest file and the headers, which matters only at such a small size.
     for (max_bytes, windows, kept_bytes) in
-        [(MAX_LOG_BYTES, 100, 6_000..8_000), (3_200, 100, 3_000..3_600), (320, 20, 0..1)]
+        [(MAX_LOG_BYTES, 100, 6_000..8_000), (3_200, 100, 3_000..3_800), (320, 20, 0..1)]
     {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let log = TelemetryLog::open_with_limit(directory.path(), max_bytes);
