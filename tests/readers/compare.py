@@ -270,7 +270,7 @@ class Comparison:
             verdicts = [self.find_verdict(name, records, at) for at in (start, scan.summary["at_ms"])]
             allowed = [(one["status"], sorted(reason for reason, _ in one["problems"])) for one in verdicts]
             # docs/readers.md: a scan of Argo cannot know how a deleted Workflow ended.
-            if name in TRIMMED and "its newest runs have been deleted" in shown["summary"]:
+            if name in TRIMMED and "its newest runs have been deleted" in str(shown["summary"]):
                 allowed.append(("unknown", []))
             if (shown["status"], sorted(shown["reasons"])) not in allowed:
                 differences[name].append(f"the scan shows {shown}, but the records get {allowed}")
