@@ -35,9 +35,7 @@ class Protections(unittest.TestCase):
             self.cluster.environment["QUORATE_DIR"] = str(self.team)
             del self.cluster.environment["QUORATE_REPLICAS"]
             self.init()
-            self.assertIn(
-                "`quorate up` is not running", self.cluster.attempt("status").stderr
-            )
+            self.assertIn("`quorate up` is not running", self.cluster.attempt("status").stderr)
             self.up("warehouse_db-")
             self.check_read_only_login()
             self.check_names()
@@ -53,59 +51,34 @@ class Protections(unittest.TestCase):
         airflow.objects["pools"]["warehouse db"] = {"name": "warehouse db", "slots": 4}
         url = airflow.url.replace("//", f"//ada:{PASSWORD.replace(' ', '%20')}@")
         with socket.create_server(("127.0.0.1", BASE_PORT + 1)):
-            output = cluster.run(
-                "init", "--engine=airflow", f"--url={url}", f"--base-port={BASE_PORT}"
-            )
+            output = cluster.run("init", "--engine=airflow", f"--url={url}", f"--base-port={BASE_PORT}")
         self.assertIn(f"port {BASE_PORT + 1} is in use", output)
         self.assertIn("airflow/pool/*: the login may not change them", output)
         self.assertNotIn("horse", output + (self.team / "agent.toml").read_text())
 
     def up(self, target, **variables):
         self.cluster.start("up", "up", **variables)
-        self.cluster.wait_until(
-            lambda: target in self.cluster.attempt("status", "--details").stdout, target
-        )
+        self.cluster.wait_until(lambda: target in self.cluster.attempt("status", "--details").stdout, target)
 
     def check_read_only_login(self):
         agent_check = ("agent", "check", f"--config={self.team}/agent.toml")
-        for command in (
-            agent_check,
-            ("doctor",),
-            ("policy", "enable", "pool-size", "--timeout=90s"),
-        ):
-            self.assertIn(
-                "the login may not change them",
-                self.cluster.attempt(*command).stdout,
-                command,
-            )
+        for command in (agent_check, ("doctor",), ("policy", "enable", "pool-size", "--timeout=90s")):
+            self.assertIn("the login may not change them", self.cluster.attempt(*command).stdout, command)
 
     def check_names(self):
         cluster, policy = self.cluster, self.team / "policy.toml"
         starter = policy.read_text()
         cluster.run("stop", "--target=airflow/pool/warehouse db")
-        self.assertIn(
-            "did you mean", cluster.attempt("stop", "--target=airflow/dag/order").stderr
-        )
+        self.assertIn("did you mean", cluster.attempt("stop", "--target=airflow/dag/order").stderr)
 
-        policy.write_text(
-            starter.replace(DEFAULT_EXCEPTION, '"airflow/pool/warehouse_db"')
-        )
+        policy.write_text(starter.replace(DEFAULT_EXCEPTION, '"airflow/pool/warehouse_db"'))
         self.assertEqual(cluster.attempt("check", "--strict").returncode, 78)
-        for command in (
-            ("check",),
-            ("policy", "diff"),
-            ("policy", "apply"),
-            ("status",),
-        ):
+        for command in (("check",), ("policy", "diff"), ("policy", "apply"), ("status",)):
             self.assertIn(
-                "did you mean airflow/pool/warehouse_db-",
-                cluster.attempt(*command).stdout,
-                command,
+                "did you mean airflow/pool/warehouse_db-", cluster.attempt(*command).stdout, command
             )
 
-        policy.write_text(
-            starter.replace(DEFAULT_EXCEPTION, '"airflow/pool/warehouse db"')
-        )
+        policy.write_text(starter.replace(DEFAULT_EXCEPTION, '"airflow/pool/warehouse db"'))
         self.assertNotIn("matches no", cluster.run("policy", "apply"))
         self.assertIn("airflow/pool/warehouse_db-", cluster.run("policy", "show"))
 
@@ -118,9 +91,7 @@ class Protections(unittest.TestCase):
     def check_backups(self):
         cluster = self.cluster
         piped = subprocess.run(
-            [os.path.abspath(cluster.program), "backup", "-"],
-            env=cluster.environment,
-            capture_output=True,
+            [os.path.abspath(cluster.program), "backup", "-"], env=cluster.environment, capture_output=True
         )
         self.assertEqual(piped.returncode, 0, piped.stderr)
         self.assertIn(b"watch/", piped.stdout)
@@ -143,21 +114,13 @@ class Protections(unittest.TestCase):
     def restore_across_versions(self, other):
         cluster, own_path = self.cluster, self.cluster.environment["PATH"]
         # The first programs run the server, and the others only offer their pg_restore.
-        for archive, path in (
-            ("piped", f"{other}:{own_path}"),
-            ("back.tar.gz", f"{own_path}:{other}"),
-        ):
+        for archive, path in (("piped", f"{other}:{own_path}"), ("back.tar.gz", f"{own_path}:{other}")):
             cluster.environment["PATH"] = path
             self.assertNotIn("history is missing", self.restore(archive))
-            print(
-                "restored into Postgres",
-                (self.team / "postgres/cluster/PG_VERSION").read_text(),
-                end="",
-            )
+            print("restored into Postgres", (self.team / "postgres/cluster/PG_VERSION").read_text(), end="")
             self.up("orders")
             cluster.wait_until(
-                lambda: "warehouse_db-" in cluster.attempt("history").stdout,
-                "the old history",
+                lambda: "warehouse_db-" in cluster.attempt("history").stdout, "the old history"
             )
             if archive == "piped":
                 cluster.run("backup", "back.tar.gz")
