@@ -16,7 +16,7 @@ from pathlib import Path
 
 from telemetry import OneReplica, one_replica
 
-BASE_PORT = 27480
+BASE_PORT = 29080
 SECONDS = 30
 # The points in a request, and the requests per second.
 LOADS = ((20, 400), (2000, 25))

@@ -2,7 +2,7 @@
 
 Two of four replicas run the new release, and then one does. The new replicas restart, so they replay their
 telemetry logs. One sender keeps crashing, and one part of a sum keeps stopping. The two releases report all
-of that differently. The script uses ten ports from 27420.
+of that differently. The script uses ten ports from 29020.
 """
 
 import argparse
@@ -18,7 +18,7 @@ from pathlib import Path
 from rig import REPLICAS, Cluster, fetch, replica_arguments, require, work_directory
 from telemetry import Json, now_ms, otlp_counter, otlp_request, repeat, try_post
 
-BASE_PORT = 27420
+BASE_PORT = 29020
 # The seconds for which the worker of queue `b` runs, and the seconds from one of its starts to the next.
 WORKER_LIFE, WORKER_PERIOD = 7, 12
 # The second gauge of the sum stops for well over `longest_hold` in each period.

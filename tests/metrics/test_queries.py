@@ -1,6 +1,6 @@
 """Checks a watcher's queries with a real Prometheus, one replica and its agent.
 
-The test uses ten ports from 27410.
+The test uses ten ports from 29010.
 """
 
 import collections
@@ -10,7 +10,7 @@ import unittest
 
 from telemetry import OneReplica, one_replica
 
-BASE_PORT = 27410
+BASE_PORT = 29010
 POLICIES = """
 [cycle]
 window = "1s"

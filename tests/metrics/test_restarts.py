@@ -1,7 +1,7 @@
 """Checks that the only replica counts each event once, through restarts and a change of the window.
 
 The events arrive by remote write from a real Prometheus, as an OTLP counter, and as plain JSON increases.
-The test uses ten ports from 27400.
+The test uses ten ports from 29000.
 """
 
 import json
@@ -13,7 +13,7 @@ import unittest
 from rig import eventually, post_json
 from telemetry import Json, OneReplica, now_ms, one_replica, otlp_counter, otlp_request, repeat, try_post
 
-BASE_PORT = 27400
+BASE_PORT = 29000
 # A window lasts one second at first, so this is also a number of windows.
 LONGEST_HOLD = 15
 SERIES = {"scraped": ("app", "events_total"), "otlp": ("worker", "events"), "json": ("script", "events")}
