@@ -182,14 +182,20 @@ class AirflowScripts(PipelineScripts, PoolScripts):
         self.retire(trial, *WAREHOUSE)
 
     def no_workers(self, _: Trial) -> None:
-        """The scheduler's restart in the next phase replaces the stopped workers."""
         start = self.begin("unstaffed", "S")
         self.run.wait_for_runs("unstaffed", "success", 1, start)
-        for worker in find_descendants(dict(self.airflow.lab.children.running)["scheduler"].pid):
+        workers = find_descendants(dict(self.airflow.lab.children.running)["scheduler"].pid)
+        for worker in workers:
             os.kill(worker, signal.SIGSTOP)
-        self.submit_surge("idle_hands", 6)
-        time.sleep(self.period + PAGE_LIMIT + PAGE_SECONDS - 20)
+        batch = self.airflow.run_batch("idle_hands", jobs=6, seconds=JOB_SECONDS)
+        poll(lambda: self.waiting("idle_hands"), "a backlog without workers")
+        time.sleep(self.period + PAGE_LIMIT + PAGE_SECONDS)
         self.run.set_paused("unstaffed", True)
+        # The workers would work off the backlog, and the pool would then rightly grow.
+        for run in self.run.list_runs(batch, "open", run_type="manual"):
+            self.engine.end_run(batch, run["run_id"], "cancel")
+        for worker in workers:
+            os.kill(worker, signal.SIGCONT)
 
     def paused_dag_leaves_tasks(self, _: Trial) -> None:
         """The other DAG keeps the pool full with jobs that finish, but never has one waiting."""

@@ -163,12 +163,16 @@ class Score:
             now, alerts = sample["at"], sample.get("alerts", alerts)
             seen: set[tuple[str, str]] = set()
             for alert in alerts:
-                key, text = alert["labels"]["page"], "\n".join(alert["annotations"].values())
+                key = alert["labels"]["page"]
+                text = "\n".join(alert["annotations"].values())
                 identity = f"{alert['labels']['sender']}/{key} since {alert['startsAt']}"
                 # A summary lists only its newest 20 members.
-                if re.search(r"^- and \d+ more", text, re.MULTILINE):
+                unlisted = []
+                if rest := re.search(r"^- and (\d+) more", text, re.MULTILINE):
                     seen |= {member for member in current if member[1] == identity}
-                for title in list_titles(alert):
+                    unlisted = self.find_unlisted(alerts, now, int(rest[1]))
+                about_headline = re.sub(r"^- .*", "", text, flags=re.MULTILINE)
+                for title in [*list_titles(alert), *unlisted]:
                     page = self.name_page(title, key)
                     if (page, identity) not in current:
                         times = Interval(previous, now), Interval(now, math.inf)
@@ -178,13 +182,22 @@ class Score:
                         history.append(held)
                     held = current[page, identity]
                     held.departure = Interval(now, math.inf)
-                    if CLAIMS_PAUSE.search(text if title == alert["annotations"]["summary"] else title):
+                    is_headline = title == alert["annotations"]["summary"]
+                    if CLAIMS_PAUSE.search(about_headline if is_headline else title):
                         held.claimed_pause = min(held.claimed_pause, now)
                     seen.add((page, identity))
             for ended in current.keys() - seen:
                 current.pop(ended).departure = Interval(previous, now)
             previous = now
         return history
+
+    def find_unlisted(self, alerts: Sequence[dict[str, Any]], now: float, count: int) -> list[str]:
+        """Returns the titles of the watcher's pages that no alert names, if a summary counts exactly those."""
+        earlier = [line["incidents"] for line in self.incidents if line["at"] <= now]
+        titles = [incident["title"] for incident in earlier[-1] if incident["level"] == "page"]
+        named = {self.name_page(title, "") for alert in alerts for title in list_titles(alert)}
+        unlisted = [title for title in titles if self.name_page(title, "") not in named]
+        return unlisted if len(unlisted) == count else []
 
     def adopt_scripted_page(self, held: Held) -> bool:
         """Leaves a page to its situation if that allows it, as for a reason that the oracle lacks."""
