@@ -227,8 +227,8 @@ struct Score {
     incidents: u32,
     compared_firings: usize,
     events_across_restarts: f64,
-    /// For each seed, the exact and the settled levels.
-    levels_across_restarts: Vec<(u32, u32)>,
+    settled_levels_after_resume: u32,
+    exact_levels_after_resume: u32,
 }
 
 impl Score {
@@ -246,12 +246,13 @@ impl Score {
     /// Checks that a restart of all replicas, and a change of their window, neither loses an event nor counts one twice.
     fn check_resumes(&mut self, seed: u64, prometheus: &Prometheus) {
         let case = Case::new(seed, Faults::draw_resumes(seed));
-        // The required shares of exact readings do not hold here: some levels stay ranges for longer than a lookback.
+        // Until the first restart, this is a start without a log, which the seed's other case has scored.
         let mut own = Self::default();
         let events = own.check_readings(seed, &case, prometheus).events;
         self.violations.append(&mut own.violations);
         self.checked += own.checked;
-        self.levels_across_restarts.push((own.exact_levels, own.settled_levels));
+        self.settled_levels_after_resume += own.settled_levels_after_resume;
+        self.exact_levels_after_resume += own.exact_levels_after_resume;
         let requests = requests::for_replicas(&case.job, ORIGIN);
         let expected = cluster::run(&genesis(&case.job), requests, &Faults::default(), ORIGIN).events;
         self.events_across_restarts += expected.to_f64();
@@ -325,6 +326,16 @@ impl Score {
             .then(|| format!("only the cluster has {only_live:?}, and only the backtest {only_replayed:?}"))
     }
 
+    fn count_settled_level(&mut self, case: &Case, end: Time, reading: IndicatorReading) {
+        let is_exact = reading.value().is_some_and(|range| range.low == range.high);
+        self.settled_levels += 1;
+        self.exact_levels += u32::from(is_exact);
+        if case.faults.resumes.iter().any(|resume| resume.downtime.end < end) {
+            self.settled_levels_after_resume += 1;
+            self.exact_levels_after_resume += u32::from(is_exact);
+        }
+    }
+
     /// Returns what is wrong with a reading, if anything. `answer` is that of Prometheus.
     fn check_reading(
         &mut self,
@@ -356,8 +367,7 @@ impl Score {
         let is_level = ["depth", "active"].contains(&policy.indicator.selector.name.as_str());
         let is_settled = case.is_settled(end, LOOKBACK);
         if is_level && is_settled {
-            self.settled_levels += 1;
-            self.exact_levels += u32::from(reading.value().is_some_and(|range| range.low == range.high));
+            self.count_settled_level(case, end, reading);
         }
         let (inside, one_export) = case.events_over(end);
         let truths = if policy.over.is_some() {
@@ -424,14 +434,18 @@ fn readings_contain_the_true_value_and_are_decisive() {
     println!("{exact_increases} of {settled_increases} settled increases were a single value");
     println!("{} firings were compared with a backtest", score.compared_firings);
     println!("{} events were counted across restarts of all replicas", score.events_across_restarts);
-    println!("exact and settled levels after those restarts: {:?}", score.levels_across_restarts);
+    let Score { settled_levels_after_resume, exact_levels_after_resume, .. } = score;
+    println!(
+        "{exact_levels_after_resume} of {settled_levels_after_resume} levels after them were a single value"
+    );
     assert!(
         score.violations.is_empty(),
         "{} violations:\n{}",
         score.violations.len(),
         score.violations.join("\n")
     );
-    assert!(checked > 0);
+    assert!(checked > 0 && settled_levels_after_resume > 0);
+    assert!(u64::from(exact_levels_after_resume) * 100 >= u64::from(settled_levels_after_resume) * 99);
     assert!(u64::from(exact_levels) * 100 >= u64::from(settled_levels) * 99);
     assert!(u64::from(exact_increases) * 100 >= u64::from(settled_increases) * 80);
 }
