@@ -8,8 +8,12 @@ use crate::{
     Endpoint, HeaderFile, Login, RequestError, SecretError, SecretSource, kubernetes::KubeconfigError,
 };
 use quorate_runtime::http::client::{
-    ClientSettingsError, HttpClient, HttpError, is_confidential, split_login,
+    ClientSettingsError, HttpClient, HttpError, has_ambiguous_login, is_confidential, split_login,
 };
+
+/// Explains why a URL is refused, without repeating any part of it.
+pub const AMBIGUOUS_LOGIN: &str = "the URL's password seems to contain `/`, `?` or `#`; write them as %2F, %3F and %23, \
+     or give the password in a file. Write an `@` in the path as %40";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EngineAccess {
@@ -26,6 +30,8 @@ pub struct EngineAccess {
 pub enum AccessError {
     #[error(transparent)]
     Address(HttpError),
+    #[error("{AMBIGUOUS_LOGIN}")]
+    AmbiguousLogin,
     #[error("the credentials would be sent to {0} unencrypted")]
     Unencrypted(String),
     #[error(transparent)]
@@ -41,6 +47,9 @@ pub enum AccessError {
 impl EngineAccess {
     /// Checks the URL, and reads the files. Sends no request.
     pub fn open(&self) -> Result<(Endpoint, Login), AccessError> {
+        if has_ambiguous_login(&self.url) {
+            return Err(AccessError::AmbiguousLogin);
+        }
         let client = HttpClient::with_ca(self.ca_file.as_deref())?;
         client.check_address(&self.url).map_err(AccessError::Address)?;
         let login = Login::new(self.user.clone(), self.secret.clone()).or_from_url(&self.url);
@@ -57,9 +66,10 @@ impl EngineAccess {
 /// Returns the URL of the web interface, given that or the API's.
 #[must_use]
 pub fn web_address(url: &str) -> &str {
-    // A password may contain these characters too.
-    let (public, _) = split_login(url);
-    let query = public.find(['?', '#']).map_or(0, |start| public.len() - start);
-    let url = url[..url.len() - query].trim_end_matches('/');
+    if has_ambiguous_login(url) {
+        // Without its `@`, the start of a password would look like a host.
+        return url;
+    }
+    let url = url.split(['?', '#']).next().unwrap_or(url).trim_end_matches('/');
     ["/api/v2", "/api/v1"].iter().find_map(|api| url.strip_suffix(api)).unwrap_or(url)
 }

@@ -264,4 +264,9 @@ async fn text_from_the_engine_stays_text_and_is_bounded() {
     let with_login = scan(&url.replace("://", "://viewer:hunter2@"), &[]).await;
     assert!(with_login.stderr.contains("/auth/token"), "it tries to log in: {}", with_login.stderr);
     assert!(!with_login.stderr.contains("hunter2"), "{}", with_login.stderr);
+
+    for start in ["http://viewer:7/hunter2@", "http://viewer:p@hunter2/x@", "viewer:hunter2#1@"] {
+        let refused = scan(&url.replace("http://", start), &[]).await;
+        assert!(refused.stderr.contains("%2F") && !refused.stderr.contains("hunter2"), "{}", refused.stderr);
+    }
 }

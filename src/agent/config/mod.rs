@@ -39,9 +39,11 @@ use quorate_engines::{
 };
 use quorate_runtime::{
     config_file::{ConfigError, ConfigText, DurationText},
-    http::client::is_confidential,
+    http::client::{is_confidential, split_login},
 };
 use quorate_types::{Millis, ShortName, TargetId};
+
+const LOG_TARGET: &str = "quorate::agent::config";
 
 /// An example config file that uses every key.
 pub const AGENT_EXAMPLE: &str = include_str!("agent.example.toml");
@@ -377,10 +379,21 @@ impl AgentFileValidator<'_> {
             return wrong("give at most one login: `user` with `password_file`, or `token_file`");
         }
         let secret = password_file.or(token_file).map(|path| SecretSource::File(self.base_dir.join(path)));
-        if (secret.is_some() || has_headers) && !in_clear && !is_confidential(url.get_ref()) {
+        let may_send_login = in_clear || is_confidential(url.get_ref());
+        if (secret.is_some() || has_headers) && !may_send_login {
             return wrong("the login would be sent unencrypted; use https://, or set `in_clear = true`");
         }
-        let login = Login::new(user, secret).or_from_url(url.get_ref());
+        let mut login = Login::new(user, secret);
+        if may_send_login {
+            login = login.or_from_url(url.get_ref());
+        } else if let (public, Some(_)) = split_login(url.get_ref()) {
+            // It is no error, because the engine may need no login.
+            tracing::warn!(
+                target: LOG_TARGET,
+                url = %public,
+                "the login in this URL is not used, because it would be sent unencrypted; use https://, or set `in_clear = true`"
+            );
+        }
         Ok(EngineLogin { engine, url: url.into_inner(), login })
     }
 

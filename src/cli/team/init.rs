@@ -18,7 +18,7 @@ use crate::{
 };
 use quorate_documents::{genesis::Genesis, pattern::Pattern};
 use quorate_engines::{SecretSource, reader::EngineRoute};
-use quorate_runtime::http::client::{is_confidential, split_login};
+use quorate_runtime::http::client::{has_ambiguous_login, is_confidential, split_login};
 use quorate_team::{EngineAccess, Starter, TeamDirectory, TeamSettings, WatcherSetup, create, list_objects};
 use quorate_watch::{EngineSettings, WatchFile};
 
@@ -244,6 +244,7 @@ impl ConnectionFlags {
             (Starter::Argo | Starter::Kubernetes, Some(_)) => {
                 wrong("this engine takes no --url, because it is reached through --kubeconfig")
             }
+            (_, Some(url)) if has_ambiguous_login(url) => wrong(quorate_engines::AMBIGUOUS_LOGIN),
             (_, None) if starter.has_remedies() => {
                 wrong("this engine needs --url, or a watcher's file as --config")
             }

@@ -32,7 +32,7 @@ use hyper_util::{
 pub(crate) use self::login::basic_authorization;
 use self::{identity::KeyIdentity, proxy::ProxyConnector, settings::Credentials, trust::TrustStore};
 pub use self::{
-    login::{split_login, without_logins},
+    login::{has_ambiguous_login, split_login, without_logins},
     settings::{ClientSettings, ClientSettingsError},
 };
 use crate::{causes::error_chain, clock::wall_clock, dependencies::InFlightAttempt};
@@ -120,6 +120,7 @@ impl HttpError {
 pub struct HttpClient {
     shared: Arc<HttpClientInner>,
     is_direct: bool,
+    allows_login_in_clear: bool,
 }
 
 type HttpsClient = Client<HttpsConnector<ProxyConnector>, Body>;
@@ -147,13 +148,20 @@ impl HttpClient {
     pub fn with_ca(ca: Option<&Path>) -> Result<Self, ClientSettingsError> {
         let authorities = ca.map(TrustStore::from_file).transpose()?;
         let shared = HttpClientInner { authorities, ..HttpClientInner::default() };
-        Ok(Self { shared: Arc::new(shared), is_direct: false })
+        Ok(Self { shared: Arc::new(shared), ..Self::default() })
     }
 
     /// Makes the client bypass any proxy, for requests to replicas, relays and agents.
     #[must_use]
     pub fn direct(self) -> Self {
         Self { is_direct: true, ..self }
+    }
+
+    /// Sets whether a login in an `http://` address may be sent to another machine.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn allowing_login_in_clear(self, is_allowed: bool) -> Self {
+        Self { allows_login_in_clear: is_allowed, ..self }
     }
 
     /// Creates a client with these settings, reading the CA and token files that they name.
@@ -164,7 +172,7 @@ impl HttpClient {
             credentials: token_file.as_deref().map(Credentials::read).transpose()?.unwrap_or_default(),
             ..HttpClientInner::default()
         };
-        Ok(Self { shared: Arc::new(shared), is_direct: !is_for_engines })
+        Ok(Self { shared: Arc::new(shared), is_direct: !is_for_engines, allows_login_in_clear: false })
     }
 
     /// Creates a client for an engine from PEM text: the CA certificates to trust instead of the system's, and a
@@ -178,7 +186,7 @@ impl HttpClient {
             client_certificate: identity.transpose()?,
             ..HttpClientInner::default()
         };
-        Ok(Self { shared: Arc::new(shared), is_direct: false })
+        Ok(Self { shared: Arc::new(shared), ..Self::default() })
     }
 
     /// Creates a client with these settings that also authenticates with `key`, to the servers given to
@@ -241,7 +249,7 @@ impl HttpClient {
     }
 
     /// Sends a request with any method. An `Authorization` header in `headers` takes precedence over the
-    /// client's token, and that over a login in the address.
+    /// client's token, and that over a login in the address. That login is not sent to another machine unencrypted.
     pub async fn send(
         &self,
         method: Method,
@@ -274,26 +282,45 @@ impl HttpClient {
         if let Some(token) = token {
             request.headers_mut().entry(header::AUTHORIZATION).or_insert_with(|| token.clone());
         }
-        if let Some(login) = login {
-            request.headers_mut().entry(header::AUTHORIZATION).or_insert(basic_authorization(&login));
+        let mut is_login_withheld = false;
+        if let Some(login) = login
+            && !request.headers().contains_key(header::AUTHORIZATION)
+        {
+            if self.allows_login_in_clear || is_confidential(address) {
+                request.headers_mut().insert(header::AUTHORIZATION, basic_authorization(&login));
+            } else {
+                // The request is still sent, because the server may need no login.
+                is_login_withheld = true;
+            }
         }
         let timeout = bounds.timeout;
-        match tokio::time::timeout(timeout, self.send_and_read_response(address, request, bounds.body_bytes))
-            .await
-        {
-            Ok(answer) => answer,
-            Err(_) => Err(HttpError::Timeout { address: address.to_owned(), timeout }),
+        let exchange = self.send_and_read_response(address, request, bounds.body_bytes);
+        let Ok(answer) = tokio::time::timeout(timeout, exchange).await else {
+            return Err(HttpError::Timeout { address: address.to_owned(), timeout });
+        };
+        let (response, headers) = answer?;
+        if is_login_withheld && response.status == StatusCode::UNAUTHORIZED {
+            return Err(HttpError::TokenInClear(address.to_owned()));
         }
+        Ok((response, headers))
     }
 
     /// Parses and validates the address, and returns it with the token to send there.
     fn uri_and_token(&self, address: &str) -> Result<(Uri, Option<&HeaderValue>), HttpError> {
-        // Without a scheme, a login is not recognised.
-        let not_an_address = || HttpError::Address(address.rsplit('@').next().unwrap_or(address).to_owned());
+        // Whatever precedes an `@` may be a login.
+        let not_an_address = || match address.rsplit_once('@') {
+            Some((_, public)) => HttpError::Address(format!("...@{public}")),
+            None => HttpError::Address(address.to_owned()),
+        };
         let uri: Uri = address.parse().map_err(|_| not_an_address())?;
         let (Some("http" | "https"), Some(host)) = (uri.scheme_str(), uri.host()) else {
             return Err(not_an_address());
         };
+        // Only a host with a valid port can be meant as one. Anything else would look up part of a login in DNS.
+        let has_user = uri.authority().is_some_and(|authority| authority.as_str().contains('@'));
+        if has_ambiguous_login(address) && (has_user || uri.port().is_none()) {
+            return Err(not_an_address());
+        }
         let token = match self.shared.identity.as_ref().filter(|identity| identity.client_for(&uri).is_some())
         {
             Some(identity) => identity.authorization.as_ref(),
@@ -483,11 +510,16 @@ mod tests {
 
     const TEST_LIMITS: ResponseLimits = ResponseLimits { timeout: Duration::from_secs(10), body_bytes: 100 };
 
+    async fn require_login(headers: HeaderMap) -> StatusCode {
+        if headers.contains_key(header::AUTHORIZATION) { StatusCode::OK } else { StatusCode::UNAUTHORIZED }
+    }
+
     async fn start_test_server() -> String {
         let routes = Router::new()
             .route("/small", get(|| async { "small" }).post(|body: String| async { body }))
             .route("/busy", get(|| async { (StatusCode::SERVICE_UNAVAILABLE, [("retry-after", "30")]) }))
             .route("/agent", get(async |headers: HeaderMap| headers[header::USER_AGENT].as_bytes().to_vec()))
+            .route("/private", get(require_login))
             .route("/large", get(|| async { "x".repeat(101) }))
             .route("/never", get(std::future::pending::<()>));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
@@ -508,6 +540,31 @@ mod tests {
         assert_eq!((answer.status, answer.retry_after), (StatusCode::NOT_FOUND, None));
         let answer = client.get(&format!("{server}/busy"), TEST_LIMITS).await.expect("it answers");
         assert_eq!(answer.retry_after, Some(Duration::from_secs(30)));
+    }
+
+    #[tokio::test]
+    async fn a_login_in_a_url_leaves_the_machine_unencrypted_only_if_that_is_allowed() {
+        let local = start_test_server().await.replace("://", "://ada:secret@");
+        // This address also reaches the test's server, but is not a loopback address.
+        let remote = local.replace("127.0.0.1", "0.0.0.0");
+        let get = async |client: HttpClient, url: String| {
+            client.get(&url, TEST_LIMITS).await.map(|response| response.status.as_u16())
+        };
+        assert!(matches!(get(HttpClient::new(), format!("{local}/private")).await, Ok(200)));
+        assert!(matches!(get(HttpClient::new(), format!("{remote}/small")).await, Ok(200)));
+        let refused = get(HttpClient::new(), format!("{remote}/private")).await;
+        assert!(matches!(refused, Err(HttpError::TokenInClear(_))), "{refused:?}");
+        let allowing = HttpClient::new().allowing_login_in_clear(true);
+        assert!(matches!(get(allowing, format!("{remote}/private")).await, Ok(200)));
+    }
+
+    #[test]
+    fn an_address_whose_login_cannot_be_found_is_refused_without_printing_it() {
+        for address in ["https://ada:p@ss/word@host", "https://ada:pa/ss@host", "ada:secret#1@host"] {
+            let error = HttpClient::new().check_address(address).expect_err(address).to_string();
+            assert!(error.starts_with("\"...@host\""), "{error}");
+        }
+        assert!(HttpClient::new().check_address("https://host:8/a@b").is_ok());
     }
 
     #[tokio::test]

@@ -48,7 +48,7 @@ impl HttpActuator {
     #[must_use]
     pub fn new(file: HttpFile, client: HttpClient) -> Self {
         Self {
-            client: Arc::new(client),
+            client: Arc::new(client.allowing_login_in_clear(file.in_clear)),
             file: Arc::new(file),
             labels: BTreeMap::new(),
             backoff: Arc::default(),

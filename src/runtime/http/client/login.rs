@@ -6,26 +6,46 @@ use axum::http::HeaderValue;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use percent_encoding::percent_decode_str;
 
-/// Returns a URL without its login, and the decoded user and password.
+/// Returns a URL without its login, and the decoded user and password. An [ambiguous](has_ambiguous_login) URL is
+/// returned whole, so that [`without_logins`] can still recognise it.
 #[doc(hidden)]
 #[must_use]
 pub fn split_login(url: &str) -> (Cow<'_, str>, Option<(String, String)>) {
-    let split = url.split_once("://").and_then(|(scheme, rest)| {
-        let at = find_end_of_login(rest)?;
+    if let Some((scheme, rest)) = url.split_once("://")
+        && let LoginEnd::At(at) = find_end_of_login(rest)
+    {
         let (user, password) = rest[..at].split_once(':').unwrap_or((&rest[..at], ""));
         let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
-        Some((format!("{scheme}://{}", &rest[at + 1..]), (decode(user), decode(password))))
-    });
-    split.map_or((Cow::Borrowed(url), None), |(url, login)| (Cow::Owned(url), Some(login)))
+        let public = format!("{scheme}://{}", &rest[at + 1..]);
+        return (Cow::Owned(public), Some((decode(user), decode(password))));
+    }
+    (Cow::Borrowed(url), None)
 }
 
-/// Returns the position of the `@` after the login, in what follows a URL's scheme.
-fn find_end_of_login(rest: &str) -> Option<usize> {
-    let authority = rest.split(['/', '?', '#']).next()?;
-    // What seems to be an invalid port is the start of a password that was not encoded.
-    let port = authority.rsplit_once(':').filter(|_| !authority.starts_with('[')).map(|(_, port)| port);
-    let is_cut_short = port.is_some_and(|port| !port.bytes().all(|byte| byte.is_ascii_digit()));
-    authority.rfind('@').or_else(|| rest.find('@').filter(|_| is_cut_short))
+/// Returns whether an `@` after a URL's host could instead end a password that contains `/`, `?` or `#`.
+#[doc(hidden)]
+#[must_use]
+pub fn has_ambiguous_login(url: &str) -> bool {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    matches!(find_end_of_login(rest), LoginEnd::PerhapsAt(_))
+}
+
+/// The position of the `@` after a login.
+enum LoginEnd {
+    None,
+    At(usize),
+    /// `ada:7/x@host` is either a login, or the host `ada` with a port and a path.
+    PerhapsAt(usize),
+}
+
+/// Searches the part of a URL that follows its scheme.
+fn find_end_of_login(rest: &str) -> LoginEnd {
+    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+    let may_have_password = authority.contains(':') && !authority.starts_with('[');
+    match rest.rfind('@') {
+        Some(last) if last > authority.len() && may_have_password => LoginEnd::PerhapsAt(last),
+        Some(_) | None => authority.rfind('@').map_or(LoginEnd::None, LoginEnd::At),
+    }
 }
 
 pub(crate) fn basic_authorization((user, password): &(String, String)) -> HeaderValue {
@@ -46,24 +66,41 @@ pub fn without_logins(text: &str) -> Cow<'_, str> {
     let mut cleaned = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let is_http = cleaned.ends_with("http") || cleaned.ends_with("https");
-        let url = part.split(|letter: char| letter.is_whitespace() || "\"\\".contains(letter)).next();
-        let at = url.and_then(find_end_of_login).filter(|_| is_http);
+        let ends_url = |letter: char| letter.is_whitespace() || "\"\\".contains(letter);
+        let url = part.split(ends_url).next().unwrap_or_default();
+        let login_end = if is_http { find_end_of_login(url) } else { LoginEnd::None };
         cleaned.push_str("://");
-        cleaned.push_str(at.map_or(part, |at| &part[at + 1..]));
+        match login_end {
+            LoginEnd::None => cleaned.push_str(part),
+            LoginEnd::At(at) => cleaned.push_str(&part[at + 1..]),
+            LoginEnd::PerhapsAt(at) => cleaned.extend(["...", &part[at..]]),
+        }
     }
     Cow::Owned(cleaned)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{split_login, without_logins};
+    use super::{has_ambiguous_login, split_login, without_logins};
+
+    #[test]
+    fn a_password_that_was_not_encoded_is_neither_split_nor_printed() {
+        for password in ["7/xyz", "p@ss/word", "pa/ss", "secret#1", "8?x@y", "/x"] {
+            let url = format!("https://ada:{password}@host/api");
+            assert!(has_ambiguous_login(&url), "{url}");
+            assert_eq!(split_login(&url), (url.as_str().into(), None));
+            assert_eq!(without_logins(&format!("at {url} by a@b")), "at https://...@host/api by a@b");
+        }
+        for url in ["https://host/a@b", "https://[::1]:8/a@b", "https://host:8/a%40b"] {
+            assert!(!has_ambiguous_login(url), "{url}");
+            assert_eq!(without_logins(url), url);
+        }
+    }
 
     #[test]
     fn a_login_is_separated_from_its_url_and_removed_from_text() {
-        let (url, login) = split_login("https://ada:p%2Fa@ss@host:8/a@b");
-        assert_eq!((&*url, login), ("https://host:8/a@b", Some(("ada".to_owned(), "p/a@ss".to_owned()))));
-        assert_eq!(split_login("https://host:8/a@b").1, None);
-        assert_eq!(split_login("https://ada:pa/ss@host").0, "https://host");
+        let (url, login) = split_login("https://ada:p%2Fa@ss@host:8/a");
+        assert_eq!((&*url, login), ("https://host:8/a", Some(("ada".to_owned(), "p/a@ss".to_owned()))));
         assert_eq!(
             without_logins("http://ada:secret@host/x, \"http://host\" by a@b, postgres://me@db"),
             "http://host/x, \"http://host\" by a@b, postgres://me@db"
