@@ -34,7 +34,7 @@ const RETRY_DELAY: Millis = Millis::from_secs(10 * 60);
 /// How long a hung disk may delay a start or a shutdown.
 pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time for which records are collected before the next write. A thread that woke for each would slow ingest down.
-const WRITE_INTERVAL: Duration = Duration::from_millis(2);
+const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 const BUFFER_BYTES: usize = 256 * 1024;
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
