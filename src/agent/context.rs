@@ -1,8 +1,5 @@
 //! State shared by an agent's tasks: the signing key, the replica client, the latest heads and the halt
 //! signal.
-//!
-//! Invariant: the [`AgentView`] is modified only by the task that polls for heads, and by the task that
-//! fetches rosters (each shard's targets with their owners and agent keys).
 
 use std::{
     collections::BTreeMap,
@@ -22,16 +19,14 @@ use crate::{
     event_sink::AgentEventSink,
     fault::{ResponseFault, ResponseFaultCounts},
     insight::AgentStatusHandle,
-    listing::{EngineLister, OwnLists},
+    lister::EngineLister,
+    observations::Observations,
+    own_lists::OwnLists,
     pull::{AgentReplicaClient, RequestRoundResult},
-    reporter::Observations,
-    roster::ShardRoster,
     state_file::{AgentStateDir, StatePaths, write_checksummed},
+    view::AgentView,
 };
-use quorate_documents::{certified::Certified, head::Head, root::Roots};
-use quorate_execute::agent::{
-    AgentState, Equivocation, HeadFreshnessTracker, HeadHighWaterMark, TrustConfig, effective_stale_timeout,
-};
+use quorate_execute::agent::{AgentState, Equivocation, TrustConfig, effective_stale_timeout};
 use quorate_runtime::{clock::Stopwatch, durable::replace_file};
 use quorate_types::{Envelope, Millis, SecretKey, Shard, TargetId};
 
@@ -57,50 +52,6 @@ pub(crate) enum AgentScope {
     /// file, and so does any proof that the quorum signed conflicting documents. A new head therefore costs
     /// one write, instead of one for each of the shard's 256 targets.
     Many,
-}
-
-/// The roots, heads and rosters (each shard's targets with their owners and agent keys) that the agent has
-/// accepted. Watchers are notified after every polling round, even if nothing changed.
-#[derive(Debug)]
-pub(crate) struct AgentView {
-    pub(crate) roots: Roots,
-    pub(crate) shards: BTreeMap<Shard, ShardView>,
-    /// The shard of every target in the latest heads. A single-target agent also keeps the last shard of a
-    /// removed target.
-    pub(crate) target_shards: BTreeMap<TargetId, Shard>,
-    /// A counter that is incremented whenever `target_shards` or a shard's roster (its targets' owners and
-    /// agent keys) changes.
-    pub(crate) revision: u64,
-    /// The cluster's `stale_after` setting (the time without a new head after which heads are stale), once
-    /// the agent has received it.
-    pub(crate) stale_after: Option<Millis>,
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct ShardView {
-    /// The latest head accepted since this process started.
-    pub(crate) head: Option<Arc<Certified<Head>>>,
-    /// The high-water mark: the latest head accepted, including before a restart.
-    pub(crate) mark: Arc<HeadHighWaterMark>,
-    pub(crate) freshness: HeadFreshnessTracker,
-    pub(crate) roster: ShardRoster,
-}
-
-impl ShardView {
-    /// Returns whether the shard's roster (its targets with their owners and agent keys) is confirmed to
-    /// match the latest head.
-    pub(crate) fn is_roster_confirmed(&self) -> bool {
-        match self.head.as_ref().and_then(|head| head.document().roster) {
-            Some(digest) => self.roster.digest == Some(digest),
-            None => self.roster.is_current,
-        }
-    }
-}
-
-impl AgentView {
-    pub(crate) fn shard_of(&self, target: &TargetId) -> Option<&ShardView> {
-        self.shards.get(self.target_shards.get(target)?)
-    }
 }
 
 /// The conditions that prevent the agent from starting new work.

@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use self::window::{ConcurrencyWindow, WindowSlot};
-use crate::actuator::ActuatorError;
+use quorate_engines::ActuatorError;
 use quorate_runtime::{circuit_breaker::RetryCurve, http::client::HttpError};
 
 /// The longest `Retry-After` delay that is honored.

@@ -5,9 +5,11 @@
 //! other.
 
 mod assignment;
+mod provider;
+
+pub use provider::TargetProvider;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
     path::PathBuf,
     sync::{Arc, atomic::Ordering::Relaxed},
 };
@@ -16,21 +18,19 @@ use tokio::sync::mpsc;
 
 use self::assignment::WorkerAssignment;
 use crate::{
-    actuator::Actuator,
     context::{AgentContext, AgentContextSettings, AgentScope},
-    engine::EngineLimiter,
     error::AgentError,
     event::TargetEvent,
     event_sink::AgentEventSink,
     follow::{HeadFollower, HeadSubscription},
     insight::AgentStatusHandle,
-    listing::{EngineLister, report_objects},
+    listing::report_objects,
     pull::AgentReplicaClient,
     state_file::AgentStateDir,
     supervise::supervise,
 };
 use quorate_documents::root::VerifiedRoot;
-use quorate_types::{Millis, SecretKey, TargetId};
+use quorate_types::{Millis, SecretKey};
 
 #[derive(Debug)]
 pub struct FleetSettings {
@@ -47,48 +47,6 @@ pub struct FleetSettings {
     /// The directory in which each target gets a subdirectory for its signed documents, or `None` to not save
     /// them.
     pub envelopes_folder: Option<PathBuf>,
-}
-
-/// Selects the targets that an agent serves and creates their actuators.
-pub trait TargetProvider {
-    type Actuator: Actuator + 'static;
-
-    /// Returns the target's actuator and engine limiter, or an error if they cannot be created. Returns
-    /// `None` if the target is not selected.
-    fn actuator(&mut self, target: &TargetId) -> Option<Result<(Self::Actuator, EngineLimiter), String>>;
-
-    /// Works like [`Self::actuator`], but also receives the target's labels. This is the method that the
-    /// agent calls.
-    fn actuator_with_labels(
-        &mut self,
-        target: &TargetId,
-        labels: &BTreeMap<String, String>,
-    ) -> Option<Result<(Self::Actuator, EngineLimiter), String>> {
-        let _ = labels;
-        self.actuator(target)
-    }
-
-    /// Returns false if the agent's settings definitely exclude this target, and true if they might select
-    /// it. Has no side effects.
-    fn covers(&self, target: &TargetId, labels: &BTreeMap<String, String>) -> bool {
-        let _ = (target, labels);
-        true
-    }
-
-    /// Returns the owners whose targets the agent is allowed to serve. If this is `None`, the agent saves the
-    /// owners of the first targets that it serves, and later serves only those owners.
-    fn owners(&self) -> Option<BTreeSet<String>> {
-        None
-    }
-
-    /// Returns the engines in which the agent can list the objects of a pattern.
-    #[doc(hidden)]
-    fn listers(&self) -> Vec<EngineLister> {
-        Vec::new()
-    }
-
-    /// Returns the configured target name patterns that have not matched any target yet.
-    fn unmatched(&self) -> Vec<String>;
 }
 
 /// An agent that serves many targets.

@@ -11,13 +11,13 @@ use std::{
 use tokio::time::Instant;
 
 use crate::{
-    context::{AgentContext, AgentScope, AgentView, MIN_POLL_INTERVAL, ShardView},
+    context::{AgentContext, AgentScope, MIN_POLL_INTERVAL},
     error::AgentError,
     event::AgentEvent,
     fault::{ResponseFault, ResponseFaultKind},
     pull::{HeadPollRequest, HeadValidation, PendingHeadRequests, RequestRoundResult, RequestedShards},
-    roster::ShardRoster,
     state_file::AgentStateDir,
+    view::{AgentView, ShardRoster, ShardView},
 };
 use quorate_documents::{certified::Certified, head::Head};
 use quorate_execute::agent::{
@@ -77,7 +77,7 @@ impl HeadFollower {
     ) -> Self {
         context.view.send_modify(|view| {
             for mark in marks {
-                let roster = ShardRoster::load_saved(&context, mark.shard);
+                let roster = ShardRoster::load_saved(&context.paths, mark.shard);
                 view.stale_after = view.stale_after.max(roster.stale_after());
                 if let Some(head) = mark.head() {
                     update_target_shards(view, &head, context.scope);

@@ -4,8 +4,6 @@
 //! is sent as an error, which retires no member.
 
 mod comparison;
-mod engine;
-mod own_lists;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,18 +13,12 @@ use std::{
 use futures_util::future::{join_all, select_all};
 use tokio::time::Instant;
 
-pub use self::engine::{EngineLister, ListingError};
-use self::{
-    comparison::{Comparison, KnownTargets},
-    engine::{Objects, listing_scope},
-};
-pub(crate) use self::{
-    engine::EngineLogin,
-    own_lists::{MissingMembers, OwnLists},
-};
+use self::comparison::{Comparison, KnownTargets};
 use crate::{
-    context::{AgentContext, AgentView},
+    context::AgentContext,
     event::AgentEvent,
+    lister::{EngineLister, ListingError, Objects, listing_scope},
+    view::{AgentView, ShardView},
 };
 use quorate_api::patterns::ServedPattern;
 use quorate_documents::{
@@ -195,7 +187,7 @@ fn no_lister_error(pattern: &ServedPattern) -> String {
 
 fn has_all_rosters(view: &AgentView) -> bool {
     let mut with_head = view.shards.values().filter(|shard| shard.head.is_some()).peekable();
-    with_head.peek().is_some() && with_head.all(crate::context::ShardView::is_roster_confirmed)
+    with_head.peek().is_some() && with_head.all(ShardView::is_roster_confirmed)
 }
 
 fn known_targets(view: &AgentView) -> KnownTargets {

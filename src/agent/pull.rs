@@ -11,8 +11,6 @@ mod background;
 mod premise;
 mod receipts;
 
-pub(crate) use background::FetchedRoster;
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -38,7 +36,7 @@ use quorate_client::{
     Agreement, Round,
     roots::{agree_on_successor, pin_replicas, successor_path},
 };
-use quorate_documents::{root::VerifiedRoot, rules::Rules};
+use quorate_documents::{root::VerifiedRoot, roster::Roster, rules::Rules};
 use quorate_execute::feed::{AGENT_HEADER, HEADS_HEADER, RULES_HEADER, TARGET_HEADER};
 use quorate_runtime::{
     causes::error_chain,
@@ -157,6 +155,19 @@ pub(crate) struct RequestRoundResult<T> {
     unauthorized: BTreeSet<Arc<str>>,
     /// The faulty responses, each with the replica's address.
     pub(crate) faults: Vec<(Arc<str>, ResponseFault)>,
+}
+
+/// The result of fetching a shard's roster, which lists its targets with their owners and agent keys.
+#[derive(Debug)]
+pub(crate) enum FetchedRoster {
+    /// The list of a shard's targets with their owners and agent keys. It either matches the digest in the
+    /// shard's head, or f + 1 replicas served the same list.
+    Confirmed(Roster),
+    /// At least f + 1 replicas run a release that does not serve rosters (the owners and agent keys of
+    /// targets).
+    Unsupported,
+    /// Too few replicas served the same response.
+    Unconfirmed,
 }
 
 #[derive(Debug)]

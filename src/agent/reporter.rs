@@ -5,21 +5,20 @@
 //! targets have a live agent and makes up for any report that the cluster missed, so reports need not be
 //! persisted or retried individually.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
+use std::{collections::BTreeSet, time::Duration};
+
+use tokio::time::Instant;
+
+use crate::{
+    context::{AgentContext, MIN_POLL_INTERVAL},
+    observations::FailedStep,
 };
-
-use tokio::{sync::Notify, time::Instant};
-
-use crate::context::{AgentContext, MIN_POLL_INTERVAL};
 use quorate_documents::{
-    engine_errors::{EngineError, EngineErrorReport, MAX_REPORTED_ERRORS},
-    state_report::{MAX_REPORTED_TARGETS, StateReport, TargetObservation, TargetReadResult},
+    engine_errors::{EngineErrorReport, MAX_REPORTED_ERRORS},
+    state_report::{MAX_REPORTED_TARGETS, StateReport},
 };
 use quorate_runtime::clock::wall_clock;
-use quorate_types::{CycleNumber, TargetId};
+use quorate_types::TargetId;
 
 /// The delay before the agent resends all observed target states, after too few replicas accepted a state
 /// report.
@@ -27,82 +26,6 @@ const REPORT_RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// The number of errors that are reported at a time. An engine's outage fails thousands of targets in the same way.
 const MAX_SENT_ERRORS: usize = 8 * MAX_REPORTED_ERRORS;
-
-/// The latest observed state of each target that the agent is able to act on.
-#[derive(Debug, Default)]
-pub(crate) struct Observations {
-    newest: Mutex<LatestObservations>,
-    changed: Notify,
-}
-
-#[derive(Debug, Default)]
-struct LatestObservations {
-    all: BTreeMap<TargetId, TargetObservation>,
-    unsent: BTreeSet<TargetId>,
-    /// The errors that still apply.
-    errors: BTreeMap<TargetId, (FailedStep, EngineError)>,
-    has_unsent_error: bool,
-}
-
-/// What the agent was doing when its engine returned an error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FailedStep {
-    Read,
-    Change,
-}
-
-impl Observations {
-    pub(crate) fn record(&self, target: &TargetId, observation: TargetObservation) {
-        let mut newest = self.lock();
-        if observation.found != TargetReadResult::Unreadable
-            && newest.errors.get(target).is_some_and(|(step, _)| *step == FailedStep::Read)
-        {
-            newest.errors.remove(target);
-        }
-        let before = newest.all.insert(target.clone(), observation);
-        let is_same =
-            |before: TargetObservation| (before.seq, before.found) == (observation.seq, observation.found);
-        // After a plan, the receipt already reports the change.
-        if before.is_none_or(|before| !is_same(before) && observation.found != TargetReadResult::Served) {
-            newest.unsent.insert(target.clone());
-            self.changed.notify_one();
-        }
-    }
-
-    /// Reports an engine's error to the replicas, until the failed step succeeds or a later plan is finished.
-    pub(crate) fn record_error(&self, target: &TargetId, step: FailedStep, error: EngineError) {
-        let mut newest = self.lock();
-        // The next good read would delete the reason why a change failed.
-        if step == FailedStep::Read
-            && newest.errors.get(target).is_some_and(|(step, _)| *step == FailedStep::Change)
-        {
-            return;
-        }
-        let seq = error.seq;
-        if newest.errors.insert(target.clone(), (step, error)).is_none_or(|(_, before)| before.seq != seq) {
-            newest.has_unsent_error = true;
-            self.changed.notify_one();
-        }
-    }
-
-    /// Stops reporting a target's error, unless it concerns the plan `failed`.
-    pub(crate) fn forget_error(&self, target: &TargetId, failed: Option<CycleNumber>) {
-        let errors = &mut self.lock().errors;
-        if errors.get(target).is_some_and(|(_, error)| Some(error.seq) != failed) {
-            errors.remove(target);
-        }
-    }
-
-    /// Stops reporting a target's state, so that the replicas no longer consider this agent to be serving the
-    /// target.
-    pub(crate) fn forget(&self, target: &TargetId) {
-        self.lock().all.remove(target);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, LatestObservations> {
-        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 /// Sends state reports until the future is dropped.
 pub(crate) async fn report_states(common: &AgentContext) -> ! {

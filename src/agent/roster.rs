@@ -2,56 +2,23 @@
 //! and agent keys. This task runs concurrently with the task that polls for heads, so a missing roster never
 //! delays an operator's stop.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::Instant;
 
 use crate::{
-    context::{AgentContext, AgentScope, AgentView, MIN_POLL_INTERVAL},
+    context::{AgentContext, AgentScope, MIN_POLL_INTERVAL},
     error::AgentError,
     event::AgentEvent,
     pull::FetchedRoster,
+    view::{AgentView, ShardRoster},
 };
-use quorate_documents::roster::{Roster, RosterEntry};
-use quorate_types::{Digest, Millis, Shard, TargetId};
+use quorate_types::{Digest, Shard, TargetId};
 
 /// The number of consecutive failures to fetch a shard's roster (its targets' owners and agent keys) after
 /// which the agent warns. A few failures are normal, because a roster changes shortly before the shard's head
 /// does.
 const FAILURES_BEFORE_WARNING: u32 = 10;
-
-/// The agent's copy of one shard's roster, which lists the shard's targets with their owners and agent keys.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct ShardRoster {
-    roster: Option<Arc<Roster>>,
-    pub(crate) digest: Option<Digest>,
-    /// Whether the replicas are too old to serve rosters (the owners and agent keys of targets).
-    pub(crate) is_unsupported: bool,
-    /// Whether this list of owners and agent keys was fetched after the last change to the targets in the
-    /// shard's head. Used only if the head contains no digest of that list.
-    pub(crate) is_current: bool,
-}
-
-impl ShardRoster {
-    fn new(roster: Option<Roster>, is_current: bool) -> Self {
-        let digest = roster.as_ref().map(Roster::digest);
-        Self { is_unsupported: roster.is_none(), roster: roster.map(Arc::new), digest, is_current }
-    }
-
-    /// Loads the shard's roster (its targets' owners and agent keys) that an earlier run saved, so that an
-    /// agent restarted during an outage still has its targets.
-    pub(crate) fn load_saved(common: &AgentContext, shard: Shard) -> Self {
-        common.paths.read_roster(shard).map_or_else(Self::default, |mut saved| Self::new(saved.pop(), false))
-    }
-
-    pub(crate) fn entry(&self, target: &TargetId) -> Option<&RosterEntry> {
-        self.roster.as_ref()?.targets.get(target)
-    }
-
-    pub(crate) fn stale_after(&self) -> Option<Millis> {
-        self.roster.as_ref().map(|roster| roster.stale_after)
-    }
-}
 
 /// Fetches each shard's roster (its targets' owners and agent keys) until the future is dropped or saving a
 /// roster fails.

@@ -20,7 +20,7 @@ use std::{
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::listing::MissingMembers;
+use crate::own_lists::MissingMembers;
 use quorate_disk::FileLock;
 use quorate_documents::{
     root::{Roots, VerifiedRoot},

@@ -30,7 +30,7 @@ use self::{
     },
 };
 use crate::actuator::{AirflowLogin, AirflowSettings, AirflowTarget, PASSWORD_VARIABLE, SecretSource};
-use crate::listing::EngineLogin;
+use crate::engine_login::EngineLogin;
 use quorate_documents::pattern::may_overlap;
 use quorate_engines::{
     Login,

@@ -18,8 +18,9 @@ use crate::{
         KubernetesCluster, PoolMetrics, WorkerPool, WorkerPoolSettings,
     },
     engine::EngineLimiter,
+    engine_login::EngineLogin,
     fleet::TargetProvider,
-    listing::{EngineLister, EngineLogin},
+    lister::EngineLister,
     state_file::target_file_path,
 };
 use quorate_engines::{Endpoint, HeaderFile, discovery::EngineClient, kubernetes::ResourceNameError};

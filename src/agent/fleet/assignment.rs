@@ -8,11 +8,12 @@ use std::{
 
 use super::TargetProvider;
 use crate::{
-    context::{AgentContext, AgentView},
+    context::AgentContext,
     engine::EngineLimiter,
     error::AgentError,
     event::{AgentEvent, TargetEvent},
     supervise::NewWorkers,
+    view::AgentView,
     worker::{TargetAuthorization, TargetWorker},
 };
 use quorate_documents::{pattern::PATTERN_LABEL, roster::RosterEntry};

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::engine::Objects;
+use crate::lister::Objects;
 use quorate_api::patterns::ServedPattern;
 use quorate_config::DiscoveredState;
 use quorate_documents::{

@@ -5,29 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::http::StatusCode;
 
-use super::{AgentReplicaClient, RESPONSE_TIMEOUT};
+use super::{AgentReplicaClient, FetchedRoster, RESPONSE_TIMEOUT};
 use quorate_api::{
     StateReportResponse,
     patterns::{ServedPattern, ServedPatterns},
     routes,
 };
 use quorate_client::most_frequent;
-use quorate_documents::roster::{MAX_ROSTER_BYTES, Roster};
+use quorate_documents::roster::MAX_ROSTER_BYTES;
 use quorate_runtime::http::client::ResponseLimits;
 use quorate_types::{Digest, Envelope, MAX_ENVELOPE_BYTES, Shard, TargetId};
-
-/// The result of fetching a shard's roster, which lists its targets with their owners and agent keys.
-#[derive(Debug)]
-pub(crate) enum FetchedRoster {
-    /// The list of a shard's targets with their owners and agent keys. It either matches the digest in the
-    /// shard's head, or f + 1 replicas served the same list.
-    Confirmed(Roster),
-    /// At least f + 1 replicas run a release that does not serve rosters (the owners and agent keys of
-    /// targets).
-    Unsupported,
-    /// Too few replicas served the same response.
-    Unconfirmed,
-}
 
 impl AgentReplicaClient {
     /// Fetches a shard's roster, which lists its targets with their owners and agent keys (rule AGENT-11).

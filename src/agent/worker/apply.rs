@@ -12,7 +12,7 @@ use crate::{
     engine::{EngineLimiter, Priority},
     error::AgentError,
     event::{AgentEvent, RollbackReason},
-    reporter::FailedStep,
+    observations::FailedStep,
 };
 use quorate_documents::{
     certified::Certified,

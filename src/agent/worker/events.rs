@@ -4,19 +4,7 @@ use super::TargetWorker;
 use crate::{actuator::Actuator, context::save_envelope_in, error::AgentError, event::AgentEvent};
 use quorate_documents::{certified::Certified, plan::Plan};
 use quorate_execute::agent::IdleReason;
-use quorate_types::{Digest, Envelope};
-
-/// The worker's most recently reported conditions, such as its reason for being idle. They are stored so that
-/// an event is emitted only when a condition changes.
-#[derive(Debug, Default)]
-pub(super) struct LastEmittedEvents {
-    pub(super) idle: Option<IdleReason>,
-    pub(super) receipt_delayed: bool,
-    pub(super) error: Option<String>,
-    /// The digest of the last plan that the actuator accepted. For a notification plan, this is the only
-    /// record that the notification was sent.
-    pub(super) notice: Option<Digest>,
-}
+use quorate_types::Envelope;
 
 impl<A: Actuator> TargetWorker<A> {
     pub(super) async fn emit(&self, event: AgentEvent) -> Result<(), AgentError> {

@@ -1,30 +1,12 @@
 //! Checks before each step that a worker may still serve its target (rules AGENT-11 and AGENT-12).
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, atomic::Ordering::Relaxed},
-};
+use std::sync::atomic::Ordering::Relaxed;
 
-use super::TargetWorker;
+use super::{TargetAuthorization, TargetWorker};
 use crate::{actuator::Actuator, error::AgentError, event::AgentEvent};
 use quorate_documents::pattern::PATTERN_LABEL;
 use quorate_execute::agent::{IdleReason, check_entitlement};
 use quorate_types::Digest;
-
-/// The basis on which a worker is authorized to serve its target.
-#[derive(Clone, Debug)]
-pub(crate) enum TargetAuthorization {
-    /// The agent's operator specified the target explicitly. The agent saves the first owner that the
-    /// replicas report for the target, and accepts only that owner from then on.
-    OneTarget { owners: Option<BTreeSet<String>> },
-    /// A pattern in the config file matches the target's name, and the replicas are too old to report target
-    /// owners and agent keys.
-    ByName,
-    /// A pattern in the config file matches the target, and the owner and agent keys that the replicas list
-    /// for the target authorize this agent. `labels` is the digest of the target labels that the actuator was
-    /// created with.
-    ByRoster { owners: Arc<BTreeSet<String>>, labels: Digest },
-}
 
 /// The action that a worker is currently allowed to take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

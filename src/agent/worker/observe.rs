@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::TargetWorker;
+use super::{TargetWorker, probe::build_probe_plan};
 use crate::{
     actuator::{Actuator, ActuatorError, ListedTargetState},
     context::MIN_POLL_INTERVAL,
@@ -17,16 +17,13 @@ use crate::{
     event::AgentEvent,
 };
 use quorate_documents::{
-    plan::{
-        DecimalValue, OnStale, Plan, PlanReason, PlanVerification, Preconditions, Risk, VerifyElse, VerifyOp,
-    },
+    plan::Plan,
     receipt::ReceiptOutcome,
-    roster::RosterEntry,
     state_report::{TargetObservation, TargetReadResult},
 };
 use quorate_execute::agent::{IdleReason, find_head_entry};
 use quorate_runtime::clock::wall_clock;
-use quorate_types::{Committee, CycleNumber, Digest, Millis, Quantity, TargetId, UnixMillis};
+use quorate_types::{CycleNumber, Millis, UnixMillis};
 
 impl<A: Actuator> TargetWorker<A> {
     /// Passes an observed target state to the task that sends state reports, if the replicas accept such
@@ -149,38 +146,5 @@ impl<A: Actuator> TargetWorker<A> {
         let entry = view.shard_of(target)?.roster.entry(target)?;
         let prev = self.head.as_ref()?.document().targets.iter().find(|it| it.target == *target)?.plan;
         Some(Plan { prev, ..build_probe_plan(self.trust.roots.newest_root().committee(), target, entry) })
-    }
-}
-
-/// Builds the placeholder plan that an actuator receives for a read outside a plan.
-pub(crate) fn build_probe_plan(committee: &Committee, target: &TargetId, entry: &RosterEntry) -> Plan {
-    let (limits, state, never) = (entry.limits.clone(), entry.initial, UnixMillis::ZERO);
-    let value = DecimalValue::from_quantity_exact(Quantity::ZERO, "").expect("zero has few digits");
-    Plan {
-        v: 1,
-        cluster: committee.cluster(),
-        epoch: committee.epoch(),
-        target: target.clone(),
-        seq: CycleNumber::ZERO,
-        prev: Digest::ZERO,
-        issued_at: never,
-        not_before: never,
-        expires_at: never,
-        desired: state,
-        preconditions: Preconditions { state },
-        limits,
-        verify: PlanVerification {
-            series: String::new(),
-            op: VerifyOp::Present,
-            value,
-            by: never,
-            otherwise: VerifyElse::Finding,
-        },
-        rollback: state,
-        on_stale: OnStale::Hold,
-        evidence: Digest::ZERO,
-        policy: Digest::ZERO,
-        risk: Risk::Low,
-        reason: PlanReason::Threshold,
     }
 }

@@ -8,7 +8,7 @@ use tokio::{runtime::Handle, sync::oneshot, time::Instant};
 
 use super::TargetWorker;
 use crate::{
-    actuator::Actuator, error::AgentError, event::AgentEvent, listing::EngineLister, reporter::FailedStep,
+    actuator::Actuator, error::AgentError, event::AgentEvent, lister::EngineLister, observations::FailedStep,
 };
 use quorate_api::premise::{GaugePremise, ServedPremise};
 use quorate_documents::{

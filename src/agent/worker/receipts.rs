@@ -5,30 +5,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::TargetWorker;
+use super::{TargetWorker, backoff::Backoff};
 use crate::{actuator::Actuator, context::MIN_POLL_INTERVAL, error::AgentError, event::AgentEvent};
-
-/// The maximum backoff between attempts to send a receipt. It limits the retry load: an agent with 1,000
-/// targets whose receipts are all rejected sends each replica 100 requests per second.
-const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
 /// The backoff from which a queued receipt is reported as delayed. The earlier attempts cover a change of leader.
 const COMMIT_PATIENCE: Duration = Duration::from_secs(4);
-
-/// An exponential backoff that doubles with each failure.
-#[derive(Debug, Default)]
-pub(super) struct Backoff {
-    delay: Duration,
-    until: Option<Instant>,
-}
-
-impl Backoff {
-    /// Records a failure and returns the time of the next attempt.
-    pub(super) fn record_failure(&mut self) -> Instant {
-        self.delay = (self.delay * 2).clamp(MIN_POLL_INTERVAL, MAX_BACKOFF);
-        *self.until.insert(Instant::now() + self.delay)
-    }
-}
 
 impl<A: Actuator> TargetWorker<A> {
     /// Sends the receipts in the outbox, oldest first, until it is empty or one is not committed yet.

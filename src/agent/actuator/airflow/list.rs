@@ -10,7 +10,7 @@ use axum::http::Method;
 use serde::{Deserialize, de::IgnoredAny};
 use tokio::{sync::Mutex, time::Instant};
 
-use super::AirflowTarget;
+use super::settings::AirflowTarget;
 use crate::{
     actuator::{ActuatorError, ListedTargetState, switch_state},
     engine::EngineLimiter,

@@ -31,15 +31,22 @@
 
 mod audit_log;
 mod list;
+mod period;
 mod reruns;
+mod settings;
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+pub use settings::{AirflowSettings, AirflowSettingsError, AirflowTarget};
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::http::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use self::list::AirflowListCache;
+use self::{
+    list::AirflowListCache,
+    period::{TaskFailurePeriod, format_time_just_after},
+};
 use super::{Actuator, ActuatorError, ListedTargetState, describe_target_kind, switch_state};
 use crate::engine::EngineLimiter;
 use quorate_documents::{
@@ -57,7 +64,7 @@ use quorate_engines::{
 use quorate_execute::agent::{ApplyGoal, PlanAttempt};
 use quorate_runtime::{
     clock,
-    http::client::{HttpClient, HttpError, is_confidential},
+    http::client::{HttpClient, is_confidential},
 };
 use quorate_types::{Millis, UnixMillis, Utc};
 
@@ -72,84 +79,9 @@ const DEFAULT_POOL: &str = "default_pool";
 const MAX_RECORDING_DELAY: Millis = Millis::from_secs(10);
 /// The prefixes of the Airflow versions that the actuator's API calls were reviewed or tested against.
 const SUPPORTED_VERSION_PREFIXES: [&str; 5] = ["3.0.", "3.1.", "3.2.", "3.3.", "3.4."];
-/// The maximum name length. Airflow's name columns hold 250 characters for DAGs and 256 for pools.
-const MAX_NAME_LENGTH: usize = 256;
-
 /// The minimum number of targets on one Airflow at which the agent polls their states by listing all DAGs or
 /// pools. With fewer targets, one request per target is cheaper than listing an Airflow with many DAGs.
 const MIN_TARGETS_FOR_LISTING: usize = 32;
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AirflowSettings {
-    /// The base URL of Airflow's API server, including any path prefix, such as `http://127.0.0.1:8080`.
-    pub url: String,
-    /// Whether to allow sending the Airflow password or token to another machine over plain http://.
-    pub in_clear: bool,
-    /// The credentials that the agent uses for Airflow.
-    pub login: AirflowLogin,
-    /// The pool or DAG that the agent controls.
-    pub target: AirflowTarget,
-    /// The timeout for one request.
-    pub timeout: Duration,
-}
-
-impl AirflowSettings {
-    pub(crate) fn open_api(&self, endpoint: Endpoint) -> AirflowApi {
-        AirflowApi::new(endpoint, self.login.clone().into(), self.timeout)
-    }
-}
-
-/// The Airflow resource that a target refers to.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AirflowTarget {
-    /// The slots of the pool with this name.
-    Pool(String),
-    /// The paused state of the DAG with this id.
-    Dag(String),
-    /// The failed tasks of the DAG with this id.
-    FailedTasks(String),
-}
-
-impl AirflowTarget {
-    pub(crate) const fn name_mut(&mut self) -> &mut String {
-        let (Self::Pool(name) | Self::Dag(name) | Self::FailedTasks(name)) = self;
-        name
-    }
-
-    fn check(&self) -> Result<(), AirflowSettingsError> {
-        let (Self::Pool(name) | Self::Dag(name) | Self::FailedTasks(name)) = self;
-        if name.is_empty() || name == "~" || name.chars().count() > MAX_NAME_LENGTH {
-            return Err(AirflowSettingsError::Name(name.clone()));
-        }
-        Ok(())
-    }
-}
-
-impl fmt::Display for AirflowTarget {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Pool(name) => write!(f, "Airflow pool {name}"),
-            Self::Dag(id) => write!(f, "Airflow DAG {id}"),
-            Self::FailedTasks(id) => write!(f, "the failed tasks of Airflow DAG {id}"),
-        }
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum AirflowSettingsError {
-    #[error(transparent)]
-    Address(#[from] HttpError),
-    /// The secret would be sent unencrypted to another machine.
-    #[error("{0} is not on this machine: use https:// to send a password or token there")]
-    InClear(String),
-    #[error(
-        "{0:?} is not a valid pool or DAG name: it must have 1 to 256 characters and must not be `~`, \
-             which Airflow treats as a wildcard"
-    )]
-    Name(String),
-    #[error(transparent)]
-    Secret(#[from] super::SecretError),
-}
 
 /// An actuator that reads and sets one Airflow pool or DAG.
 #[derive(Debug)]
@@ -467,18 +399,6 @@ impl AirflowActuator {
     fn kind_mismatch_error(&self, plan: &Plan) -> ActuatorError {
         ActuatorError::OtherKind { plan: describe_target_kind(plan), actuator: format!("{}", self.target) }
     }
-}
-
-/// The period in which tasks failed, from `after` (exclusive) to `until` (inclusive).
-#[derive(Clone, Copy, Debug)]
-struct TaskFailurePeriod {
-    after: UnixMillis,
-    until: UnixMillis,
-}
-
-/// Formats the timestamp one microsecond after `moment`. Airflow stores times with microsecond precision.
-fn format_time_just_after(moment: UnixMillis) -> String {
-    Utc(moment).to_rfc_3339().replace('Z', "001Z")
 }
 
 fn to_task_ids_entries(tasks: &[FailedTask]) -> Vec<Value> {

@@ -7,7 +7,7 @@ use axum::http::Method;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;
 
-use super::{TaskFailurePeriod, format_time_just_after};
+use super::period::{TaskFailurePeriod, format_time_just_after};
 use crate::actuator::ActuatorError;
 use quorate_engines::{airflow::AirflowApi, percent_encode_value, reader::Time};
 use quorate_types::Utc;

@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use serde::Deserialize;
 use tokio::{sync::Mutex, time::Instant};
 
-use super::KubernetesObject;
+use super::object::KubernetesObject;
 use crate::{
     actuator::{ActuatorError, ListedTargetState},
     engine::EngineLimiter,

@@ -5,6 +5,7 @@
 //! read when it decided to apply the plan.
 
 mod list;
+mod object;
 
 use std::{
     collections::BTreeMap,
@@ -12,11 +13,14 @@ use std::{
 };
 
 use axum::http::StatusCode;
-use serde::{Deserialize, de::IgnoredAny};
+use serde::de::IgnoredAny;
 use serde_json::json;
 
-use self::list::ListCache;
-use super::{Actuator, ActuatorError, ListedTargetState, describe_target_kind, switch_state};
+use self::{
+    list::ListCache,
+    object::{FIELD_MANAGER, KubernetesObject},
+};
+use super::{Actuator, ActuatorError, ListedTargetState, describe_target_kind};
 use crate::engine::EngineLimiter;
 use quorate_documents::{
     certified::Certified,
@@ -28,7 +32,6 @@ use quorate_engines::kubernetes::{
 use quorate_execute::agent::{ApplyGoal, PlanAttempt};
 use quorate_types::Millis;
 
-const FIELD_MANAGER: &str = "quorate";
 /// The number of patches to try. Controllers change an object's version with every status update.
 const MAX_PATCH_ATTEMPTS: usize = 8;
 /// The number of targets of one kind in one namespace from which one list replaces their periodic reads.
@@ -55,61 +58,6 @@ struct VersionedState {
     state: DesiredState,
     version: String,
     other_suspender: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct KubernetesObject {
-    metadata: ObjectMetadata,
-    spec: ObjectSpec,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct ObjectMetadata {
-    name: String,
-    resource_version: String,
-    #[serde(default)]
-    managed_fields: Vec<ManagedFields>,
-}
-
-/// The fields whose present values one client has set.
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct ManagedFields {
-    #[serde(default)]
-    manager: String,
-    #[serde(default)]
-    fields_v1: serde_json::Value,
-}
-
-impl ObjectMetadata {
-    fn find_other_suspender(&self) -> Option<String> {
-        let owners =
-            self.managed_fields.iter().filter(|owned| owned.fields_v1.pointer("/f:spec/f:suspend").is_some());
-        let managers = Vec::from_iter(owners.map(|owned| owned.manager.as_str()));
-        // A client that applies the same value again becomes a second owner.
-        if managers.contains(&FIELD_MANAGER) {
-            None
-        } else {
-            managers.first().map(|name| format!("the client {name}"))
-        }
-    }
-}
-
-#[derive(Deserialize)]
-struct ObjectSpec {
-    replicas: Option<u32>,
-    suspend: Option<bool>,
-}
-
-impl ObjectSpec {
-    /// Returns the state. Kubernetes omits values that are zero or false.
-    fn state(&self, control: Control) -> DesiredState {
-        match control {
-            Control::Scale => DesiredState::Slots { slots: self.replicas.unwrap_or(0) },
-            Control::Suspend => switch_state(self.suspend == Some(true)),
-        }
-    }
 }
 
 impl KubernetesCluster {

@@ -8,10 +8,7 @@ use quorate_config::DiscoveredState;
 use quorate_documents::pattern::ObjectKind;
 use quorate_documents::pattern::{base_of, prefix_of};
 use quorate_engines::discovery::Permission;
-use quorate_engines::{
-    Login,
-    discovery::{DiscoveryScope, EngineClient, EngineKind, ListError},
-};
+use quorate_engines::discovery::{DiscoveryScope, EngineClient, EngineKind, ListError};
 use quorate_types::TargetId;
 
 /// An engine's objects of one kind, by name.
@@ -38,14 +35,6 @@ pub struct EngineLister {
     pub(crate) client: EngineClient,
     /// The targets that the agent serves in this engine.
     pub(crate) selectors: Vec<TargetSelector>,
-}
-
-/// The way to reach an engine that the agent lists, and changes through another actuator.
-#[derive(Clone, Debug)]
-pub(crate) struct EngineLogin {
-    pub(crate) engine: EngineKind,
-    pub(crate) url: String,
-    pub(crate) login: Login,
 }
 
 /// The part of an engine that one request lists. Patterns with the same one share the result.
