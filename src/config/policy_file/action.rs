@@ -5,7 +5,8 @@ use toml::Spanned;
 
 use super::{
     advice::adds_capacity,
-    controls, parse_true_flag,
+    controls,
+    fields::parse_true_flag,
     target::{FileTarget, check_cooldown},
     text::ThenText,
     trust,

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use toml::Spanned;
 
+use super::fields::resolve_names;
 use crate::time_zones::format_minutes;
 use quorate_documents::governance::{Calendar, MINUTES_PER_DAY, WeeklyPeriod, ZoneOffsets};
 use quorate_runtime::config_file::{ConfigError, ConfigText};
@@ -90,7 +91,7 @@ pub(super) fn check_calendars(
             zone,
             weekly: weekly.iter().map(|period| check_weekly(period, source)).collect::<Result<_, _>>()?,
             once: once.iter().map(|period| check_once(period, source)).collect::<Result<_, _>>()?,
-            freezes: super::resolve_names(freezes),
+            freezes: resolve_names(freezes),
         };
         if checked.insert(name.get_ref().clone(), calendar).is_some() {
             return Err(source.error(name.span(), format!("calendar {} appears twice", name.get_ref())));

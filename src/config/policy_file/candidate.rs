@@ -4,7 +4,7 @@
 //! Only its name and number of slots are checked. A problem in the `[[target]]` table, such as an invalid
 //! key, is still an error in the file.
 
-use super::{PolicyFile, placeholder_key, text::TargetTableText};
+use super::{PolicyFile, fields::placeholder_key, text::TargetTableText};
 use quorate_documents::{
     genesis::{Genesis, check_labels},
     policy::{PolicyMode, Target, TargetLabels},

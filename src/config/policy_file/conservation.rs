@@ -4,7 +4,7 @@
 //! Invariant: the inflow, outflow and stock series all come from the one source that the table names.
 
 use super::{
-    check_policy_name, check_series,
+    fields::{check_policy_name, check_series},
     text::{ConservationText, SeriesText, TermText},
 };
 use quorate_documents::{

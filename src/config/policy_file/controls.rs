@@ -4,7 +4,7 @@
 
 use toml::Spanned;
 
-use super::{check_fraction, fallback::check_fallback, text::ThenText};
+use super::{fallback::check_fallback, fields::check_fraction, text::ThenText};
 use quorate_documents::{
     genesis::PLAN_HISTORY_RETENTION,
     policy::{ActionKind, DirectionLimits, DirectionState, PolicyControls, SuccessCriterion, TargetKind},

@@ -7,7 +7,7 @@ use std::ops::Range;
 use toml::Spanned;
 
 use super::{
-    check_series,
+    fields::check_series,
     text::{BurnsText, ReachesText, WhenText},
 };
 use quorate_documents::policy::{Condition, DetectorSpec, Indicator, SeriesAggregation, Statistic};

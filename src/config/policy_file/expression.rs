@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use toml::Spanned;
 
 use super::{
-    check_series,
+    fields::check_series,
     text::{InputText, SeriesText},
 };
 use quorate_documents::{

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use toml::Spanned;
 
 use super::{
-    check_series,
     expression::ParsedCondition,
+    fields::check_series,
     text::{SeriesText, WhenText},
 };
 use crate::values::AttributeLiteral;

@@ -6,12 +6,13 @@ use toml::Spanned;
 
 use super::{
     calendar::check_calendars,
-    check_fraction,
+    fields::check_fraction,
     text::{KeyText, PolicyFileText},
 };
 use quorate_documents::{
     genesis::Genesis,
     governance::{ChangeKind, Governance, GovernanceError, ProposalSettings, Proposer, Schedule},
+    pattern::resolve_target_name,
     policy::{PolicyMode, matches_glob},
 };
 use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText};
@@ -96,7 +97,7 @@ pub(super) fn check_governance(
         let proposer = Proposer {
             ed25519: text.key.0,
             owner: text.owner.clone(),
-            targets: text.targets.iter().map(|name| super::resolve_target_name(name)).collect(),
+            targets: text.targets.iter().map(|name| resolve_target_name(name)).collect(),
             changes: text.changes.clone(),
             max_step: text.max_step,
             per_hour: text.per_hour,

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use toml::Spanned;
 
 use super::{
+    fields::{placeholder_key, resolve_names},
     limit::LimitText,
-    placeholder_key,
     target::{check_agent, check_cooldown, check_owner},
     text::KeyText,
 };
@@ -75,7 +75,7 @@ impl PatternText {
             ceiling: text.ceiling,
         };
         let outline = Pattern {
-            names: ForEach { target: self.target.into_inner(), except: super::resolve_names(&self.except) },
+            names: ForEach { target: self.target.into_inner(), except: resolve_names(&self.except) },
             objects,
             pool: self.pool.map(limits),
             cooldown: check_cooldown(&self.cooldown, source)?,

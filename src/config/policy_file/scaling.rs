@@ -3,7 +3,7 @@
 use toml::Spanned;
 
 use super::{
-    check_fraction, check_series,
+    fields::{check_fraction, check_series},
     target::FileTarget,
     text::{BacklogText, BrakeText, CapacityText, GoalText, SeriesText, WhenText},
 };

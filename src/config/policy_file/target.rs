@@ -4,9 +4,8 @@ use std::ops::Range;
 use toml::Spanned;
 
 use super::{
-    check_series,
+    fields::{check_series, parse_true_flag},
     limit::LimitText,
-    parse_true_flag,
     text::{ChoiceText, KeyText, NumericTargetToml, SeriesText, SwitchState, TargetTableText, TasksText},
 };
 use quorate_documents::{

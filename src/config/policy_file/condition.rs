@@ -1,0 +1,208 @@
+//! Validates a policy's `when` table and the series that it reads.
+//!
+//! Thresholds, `absent` and `inactive` are validated here. The other kinds of condition have their own modules.
+
+use std::ops::Range;
+
+use toml::Spanned;
+
+use super::{
+    expression::{self, ParsedCondition},
+    failing,
+    fields::{check_series, to_thousandths},
+    governance, scaling,
+    text::{PolicyText, WhenText},
+};
+use crate::values::{Decimal, SilenceLimit};
+use quorate_documents::{
+    plan::DecimalValue,
+    policy::{Condition, Indicator, ThresholdSide},
+};
+use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText};
+use quorate_types::Millis;
+
+impl PolicyText {
+    /// Validates the policy's input and condition: either one series with a condition on it, or an expression
+    /// over named inputs.
+    pub(super) fn check_condition(
+        self,
+        whole: Range<usize>,
+        source: ConfigText<'_>,
+    ) -> Result<ParsedCondition, ConfigError> {
+        let when = self.when.get_ref();
+        if let Some(schedule) =
+            governance::check_schedule(when.during.as_ref(), when.outside.as_ref(), source)?
+        {
+            let has_series = self.series.is_some()
+                || self.statistic.is_some()
+                || self.combine.is_some()
+                || !self.inputs.is_empty();
+            let has_timing = when.hold.is_some() || when.over.is_some() || when.sensitivity.is_some();
+            if has_series
+                || has_timing
+                || when.expr.is_some()
+                || when.has_non_detector_condition()
+                || when.has_detector()
+            {
+                let message = format!(
+                    "a calendar as a condition takes no series and no other keys; to limit when this policy acts, move `{}` to `then`",
+                    schedule.keyword()
+                );
+                return Err(source.error(self.when.span(), message));
+            }
+            let (indicator, condition) = schedule.to_condition();
+            return Ok(ParsedCondition { indicator, condition, offsets: Vec::new() });
+        }
+        let Some(expression) = &when.expr else { return self.check_series_condition(whole, source) };
+        if when.has_non_detector_condition() || when.has_detector() {
+            let message = "`expr` can only be combined with `for`";
+            return Err(source.error(expression.span(), message));
+        }
+        if self.series.is_some() || self.statistic.is_some() || self.combine.is_some() {
+            let message = "an expression reads the series under [policy.inputs]; remove `series`, `statistic` \
+                 and `combine`";
+            return Err(source.error(whole, message));
+        }
+        let hold = when.hold.as_ref().map_or(Millis::ZERO, |hold| hold.get_ref().0);
+        expression::check_expression(expression, self.inputs, hold, source)
+    }
+
+    /// Validates a condition that is neither a calendar nor an expression.
+    fn check_series_condition(
+        self,
+        whole: Range<usize>,
+        source: ConfigText<'_>,
+    ) -> Result<ParsedCondition, ConfigError> {
+        if let Some(name) = self.inputs.keys().next() {
+            let message = "`inputs` can only be used with an expression: `when = { expr = \"...\" }`";
+            return Err(source.error(name.span(), message));
+        }
+        let mut when = self.when;
+        if let Some(failing) = when.get_mut().failing.take() {
+            let has_series = self.series.is_some() || self.statistic.is_some() || self.combine.is_some();
+            return failing::check_failing(failing, when.get_ref(), has_series, source);
+        }
+        if let Some(goal) = when.get_mut().goal.take_if(|_| self.series.is_none()) {
+            if self.statistic.is_some() || self.combine.is_some() {
+                return Err(source.error(whole, "a goal without `series` takes no `statistic` or `combine`"));
+            }
+            let goal = Box::new(scaling::check_goal(goal, when.get_ref(), false, source)?);
+            let indicator = goal.backlog.clone();
+            return Ok(ParsedCondition { indicator, condition: Condition::Goal(goal), offsets: Vec::new() });
+        }
+        let missing = |key| source.error(whole.clone(), format!("missing field `{key}`"));
+        let indicator = Indicator {
+            selector: check_series(self.series.ok_or_else(|| missing("series"))?, source)?,
+            statistic: self.statistic.ok_or_else(|| missing("statistic"))?,
+            combine: self.combine.unwrap_or_default(),
+        };
+        Ok(ParsedCondition { indicator, condition: check_when_clause(when, source)?, offsets: Vec::new() })
+    }
+}
+
+fn check_when_clause(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<Condition, ConfigError> {
+    let whole = when.span();
+    let mut text = when.into_inner();
+    if let Some(goal) = text.goal.take() {
+        return Ok(Condition::Goal(Box::new(scaling::check_goal(goal, &text, true, source)?)));
+    }
+    if let Some(condition) = text.take_detector_condition(whole.clone(), source)? {
+        return Ok(condition);
+    }
+    if let (Some(_), Some(inactive)) = (&text.absent, &text.inactive) {
+        return Err(source.error(
+            inactive.span(),
+            "`inactive` already covers `absent`, because it also fires when samples stop: use only one of \
+             them",
+        ));
+    }
+    let key = if text.inactive.is_some() { "inactive" } else { "absent" };
+    let silence = text.absent.as_ref().or(text.inactive.as_ref());
+    let (side, enter) = match (text.above, text.below, silence, text.capacity) {
+        (Some(enter), None, None, None) => (ThresholdSide::Above, enter.0),
+        (None, Some(enter), None, None) => (ThresholdSide::Below, enter.0),
+        (None, None, None, Some(capacity)) if text.until.is_none() && text.hold.is_none() => {
+            return scaling::check_capacity_model(capacity.into_inner(), source);
+        }
+        (None, None, None, Some(capacity)) => {
+            let message = "a capacity model is evaluated in every window; remove `until` and `for`";
+            return Err(source.error(capacity.span(), message));
+        }
+        (None, None, Some(absent), None) => {
+            check_no_timing_keys(key, text.until.as_ref(), text.hold.as_ref(), source)?;
+            if text.over.is_some() {
+                let message =
+                    format!("`{key}` takes no `over`; for a fixed duration, write `{key} = \"5m\"`");
+                return Err(source.error(absent.span(), message));
+            }
+            let after_milli_intervals = check_silence_limit(key, absent, source)?;
+            return Ok(match text.inactive {
+                Some(_) => Condition::Inactivity { after_milli_intervals },
+                None => Condition::Absence { after_milli_intervals },
+            });
+        }
+        (_, _, _, _) => {
+            let message = "a condition needs exactly one of `above`, `below`, `absent`, `inactive`, `failing`, `goal`, `capacity`, \
+                 `unusual`, `burns`, `reaches`, `stalls_while`, `expr`, `during` and `outside`";
+            return Err(source.error(whole, message));
+        }
+    };
+    let Some(until) = &text.until else {
+        let message = "`until` is missing: set it to the value at which the symptom ends";
+        return Err(source.error(whole, message));
+    };
+    let leave = until.get_ref().0;
+    let apart = match side {
+        ThresholdSide::Above => leave < enter,
+        ThresholdSide::Below => leave > enter,
+    };
+    if !apart {
+        let message =
+            "`until` must be on the healthy side of the threshold: less than `above`, or more than `below`";
+        return Err(source.error(until.span(), message));
+    }
+    if [enter, leave].iter().any(|bound| DecimalValue::from_quantity_exact(*bound, "").is_none()) {
+        return Err(
+            source.error(whole, "a threshold has more than 18 digits, the most that a plan can store")
+        );
+    }
+    let hold = text.hold.as_ref().map_or(Millis::ZERO, |hold| hold.get_ref().0);
+    Ok(Condition::Threshold { side, enter, leave, hold })
+}
+
+/// Checks that the condition `key`, which watches for missing samples, has neither `until` nor `for`.
+fn check_no_timing_keys(
+    key: &str,
+    until: Option<&Spanned<Decimal>>,
+    hold: Option<&Spanned<DurationText>>,
+    source: ConfigText<'_>,
+) -> Result<(), ConfigError> {
+    if let Some(until) = until {
+        return Err(source.error(
+            until.span(),
+            "a symptom about a missing series ends with the next sample, so it needs no \
+                         recovery threshold; remove `until`",
+        ));
+    }
+    if let Some(hold) = hold {
+        let message = format!("`{key}` already sets how long the condition must last; remove `for`");
+        return Err(source.error(hold.span(), message));
+    }
+    Ok(())
+}
+
+/// Validates a limit on silence, and returns it in thousandths of an interval. A duration is one interval.
+fn check_silence_limit(
+    key: &str,
+    limit: &Spanned<SilenceLimit>,
+    source: ConfigText<'_>,
+) -> Result<u32, ConfigError> {
+    let SilenceLimit::Intervals(intervals) = limit.get_ref() else { return Ok(1000) };
+    to_thousandths(intervals).filter(|milli| (1000..=1_000_000).contains(milli)).ok_or_else(|| {
+        let message = format!(
+            "`{key}` is a multiple of the series' usual sample interval and must be 1 to 1000, with at \
+                 most three decimal places"
+        );
+        source.error(limit.span(), message)
+    })
+}

@@ -1,0 +1,96 @@
+//! Collects the notes and warnings about a valid policy file, in the order in which operators see them.
+//!
+//! Invariant: this module never rejects a file.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
+
+use super::{PolicyFile, advice, calendar, governance, opposition, trust};
+use quorate_documents::{
+    genesis::format_truncated_names,
+    policy::{Condition, Policy},
+};
+use quorate_plan::{WitnessError, check_witness_independence};
+use quorate_types::TargetId;
+
+impl PolicyFile {
+    /// Returns advisory notes about the file for the operator. They are not errors.
+    #[must_use]
+    pub fn advisory_notes(&self) -> Vec<String> {
+        let mut tables: BTreeMap<usize, Vec<&TargetId>> = BTreeMap::new();
+        for target in self.targets.iter().filter(|target| target.agent.is_none()) {
+            tables.entry(target.table).or_default().push(&target.id);
+        }
+        let agents = tables.into_values().collect::<BTreeSet<_>>().into_iter().map(|ids| {
+            let (targets, have) = if ids.len() == 1 { ("target", "has") } else { ("targets", "have") };
+            format!(
+                "{targets} {} {have} no agent key in this file; `quorate init` and `quorate dev` \
+                 generate one",
+                format_truncated_names(ids)
+            )
+        });
+        agents.chain(self.policy_notes()).chain(governance::unmatched_pattern_notes(&self.outline)).collect()
+    }
+
+    /// Returns advisory notes about the policies, such as which policies only raise findings and never act,
+    /// and which are in shadow mode and why.
+    pub fn policy_notes(&self) -> impl Iterator<Item = String> {
+        let declared = self.outline.declared_policies();
+        let witnesses = declared
+            .iter()
+            .filter_map(|policy| policy.action.as_ref())
+            .flat_map(|action| action.witnesses.clone())
+            .chain(self.outline.page_inputs(&declared).into_iter().map(str::to_owned));
+        let needs_no_action =
+            BTreeSet::from_iter(witnesses.chain(self.outline.governance.pages.iter().cloned()));
+        let risks_of = |policy| [advice::cron_job_note(policy), advice::false_reading_note(policy)];
+        let risks = Vec::from_iter(declared.iter().flat_map(risks_of).flatten());
+        let notes = self.outline.declarations().filter_map(move |(policy, indices)| match &policy.action {
+            None if matches!(policy.condition, Condition::Conservation { .. }) => None,
+            None if needs_no_action.contains(&policy.name) => None,
+            Some(_) if matches!(policy.condition, Condition::Brake { .. }) => None,
+            None => Some(format!("policy {} has no action: it only raises findings", policy.name)),
+            Some(action) => match self.check_required_witnesses(indices) {
+                Ok(()) => advice::policy_action_note(policy, action, &self.outline, &declared),
+                Err(why) => Some(format!(
+                    "policy {} has medium or high risk and stays in shadow mode: {why}",
+                    policy.name
+                )),
+            },
+        });
+        notes.chain(risks)
+    }
+
+    /// Returns a warning for each policy that works against another one or against the setting `ha_labels`, for each
+    /// goal whose series may cover different jobs, and for each calendar that rarely means what it says.
+    #[must_use]
+    pub fn conflict_warnings(&self) -> Vec<String> {
+        let declared = self.outline.declared_policies();
+        let labels = &self.outline.governance.ha_labels;
+        let rivals = declared.iter().filter_map(|policy| advice::conflict_warning(policy, &declared));
+        rivals
+            .chain(declared.iter().filter_map(|policy| advice::dropped_label_warning(policy, labels)))
+            .chain(declared.iter().filter_map(advice::wider_series_warning))
+            .chain(opposition::opposition_warnings(&self.outline))
+            .chain(calendar::calendar_warnings(&self.outline.governance.calendars))
+            .collect()
+    }
+
+    /// Returns a warning for each policy whose source and whose witness's source pass through one relay.
+    #[must_use]
+    pub fn relay_warnings(&self) -> Vec<String> {
+        trust::shared_relay_warnings(&self.outline)
+    }
+
+    /// Checks that the policies at these indexes have the witnesses (other policies that must confirm the
+    /// symptom) that their risk level requires. All instances of a template have the same result, so only the
+    /// first is checked.
+    fn check_required_witnesses(&self, indices: Range<usize>) -> Result<(), WitnessError> {
+        let Some(policy @ Policy { action: Some(action), .. }) = self.policies()[indices].first() else {
+            return Ok(());
+        };
+        check_witness_independence(policy, action, &self.outline)
+    }
+}

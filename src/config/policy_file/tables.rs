@@ -1,0 +1,123 @@
+//! Validates all tables of a parsed policy file, and combines them into a [`PolicyFile`].
+//!
+//! It checks the references between tables. Each kind of table has its own module for its keys.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
+
+use toml::Spanned;
+
+use super::{
+    MentionedTables, PolicyFile,
+    action::KnownTargets,
+    cycle::{check_cycle, check_rules},
+    each, expression,
+    fields::placeholder_key,
+    governance, pattern,
+    text::{PolicyFileText, RelayText},
+    trust,
+};
+use quorate_documents::{
+    genesis::{Genesis, GenesisError},
+    rules::Rules,
+};
+use quorate_runtime::config_file::{ConfigError, ConfigText};
+
+impl PolicyFileText {
+    const fn mentioned_tables(&self) -> MentionedTables {
+        MentionedTables {
+            cycle: self.cycle.is_some(),
+            sources: self.source.is_some(),
+            relays: self.relay.is_some(),
+        }
+    }
+
+    pub(super) fn into_policy_file(self, source: ConfigText<'_>) -> Result<PolicyFile, ConfigError> {
+        let rules = self.cycle.as_ref().and_then(|cycle| cycle.get_ref().rules.clone());
+        let rules = rules.map(|number| check_rules(&number, source)).transpose()?;
+        let times = |rules| check_cycle(self.cycle.as_ref(), rules, source);
+        let (parameters, rules_1_parameters) =
+            (times(rules.unwrap_or(Rules::NEWEST))?, Box::new(times(Rules::OLDEST)?));
+        let (mut governance, locations) = governance::check_governance(&self, source)?;
+        let mentions = self.mentioned_tables();
+        let patterns = pattern::check_patterns(self.pattern, source)?;
+        governance.patterns = patterns.iter().map(|pattern| pattern.outline.clone()).collect();
+        let targets = each::check_targets(self.target, source)?;
+        let sources = trust::check_sources(self.source.unwrap_or_default(), source)?;
+        let mut names = BTreeMap::new();
+        let mut witnesses = Vec::new();
+        let mut keep_by_default = BTreeSet::new();
+        let known = KnownTargets { rows: &targets, patterns: &governance.patterns };
+        let (mut policies, mut step_offsets) = (Vec::new(), Vec::new());
+        for policy in self.policy {
+            let whole = policy.span();
+            let policy = policy.into_inner();
+            let name = policy.name.clone();
+            if names.insert(name.get_ref().clone(), name.span()).is_some() {
+                let message = format!("policy {} appears twice", name.get_ref());
+                return Err(source.error(name.span(), message));
+            }
+            let witness = policy.then.as_ref().and_then(|then| then.get_ref().witness.as_ref());
+            witnesses.extend(witness.map(|witness| (policies.len(), witness.span())));
+            let is_default = policy.then.as_ref().is_some_and(|then| then.get_ref().if_worse.is_none());
+            let (mut policy, steps) = policy.into_policy(whole, known, &parameters, source)?;
+            if is_default
+                && rules.unwrap_or(Rules::NEWEST).keeps_added_capacity()
+                && known.keep_added_capacity(&mut policy)
+            {
+                keep_by_default.insert(policy.name.clone());
+            }
+            let brakes = policy.brake_policies();
+            policies.push(policy);
+            step_offsets.push(steps);
+            policies.extend(brakes);
+            step_offsets.resize(policies.len(), Vec::new());
+        }
+        for conservation in self.conservation {
+            let conservation = conservation.into_inner();
+            let name = conservation.name.clone();
+            if names.insert(name.get_ref().clone(), name.span()).is_some() {
+                let message = format!("{} is already the name of a policy or another check", name.get_ref());
+                return Err(source.error(name.span(), message));
+            }
+            policies.push(conservation.into_policy(&parameters, source)?);
+        }
+        expression::resolve_policy_references(&mut policies, &step_offsets, source)?;
+        for (policy, written) in witnesses {
+            trust::check_witnesses(&policies[policy], &written, &policies, source)?;
+        }
+        let any_key = placeholder_key();
+        let completed = targets.iter().map(|target| target.to_target("owner".to_owned(), any_key)).collect();
+        let relays = trust::sorted_relays(self.relay.as_deref().unwrap_or_default());
+        let locate =
+            |error: GenesisError| match locate_error(&error, &names, self.relay.as_deref(), &locations) {
+                Some(span) => source.error(span, error.to_string()),
+                None => ConfigError::for_whole_file(source.file, error.to_string()),
+            };
+        let plain = Genesis::new(rules.unwrap_or(Rules::NEWEST), parameters, completed, sources);
+        let outline =
+            Box::new(Genesis { relays, governance, ..plain }.with_policies(&policies).map_err(locate)?);
+        outline.check().map_err(locate)?;
+        Ok(PolicyFile { rules, outline, mentions, rules_1_parameters, targets, patterns, keep_by_default })
+    }
+}
+
+/// Returns the place in the file to which an error refers. `names` has the places of the policies' names.
+fn locate_error(
+    error: &GenesisError,
+    names: &BTreeMap<String, Range<usize>>,
+    relays: Option<&[RelayText]>,
+    locations: &governance::NameLocations,
+) -> Option<Range<usize>> {
+    if let GenesisError::Instances { name, .. } = error {
+        names.get(name).cloned()
+    } else if let GenesisError::Relay { name, .. } = error {
+        relays?.iter().map(|relay| &relay.name).rfind(|written| name == written.get_ref()).map(Spanned::span)
+    } else if let GenesisError::Governance(error) = error {
+        locations.find(error)
+    } else {
+        None
+    }
+}
