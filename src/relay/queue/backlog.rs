@@ -74,8 +74,8 @@ impl InFlightBodies {
     fn remove(&mut self, sequence: u64) -> Option<InFlightBody> {
         let body = self.bodies.remove(&sequence)?;
         self.bytes -= body.bytes;
-        if let Some(again) = body.rewritten {
-            self.rewritten.remove(&again.sequence);
+        if let Some(copy) = body.rewritten {
+            self.rewritten.remove(&copy.sequence);
         }
         Some(body)
     }
@@ -102,12 +102,12 @@ impl ReplicaBacklog {
         segments: &VecDeque<Segment>,
         from: impl Fn(&QueueClient) -> u64,
     ) -> Self {
-        let mut sender = Self { name, ..Self::default() };
+        let mut replica = Self { name, ..Self::default() };
         for segment in segments {
             for client in segment.parts.keys() {
                 let from = from(client);
                 let (bodies, bytes) = segment.count_and_bytes_from(client, from);
-                let backlog = sender.backlogs.entry(client.clone()).or_insert_with(|| {
+                let backlog = replica.backlogs.entry(client.clone()).or_insert_with(|| {
                     let first = find_first_sequence(segments, client, from);
                     ClientBacklog { from: first.unwrap_or(from), ..ClientBacklog::default() }
                 });
@@ -115,7 +115,7 @@ impl ReplicaBacklog {
                 backlog.bytes += bytes;
             }
         }
-        sender
+        replica
     }
 
     /// Adds a newly committed body to its client's backlog.
@@ -128,16 +128,24 @@ impl ReplicaBacklog {
         backlog.bytes += body.bytes;
     }
 
-    /// Returns the next client in round-robin order that `may` allows, and the sequence number of its next
+    /// Returns the next client in round-robin order that `allowed` accepts, and the sequence number of its next
     /// body.
-    pub(super) fn peek_next_body(&self, may: impl Fn(&QueueClient) -> bool) -> Option<(QueueClient, u64)> {
+    pub(super) fn peek_next_body(
+        &self,
+        allowed: impl Fn(&QueueClient) -> bool,
+    ) -> Option<(QueueClient, u64)> {
         let after = self.backlogs.range((Bound::Excluded(&self.last), Bound::Unbounded));
-        let mut all = after.chain(self.backlogs.range(..=&self.last));
-        let (client, backlog) = all.find(|(client, backlog)| !backlog.is_empty() && may(client))?;
+        let mut round_robin = after.chain(self.backlogs.range(..=&self.last));
+        let (client, backlog) =
+            round_robin.find(|(client, backlog)| !backlog.is_empty() && allowed(client))?;
         let ClientBacklog { returned, last_requeued, .. } = backlog;
-        let fresh = (backlog.bodies > 0).then_some(backlog.from);
-        let next = returned.range(last_requeued + 1..).next().copied().or(fresh);
-        Some((client.clone(), next.or_else(|| returned.first().copied())?))
+        // The last requeued body may have caused the failure, so every other body is tried before it.
+        let sequence = match returned.range(last_requeued + 1..).next() {
+            Some(requeued) => *requeued,
+            None if backlog.bodies > 0 => backlog.from,
+            None => *returned.first()?,
+        };
+        Some((client.clone(), sequence))
     }
 
     /// Removes a client's next body from its backlog. If `in_hand` is `Some(arrival time)`, a sender has
@@ -147,7 +155,8 @@ impl ReplicaBacklog {
         &mut self,
         segments: &VecDeque<Segment>,
         client: &QueueClient,
-        (sequence, bytes): (u64, u64),
+        sequence: u64,
+        bytes: u64,
         in_hand: Option<UnixMillis>,
     ) {
         let Some(backlog) = self.backlogs.get_mut(client) else { return };
@@ -188,16 +197,17 @@ impl ReplicaBacklog {
     pub(super) fn requeue(&mut self, segments: &VecDeque<Segment>, sequence: u64) -> u64 {
         let Some(body) = self.unsettled.bodies.get(&sequence) else { return 0 };
         let client = body.client.clone();
-        let now = body.rewritten.map_or(sequence, |again| again.sequence);
-        if !segments.iter().any(|segment| segment.locate(&client, now).is_some()) {
+        let current_sequence = body.rewritten.map_or(sequence, |copy| copy.sequence);
+        let is_on_disk = segments.iter().any(|segment| segment.locate(&client, current_sequence).is_some());
+        if !is_on_disk {
             self.unsettled.remove(sequence);
             self.backlogs.entry(client).or_default().lost += 1;
             return 1;
         }
         match body.rewritten {
-            Some(again) => {
+            Some(copy) => {
                 self.unsettled.remove(sequence);
-                self.requeue_rewritten(&client, again);
+                self.requeue_rewritten(&client, copy);
             }
             None => {
                 let backlog = self.backlogs.entry(client).or_default();
@@ -208,24 +218,27 @@ impl ReplicaBacklog {
         0
     }
 
-    /// Returns whether this replica still needs a request body. `is_again` marks a copy that was written to
+    /// Returns whether this replica still needs a request body. `is_copy` marks a copy that was written to
     /// the end of the queue to save the body from eviction. Only the replicas that were waiting for the
     /// original need the copy.
-    pub(super) fn needs_body(&self, client: &QueueClient, sequence: u64, is_again: bool) -> bool {
+    pub(super) fn needs_body(&self, client: &QueueClient, sequence: u64, is_copy: bool) -> bool {
         let backlog = self.backlogs.get(client);
-        let waits = backlog.is_some_and(|backlog| backlog.bodies > 0 && sequence >= backlog.from);
+        let is_pending = backlog.is_some_and(|backlog| backlog.bodies > 0 && sequence >= backlog.from);
         let InFlightBodies { bodies, rewritten, .. } = &self.unsettled;
-        bodies.contains_key(&sequence) || rewritten.contains_key(&sequence) || (waits && !is_again)
+        let is_in_flight = bodies.contains_key(&sequence) || rewritten.contains_key(&sequence);
+        is_in_flight || (is_pending && !is_copy)
     }
 
     /// Records that a body that this replica needs was rewritten under a new sequence number.
     pub(super) fn renumber(&mut self, client: &QueueClient, old: u64, new: BodyLocation) {
+        // A body that is copied again is still tracked under the number that its sender has.
         let old = self.unsettled.rewritten.remove(&old).unwrap_or(old);
         let backlog = self.backlogs.entry(client.clone()).or_default();
         backlog.lost += 1;
         if backlog.returned.remove(&old) {
             self.unsettled.remove(old);
         } else if let Some(body) = self.unsettled.bodies.get_mut(&old) {
+            // The sender holds the body, and needs the copy only if it requeues it.
             body.rewritten = Some(new);
             self.unsettled.rewritten.insert(new.sequence, old);
             return;
@@ -282,19 +295,19 @@ impl ReplicaBacklog {
     /// Returns, for each client, its first body without a final delivery outcome and its number of lost
     /// bodies.
     pub(super) fn progress(&self, end: u64) -> Vec<ClientProgress> {
-        let from = |backlog: &ClientBacklog| if backlog.bodies > 0 { backlog.from } else { end };
-        let mut all: BTreeMap<&QueueClient, (u64, u64)> =
-            self.backlogs.iter().map(|(client, backlog)| (client, (from(backlog), backlog.lost))).collect();
+        let mut by_client = BTreeMap::new();
+        for (client, backlog) in &self.backlogs {
+            let next = if backlog.bodies > 0 { backlog.from } else { end };
+            by_client.insert(client, (next, backlog.lost));
+        }
         for (sequence, body) in &self.unsettled.bodies {
-            let (next, _) = all.entry(&body.client).or_insert((end, 0));
+            let (next, _) = by_client.entry(&body.client).or_insert((end, 0));
             *next = (*next).min(*sequence);
         }
-        let progress = |(client, (next, lost)): (&QueueClient, _)| ClientProgress {
-            speaker: client.clone(),
-            next,
-            lost,
-        };
-        all.into_iter().map(progress).collect()
+        by_client
+            .into_iter()
+            .map(|(client, (next, lost))| ClientProgress { speaker: client.clone(), next, lost })
+            .collect()
     }
 
     /// Returns the number, total size and oldest arrival time of the bodies that have no final delivery
@@ -311,8 +324,9 @@ impl ReplicaBacklog {
         }
         if lag.bodies > 0 && lag.oldest_at.is_none() {
             let first = self.cursor(0);
-            let here = segments.iter().find(|segment| segment.last >= first);
-            lag.oldest_at = here.map(|segment| segment.arrival_time(first).unwrap_or(segment.oldest_at));
+            let first_segment = segments.iter().find(|segment| segment.last >= first);
+            lag.oldest_at =
+                first_segment.map(|segment| segment.arrival_time(first).unwrap_or(segment.oldest_at));
         }
         lag
     }

@@ -51,12 +51,13 @@ impl ClientSlots {
             return QueueClient::default();
         }
         if !self.has_slot(client) && self.last_seen.len() >= MAX_QUEUE_CLIENTS {
-            let silent_since = now.minus(self.idle_timeout);
-            let silent = self.last_seen.iter().find(|(_, received)| **received < silent_since);
-            let Some(silent) = silent.map(|(silent, _)| silent.clone()) else {
+            let idle_before = now.minus(self.idle_timeout);
+            let Some((idle_client, _)) = self.last_seen.iter().find(|(_, seen_at)| **seen_at < idle_before)
+            else {
                 return QueueClient::default();
             };
-            self.last_seen.remove(&silent);
+            let idle_client = idle_client.clone();
+            self.last_seen.remove(&idle_client);
         }
         self.last_seen.insert(client.clone(), now);
         client.clone()

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     clients::QueueClient,
     format::{MAX_HEADER_BYTES, QueuedRequest, RECORD_HEAD_BYTES},
+    reading::BodyRead,
     segment::{BodyLocation, Segment},
     store::{RelayQueue, WriteBatch},
 };
@@ -24,9 +25,9 @@ impl<D: Disk> RelayQueue<D> {
     /// receives copies of the bodies of clients that use little of the queue, so that those clients lose
     /// nothing. If there is no such client, `append` frees the space instead.
     pub(super) fn free_space_for(&mut self, bodies: &[QueuedRequest]) -> Result<(), DiskError> {
-        let bytes =
+        let max_record_bytes =
             |body: &QueuedRequest| (body.body.len() + 2 * MAX_HEADER_BYTES + 2 * RECORD_HEAD_BYTES) as u64;
-        let needed = bodies.iter().map(bytes).sum::<u64>() + self.segment_bytes();
+        let needed = bodies.iter().map(max_record_bytes).sum::<u64>() + self.segment_bytes();
         for _ in 0..self.segments.len() {
             if bodies.is_empty()
                 || self.segments.len() < 3
@@ -34,12 +35,15 @@ impl<D: Disk> RelayQueue<D> {
             {
                 break;
             }
-            let all = self.bytes_per_client();
-            let equal = all.values().sum::<u64>() / (all.len() as u64).max(1);
-            let is_large =
-                |(client, bytes): (&&QueueClient, &u64)| (2 * bytes >= equal).then(|| (*client).clone());
-            let large: BTreeSet<QueueClient> = all.iter().filter_map(is_large).collect();
-            if large.len() == all.len() {
+            let usage = self.bytes_per_client();
+            let equal_share = usage.values().sum::<u64>() / (usage.len() as u64).max(1);
+            // RELAY-13: a client that uses less than half of an equal share loses nothing.
+            let large: BTreeSet<QueueClient> = usage
+                .iter()
+                .filter(|(_, bytes)| 2 * **bytes >= equal_share)
+                .map(|(client, _)| (*client).clone())
+                .collect();
+            if large.len() == usage.len() {
                 break;
             }
             self.evict_segment(&large)?;
@@ -55,11 +59,8 @@ impl<D: Disk> RelayQueue<D> {
             2 * parts.map(|(_, part)| part.bytes).sum::<u64>() >= segment.bytes
         };
         let mut closed = self.segments.iter().take(self.segments.len() - 1);
-        let Some(number) =
-            closed.find(is_mostly_large).or(self.segments.front()).map(|segment| segment.number)
-        else {
-            return Ok(());
-        };
+        let Some(evicted) = closed.find(is_mostly_large).or(self.segments.front()) else { return Ok(()) };
+        let number = evicted.number;
         self.rewrite_needed_bodies(number, large)?;
         // The segment may already be gone, because no replica needed it any more.
         if let Some(index) = self.segments.iter().position(|segment| segment.number == number) {
@@ -80,24 +81,27 @@ impl<D: Disk> RelayQueue<D> {
     /// Copies a segment's undelivered request bodies to the end of the queue, except for the bodies of the
     /// `large` clients.
     fn rewrite_needed_bodies(&mut self, number: u64, large: &BTreeSet<QueueClient>) -> Result<(), DiskError> {
-        let mut staged = WriteBatch { is_rewrite: true, ..WriteBatch::default() };
+        let mut batch = WriteBatch { is_rewrite: true, ..WriteBatch::default() };
         let mut renumbered: Vec<(PreservedBody, BodyLocation)> = Vec::new();
-        for spared in self.bodies_to_preserve(number, large) {
+        for preserved in self.bodies_to_preserve(number, large) {
             // An unreadable body is dropped and counted with its segment.
-            let Ok((_, Some((at, kept)))) = self.read_body(&spared.client, spared.sequence) else {
+            let Ok(BodyRead { entry: Some(entry), .. }) =
+                self.read_body(&preserved.client, preserved.sequence)
+            else {
                 continue;
             };
-            self.add_to_batch(&mut staged, spared.client.clone(), &kept, at)?;
-            let located = staged.bodies.last().map(|(_, located)| *located);
-            renumbered.extend(located.map(|located| (spared, located)));
-        }
-        self.append(staged)?;
-        for (PreservedBody { client, sequence, replicas }, located) in &renumbered {
-            for sender in replicas {
-                self.replicas[*sender].renumber(client, *sequence, *located);
+            self.add_to_batch(&mut batch, preserved.client.clone(), &entry.kept, entry.at)?;
+            if let Some((_, location)) = batch.bodies.last() {
+                renumbered.push((preserved, *location));
             }
         }
-        let moved = renumbered.iter().map(|(spared, _)| spared.sequence).collect();
+        self.append(batch)?;
+        for (PreservedBody { client, sequence, replicas }, location) in &renumbered {
+            for replica_index in replicas {
+                self.replicas[*replica_index].renumber(client, *sequence, *location);
+            }
+        }
+        let moved = renumbered.iter().map(|(preserved, _)| preserved.sequence).collect();
         if let Some(segment) = self.segments.iter_mut().find(|segment| segment.number == number) {
             segment.remove_moved_bodies(&moved);
         }
@@ -110,17 +114,17 @@ impl<D: Disk> RelayQueue<D> {
         };
         let mut needed = Vec::new();
         for client in segment.parts.keys().filter(|client| !large.contains(client)) {
-            for (sequence, is_again) in segment.sequence_numbers(client) {
-                let replicas = self.replicas.iter().enumerate();
-                let needing = replicas.filter(|(_, sender)| sender.needs_body(client, sequence, is_again));
-                let replicas: Vec<usize> = needing.map(|(sender, _)| sender).collect();
+            for (sequence, is_copy) in segment.sequence_numbers(client) {
+                let replicas: Vec<usize> = (0..self.replicas.len())
+                    .filter(|index| self.replicas[*index].needs_body(client, sequence, is_copy))
+                    .collect();
                 if !replicas.is_empty() {
                     needed.push(PreservedBody { client: client.clone(), sequence, replicas });
                 }
             }
         }
         // Sort in file order, because the file is read in chunks.
-        needed.sort_unstable_by_key(|spared| spared.sequence);
+        needed.sort_unstable_by_key(|body| body.sequence);
         needed
     }
 }

@@ -249,13 +249,16 @@ impl<'a> Iterator for RecordScanner<'a> {
         // Trust the length in a header with a valid checksum. Otherwise search byte by byte for the next
         // header.
         let rest = &self.bytes[self.at..];
-        let skip = QueueRecordHeader::decode(rest, self.salt).map(|head| head.record_bytes());
-        let is_head = |at: &usize| QueueRecordHeader::decode(&rest[*at..], self.salt).is_some();
-        let next = match skip.filter(|skip| *skip < rest.len()) {
-            Some(skip) => Some(skip),
-            None => (1..rest.len()).find(is_head),
+        let is_header_at = |offset: &usize| QueueRecordHeader::decode(&rest[*offset..], self.salt).is_some();
+        let damaged_bytes = match QueueRecordHeader::decode(rest, self.salt) {
+            Some(head) if head.record_bytes() < rest.len() => Some(head.record_bytes()),
+            Some(_) | None => (1..rest.len()).find(is_header_at),
         };
-        self.at = next.map_or(self.bytes.len(), |bytes| self.at + bytes);
-        Some(next.map_or(ScanItem::Tail { bytes: rest.len() }, |bytes| ScanItem::Damaged { bytes }))
+        let Some(bytes) = damaged_bytes else {
+            self.at = self.bytes.len();
+            return Some(ScanItem::Tail { bytes: rest.len() });
+        };
+        self.at += bytes;
+        Some(ScanItem::Damaged { bytes })
     }
 }

@@ -11,10 +11,9 @@ use super::{
     format::{QueueRecord, QueuedRequest, RecordKind, RecordScanner, SEGMENT_HEADER_BYTES},
     pieces::{PIECE_BYTES, read_pieces},
     recovery::file_name,
-    segment::Segment,
     store::RelayQueue,
 };
-use quorate_disk::{Disk, DiskError};
+use quorate_disk::{Disk, DiskError, Salt};
 use quorate_types::UnixMillis;
 
 /// The read-ahead size in bytes. A larger body is read on its own.
@@ -46,6 +45,14 @@ pub struct DequeueLimits {
     pub of: BTreeMap<QueueClient, usize>,
 }
 
+/// The result of reading one body from disk.
+pub(super) struct BodyRead {
+    /// The length of the body's record, or 0 if the record cannot be located.
+    pub(super) record_bytes: u64,
+    /// The body, or `None` if it is missing or damaged.
+    pub(super) entry: Option<QueueEntry>,
+}
+
 /// A cache of the most recently read bytes. They are durable, so they never change.
 #[derive(Debug, Default)]
 pub(super) struct ReadAheadCache {
@@ -73,73 +80,61 @@ impl<D: Disk> RelayQueue<D> {
         wanted: DequeueLimits,
         now: UnixMillis,
     ) -> Result<Vec<QueueEntry>, DiskError> {
-        let DequeueLimits { bodies, bytes, of: mut left } = wanted;
-        let oldest = now.minus(self.max_age());
-        let (mut taken, mut taken_bytes) = (Vec::new(), 0);
-        while taken.len() < bodies && taken_bytes < bytes {
-            let next = self
-                .replicas
-                .get(sender)
-                .and_then(|sender| sender.peek_next_body(|client| left.get(client) != Some(&0)));
-            let Some((client, sequence)) = next else { break };
-            let (record_bytes, read) = match self.read_body(&client, sequence) {
+        let DequeueLimits { bodies: max_bodies, bytes: max_bytes, of: mut quotas } = wanted;
+        let expired_before = now.minus(self.max_age());
+        let mut taken = Vec::new();
+        let mut taken_bytes = 0;
+        while taken.len() < max_bodies && taken_bytes < max_bytes {
+            let Some(replica) = self.replicas.get(sender) else { break };
+            let has_quota = |client: &QueueClient| quotas.get(client) != Some(&0);
+            let Some((client, sequence)) = replica.peek_next_body(has_quota) else { break };
+            let BodyRead { record_bytes, entry } = match self.read_body(&client, sequence) {
                 Ok(read) => read,
                 // The bodies read so far are already marked as handed out, so they must be returned.
                 Err(_) if !taken.is_empty() => break,
                 Err(error) => return Err(error),
             };
-            let sender = &mut self.replicas[sender];
-            let dropped = &mut sender.dropped;
-            let fresh = match read {
+            let replica = &mut self.replicas[sender];
+            let deliverable = match entry {
                 None => {
-                    dropped.damage += 1;
+                    replica.dropped.damage += 1;
                     None
                 }
-                Some((at, _)) if at < oldest => {
-                    dropped.age += 1;
+                Some(entry) if entry.at < expired_before => {
+                    replica.dropped.age += 1;
                     None
                 }
-                Some(fresh) => Some(fresh),
+                Some(entry) => Some(entry),
             };
-            let at = fresh.as_ref().map(|(at, _)| *at);
-            sender.advance(&self.segments, &client, (sequence, record_bytes), at);
+            let arrived_at = deliverable.as_ref().map(|entry| entry.at);
+            replica.advance(&self.segments, &client, sequence, record_bytes, arrived_at);
             self.mark_cursors_moved();
-            if let Some((at, kept)) = fresh {
-                taken_bytes += kept.body.len() as u64;
-                if let Some(left) = left.get_mut(&client) {
-                    *left -= 1;
+            if let Some(entry) = deliverable {
+                taken_bytes += entry.kept.body.len() as u64;
+                if let Some(quota) = quotas.get_mut(&client) {
+                    *quota -= 1;
                 }
-                taken.push(QueueEntry { sequence, at, kept });
+                taken.push(entry);
             }
         }
         Ok(taken)
     }
 
-    /// Returns the length of a body's record and, unless it is damaged, the body and its arrival time.
-    pub(super) fn read_body(
-        &mut self,
-        client: &QueueClient,
-        sequence: u64,
-    ) -> Result<(u64, Option<(UnixMillis, QueuedRequest)>), DiskError> {
-        let here = self.segments.partition_point(|segment| segment.last < sequence);
-        let segment = self.segments.get(here);
-        let located =
-            segment.and_then(|segment| Some((segment, segment.salt?, segment.locate(client, sequence)?)));
-        let Some((segment, salt, (offset, bytes))) = located else { return Ok((0, None)) };
-        let (number, end) = (segment.number, segment.end);
-        if self.chunk.get(number, offset, bytes).is_none() {
-            self.read_chunk(number, offset, bytes, end)?;
+    /// Reads a body through the read-ahead cache. A missing or damaged body is not an error (RELAY-7).
+    pub(super) fn read_body(&mut self, client: &QueueClient, sequence: u64) -> Result<BodyRead, DiskError> {
+        const MISSING: BodyRead = BodyRead { record_bytes: 0, entry: None };
+        let index = self.segments.partition_point(|segment| segment.last < sequence);
+        let Some(segment) = self.segments.get(index) else { return Ok(MISSING) };
+        let Some(salt) = segment.salt else { return Ok(MISSING) };
+        let Some((offset, record_bytes)) = segment.locate(client, sequence) else { return Ok(MISSING) };
+
+        let segment_number = segment.number;
+        if self.chunk.get(segment_number, offset, record_bytes).is_none() {
+            self.read_chunk(segment_number, offset, record_bytes, segment.end)?;
         }
-        let record = self
-            .chunk
-            .get(number, offset, bytes)
-            .and_then(|bytes| RecordScanner::new(bytes, &salt).current_record());
-        let body = record.and_then(|QueueRecord { head, payload }| {
-            let is_it = head.kind == RecordKind::Body && head.sequence == sequence;
-            let kept = borsh::from_slice::<QueuedRequest>(payload).ok().filter(|_| is_it)?;
-            Some((head.at, QueuedRequest { speaker: client.clone(), ..kept }))
-        });
-        Ok((bytes, body))
+        let record = self.chunk.get(segment_number, offset, record_bytes);
+        let entry = record.and_then(|record| decode_body(record, &salt, client, sequence));
+        Ok(BodyRead { record_bytes, entry })
     }
 
     /// Reads a record and the data after it into the cache. Unreadable data causes an error at first, and is
@@ -149,6 +144,7 @@ impl<D: Disk> RelayQueue<D> {
         let length = |bytes: u64| usize::try_from(bytes).expect("a segment fits into memory");
         let ahead = bytes.max(CHUNK_BYTES.min(end - offset));
         let read = self.disk.read(&file, offset, length(ahead));
+        // The unreadable part may lie after the record, so try again without reading ahead.
         let error = match read.or_else(|_| self.disk.read(&file, offset, length(bytes))) {
             Ok(bytes) => {
                 self.chunk = ReadAheadCache { segment, offset, bytes };
@@ -157,11 +153,13 @@ impl<D: Disk> RelayQueue<D> {
             Err(error) => error,
         };
         self.read_failures += 1;
-        let found = self.segments.iter_mut().find(|found| found.number == segment);
-        let failures = found.map_or(MAX_READ_ATTEMPTS, |segment| {
-            segment.read_failures = segment.read_failures.saturating_add(1);
-            segment.read_failures
-        });
+        let failures = match self.segments.iter_mut().find(|found| found.number == segment) {
+            Some(found) => {
+                found.read_failures = found.read_failures.saturating_add(1);
+                found.read_failures
+            }
+            None => MAX_READ_ATTEMPTS,
+        };
         if failures < MAX_READ_ATTEMPTS {
             return Err(error);
         }
@@ -172,7 +170,9 @@ impl<D: Disk> RelayQueue<D> {
         if !pieces.is_any_read && !self.can_read_any_header() {
             return Err(error);
         }
-        self.unreadable = pieces.damage.last().cloned().or(self.unreadable.take());
+        if let Some(damage) = pieces.damage.last() {
+            self.unreadable = Some(damage.clone());
+        }
         self.chunk = ReadAheadCache { segment, offset: start, bytes: pieces.bytes };
         Ok(())
     }
@@ -180,7 +180,19 @@ impl<D: Disk> RelayQueue<D> {
     /// Returns whether the header of any segment file is readable. If none is, the whole disk is assumed to
     /// be temporarily unavailable, so no data is skipped as damaged.
     fn can_read_any_header(&self) -> bool {
-        let reads = |segment: &Segment| self.disk.read(&file_name(segment.number), 0, SEGMENT_HEADER_BYTES);
-        self.segments.iter().any(|segment| reads(segment).is_ok())
+        self.segments
+            .iter()
+            .any(|segment| self.disk.read(&file_name(segment.number), 0, SEGMENT_HEADER_BYTES).is_ok())
     }
+}
+
+/// Decodes the record of body `sequence`. Returns `None` if it is damaged, or is a different record.
+fn decode_body(record: &[u8], salt: &Salt, client: &QueueClient, sequence: u64) -> Option<QueueEntry> {
+    let QueueRecord { head, payload } = RecordScanner::new(record, salt).current_record()?;
+    if head.kind != RecordKind::Body || head.sequence != sequence {
+        return None;
+    }
+    let mut request: QueuedRequest = borsh::from_slice(payload).ok()?;
+    request.speaker = client.clone(); // RELAY-14: a body's record does not name its client.
+    Some(QueueEntry { sequence, at: head.at, kept: request })
 }

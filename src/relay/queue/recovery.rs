@@ -130,6 +130,7 @@ pub(super) fn read_all_segments<D: Disk>(disk: &D) -> Result<RecoveredQueueState
     for (number, header) in headers {
         contents.read_segment(disk, number, header, Some(number) == newest)?;
     }
+    // RELAY-7: if nothing at all is readable, the disk has failed, and the data may be intact.
     if let ReadSummary { any: false, error: Some(error) } = contents.reads {
         return Err(error.into());
     }
@@ -184,41 +185,41 @@ impl RecoveredQueueState {
         Ok(())
     }
 
-    fn read_records(&mut self, file: &str, number: u64, bytes: &[u8], salt: Salt, is_newest: bool) {
-        let mut walk = RecordScanner::new(bytes, &salt);
+    fn read_records(&mut self, file: &str, number: u64, bytes: &[u8], salt: Salt, may_be_torn: bool) {
+        let mut scanner = RecordScanner::new(bytes, &salt);
         let mut segment = Segment::empty(number, self.next, SEGMENT_HEADER_BYTES as u64, Some(salt));
         // Invalid ranges that are not yet classified as damage or as a torn write.
-        let mut open: Vec<(u64, u64)> = Vec::new();
+        let mut invalid_ranges: Vec<(u64, u64)> = Vec::new();
         // Counted per segment, because a copy of this file can already have advanced `self.next`.
         let mut expected_sequence = None;
         loop {
-            let offset = (SEGMENT_HEADER_BYTES + walk.offset()) as u64;
-            match walk.next() {
+            let offset = (SEGMENT_HEADER_BYTES + scanner.offset()) as u64;
+            match scanner.next() {
                 Some(ScanItem::Record(record)) => {
-                    if !open.is_empty() || expected_sequence != Some(record.head.sequence) {
+                    if !invalid_ranges.is_empty() || expected_sequence != Some(record.head.sequence) {
                         // What is missing may have held the note that names the client of the next bodies.
                         segment.current_client = QueueClient::default();
                     }
                     let is_body = record.head.kind == RecordKind::Body;
                     expected_sequence = record.head.sequence.checked_add(u64::from(is_body));
-                    for (offset, bytes) in open.drain(..) {
+                    for (offset, bytes) in invalid_ranges.drain(..) {
                         self.record_damage(file, offset, bytes);
                     }
                     self.apply_record(&record, offset, &mut segment);
-                    segment.end = (SEGMENT_HEADER_BYTES + walk.offset()) as u64;
+                    segment.end = (SEGMENT_HEADER_BYTES + scanner.offset()) as u64;
                 }
                 Some(ScanItem::Damaged { bytes } | ScanItem::Tail { bytes }) => {
-                    open.push((offset, bytes as u64));
+                    invalid_ranges.push((offset, bytes as u64));
                 }
                 None => break,
             }
         }
-        let remains: u64 = open.iter().map(|(_, bytes)| bytes).sum();
-        if remains > 0 && is_newest {
-            self.report.torn_bytes = remains;
+        let trailing_bytes: u64 = invalid_ranges.iter().map(|(_, bytes)| bytes).sum();
+        if trailing_bytes > 0 && may_be_torn {
+            self.report.torn_bytes = trailing_bytes;
             self.torn = Some((file.to_owned(), segment.end));
         } else {
-            for (offset, bytes) in open {
+            for (offset, bytes) in invalid_ranges {
                 self.record_damage(file, offset, bytes);
             }
         }
@@ -281,11 +282,17 @@ impl RecoveredQueueState {
 
     /// Returns the number of lost bodies at or after `cursor`.
     pub(super) fn count_lost_from(&self, cursor: u64) -> u64 {
-        let common = |(from, to): (u64, u64), (start, end): (u64, u64)| {
-            to.min(end).saturating_sub(from.max(start).max(cursor))
-        };
-        let reported = |lost| self.missing.iter().map(|missing| common(lost, *missing)).sum::<u64>();
-        self.lost.iter().map(|lost| common(*lost, *lost).saturating_sub(reported(*lost))).sum()
+        let mut total = 0;
+        for &(lost_start, lost_end) in &self.lost {
+            let start = lost_start.max(cursor);
+            // Bodies whose segment was deleted to free space are already counted as dropped.
+            let mut already_counted = 0;
+            for &(missing_start, missing_end) in &self.missing {
+                already_counted += lost_end.min(missing_end).saturating_sub(start.max(missing_start));
+            }
+            total += lost_end.saturating_sub(start).saturating_sub(already_counted);
+        }
+        total
     }
 
     fn record_damage(&mut self, file: &str, offset: u64, bytes: u64) {

@@ -65,9 +65,9 @@ pub(super) struct BodyLocation {
 
 impl ClientIndex {
     fn find(&self, number: u32) -> Option<BodyIndexEntry> {
-        let find = |spots: &[BodyIndexEntry]| {
-            let index = spots.binary_search_by_key(&number, |spot| spot.number).ok()?;
-            spots.get(index).copied()
+        let find = |entries: &[BodyIndexEntry]| {
+            let index = entries.binary_search_by_key(&number, |entry| entry.number).ok()?;
+            entries.get(index).copied()
         };
         find(&self.entries).or_else(|| find(&self.rewritten))
     }
@@ -94,25 +94,18 @@ impl Segment {
 
     pub(super) fn arrival_time(&self, sequence: u64) -> Option<UnixMillis> {
         let number = u32::try_from(sequence.checked_sub(self.first)?).ok()?;
-        let spot = self.parts.values().find_map(|part| part.find(number))?;
-        Some(self.oldest_at.plus(Millis::new(spot.after.into())))
+        let entry = self.parts.values().find_map(|part| part.find(number))?;
+        Some(self.oldest_at.plus(Millis::new(entry.after.into())))
     }
 
     /// Appends a body to the index. The body is ignored if it is out of order, or if its position does not
     /// fit in 32 bits.
-    pub(super) fn add(&mut self, client: &QueueClient, body: BodyLocation, is_again: bool) {
-        let number = |number: u64| u32::try_from(number).ok();
-        let first_at = if self.bodies == 0 { body.at } else { self.oldest_at };
-        let after = number(body.at.since(first_at).as_millis()).unwrap_or(u32::MAX);
-        let spot = body.sequence.checked_sub(self.first).and_then(number).and_then(|first| {
-            Some(BodyIndexEntry {
-                number: first,
-                offset: number(body.offset)?,
-                bytes: number(body.bytes)?,
-                after,
-            })
-        });
-        let Some(spot) = spot.filter(|_| body.sequence > self.last || self.bodies == 0) else { return };
+    pub(super) fn add(&mut self, client: &QueueClient, body: BodyLocation, is_copy: bool) {
+        let is_in_order = self.bodies == 0 || body.sequence > self.last;
+        if !is_in_order {
+            return;
+        }
+        let Some(entry) = self.index_entry_for(body) else { return };
         if self.bodies == 0 {
             self.oldest_at = body.at;
         }
@@ -122,38 +115,49 @@ impl Segment {
         self.newest_at = self.newest_at.max(body.at);
         let part = self.parts.entry(client.clone()).or_default();
         part.bytes += body.bytes;
-        if is_again { part.rewritten.push(spot) } else { part.entries.push(spot) }
+        if is_copy { part.rewritten.push(entry) } else { part.entries.push(entry) }
+    }
+
+    /// Returns the compact form of a body's location, or `None` if it does not fit in 32 bits.
+    fn index_entry_for(&self, body: BodyLocation) -> Option<BodyIndexEntry> {
+        let first_at = if self.bodies == 0 { body.at } else { self.oldest_at };
+        Some(BodyIndexEntry {
+            number: u32::try_from(body.sequence.checked_sub(self.first)?).ok()?,
+            offset: u32::try_from(body.offset).ok()?,
+            bytes: u32::try_from(body.bytes).ok()?,
+            after: u32::try_from(body.at.since(first_at).as_millis()).unwrap_or(u32::MAX),
+        })
     }
 
     /// Returns the sequence number of a client's first body at or after `from`, excluding bodies copied from
     /// an evicted segment.
     fn first_sequence_from(&self, client: &QueueClient, from: u64) -> Option<u64> {
-        self.entries_from(client, from).next().map(|spot| self.first + u64::from(spot.number))
+        self.entries_from(client, from).next().map(|entry| self.first + u64::from(entry.number))
     }
 
     fn entries_from(&self, client: &QueueClient, from: u64) -> impl Iterator<Item = &BodyIndexEntry> {
         let from = from.saturating_sub(self.first);
-        let spots = self.parts.get(client).map_or(&[][..], |part| &part.entries);
-        spots[spots.partition_point(|spot| u64::from(spot.number) < from)..].iter()
+        let entries = self.parts.get(client).map_or(&[][..], |part| &part.entries);
+        entries[entries.partition_point(|entry| u64::from(entry.number) < from)..].iter()
     }
 
     /// Returns the number and total size of a client's bodies at or after `from`, excluding bodies copied
     /// from an evicted segment.
     pub(super) fn count_and_bytes_from(&self, client: &QueueClient, from: u64) -> (u64, u64) {
         self.entries_from(client, from)
-            .fold((0, 0), |(bodies, bytes), spot| (bodies + 1, bytes + u64::from(spot.bytes)))
+            .fold((0, 0), |(bodies, bytes), entry| (bodies + 1, bytes + u64::from(entry.bytes)))
     }
 
     /// Returns the offset and length of a body's record.
     pub(super) fn locate(&self, client: &QueueClient, sequence: u64) -> Option<(u64, u64)> {
         let number = u32::try_from(sequence.checked_sub(self.first)?).ok()?;
-        let spot = self.parts.get(client)?.find(number)?;
-        Some((u64::from(spot.offset), u64::from(spot.bytes)))
+        let entry = self.parts.get(client)?.find(number)?;
+        Some((u64::from(entry.offset), u64::from(entry.bytes)))
     }
 
     /// Removes the index entries of bodies that were copied to another segment.
     pub(super) fn remove_moved_bodies(&mut self, moved: &BTreeSet<u64>) {
-        let stays = |spot: &BodyIndexEntry| !moved.contains(&(self.first + u64::from(spot.number)));
+        let stays = |entry: &BodyIndexEntry| !moved.contains(&(self.first + u64::from(entry.number)));
         for part in self.parts.values_mut() {
             part.entries.retain(stays);
             part.rewritten.retain(stays);
@@ -172,10 +176,10 @@ impl Segment {
     /// an evicted segment.
     pub(super) fn sequence_numbers(&self, client: &QueueClient) -> Vec<(u64, bool)> {
         let Some(part) = self.parts.get(client) else { return Vec::new() };
-        let numbered =
-            |is_again| move |spot: &BodyIndexEntry| (self.first + u64::from(spot.number), is_again);
-        let again = part.rewritten.iter().map(numbered(true));
-        let mut numbers: Vec<(u64, bool)> = part.entries.iter().map(numbered(false)).chain(again).collect();
+        let sequence_of = |entry: &BodyIndexEntry| self.first + u64::from(entry.number);
+        let originals = part.entries.iter().map(|entry| (sequence_of(entry), false));
+        let copies = part.rewritten.iter().map(|entry| (sequence_of(entry), true));
+        let mut numbers: Vec<(u64, bool)> = originals.chain(copies).collect();
         numbers.sort_unstable();
         numbers
     }

@@ -126,15 +126,15 @@ impl<D: Disk> RelayQueue<D> {
             }
         }
         for name in queue.config.replicas.clone() {
-            let sender = queue.restore_backlog(&name, &contents);
-            queue.replicas.push(sender);
+            let replica = queue.restore_backlog(&name, &contents);
+            queue.replicas.push(replica);
         }
-        recovery.lost_bodies = queue.replicas.iter().map(|sender| sender.dropped.damage).max().unwrap_or(0);
+        recovery.lost_bodies = queue.replicas.iter().map(|replica| replica.dropped.damage).max().unwrap_or(0);
         if let Err(error) = queue.create_segment(MIN_FREE_BYTES) {
             queue.mark_unwritable(error);
         }
         recovery.waiting =
-            queue.replicas.iter().map(|sender| sender.lag(&queue.segments).bodies).max().unwrap_or(0);
+            queue.replicas.iter().map(|replica| replica.lag(&queue.segments).bodies).max().unwrap_or(0);
         Ok((queue, recovery))
     }
 
@@ -186,8 +186,8 @@ impl<D: Disk> RelayQueue<D> {
         while self.segments.len() > 1 && self.segments[0].newest_at < oldest {
             self.drop_segment(0, |dropped| &mut dropped.age);
         }
-        for sender in &mut self.replicas {
-            sender.remove_idle_clients(|client| self.clients.has_slot(client));
+        for replica in &mut self.replicas {
+            replica.remove_idle_clients(|client| self.clients.has_slot(client));
         }
         if self.broken.is_some() {
             // Cursors cannot be made durable and space is needed, so accept the risk of resending bodies.
@@ -218,14 +218,14 @@ impl<D: Disk> RelayQueue<D> {
 
     #[must_use]
     pub fn status(&self) -> QueueStatus {
-        let sender = |sender: &ReplicaBacklog| ReplicaQueueStatus {
-            lag: sender.lag(&self.segments),
-            sent: sender.sent,
-            refused: sender.refused,
-            dropped: sender.dropped,
+        let replica_status = |replica: &ReplicaBacklog| ReplicaQueueStatus {
+            lag: replica.lag(&self.segments),
+            sent: replica.sent,
+            refused: replica.refused,
+            dropped: replica.dropped,
         };
         QueueStatus {
-            lanes: self.replicas.iter().map(sender).collect(),
+            lanes: self.replicas.iter().map(replica_status).collect(),
             bytes: self.total_bytes(),
             segments: self.segments.len() as u64,
             broken: self.broken.clone(),
@@ -247,7 +247,8 @@ impl<D: Disk> RelayQueue<D> {
     }
 
     pub(super) fn mark_cursors_moved(&mut self) {
-        (self.cursors_moved, self.progress_moved) = (true, true);
+        self.cursors_moved = true;
+        self.progress_moved = true;
     }
 
     pub(super) fn total_bytes(&self) -> u64 {
@@ -260,25 +261,19 @@ impl<D: Disk> RelayQueue<D> {
 
     fn write(&mut self, bodies: &[QueuedRequest], now: UnixMillis) -> Result<(), DiskError> {
         self.free_space_for(bodies)?;
-        let mut staged = WriteBatch::default();
+        let mut batch = WriteBatch::default();
         for body in bodies {
             let client = self.clients.assign_slot(&body.speaker, now);
-            self.add_to_batch(&mut staged, client, body, now)?;
+            self.add_to_batch(&mut batch, client, body, now)?;
         }
         if self.cursors_moved {
-            encode_record(
-                &mut staged.bytes,
-                RecordKind::Cursors,
-                self.next,
-                now,
-                &self.cursors(),
-                &self.salt,
-            );
+            encode_record(&mut batch.bytes, RecordKind::Cursors, self.next, now, &self.cursors(), &self.salt);
         }
+        // Per-client progress waits for periodic maintenance, which commits no bodies.
         if (self.progress_moved && bodies.is_empty()) || self.is_gap_new {
-            self.encode_progress_record(&mut staged.bytes, now);
+            self.encode_progress_record(&mut batch.bytes, now);
         }
-        self.append(staged)?;
+        self.append(batch)?;
         if std::mem::take(&mut self.cursors_moved) {
             self.remove_delivered_segments();
         }
@@ -289,29 +284,29 @@ impl<D: Disk> RelayQueue<D> {
     /// batch and starts a new segment.
     pub(super) fn add_to_batch(
         &mut self,
-        staged: &mut WriteBatch,
+        batch: &mut WriteBatch,
         client: QueueClient,
         body: &QueuedRequest,
         at: UnixMillis,
     ) -> Result<(), DiskError> {
         let mut record = Vec::new();
         encode_record(&mut record, RecordKind::Body, self.next, at, body, &self.salt);
-        let is_begun = self.current_segment().bodies > 0 || !staged.bodies.is_empty();
-        let end = self.current_segment().end + staged.bytes.len() as u64 + record.len() as u64;
-        if is_begun && end > self.segment_bytes() {
-            let next = WriteBatch { is_rewrite: staged.is_rewrite, ..WriteBatch::default() };
-            self.append(std::mem::replace(staged, next))?;
+        let segment_has_bodies = self.current_segment().bodies > 0 || !batch.bodies.is_empty();
+        let end = self.current_segment().end + batch.bytes.len() as u64 + record.len() as u64;
+        if segment_has_bodies && end > self.segment_bytes() {
+            let next = WriteBatch { is_rewrite: batch.is_rewrite, ..WriteBatch::default() };
+            self.append(std::mem::replace(batch, next))?;
             self.create_segment(0)?;
         }
-        let before =
-            staged.bodies.last().map_or(&self.current_segment().current_client, |(client, _)| client);
-        if *before != client {
-            MetadataRecord::Speaker(client.clone()).encode(&mut staged.bytes, self.next, at, &self.salt);
+        let previous_client =
+            batch.bodies.last().map_or(&self.current_segment().current_client, |(client, _)| client);
+        if *previous_client != client {
+            MetadataRecord::Speaker(client.clone()).encode(&mut batch.bytes, self.next, at, &self.salt);
         }
-        let offset = self.current_segment().end + staged.bytes.len() as u64;
-        let located = BodyLocation { sequence: self.next, offset, bytes: record.len() as u64, at };
-        staged.bytes.append(&mut record);
-        staged.bodies.push((client, located));
+        let offset = self.current_segment().end + batch.bytes.len() as u64;
+        let location = BodyLocation { sequence: self.next, offset, bytes: record.len() as u64, at };
+        batch.bytes.append(&mut record);
+        batch.bodies.push((client, location));
         self.next += 1;
         Ok(())
     }
@@ -321,8 +316,8 @@ impl<D: Disk> RelayQueue<D> {
     }
 
     /// Appends a batch to the newest segment and syncs it, then makes its bodies visible to senders.
-    pub(super) fn append(&mut self, staged: WriteBatch) -> Result<(), DiskError> {
-        let WriteBatch { bytes, bodies, is_rewrite } = staged;
+    pub(super) fn append(&mut self, batch: WriteBatch) -> Result<(), DiskError> {
+        let WriteBatch { bytes, bodies, is_rewrite } = batch;
         if bytes.is_empty() {
             return Ok(());
         }
@@ -346,15 +341,17 @@ impl<D: Disk> RelayQueue<D> {
         }
         if !is_rewrite {
             self.committed += bodies.len() as u64;
-            for sender in &mut self.replicas {
-                bodies.iter().for_each(|(client, body)| sender.add(client, *body));
+            for replica in &mut self.replicas {
+                for (client, body) in &bodies {
+                    replica.add(client, *body);
+                }
             }
         }
         Ok(())
     }
 
-    /// Creates a new segment (RELAY-2). Fails unless the disk has space for `capacity` additional bytes.
-    fn create_segment(&mut self, capacity: usize) -> Result<(), DiskError> {
+    /// Creates a new segment (RELAY-2). Fails unless the disk has space for `spare_bytes` more bytes.
+    fn create_segment(&mut self, spare_bytes: usize) -> Result<(), DiskError> {
         self.newest = self.newest.saturating_add(1);
         let number = self.newest;
         let header =
@@ -370,7 +367,7 @@ impl<D: Disk> RelayQueue<D> {
         );
         self.encode_progress_record(&mut bytes, UnixMillis::ZERO);
         let end = bytes.len() as u64;
-        bytes.resize(bytes.len() + capacity, 0);
+        bytes.resize(bytes.len() + spare_bytes, 0);
         let file = file_name(number);
         self.disk.create(&file)?;
         let written = self.write_new_segment(&file, &bytes, end);
@@ -384,7 +381,9 @@ impl<D: Disk> RelayQueue<D> {
             // harmless.
             let _ = self.disk.remove(&file_name(empty.number));
         }
-        self.segments.back_mut().into_iter().for_each(Segment::close);
+        if let Some(previous) = self.segments.back_mut() {
+            previous.close();
+        }
         self.segments.push_back(Segment::empty(number, self.next, end, Some(self.salt)));
         self.remove_delivered_segments();
         Ok(())
@@ -402,9 +401,9 @@ impl<D: Disk> RelayQueue<D> {
 
     fn cursors(&self) -> Vec<ReplicaCursor> {
         let end = self.durable + 1;
-        let cursor = |sender: &ReplicaBacklog| ReplicaCursor {
-            replica: sender.name.clone(),
-            next: sender.cursor(end),
+        let cursor = |replica: &ReplicaBacklog| ReplicaCursor {
+            replica: replica.name.clone(),
+            next: replica.cursor(end),
         };
         self.replicas.iter().map(cursor).collect()
     }
@@ -413,25 +412,26 @@ impl<D: Disk> RelayQueue<D> {
     /// already capture all progress.
     fn encode_progress_record(&mut self, bytes: &mut Vec<u8>, now: UnixMillis) {
         let end = self.durable + 1;
-        let ahead = |sender: &ReplicaBacklog| {
-            let (name, cursor) = (sender.name.clone(), sender.cursor(end));
-            let ahead = sender.progress(end).into_iter().filter(|progress| progress.next > cursor);
-            ahead
-                .map(|ClientProgress { speaker: client, next, .. }| (name.clone(), client, next))
-                .collect::<Vec<_>>()
-        };
-        let segments = self.segments.iter().zip(self.segments.iter().skip(1));
-        let progress = ProgressRecord {
-            ahead: self.replicas.iter().flat_map(ahead).collect(),
-            missing: segments
-                .map(|(segment, next)| (segment.last + 1, next.first))
-                .filter(|(from, to)| from < to)
-                .collect(),
-        };
+        let mut progress = ProgressRecord::default();
+        for replica in &self.replicas {
+            let cursor = replica.cursor(end);
+            for client in replica.progress(end) {
+                if client.next > cursor {
+                    progress.ahead.push((replica.name.clone(), client.speaker, client.next));
+                }
+            }
+        }
+        for (segment, next_segment) in self.segments.iter().zip(self.segments.iter().skip(1)) {
+            let gap_start = segment.last + 1;
+            if gap_start < next_segment.first {
+                progress.missing.push((gap_start, next_segment.first));
+            }
+        }
         if progress != ProgressRecord::default() {
             MetadataRecord::Progress(progress).encode(bytes, self.next, now, &self.salt);
         }
-        (self.progress_moved, self.is_gap_new) = (false, false);
+        self.progress_moved = false;
+        self.is_gap_new = false;
     }
 
     /// Marks the queue as unwritable, and truncates the current segment to its durable length (RELAY-6).
@@ -448,10 +448,10 @@ impl<D: Disk> RelayQueue<D> {
 
     /// Deletes a segment, and counts its undelivered bodies as dropped for each replica.
     pub(super) fn drop_segment(&mut self, index: usize, counter: impl Fn(&mut DroppedBodies) -> &mut u64) {
-        let Some(gone) = self.remove_segment(index) else { return };
-        for sender in &mut self.replicas {
-            let lost = sender.drop_segment_bodies(&self.segments, &gone);
-            *counter(&mut sender.dropped) += lost;
+        let Some(removed) = self.remove_segment(index) else { return };
+        for replica in &mut self.replicas {
+            let lost = replica.drop_segment_bodies(&self.segments, &removed);
+            *counter(&mut replica.dropped) += lost;
         }
         self.mark_cursors_moved();
     }
@@ -482,16 +482,16 @@ impl<D: Disk> RelayQueue<D> {
         let first = self.segments.front().map_or(self.next, |segment| segment.first);
         let cursor = contents.cursors.get(name).copied().unwrap_or(first).max(first);
         let from = |client: &QueueClient| contents.client_cursor(name, client, cursor);
-        let mut sender = ReplicaBacklog::new(name.to_owned(), &self.segments, from);
-        sender.dropped.damage = contents.count_lost_from(cursor);
-        sender
+        let mut backlog = ReplicaBacklog::new(name.to_owned(), &self.segments, from);
+        backlog.dropped.damage = contents.count_lost_from(cursor);
+        backlog
     }
 }
 
 /// Truncates a torn write (RELAY-7), and syncs all recovered data (RELAY-8).
 fn make_durable<D: Disk>(disk: &mut D, contents: &RecoveredQueueState) -> Result<(), DiskError> {
-    if let Some(unborn) = &contents.incomplete_file {
-        disk.remove(unborn)?;
+    if let Some(file) = &contents.incomplete_file {
+        disk.remove(file)?;
     }
     if let Some((file, end)) = &contents.torn {
         disk.truncate(file, *end)?;
