@@ -76,8 +76,8 @@ pub(crate) struct RelayEndpoint {
 }
 
 impl RelayEndpoint {
-    pub(crate) fn new(writer: QueueWriter, carried: SharedDeliveryState, origins: SharedOrigins) -> Self {
-        Self { origins, ..Self::with_capacity(writer, carried, MAX_TENANT_IN_FLIGHT_BYTES) }
+    pub(crate) fn new(writer: QueueWriter, delivery: SharedDeliveryState, origins: SharedOrigins) -> Self {
+        Self { origins, ..Self::with_capacity(writer, delivery, MAX_TENANT_IN_FLIGHT_BYTES) }
     }
 
     /// Creates an endpoint that holds at most `bytes` bytes of request bodies in memory per tenant, and twice
@@ -98,13 +98,15 @@ impl RelayEndpoint {
     pub(crate) fn routes(&self) -> Router {
         let mut routes = Router::new();
         for protocol in IngestProtocol::ALL {
-            let take = async move |State(endpoint): State<Self>,
-                                   headers: HeaderMap,
-                                   by: Extensions,
-                                   body: Body| {
-                let client = direct_client(&by);
-                let lost = LossGuard::new(|| endpoint.record_lost_request(protocol, &client, &by));
-                let mut answer = endpoint.ingest(protocol, &headers, &by, &client, body).await;
+            let handler = async move |State(endpoint): State<Self>,
+                                      headers: HeaderMap,
+                                      extensions: Extensions,
+                                      body: Body| {
+                let client = direct_client(&extensions);
+                // Dropping the guard records a loss. That also covers a request that is cancelled.
+                let loss_guard =
+                    LossGuard::new(|| endpoint.record_lost_request(protocol, &client, &extensions));
+                let mut answer = endpoint.ingest(protocol, &headers, &extensions, &client, body).await;
                 if let RelayResponse::Refused(_, status, why) = &answer
                     && endpoint.counters.refusal_logged.is_due(wall_clock())
                 {
@@ -112,22 +114,26 @@ impl RelayEndpoint {
                 }
                 match &mut answer {
                     RelayResponse::Taken(..) | RelayResponse::Events(..) | RelayResponse::Unwritable(..) => {
-                        lost.disarm();
+                        loss_guard.disarm();
                     }
-                    RelayResponse::Refused(_, _, why) if lineage::may_hold_events(protocol, by.get()) => {
+                    RelayResponse::Refused(_, _, why)
+                        if lineage::may_hold_events(protocol, extensions.get()) =>
+                    {
                         lineage::append_data_loss_warning(why);
-                        drop(lost);
+                        drop(loss_guard);
                     }
-                    RelayResponse::Refused(..) | RelayResponse::Overloaded(_) => drop(lost),
+                    RelayResponse::Refused(..) | RelayResponse::Overloaded(_) => drop(loss_guard),
                 }
                 endpoint.count_and_respond(answer)
             };
-            routes = protocol.paths().iter().fold(routes, |all, path| all.route(path, post(take)));
+            for path in protocol.paths() {
+                routes = routes.route(path, post(handler));
+            }
         }
-        let all = TRACE_AND_LOG_PATHS
-            .iter()
-            .fold(routes, |all, path| all.route(path, post(discard_logs_or_traces)));
-        all.with_state(self.clone())
+        for path in TRACE_AND_LOG_PATHS {
+            routes = routes.route(path, post(discard_logs_or_traces));
+        }
+        routes.with_state(self.clone())
     }
 
     #[cfg(feature = "kafka")]
@@ -149,12 +155,12 @@ impl RelayEndpoint {
         &self,
         protocol: IngestProtocol,
         headers: &HeaderMap,
-        by: &Extensions,
+        extensions: &Extensions,
         client: &RequestOrigin,
         body: Body,
     ) -> RelayResponse {
         let encoding = content_encoding(headers);
-        let tenant = by.get();
+        let tenant = extensions.get();
         let read = reading::read(body, Some(&self.memory_permits.quota_for(tenant))).await;
         let form = match protocol.body_format(content_type(headers)) {
             Ok(form) => form,
@@ -164,17 +170,16 @@ impl RelayEndpoint {
         };
         let refused = |status, why| RelayResponse::Refused(Some(form), status, why);
         // The memory permit is held while the body is in memory, even after the request has timed out.
-        let (body, capacity) = match read {
-            Ok((body, capacity)) => (body, capacity.map(Arc::new)),
+        let (body, permit) = match read {
+            Ok((body, permit)) => (body, permit.map(Arc::new)),
             Err(BodyReadError::BudgetExhausted) => return RelayResponse::Overloaded(form),
-            Err(unread @ (BodyReadError::TooLarge | BodyReadError::Broken(_) | BodyReadError::TooSlow)) => {
-                let (status, why) = read_error_response(&unread);
+            Err(error @ (BodyReadError::TooLarge | BodyReadError::Broken(_) | BodyReadError::TooSlow)) => {
+                let (status, why) = read_error_response(&error);
                 return refused(status, why);
             }
         };
         let content_encoding = encoding.map(str::to_owned);
-        let encoded =
-            EncodedBody { body: body.clone(), form, content_encoding, reservation: capacity.clone() };
+        let encoded = EncodedBody { body: body.clone(), form, content_encoding, reservation: permit.clone() };
         let batch = match self.decoding.decode(encoded, tenant).await {
             Ok(batch) => batch,
             Err(DecodeFailure::Overloaded) => return RelayResponse::Overloaded(form),
@@ -182,22 +187,19 @@ impl RelayEndpoint {
                 return refused(http_status_for_error(&error), error.to_string());
             }
         };
-        if let Err((status, why)) = AllowedSources::check_sources_allowed(by, &batch) {
+        if let Err((status, why)) = AllowedSources::check_sources_allowed(extensions, &batch) {
             return refused(status, why);
         }
         if encoding.is_some_and(|encoding| encoding.len() > MAX_HEADER_BYTES) {
             return refused(StatusCode::BAD_REQUEST, "the Content-Encoding header is too long".to_owned());
         }
-        let (tenant, now) = (client_name_of(by, &batch), wall_clock());
-        self.delivery.with_sources(|carried| carried.record_batch(&batch, &tenant, now));
-        self.origins.with_locked_origins(|origins| {
-            batch.sources_without_repeats().for_each(|source| origins.record_client(client, source, now));
-        });
+        let sender = client_name_of(extensions, &batch);
+        self.record_sources(&batch, &sender, client);
         if batch.has_unattributed_loss() {
-            self.record_lost_request(protocol, client, by);
+            self.record_lost_request(protocol, client, extensions);
         }
-        let kept = QueuedRequest {
-            speaker: tenant.clone(),
+        let request = QueuedRequest {
+            speaker: sender.clone(),
             protocol,
             content_type: form.content_type().to_owned(),
             content_encoding: encoding.map(str::to_owned),
@@ -209,15 +211,18 @@ impl RelayEndpoint {
         };
         let events = (form == BodyFormat::Lineage).then(|| EventsOutcome::from_decoded_batch(&batch));
         drop(batch);
-        let kept = self.writer.commit(kept, capacity).await;
-        if kept.is_err() {
-            self.delivery.with_sources(|carried| carried.record_loss_for_sender(Some(&tenant), wall_clock()));
+        let committed = self.writer.commit(request, permit).await;
+        if committed.is_err() {
+            self.delivery.with_sources(|relayed| relayed.record_loss_for_sender(Some(&sender), wall_clock()));
         }
-        match kept {
+        match committed {
             // An invalid event is forwarded too, so that the replicas mark its data sets as unknown.
-            Ok(()) => events.map_or(RelayResponse::Taken(form, ingested), |outcome| {
-                RelayResponse::Events(outcome, self.delivery.notices.take_loss_message(&tenant))
-            }),
+            Ok(()) => match events {
+                Some(outcome) => {
+                    RelayResponse::Events(outcome, self.delivery.notices.take_loss_message(&sender))
+                }
+                None => RelayResponse::Taken(form, ingested),
+            },
             Err(QueueWriterError::Overloaded) => RelayResponse::Overloaded(form),
             Err(
                 error @ (QueueWriterError::Disk(_) | QueueWriterError::Stalled | QueueWriterError::Ended),
@@ -225,18 +230,29 @@ impl RelayEndpoint {
         }
     }
 
+    /// Records which sources a client has sent, so that a later loss can be attributed to them.
+    fn record_sources(&self, batch: &Batch, sender: &QueueClient, client: &RequestOrigin) {
+        let now = wall_clock();
+        self.delivery.with_sources(|relayed| relayed.record_batch(batch, sender, now));
+        self.origins.with_locked_origins(|origins| {
+            for source in batch.sources_without_repeats() {
+                origins.record_client(client, source, now);
+            }
+        });
+    }
+
     /// Records that a failed request may have lost data of some sources, so that the relay does not confirm
     /// to replicas that it delivered all their data.
-    fn record_lost_request(&self, protocol: IngestProtocol, client: &RequestOrigin, by: &Extensions) {
-        if lineage::may_hold_events(protocol, by.get()) {
-            self.delivery.with_sources(|carried| {
-                carried.record_loss_for_source(&lineage::lineage_source_id(), wall_clock());
+    fn record_lost_request(&self, protocol: IngestProtocol, client: &RequestOrigin, extensions: &Extensions) {
+        if lineage::may_hold_events(protocol, extensions.get()) {
+            self.delivery.with_sources(|relayed| {
+                relayed.record_loss_for_source(&lineage::lineage_source_id(), wall_clock());
             });
         } else if protocol != IngestProtocol::Lineage {
             let sent = self.origins.with_locked_origins(|origins| origins.sources_of_client(client));
-            let permitted = by.get().map(|AllowedSources(sources)| &**sources);
+            let permitted = extensions.get().map(|AllowedSources(sources)| &**sources);
             self.delivery
-                .with_sources(|carried| carried.record_loss_for_sources(&sent, permitted, wall_clock()));
+                .with_sources(|relayed| relayed.record_loss_for_sources(&sent, permitted, wall_clock()));
         }
     }
 
@@ -264,8 +280,8 @@ impl RelayEndpoint {
 /// Returns the client name under which a request body is queued, normally the name of the request's token.
 /// Without a token, it is the source name of the body's first point, so that engines on the same machine
 /// count as separate clients.
-fn client_name_of(by: &Extensions, batch: &Batch) -> QueueClient {
-    let token = by.get().map(TokenName::as_str);
+fn client_name_of(extensions: &Extensions, batch: &Batch) -> QueueClient {
+    let token = extensions.get().map(TokenName::as_str);
     token.or_else(|| batch.sources().next()).map_or_else(QueueClient::default, QueueClient::from_name)
 }
 

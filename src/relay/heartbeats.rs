@@ -92,55 +92,49 @@ pub(crate) struct HeartbeatTaskInputs {
 }
 
 /// Sends heartbeats to one replica until the relay stops.
-pub(crate) async fn run(parts: HeartbeatTaskInputs) {
-    let HeartbeatTaskInputs {
-        relay,
-        replica_index,
-        address,
-        writer,
-        client,
-        delivery: carried,
-        mut shutdown,
-    } = parts;
-    let mut delivery = DeliveryTracker::new(wall_clock());
+pub(crate) async fn run(inputs: HeartbeatTaskInputs) {
+    let HeartbeatTaskInputs { relay, replica_index, address, writer, client, delivery, mut shutdown } =
+        inputs;
+    let mut tracker = DeliveryTracker::new(wall_clock());
     let mut lost_before = BTreeMap::new();
     loop {
-        carried.with_sources(|sources| delivery.copy_topic_position(sources));
+        delivery.with_sources(|sources| tracker.copy_topic_position(sources));
         let Ok(ReplicaProgress { at, durable, clients }) = writer.progress(replica_index).await else {
             return;
         };
         for ClientProgress { speaker: tenant, lost, .. } in &clients {
             if *lost > lost_before.get(tenant).copied().unwrap_or(0) {
-                carried.notices.record_dropped_requests(tenant);
+                delivery.notices.record_dropped_requests(tenant);
             }
         }
         lost_before = clients.iter().map(|progress| (progress.speaker.clone(), progress.lost)).collect();
-        let convert =
-            |ClientProgress { speaker: tenant, next, lost }| SenderProgress { sender: tenant, next, lost };
-        let progress = clients.into_iter().map(convert).collect();
+        let progress = clients
+            .into_iter()
+            .map(|ClientProgress { speaker, next, lost }| SenderProgress { sender: speaker, next, lost })
+            .collect();
         let heartbeat =
-            carried.with_sources(|sources| delivery.build_heartbeat(&relay, at, durable, progress, sources));
+            delivery.with_sources(|sources| tracker.build_heartbeat(&relay, at, durable, progress, sources));
         let body = serde_json::to_vec(&heartbeat).expect("a heartbeat is valid JSON");
-        let mut reached = QuotaLossesBySource::new();
-        let pause = match client.post(&address, "application/json", body, HEARTBEAT_LIMITS).await {
+        let mut exceeded_quotas = QuotaLossesBySource::new();
+        let interval = match client.post(&address, "application/json", body, HEARTBEAT_LIMITS).await {
             Ok(answer)
                 if [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].contains(&answer.status) =>
             {
                 UNSUPPORTED_INTERVAL
             }
             // The sender task reports a replica that is down or rejects requests.
-            Ok(answer) => serde_json::from_slice(&answer.body).map_or(
-                DEFAULT_INTERVAL,
-                |HeartbeatAnswer { again_in_ms, over_quota }| {
-                    reached = over_quota;
+            Ok(answer) => match serde_json::from_slice(&answer.body) {
+                Ok(HeartbeatAnswer { again_in_ms, over_quota }) => {
+                    exceeded_quotas = over_quota;
                     Duration::from_millis(again_in_ms).clamp(MIN_INTERVAL, DEFAULT_INTERVAL)
-                },
-            ),
+                }
+                Err(_) => DEFAULT_INTERVAL,
+            },
             Err(_) => DEFAULT_INTERVAL,
         };
-        carried.lock().over_quota.insert(replica_index, reached);
+        delivery.lock().over_quota.insert(replica_index, exceeded_quotas);
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(interval) => {}
             // Both a changed value and a closed channel mean that the relay is stopping.
             _ = shutdown.changed() => return,
         }

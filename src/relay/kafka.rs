@@ -154,13 +154,14 @@ impl Topic {
         max_age: Millis,
         shutdown: watch::Receiver<bool>,
     ) -> io::Result<(SharedCircuitBreaker, oneshot::Receiver<()>)> {
-        let (edge, (running, ended)) = (SharedCircuitBreaker::new("kafka", LIMITS), oneshot::channel());
-        endpoint.delivery_state().with_sources(|carried| carried.record_topic_position(wall_clock()));
+        let breaker = SharedCircuitBreaker::new("kafka", LIMITS);
+        let (running, ended) = oneshot::channel();
+        endpoint.delivery_state().with_sources(|relayed| relayed.record_topic_position(wall_clock()));
         let reader = TopicReader {
             topic: self,
             endpoint: endpoint.routes(),
             delivery: endpoint.delivery_state(),
-            breaker: edge.clone(),
+            breaker: breaker.clone(),
             max_age,
             shutdown,
             runtime: Handle::current(),
@@ -169,7 +170,7 @@ impl Topic {
             _running: running,
         };
         std::thread::Builder::new().name("kafka".to_owned()).spawn(|| reader.run())?;
-        Ok((edge, ended))
+        Ok((breaker, ended))
     }
 
     fn partitions(&self, consumer: &BaseConsumer) -> Result<Vec<i32>, KafkaError> {
@@ -281,11 +282,11 @@ impl TopicReader {
             &self.topic.list(next.iter().map(|(partition, at)| (*partition, Offset::Offset(*at))))?,
         )?;
         // Producers may have lost records that they could not send while the brokers were down.
-        self.delivery.with_sources(|carried| carried.record_loss_for_sender(None, wall_clock()));
-        let mut listed = Stopwatch::start();
+        self.delivery.with_sources(|relayed| relayed.record_loss_for_sender(None, wall_clock()));
+        let mut since_partition_check = Stopwatch::start();
         loop {
-            if listed.elapsed() >= PARTITION_CHECK_INTERVAL {
-                listed = Stopwatch::start();
+            if since_partition_check.elapsed() >= PARTITION_CHECK_INTERVAL {
+                since_partition_check = Stopwatch::start();
                 if self.topic.partitions(consumer)?.len() != partitions.len() {
                     return Err(TopicReadError::Repartitioned);
                 }
@@ -297,7 +298,7 @@ impl TopicReader {
             if is_stopping(&self.shutdown) {
                 return Ok(());
             }
-            self.delivery.with_sources(|carried| carried.record_topic_position(asked_at));
+            self.delivery.with_sources(|relayed| relayed.record_topic_position(asked_at));
             if let Some(attempt) = attempt.take() {
                 attempt.record_success();
                 tracing::info!(
@@ -317,12 +318,13 @@ impl TopicReader {
         next: &mut Offsets,
         ends: &Offsets,
     ) -> Result<(), TopicReadError> {
-        let (round, mut quiet) = (Stopwatch::start(), Stopwatch::start());
+        let round = Stopwatch::start();
+        let mut since_last_record = Stopwatch::start();
         while !is_stopping(&self.shutdown) {
             match consumer.poll(POLL) {
                 Some(Ok(record)) => {
                     self.ingest_record(&record);
-                    quiet = Stopwatch::start();
+                    since_last_record = Stopwatch::start();
                 }
                 // The client reconnects to a single broker by itself. It also looks up its group, which it does not
                 // need, so a login with rights only on the topic gets one error and then its records.
@@ -341,7 +343,7 @@ impl TopicReader {
                     break;
                 }
             }
-            if quiet.elapsed() >= STALLED_AFTER {
+            if since_last_record.elapsed() >= STALLED_AFTER {
                 return Err(TopicReadError::Stalled);
             }
         }
@@ -357,11 +359,12 @@ impl TopicReader {
             return self.skip(&format!("{location}: the record is older than --max-age"));
         }
         self.wait_for_in_flight(MAX_IN_FLIGHT - 1);
-        let (endpoint, ending, body) =
-            (self.endpoint.clone(), self.shutdown.clone(), Bytes::copy_from_slice(body));
+        let endpoint = self.endpoint.clone();
+        let shutdown = self.shutdown.clone();
+        let body = Bytes::copy_from_slice(body);
         let TopicSettings { path, content_type, .. } = self.topic.settings;
         let posting = async move {
-            while !is_stopping(&ending) {
+            while !is_stopping(&shutdown) {
                 let request = Request::post(path)
                     .header(header::CONTENT_TYPE, content_type)
                     .body(Body::from(body.clone()));
@@ -395,8 +398,9 @@ impl TopicReader {
     /// Counts a skipped Kafka record as lost telemetry. The producer gets no error, unlike an HTTP client, so
     /// replicas must not mistake the missing data for a silent engine.
     fn skip(&mut self, why: &str) {
-        self.delivery.with_sources(|carried| carried.record_loss_for_sender(None, wall_clock()));
+        self.delivery.with_sources(|relayed| relayed.record_loss_for_sender(None, wall_clock()));
         self.skipped += 1;
+        // Log ever less often, so that a topic full of bad records does not flood the log.
         if self.skipped.is_power_of_two() {
             tracing::warn!(
                 target: LOG_TARGET, so_far = self.skipped, why, "skipped a record of the Kafka topic"
@@ -406,6 +410,6 @@ impl TopicReader {
 }
 
 /// Returns whether the relay is stopping or has been dropped.
-fn is_stopping(ending: &watch::Receiver<bool>) -> bool {
-    *ending.borrow() || ending.has_changed().is_err()
+fn is_stopping(shutdown: &watch::Receiver<bool>) -> bool {
+    *shutdown.borrow() || shutdown.has_changed().is_err()
 }

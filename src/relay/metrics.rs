@@ -35,11 +35,14 @@ use quorate_api::{
 use quorate_runtime::dependencies::encode_dependency_metrics;
 
 /// Returns the router for `GET /metrics`.
-pub(crate) fn router(insight: RelayStatusSource, listener: ListenerMetrics) -> Router {
+pub(crate) fn router(status_source: RelayStatusSource, listener: ListenerMetrics) -> Router {
     let mut registry = Registry::with_prefix("quorate");
-    registry.register_collector(Box::new(CommonMetrics(listener.clone(), insight.clone())));
+    registry.register_collector(Box::new(CommonMetrics {
+        listener: listener.clone(),
+        status_source: status_source.clone(),
+    }));
     registry.register_collector(Box::new(listener));
-    registry.sub_registry_with_prefix("relay").register_collector(Box::new(insight));
+    registry.sub_registry_with_prefix("relay").register_collector(Box::new(status_source));
     Router::new().route(routes::METRICS, get(serve_metrics)).with_state(Arc::new(registry))
 }
 
@@ -57,12 +60,15 @@ async fn serve_metrics(State(registry): State<Arc<Registry>>) -> Response {
 /// The collector of the metrics that replicas also serve under the same names: the listener's expiry times
 /// and the state of dependencies.
 #[derive(Debug)]
-struct CommonMetrics(ListenerMetrics, RelayStatusSource);
+struct CommonMetrics {
+    listener: ListenerMetrics,
+    status_source: RelayStatusSource,
+}
 
 impl Collector for CommonMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        encode_expiries(&mut encoder, &self.0.credential_expiries())?;
-        encode_dependency_metrics(&mut encoder, &self.1.dependencies())
+        encode_expiries(&mut encoder, &self.listener.credential_expiries())?;
+        encode_dependency_metrics(&mut encoder, &self.status_source.dependencies())
     }
 }
 

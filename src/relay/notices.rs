@@ -36,21 +36,21 @@ impl UnreportedLosses {
     /// other rejections itself.
     pub(crate) fn record_rejected_events(&self, client: &QueueClient, sequence: u64, response: &[u8]) {
         let Ok(response) = serde_json::from_slice::<serde_json::Value>(response) else { return };
-        if ["late", "future"].iter().all(|reason| response["rejected"].get(reason).is_none()) {
+        let has_rejected_timestamps =
+            ["late", "future"].iter().any(|reason| response["rejected"].get(reason).is_some());
+        if !has_rejected_timestamps {
             return;
         }
         let texts = ["why", "lost"].into_iter().filter_map(|field| response[field].as_str());
         let message: String = Vec::from_iter(texts).join("; ").chars().take(MAX_MESSAGE_CHARS).collect();
         self.update(client, |notice| {
-            if notice.reported.insert(sequence) && notice.messages.len() <= MAX_MESSAGES {
-                notice.messages.push(match notice.messages.len() {
-                    MAX_MESSAGES => {
-                        "a replica also rejected events of further earlier requests, which are not listed \
-                         here"
-                            .to_owned()
-                    }
-                    _ => format!("a replica rejected events of an earlier request: {message}"),
-                });
+            let is_new = notice.reported.insert(sequence);
+            if is_new && notice.messages.len() < MAX_MESSAGES {
+                notice.messages.push(format!("a replica rejected events of an earlier request: {message}"));
+            } else if is_new && notice.messages.len() == MAX_MESSAGES {
+                let summary =
+                    "a replica also rejected events of further earlier requests, which are not listed here";
+                notice.messages.push(summary.to_owned());
             }
             if notice.reported.len() > MAX_REPORTED_REQUESTS {
                 notice.reported.pop_first();

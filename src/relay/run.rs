@@ -30,7 +30,7 @@ use quorate_runtime::{
     dependencies::{DependencyStatus, SharedCircuitBreaker},
     http::client::HttpClient,
 };
-use quorate_types::Millis;
+use quorate_types::{Millis, UnixMillis};
 
 /// The interval of queue maintenance: enforcing limits, saving cursors and retrying after a write failure.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
@@ -119,22 +119,22 @@ impl Relay {
     ) -> Result<Self, RelayError> {
         let id = queue.id();
         let (writer, thread) = QueueWriter::start(queue).map_err(RelayError::Thread)?;
-        let (shutdown, ended) = watch::channel(false);
+        let (shutdown, shutdown_signal) = watch::channel(false);
         let mut senders = JoinSet::new();
-        let mut windows = Vec::new();
-        let carried = SharedDeliveryState::default();
+        let mut sender_handles = Vec::new();
+        let delivery = SharedDeliveryState::default();
         for (replica_index, replica) in config.replicas.iter().cloned().enumerate() {
             let state = SharedSenderState::default();
             let breaker = SharedCircuitBreaker::new(&*replica.name, SEND_BREAKER_LIMITS);
-            windows.push((state.clone(), breaker.clone()));
+            sender_handles.push(SenderHandle { state: state.clone(), breaker: breaker.clone() });
             senders.spawn(heartbeats::run(HeartbeatTaskInputs {
                 relay: id.clone(),
                 replica_index,
                 address: replica.url_for_path(HEARTBEATS_PATH),
                 writer: writer.clone(),
                 client: client.clone().direct(),
-                delivery: carried.clone(),
-                shutdown: ended.clone(),
+                delivery: delivery.clone(),
+                shutdown: shutdown_signal.clone(),
             }));
             senders.spawn(sender::run(SenderTaskInputs {
                 relay: id.clone(),
@@ -144,32 +144,23 @@ impl Relay {
                 client: client.clone().direct(),
                 breaker,
                 state,
-                notices: carried.notices.clone(),
+                notices: delivery.notices.clone(),
                 max_age: config.max_age,
-                shutdown: ended.clone(),
+                shutdown: shutdown_signal.clone(),
             }));
         }
         let origins = SharedOrigins::load(&config.folder);
-        let ticks = tokio::spawn({
-            let writer = writer.clone();
-            let saving = origins.clone().save_on_change(config.folder.clone());
-            let ticking = async move {
-                let mut tick = tokio::time::interval(MAINTENANCE_INTERVAL);
-                loop {
-                    tick.tick().await;
-                    writer.request_maintenance();
-                }
-            };
-            async {
-                tokio::join!(ticking, saving);
-            }
+        let saving = origins.clone().save_on_change(config.folder.clone());
+        let maintenance = request_maintenance_periodically(writer.clone());
+        let ticks = tokio::spawn(async {
+            tokio::join!(maintenance, saving);
         });
-        let endpoint = RelayEndpoint::new(writer.clone(), carried, origins);
+        let endpoint = RelayEndpoint::new(writer.clone(), delivery, origins);
         let status_source = RelayStatusSource {
             config: config.into(),
             endpoint,
             writer,
-            senders: windows.into(),
+            senders: sender_handles.into(),
             topic: None,
         };
         Ok(Self { status_source, thread, senders, ticks, shutdown, recovery })
@@ -204,7 +195,7 @@ impl Relay {
         let reported = Router::new()
             .route(
                 routes::STATUS,
-                get(async |State(insight): State<RelayStatusSource>| Json(insight.status())),
+                get(async |State(status_source): State<RelayStatusSource>| Json(status_source.status())),
             )
             .route(routes::LIVE, get(serve_liveness))
             .route(routes::READY, get(serve_readiness))
@@ -249,6 +240,14 @@ impl Relay {
     }
 }
 
+async fn request_maintenance_periodically(writer: QueueWriter) {
+    let mut interval = tokio::time::interval(MAINTENANCE_INTERVAL);
+    loop {
+        interval.tick().await;
+        writer.request_maintenance();
+    }
+}
+
 fn open_queue(config: &RelayConfig) -> Result<(RelayQueue<FileDisk>, QueueRecovery), RelayError> {
     let disk = FileDisk::open(&config.folder).map_err(|error| match error {
         FileDiskError::InUse { path } => RelayError::InUse { folder: path },
@@ -272,7 +271,7 @@ pub(crate) struct RelayStatusSource {
     config: std::sync::Arc<RelayConfig>,
     endpoint: RelayEndpoint,
     writer: QueueWriter,
-    senders: std::sync::Arc<[(SharedSenderState, SharedCircuitBreaker)]>,
+    senders: std::sync::Arc<[SenderHandle]>,
     /// The circuit breaker for the Kafka brokers, if a topic is read.
     topic: Option<SharedCircuitBreaker>,
 }
@@ -281,7 +280,7 @@ impl RelayStatusSource {
     pub(crate) fn dependencies(&self) -> Vec<DependencyStatus> {
         self.senders
             .iter()
-            .map(|(_, breaker)| breaker)
+            .map(|sender| &sender.breaker)
             .chain(&self.topic)
             .map(SharedCircuitBreaker::status)
             .collect()
@@ -290,28 +289,11 @@ impl RelayStatusSource {
     pub(crate) fn status(&self) -> RelayStatus {
         let now = wall_clock();
         let queue = self.writer.status();
-        let senders = self.config.replicas.iter().zip(&*self.senders).zip(&queue.lanes);
-        let replica = |((replica, (window, breaker)), sender): (
-            (&RelayDestination, &(SharedSenderState, SharedCircuitBreaker)),
-            &ReplicaQueueStatus,
-        )| {
-            let ReplicaQueueStatus { lag, sent, refused, dropped } = *sender;
-            let view = window.snapshot();
-            ReplicaStatus {
-                name: replica.name.clone(),
-                address: replica.address.clone(),
-                reach: view.reach,
-                next_try_ms: breaker.status().next_try_ms,
-                trouble: view.last_error,
-                lag,
-                lag_ms: lag.oldest_at.map_or(0, |at| now.since(at).as_millis()),
-                sent,
-                refused,
-                retries: view.retries,
-                dropped,
-                postponed: view.postponed,
-            }
-        };
+        let mut replicas = Vec::new();
+        for ((replica, sender), backlog) in self.config.replicas.iter().zip(&*self.senders).zip(&queue.lanes)
+        {
+            replicas.push(sender.status(replica, backlog, now));
+        }
         let failure = if let Some(error) = &queue.broken {
             Some(error.to_string())
         } else if self.writer.is_stalled() {
@@ -321,7 +303,7 @@ impl RelayStatusSource {
         };
         RelayStatus {
             door: self.endpoint.status(),
-            replicas: senders.map(replica).collect(),
+            replicas,
             edges: self.dependencies(),
             queue: QueueHealth {
                 writable: failure.is_none(),
@@ -338,13 +320,46 @@ impl RelayStatusSource {
     }
 }
 
+/// The state that one replica's sender shares with the status and metrics endpoints.
+#[derive(Debug)]
+struct SenderHandle {
+    state: SharedSenderState,
+    breaker: SharedCircuitBreaker,
+}
+
+impl SenderHandle {
+    fn status(
+        &self,
+        replica: &RelayDestination,
+        backlog: &ReplicaQueueStatus,
+        now: UnixMillis,
+    ) -> ReplicaStatus {
+        let ReplicaQueueStatus { lag, sent, refused, dropped } = *backlog;
+        let state = self.state.snapshot();
+        ReplicaStatus {
+            name: replica.name.clone(),
+            address: replica.address.clone(),
+            reach: state.reach,
+            next_try_ms: self.breaker.status().next_try_ms,
+            trouble: state.last_error,
+            lag,
+            lag_ms: lag.oldest_at.map_or(0, |at| now.since(at).as_millis()),
+            sent,
+            refused,
+            retries: state.retries,
+            dropped,
+            postponed: state.postponed,
+        }
+    }
+}
+
 #[derive(Serialize)]
 struct RelayLiveness {
     live: bool,
 }
 
-async fn serve_liveness(State(insight): State<RelayStatusSource>) -> (StatusCode, Json<RelayLiveness>) {
-    let live = insight.writer.is_live();
+async fn serve_liveness(State(status_source): State<RelayStatusSource>) -> (StatusCode, Json<RelayLiveness>) {
+    let live = status_source.writer.is_live();
     (health_status_code(live), Json(RelayLiveness { live }))
 }
 
@@ -356,11 +371,13 @@ struct RelayReadiness {
 
 /// Serves `/readyz`. The relay is ready if it accepts bodies. A replica that is down does not affect
 /// readiness, because its bodies are queued.
-async fn serve_readiness(State(insight): State<RelayStatusSource>) -> (StatusCode, Json<RelayReadiness>) {
-    let failure = insight.status().queue.trouble;
+async fn serve_readiness(
+    State(status_source): State<RelayStatusSource>,
+) -> (StatusCode, Json<RelayReadiness>) {
+    let failure = status_source.status().queue.trouble;
     let reasons: Vec<String> =
         failure.map(|failure| format!("the queue cannot be written: {failure}")).into_iter().collect();
-    let ready = reasons.is_empty() && insight.writer.is_live();
+    let ready = reasons.is_empty() && status_source.writer.is_live();
     (health_status_code(ready), Json(RelayReadiness { ready, reasons }))
 }
 

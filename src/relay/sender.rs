@@ -123,7 +123,7 @@ pub(crate) struct SenderTaskInputs {
 /// Runs a sender until the relay stops or the task is dropped.
 pub(crate) async fn run(parts: SenderTaskInputs) {
     let durable = parts.writer.watch_durable_sequence();
-    let ending = parts.shutdown.clone();
+    let shutdown = parts.shutdown.clone();
     let sender = ReplicaSender {
         parts,
         held: VecDeque::new(),
@@ -134,7 +134,7 @@ pub(crate) async fn run(parts: SenderTaskInputs) {
         next_read: Instant::now(),
         last_logged: LoggedReachability { reach: ReplicaReachability::Untried, at: None },
     };
-    sender.run(durable, ending).await;
+    sender.run(durable, shutdown).await;
 }
 
 #[derive(Debug)]
@@ -185,8 +185,8 @@ struct LoggedReachability {
 }
 
 impl ReplicaSender {
-    async fn run(mut self, mut durable: watch::Receiver<u64>, mut ending: watch::Receiver<bool>) {
-        let mut look = tokio::time::interval(CHECK_INTERVAL);
+    async fn run(mut self, mut durable: watch::Receiver<u64>, mut shutdown: watch::Receiver<bool>) {
+        let mut check_interval = tokio::time::interval(CHECK_INTERVAL);
         let mut may_have_more = true;
         loop {
             self.drop_expired_bodies().await;
@@ -195,8 +195,8 @@ impl ReplicaSender {
                 durable.mark_unchanged();
                 may_have_more = true;
             }
-            let is_due = self.postponed.values().any(ClientBackoff::is_probe_due);
-            if (may_have_more || is_due) && self.has_capacity() && Instant::now() >= self.next_read {
+            let is_probe_due = self.postponed.values().any(ClientBackoff::is_probe_due);
+            if (may_have_more || is_probe_due) && self.has_capacity() && Instant::now() >= self.next_read {
                 match self.refill_buffer().await {
                     Ok(has_taken) => may_have_more = has_taken,
                     Err(QueueWriterError::Ended) => return,
@@ -208,21 +208,20 @@ impl ReplicaSender {
                 }
             }
             self.start_sends();
-            let is_ending = *ending.borrow_and_update();
+            let is_stopping = *shutdown.borrow_and_update();
             let is_idle = self.sends.is_empty() && self.held.is_empty() && !may_have_more;
-            if is_ending && (is_idle || self.is_down()) {
+            if is_stopping && (is_idle || self.is_down()) {
                 return;
             }
-            let waits = self.is_down() && self.sends.is_empty() && !self.held.is_empty();
-            let due = self.postponed.values().filter(|it| it.probe.is_none()).map(|it| it.next_try).min();
-            let due = due.filter(|_| self.has_capacity()).map(|due| due.max(self.next_read));
+            let is_backing_off = self.is_down() && self.sends.is_empty() && !self.held.is_empty();
+            let next_probe = self.next_probe_time();
             tokio::select! {
                 Some(done) = self.sends.join_next() => may_have_more |= self.handle_result(done).await,
                 changed = durable.changed() => if changed.is_err() { return } else { may_have_more = true },
-                () = tokio::time::sleep(self.parts.breaker.remaining_backoff()), if waits => {}
-                () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
-                changed = ending.changed(), if !is_ending => if changed.is_err() { return },
-                _ = look.tick() => self.log_reachability(),
+                () = tokio::time::sleep(self.parts.breaker.remaining_backoff()), if is_backing_off => {}
+                () = tokio::time::sleep_until(next_probe.unwrap_or_else(Instant::now)), if next_probe.is_some() => {}
+                changed = shutdown.changed(), if !is_stopping => if changed.is_err() { return },
+                _ = check_interval.tick() => self.log_reachability(),
             }
         }
     }
@@ -235,13 +234,26 @@ impl ReplicaSender {
         self.held.len() < MAX_BUFFERED_BODIES / 2
     }
 
+    /// Returns when to read the queue for the next probe of a client in backoff, if any client needs one.
+    fn next_probe_time(&self) -> Option<Instant> {
+        if !self.has_capacity() {
+            return None; // A full buffer is not refilled, so waking up would achieve nothing.
+        }
+        let without_probe = self.postponed.values().filter(|backoff| backoff.probe.is_none());
+        let earliest = without_probe.map(|backoff| backoff.next_try).min()?;
+        Some(earliest.max(self.next_read))
+    }
+
     /// Takes more bodies from the queue, and returns whether there were any. Takes at most one body per
     /// client in backoff.
     async fn refill_buffer(&mut self) -> Result<bool, QueueWriterError> {
-        let most =
-            |(client, it): (&QueueClient, &ClientBackoff)| (client.clone(), usize::from(it.is_probe_due()));
-        let of: BTreeMap<QueueClient, usize> = self.postponed.iter().map(most).collect();
-        let wanted = DequeueLimits { bodies: MAX_BUFFERED_BODIES, bytes: MAX_BUFFERED_BYTES, of: of.clone() };
+        let quotas: BTreeMap<QueueClient, usize> = self
+            .postponed
+            .iter()
+            .map(|(client, backoff)| (client.clone(), usize::from(backoff.is_probe_due())))
+            .collect();
+        let wanted =
+            DequeueLimits { bodies: MAX_BUFFERED_BODIES, bytes: MAX_BUFFERED_BYTES, of: quotas.clone() };
         let taken = self.parts.writer.dequeue(self.parts.replica_index, wanted).await?;
         for body in &taken {
             if let Some(postponed) = self.postponed.get_mut(&body.kept.speaker) {
@@ -250,9 +262,9 @@ impl ReplicaSender {
         }
         if taken.is_empty() {
             // The clients that are due for a probe have no bodies left, so end their backoff.
-            self.postponed.retain(|client, _| of.get(client) == Some(&0));
+            self.postponed.retain(|client, _| quotas.get(client) == Some(&0));
             let postponed = self.postponed.len();
-            self.parts.state.update(|view| view.postponed = postponed);
+            self.parts.state.update(|state| state.postponed = postponed);
         }
         let has_taken = !taken.is_empty();
         self.held.extend(taken);
@@ -268,8 +280,10 @@ impl ReplicaSender {
         let (withdrawn, held): (Vec<_>, Vec<_>) = self.held.drain(..).partition(is_withdrawn);
         self.held = held.into();
         for body in &withdrawn {
-            if let Some(postponed) = self.postponed.get_mut(&body.kept.speaker) {
-                postponed.probe = postponed.probe.filter(|probe| *probe != body.sequence);
+            if let Some(postponed) = self.postponed.get_mut(&body.kept.speaker)
+                && postponed.probe == Some(body.sequence)
+            {
+                postponed.probe = None;
             }
         }
         withdrawn
@@ -291,7 +305,8 @@ impl ReplicaSender {
             && let Some(in_flight) = self.parts.breaker.try_start()
             && let Some(body) = self.held.pop_front()
         {
-            let (client, address) = (self.parts.client.clone(), self.parts.replica.address.clone());
+            let client = self.parts.client.clone();
+            let address = self.parts.replica.address.clone();
             let headers = forwarding_headers(&body.kept, &self.parts.relay);
             self.sends.spawn(async move {
                 let attempt = send_body(&client, &address, headers, &body.kept).await;
@@ -319,7 +334,7 @@ impl ReplicaSender {
                 if outcome == DeliveryOutcome::Refused {
                     self.log_refusal(&body, status);
 
-                    self.parts.state.update(|view| view.last_error = Some(format!("it answered {status}")));
+                    self.parts.state.update(|state| state.last_error = Some(format!("it answered {status}")));
                 }
                 self.record_outcome(&body, outcome).await;
             }
@@ -348,14 +363,17 @@ impl ReplicaSender {
 
     fn log_refusal(&mut self, body: &QueueEntry, status: StatusCode) {
         self.refused += 1;
+        // Log ever less often, so that a replica that refuses everything does not flood the log.
         if self.refused.is_power_of_two() {
-            let next = if status == StatusCode::UNPROCESSABLE_ENTITY {
+            let hint = if status == StatusCode::UNPROCESSABLE_ENTITY {
                 "it has a source that this relay's key or token may not carry"
             } else {
                 "see the replica's log"
             };
-            let (replica, client, so_far) = (self.parts.replica_index, &body.kept.speaker, self.refused);
-            tracing::warn!(target: LOG_TARGET, replica, ?client, %status, so_far, "a replica refused a request, which is dropped; {next}");
+            let replica = self.parts.replica_index;
+            let client = &body.kept.speaker;
+            let so_far = self.refused;
+            tracing::warn!(target: LOG_TARGET, replica, ?client, %status, so_far, "a replica refused a request, which is dropped; {hint}");
         }
     }
 
@@ -365,7 +383,10 @@ impl ReplicaSender {
         }
         self.served.insert(client, Instant::now());
         let postponed = self.postponed.len();
-        self.parts.state.update(|view| (view.reach, view.postponed) = (ReplicaReachability::Up, postponed));
+        self.parts.state.update(|state| {
+            state.reach = ReplicaReachability::Up;
+            state.postponed = postponed;
+        });
     }
 
     /// Records a failed send. Marks the replica as down if it has not recently accepted a body from any
@@ -373,14 +394,15 @@ impl ReplicaSender {
     fn record_failure(&mut self, why: String) {
         let now = Instant::now();
         self.served.retain(|_, at| now.duration_since(*at) < RECENT_SUCCESS_PERIOD);
-        let (is_away, postponed) = (self.served.is_empty(), self.postponed.len());
-        self.parts.state.update(|view| {
-            if is_away {
-                view.reach = ReplicaReachability::Away;
+        let is_down = self.served.is_empty();
+        let postponed = self.postponed.len();
+        self.parts.state.update(|state| {
+            if is_down {
+                state.reach = ReplicaReachability::Away;
             }
-            view.last_error = Some(why);
-            view.retries += 1;
-            view.postponed = postponed;
+            state.last_error = Some(why);
+            state.retries += 1;
+            state.postponed = postponed;
         });
     }
 
@@ -389,30 +411,31 @@ impl ReplicaSender {
     fn back_off_client(&mut self, body: &QueueEntry, asked: Duration) {
         let client = body.kept.speaker.clone();
         self.served.remove(&client);
-        let is_known = self.postponed.contains_key(&client);
+        let was_in_backoff = self.postponed.contains_key(&client);
         let new = ClientBackoff { failures: 0, next_try: Instant::now(), probe: None };
         let postponed = self.postponed.entry(client).or_insert(new);
-        if !is_known || postponed.probe == Some(body.sequence) {
+        if !was_in_backoff || postponed.probe == Some(body.sequence) {
             postponed.failures = postponed.failures.saturating_add(1);
             let asked = Millis::new(u64::try_from(asked.as_millis()).unwrap_or(u64::MAX));
             // Without randomness, the backoff only loses its jitter.
             let random = getrandom::u64().unwrap_or_default();
-            let pause = SEND_BREAKER_LIMITS.backoff(postponed.failures, Some(asked), random);
-            postponed.next_try = Instant::now() + Duration::from_millis(pause.as_millis());
+            let delay = SEND_BREAKER_LIMITS.backoff(postponed.failures, Some(asked), random);
+            postponed.next_try = Instant::now() + Duration::from_millis(delay.as_millis());
             postponed.probe = None;
         }
     }
 
     /// Logs that the replica went down or came back, subject to a rate limit.
     fn log_reachability(&mut self) {
-        let view = self.parts.state.snapshot();
-        let is_news = view.reach != self.last_logged.reach;
-        let is_quiet = self.last_logged.at.is_none_or(|at| at.elapsed() >= MIN_LOG_INTERVAL);
-        if !is_news || !is_quiet {
+        let state = self.parts.state.snapshot();
+        let has_changed = state.reach != self.last_logged.reach;
+        let may_log = self.last_logged.at.is_none_or(|at| at.elapsed() >= MIN_LOG_INTERVAL);
+        if !has_changed || !may_log {
             return;
         }
-        let (replica, address) = (&self.parts.replica.name, &self.parts.replica.address);
-        match view.reach {
+        let replica = &self.parts.replica.name;
+        let address = &self.parts.replica.address;
+        match state.reach {
             ReplicaReachability::Untried => return,
             ReplicaReachability::Up if self.last_logged.reach == ReplicaReachability::Untried => {
                 // The first successful contact is expected, so it is not logged.
@@ -423,14 +446,14 @@ impl ReplicaSender {
                 tracing::info!(target: LOG_TARGET, replica, address, "the replica is reachable again");
             }
             ReplicaReachability::Away => {
-                let why = view.last_error.unwrap_or_default();
+                let why = state.last_error.unwrap_or_default();
                 tracing::warn!(
                     target: LOG_TARGET,
                     replica, address, why, "the replica is unreachable; its requests stay in the queue"
                 );
             }
         }
-        self.last_logged = LoggedReachability { reach: view.reach, at: Some(Stopwatch::start()) };
+        self.last_logged = LoggedReachability { reach: state.reach, at: Some(Stopwatch::start()) };
     }
 }
 
@@ -438,11 +461,11 @@ async fn send_body(
     client: &HttpClient,
     address: &str,
     headers: HeaderMap,
-    kept: &QueuedRequest,
+    request: &QueuedRequest,
 ) -> SendResult {
-    let again = |why: String, asked| SendResult::Retry { why, asked };
-    let body = Bytes::copy_from_slice(&kept.body);
-    let address = url_for_protocol(address, kept.protocol);
+    let retry = |why: String, asked| SendResult::Retry { why, asked };
+    let body = Bytes::copy_from_slice(&request.body);
+    let address = url_for_protocol(address, request.protocol);
     match client.forward(&address, headers, body, RESPONSE_LIMITS).await {
         Ok(HttpResponse { status, body, .. }) if status.is_success() => {
             SendResult::Settled(DeliveryOutcome::Sent, status, body.into())
@@ -450,7 +473,7 @@ async fn send_body(
         // The relay has decoded this body, so it is one invalid event. Counting it as lost would make all of
         // lineage partial.
         Ok(HttpResponse { status: status @ StatusCode::BAD_REQUEST, .. })
-            if kept.protocol == IngestProtocol::Lineage =>
+            if request.protocol == IngestProtocol::Lineage =>
         {
             SendResult::Settled(DeliveryOutcome::Sent, status, Vec::new())
         }
@@ -459,33 +482,33 @@ async fn send_body(
         }
         // Responses on the lineage path never include `Retry-After`.
         Ok(HttpResponse { status: status @ StatusCode::TOO_MANY_REQUESTS, .. })
-            if kept.protocol == IngestProtocol::Lineage =>
+            if request.protocol == IngestProtocol::Lineage =>
         {
             SendResult::Throttled { why: format!("it answered {status}"), asked: Duration::ZERO }
         }
         Ok(HttpResponse { status, retry_after, .. }) if is_retryable(status) => {
-            again(format!("it answered {status}"), retry_after)
+            retry(format!("it answered {status}"), retry_after)
         }
         Ok(HttpResponse { status, .. }) => SendResult::Settled(DeliveryOutcome::Refused, status, Vec::new()),
-        Err(error) => again(error_chain(&error), None),
+        Err(error) => retry(error_chain(&error), None),
     }
 }
 
 /// Returns the replica's URL for a protocol, given its OTLP URL.
-fn url_for_protocol(endpoint: &str, protocol: IngestProtocol) -> String {
+fn url_for_protocol(otlp_url: &str, protocol: IngestProtocol) -> String {
     match protocol {
-        IngestProtocol::Otlp => endpoint.to_owned(),
+        IngestProtocol::Otlp => otlp_url.to_owned(),
         IngestProtocol::RemoteWrite | IngestProtocol::Samples | IngestProtocol::Lineage => {
-            sibling_url(endpoint, protocol.paths().first().copied().unwrap_or_default())
+            sibling_url(otlp_url, protocol.paths().first().copied().unwrap_or_default())
         }
     }
 }
 
 /// Returns the URL of another path on a replica, given its OTLP URL.
-pub(crate) fn sibling_url(endpoint: &str, path: &str) -> String {
-    let own = IngestProtocol::Otlp.paths().first().copied().unwrap_or_default();
-    let base = endpoint.trim_end_matches('/');
-    format!("{}{path}", base.strip_suffix(own).unwrap_or(base))
+pub(crate) fn sibling_url(otlp_url: &str, path: &str) -> String {
+    let otlp_path = IngestProtocol::Otlp.paths().first().copied().unwrap_or_default();
+    let base = otlp_url.trim_end_matches('/');
+    format!("{}{path}", base.strip_suffix(otlp_path).unwrap_or(base))
 }
 
 /// Returns whether a replica sends this status, together with `Retry-After`, when a client exceeds its quota.
@@ -508,11 +531,11 @@ fn is_retryable(status: StatusCode) -> bool {
     .contains(&status)
 }
 
-fn forwarding_headers(kept: &QueuedRequest, relay: &str) -> HeaderMap {
+fn forwarding_headers(request: &QueuedRequest, relay: &str) -> HeaderMap {
     let named = [
         (header::HeaderName::from_static(RELAY_HEADER), Some(relay)),
-        (header::CONTENT_TYPE, Some(kept.content_type.as_str())),
-        (header::CONTENT_ENCODING, kept.content_encoding.as_deref()),
+        (header::CONTENT_TYPE, Some(request.content_type.as_str())),
+        (header::CONTENT_ENCODING, request.content_encoding.as_deref()),
     ];
     // The ingest endpoint never accepts an invalid header value. If one is skipped here, the replica reports
     // the missing header.

@@ -130,14 +130,15 @@ impl QueueWriter {
         let (status_sender, status) = watch::channel(queue.status());
         let (durable_sender, durable) = watch::channel(queue.newest_durable_sequence());
         let stalled = Arc::new(AtomicBool::new(false));
-        let mut turns = WriterLoop {
+        let mut writer_loop = WriterLoop {
             queue,
             inbox,
             status: status_sender,
             durable: durable_sender,
             stalled: Arc::clone(&stalled),
         };
-        let thread = std::thread::Builder::new().name("relay-queue".to_owned()).spawn(move || turns.run())?;
+        let thread =
+            std::thread::Builder::new().name("relay-queue".to_owned()).spawn(move || writer_loop.run())?;
         Ok((Self { requests, status, durable, stalled }, QueueWriterThread(thread)))
     }
 
@@ -146,13 +147,12 @@ impl QueueWriter {
     pub(crate) async fn commit(
         &self,
         body: QueuedRequest,
-        capacity: BodyPermit,
+        permit: BodyPermit,
     ) -> Result<(), QueueWriterError> {
         if self.is_stalled() {
             return Err(QueueWriterError::Stalled);
         }
-        let committed =
-            tokio::time::timeout(COMMIT_TIMEOUT, self.commit_without_timeout(body, capacity)).await;
+        let committed = tokio::time::timeout(COMMIT_TIMEOUT, self.commit_without_timeout(body, permit)).await;
         committed.unwrap_or_else(|_| {
             self.stalled.store(true, Relaxed);
             Err(QueueWriterError::Stalled)
@@ -258,9 +258,9 @@ impl<D: Disk> WriterLoop<D> {
             let (committed, waiting) = self.process_batch(first);
             // Publish first, so that the status already includes a commit when it is acknowledged.
             self.publish_status();
-            for waiting in waiting {
+            for acknowledgement in waiting {
                 // The client may have disconnected. Its body stays in the queue regardless.
-                let _ = waiting.send(committed.clone());
+                let _ = acknowledgement.send(committed.clone());
             }
         }
         self.queue.run_maintenance(wall_clock());
@@ -270,15 +270,18 @@ impl<D: Disk> WriterLoop<D> {
     /// Handles one batch of requests. Returns the result of the commit and the channels to notify.
     fn process_batch(&mut self, first: QueueRequest) -> (Result<(), DiskError>, Vec<Acknowledgement>) {
         let now = wall_clock();
-        let (mut bodies, mut rooms) = (Vec::new(), Vec::new());
+        let mut bodies = Vec::new();
+        let mut permits = Vec::new();
         let mut waiting = Vec::new();
-        let (mut bytes, mut next, mut done) = (0, Some(first), 0);
+        let mut bytes = 0;
+        let mut handled = 0;
+        let mut next = Some(first);
         while let Some(request) = next {
             match request {
                 QueueRequest::Commit { body, reservation, committed } => {
                     bytes += body.body.len();
                     bodies.push(body);
-                    rooms.push(reservation);
+                    permits.push(reservation);
                     waiting.push(committed);
                 }
                 QueueRequest::Take { sender, wanted, taken } => {
@@ -293,21 +296,22 @@ impl<D: Disk> WriterLoop<D> {
                 QueueRequest::GetProgress { sender, seen } => {
                     // Bodies committed in this batch have the same timestamp as the snapshot, and are not
                     // included in it.
-                    let (durable, clients) =
-                        (self.queue.newest_durable_sequence(), self.queue.progress(sender));
+                    let durable = self.queue.newest_durable_sequence();
+                    let clients = self.queue.progress(sender);
                     // The receiver may be gone if the relay is stopping.
                     let _ = seen.send(ReplicaProgress { at: now, durable, clients });
                 }
                 QueueRequest::Tick => self.queue.run_maintenance(now),
                 QueueRequest::Stop => self.inbox.close(),
             }
-            done += 1;
-            let has_capacity = done < MAX_BATCH_REQUESTS && bytes < MAX_COMMIT_BYTES;
+            handled += 1;
+            let has_capacity = handled < MAX_BATCH_REQUESTS && bytes < MAX_COMMIT_BYTES;
             next = if has_capacity { self.inbox.try_recv().ok() } else { None };
         }
         let committed = if bodies.is_empty() { Ok(()) } else { self.queue.commit(&bodies, now) };
+        // A permit is released only after its body has left memory.
         drop(bodies);
-        drop(rooms);
+        drop(permits);
         (committed, waiting)
     }
 
@@ -322,7 +326,9 @@ impl<D: Disk> WriterLoop<D> {
             (None, None) | (Some(_), Some(_)) => {}
         }
         let damage = self.status.borrow().unreadable.clone();
-        if let Some(damage) = damage.filter(|damage| before.unreadable.as_ref() != Some(damage)) {
+        if let Some(damage) = damage
+            && before.unreadable.as_ref() != Some(&damage)
+        {
             tracing::warn!(
                 target: LOG_TARGET,
                 %damage, "skipped an unreadable part of the queue; the requests in it are lost, and are counted \
