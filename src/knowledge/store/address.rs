@@ -109,15 +109,17 @@ impl DatabaseAddress {
         let mut options: PgConnectOptions = parse(&for_sqlx)?;
         // With `hostaddr`, the host only names the server's certificate.
         for_sqlx.retain(|pair| !pair.starts_with("hostaddr="));
-        let named = parse(&for_sqlx)?;
+        let without_hostaddr = parse(&for_sqlx)?;
+        let is_unix_socket = without_hostaddr.get_host().starts_with('/');
         let server_name =
-            if named.get_host().starts_with('/') { &options } else { &named }.get_host().to_owned();
+            if is_unix_socket { options.get_host() } else { without_hostaddr.get_host() }.to_owned();
         if !parameters.contains_key("sslmode") && variable("PGREQUIRESSL").as_deref() == Some("1") {
             options = options.ssl_mode(PgSslMode::Require);
         }
         // Without a user, libpq takes the system's. sqlx may find none.
         let user = ["PGUSER", "USER", "LOGNAME"].into_iter().find_map(variable);
-        if let Some(user) = user.filter(|_| !address.contains('@') && !parameters.contains_key("user")) {
+        let url_has_user = address.contains('@') || parameters.contains_key("user");
+        if !url_has_user && let Some(user) = user {
             options = options.username(&user);
         }
         let mut warnings = unhonoured_settings(&parameters);
@@ -188,24 +190,32 @@ fn add_defaults(parameters: &mut Parameters, variable: impl Fn(&str) -> Option<S
     parameters.retain(|_, value| !value.is_empty());
     for (name, file) in DEFAULT_FILES {
         let path = variable("HOME").map(|home| format!("{home}/.postgresql/{file}"));
-        if let Some(path) = path.filter(|path| Path::new(path).exists()) {
+        if let Some(path) = path
+            && Path::new(&path).exists()
+        {
             parameters.entry(name.to_owned()).or_insert(path);
         }
     }
 }
 
 fn unhonoured_settings(parameters: &Parameters) -> Vec<String> {
-    let unhonoured = parameters.iter().filter(|(name, value)| {
-        let holds = |(other, values): &(&str, &[&str])| other == name && values.contains(&value.as_str());
-        !SUPPORTED_PARAMETERS.contains(&name.as_str()) && !OTHER_PARAMETERS.iter().any(holds)
-    });
-    let warning = |name| match name {
-        "channel_binding" => "the database setting channel_binding is not supported, and only forces TLS; \
-                              set sslmode=verify-full to authenticate the server"
-            .to_owned(),
-        _ => format!("the database setting {name} is not supported, and is ignored"),
-    };
-    unhonoured.map(|(name, _)| warning(name.as_str())).collect()
+    let mut warnings = Vec::new();
+    for (name, value) in parameters {
+        let holds_anyway =
+            OTHER_PARAMETERS.iter().any(|(other, values)| other == name && values.contains(&value.as_str()));
+        if SUPPORTED_PARAMETERS.contains(&name.as_str()) || holds_anyway {
+            continue;
+        }
+        warnings.push(match name.as_str() {
+            "channel_binding" => {
+                "the database setting channel_binding is not supported, and only forces TLS; \
+                                  set sslmode=verify-full to authenticate the server"
+                    .to_owned()
+            }
+            _ => format!("the database setting {name} is not supported, and is ignored"),
+        });
+    }
+    warnings
 }
 
 fn tls_settings(

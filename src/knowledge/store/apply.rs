@@ -107,22 +107,26 @@ impl StoreWriter {
             .await
             .map_err(StatementError::error_mapper_for_table("applied_height"))?;
         let mut newest = lock_applied_height(&mut transaction, self.generation).await?;
-        let mut next = Vec::with_capacity(blocks.len());
+        let mut new_blocks = Vec::with_capacity(blocks.len());
         for block in blocks {
             if is_next_block(&mut transaction, &newest, &block.header).await? {
                 let BlockHeader { height, digest, .. } = block.header;
                 // The next epoch's first block has that epoch's genesis block as its parent, not this block.
-                let begins = self.begins.filter(|(last, _)| *last == height);
-                (newest.height, newest.digest) = (height, begins.map_or(digest, |(_, begins)| begins));
-                next.push(*block);
+                newest.digest = match self.begins {
+                    Some((epoch_start, genesis_digest)) if epoch_start == height => genesis_digest,
+                    Some(_) | None => digest,
+                };
+                newest.height = height;
+                new_blocks.push(*block);
             }
         }
-        if next.is_empty() {
+        if new_blocks.is_empty() {
             return Ok(ApplyOutcome::AlreadyApplied);
         }
-        insert_headers(&mut transaction, &next).await?;
-        let (heights, mut times) = ((next[0].header.height, newest.height), Vec::with_capacity(next.len()));
-        for block in next {
+        insert_headers(&mut transaction, &new_blocks).await?;
+        let heights = new_blocks[0].header.height..=newest.height;
+        let mut times = Vec::with_capacity(new_blocks.len());
+        for block in new_blocks {
             newest.agreed_time = insert_changes(
                 &mut transaction,
                 block,
@@ -136,9 +140,9 @@ impl StoreWriter {
             }
             times.push(newest.agreed_time);
         }
-        if records.len() == blocks.len() {
-            history::start_or_extend_period(&mut transaction, heights, (times[0], newest.agreed_time))
-                .await?;
+        let has_history = records.len() == blocks.len();
+        if has_history {
+            history::start_or_extend_period(&mut transaction, heights, times[0]..=newest.agreed_time).await?;
             // The blocks that were already stored come first.
             for (record, time) in records[records.len() - times.len()..].iter().zip(times) {
                 history::insert_record(&mut transaction, record, time).await?;
@@ -164,9 +168,10 @@ async fn is_next_block(
     let BlockHeader { height, digest, parent, .. } = *header;
     let diverged = |height, stored, got| Err(ApplyError::Diverged { what: "the block", height, stored, got });
     if Height::ZERO < height && height <= newest.height {
-        let stored = match height == newest.height {
-            true => Some(newest.digest),
-            false => read_digest(connection, height).await?,
+        let stored = if height == newest.height {
+            Some(newest.digest)
+        } else {
+            read_digest(connection, height).await?
         };
         // A height has no row if it is in a gap or has expired.
         return match stored {
@@ -195,15 +200,13 @@ async fn read_digest(connection: &mut PgConnection, height: Height) -> Result<Op
 
 async fn insert_headers(connection: &mut PgConnection, blocks: &[&AppliedBlock]) -> Result<(), ApplyError> {
     let headers = || blocks.iter().map(|block| &block.header);
-    let counters = |column, of: fn(&BlockHeader) -> u64| {
+    let counters = |column, field: fn(&BlockHeader) -> u64| {
         headers()
-            .map(|header| to_bigint_checked("block_headers", column, of(header)))
+            .map(|header| to_bigint_checked("block_headers", column, field(header)))
             .collect::<Result<Vec<_>, _>>()
     };
-    let digests =
-        |of: fn(&BlockHeader) -> Digest| headers().map(|header| of(header).as_bytes().to_vec()).collect();
-    let (digests, parents): (Vec<_>, Vec<_>) =
-        (digests(|header| header.digest), digests(|header| header.parent));
+    let digests: Vec<_> = headers().map(|header| header.digest.as_bytes().to_vec()).collect();
+    let parents: Vec<_> = headers().map(|header| header.parent.as_bytes().to_vec()).collect();
     let proposers: Vec<_> = headers().map(|header| i32::from(header.proposer.as_u16())).collect();
     sqlx::query!(
         "INSERT INTO block_headers (height, view, digest, parent, proposer, commands)
@@ -256,14 +259,8 @@ async fn insert_changes(
                 rows.effects.push(EffectRow { plan: *plan, effect: *effect, at: position.agreed_time });
             }
             FoldChange::AdviceScored { policy, target, advice, regret } => {
-                decisions::insert_shadow_plan_outcome(
-                    connection,
-                    position,
-                    (policy, target),
-                    advice,
-                    *regret,
-                )
-                .await?;
+                decisions::insert_shadow_plan_outcome(connection, position, policy, target, advice, *regret)
+                    .await?;
             }
             FoldChange::PlanRefused { plan, why } => refusals.push_plan(position, *plan, why),
             FoldChange::ReceiptRefused { target, why } => {
@@ -276,7 +273,8 @@ async fn insert_changes(
             FoldChange::PoliciesChanged(change) => {
                 // A change that affects only targets needs no row here, because it is stored in full with its
                 // request.
-                if change.targets.is_empty() || change.digests.0 != change.digests.1 {
+                let (old_digest, new_digest) = change.digests;
+                if change.targets.is_empty() || old_digest != new_digest {
                     decisions::insert_policy_change(connection, position, change).await?;
                 }
             }

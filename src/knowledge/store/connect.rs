@@ -169,7 +169,7 @@ impl StoreWriter {
         identity: StoreIdentity,
         window: Millis,
         process: &str,
-        found: ExpectedContents,
+        expected: ExpectedContents,
         more_settings: &[&'static str],
     ) -> Result<Self, ConnectError> {
         let address = DatabaseAddress::parse(url)?.named(process);
@@ -178,27 +178,28 @@ impl StoreWriter {
         });
         let mut connection = connection.await?;
         with_timeout(CONNECTION_CHECK_TIMEOUT, refuse_transaction_pooler(&mut connection, &address)).await?;
-        let settled = configure_session(&mut connection, more_settings);
-        with_timeout(CONNECTION_CHECK_TIMEOUT, settled).await?;
-        let pending =
-            with_timeout(CONNECTION_CHECK_TIMEOUT, check_database_and_lock(&mut connection, identity, found))
-                .await?;
-        if pending {
+        with_timeout(CONNECTION_CHECK_TIMEOUT, configure_session(&mut connection, more_settings)).await?;
+        let needs_migration = with_timeout(
+            CONNECTION_CHECK_TIMEOUT,
+            check_database_and_lock(&mut connection, identity, expected),
+        )
+        .await?;
+        if needs_migration {
             with_timeout(MIGRATE_TIMEOUT, migrate(&mut connection)).await?;
         }
-        with_timeout(CONNECTION_CHECK_TIMEOUT, async {
+        let (generation, applied, gap) = with_timeout(CONNECTION_CHECK_TIMEOUT, async {
             let generation = register_database_owner(&mut connection, identity).await?;
             link_epoch_genesis(&mut connection, identity).await?;
-            let refused = |error| match error {
+            let to_connect_error = |error| match error {
                 StoreReadError::Statement(error) => ConnectError::Statement(error),
                 StoreReadError::Corrupt(row) => ConnectError::Corrupt(row),
             };
-            let applied = read_applied_height(&mut connection).await.map_err(refused)?;
-            let gap = read_newest_gap(&mut connection).await.map_err(refused)?;
+            let applied = read_applied_height(&mut connection).await.map_err(to_connect_error)?;
+            let gap = read_newest_gap(&mut connection).await.map_err(to_connect_error)?;
             Ok((generation, applied, gap))
         })
-        .await
-        .map(|(generation, applied, gap)| Self {
+        .await?;
+        Ok(Self {
             connection,
             budget: StorageBudget::default(),
             window,
@@ -232,8 +233,11 @@ impl StoreWriter {
     /// Returns the stored log position, updated with any newer view and height that the replica has signed
     /// since. The signed view and height never decrease within an epoch.
     pub(crate) fn applied_height_with_signed_view(&self, signed: View) -> AppliedHeight {
-        let stored = Some(self.applied).filter(|stored| stored.signed_epoch == self.epoch);
-        let stored = stored.map(|it| (it.signed_view, it.signed_height)).unwrap_or_default();
+        let stored = if self.applied.signed_epoch == self.epoch {
+            (self.applied.signed_view, self.applied.signed_height)
+        } else {
+            (View::ZERO, Height::ZERO) // Views of different epochs are not comparable.
+        };
         let (signed_view, signed_height) = stored.max(self.signed).max((signed, Height::ZERO));
         AppliedHeight { signed_epoch: self.epoch, signed_view, signed_height, ..self.applied }
     }
@@ -310,12 +314,12 @@ async fn backend_pid(connection: &mut PgConnection) -> Result<i32, sqlx::Error> 
 async fn check_database_and_lock(
     connection: &mut PgConnection,
     identity: StoreIdentity,
-    found: ExpectedContents,
+    expected: ExpectedContents,
 ) -> Result<bool, ConnectError> {
     check_server(connection).await?;
-    check_tables_complete(connection, found).await?;
+    check_tables_complete(connection, expected).await?;
     check_owner(connection, identity).await?;
-    let pending = has_pending_migrations(connection, &MIGRATIONS, MIGRATIONS_TABLE).await?
+    let needs_migration = has_pending_migrations(connection, &MIGRATIONS, MIGRATIONS_TABLE).await?
         | has_pending_migrations(connection, &ADDITIVE_MIGRATIONS, ADDITIVE_MIGRATIONS_TABLE).await?;
     // A backend that waits for a lock then notices within 2 s that its client is gone. Not every system can.
     let _ = sqlx::raw_sql("SET client_connection_check_interval = '2s'").execute(&mut *connection).await;
@@ -324,7 +328,7 @@ async fn check_database_and_lock(
         .await
         .map_err(StatementError::error_mapper_for_table("replica_meta"))?;
     if is_free {
-        Ok(pending)
+        Ok(needs_migration)
     } else {
         Err(ConnectError::InUse { holder: describe_lock_holder(connection).await? })
     }
@@ -343,10 +347,10 @@ pub enum ExpectedContents {
 /// missing key indicates a restore in progress.
 async fn check_tables_complete(
     connection: &mut PgConnection,
-    found: ExpectedContents,
+    expected: ExpectedContents,
 ) -> Result<(), ConnectError> {
     if !has_table(connection, "replica_meta").await? {
-        return if found == ExpectedContents::Anything { Ok(()) } else { Err(ConnectError::Emptied) };
+        return if expected == ExpectedContents::Anything { Ok(()) } else { Err(ConnectError::Emptied) };
     }
     let query =
         "SELECT EXISTS (SELECT FROM pg_index WHERE indrelid = 'replica_meta'::regclass AND indisprimary)";
@@ -393,11 +397,11 @@ async fn check_owner(connection: &mut PgConnection, identity: StoreIdentity) -> 
     let cluster = row.decode_digest("cluster", &owner.cluster)?;
     let epoch = Epoch::new(row.decode_counter("epoch", owner.epoch)?);
     let replica = row.decode_replica_index("replica", owner.replica)?;
-    let is_this = match owner.keyid {
+    let is_same_replica = match owner.keyid {
         Some(keyid) => row.decode_digest("keyid", &keyid)? == identity.key,
         None => replica == identity.replica,
     };
-    let is_ours = cluster == identity.cluster && is_this && epoch <= identity.epoch;
+    let is_ours = cluster == identity.cluster && is_same_replica && epoch <= identity.epoch;
     if is_ours { Ok(()) } else { Err(ConnectError::WrongReplica { cluster, epoch, replica }) }
 }
 
@@ -409,7 +413,7 @@ async fn has_pending_migrations(
     migrations: &Migrator,
     table: &'static str,
 ) -> Result<bool, ConnectError> {
-    let known = migrations.iter().map(|migration| migration.version).max().unwrap_or_default();
+    let newest_known = migrations.iter().map(|migration| migration.version).max().unwrap_or_default();
     if !has_table(connection, table).await? {
         return Ok(true);
     }
@@ -420,10 +424,12 @@ async fn has_pending_migrations(
         .await
         .map_err(StatementError::error_mapper_for_table(table))?;
     if migrations.ignore_missing {
-        stored.retain(|(version, ..)| *version <= known);
+        stored.retain(|(version, ..)| *version <= newest_known);
     }
-    if let Some((newest, ..)) = stored.last().filter(|(newest, ..)| *newest > known) {
-        return Err(ConnectError::NewerTables { stored: *newest, known });
+    if let Some((newest, ..)) = stored.last()
+        && *newest > newest_known
+    {
+        return Err(ConnectError::NewerTables { stored: *newest, known: newest_known });
     }
     for (version, is_complete, checksum) in &stored {
         let ours = migrations.iter().find(|migration| migration.version == *version);
@@ -458,26 +464,22 @@ async fn describe_lock_holder(connection: &mut PgConnection) -> Result<String, C
     .fetch_optional(connection)
     .await
     .map_err(StatementError::error_mapper_for_table("pg_locks"))?;
-    Ok(session.map_or_else(
-        || "a process that has just exited".to_owned(),
-        |session| {
-            let name = if session.name.is_empty() { "another process" } else { &session.name };
-            let since = session.since.map(|since| format!(", since {since} UTC")).unwrap_or_default();
-            format!("{name} (session {} from {}{since})", session.pid, session.from)
-        },
-    ))
+    let Some(session) = session else { return Ok("a process that has just exited".to_owned()) };
+    let name = if session.name.is_empty() { "another process" } else { &session.name };
+    let since = session.since.map(|since| format!(", since {since} UTC")).unwrap_or_default();
+    Ok(format!("{name} (session {} from {}{since})", session.pid, session.from))
 }
 
 async fn migrate(connection: &mut PgConnection) -> Result<(), ConnectError> {
-    let setting = |error| ConnectError::Migrate(MigrateError::Execute(error));
+    let to_connect_error = |error| ConnectError::Migrate(MigrateError::Execute(error));
     // A migration may scan whole tables, so only the lock timeout remains in effect.
-    sqlx::raw_sql("SET statement_timeout = 0").execute(&mut *connection).await.map_err(setting)?;
+    sqlx::raw_sql("SET statement_timeout = 0").execute(&mut *connection).await.map_err(to_connect_error)?;
     // `run` cannot be called from a task that moves between threads: its `Acquire` is not general enough.
     for migrations in [&MIGRATIONS, &*ADDITIVE_MIGRATIONS] {
         migrations.run_direct(None, &mut *connection, false).await.map_err(ConnectError::Migrate)?;
     }
     // `RESET` would restore the server's timeout, and not this session's.
-    sqlx::raw_sql(SESSION_SETTINGS).execute(connection).await.map_err(setting)?;
+    sqlx::raw_sql(SESSION_SETTINGS).execute(connection).await.map_err(to_connect_error)?;
     Ok(())
 }
 
@@ -527,8 +529,9 @@ async fn register_database_owner(
     match generation {
         Some(generation) => Ok(generation),
         // Another process claimed the database after the ownership check.
-        None => Err(check_owner(connection, identity).await.err().unwrap_or_else(|| ConnectError::InUse {
-            holder: "another process that connected at the same time".to_owned(),
-        })),
+        None => {
+            check_owner(connection, identity).await?;
+            Err(ConnectError::InUse { holder: "another process that connected at the same time".to_owned() })
+        }
     }
 }

@@ -138,7 +138,8 @@ pub(crate) async fn insert_operator_request(
     position: ChangePosition,
     request: &VerifiedOperatorRequest,
 ) -> Result<(), ApplyError> {
-    let (signed, digest) = (request.request(), request.digest());
+    let signed = request.request();
+    let digest = request.digest();
     sqlx::query!(
         "INSERT INTO operator_requests (height, ordinal, digest, operator, kind, counter, agreed_time, body, envelope)
          VALUES ($1, $2, $3, $4, $5, $6, from_unix_ms($7), $8, $9)",
@@ -193,7 +194,8 @@ pub(crate) async fn insert_evidence(
     position: ChangePosition,
     evidence: &VerifiedEvidence,
 ) -> Result<(), ApplyError> {
-    let (about, digest) = (sanitize_text(&evidence.slot().to_string()), evidence.digest());
+    let about = sanitize_text(&evidence.slot().to_string());
+    let digest = evidence.digest();
     sqlx::query!(
         "INSERT INTO evidence (height, ordinal, digest, offender, kind, about, agreed_time, document)
          VALUES ($1, $2, $3, $4, $5, $6, from_unix_ms($7), $8)",
@@ -261,7 +263,8 @@ pub(crate) async fn insert_epoch(
 pub(crate) async fn insert_shadow_plan_outcome(
     connection: &mut PgConnection,
     position: ChangePosition,
-    (policy, target): (&str, &TargetId),
+    policy: &str,
+    target: &TargetId,
     advice: &PendingAdvice,
     regret: AdviceOutcome,
 ) -> Result<(), ApplyError> {

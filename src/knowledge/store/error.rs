@@ -211,7 +211,10 @@ impl RecordHeadError {
     #[must_use]
     pub fn failure_kind(&self) -> Option<StoreFailureKind> {
         match self {
-            Self::Statement(error) => Some(error.failure_kind()).filter(|failure| failure.is_transient()),
+            Self::Statement(error) => {
+                let kind = error.failure_kind();
+                kind.is_transient().then_some(kind)
+            }
             Self::TimedOut(_) => Some(StoreFailureKind::Timeout),
             Self::Diverged { .. } | Self::OutOfRange { .. } => None,
         }

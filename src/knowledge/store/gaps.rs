@@ -50,7 +50,7 @@ impl StoreWriter {
 
     async fn skip_without_timeout(
         &mut self,
-        base: &StoreCheckpoint,
+        checkpoint: &StoreCheckpoint,
         signed: View,
     ) -> Result<ApplyOutcome, ApplyError> {
         let applied = self.applied_height_with_signed_view(signed);
@@ -59,24 +59,27 @@ impl StoreWriter {
             .begin()
             .await
             .map_err(StatementError::error_mapper_for_table("applied_height"))?;
-        let below = lock_applied_height(&mut transaction, self.generation).await?;
-        if base.height <= below.height {
+        let stored = lock_applied_height(&mut transaction, self.generation).await?;
+        if checkpoint.height <= stored.height {
             return Ok(ApplyOutcome::AlreadyApplied);
         }
-        let gap = LogGap { first: below.height.next(), last: base.height };
-        insert_gap(&mut transaction, gap.first, base).await?;
-        let height = to_bigint_checked("log_gaps", "last_height", base.height.number())?;
+        let gap = LogGap { first: stored.height.next(), last: checkpoint.height };
+        insert_gap(&mut transaction, gap.first, checkpoint).await?;
+        let height = to_bigint_checked("log_gaps", "last_height", checkpoint.height.number())?;
         let position =
-            ChangePosition { height, ordinal: 0, agreed_time: base.agreed_time, window: self.window };
+            ChangePosition { height, ordinal: 0, agreed_time: checkpoint.agreed_time, window: self.window };
         let mut rows = PlanRows::default();
-        for plan in &base.plans {
+        for plan in &checkpoint.plans {
             if !has_plan(&mut transaction, plan.digest()).await? {
                 rows.plans.push((position, plan));
             }
         }
         rows.insert(&mut transaction, height).await?;
-        let newest =
-            NewestStoredBlock { height: base.height, digest: base.block, agreed_time: base.agreed_time };
+        let newest = NewestStoredBlock {
+            height: checkpoint.height,
+            digest: checkpoint.block,
+            agreed_time: checkpoint.agreed_time,
+        };
         let applied = applied.with_newest_block(newest);
         update_applied_height(&mut transaction, &applied).await?;
         transaction.commit().await.map_err(StatementError::error_mapper_for_table("applied_height"))?;
@@ -89,16 +92,16 @@ impl StoreWriter {
 async fn insert_gap(
     connection: &mut PgConnection,
     first: Height,
-    base: &StoreCheckpoint,
+    checkpoint: &StoreCheckpoint,
 ) -> Result<(), ApplyError> {
     sqlx::query!(
         "INSERT INTO log_gaps (first_height, last_height, block, state, agreed_time)
          VALUES ($1, $2, $3, $4, from_unix_ms($5))",
         to_bigint_checked("log_gaps", "first_height", first.number())?,
-        to_bigint_checked("log_gaps", "last_height", base.height.number())?,
-        base.block.as_bytes().as_slice(),
-        base.state.as_bytes().as_slice(),
-        to_timestamp_ms(base.agreed_time),
+        to_bigint_checked("log_gaps", "last_height", checkpoint.height.number())?,
+        checkpoint.block.as_bytes().as_slice(),
+        checkpoint.state.as_bytes().as_slice(),
+        to_timestamp_ms(checkpoint.agreed_time),
     )
     .execute(connection)
     .await

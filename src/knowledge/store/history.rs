@@ -4,6 +4,7 @@
 
 use serde_json::json;
 use sqlx::PgConnection;
+use std::ops::RangeInclusive;
 
 use crate::{
     error::StatementError,
@@ -12,11 +13,12 @@ use crate::{
 use quorate_explain::{BlockRecord, Explanation, HistoryEntry, PolicyThresholds};
 use quorate_types::{Height, UnixMillis};
 
-/// Marks the blocks from `first` to `last` as recorded. Call it before [`insert_record`] for those blocks.
+/// Marks the blocks at `heights`, which span the agreed `times`, as recorded. Call it before [`insert_record`]
+/// for those blocks.
 pub(crate) async fn start_or_extend_period(
     connection: &mut PgConnection,
-    (first, last): (Height, Height),
-    (since, until): (UnixMillis, UnixMillis),
+    heights: RangeInclusive<Height>,
+    times: RangeInclusive<UnixMillis>,
 ) -> Result<(), StatementError> {
     sqlx::query!(
         "WITH extended AS (
@@ -32,10 +34,10 @@ pub(crate) async fn start_or_extend_period(
          )
          INSERT INTO recorded_periods SELECT $1, $2, from_unix_ms($3), from_unix_ms($4)
          WHERE NOT EXISTS (TABLE extended)",
-        to_bigint_saturating(first.number()),
-        to_bigint_saturating(last.number()),
-        to_timestamp_ms(since),
-        to_timestamp_ms(until),
+        to_bigint_saturating(heights.start().number()),
+        to_bigint_saturating(heights.end().number()),
+        to_timestamp_ms(*times.start()),
+        to_timestamp_ms(*times.end()),
     )
     .execute(connection)
     .await
@@ -49,8 +51,10 @@ pub(crate) async fn insert_record(
     record: &BlockRecord,
     now: UnixMillis,
 ) -> Result<(), StatementError> {
-    for (entries, first) in record.entries.chunks(ROWS_PER_STATEMENT).zip((0..).step_by(ROWS_PER_STATEMENT)) {
-        insert_entries(connection, entries, first).await?;
+    for (entries, first_ordinal) in
+        record.entries.chunks(ROWS_PER_STATEMENT).zip((0..).step_by(ROWS_PER_STATEMENT))
+    {
+        insert_entries(connection, entries, first_ordinal).await?;
     }
     if let Some((since, thresholds)) = &record.thresholds {
         replace_thresholds(connection, *since, thresholds).await?;
@@ -58,9 +62,8 @@ pub(crate) async fn insert_record(
     if record.reasons.is_empty() && !record.is_complete {
         return Ok(());
     }
-    let reasons = || record.reasons.iter();
-    let policies: Vec<String> = reasons().map(|it| it.policy.clone()).collect();
-    let keys: Vec<String> = reasons().map(Explanation::key).collect();
+    let policies: Vec<String> = record.reasons.iter().map(|reason| reason.policy.clone()).collect();
+    let keys: Vec<String> = record.reasons.iter().map(Explanation::key).collect();
     // `EXCEPT` sorts or hashes both sides, whatever the planner estimates for the arrays.
     sqlx::query!(
         "UPDATE policy_reasons SET until = from_unix_ms($1) WHERE until IS NULL AND policy = ANY (ARRAY(
@@ -87,20 +90,23 @@ async fn insert_reasons(
     keys: &[String],
     now: UnixMillis,
 ) -> Result<(), StatementError> {
-    let reasons = || reasons.iter();
+    let policies: Vec<String> = reasons.iter().map(|reason| reason.policy.clone()).collect();
+    let targets: Vec<Option<String>> =
+        reasons.iter().map(|reason| reason.target.as_ref().map(ToString::to_string)).collect();
+    let explanations: Vec<String> = reasons
+        .iter()
+        .map(|reason| serde_json::to_string(reason).expect("integers and strings are valid JSON"))
+        .collect();
     sqlx::query!(
         "INSERT INTO policy_reasons (policy, target, since, key, explanation)
          SELECT policy, target, from_unix_ms($1), key, explanation::json
          FROM UNNEST($2::text[], $3::text[], $4::text[], $5::text[]) AS r (policy, key, target, explanation)
          ON CONFLICT (policy) WHERE until IS NULL DO NOTHING",
         to_timestamp_ms(now),
-        &reasons().map(|reason| reason.policy.clone()).collect::<Vec<_>>(),
+        &policies,
         keys,
-        &reasons().map(|it| it.target.as_ref().map(ToString::to_string)).collect::<Vec<_>>()
-            as &[Option<String>],
-        &reasons()
-            .map(|it| serde_json::to_string(it).expect("integers and strings are valid JSON"))
-            .collect::<Vec<_>>(),
+        &targets as &[Option<String>],
+        &explanations,
     )
     .execute(connection)
     .await
@@ -114,12 +120,21 @@ async fn replace_thresholds(
     since: UnixMillis,
     thresholds: &[PolicyThresholds],
 ) -> Result<(), StatementError> {
-    let row = |(it, position): (&PolicyThresholds, u32)| {
-        let (starts_at, ends_at) = it.bounds.map(|(starts, ends)| (starts.to_f64(), ends.to_f64())).unzip();
-        json!({"policy": it.policy, "position": position, "target": it.target, "indicator": it.indicator,
-               "condition": it.condition, "starts_at": starts_at, "ends_at": ends_at})
-    };
-    let rows = serde_json::Value::from_iter(thresholds.iter().zip(0..).map(row)).to_string();
+    let mut rows = Vec::new();
+    for (policy, position) in thresholds.iter().zip(0_u32..) {
+        let (starts_at, ends_at) =
+            policy.bounds.map(|(starts, ends)| (starts.to_f64(), ends.to_f64())).unzip();
+        rows.push(json!({
+            "policy": policy.policy,
+            "position": position,
+            "target": policy.target,
+            "indicator": policy.indicator,
+            "condition": policy.condition,
+            "starts_at": starts_at,
+            "ends_at": ends_at,
+        }));
+    }
+    let rows = serde_json::Value::Array(rows).to_string();
     sqlx::query!(
         "UPDATE policy_thresholds SET until = greatest(since, from_unix_ms($1)) WHERE until IS NULL AND policy = ANY (ARRAY(
              SELECT policy FROM (
@@ -152,7 +167,7 @@ async fn insert_entries(
     entries: &[HistoryEntry],
     first_ordinal: i64,
 ) -> Result<(), StatementError> {
-    let column = |of: fn(&HistoryEntry) -> String| entries.iter().map(of).collect::<Vec<_>>();
+    let column = |field: fn(&HistoryEntry) -> String| entries.iter().map(field).collect::<Vec<_>>();
     // Names contain no line feeds, so those can separate the elements of a nested array.
     sqlx::query!(
         "INSERT INTO history
@@ -162,12 +177,14 @@ async fn insert_entries(
              AS e (kind, plan, targets, policies, entry, n)",
         to_bigint_saturating(entries[0].height.number()),
         to_timestamp_ms(entries[0].time_ms),
-        &column(|it| <&str>::from(it.kind).to_owned()),
-        &entries.iter().map(|it| it.plan.map(|seq| to_bigint_saturating(seq.number()))).collect::<Vec<_>>()
-            as &[Option<i64>],
-        &column(|it| it.targets.join("\n")),
-        &column(|it| Vec::from_iter(it.policy_names()).join("\n")),
-        &column(|it| serde_json::to_string(it).expect("integers and strings are valid JSON")),
+        &column(|entry| <&str>::from(entry.kind).to_owned()),
+        &entries
+            .iter()
+            .map(|entry| entry.plan.map(|seq| to_bigint_saturating(seq.number())))
+            .collect::<Vec<_>>() as &[Option<i64>],
+        &column(|entry| entry.targets.join("\n")),
+        &column(|entry| Vec::from_iter(entry.policy_names()).join("\n")),
+        &column(|entry| serde_json::to_string(entry).expect("integers and strings are valid JSON")),
         first_ordinal,
     )
     .execute(connection)

@@ -149,15 +149,13 @@ impl ArchiveReader {
         period: Range<UnixMillis>,
         step: Millis,
     ) -> Result<Vec<u8>, ConnectError> {
-        Ok(self
-            .read(ArchiveQuery::Readings { policy, period: &period, step })
-            .await?
-            .pop()
-            .unwrap_or_default())
+        let query = ArchiveQuery::Readings { policy, period: &period, step };
+        Ok(self.read(query).await?.pop().unwrap_or_default())
     }
 
     async fn read(&self, query: ArchiveQuery<'_>) -> Result<Vec<Vec<u8>>, ConnectError> {
-        let (deadline, timed_out) = (Instant::now() + READ_TIMEOUT, || ConnectError::TimedOut(READ_TIMEOUT));
+        let deadline = Instant::now() + READ_TIMEOUT;
+        let timed_out = || ConnectError::TimedOut(READ_TIMEOUT);
         let mut session = timeout_at(deadline, self.session.lock()).await.map_err(|_| timed_out())?;
         if session.timed_out_at.is_some_and(|at| at.elapsed() < BACKOFF_AFTER_TIMEOUT) {
             return Err(timed_out());

@@ -98,6 +98,7 @@ impl StoreWriter {
         let expired = history::remove_expired(&mut self.connection, oldest.plus(DAY), ROWS_PER_SWEEP);
         let rows = rows.max(with_apply_timeout(expired).await?);
         let series = with_apply_timeout(self.remove_unused_series()).await?;
+        // A deletion that reached its limit may have left rows behind.
         swept.has_more |= rows.max(series) == ROWS_PER_SWEEP || heads.has_more;
         Ok(swept)
     }
@@ -118,8 +119,8 @@ impl StoreWriter {
         &mut self,
         now: UnixMillis,
     ) -> Result<Option<UnixMillis>, StatementError> {
-        let Some(most) = self.budget.eviction_threshold_bytes() else { return Ok(None) };
-        let found = sqlx::query!(
+        let Some(threshold_bytes) = self.budget.eviction_threshold_bytes() else { return Ok(None) };
+        let usage = sqlx::query!(
             r#"SELECT sum(pg_total_relation_size(oid))::bigint AS "bytes!",
                       to_date(min(substring(relname::text, $1::text)), 'YYYYMMDD') - date '1970-01-01' AS day
                FROM pg_class WHERE relkind = 'r' AND relnamespace = current_schema()::regnamespace"#,
@@ -128,24 +129,22 @@ impl StoreWriter {
         .fetch_one(&mut self.connection)
         .await
         .map_err(StatementError::error_mapper_for_table("merged_windows"))?;
-        if found.bytes <= most {
+        if usage.bytes <= threshold_bytes {
             return Ok(None);
         }
-        let day = found
-            .day
-            .and_then(|day| u64::try_from(day).ok())
-            .map(|day| UnixMillis::ZERO.plus(DAY.times(day)));
-        let day = day.filter(|day| day.plus(DAY) <= now);
+        let days_since_epoch = usage.day.and_then(|day| u64::try_from(day).ok());
+        let oldest_day = days_since_epoch.map(|days| UnixMillis::ZERO.plus(DAY.times(days)));
+        let day = oldest_day.filter(|start| start.plus(DAY) <= now);
         if day.is_some() {
             tracing::info!(
                 target: LOG_TARGET,
-                bytes = found.bytes,
+                bytes = usage.bytes,
                 "the database is near database_max_gb: deleting the oldest day of data"
             );
         } else {
             tracing::warn!(
                 target: LOG_TARGET,
-                bytes = found.bytes,
+                bytes = usage.bytes,
                 "the database is near or above database_max_gb and has no data from earlier days left \
                      to delete: raise that limit, or archive the table evidence_bundles"
             );

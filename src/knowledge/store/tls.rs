@@ -66,9 +66,10 @@ pub(crate) async fn connect(
     }
     let name = ServerName::try_from(without_brackets(&settings.server_name).to_owned())
         .map_err(sqlx::Error::config)?;
-    let config = settings.client_config().map_err(refusal)?;
+    let config = settings.client_config().map_err(sqlx::Error::config)?;
     let stream = TlsConnector::from(Arc::new(config)).connect(name, socket).await.map_err(explain_failure)?;
-    if settings.needs_version_1_3 && stream.get_ref().1.protocol_version() != Some(ProtocolVersion::TLSv1_3) {
+    let (_, session) = stream.get_ref();
+    if settings.needs_version_1_3 && session.protocol_version() != Some(ProtocolVersion::TLSv1_3) {
         return Err(refusal(
             "the server does not offer TLS 1.3, which ssl_min_protocol_version requires".to_owned(),
         ));
@@ -80,21 +81,37 @@ pub(crate) fn is_missing(file: &str) -> bool {
     !file.trim_start().starts_with(PEM_START) && Path::new(file).try_exists().is_ok_and(|exists| !exists)
 }
 
+/// The reason that the TLS settings of a database URL cannot be used.
+#[derive(Debug, thiserror::Error)]
+enum TlsSettingsError {
+    #[error("cannot read {setting} {file}: {error}")]
+    Unreadable { setting: &'static str, file: String, error: io::Error },
+    #[error("sslrootcert must contain valid certificates in PEM form")]
+    InvalidAuthorities,
+    #[error("{0}")]
+    InvalidClientCertificate(String),
+    #[error("sslcert needs sslkey")]
+    MissingKey,
+}
+
 impl TlsSettings {
-    fn client_config(&self) -> Result<ClientConfig, String> {
+    fn client_config(&self) -> Result<ClientConfig, TlsSettingsError> {
         let trusted = match &self.authorities {
             None => None,
             Some(Authorities::System) => Some(TrustStore::from_system()),
             Some(Authorities::File(file)) => {
                 let store = TrustStore::from_pem(read_pem("sslrootcert", file)?.as_bytes());
-                Some(store.map_err(|_| "sslrootcert must contain valid certificates in PEM form")?)
+                Some(store.map_err(|_| TlsSettingsError::InvalidAuthorities)?)
             }
         };
         let identity = match (&self.certificate, &self.key) {
             (Some(certificate), Some(key)) => {
-                Some(parse_client_certificate(&read_pem("sslcert", certificate)?, &read_pem("sslkey", key)?)?)
+                let certificate = read_pem("sslcert", certificate)?;
+                let key = read_pem("sslkey", key)?;
+                let identity = parse_client_certificate(&certificate, &key);
+                Some(identity.map_err(TlsSettingsError::InvalidClientCertificate)?)
             }
-            (Some(_), None) => return Err("sslcert needs sslkey".to_owned()),
+            (Some(_), None) => return Err(TlsSettingsError::MissingKey),
             (None, _) => None,
         };
         let verifier = Verifier { trusted, checks_name: matches!(self.mode, PgSslMode::VerifyFull) };
@@ -105,11 +122,15 @@ impl TlsSettings {
 }
 
 /// Reads a file. As in sqlx, a setting may also be the text itself.
-fn read_pem(setting: &str, file: &str) -> Result<String, String> {
+fn read_pem(setting: &'static str, file: &str) -> Result<String, TlsSettingsError> {
     if file.trim_start().starts_with(PEM_START) {
         return Ok(file.to_owned());
     }
-    let bytes = fs::read(file).map_err(|error| format!("cannot read {setting} {file}: {error}"))?;
+    let bytes = fs::read(file).map_err(|error| TlsSettingsError::Unreadable {
+        setting,
+        file: file.to_owned(),
+        error,
+    })?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 

@@ -45,17 +45,22 @@ pub(crate) async fn insert_window(
         .execute(&mut *connection)
         .await
         .map_err(StatementError::error_mapper_for_table("merged_windows"))?;
-    let indices = |partial: bool| -> Vec<i32> {
-        let of_kind =
-            closed.reporters.iter().filter(|(_, missed)| (*missed == MissedSamples::Anything) == partial);
-        of_kind.map(|(replica, _)| i32::from(replica.as_u16())).collect()
-    };
-    let missed = closed.reporters.iter().filter_map(|(replica, missed)| match missed {
-        MissedSamples::Of(sources) => Some((replica.to_string(), sources.names())),
-        MissedSamples::Nothing | MissedSamples::Anything => None,
-    });
-    let missed: BTreeMap<String, Vec<String>> = missed.collect();
-    let missed = (!missed.is_empty()).then(|| serde_json::to_string(&missed).expect("names are valid JSON"));
+    let mut reporters = Vec::new();
+    let mut partial_reporters = Vec::new();
+    let mut missed_sources: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (replica, missed) in &closed.reporters {
+        let index = i32::from(replica.as_u16());
+        match missed {
+            MissedSamples::Nothing => reporters.push(index),
+            MissedSamples::Of(sources) => {
+                reporters.push(index);
+                missed_sources.insert(replica.to_string(), sources.names());
+            }
+            MissedSamples::Anything => partial_reporters.push(index),
+        }
+    }
+    let missed_json = (!missed_sources.is_empty())
+        .then(|| serde_json::to_string(&missed_sources).expect("names are valid JSON"));
     sqlx::query!(
         "INSERT INTO merged_windows
              (start_at, window_index, cycle, closed_at, finality, reporters, partial_reporters, missed_sources, height,
@@ -66,9 +71,7 @@ pub(crate) async fn insert_window(
         to_bigint_checked("merged_windows", "cycle", closed.cycle.number())?,
         to_timestamp_ms(closed.closed_at),
         closed.finality.as_str(),
-        &indices(false),
-        &indices(true),
-        missed,
+        &reporters, &partial_reporters, missed_json,
         position.height,
     )
     .execute(&mut *connection)
@@ -219,6 +222,7 @@ async fn series_ids(
         if unknown.is_empty() {
             return Ok(ids.into_iter().flatten().collect());
         }
+        // The next iteration finds the IDs of the new series.
         insert_series(connection, &unknown).await?;
     }
 }

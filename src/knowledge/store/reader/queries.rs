@@ -118,7 +118,7 @@ impl ArchiveQuery<'_> {
             Self::Windows { period, metrics, statistics } => fetch_windows(connection, period, metrics, statistics).await,
             Self::Readings { policy, period, step } => fetch_readings(connection, policy, period, step).await,
             Self::Documents { kind, from, skip, limit } => {
-                fetch_documents(connection, kind, (to_bigint_saturating(from.number()), skip.into()), to_limit(limit)).await
+                fetch_documents(connection, kind, to_bigint_saturating(from.number()), skip.into(), to_limit(limit)).await
             }
         }
     }
@@ -128,7 +128,8 @@ impl ArchiveQuery<'_> {
 async fn fetch_documents(
     connection: &mut PgConnection,
     kind: AuditDocuments,
-    (from, skip): (i64, i64),
+    from: i64,
+    skip: i64,
     limit: i64,
 ) -> Result<Vec<Vec<u8>>, StatementError> {
     match kind {

@@ -92,7 +92,8 @@ fn common_name(mut subject: &[u8]) -> Option<&[u8]> {
         let (set, rest) = split_der_value(subject)?;
         let (attribute, _) = split_der_value(set)?;
         if let Some(value) = attribute.strip_prefix(&COMMON_NAME) {
-            return Some(split_der_value(value)?.0);
+            let (name, _) = split_der_value(value)?;
+            return Some(name);
         }
         subject = rest;
     }
