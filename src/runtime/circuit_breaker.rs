@@ -41,9 +41,11 @@ impl CircuitBreakerLimits {
     fn backoff_on(&self, curve: RetryCurve, failures: u32, asked: Option<Millis>, random: u64) -> Millis {
         let grown =
             self.first.as_millis().saturating_mul(curve.factor(failures)).min(self.longest.as_millis());
+        // EDGE-4: jitter takes off up to a fifth, so that clients do not retry together.
         let spread = (grown / 5).max(1);
         let jittered = grown - spread + random % spread;
-        Millis::new(jittered.max(asked.unwrap_or(Millis::ZERO).min(self.longest_asked).as_millis()))
+        let requested = asked.unwrap_or(Millis::ZERO).min(self.longest_asked);
+        Millis::new(jittered.max(requested.as_millis()))
     }
 }
 
@@ -66,7 +68,10 @@ impl RetryCurve {
         match self {
             Self::Exponential => 1 << steps,
             Self::Linear => failures.max(1).into(),
-            Self::Fibonacci => (0..steps).fold((1, 2), |(now, next), _| (next, now + next)).0,
+            Self::Fibonacci => {
+                let (factor, _) = (0..steps).fold((1, 2), |(current, next), _| (next, current + next));
+                factor
+            }
         }
     }
 }
@@ -138,12 +143,12 @@ impl CircuitBreaker {
     /// Starts an attempt, or returns `None` if none is allowed now.
     pub fn try_start(&mut self, now: impl FnOnce() -> Millis) -> Option<AttemptToken> {
         let is_probe = self.failures > 0;
-        let may = if is_probe {
-            !self.probe_in_flight && now() >= self.next_try // EDGE-3
+        let is_allowed = if is_probe {
+            !self.probe_in_flight && now() >= self.next_try // EDGE-3: a single probe after the backoff.
         } else {
-            self.in_flight < self.limits.at_once // EDGE-1
+            self.in_flight < self.limits.at_once // EDGE-1: attempts in flight are capped.
         };
-        if !may {
+        if !is_allowed {
             return None;
         }
         self.in_flight += 1;
@@ -159,12 +164,12 @@ impl CircuitBreaker {
     ) -> bool {
         self.finish_attempt(is_probe);
         self.attempts += 1;
-        let was_away = self.failures > 0;
-        if was_away || self.since.is_none() {
+        let was_down = self.failures > 0;
+        if was_down || self.since.is_none() {
             self.since = Some(now());
         }
         self.failures = 0;
-        was_away
+        was_down
     }
 
     /// Records a failed attempt. `asked` is the retry delay that the dependency requested, and `random` is
@@ -185,7 +190,8 @@ impl CircuitBreaker {
                 self.since = Some(now);
             }
             self.failures = self.failures.saturating_add(1);
-            self.next_try = now.plus(self.limits.backoff_on(self.curve, self.failures, asked, random)); // EDGE-4
+            let backoff = self.limits.backoff_on(self.curve, self.failures, asked, random); // EDGE-4
+            self.next_try = now.plus(backoff);
         }
     }
 

@@ -30,7 +30,8 @@ pub fn wall_clock() -> UnixMillis {
 /// Returns the wall-clock time, without a far forward step that has not lasted for [`STEP_HOLD`] yet.
 #[must_use]
 pub fn steady_clock() -> UnixMillis {
-    steady_clock_and_step().0
+    let (time, _step) = steady_clock_and_step();
+    time
 }
 
 /// Returns [`steady_clock`], and the size of the step that it leaves out.

@@ -26,8 +26,8 @@ pub struct ConfigError {
 
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { file, place: index, message } = self;
-        match index {
+        let Self { file, place: position, message } = self;
+        match position {
             Some(FilePosition { line, column }) => write!(f, "{file}:{line}:{column}: {message}"),
             None => write!(f, "{file}: {message}"),
         }

@@ -89,7 +89,7 @@ impl SharedCircuitBreaker {
     /// Starts an attempt, or returns `None` if none is allowed now.
     #[must_use]
     pub fn try_start(&self) -> Option<InFlightAttempt> {
-        let attempt = self.lock().breaker.try_start(|| self.0.clock.elapsed())?;
+        let attempt = self.lock().breaker.try_start(|| self.now())?;
         Some(InFlightAttempt { breaker: self.clone(), attempt: Some(attempt) })
     }
 
@@ -106,12 +106,12 @@ impl SharedCircuitBreaker {
     /// Returns the remaining backoff. Attempts in flight may delay the next attempt further.
     #[must_use]
     pub fn remaining_backoff(&self) -> Duration {
-        Duration::from_millis(self.lock().breaker.remaining_backoff(self.0.clock.elapsed()).as_millis())
+        Duration::from_millis(self.lock().breaker.remaining_backoff(self.now()).as_millis())
     }
 
     /// Ends the backoff early. Call this when there is another sign that the dependency may have recovered.
     pub fn end_backoff(&self) {
-        self.lock().breaker.end_backoff(self.0.clock.elapsed());
+        self.lock().breaker.end_backoff(self.now());
     }
 
     #[must_use]
@@ -121,17 +121,22 @@ impl SharedCircuitBreaker {
 
     #[must_use]
     pub fn status(&self) -> DependencyStatus {
-        let known = self.lock();
-        let (attempts, failures) = known.breaker.attempt_and_failure_counts();
+        let shared = self.lock();
+        let (attempts, failures) = shared.breaker.attempt_and_failure_counts();
         DependencyStatus {
             name: self.0.name.clone(),
-            state: known.breaker.state(),
-            since_ms: known.since,
-            trouble: known.last_error.clone(),
-            next_try_ms: known.next_try,
+            state: shared.breaker.state(),
+            since_ms: shared.since,
+            trouble: shared.last_error.clone(),
+            next_try_ms: shared.next_try,
             attempts,
             failures,
         }
+    }
+
+    /// Returns the time on the circuit breaker's monotonic clock.
+    fn now(&self) -> Millis {
+        self.0.clock.elapsed()
     }
 
     fn lock(&self) -> MutexGuard<'_, SharedBreakerState> {
@@ -178,28 +183,31 @@ impl InFlightAttempt {
     /// Records that the attempt succeeded. Returns `true` if the dependency was down until now.
     pub fn record_success(mut self) -> bool {
         let Some(attempt) = self.attempt.take() else { return false };
-        let mut known = self.breaker.lock();
-        let was_away = known.breaker.record_success(attempt, || self.breaker.0.clock.elapsed());
-        if was_away || known.since.is_none() {
-            (known.since, known.next_try) = (Some(wall_clock()), None);
+        let mut shared = self.breaker.lock();
+        let was_down = shared.breaker.record_success(attempt, || self.breaker.now());
+        if was_down || shared.since.is_none() {
+            shared.since = Some(wall_clock());
+            shared.next_try = None;
         }
-        was_away
+        was_down
     }
 
     /// Records that the attempt failed with the given error. `asked` is the retry delay that the dependency
     /// requested.
     pub fn record_failure(mut self, failure: impl Display, asked: Option<Duration>) {
         let asked = asked.map(|asked| Millis::new(u64::try_from(asked.as_millis()).unwrap_or(u64::MAX)));
+        let now = self.breaker.now();
         // If no random number is available, the only effect is that the backoff has no jitter.
-        let (now, random) = (self.breaker.0.clock.elapsed(), getrandom::u64().unwrap_or_default());
+        let random = getrandom::u64().unwrap_or_default();
         if let Some(attempt) = self.attempt.take() {
-            let (mut known, wall) = (self.breaker.lock(), wall_clock());
-            if !matches!(known.breaker.state(), DependencyState::Away | DependencyState::Probing) {
-                known.since = Some(wall);
+            let mut shared = self.breaker.lock();
+            let wall = wall_clock();
+            if !matches!(shared.breaker.state(), DependencyState::Away | DependencyState::Probing) {
+                shared.since = Some(wall);
             }
-            known.breaker.record_failure(attempt, now, asked, random);
-            known.next_try = Some(wall.plus(known.breaker.remaining_backoff(now)));
-            known.last_error = Some(failure.to_string());
+            shared.breaker.record_failure(attempt, now, asked, random);
+            shared.next_try = Some(wall.plus(shared.breaker.remaining_backoff(now)));
+            shared.last_error = Some(failure.to_string());
         }
     }
 }

@@ -46,8 +46,8 @@ pub fn watch_shutdown_requests() -> watch::Receiver<ShutdownRequests> {
     let parent = watch_parent_exit();
     // If a handler cannot be installed, the default action terminates the process, which also honours the
     // request.
-    let signals = (signal(SignalKind::interrupt()).ok(), signal(SignalKind::terminate()).ok());
-    let (mut interrupt, mut terminate) = signals;
+    let mut interrupt = signal(SignalKind::interrupt()).ok();
+    let mut terminate = signal(SignalKind::terminate()).ok();
     let mut hangups = listen_for_sighup();
     tokio::spawn(async move {
         loop {
@@ -69,7 +69,8 @@ pub fn watch_shutdown_requests() -> watch::Receiver<ShutdownRequests> {
         notify_supervisor(NotifyState::Stopping);
         // The signal that stopped the parent, such as Ctrl-C in a shared terminal, usually reaches this
         // process too. Count the signal and the parent's exit as one request, in either order.
-        for _ in 0..if by_signal { 1 } else { 2 } {
+        let signals_to_force_exit = if by_signal { 1 } else { 2 };
+        for _ in 0..signals_to_force_exit {
             tokio::select! {
                 () = next_signal(&mut interrupt) => {}
                 () = next_signal(&mut terminate) => {}

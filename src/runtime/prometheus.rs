@@ -166,9 +166,11 @@ fn classify_refusal(shown: &str, response: &HttpResponse, sent: &HeaderMap) -> R
 /// A gateway may quote the credential that it refuses, with or without its scheme.
 fn hide_headers(text: &str, sent: &HeaderMap) -> String {
     let secrets = sent.values().filter_map(|value| value.to_str().ok()?.split_whitespace().last());
-    secrets
-        .filter(|secret| secret.len() >= MIN_SECRET_BYTES)
-        .fold(text.to_owned(), |text, secret| text.replace(secret, "[hidden]"))
+    let mut text = text.to_owned();
+    for secret in secrets.filter(|secret| secret.len() >= MIN_SECRET_BYTES) {
+        text = text.replace(secret, "[hidden]");
+    }
+    text
 }
 
 fn shorten(text: &str) -> String {
@@ -187,13 +189,22 @@ fn read_headers(path: &Path) -> Result<HeaderMap, SetupError> {
     if length as u64 > MAX_HEADER_FILE_BYTES {
         return Err(invalid("the file is larger than 64 KiB".to_owned()));
     }
-    let lines =
-        text.trim_start_matches('\u{feff}').lines().zip(1..).filter(|(line, _)| !line.trim().is_empty());
-    let parse = |(line, number): (&str, usize)| {
-        let header = line.split_once(':').and_then(|(name, value)| {
-            Some((HeaderName::try_from(name.trim()).ok()?, HeaderValue::try_from(value.trim()).ok()?))
-        });
-        header.ok_or_else(|| invalid(format!("line {number} does not have the form `Name: value`")))
-    };
-    lines.map(parse).collect()
+    let mut headers = Vec::new();
+    for (line, number) in text.trim_start_matches('\u{feff}').lines().zip(1_usize..) {
+        if line.trim().is_empty() {
+            continue;
+        }
+        let Some(header) = parse_header(line) else {
+            return Err(invalid(format!("line {number} does not have the form `Name: value`")));
+        };
+        headers.push(header);
+    }
+    Ok(headers.into_iter().collect())
+}
+
+fn parse_header(line: &str) -> Option<(HeaderName, HeaderValue)> {
+    let (name, value) = line.split_once(':')?;
+    let name = HeaderName::try_from(name.trim()).ok()?;
+    let value = HeaderValue::try_from(value.trim()).ok()?;
+    Some((name, value))
 }

@@ -39,8 +39,8 @@ pub enum SecretFileError {
 pub fn open_secret(path: &Path) -> Result<File, SecretFileError> {
     let unreadable = |source| SecretFileError::Unreadable { path: path.to_owned(), source };
     let file = File::open(path).map_err(unreadable)?;
-    let is_for_everybody = file.metadata().map_err(unreadable)?.mode() & 0o007 != 0;
-    if is_for_everybody && !is_unreachable_by_others(path).map_err(unreadable)? {
+    let is_open_to_others = file.metadata().map_err(unreadable)?.mode() & 0o007 != 0;
+    if is_open_to_others && !is_unreachable_by_others(path).map_err(unreadable)? {
         return Err(SecretFileError::Exposed(path.to_owned()));
     }
     Ok(file)
@@ -96,12 +96,22 @@ fn unescape_path(field: &[u8]) -> PathBuf {
     let mut path = Vec::new();
     let mut rest = field;
     while let Some((first, after)) = rest.split_first() {
-        let octal = after.first_chunk::<3>().filter(|_| *first == b'\\');
-        let escaped = octal.and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());
-        path.push(escaped.unwrap_or(*first));
-        rest = if escaped.is_some() { &after[3..] } else { after };
+        if *first == b'\\'
+            && let Some((digits, after_escape)) = after.split_first_chunk::<3>()
+            && let Some(byte) = parse_octal(digits)
+        {
+            path.push(byte);
+            rest = after_escape;
+        } else {
+            path.push(*first);
+            rest = after;
+        }
     }
     PathBuf::from(OsString::from_vec(path))
+}
+
+fn parse_octal(digits: &[u8]) -> Option<u8> {
+    u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok()
 }
 
 #[cfg(test)]

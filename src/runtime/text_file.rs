@@ -1,6 +1,10 @@
 //! Reads text files as editors and shells save them: with a byte-order mark, or in UTF-16.
 
-use std::{fs::File, io, path::Path};
+use std::{
+    fs::File,
+    io::{self, Read as _},
+    path::Path,
+};
 
 /// The size limit of a file. A policy file with 20,000 targets in separate tables has about 6 MiB.
 const MAX_FILE_BYTES: u64 = 32 * 1024 * 1024;
@@ -37,7 +41,7 @@ pub fn read_from(mut reader: impl io::Read) -> io::Result<String> {
 /// Returns the same errors as [`read_from`], and `FileTooLarge` for a file of more than 32 MiB.
 pub fn read(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
-    io::Read::read_to_end(&mut io::Read::take(File::open(path)?, MAX_FILE_BYTES + 1), &mut bytes)?;
+    File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(io::Error::new(
             io::ErrorKind::FileTooLarge,

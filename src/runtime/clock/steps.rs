@@ -10,14 +10,35 @@ pub const FAR_STEP: Millis = Millis::from_secs(30);
 /// How long a far forward step must last. Time daemons correct a wrong step within a few polls.
 pub const STEP_HOLD: Millis = Millis::from_secs(300);
 
+/// A wall time, and the time since boot at the same moment.
+#[derive(Clone, Copy, Debug)]
+struct ClockReading {
+    wall: UnixMillis,
+    uptime: Millis,
+}
+
+impl ClockReading {
+    /// Returns the wall time at a later `uptime`, if the clock makes no step in between.
+    fn projected_to(self, uptime: Millis) -> UnixMillis {
+        self.wall.plus(uptime).minus(self.uptime)
+    }
+}
+
+/// A far forward step that has not lasted for [`STEP_HOLD`] yet.
+#[derive(Clone, Copy, Debug)]
+struct PendingStep {
+    size: Millis,
+    /// The time since boot at which the step is followed.
+    due: Millis,
+}
+
 #[derive(Debug)]
 pub(super) struct StepFilter {
-    /// The newest wall time that was followed, and the time since boot at that moment.
-    followed: Option<(UnixMillis, Millis)>,
-    /// The size of the current step, and the time since boot at which it is followed.
-    pending: Option<(Millis, Millis)>,
+    /// The newest reading that was followed.
+    followed: Option<ClockReading>,
+    pending: Option<PendingStep>,
     /// The value of `followed` before a recent far step back. Returning to that clock is no new step.
-    before_step_back: Option<(UnixMillis, Millis)>,
+    before_step_back: Option<ClockReading>,
 }
 
 impl StepFilter {
@@ -27,22 +48,27 @@ impl StepFilter {
 
     /// Returns the time to use, and the size of the step that it leaves out. `uptime` must include suspensions.
     pub(super) fn read(&mut self, wall: UnixMillis, uptime: Millis) -> (UnixMillis, Option<Millis>) {
-        let advanced = |(time, at): (UnixMillis, Millis)| time.plus(uptime).minus(at);
-        let expected = self.followed.map_or(wall, advanced);
+        let expected = self.followed.map_or(wall, |followed| followed.projected_to(uptime));
         let size = wall.since(expected);
-        self.before_step_back.take_if(|(_, at)| uptime > at.plus(STEP_HOLD));
+        self.before_step_back.take_if(|before| uptime > before.uptime.plus(STEP_HOLD));
         if expected.since(wall) > FAR_STEP {
             self.before_step_back = self.before_step_back.or(self.followed);
         }
-        let is_return = self.before_step_back.is_some_and(|before| wall.since(advanced(before)) <= FAR_STEP);
+        let is_return =
+            self.before_step_back.is_some_and(|before| wall.since(before.projected_to(uptime)) <= FAR_STEP);
         if size > FAR_STEP && !is_return {
-            let continued = self.pending.filter(|(known, _)| size <= known.plus(FAR_STEP));
-            let (_, due) = *self.pending.insert(continued.unwrap_or((size, uptime.plus(STEP_HOLD))));
-            if uptime < due {
+            let step = match self.pending {
+                Some(pending) if size <= pending.size.plus(FAR_STEP) => pending,
+                // A further far step starts the wait again.
+                Some(_) | None => PendingStep { size, due: uptime.plus(STEP_HOLD) },
+            };
+            self.pending = Some(step);
+            if uptime < step.due {
                 return (expected, Some(size));
             }
         }
-        (self.followed, self.pending) = (Some((wall, uptime)), None);
+        self.followed = Some(ClockReading { wall, uptime });
+        self.pending = None;
         (wall, None)
     }
 }

@@ -34,59 +34,78 @@ pub fn find_mismatch(
     let paths = document["paths"].as_object().expect("`paths` is an object");
     let operation = paths.iter().find(|(template, _)| matches_path_template(path, template));
     let operation = operation.map(|(_, methods)| &methods[method.to_lowercase()]);
-    let object =
+    let mismatch =
         |why: &str| Some(format!("{method} {path} responded with {status} and content type {kind:?}: {why}"));
     let Some(response) = operation.and_then(|operation| operation["responses"].get(status.to_string()))
     else {
-        return object("this response is not documented");
+        return mismatch("this response is not documented");
     };
     let Some(content) = response["content"].as_object() else {
         return if body.is_empty() {
             None
         } else {
-            object("the response has a body, but none is documented")
+            mismatch("the response has a body, but none is documented")
         };
     };
     let kind = kind.map(|kind| kind.split(';').next().unwrap_or_default());
-    let is_meant =
+    let is_sent_type =
         |name: &str| kind.map_or_else(|| name.ends_with("json") || content.len() == 1, |kind| kind == name);
-    let Some((name, form)) = content.iter().find(|(name, _)| is_meant(name)) else {
-        return object("this content type is not documented");
+    let Some((name, media_type)) = content.iter().find(|(name, _)| is_sent_type(name)) else {
+        return mismatch("this content type is not documented");
     };
-    let schema = form.get("schema").filter(|_| name.ends_with("json"))?;
+    if !name.ends_with("json") {
+        return None; // Only JSON bodies are validated.
+    }
+    let schema = media_type.get("schema")?;
     match serde_json::from_slice(body) {
-        Ok(value) => SchemaValidator(document)
-            .validate(schema, &value)
-            .err()
-            .and_then(|why| object(&format!("{why}, in {value}"))),
-        Err(error) => object(&error.to_string()),
+        Ok(value) => {
+            let why = SchemaValidator { document }.validate(schema, &value).err()?;
+            mismatch(&format!("{why}, in {value}"))
+        }
+        Err(error) => mismatch(&error.to_string()),
     }
 }
 
 fn matches_path_template(path: &str, template: &str) -> bool {
-    let (parts, wanted) = (path.split('/'), template.split('/'));
+    let parts = path.split('/');
+    let wanted = template.split('/');
     parts.clone().count() == wanted.clone().count()
         && parts.zip(wanted).all(|(part, wanted)| part == wanted || wanted.starts_with('{'))
 }
 
-type DocumentedMembers<'a> = Result<BTreeSet<&'a str>, String>;
+/// The reason that a value does not match its schema.
+#[derive(Debug, thiserror::Error)]
+enum SchemaError {
+    #[error("the schema allows no value here")]
+    NoValueAllowed,
+    #[error("`{0}` is not documented")]
+    Undocumented(String),
+    #[error("the reference {0} does not resolve")]
+    UnresolvedReference(String),
+    #[error("this validator does not support the keyword {0}")]
+    UnsupportedKeyword(String),
+    #[error("the schema keyword {keyword} requires {rule}, but the value is {value}")]
+    Violated { keyword: String, rule: String, value: String },
+}
+
+type DocumentedMembers<'a> = Result<BTreeSet<&'a str>, SchemaError>;
 
 /// A validator for the subset of JSON Schema that the OpenAPI document uses. Any other keyword is an error.
-struct SchemaValidator<'a>(&'a Value);
+struct SchemaValidator<'a> {
+    document: &'a Value,
+}
 
 impl<'a> SchemaValidator<'a> {
     /// Checks that the value matches the schema and has no undocumented members.
-    fn validate(&self, schema: &'a Value, value: &'a Value) -> Result<(), String> {
+    fn validate(&self, schema: &'a Value, value: &'a Value) -> Result<(), SchemaError> {
         let Some(schema) = schema.as_object() else {
-            return if *schema == Value::Bool(true) {
-                Ok(())
-            } else {
-                Err("the schema allows no value here".to_owned())
-            };
+            return if *schema == Value::Bool(true) { Ok(()) } else { Err(SchemaError::NoValueAllowed) };
         };
         let known = self.documented_members(schema, value)?;
-        let unknown = json_object_members(value).find(|(name, _)| !known.contains(name.as_str()));
-        unknown.map_or(Ok(()), |(name, _)| Err(format!("`{name}` is not documented")))
+        match json_object_members(value).find(|(name, _)| !known.contains(name.as_str())) {
+            Some((name, _)) => Err(SchemaError::Undocumented(name.clone())),
+            None => Ok(()),
+        }
     }
 
     /// Checks the value against each keyword of the schema, and returns the members that the schema
@@ -99,6 +118,19 @@ impl<'a> SchemaValidator<'a> {
         Ok(known)
     }
 
+    /// Validates each (name, value, schema) of an object's members, and returns the names.
+    fn validate_members(
+        &self,
+        members: impl Iterator<Item = (&'a String, &'a Value, &'a Value)>,
+    ) -> DocumentedMembers<'a> {
+        let mut names = BTreeSet::new();
+        for (name, member, schema) in members {
+            self.validate(schema, member)?;
+            names.insert(name.as_str());
+        }
+        Ok(names)
+    }
+
     fn check_keyword(
         &self,
         schema: &'a Map<String, Value>,
@@ -108,20 +140,17 @@ impl<'a> SchemaValidator<'a> {
     ) -> DocumentedMembers<'a> {
         let list = || rule.as_array().into_iter().flatten();
         let mut names = list().chain([rule]).filter_map(Value::as_str);
-        let is_so = match keyword {
+        let is_satisfied = match keyword {
             "$ref" => {
                 let pointer = rule.as_str().and_then(|pointer| pointer.strip_prefix('#'));
-                let schema = pointer.and_then(|pointer| self.0.pointer(pointer)?.as_object());
-                return self.documented_members(
-                    schema.ok_or_else(|| format!("the reference {rule} does not resolve"))?,
-                    value,
-                );
+                let schema = pointer.and_then(|pointer| self.document.pointer(pointer)?.as_object());
+                let schema = schema.ok_or_else(|| SchemaError::UnresolvedReference(rule.to_string()))?;
+                return self.documented_members(schema, value);
             }
             "properties" => {
                 let described = json_object_members(value)
                     .filter_map(|(name, member)| Some((name, member, rule.get(name)?)));
-                let judged = described.map(|(name, member, rule)| (name, self.validate(rule, member)));
-                return judged.map(|(name, fits)| fits.map(|()| name.as_str())).collect();
+                return self.validate_members(described);
             }
             // Next to `patternProperties`, this keyword only forbids names that match no pattern. The Rust
             // types already enforce those patterns.
@@ -135,8 +164,7 @@ impl<'a> SchemaValidator<'a> {
                 } else {
                     rule
                 };
-                let judged = others.map(|(name, member)| (name, self.validate(rule, member)));
-                return judged.map(|(name, fits)| fits.map(|()| name.as_str())).collect();
+                return self.validate_members(others.map(|(name, member)| (name, member, rule)));
             }
             "oneOf" | "anyOf" => {
                 let schemas = list().filter_map(Value::as_object);
@@ -166,13 +194,16 @@ impl<'a> SchemaValidator<'a> {
             "maximum" => value.as_f64().is_none_or(|number| Some(number) <= rule.as_f64()),
             // These keywords are either annotations or constraints that the Rust types already enforce.
             "description" | "title" | "default" | "format" | "pattern" | "uniqueItems" => true,
-            other => return Err(format!("this validator does not support the keyword {other}")),
+            other => return Err(SchemaError::UnsupportedKeyword(other.to_owned())),
         };
-        if is_so {
-            Ok(BTreeSet::new())
-        } else {
-            Err(format!("the schema keyword {keyword} requires {rule}, but the value is {value}"))
+        if is_satisfied {
+            return Ok(BTreeSet::new());
         }
+        Err(SchemaError::Violated {
+            keyword: keyword.to_owned(),
+            rule: rule.to_string(),
+            value: value.to_string(),
+        })
     }
 }
 

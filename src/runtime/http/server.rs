@@ -121,10 +121,10 @@ impl Server {
         let Self { bounds, tls, counters } = self;
         let limiter = ConnectionLimiter::new(&bounds, Arc::clone(&counters));
         let drain = bounds.drain;
-        let serving =
+        let shared =
             ConnectionContext { router, tls, bounds: Arc::new(bounds), counters, stop: stop.clone() };
         let mut connections = JoinSet::new();
-        let turns = Arc::new(Semaphore::new(MAX_PENDING_REJECTIONS));
+        let rejection_permits = Arc::new(Semaphore::new(MAX_PENDING_REJECTIONS));
         loop {
             // Rotating keeps a busy socket from starving the others.
             let shift = listeners.len().min(1);
@@ -132,7 +132,7 @@ impl Server {
             let accept = std::future::poll_fn(|context| {
                 listeners
                     .iter()
-                    .map(|it| it.poll_accept(context))
+                    .map(|listener| listener.poll_accept(context))
                     .find(Poll::is_ready)
                     .unwrap_or(Poll::Pending)
             });
@@ -145,20 +145,22 @@ impl Server {
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             };
-            serving.counters.record_accept();
+            shared.counters.record_accept();
             match limiter.try_acquire(address.ip()) {
                 Ok(permit) => {
-                    connections.spawn(serving.clone().serve_connection(stream, address, permit));
+                    connections.spawn(shared.clone().serve_connection(stream, address, permit));
                 }
-                Err(cut) => {
-                    serving.counters.record_termination(cut);
-                    match Arc::clone(&turns).try_acquire_owned() {
-                        Ok(turn) => {
-                            drop(connections.spawn(serving.clone().reject_over_capacity(stream, turn)));
+                Err(reason) => {
+                    shared.counters.record_termination(reason);
+                    match Arc::clone(&rejection_permits).try_acquire_owned() {
+                        Ok(permit) => {
+                            drop(connections.spawn(shared.clone().reject_over_capacity(stream, permit)));
                         }
                         // If the response cannot be written immediately, the client sees only a closed
                         // connection.
-                        Err(_) if serving.tls.is_none() => drop(stream.try_write(OVER_CAPACITY_RESPONSE)),
+                        Err(_) if shared.tls.is_none() => {
+                            drop(stream.try_write(OVER_CAPACITY_RESPONSE));
+                        }
                         Err(_) => {}
                     }
                 }
@@ -167,8 +169,9 @@ impl Server {
         drop(listeners);
         let drained = async { while connections.join_next().await.is_some() {} };
         if timeout(drain, drained).await.is_err() {
-            (0..connections.len())
-                .for_each(|_| serving.counters.record_termination(TerminationReason::Stopped));
+            for _ in 0..connections.len() {
+                shared.counters.record_termination(TerminationReason::Stopped);
+            }
             connections.shutdown().await;
         }
     }
@@ -194,46 +197,44 @@ struct ConnectionContext {
 }
 
 impl ConnectionContext {
-    async fn serve_connection(mut self, stream: TcpStream, address: SocketAddr, _place: ConnectionPermit) {
+    async fn serve_connection(mut self, stream: TcpStream, address: SocketAddr, _permit: ConnectionPermit) {
         // Responses are small, so Nagle's algorithm would only delay them.
         let _ = stream.set_nodelay(true);
         let Some(transport) = self.accept_transport(stream).await else { return };
-        let watch = ConnectionDeadlines::new(Arc::clone(&self.bounds));
-        let exchange = RequestService {
+        let deadlines = ConnectionDeadlines::new(Arc::clone(&self.bounds));
+        let service = RequestService {
             router: self.router.clone(),
             client: ClientName(address.ip().to_canonical().to_string().into()),
             key: match &transport {
                 Transport::Encrypted(stream) => {
-                    quorate_tls::peer_key(stream.get_ref().1.peer_certificates()).map(ClientKey)
+                    let (_, session) = stream.get_ref();
+                    quorate_tls::peer_key(session.peer_certificates()).map(ClientKey)
                 }
                 Transport::Plain(_) => None,
             },
-            deadlines: Arc::clone(&watch),
+            deadlines: Arc::clone(&deadlines),
             bounds: Arc::clone(&self.bounds),
             counters: Arc::clone(&self.counters),
         };
         let is_http2 = tokio::select! {
             biased;
             is_http2 = http2::is_requested(&transport) => is_http2,
-            cut = watch.wait_for_timeout() => return self.counters.record_termination(cut),
+            reason = deadlines.wait_for_timeout() => return self.counters.record_termination(reason),
             _ = self.stop.wait_for(|stop| *stop) => false,
         };
         if is_http2 {
-            return Box::pin(http2::serve(transport, exchange, self.stop)).await;
+            return Box::pin(http2::serve(transport, service, self.stop)).await;
         }
-        let io = TokioIo::new(TrackedTransport { transport, deadlines: Arc::clone(&watch) });
-        let mut connection = http1_connection_builder().serve_connection(io, exchange);
+        let io = TokioIo::new(TrackedTransport { transport, deadlines: Arc::clone(&deadlines) });
+        let mut connection = http1_connection_builder().serve_connection(io, service);
         let mut stopping = false;
         let ended = loop {
-            let work = std::future::poll_fn(|context| match connection.poll_without_shutdown(context) {
-                Poll::Ready(ended) => Poll::Ready(ended),
-                Poll::Pending => Poll::Pending,
-            });
+            let work = std::future::poll_fn(|context| connection.poll_without_shutdown(context));
             tokio::select! {
                 ended = work => break ended,
-                cut = watch.wait_for_timeout() => {
-                    self.counters.record_termination(cut);
-                    if cut == TerminationReason::AnswerNotTaken {
+                reason = deadlines.wait_for_timeout() => {
+                    self.counters.record_termination(reason);
+                    if reason == TerminationReason::AnswerNotTaken {
                         connection.into_parts().io.into_inner().transport.discard_unsent();
                     }
                     return;
@@ -244,17 +245,17 @@ impl ConnectionContext {
                 }
             }
         };
-        let refused = ended.as_ref().err().and_then(classify_head_error);
-        if let Some(cut) = refused {
-            self.counters.record_termination(cut);
+        let head_error = ended.as_ref().err().and_then(classify_head_error);
+        if let Some(reason) = head_error {
+            self.counters.record_termination(reason);
         }
         let transport = connection.into_parts().io.into_inner().transport;
-        close(transport, refused.is_some() || watch.answered_early()).await;
+        close(transport, head_error.is_some() || deadlines.answered_early()).await;
     }
 
     /// Sends a 503 response to a client that exceeds a connection limit. If the connection were simply
     /// closed, an exporter would retry immediately and tie up its worker while doing so.
-    async fn reject_over_capacity(self, stream: TcpStream, _turn: OwnedSemaphorePermit) {
+    async fn reject_over_capacity(self, stream: TcpStream, _permit: OwnedSemaphorePermit) {
         let mut stop = self.stop.clone();
         let answer = async {
             let Some(mut transport) = self.accept_transport(stream).await else { return };
@@ -275,8 +276,9 @@ impl ConnectionContext {
                 return;
             }
             // Clients do not accept a response before they have started to send a request.
-            let begun = timeout(LINGER_TIMEOUT, transport.read(&mut [0; 1024])).await;
-            if matches!(begun, Ok(Ok(1..))) && transport.write_all(OVER_CAPACITY_RESPONSE).await.is_ok() {
+            let first_read = timeout(LINGER_TIMEOUT, transport.read(&mut [0; 1024])).await;
+            if matches!(first_read, Ok(Ok(1..))) && transport.write_all(OVER_CAPACITY_RESPONSE).await.is_ok()
+            {
                 close(transport, true).await;
             }
         };

@@ -114,7 +114,8 @@ impl GaugeQuery {
                 return Err(QueryError::TooManySeries);
             }
         }
-        let missing = if recent.recovered_at > Some(at) { None } else { self.missing };
+        let is_recovering = recent.recovered_at.is_some_and(|recovered_at| at < recovered_at);
+        let missing = if is_recovering { None } else { self.missing };
         let Some(missing) = missing else {
             values.retain(|_, value| !value.is_nan());
             return Ok(values);
@@ -135,6 +136,7 @@ impl Series {
     /// Returns the value at a time. Text that is no number counts as NaN.
     fn value_at(&self, at: UnixMillis) -> Option<f64> {
         let seconds = std::time::Duration::from_millis(at.as_millis()).as_secs_f64();
+        // The times are seconds in floating point, so they match within half a millisecond.
         let index = self.values.partition_point(|(time, _)| *time < seconds - 0.0005);
         let (time, text) = self.values.get(index)?;
         (*time < seconds + 0.0005).then(|| text.parse().unwrap_or(f64::NAN))

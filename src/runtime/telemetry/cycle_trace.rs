@@ -128,8 +128,8 @@ impl CycleTracer {
     /// for them, because a plan may never be certified and the process may crash in the meantime.
     pub fn record_under_root(&self, cluster: Digest, cycle: CycleNumber, stages: Vec<CycleStage>) {
         let Some((exporter, roots)) = &self.exporter else { return };
-        let (start, end) = (stages.iter().map(|it| it.start).min(), stages.iter().map(|it| it.end).max());
-        let Some((start, end)) = start.zip(end) else { return };
+        let Some(start) = stages.iter().map(|stage| stage.start).min() else { return };
+        let Some(end) = stages.iter().map(|stage| stage.end).max() else { return };
         let trace = trace_id(cluster, cycle);
         let mut roots = roots.lock().unwrap_or_else(PoisonError::into_inner);
         if roots.len() >= MAX_ROOT_SPANS && !roots.contains_key(&(cycle, cluster)) {

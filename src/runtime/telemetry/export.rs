@@ -87,9 +87,8 @@ pub(super) fn start(collector: &str, instance: &str) -> Result<TraceExporter, Tr
     let endpoint = collector_endpoint(collector)?;
     let mut builder = opentelemetry_otlp::SpanExporter::builder().with_http();
     if endpoint.parse::<Uri>().is_ok_and(|uri| uri.scheme_str() == Some("https")) {
-        let is_set = |variable| Some((variable, std::env::var_os(variable).filter(|path| !path.is_empty())?));
-        let (variable, ca) = CA_FILE_VARIABLES.into_iter().find_map(is_set).unzip();
-        let connector = https_connector(ca.map(PathBuf::from).as_deref())
+        let (variable, ca) = ca_file_from_environment().unzip();
+        let connector = https_connector(ca.as_deref())
             .map_err(|source| TracesError::Certificate { variable: variable.unwrap_or_default(), source })?;
         builder = builder.with_http_client(HyperClient::new(connector, REQUEST_TIMEOUT, None));
     }
@@ -106,13 +105,26 @@ pub(super) fn start(collector: &str, instance: &str) -> Result<TraceExporter, Tr
         .with_max_export_timeout(EXPORT_TIMEOUT)
         .build();
     let breaker = SharedCircuitBreaker::new("traces", COLLECTOR_BACKOFF);
-    let outage =
+    let guarded_exporter =
         CircuitBreakingExporter { exporter, collector: collector.to_owned(), breaker: breaker.clone() };
     // Use the Tokio runtime. The default processor runs on a separate thread, where the HTTP client has no
     // reactor.
-    let mut processor = BatchSpanProcessor::builder(outage, runtime::Tokio).with_batch_config(limits).build();
+    let mut processor =
+        BatchSpanProcessor::builder(guarded_exporter, runtime::Tokio).with_batch_config(limits).build();
     processor.set_resource(&resource::from_environment(instance));
     Ok(TraceExporter { processor: Arc::new(processor), breaker })
+}
+
+/// Returns the first of [`CA_FILE_VARIABLES`] that is set and not empty, with its value.
+fn ca_file_from_environment() -> Option<(&'static str, PathBuf)> {
+    for variable in CA_FILE_VARIABLES {
+        if let Some(path) = std::env::var_os(variable)
+            && !path.is_empty()
+        {
+            return Some((variable, path.into()));
+        }
+    }
+    None
 }
 
 /// Validates the collector's address, and appends the standard OTLP traces path if it has no path.
@@ -169,12 +181,12 @@ struct CircuitBreakingExporter<E> {
 
 impl<E: SpanExporter> SpanExporter for CircuitBreakingExporter<E> {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
-        let was_away = self.breaker.is_down();
+        let was_down = self.breaker.is_down();
         let Some(attempt) = self.breaker.try_start() else { return Ok(()) };
         let result = self.exporter.export(batch).await;
         if let Err(error) = &result {
             attempt.record_failure(error, None);
-            if !was_away {
+            if !was_down {
                 tracing::warn!(
                     target: LOG_TARGET, collector = self.collector, %error, "cannot export traces to the collector"
                 );

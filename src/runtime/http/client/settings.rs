@@ -95,9 +95,11 @@ impl Credentials {
         Ok(credentials)
     }
 
+    /// Adds a line of the form `TOKEN` or `ADDRESS TOKEN`. Returns `None` if it is malformed.
     fn add(&mut self, line: &str) -> Option<()> {
         let mut words = line.split_whitespace();
-        let (first, second) = (words.next()?, words.next());
+        let first = words.next()?;
+        let second = words.next();
         if words.next().is_some() {
             return None;
         }
@@ -134,13 +136,13 @@ fn bearer_header(token: &str) -> Option<HeaderValue> {
 /// Returns the address's scheme, host and port in canonical form.
 pub(super) fn canonical_origin(address: &Uri) -> Option<String> {
     let scheme = address.scheme_str()?;
-    let usual = match scheme {
+    let default_port = match scheme {
         "https" => 443,
         "http" => 80,
         _ => return None,
     };
     let host = address.host()?.to_ascii_lowercase();
-    Some(format!("{scheme}://{host}:{}", address.port_u16().unwrap_or(usual)))
+    Some(format!("{scheme}://{host}:{}", address.port_u16().unwrap_or(default_port)))
 }
 
 #[cfg(test)]

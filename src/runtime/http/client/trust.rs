@@ -79,7 +79,12 @@ impl TrustStore {
             now,
             self.algorithms.all,
         ) {
-            Err(error) if is_marked_as_ca(&error) && self.listed.iter().any(|it| it == end_entity) => Ok(()),
+            // A self-signed certificate is often marked as a CA. It is trusted if exactly it is listed.
+            Err(error)
+                if is_marked_as_ca(&error) && self.listed.iter().any(|listed| listed == end_entity) =>
+            {
+                Ok(())
+            }
             verified => verified,
         }
     }

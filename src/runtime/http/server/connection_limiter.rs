@@ -34,7 +34,8 @@ pub(super) struct ConnectionPermit {
 
 impl ConnectionLimiter {
     pub(super) fn new(bounds: &ServerLimits, counters: Arc<HttpCounters>) -> Arc<Self> {
-        let (max_total, max_per_address) = (bounds.connections, bounds.connections_per_address);
+        let max_total = bounds.connections;
+        let max_per_address = bounds.connections_per_address;
         Arc::new(Self { max_total, max_per_address, counts: Mutex::default(), counters })
     }
 
@@ -44,16 +45,16 @@ impl ConnectionLimiter {
         address: IpAddr,
     ) -> Result<ConnectionPermit, TerminationReason> {
         let address = host_key(address);
-        let mut held = self.lock_counts();
-        if held.total >= self.max_total {
+        let mut counts = self.lock_counts();
+        if counts.total >= self.max_total {
             return Err(TerminationReason::Full);
         }
-        let of_address = held.by_address.entry(address).or_default();
-        if *of_address >= self.max_per_address {
+        let address_count = counts.by_address.entry(address).or_default();
+        if *address_count >= self.max_per_address {
             return Err(TerminationReason::AddressFull);
         }
-        *of_address += 1;
-        held.total += 1;
+        *address_count += 1;
+        counts.total += 1;
         self.counters.record_open();
         Ok(ConnectionPermit { limiter: Arc::clone(self), address })
     }
@@ -66,12 +67,12 @@ impl ConnectionLimiter {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut held = self.limiter.lock_counts();
-        held.total -= 1;
-        if let Some(of_address) = held.by_address.get_mut(&self.address) {
-            *of_address -= 1;
-            if *of_address == 0 {
-                held.by_address.remove(&self.address);
+        let mut counts = self.limiter.lock_counts();
+        counts.total -= 1;
+        if let Some(address_count) = counts.by_address.get_mut(&self.address) {
+            *address_count -= 1;
+            if *address_count == 0 {
+                counts.by_address.remove(&self.address);
             }
         }
         self.limiter.counters.record_close();

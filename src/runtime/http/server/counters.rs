@@ -121,10 +121,10 @@ impl Collector for HttpMetrics {
         let help = "Open connections";
         open.encode(encoder.encode_descriptor("http_connections", help, None, MetricType::Gauge)?)?;
         let help = "Connections and requests terminated by the server, by reason";
-        let mut cuts = encoder.encode_descriptor("http_cut", help, None, MetricType::Counter)?;
-        for cut in TerminationReason::ALL {
-            let labels = [("kind", cut.as_str())];
-            ConstCounter::new(counters.terminations(cut)).encode(cuts.encode_family(&labels)?)?;
+        let mut terminations = encoder.encode_descriptor("http_cut", help, None, MetricType::Counter)?;
+        for reason in TerminationReason::ALL {
+            let labels = [("kind", reason.as_str())];
+            ConstCounter::new(counters.terminations(reason)).encode(terminations.encode_family(&labels)?)?;
         }
         Ok(())
     }

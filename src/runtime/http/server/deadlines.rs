@@ -54,6 +54,13 @@ struct ConnectionDeadlineState {
     responded_early: bool,
 }
 
+impl ConnectionDeadlineState {
+    fn enter(&mut self, phase: ConnectionPhase) {
+        self.phase = phase;
+        self.since = Instant::now();
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct ConnectionDeadlines {
     bounds: Arc<ServerLimits>,
@@ -77,8 +84,7 @@ impl ConnectionDeadlines {
     }
 
     fn enter_phase(&self, phase: ConnectionPhase) {
-        let mut state = self.lock_state();
-        (state.phase, state.since) = (phase, Instant::now());
+        self.lock_state().enter(phase);
     }
 
     /// Records that a complete request head was received.
@@ -100,7 +106,7 @@ impl ConnectionDeadlines {
     fn on_read(&self) {
         let mut state = self.lock_state();
         if state.phase == ConnectionPhase::Idle {
-            (state.phase, state.since) = (ConnectionPhase::Head, Instant::now());
+            state.enter(ConnectionPhase::Head);
         }
     }
 
@@ -119,10 +125,11 @@ impl ConnectionDeadlines {
         let mut state = self.lock_state();
         state.unsent = None;
         if state.phase == ConnectionPhase::Answer {
-            (state.phase, state.since) = (ConnectionPhase::Idle, Instant::now());
+            state.enter(ConnectionPhase::Idle);
         }
     }
 
+    /// Returns the earliest deadline, with the reason to report if the connection misses it.
     fn deadline(&self) -> Option<(Instant, TerminationReason)> {
         let state = self.lock_state();
         let bounds = &self.bounds;
@@ -144,9 +151,9 @@ impl ConnectionDeadlines {
         loop {
             let now = Instant::now();
             let mut next = now + POLL_INTERVAL;
-            if let Some((at, cut)) = self.deadline() {
+            if let Some((at, reason)) = self.deadline() {
                 if at <= now {
-                    return cut;
+                    return reason;
                 }
                 next = next.min(at);
             }

@@ -48,7 +48,7 @@ impl RequestService {
         if let Some(key) = self.key {
             request.extensions_mut().insert(key);
         }
-        let pace = Arc::new(BodyProgress::new(request.body().is_end_stream()));
+        let progress = Arc::new(BodyProgress::new(request.body().is_end_stream()));
         let is_lineage = LINEAGE_PATHS.contains(&request.uri().path());
         let mut response = match self.exceeded_size_limit(&request) {
             Some(TerminationReason::BodyTooLarge) if request.method() == axum::http::Method::POST => {
@@ -58,17 +58,17 @@ impl RequestService {
                 drop(self.router.call(unreadable).await);
                 self.error_response(TerminationReason::BodyTooLarge)
             }
-            Some(cut) => self.error_response(cut),
+            Some(reason) => self.error_response(reason),
             None => {
                 let timeout = self.timeout(request.uri());
                 let request = request.map(|body| {
                     let body = Limited::new(body, MAX_BODY_BYTES);
-                    Body::new(ProgressTrackingBody { body, progress: Arc::clone(&pace) })
+                    Body::new(ProgressTrackingBody { body, progress: Arc::clone(&progress) })
                 });
                 tokio::select! {
                     biased;
                     Ok(response) = self.router.call(request) => response,
-                    cut = pace.wait_for_timeout(&self.bounds) => self.error_response(cut),
+                    reason = progress.wait_for_timeout(&self.bounds) => self.error_response(reason),
                     () = sleep(timeout) => self.error_response(TerminationReason::RequestTimeout),
                 }
             }
@@ -78,7 +78,7 @@ impl RequestService {
             *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
             response.headers_mut().remove(header::RETRY_AFTER);
         }
-        let early = !pace.lock_state().ended;
+        let early = !progress.lock_state().ended;
         (response, early)
     }
 
@@ -95,14 +95,14 @@ impl RequestService {
     }
 
     fn timeout(&self, target: &Uri) -> Duration {
-        let waits =
+        let is_long_poll =
             target.query().is_some_and(|query| query.split('&').any(|part| part.starts_with("wait=")));
-        if waits { self.bounds.long_poll } else { self.bounds.request }
+        if is_long_poll { self.bounds.long_poll } else { self.bounds.request }
     }
 
-    pub(super) fn error_response(&self, cut: TerminationReason) -> Response {
-        self.counters.record_termination(cut);
-        let (status, why) = match cut {
+    pub(super) fn error_response(&self, reason: TerminationReason) -> Response {
+        self.counters.record_termination(reason);
+        let (status, why) = match reason {
             TerminationReason::TargetTooLong => (StatusCode::URI_TOO_LONG, "the request URL is too long"),
             TerminationReason::HeadTooLarge => {
                 (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "the request has too many headers")
@@ -157,6 +157,18 @@ impl BodyProgress {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns the body's earliest deadline, with the reason to report if the body misses it.
+    fn deadline(&self, bounds: &ServerLimits) -> Option<(Instant, TerminationReason)> {
+        let state = self.lock_state();
+        if state.ended {
+            return None;
+        }
+        let stalled =
+            state.waiting_since.map(|since| (since + bounds.body_stall, TerminationReason::BodyStalled));
+        let whole = state.first_polled_at.map(|since| (since + bounds.body, TerminationReason::BodyTimeout));
+        stalled.into_iter().chain(whole).min_by_key(|(at, _)| *at)
+    }
+
     /// Resolves when the body exceeds one of its timeouts. Time during which the handler is not reading the
     /// body does not count as a stall by the client.
     async fn wait_for_timeout(&self, bounds: &ServerLimits) -> TerminationReason {
@@ -164,20 +176,11 @@ impl BodyProgress {
             let now = Instant::now();
             // A stall can start at any moment, so check again after at most one stall timeout.
             let mut next = now + bounds.body_stall;
-            {
-                let state = self.lock_state();
-                let stalled = state
-                    .waiting_since
-                    .map(|since| (since + bounds.body_stall, TerminationReason::BodyStalled));
-                let whole =
-                    state.first_polled_at.map(|since| (since + bounds.body, TerminationReason::BodyTimeout));
-                let first = stalled.into_iter().chain(whole).min_by_key(|(at, _)| *at);
-                if let Some((at, cut)) = first.filter(|_| !state.ended) {
-                    if at <= now {
-                        return cut;
-                    }
-                    next = next.min(at);
+            if let Some((at, reason)) = self.deadline(bounds) {
+                if at <= now {
+                    return reason;
                 }
+                next = next.min(at);
             }
             sleep_until(next).await;
         }

@@ -83,12 +83,21 @@ struct RetryInfo {
 }
 
 pub(super) fn is_call(headers: &HeaderMap) -> bool {
-    headers.get(header::CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(GRPC.as_bytes()))
+    headers
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|content_type| content_type.as_bytes().starts_with(GRPC.as_bytes()))
 }
 
 /// A call whose message has not started. If it is dropped in that state, the route still gets a request with a
 /// failing body, so that it records the client's data as lost.
 struct UnreadCall(Option<(RequestService, Parts)>);
+
+impl UnreadCall {
+    /// Marks the message as started, so that dropping the call records no loss.
+    fn disarm(&mut self) {
+        self.0 = None;
+    }
+}
 
 impl Drop for UnreadCall {
     fn drop(&mut self) {
@@ -116,16 +125,20 @@ pub(super) async fn respond(service: RequestService, request: Request<Incoming>)
         Ok(None) => return error_response(Code::InvalidArgument, "the call has no valid message", None),
         Err(_) => return translate(service.error_response(TerminationReason::BodyStalled)).await,
     };
-    unread.0 = None;
+    unread.disarm();
 
     head.headers.insert(header::CONTENT_LENGTH, body.left.into());
     head.headers.remove(header::CONTENT_ENCODING);
-    if let Some(encoding) = head.headers.remove("grpc-encoding").filter(|_| is_compressed) {
+    let encoding = head.headers.remove("grpc-encoding");
+    if is_compressed && let Some(encoding) = encoding {
         head.headers.insert(header::CONTENT_ENCODING, encoding);
     }
-    translate(service.respond_within_limits(Request::from_parts(head, Body::new(body))).await.0).await
+    let request = Request::from_parts(head, Body::new(body));
+    let (response, _is_early) = service.respond_within_limits(request).await;
+    translate(response).await
 }
 
+/// Converts the HTTP response of a route to a gRPC response.
 async fn translate(response: Response) -> Response {
     let (head, body) = response.into_parts();
     let body = to_bytes(body, MAX_RESPONSE_BYTES).await.unwrap_or_default();
@@ -146,9 +159,10 @@ async fn translate(response: Response) -> Response {
     } else {
         serde_json::from_slice::<serde_json::Value>(&body)
             .ok()
-            .and_then(|it| it["error"].as_str().map(str::to_owned))
+            .and_then(|json| json["error"].as_str().map(str::to_owned))
     };
-    let retry_after = head.headers.get(header::RETRY_AFTER).and_then(|it| it.to_str().ok()?.parse().ok());
+    let retry_after =
+        head.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
     error_response(code, &message.unwrap_or_else(|| head.status.to_string()), retry_after)
 }
 
@@ -195,16 +209,17 @@ pub struct MessageBody<B> {
 impl<B: HttpBody<Data = Bytes> + Unpin> MessageBody<B> {
     /// Reads the prefix, and returns whether the message is compressed.
     pub async fn open(mut rest: B) -> Option<(bool, Self)> {
-        let (mut prefix, mut first) = (Vec::with_capacity(PREFIX_BYTES), Bytes::new());
+        let mut prefix = Vec::with_capacity(PREFIX_BYTES);
+        let mut first = Bytes::new();
         while prefix.len() < PREFIX_BYTES {
             first = rest.frame().await?.ok()?.into_data().ok()?;
-            prefix.extend(first.split_to(first.len().min(PREFIX_BYTES - prefix.len())));
+            let missing = PREFIX_BYTES - prefix.len();
+            prefix.extend(first.split_to(first.len().min(missing)));
         }
         let [flag @ (0 | 1), length @ ..] = <[u8; PREFIX_BYTES]>::try_from(prefix).ok()? else { return None };
-        Some((
-            flag == 1,
-            Self { first: Some(first), rest, left: u32::from_be_bytes(length).try_into().ok()? },
-        ))
+        let is_compressed = flag == 1;
+        let left = u32::from_be_bytes(length).try_into().ok()?;
+        Some((is_compressed, Self { first: Some(first), rest, left }))
     }
 }
 
@@ -221,14 +236,16 @@ where
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let data = match self.first.take() {
             Some(data) => data,
-            None => match ready!(Pin::new(&mut self.rest).poll_frame(context))
-                .transpose()?
-                .map(Frame::into_data)
-            {
-                Some(Ok(data)) => data,
-                Some(Err(_)) | None if self.left == 0 => return Poll::Ready(None),
-                Some(Err(_)) | None => return Poll::Ready(Some(Err("the gRPC message is truncated".into()))),
-            },
+            None => {
+                let frame = ready!(Pin::new(&mut self.rest).poll_frame(context)).transpose()?;
+                match frame.map(Frame::into_data) {
+                    Some(Ok(data)) => data,
+                    Some(Err(_)) | None if self.left == 0 => return Poll::Ready(None),
+                    Some(Err(_)) | None => {
+                        return Poll::Ready(Some(Err("the gRPC message is truncated".into())));
+                    }
+                }
+            }
         };
         self.left = self.left.checked_sub(data.len()).ok_or("the call has more than one gRPC message")?;
         Poll::Ready(Some(Ok(Frame::data(data))))

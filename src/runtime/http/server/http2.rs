@@ -40,7 +40,10 @@ impl Drop for CallGuard {
 /// Waits for the client's first bytes, and returns whether it speaks HTTP/2.
 pub(super) async fn is_requested(transport: &Transport) -> bool {
     match transport {
-        Transport::Encrypted(stream) => stream.get_ref().1.alpn_protocol() == Some(b"h2"),
+        Transport::Encrypted(stream) => {
+            let (_, session) = stream.get_ref();
+            session.alpn_protocol() == Some(b"h2")
+        }
         Transport::Plain(stream) => {
             let mut start = [0; 4];
             stream.peek(&mut start).await.is_ok() && start == *b"PRI "
@@ -49,10 +52,12 @@ pub(super) async fn is_requested(transport: &Transport) -> bool {
 }
 
 pub(super) async fn serve(transport: Transport, service: RequestService, mut stop: watch::Receiver<bool>) {
-    let (bounds, counters) = (Arc::clone(&service.bounds), Arc::clone(&service.counters));
+    let bounds = Arc::clone(&service.bounds);
+    let counters = Arc::clone(&service.counters);
     let (calls, count) = watch::channel(None);
     let respond = service_fn(move |request: hyper::Request<_>| {
-        let (service, call) = (service.clone(), CallGuard::start(&calls));
+        let service = service.clone();
+        let call = CallGuard::start(&calls);
         service.counters.record_request();
         async move {
             let _call = call;
@@ -78,8 +83,8 @@ pub(super) async fn serve(transport: Transport, service: RequestService, mut sto
             }
             return;
         }
-        cut = wait_until_idle(count, &bounds) => {
-            counters.record_termination(cut);
+        reason = wait_until_idle(count, &bounds) => {
+            counters.record_termination(reason);
             LINGER_TIMEOUT
         }
         // The server ends all connections after its drain timeout.
@@ -101,13 +106,13 @@ async fn wait_until_idle(
 ) -> TerminationReason {
     loop {
         let count = *calls.borrow_and_update();
-        let (limit, cut) = match count {
+        let (limit, reason) = match count {
             None => (bounds.header, TerminationReason::HeaderTimeout),
             Some(0) => (bounds.idle, TerminationReason::IdleTimeout),
             Some(_) => (Duration::MAX, TerminationReason::IdleTimeout),
         };
         if !matches!(timeout(limit, calls.changed()).await, Ok(Ok(()))) {
-            return cut;
+            return reason;
         }
     }
 }

@@ -87,19 +87,19 @@ impl Tls {
     /// Loads the certificate and key, and reloads them whenever they change.
     pub fn start(files: TlsFiles) -> Result<Self, TlsError> {
         let paths = vec![files.certificate.clone(), files.key.clone()];
-        let has_one = AtomicBool::new(false);
+        let has_loaded_before = AtomicBool::new(false);
         let load = move || {
             let loaded = read(&files)?;
             let expired = loaded.expires.filter(|expires| *expires <= wall_clock());
             let expired = expired.map(|at| TlsError::Expired { path: files.certificate.clone(), at });
             match expired {
-                Some(error) if has_one.load(Relaxed) => return Err(error),
+                Some(error) if has_loaded_before.load(Relaxed) => return Err(error),
                 Some(error) => tracing::error!(
                     target: LOG_TARGET, "{error}: clients will reject it; replace it with a valid certificate"
                 ),
                 None => {}
             }
-            has_one.store(true, Relaxed);
+            has_loaded_before.store(true, Relaxed);
             Ok(loaded)
         };
         reload::watch_files("certificate", paths, load).map(|newest| Self { newest })
@@ -110,7 +110,8 @@ impl Tls {
     #[must_use]
     pub fn from_key(key: &SecretKey) -> Self {
         let acceptor = quorate_tls::build_acceptor_for_any_key(key).expect("the provider supports TLS 1.3");
-        Self { newest: watch::channel(LoadedCertificate { acceptor, expires: None }).1 }
+        let (_, newest) = watch::channel(LoadedCertificate { acceptor, expires: None });
+        Self { newest }
     }
 
     pub(super) fn acceptor(&self) -> TlsAcceptor {
