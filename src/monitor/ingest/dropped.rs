@@ -42,17 +42,17 @@ pub(crate) struct DroppedSamples(Mutex<DroppedRanges>);
 impl DroppedSamples {
     /// Starts tracking losses separately for a source that now has a reserved quota.
     pub(crate) fn track_separately(&self, source: SourceId) {
-        self.with_state(|known| {
+        self.with_state(|state| {
             // Earlier losses of unreserved sources may have included this source.
-            if let Some(span) = known.spans.get(&AffectedSources::UnreservedSources).copied() {
-                known.add(AffectedSources::Source(source.clone()), span);
+            if let Some(span) = state.spans.get(&AffectedSources::UnreservedSources).copied() {
+                state.add(AffectedSources::Source(source.clone()), span);
             }
-            known.reserved_sources.insert(source);
+            state.reserved_sources.insert(source);
         });
     }
 
-    pub(crate) fn add(&self, whose: AffectedSources, from: UnixMillis, to: UnixMillis) {
-        self.with_state(|known| known.add(whose, (from, to)));
+    pub(crate) fn add(&self, affected: AffectedSources, from: UnixMillis, to: UnixMillis) {
+        self.with_state(|state| state.add(affected, (from, to)));
     }
 
     /// Records the time range of a dropped batch as a data loss for each source in the batch. A source that
@@ -63,21 +63,20 @@ impl DroppedSamples {
         for point in batch.points() {
             let time = point.sample.time.to_millis();
             // The range includes `now`, because late points mark the window in which they arrive.
-            let (first, last) = spans.entry(point.source()).or_insert((now, now));
-            (*first, *last) = ((*first).min(time), (*last).max(time));
+            widen(spans.entry(point.source()).or_insert((now, now)), time, time);
         }
-        self.with_state(|known| {
+        self.with_state(|state| {
             for (source, span) in spans {
-                let named = client.and_then(|AllowedSources(sources)| sources.get(source));
-                let own = named.or_else(|| known.reserved_sources.get(source)).cloned();
-                let whose = own.map_or(AffectedSources::UnreservedSources, AffectedSources::Source);
-                known.add(whose, span);
+                let in_token = client.and_then(|AllowedSources(sources)| sources.get(source));
+                let reserved = in_token.or_else(|| state.reserved_sources.get(source)).cloned();
+                let affected = reserved.map_or(AffectedSources::UnreservedSources, AffectedSources::Source);
+                state.add(affected, span);
             }
         });
     }
 
     pub(crate) fn take(&self) -> BTreeMap<AffectedSources, LossRange> {
-        self.with_state(|known| std::mem::take(&mut known.spans))
+        self.with_state(|state| std::mem::take(&mut state.spans))
     }
 
     pub(crate) fn record_undecoded_request(
@@ -87,16 +86,15 @@ impl DroppedSamples {
         from: UnixMillis,
         to: UnixMillis,
     ) {
-        self.with_state(|known| {
+        self.with_state(|state| {
             for source in sources {
-                let (first, last) = known.unread.entry((source, loss)).or_insert((from, to));
-                (*first, *last) = ((*first).min(from), (*last).max(to));
+                widen(state.unread.entry((source, loss)).or_insert((from, to)), from, to);
             }
         });
     }
 
     pub(crate) fn take_undecoded_losses(&self) -> BTreeMap<(SourceId, LossCause), LossRange> {
-        self.with_state(|known| std::mem::take(&mut known.unread))
+        self.with_state(|state| std::mem::take(&mut state.unread))
     }
 
     fn with_state<T>(&self, change: impl FnOnce(&mut DroppedRanges) -> T) -> T {
@@ -106,10 +104,17 @@ impl DroppedSamples {
 }
 
 impl DroppedRanges {
-    fn add(&mut self, whose: AffectedSources, (from, to): LossRange) {
-        let (first, last) = self.spans.entry(whose).or_insert((from, to));
-        (*first, *last) = ((*first).min(from), (*last).max(to));
+    fn add(&mut self, affected: AffectedSources, range: LossRange) {
+        let (from, to) = range;
+        widen(self.spans.entry(affected).or_insert(range), from, to);
     }
+}
+
+/// Extends `range` to include the times from `from` to `to`.
+fn widen(range: &mut LossRange, from: UnixMillis, to: UnixMillis) {
+    let (first, last) = range;
+    *first = (*first).min(from);
+    *last = (*last).max(to);
 }
 
 #[cfg(test)]

@@ -132,46 +132,58 @@ pub fn routes_with_timeout(monitor: MonitorHandle, patience: Duration) -> (Route
 fn build_router(endpoint: IngestEndpoint) -> Router {
     let mut routes = Router::new();
     for protocol in IngestProtocol::ALL {
-        let take = async move |State(endpoint): State<IngestEndpoint>,
-                               headers: HeaderMap,
-                               by: Extensions,
-                               body: Body| {
-            let client = identify_client(&headers, &by);
-            let refused = LossGuard::new(|| endpoint.record_refused_request(protocol, &client, by.get()));
-            let mut answer = endpoint.handle_request(protocol, &headers, &by, &client, body).await;
+        let handler = async move |State(endpoint): State<IngestEndpoint>,
+                                  headers: HeaderMap,
+                                  extensions: Extensions,
+                                  body: Body| {
+            let client = identify_client(&headers, &extensions);
+            // Dropping the guard records a loss. That also covers a request that is cancelled.
+            let loss_guard =
+                LossGuard::new(|| endpoint.record_refused_request(protocol, &client, extensions.get()));
+            let mut answer = endpoint.handle_request(protocol, &headers, &extensions, &client, body).await;
             match &mut answer {
                 IngestResponse::Accepted(..) | IngestResponse::Events(_) | IngestResponse::Overloaded(_) => {
-                    refused.disarm();
+                    loss_guard.disarm();
                 }
                 IngestResponse::Refused { why, .. } => {
-                    if endpoint.is_lineage_event_loss(protocol, &client, by.get()) {
+                    if endpoint.is_lineage_event_loss(protocol, &client, extensions.get()) {
                         lineage::append_data_loss_warning(why);
                     }
-                    drop(refused);
+                    drop(loss_guard);
                 }
             }
             endpoint.record_response(&answer);
             answer.into_response()
         };
-        routes = protocol.paths().iter().fold(routes, |all, path| all.route(path, post(take)));
+        for path in protocol.paths() {
+            routes = routes.route(path, post(handler));
+        }
     }
-    let all = TRACE_AND_LOG_PATHS.iter().fold(routes, |all, path| all.route(path, post(drop_traces_or_logs)));
-    all.route(HEARTBEATS_PATH, post(handle_heartbeat))
+    for path in TRACE_AND_LOG_PATHS {
+        routes = routes.route(path, post(drop_traces_or_logs));
+    }
+    routes
+        .route(HEARTBEATS_PATH, post(handle_heartbeat))
         .route(FORGET_RELAY_PATH, post(handle_forget_relay))
         .with_state(endpoint)
 }
 
 /// Handles a relay's heartbeat, which confirms what the relay has delivered. It does not wait for the monitor
 /// task, because all requests that were acknowledged earlier are already in that task's queue.
-async fn handle_heartbeat(State(endpoint): State<IngestEndpoint>, by: Extensions, body: Body) -> Response {
+async fn handle_heartbeat(
+    State(endpoint): State<IngestEndpoint>,
+    extensions: Extensions,
+    body: Body,
+) -> Response {
     let refused = |status, why: &str| error_response(Some(BodyFormat::Samples), status, why);
-    let (body, _capacity) = match reading::read(body, Some(&endpoint.body_memory.quota_for(by.get()))).await {
-        Ok(read) => read,
-        Err(unread) => {
-            let (status, why) = read_error_response(&unread);
-            return refused(status, &why);
-        }
-    };
+    let (body, _permit) =
+        match reading::read(body, Some(&endpoint.body_memory.quota_for(extensions.get()))).await {
+            Ok(read) => read,
+            Err(unread) => {
+                let (status, why) = read_error_response(&unread);
+                return refused(status, &why);
+            }
+        };
     if body.len() > MAX_SMALL_BODY_BYTES {
         let why = format!("a heartbeat must be at most {MAX_SMALL_BODY_BYTES} bytes");
         return refused(StatusCode::PAYLOAD_TOO_LARGE, &why);
@@ -182,11 +194,11 @@ async fn handle_heartbeat(State(endpoint): State<IngestEndpoint>, by: Extensions
             &format!("a relay's name must be 1 to {MAX_RELAY_ID_BYTES} bytes long"),
         ),
         Ok(heartbeat) => {
-            let again_in_ms = endpoint.monitor.record_heartbeat(&heartbeat, by.get()).as_millis();
+            let again_in_ms = endpoint.monitor.record_heartbeat(&heartbeat, extensions.get()).as_millis();
             let mut over_quota = endpoint.monitor.counters().sources_over_quota().as_ref().clone();
-            let may_know =
-                |source: &SourceId| by.get().is_none_or(|AllowedSources(own)| own.contains(source));
-            over_quota.retain(|source, _| heartbeat.sources.contains_key(source) && may_know(source));
+            let is_permitted =
+                |source: &SourceId| extensions.get().is_none_or(|AllowedSources(own)| own.contains(source));
+            over_quota.retain(|source, _| heartbeat.sources.contains_key(source) && is_permitted(source));
             Json(HeartbeatAnswer { again_in_ms, over_quota }).into_response()
         }
         Err(error) => {
@@ -199,27 +211,18 @@ async fn handle_heartbeat(State(endpoint): State<IngestEndpoint>, by: Extensions
 /// confirmations. It needs the same permission as sending that relay's heartbeats.
 async fn handle_forget_relay(
     State(endpoint): State<IngestEndpoint>,
-    by: Extensions,
+    extensions: Extensions,
     body: Bytes,
 ) -> Response {
+    let bad_request = |why: &str| error_response(Some(BodyFormat::Samples), StatusCode::BAD_REQUEST, why);
     let relay = match serde_json::from_slice(&body) {
         Ok(ForgetRelay { relay }) if relay.is_empty() => {
-            return error_response(
-                Some(BodyFormat::Samples),
-                StatusCode::BAD_REQUEST,
-                "the relay's identifier is empty",
-            );
+            return bad_request("the relay's identifier is empty");
         }
         Ok(ForgetRelay { relay }) => relay,
-        Err(error) => {
-            return error_response(
-                Some(BodyFormat::Samples),
-                StatusCode::BAD_REQUEST,
-                &format!("the body does not name a relay: {error}"),
-            );
-        }
+        Err(error) => return bad_request(&format!("the body does not name a relay: {error}")),
     };
-    let permitted = by.get().map(|AllowedSources(sources)| &**sources);
+    let permitted = extensions.get().map(|AllowedSources(sources)| &**sources);
     let sources =
         endpoint.monitor.origins.with_locked_origins(|origins| origins.forget_relay(&relay, permitted));
     if !sources.is_empty() {
@@ -307,20 +310,20 @@ impl IngestEndpoint {
         &self,
         protocol: IngestProtocol,
         headers: &HeaderMap,
-        by: &Extensions,
+        extensions: &Extensions,
         client: &RequestOrigin,
         body: Body,
     ) -> IngestResponse {
         let encoding = content_encoding(headers);
         let form = protocol.body_format(content_type(headers));
         let refused = |status, why| IngestResponse::Refused { form: form.clone().ok(), status, why };
-        let tenant = by.get();
+        let tenant = extensions.get();
         let read = reading::read(body, Some(&self.body_memory.quota_for(tenant))).await;
         let form = match &form {
             Ok(form) => *form,
             Err(error) => return refused(http_status_for_error(error), error.to_string()),
         };
-        let (body, capacity) = match read {
+        let (body, permit) = match read {
             Ok(read) => read,
             Err(BodyReadError::BudgetExhausted) => return self.reject_overloaded(form, client, tenant),
             // A relay treats 400 as an invalid event and would not retry this body.
@@ -334,7 +337,7 @@ impl IngestEndpoint {
         };
         let content_encoding = encoding.map(str::to_owned);
         let logged = (LoggedRequest::new(form, encoding, tenant), body.clone());
-        let encoded = EncodedBody { body, form, content_encoding, reservation: capacity.map(Arc::new) };
+        let encoded = EncodedBody { body, form, content_encoding, reservation: permit.map(Arc::new) };
         let batch = match self.decoding.decode_with_hints(encoded, tenant, self.monitor.type_hints()).await {
             Ok(batch) => batch,
             Err(DecodeFailure::Overloaded) => return self.reject_overloaded(form, client, tenant),
@@ -342,7 +345,7 @@ impl IngestEndpoint {
                 return refused(http_status_for_error(&error), error.to_string());
             }
         };
-        if let Err((status, why)) = AllowedSources::check_sources_allowed(by, &batch) {
+        if let Err((status, why)) = AllowedSources::check_sources_allowed(extensions, &batch) {
             return refused(status, why);
         }
         self.monitor.record_request(client, tenant, &batch);
@@ -426,17 +429,14 @@ impl IngestEndpoint {
             } else if lineage::may_hold_events(IngestProtocol::Lineage, tenant) {
                 self.monitor.lineage.record_overload(now);
             }
-        } else if !self.monitor.rules().reports_name_missed_sources()
-            || tenant.is_some() && !client.is_relay()
-        {
-            self.monitor.record_missed_samples(tenant, now.minus(UNREAD_SAMPLE_AGE), now);
+            return IngestResponse::Overloaded(form);
+        }
+        let oldest_sample = now.minus(UNREAD_SAMPLE_AGE);
+        let token_names_sources = tenant.is_some() && !client.is_relay();
+        if token_names_sources || !self.monitor.rules().reports_name_missed_sources() {
+            self.monitor.record_missed_samples(tenant, oldest_sample, now);
         } else {
-            self.monitor.record_unread_request(
-                client,
-                tenant,
-                LossCause::Overloaded,
-                now.minus(UNREAD_SAMPLE_AGE),
-            );
+            self.monitor.record_unread_request(client, tenant, LossCause::Overloaded, oldest_sample);
         }
         IngestResponse::Overloaded(form)
     }

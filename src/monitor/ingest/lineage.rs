@@ -130,7 +130,9 @@ impl EventsOutcome {
     #[must_use]
     pub fn from_decoded_batch(batch: &Batch) -> Self {
         let mut losses = LossSummary::default();
-        batch.events.iter().filter(|event| event.is_placeholder()).for_each(|event| losses.add(event));
+        for event in batch.events.iter().filter(|event| event.is_placeholder()) {
+            losses.add(event);
+        }
         let invalid = batch.invalid_event.as_ref().map(malformed_body_error);
         Self { ingested: IngestOutcome::from_decoded_batch(batch), invalid, losses }
     }
@@ -193,7 +195,8 @@ impl SharedLineageState {
 
     fn remember_hazard(&self, mut hazard: Hazard, text_bytes: usize) {
         if text_bytes > MAX_HAZARD_BYTES {
-            (hazard.runs, hazard.timeline) = (Vec::new(), Vec::new());
+            hazard.runs = Vec::new();
+            hazard.timeline = Vec::new();
             hazard.notes = vec!["the timeline is too long to keep; the replica's log has it".to_owned()];
         }
         let mut hazards = lock(&self.hazards);
@@ -205,11 +208,15 @@ impl SharedLineageState {
     /// another version.
     #[must_use]
     pub fn restore(bytes: &[u8], now: UnixMillis) -> Option<Self> {
-        let (digest, state) = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
-        let mut state = (Digest::of(state).as_bytes() == digest).then_some(state)?;
+        let (digest, mut state) = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
+        if Digest::of(state).as_bytes() != digest {
+            return None;
+        }
         let (saved, mut analysis, mut arrivals): (IngestStateAtSave, AnalysisState, IncomingEvents) =
             BorshDeserialize::deserialize(&mut state).ok()?;
-        let (history, seen) = (!state.is_empty()).then(|| borsh::from_slice(state)).transpose().ok()?.unzip();
+        // State that was saved under rules version 2 ends here.
+        let appendix = if state.is_empty() { None } else { Some(borsh::from_slice(state).ok()?) };
+        let (history, seen) = appendix.unzip();
         analysis.tracker.restore_history(history);
         arrivals.inbox.restore_seen_events(seen.unwrap_or_default());
         match saved {
@@ -227,17 +234,19 @@ impl SharedLineageState {
     #[must_use]
     pub fn save(&self, saved: IngestStateAtSave) -> Option<Vec<u8>> {
         let state = {
-            let (analysis, arrivals) = (lock(&self.analysis), lock(&self.arrivals));
+            let analysis = lock(&self.analysis);
+            let arrivals = lock(&self.arrivals);
             let has_events = analysis.tracker.has_events() || !arrivals.inbox.is_empty();
-            has_events.then(|| {
-                let state = (saved, &*analysis, &*arrivals);
-                // Rules version 2 keeps no history, so an earlier release can read state saved under it.
-                let bytes = match analysis.tracker.history() {
-                    Some(history) => borsh::to_vec(&(state, history, arrivals.inbox.seen_events())),
-                    None => borsh::to_vec(&state),
-                };
-                bytes.expect("writing to memory does not fail")
-            })?
+            if !has_events {
+                return None;
+            }
+            let state = (saved, &*analysis, &*arrivals);
+            // Rules version 2 keeps no history, so an earlier release can read state saved under it.
+            let bytes = match analysis.tracker.history() {
+                Some(history) => borsh::to_vec(&(state, history, arrivals.inbox.seen_events())),
+                None => borsh::to_vec(&state),
+            };
+            bytes.expect("writing to memory does not fail")
         };
         Some([MAGIC, Digest::of(&state).as_bytes(), &state].concat())
     }
@@ -259,7 +268,10 @@ impl SharedLineageState {
     ) -> Option<EventsOutcome> {
         let EventsOutcome { ingested, invalid, mut losses } = EventsOutcome::from_decoded_batch(batch);
         let inbox = &mut lock(&self.arrivals).inbox;
-        let mut accepted = inbox.has_capacity_for(&batch.events).then_some(ingested.accepted)?;
+        if !inbox.has_capacity_for(&batch.events) {
+            return None;
+        }
+        let mut accepted = ingested.accepted;
         // Add the newest events first, because a run's on-time end event accounts for its older events.
         batch.events.sort_by_key(|event| Reverse(event.timestamp()));
         for event in std::mem::take(&mut batch.events) {
@@ -303,14 +315,14 @@ impl SharedLineageState {
         if window < monitor.oldest_open_window() {
             return false;
         }
-        let (start, close) =
-            (window.start(monitor.window_length()), window.end_time(monitor.window_length()));
+        let start = window.start(monitor.window_length());
+        let close = window.end_time(monitor.window_length());
         let mut analysis = lock(&self.analysis);
         let mut arrivals = lock(&self.arrivals);
         let events = arrivals.inbox.take_before(close.minus(PROCESSING_DELAY));
         let is_behind = analysis.record_lost_events(
             &mut arrivals.last_unavailable_at,
-            origins.with_locked_origins(|it| it.confirmed_period(&lineage_source_id())),
+            origins.with_locked_origins(|origins| origins.confirmed_period(&lineage_source_id())),
             close,
         );
         drop(arrivals);
@@ -319,25 +331,22 @@ impl SharedLineageState {
             return false;
         }
         lock(&self.arrivals).inbox.sync_with_tracker(&analysis.tracker);
-        if let Some(selection) = monitor
-            .selection(window)
-            .filter(|_| lineage_rules_version(monitor.rules()) >= RulesVersion::Three)
-        {
-            let of_lineage =
-                selection.selectors().iter().filter(|selector| selector.name.starts_with("lineage."));
-            copy_gauges_to_alternate_names(
-                &mut measured.gauges,
-                &of_lineage
-                    .map(|it| (text_attribute(it, "namespace"), text_attribute(it, "dataset")))
-                    .collect(),
-            );
+        let has_rules_3 = lineage_rules_version(monitor.rules()) >= RulesVersion::Three;
+        if has_rules_3 && let Some(selection) = monitor.selection(window) {
+            let selected_datasets = selection
+                .selectors()
+                .iter()
+                .filter(|selector| selector.name.starts_with("lineage."))
+                .map(|selector| (text_attribute(selector, "namespace"), text_attribute(selector, "dataset")))
+                .collect();
+            copy_gauges_to_alternate_names(&mut measured.gauges, &selected_datasets);
         }
         let is_partial = measured.is_partial || is_behind;
         analysis.log_changes(measured.flaws, is_partial);
         if is_partial {
             // Under rules version 3, a confirmed race still counts, unless a relay is lagging: it may hold
             // the end event of any run.
-            let keeps_races = !is_behind && lineage_rules_version(monitor.rules()) >= RulesVersion::Three;
+            let keeps_races = has_rules_3 && !is_behind;
             measured.gauges.retain(|gauge| keeps_races && is_race(gauge));
             for gauge in &measured.gauges {
                 monitor.mark_as_lower_bound(gauge_series_key(gauge.name, gauge.attributes.clone()));
@@ -365,18 +374,18 @@ impl AnalysisState {
     /// for the closing window may still be in flight.
     fn record_lost_events(
         &mut self,
-        turned_away_at: &mut Option<UnixMillis>,
+        last_unavailable_at: &mut Option<UnixMillis>,
         delivered: Option<(UnixMillis, UnixMillis)>,
         close: UnixMillis,
     ) -> bool {
         let Some((since, until)) = delivered else {
             // After a restart, relays have `PROCESSING_DELAY` to send their first heartbeat.
-            if let Some(at) = turned_away_at.take_if(|at| at.plus(PROCESSING_DELAY) < close) {
+            if let Some(at) = last_unavailable_at.take_if(|at| at.plus(PROCESSING_DELAY) < close) {
                 self.tracker.record_missed_events(at);
             }
-            return turned_away_at.is_some();
+            return last_unavailable_at.is_some();
         };
-        *turned_away_at = None;
+        *last_unavailable_at = None;
         if self.delivered_until.is_some_and(|before| before < since) {
             self.tracker.record_missed_events(since);
         }
@@ -389,7 +398,7 @@ impl AnalysisState {
     fn mark_uncertain_gauges(&mut self, gauges: &[Gauge], monitor: &mut Monitor) {
         let flags = gauges.iter().filter(|gauge| gauge.name == UNKNOWN_METRIC && gauge.value > 0);
         let unknown: BTreeSet<_> = flags.map(|gauge| gauge.attributes.clone()).collect();
-        for gauge in gauges.iter().filter(|it| unknown.contains(&it.attributes)) {
+        for gauge in gauges.iter().filter(|gauge| unknown.contains(&gauge.attributes)) {
             monitor.mark_as_lower_bound(gauge_series_key(gauge.name, gauge.attributes.clone()));
         }
         if let Some(first) = unknown.difference(&self.unknown).next() {
@@ -418,7 +427,8 @@ impl AnalysisState {
             }
             (false, false) | (true, true) => {}
         }
-        (self.flaws, self.was_partial) = (flaws, is_partial);
+        self.flaws = flaws;
+        self.was_partial = is_partial;
     }
 }
 
@@ -449,8 +459,8 @@ fn gauges_to_batch(gauges: Vec<Gauge>, at: UnixMillis) -> Batch {
     for Gauge { name, attributes, value } in gauges {
         let series = gauge_series_key(name, attributes);
         let measure = SampleValue::Level(Quantity::from_i64(value.try_into().unwrap_or(i64::MAX)));
-        let (start, time) = (UnixNanos::ZERO, UnixNanos::from_millis(at));
-        batch.push(&series, MetricSample { kind: MetricKind::Gauge, start, time, measure });
+        let time = UnixNanos::from_millis(at);
+        batch.push(&series, MetricSample { kind: MetricKind::Gauge, start: UnixNanos::ZERO, time, measure });
     }
     batch
 }

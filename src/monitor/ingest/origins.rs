@@ -32,7 +32,14 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// A handle to the replica's [`Origins`], the record of which clients and relays send each source. Clones
 /// share it.
 #[derive(Clone, Debug, Default)]
-pub struct SharedOrigins(Arc<(Mutex<Origins>, Notify)>);
+pub struct SharedOrigins(Arc<SharedOriginsInner>);
+
+#[derive(Debug, Default)]
+struct SharedOriginsInner {
+    origins: Mutex<Origins>,
+    /// Wakes the task that saves the origins.
+    changed: Notify,
+}
 
 impl SharedOrigins {
     /// Loads the record of which clients and relays send each source from `directory`, or starts with an
@@ -53,32 +60,34 @@ impl SharedOrigins {
             );
             Origins::new_after_corruption()
         });
-        Self(Arc::new((Mutex::new(origins), Notify::new())))
+        Self(Arc::new(SharedOriginsInner { origins: Mutex::new(origins), changed: Notify::new() }))
     }
 
     /// Calls `access` with the shared [`Origins`] locked, and schedules a save if `access` changed it.
     pub fn with_locked_origins<T>(&self, access: impl FnOnce(&mut Origins) -> T) -> T {
         // Every change leaves the origins valid, so a poisoned lock is safe to use.
-        let mut origins = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut origins = self.0.origins.lock().unwrap_or_else(PoisonError::into_inner);
         let was_unsaved = origins.has_unsaved_changes();
         let result = access(&mut origins);
         if origins.has_unsaved_changes() && !was_unsaved {
-            self.0.1.notify_one();
+            self.0.changed.notify_one();
         }
         result
     }
 
     /// Saves the shared [`Origins`] to `directory` whenever it changes, until the future is dropped.
     pub async fn save_on_change(self, directory: PathBuf) {
-        let (path, mut has_failed) = (directory.join(ORIGINS_FILE_NAME), false);
+        let path = directory.join(ORIGINS_FILE_NAME);
+        let mut has_failed = false;
         loop {
             if !has_failed {
-                self.0.1.notified().await;
+                self.0.changed.notified().await;
             }
-            let (bytes, target) = (self.with_locked_origins(Origins::save), path.clone());
+            let bytes = self.with_locked_origins(Origins::save);
+            let target = path.clone();
             let written = tokio::task::spawn_blocking(move || replace_private_file(&target, &bytes)).await;
             let error = written.map_err(io::Error::other).flatten().err();
-            if let (Some(error), false) = (&error, has_failed) {
+            if !has_failed && let Some(error) = &error {
                 tracing::warn!(
                     target: LOG_TARGET,
                     path = %path.display(), %error, "cannot save which relays and clients send telemetry for each source; a restart \

@@ -39,6 +39,7 @@ impl PermitPool {
     pub fn quota_for(&self, client: Option<&AllowedSources>) -> TenantQuota {
         let mut clients = self.tenants.lock().unwrap_or_else(PoisonError::into_inner);
         if clients.len() >= TENANT_EVICTION_THRESHOLD {
+            // A tenant stays while it holds permits, or while a request has a handle to its quota.
             clients.retain(|_, own| own.available_permits() < self.per_tenant || Arc::strong_count(own) > 1);
         }
         let own = clients.entry(client.cloned()).or_insert_with(|| Arc::new(Semaphore::new(self.per_tenant)));

@@ -81,7 +81,8 @@ pub(crate) fn decode(body: &[u8], content_encoding: Option<&str>, most: usize) -
 /// Formats a JSON error with its line and column. The message is truncated, because it may quote long client
 /// input.
 fn describe_json_error(error: &serde_json::Error) -> String {
-    let (line, column) = (error.line(), error.column());
+    let line = error.line();
+    let column = error.column();
     let text = error.to_string();
     let why = text.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&text);
     let why: String = why.chars().take(MAX_ERROR_CHARACTERS).collect();
@@ -144,7 +145,7 @@ impl SampleBatch {
             for (name, value) in &sample.attributes.entries {
                 into.add_attribute(name, &value.to_attribute());
             }
-            let nanos = |whole: &JsonTimestamp| whole.0.saturating_mul(NANOS_PER_MILLI);
+            let nanos = |JsonTimestamp(millis): &JsonTimestamp| millis.saturating_mul(NANOS_PER_MILLI);
             let start = sample.start_ms.as_ref().map_or(0, nanos);
             let head = PointHeader { start, time: nanos(&sample.at_ms), flags: 0 };
             into.add_number(sample.kind.shape(), head, Some(sample.value.0));
@@ -260,9 +261,12 @@ impl Visitor<'_> for JsonTimestampVisitor {
         Ok(JsonTimestamp(number))
     }
     fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<JsonTimestamp, E> {
-        let is_plain = text.bytes().all(|byte| byte.is_ascii_digit());
-        let number = is_plain.then(|| text.parse().ok()).flatten();
-        number.map(JsonTimestamp).ok_or_else(|| E::invalid_value(serde::de::Unexpected::Str(text), &self))
+        // `parse` alone would also accept a leading `+`.
+        let is_digits = text.bytes().all(|byte| byte.is_ascii_digit());
+        match text.parse() {
+            Ok(number) if is_digits => Ok(JsonTimestamp(number)),
+            Ok(_) | Err(_) => Err(E::invalid_value(serde::de::Unexpected::Str(text), &self)),
+        }
     }
 }
 

@@ -124,7 +124,8 @@ fn read_directory(directory: &Path) -> Result<Vec<RecordedRequest>, RecordingErr
     // Editors and shells may add a byte order mark or write UTF-16.
     let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
     let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
-    let request = |(number, line): (usize, &str)| {
+    let mut requests = Vec::new();
+    for (number, line) in lines {
         let at_line = |why: String| malformed_error(&index, format!("line {}: {why}", number + 1));
         let line: RecordingEntry = serde_json::from_str(line).map_err(|error| at_line(error.to_string()))?;
         let name = line.file.clone().ok_or_else(|| at_line("`file` is missing".to_owned()))?;
@@ -133,9 +134,9 @@ fn read_directory(directory: &Path) -> Result<Vec<RecordedRequest>, RecordingErr
         }
         let file = directory.join(name);
         let body = std::fs::read(&file).map_err(file_error(&file))?;
-        Ok(line.with_body(body))
-    };
-    lines.map(request).collect()
+        requests.push(line.with_body(body));
+    }
+    Ok(requests)
 }
 
 fn read_packed(path: &Path) -> Result<Vec<RecordedRequest>, RecordingError> {
@@ -175,8 +176,8 @@ pub fn parse(path: &Path, mut packed: impl BufRead) -> Result<Vec<RecordedReques
         }
         let mut body = vec![0; line.bytes];
         reader.read_exact(&mut body).map_err(|error| {
-            let is_cut = error.kind() == ErrorKind::UnexpectedEof;
-            at_request(if is_cut { TRUNCATED_MESSAGE.to_owned() } else { error.to_string() })
+            let is_truncated = error.kind() == ErrorKind::UnexpectedEof;
+            at_request(if is_truncated { TRUNCATED_MESSAGE.to_owned() } else { error.to_string() })
         })?;
         requests.push(line.with_body(body));
     }

@@ -69,6 +69,15 @@ const TYPE_LABEL: &str = "__type__";
 
 const BUCKET_BOUND_LABEL: &str = "le";
 
+// The field numbers of `WriteRequest`.
+const SERIES_FIELD: u32 = 1;
+const METADATA_FIELD: u32 = 3;
+
+// The field numbers of `TimeSeries`.
+const LABELS_FIELD: u32 = 1;
+const SAMPLES_FIELD: u32 = 2;
+const NATIVE_HISTOGRAMS_FIELD: u32 = 4;
+
 /// The bits of Prometheus' staleness marker, a NaN that marks the end of a series.
 const STALE_MARKER_BITS: u64 = 0x7ff0_0000_0000_0002;
 
@@ -85,11 +94,11 @@ pub(crate) fn check_content_type(content_type: Option<&str>) -> Result<(), Decod
     let given = content_type.unwrap_or_default();
     let mut parts = given.split(';').map(str::trim);
     let is_protobuf = parts.next().is_some_and(|media_type| media_type.eq_ignore_ascii_case(MEDIA_TYPE));
-    let mut named = parts.filter_map(|parameter| parameter.split_once('='));
-    let is_other = named.any(|(name, value)| {
+    let mut parameters = parts.filter_map(|parameter| parameter.split_once('='));
+    let names_other_message = parameters.any(|(name, value)| {
         name.eq_ignore_ascii_case("proto") && value.trim_matches('"') != V1_MESSAGE_NAME
     });
-    if is_protobuf && !is_other {
+    if is_protobuf && !names_other_message {
         Ok(())
     } else {
         Err(DecodeError::unsupported_type(given, "application/x-protobuf, remote write 1.0"))
@@ -111,8 +120,8 @@ impl DecodeContext {
     /// Returns whether a label only identifies the server within a pair (REMOTE-6).
     #[inline]
     fn is_ha_label(&self, name: &str) -> bool {
-        self.rules.drops_prometheus_replica_labels() && STANDARD_HA_LABELS.contains(&name)
-            || self.hints.ha_labels.iter().any(|label| label == name)
+        let is_standard = self.rules.drops_prometheus_replica_labels() && STANDARD_HA_LABELS.contains(&name);
+        is_standard || self.hints.ha_labels.iter().any(|label| label == name)
     }
 }
 
@@ -181,7 +190,7 @@ struct PositionedMessage<'a> {
 impl<'a> PositionedMessage<'a> {
     /// Returns the byte offset of the next field.
     const fn offset(&self) -> usize {
-        self.end - self.fields.0.len()
+        self.end - self.fields.unread().len()
     }
 
     #[inline(always)]
@@ -217,16 +226,21 @@ struct WriteRequestReader<'r, 'a> {
 impl<'a> WriteRequestReader<'_, 'a> {
     fn read_request(&mut self, mut message: PositionedMessage<'a>) -> Result<(), RemoteWriteError> {
         if self.context.rules.reads_prometheus_metadata() {
-            for_each_message(message, 3, |metadata, byte| self.read_metadata(metadata, byte))?;
+            for_each_message(message, METADATA_FIELD, |metadata, byte| self.read_metadata(metadata, byte))?;
         }
-        let (mut series, mut is_one) = (0, message.fields.0.is_empty());
+        let mut series = 0;
+        let mut is_write_request = message.fields.unread().is_empty();
         loop {
             let byte = message.offset();
             let Some(field) = message.next()? else {
-                return if is_one { Ok(()) } else { Err(error_at(0, RemoteWriteErrorKind::OtherMessage)) };
+                return if is_write_request {
+                    Ok(())
+                } else {
+                    Err(error_at(0, RemoteWriteErrorKind::OtherMessage))
+                };
             };
-            is_one |= matches!(field.number, 1 | 3);
-            if field.number == 1 {
+            is_write_request |= matches!(field.number, SERIES_FIELD | METADATA_FIELD);
+            if field.number == SERIES_FIELD {
                 series += 1;
                 let read = message.embedded_message(field, byte).and_then(|inner| self.read_series(inner));
                 read.map_err(|error| RemoteWriteError { series: Some(series), ..error })?;
@@ -242,7 +256,8 @@ impl<'a> WriteRequestReader<'_, 'a> {
     ) -> Result<(), RemoteWriteError> {
         const COUNTER_TYPE_CODE: u64 = 1;
         const GAUGE_TYPE_CODE: u64 = 2;
-        let (mut kind, mut name) = (0, "");
+        let mut kind = 0;
+        let mut name = "";
         while let Some(field) = metadata.next()? {
             match field.number {
                 1 => kind = field.as_varint().map_err(|error| error_at(byte, error))?,
@@ -266,8 +281,9 @@ impl<'a> WriteRequestReader<'_, 'a> {
             self.read_histogram_part(histogram, sender, rest)?;
         }
         self.read_number_series(sender, rest)?;
-        for_each_message(rest, 4, |_, _| {
-            self.into.refuse(RefusalReason::UnknownKind, 1); // REMOTE-5
+        for_each_message(rest, NATIVE_HISTOGRAMS_FIELD, |_, _| {
+            // REMOTE-5: native histograms are not part of remote write 1.0.
+            self.into.refuse(RefusalReason::UnknownKind, 1);
             Ok(())
         })
     }
@@ -275,9 +291,12 @@ impl<'a> WriteRequestReader<'_, 'a> {
     /// Returns whether a series is a counter (REMOTE-3, REMOTE-5, REMOTE-7).
     fn is_counter(&self, job: Option<&str>, name: &str, type_label: Option<&str>) -> bool {
         let DecodeContext { rules, hints, .. } = self.context;
-        let policies_decide = rules.policies_decide_metric_types();
-        let by_policies = hints.is_read_as_counter(job, name).filter(|_| policies_decide);
-        match type_label.filter(|_| policies_decide) {
+        if !rules.policies_decide_metric_types() {
+            // Before rules 3, neither the type label nor the policies count.
+            return self.is_counter_by_metadata(name, has_counter_suffix(name));
+        }
+        let by_policies = hints.is_read_as_counter(job, name);
+        match type_label {
             Some("counter") => true,
             Some("gauge" | "gaugehistogram") => false,
             // The name suffix distinguishes the counters of these types from a summary's quantiles.
@@ -313,8 +332,10 @@ impl<'a> WriteRequestReader<'_, 'a> {
             return SenderId::default();
         }
         let instance = self.labels.value(INSTANCE_LABEL);
-        let known = self.sender.filter(|(previous, _)| *previous == instance).map(|(_, sender)| sender);
-        let sender = known.unwrap_or_else(|| SenderId::new((job, instance), instance.is_some()));
+        let sender = match self.sender {
+            Some((previous_instance, sender)) if previous_instance == instance => sender,
+            Some(_) | None => SenderId::new((job, instance), instance.is_some()),
+        };
         self.sender = Some((instance, sender));
         sender
     }
@@ -348,14 +369,18 @@ impl<'a> WriteRequestReader<'_, 'a> {
         } else {
             MetricShape::GAUGE
         };
-        for_each_message(samples, 2, |sample, byte| {
+        for_each_message(samples, SAMPLES_FIELD, |sample, byte| {
             let (head, value) = read_sample(sample, byte)?;
             if self.context.rules.tracks_senders() {
-                let scraped = || PointRole::Scraped {
-                    labels: SenderId::new(&self.labels.attributes, false),
-                    server: SenderId::new(self.labels.server, false),
+                // REMOTE-9: only `up` shows whether the sender's scrape succeeded.
+                let role = if name == SCRAPE_METRIC {
+                    PointRole::Scraped {
+                        labels: SenderId::new(&self.labels.attributes, false),
+                        server: SenderId::new(self.labels.server, false),
+                    }
+                } else {
+                    PointRole::Alone
                 };
-                let role = if name == SCRAPE_METRIC { scraped() } else { PointRole::Alone }; // REMOTE-9
                 self.into.set_context(PointContext::new(sender, role));
             }
             self.into.add_number(shape, head, Some(PointValue::Double(value)));
@@ -372,12 +397,14 @@ impl<'a> WriteRequestReader<'_, 'a> {
     ) -> Result<(), RemoteWriteError> {
         self.begin_series(name, Some(BUCKET_BOUND_LABEL));
         let bound = self.labels.value(BUCKET_BOUND_LABEL).and_then(|bound| bound.parse().ok());
-        let role = match bound.filter(|bound: &f64| !bound.is_nan()) {
-            _ if self.labels.name.ends_with("_sum") => Some(PointRole::BucketSum),
-            _ if self.labels.name.ends_with("_count") => Some(PointRole::Bucket(f64::INFINITY)),
-            bound => bound.map(PointRole::Bucket),
+        let role = if self.labels.name.ends_with("_sum") {
+            Some(PointRole::BucketSum)
+        } else if self.labels.name.ends_with("_count") {
+            Some(PointRole::Bucket(f64::INFINITY)) // The count equals the bucket without an upper bound.
+        } else {
+            bound.filter(|bound: &f64| !bound.is_nan()).map(PointRole::Bucket)
         };
-        for_each_message(samples, 2, |sample, byte| {
+        for_each_message(samples, SAMPLES_FIELD, |sample, byte| {
             let (head, value) = read_sample(sample, byte)?;
             if let Some(role) = role {
                 self.into.set_context(PointContext::new(sender, role));
@@ -403,7 +430,8 @@ fn read_sample(
             _ => {}
         }
     }
-    let flags = if value.to_bits() == STALE_MARKER_BITS { NO_RECORDED_VALUE_FLAG } else { 0 }; // REMOTE-4
+    // REMOTE-4: the staleness marker ends its series.
+    let flags = if value.to_bits() == STALE_MARKER_BITS { NO_RECORDED_VALUE_FLAG } else { 0 };
     // A time before 1970 is treated as missing.
     let time = u64::try_from(time_ms).unwrap_or(0).saturating_mul(NANOS_PER_MILLI);
     Ok((PointHeader { start: 0, time, flags }, value))

@@ -320,7 +320,7 @@ pub(crate) fn create_task(monitor: Monitor, clock: fn() -> UnixMillis) -> (Monit
         start: watch::Sender::default(),
         clock,
     };
-    let owner = MonitorTask {
+    let task = MonitorTask {
         monitor,
         clock,
         messages,
@@ -336,7 +336,7 @@ pub(crate) fn create_task(monitor: Monitor, clock: fn() -> UnixMillis) -> (Monit
         telemetry_log: None,
         log_state: BTreeMap::new(),
     };
-    (handle, owner)
+    (handle, task)
 }
 
 /// The interval at which an idle monitor records that the process is still running.
@@ -383,8 +383,9 @@ impl LogThrottle {
     /// log the message.
     pub fn is_due(&self, now: UnixMillis) -> bool {
         let last = self.0.load(Relaxed);
-        (last == 0 || now.since(UnixMillis::new(last)) >= LOG_INTERVAL)
-            && self.0.compare_exchange(last, now.as_millis(), Relaxed, Relaxed).is_ok()
+        let has_elapsed = last == 0 || now.since(UnixMillis::new(last)) >= LOG_INTERVAL;
+        // Of several concurrent callers, only one succeeds with the exchange.
+        has_elapsed && self.0.compare_exchange(last, now.as_millis(), Relaxed, Relaxed).is_ok()
     }
 }
 
@@ -395,22 +396,25 @@ impl MonitorTask {
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let message = tokio::select! {
-                message = self.messages.recv() => Some(message),
-                _ = ticks.tick() => None,
+            message = self.messages.recv() => message,
+            _ = ticks.tick() => {
+                self.monitor.record_process_running((self.clock)());
+                continue;
+            }
             };
             self.monitor.record_process_running((self.clock)());
-            let message = match message {
-                Some(Some(message)) => message,
-                Some(None) => return,
-                None => continue,
-            };
+            let Some(message) = message else { return };
             self.apply_policy_updates();
             self.apply_recorded_losses();
             // Send errors are ignored, because the requester may have stopped waiting.
             match message {
                 MonitorRequest::Ingest { batch, client, held, logged, reply } => {
                     // Sources listed in a token cannot be forged, so each gets a reserved quota.
-                    client.iter().flat_map(|client| &*client.0).for_each(|source| self.reserve_quota(source));
+                    if let Some(AllowedSources(sources)) = &client {
+                        for source in sources.iter() {
+                            self.reserve_quota(source);
+                        }
+                    }
                     let now = (self.clock)();
                     if let Some((request, body)) = logged.map(|logged| *logged) {
                         self.log_event(Event::Request(request), body, now);
@@ -470,7 +474,9 @@ impl MonitorTask {
         }
         if self.selection.has_changed().unwrap_or(false) {
             let selection = self.selection.borrow_and_update().clone();
-            selection.into_iter().for_each(|selection| self.monitor.set_selection(selection));
+            if let Some(selection) = selection {
+                self.monitor.set_selection(selection);
+            }
         }
     }
 
@@ -485,14 +491,14 @@ impl MonitorTask {
             self.monitor.record_undated_loss(&source, loss, from, to);
         }
         let newest = self.monitor.latest_accepted_timestamp((self.clock)());
-        for (whose, (from, to)) in self.dropped.take() {
+        for (affected, (from, to)) in self.dropped.take() {
             // These timestamps are unvalidated. A client with a broken clock must not mark all future windows
             // as incomplete.
             if from > newest {
                 continue;
             }
             let to = to.min(newest);
-            match whose {
+            match affected {
                 AffectedSources::AnySource => self.monitor.record_overload(from, to),
                 AffectedSources::Source(source) => {
                     self.reserve_quota(&source);
@@ -515,11 +521,8 @@ impl MonitorTask {
         self.log_state
             .retain(|source, _| source.as_ref().is_none_or(|source| tally.by_source.contains_key(source)));
         for (source, counts) in &tally.by_source {
-            self.log_state.entry(Some(source.clone())).or_default().log_warnings(
-                source.as_str(),
-                counts,
-                now,
-            );
+            let log_state = self.log_state.entry(Some(source.clone())).or_default();
+            log_state.log_warnings(source.as_str(), counts, now);
         }
         self.log_state.entry(None).or_default().log_warnings("sources without series", &tally.others, now);
         *self.counters.sources.lock().unwrap_or_else(PoisonError::into_inner) = tally;
@@ -543,7 +546,9 @@ impl SourceLogState {
                 "telemetry points were rejected; counts are totals since startup"
             );
         }
-        if let Some(incomplete) = counts.incomplete.as_ref().filter(|_| self.incomplete.is_due(now)) {
+        if let Some(incomplete) = &counts.incomplete
+            && self.incomplete.is_due(now)
+        {
             tracing::warn!(
                 target: LOG_TARGET,
                 source,
@@ -598,23 +603,23 @@ impl MonitorHandle {
         client: Option<&AllowedSources>,
         logged: Option<(LoggedRequest, Bytes)>,
     ) -> Result<oneshot::Receiver<IngestOutcome>, IngestError> {
-        let named = client.is_none().then(|| self.sole_named_source(&batch)).flatten();
+        let named = if client.is_none() { self.sole_named_source(&batch) } else { None };
         let client = client.or(named.as_ref());
         let body_bytes = logged.as_ref().map_or(0, |(_, body)| body.len());
-        let units = (batch.memory_bytes() + body_bytes).div_ceil(BYTES_PER_PERMIT);
-        let held =
-            (self.batches.quota_for(client).try_acquire(1), self.memory.quota_for(client).try_acquire(units));
-        let (permit, memory, capacity) = match (held, self.messages.try_reserve()) {
-            ((Some(permit), Some(memory)), Ok(capacity)) => (permit, memory, capacity),
-            (_, Err(mpsc::error::TrySendError::Closed(()))) => return Err(IngestError::Ended),
-            (_, Ok(_) | Err(mpsc::error::TrySendError::Full(()))) => {
+        let memory_permits = (batch.memory_bytes() + body_bytes).div_ceil(BYTES_PER_PERMIT);
+        let permit = self.batches.quota_for(client).try_acquire(1);
+        let memory = self.memory.quota_for(client).try_acquire(memory_permits);
+        let (permit, memory, slot) = match (permit, memory, self.messages.try_reserve()) {
+            (Some(permit), Some(memory), Ok(slot)) => (permit, memory, slot),
+            (_, _, Err(mpsc::error::TrySendError::Closed(()))) => return Err(IngestError::Ended),
+            (_, _, Ok(_) | Err(mpsc::error::TrySendError::Full(()))) => {
                 self.counters.overloaded.fetch_add(1, Relaxed);
                 self.dropped.add_batch(&batch, client, self.now());
                 return Err(IngestError::Overloaded);
             }
         };
         let (reply, answer) = oneshot::channel();
-        capacity.send(MonitorRequest::Ingest {
+        slot.send(MonitorRequest::Ingest {
             batch: Box::new(batch),
             client: client.cloned(),
             held: [permit, memory],
@@ -683,9 +688,9 @@ impl MonitorHandle {
     pub fn record_missed_samples(&self, client: Option<&AllowedSources>, from: UnixMillis, to: UnixMillis) {
         match client {
             Some(AllowedSources(sources)) => {
-                sources
-                    .iter()
-                    .for_each(|source| self.dropped.add(AffectedSources::Source(source.clone()), from, to));
+                for source in sources.iter() {
+                    self.dropped.add(AffectedSources::Source(source.clone()), from, to);
+                }
             }
             None => self.dropped.add(AffectedSources::AnySource, from, to),
         }
@@ -694,9 +699,10 @@ impl MonitorHandle {
     /// Records a relay's heartbeat. Returns the interval after which the relay should send the next one.
     pub(crate) fn record_heartbeat(&self, heartbeat: &Heartbeat, client: Option<&AllowedSources>) -> Millis {
         let named = self.named_sources.borrow();
-        let (permitted, now) = (client.map(|client| &*client.0), self.now());
+        let permitted = client.map(|AllowedSources(sources)| &**sources);
+        let now = self.now();
         self.origins.with_locked_origins(|origins| {
-            origins.record_heartbeat(heartbeat, permitted, |it| named.contains(it), now);
+            origins.record_heartbeat(heartbeat, permitted, |source| named.contains(source), now);
         });
         self.heartbeat
     }
@@ -708,12 +714,13 @@ impl MonitorHandle {
         tenant: Option<&AllowedSources>,
         batch: &Batch,
     ) {
-        let (named, now) = (self.named_sources.borrow(), self.now());
+        let named = self.named_sources.borrow();
+        let now = self.now();
         self.origins.with_locked_origins(|origins| {
             let record = if tenant.is_some() { Origins::record_route } else { Origins::record_request };
-            batch
-                .sources_without_repeats()
-                .for_each(|source| record(origins, client, source, named.contains(source), now));
+            for source in batch.sources_without_repeats() {
+                record(origins, client, source, named.contains(source), now);
+            }
         });
     }
 
@@ -726,14 +733,11 @@ impl MonitorHandle {
         loss: LossCause,
         from: UnixMillis,
     ) {
-        if !client.is_relay() {
-            self.dropped.record_undecoded_request(
-                self.origins.possible_sources(client, tenant),
-                loss,
-                from,
-                self.now(),
-            );
+        if client.is_relay() {
+            return; // A relay reports its own losses in its heartbeats.
         }
+        let sources = self.origins.possible_sources(client, tenant);
+        self.dropped.record_undecoded_request(sources, loss, from, self.now());
     }
 
     pub(crate) fn type_hints(&self) -> Arc<TypeHints> {

@@ -96,6 +96,9 @@ impl TelemetryLog {
         if self.commands.try_send(Command::List(reply)).is_err() {
             return Vec::new();
         }
-        tokio::time::timeout(writer::FLUSH_TIMEOUT, files).await.ok().and_then(Result::ok).unwrap_or_default()
+        match tokio::time::timeout(writer::FLUSH_TIMEOUT, files).await {
+            Ok(Ok(files)) => files,
+            Ok(Err(_)) | Err(_) => Vec::new(),
+        }
     }
 }

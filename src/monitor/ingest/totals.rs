@@ -52,9 +52,10 @@ pub fn totals(requests: &[RecordedRequest]) -> RecordingTotals {
     }
     let times = batches.iter().flat_map(Batch::points).map(|point| point.sample.time.to_millis());
     let started_at = times.min().unwrap_or_default().minus(MAX_START_LEAD_TIME);
-    let (mut monitor, mut rising) =
-        (monitor_with_unbounded_window(started_at), monitor_with_unbounded_window(started_at));
-    let (mut accepted, mut rejected) = (0, RefusalCounts::new());
+    let mut monitor = monitor_with_unbounded_window(started_at);
+    let mut rising = monitor_with_unbounded_window(started_at);
+    let mut accepted = 0;
+    let mut rejected = RefusalCounts::new();
     for batch in &batches {
         let ingested = monitor.ingest(batch, UnixMillis::ZERO);
         accepted += ingested.accepted;

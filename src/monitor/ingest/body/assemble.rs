@@ -208,12 +208,10 @@ impl<'a> BatchAssembler<'a> {
 
     fn encode_resource(&mut self) -> Result<(Vec<u8>, Vec<u8>), RefusalReason> {
         self.sort_attributes()?;
-        let service = self.attributes.iter().find(|(key, _)| *key == SERVICE_NAME_ATTRIBUTE);
-        let service = service.map_or(Ok(DEFAULT_SERVICE_NAME), |(_, value)| {
-            let encoded = &self.values[value.clone()];
-            let text = encoded.strip_prefix(&[0]).and_then(|text| text.get(4..));
-            text.and_then(|text| std::str::from_utf8(text).ok()).ok_or(RefusalReason::BadSource)
-        })?;
+        let service = match self.attributes.iter().find(|(key, _)| *key == SERVICE_NAME_ATTRIBUTE) {
+            Some((_, value)) => decode_text(&self.values[value.clone()]).ok_or(RefusalReason::BadSource)?,
+            None => DEFAULT_SERVICE_NAME,
+        };
         let Ok(source) = SourceId::new(service) else {
             self.invalid_source_name = service.chars().take(MAX_QUOTED_CHARACTERS).collect();
             return Err(RefusalReason::BadSource);
@@ -224,10 +222,13 @@ impl<'a> BatchAssembler<'a> {
         }
         let mut source = Vec::new();
         push_text(&mut source, service);
-        let mut whole = Vec::new();
-        self.encode_attributes(&mut whole);
+        let mut all_attributes = Vec::new();
+        self.encode_attributes(&mut all_attributes);
         let is_one_process = self.attributes.iter().any(|(key, _)| INSTANCE_ATTRIBUTES.contains(key));
-        self.batch.set_context(PointContext::new(SenderId::new(&whole, is_one_process), PointRole::Exported));
+        self.batch.set_context(PointContext::new(
+            SenderId::new(&all_attributes, is_one_process),
+            PointRole::Exported,
+        ));
         self.attributes.retain(|(key, _)| *key != SERVICE_NAME_ATTRIBUTE && !is_process_attribute(key));
         let mut resource = Vec::new();
         self.encode_attributes(&mut resource);
@@ -249,9 +250,9 @@ impl<'a> BatchAssembler<'a> {
     }
 
     /// Records whether metadata declares a metric as a counter.
-    pub(crate) fn record_metric_type(&mut self, name: &str, rises: bool) {
+    pub(crate) fn record_metric_type(&mut self, name: &str, is_counter: bool) {
         if (1..=MAX_NAME_BYTES).contains(&name.len()) {
-            self.batch.metric_types.push((name.to_owned(), rises));
+            self.batch.metric_types.push((name.to_owned(), is_counter));
         }
     }
 
@@ -262,9 +263,10 @@ impl<'a> BatchAssembler<'a> {
 
     /// Starts a metric. The points that follow belong to it.
     pub(crate) fn begin_metric(&mut self, name: &'a str) {
-        let is_name = (1..=MAX_NAME_BYTES).contains(&name.len()) && self.was_valid_utf8(name);
-        self.name = if is_name { Ok(name) } else { Err(RefusalReason::BadName) };
-        (self.bounds, self.has_bounds) = (None, false);
+        let is_valid = (1..=MAX_NAME_BYTES).contains(&name.len()) && self.was_valid_utf8(name);
+        self.name = if is_valid { Ok(name) } else { Err(RefusalReason::BadName) };
+        self.bounds = None;
+        self.has_bounds = false;
     }
 
     /// Sets the unit of the current metric.
@@ -293,9 +295,10 @@ impl<'a> BatchAssembler<'a> {
             let source = self.source.as_ref().map_or(self.invalid_source_name.as_str(), SourceId::as_str);
             reason.format_example(&metric, source)
         };
-        match self.name.ok().filter(|_| is_not_finite) {
-            Some(name) => self.batch.refuse_not_finite(self.source.as_ref(), name, &self.identity, text),
-            None => self.batch.refuse_metric(self.source.as_ref(), self.name.ok(), reason, points, text),
+        if is_not_finite && let Ok(name) = self.name {
+            self.batch.refuse_not_finite(self.source.as_ref(), name, &self.identity, text);
+        } else {
+            self.batch.refuse_metric(self.source.as_ref(), self.name.ok(), reason, points, text);
         }
     }
 
@@ -331,13 +334,13 @@ impl<'a> BatchAssembler<'a> {
             let buckets = (!buckets.is_empty()).then(|| Arc::new(buckets));
             Ok(SampleValue::Growth(temporality, Amount { buckets, ..distribution_amount(count, sum)? }))
         };
-        match (self.try_add_point(shape.kind, head, measure, false), self.bounds.take()) {
-            (Ok(()), Some(bounds)) => {
-                self.batch.push_bounds(bounds);
-                self.has_bounds = true;
-            }
-            (Ok(()), None) => {}
-            (Err(reason), _) => self.refuse(reason, 1),
+        let added = self.try_add_point(shape.kind, head, measure, false);
+        let bounds = self.bounds.take();
+        if let Err(reason) = added {
+            self.refuse(reason, 1);
+        } else if let Some(bounds) = bounds {
+            self.batch.push_bounds(bounds);
+            self.has_bounds = true;
         }
     }
 
@@ -356,12 +359,12 @@ impl<'a> BatchAssembler<'a> {
             Ok(levels) => levels,
             Err(reason) => return self.refuse(reason, 1),
         };
-        let before = self.batch.savepoint();
-        let taken = self.try_add_summary(head, levels, || {
+        let savepoint = self.batch.savepoint();
+        let added = self.try_add_summary(head, levels, || {
             Ok(SampleValue::Growth(Temporality::Cumulative, distribution_amount(count, Some(sum))?))
         });
-        if let Err(reason) = taken {
-            self.batch.roll_back(before);
+        if let Err(reason) = added {
+            self.batch.roll_back(savepoint);
             self.refuse(reason, 1);
         }
     }
@@ -373,9 +376,9 @@ impl<'a> BatchAssembler<'a> {
         growth: impl FnOnce() -> Result<SampleValue, RefusalReason>,
     ) -> Result<(), RefusalReason> {
         self.try_add_point(MetricKind::Summary, head, growth, false)?;
-        for (which, measure) in levels {
+        for (quantile, measure) in levels {
             self.attributes.retain(|(key, _)| *key != QUANTILE_ATTRIBUTE);
-            self.add_attribute(QUANTILE_ATTRIBUTE, &DecodedAttribute::Text(&which));
+            self.add_attribute(QUANTILE_ATTRIBUTE, &DecodedAttribute::Text(&quantile));
             self.try_add_point(MetricKind::Gauge, head, || Ok(measure), true)?;
         }
         Ok(())
@@ -409,7 +412,8 @@ impl<'a> BatchAssembler<'a> {
         if head.start > head.time {
             return Err(RefusalReason::StartAfterTime);
         }
-        let (start, time) = (UnixNanos::new(head.start), UnixNanos::new(head.time));
+        let start = UnixNanos::new(head.start);
+        let time = UnixNanos::new(head.time);
         let ended = head.flags & NO_RECORDED_VALUE_FLAG != 0;
         let measure = if ended { SampleValue::Ended } else { measure()? };
         self.encode_identity()?;
@@ -491,6 +495,12 @@ fn to_quantity(number: f64) -> Result<Quantity, RefusalReason> {
 fn push_text(bytes: &mut Vec<u8>, text: &str) {
     bytes.extend_from_slice(&encode_length(text.len()));
     bytes.extend_from_slice(text.as_bytes());
+}
+
+/// Returns the text of an encoded attribute value, which follows the tag 0 and a length of four bytes.
+fn decode_text(encoded: &[u8]) -> Option<&str> {
+    let text = encoded.strip_prefix(&[0])?.get(4..)?;
+    std::str::from_utf8(text).ok()
 }
 
 fn encode_length(length: usize) -> [u8; 4] {

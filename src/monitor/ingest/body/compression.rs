@@ -73,9 +73,9 @@ pub(crate) fn decompress_snappy(body: &[u8], most: usize) -> Result<Vec<u8>, Dec
     let refused = |why: String| DecodeError::Compression { encoding: "snappy", why };
     let claimed = snap::raw::decompress_len(body).map_err(|error| refused(error.to_string()))?;
     if claimed > body.len() * MAX_SNAPPY_EXPANSION {
-        let held = body.len();
+        let body_bytes = body.len();
         return Err(refused(format!(
-            "its header declares {claimed} bytes, more than a body of {held} bytes can expand to"
+            "its header declares {claimed} bytes, more than a body of {body_bytes} bytes can expand to"
         )));
     }
     if claimed > most {

@@ -95,7 +95,7 @@ impl<'a> Field<'a> {
             WireValue::Varint(_) => {}
             WireValue::Bytes(bytes) => {
                 let mut packed = FieldReader(bytes);
-                while !packed.0.is_empty() {
+                while !packed.unread().is_empty() {
                     let number = packed.read_varint()?;
                     if into.len() < most {
                         into.push(number);
@@ -122,6 +122,12 @@ impl<'a> Field<'a> {
 pub(crate) struct FieldReader<'a>(pub(crate) &'a [u8]);
 
 impl<'a> FieldReader<'a> {
+    /// Returns the bytes that have not been read yet.
+    #[inline]
+    pub(crate) const fn unread(&self) -> &'a [u8] {
+        self.0
+    }
+
     /// Reads the next field. Returns `None` at the end of the message.
     // Without inlining, the field is returned through memory, which costs more than parsing it.
     #[inline(always)]
@@ -130,6 +136,7 @@ impl<'a> FieldReader<'a> {
             return Ok(None);
         }
         let tag = self.read_varint()?;
+        // The low three bits of a tag are the wire type, and the rest is the field number.
         let number = u32::try_from(tag >> 3).map_err(|_| ProtobufError::BadTag)?;
         if number == 0 {
             return Err(ProtobufError::BadTag);
@@ -170,6 +177,7 @@ impl<'a> FieldReader<'a> {
         let mut number = 0;
         for (index, byte) in self.0.iter().enumerate().take(10) {
             let bits = u64::from(byte & 0x7f);
+            // Nine bytes hold 63 bits, so the tenth may add only one more.
             if index == 9 && bits > 1 {
                 return Err(ProtobufError::LongVarint);
             }

@@ -92,9 +92,9 @@ impl DecodeQueue {
     /// Acquires a queue permit or fails immediately, then waits for a worker.
     async fn acquire_worker(
         &self,
-        by: Option<&AllowedSources>,
+        tenant: Option<&AllowedSources>,
     ) -> Result<(QuotaPermit, OwnedSemaphorePermit), DecodeFailure> {
-        let permit = self.permits.quota_for(by).try_acquire(1).ok_or(DecodeFailure::Overloaded)?;
+        let permit = self.permits.quota_for(tenant).try_acquire(1).ok_or(DecodeFailure::Overloaded)?;
         let worker = Arc::clone(&self.workers).acquire_owned().await;
         Ok((permit, worker.map_err(|_| DecodeFailure::Overloaded)?))
     }
@@ -124,9 +124,9 @@ impl DecoderPool {
     pub async fn decode(
         &self,
         encoded: EncodedBody,
-        by: Option<&AllowedSources>,
+        tenant: Option<&AllowedSources>,
     ) -> Result<Batch, DecodeFailure> {
-        self.decode_with_hints(encoded, by, Arc::default()).await
+        self.decode_with_hints(encoded, tenant, Arc::default()).await
     }
 
     /// Decodes a body like [`Self::decode`], with hints for remote-write metrics that have no declared type
@@ -134,37 +134,39 @@ impl DecoderPool {
     pub async fn decode_with_hints(
         &self,
         encoded: EncodedBody,
-        by: Option<&AllowedSources>,
+        tenant: Option<&AllowedSources>,
         hints: Arc<TypeHints>,
     ) -> Result<Batch, DecodeFailure> {
-        let batch = self.decode_in_queue(encoded, by, hints).await?;
-        self.types.record_declared_types(by, &batch.metric_types);
+        let batch = self.decode_in_queue(encoded, tenant, hints).await?;
+        self.types.record_declared_types(tenant, &batch.metric_types);
         Ok(batch)
     }
 
     async fn decode_in_queue(
         &self,
         encoded: EncodedBody,
-        by: Option<&AllowedSources>,
+        tenant: Option<&AllowedSources>,
         hints: Arc<TypeHints>,
     ) -> Result<Batch, DecodeFailure> {
-        let context = DecodeContext { rules: self.rules, types: self.types.types_declared_by(by), hints };
+        let context = DecodeContext { rules: self.rules, types: self.types.types_declared_by(tenant), hints };
         let encoded = if encoded.body.len() <= MAX_SMALL_BODY_BYTES {
             let bytes = self
                 .quick_bytes
-                .quota_for(by)
+                .quota_for(tenant)
                 .try_acquire(encoded.body.len())
                 .ok_or(DecodeFailure::Overloaded)?;
-            let held = (self.quick.acquire_worker(by).await?, bytes);
-            match decode_on_blocking_thread(encoded, context.clone(), MAX_SMALL_BODY_BYTES, held).await? {
+            let permits = (self.quick.acquire_worker(tenant).await?, bytes);
+            match decode_on_blocking_thread(encoded, context.clone(), MAX_SMALL_BODY_BYTES, permits).await? {
+                // The body is large once decompressed, so it moves to the other queue.
                 (encoded, Err(DecodeError::TooLarge { decompressed: true, .. })) => encoded,
                 (_, decoded) => return decoded.map_err(DecodeFailure::Refused),
             }
         } else {
             encoded
         };
-        let held = self.large.acquire_worker(by).await?;
-        let (_, decoded) = decode_on_blocking_thread(encoded, context, MAX_DECOMPRESSED_BYTES, held).await?;
+        let permits = self.large.acquire_worker(tenant).await?;
+        let (_, decoded) =
+            decode_on_blocking_thread(encoded, context, MAX_DECOMPRESSED_BYTES, permits).await?;
         decoded.map_err(DecodeFailure::Refused)
     }
 
@@ -179,17 +181,17 @@ impl DecoderPool {
     }
 }
 
-/// Decodes a body on a blocking thread. Releases `held` when decoding finishes, even if the client has
+/// Decodes a body on a blocking thread. Releases `permits` when decoding finishes, even if the client has
 /// disconnected.
 async fn decode_on_blocking_thread<H: Send + 'static>(
     encoded: EncodedBody,
     context: DecodeContext,
     most: usize,
-    held: H,
+    permits: H,
 ) -> Result<(EncodedBody, Result<Batch, DecodeError>), DecodeFailure> {
     let decode = move || {
         let decoded = encoded.decode(&context, most);
-        drop(held);
+        drop(permits);
         (encoded, decoded)
     };
     tokio::task::spawn_blocking(decode).await.map_err(|_| DecodeFailure::Overloaded)

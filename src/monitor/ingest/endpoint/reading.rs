@@ -60,25 +60,27 @@ async fn read_to_end(
     mut body: Body,
     budget: Option<&TenantQuota>,
 ) -> Result<(Bytes, Option<QuotaPermit>), BodyReadError> {
-    let mut kept = BodyBuffer { bytes: Vec::new(), permits: None, budget };
-    let (mut read, mut refused) = (0_usize, None);
+    let mut buffer = BodyBuffer { bytes: Vec::new(), permits: None, budget };
+    let mut bytes_read = 0_usize;
+    let mut refusal = None;
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| BodyReadError::Broken(error.to_string()))?;
         let Ok(data) = frame.into_data() else { continue };
-        read = read.saturating_add(data.len());
-        if refused.is_none() {
-            refused = kept.add(&data).err();
+        bytes_read = bytes_read.saturating_add(data.len());
+        if refusal.is_none() {
+            refusal = buffer.add(&data).err();
         }
-        if refused.is_some() {
-            kept = BodyBuffer { bytes: Vec::new(), permits: None, budget };
-            if read > MAX_DRAINED_BYTES {
+        if refusal.is_some() {
+            // Free the memory at once. The rest of the body is only drained.
+            buffer = BodyBuffer { bytes: Vec::new(), permits: None, budget };
+            if bytes_read > MAX_DRAINED_BYTES {
                 break;
             }
         }
     }
-    match refused {
-        Some(unread) => Err(unread),
-        None => Ok((kept.bytes.into(), kept.permits)),
+    match refusal {
+        Some(error) => Err(error),
+        None => Ok((buffer.bytes.into(), buffer.permits)),
     }
 }
 
@@ -94,9 +96,9 @@ impl BodyBuffer<'_> {
         if size > MAX_BODY_BYTES {
             return Err(BodyReadError::TooLarge);
         }
-        if let Some(capacity) = self.budget {
+        if let Some(budget) = self.budget {
             let held = self.permits.as_ref().map_or(0, QuotaPermit::num_permits);
-            let more = capacity
+            let more = budget
                 .try_acquire(size.div_ceil(BYTES_PER_PERMIT).saturating_sub(held))
                 .ok_or(BodyReadError::BudgetExhausted)?;
             match &mut self.permits {

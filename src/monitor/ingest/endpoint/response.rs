@@ -64,12 +64,11 @@ pub fn success_response(form: BodyFormat, reported: &IngestProgress) -> Response
             Some(why) if reported.outcome().has_only_naming_errors() => {
                 error_response(Some(form), StatusCode::BAD_REQUEST, &format!("rejected data points: {why}"))
             }
-            Some(_) | None => (
-                StatusCode::NO_CONTENT,
-                quota_warning(reported.outcome()).map(|warning| [(WARNING_HEADER, warning)]),
-                (),
-            )
-                .into_response(),
+            Some(_) | None => {
+                let warning_header =
+                    quota_warning(reported.outcome()).map(|warning| [(WARNING_HEADER, warning)]);
+                (StatusCode::NO_CONTENT, warning_header, ()).into_response()
+            }
         },
         (BodyFormat::Lineage, _) => lineage_success_response(reported.outcome(), None),
         (BodyFormat::Samples, IngestProgress::Counted(ingested)) => {
@@ -101,8 +100,9 @@ pub fn events_response(outcome: &EventsOutcome, earlier_losses: Option<String>) 
 /// Builds the success response to a request with lineage events, including the fields that OpenLineage's
 /// batch endpoint requires.
 fn lineage_success_response(ingested: &IngestOutcome, losses: Option<String>) -> Response {
-    let (mut body, successful, failed) =
-        (counts_json(ingested), ingested.accepted, ingested.rejected.values().sum::<u64>());
+    let mut body = counts_json(ingested);
+    let successful = ingested.accepted;
+    let failed: u64 = ingested.rejected.values().sum();
     if let Some(losses) = losses {
         body["lost"] = losses.into();
     }
@@ -132,23 +132,23 @@ fn counts_json(ingested: &IngestOutcome) -> serde_json::Value {
 
 /// Returns a warning about sources that are over quota, which is sent even if all points were accepted.
 fn quota_warning(ingested: &IngestOutcome) -> Option<String> {
-    let reported: Vec<_> = ingested
+    let warnings: Vec<_> = ingested
         .over_quota
         .iter()
         .take(MAX_WARNINGS)
         .map(|(source, over)| format!("source {source} {over}"))
         .collect();
-    (!reported.is_empty()).then(|| reported.join("; "))
+    (!warnings.is_empty()).then(|| warnings.join("; "))
 }
 
 fn otlp_success_response(format: OtlpFormat, ingested: &IngestOutcome) -> Response {
     let rejected: u64 = ingested.rejected.values().sum();
     let refused = ingested.describe_refused_points().map(|why| format!("rejected data points: {why}"));
-    let reported: Vec<String> = refused.into_iter().chain(quota_warning(ingested)).collect();
+    let messages: Vec<String> = refused.into_iter().chain(quota_warning(ingested)).collect();
     // In OTLP, a message with zero rejected points is a warning.
-    let partial_success = (!reported.is_empty()).then(|| ExportMetricsPartialSuccess {
+    let partial_success = (!messages.is_empty()).then(|| ExportMetricsPartialSuccess {
         rejected_data_points: i64::try_from(rejected).unwrap_or(i64::MAX),
-        error_message: reported.join("; "),
+        error_message: messages.join("; "),
     });
     let body = match format {
         OtlpFormat::Protobuf => ExportMetricsServiceResponse { partial_success }.encode_to_vec(),

@@ -85,14 +85,11 @@ pub fn decode_with_limit(
         OtlpFormat::Protobuf => {
             let mut assembler = BatchAssembler::for_body_size(plain.len());
             match protobuf::read_request(&plain, &mut assembler) {
-                Ok(true) => finish_batch(assembler, || unknown::find_in_protobuf(&plain)).map_err(malformed),
-                Ok(false) => {
-                    let why = unknown::find_in_protobuf(&plain);
-                    Err(malformed(why.map_or_else(
-                        || "it has no resource_metrics".to_owned(),
-                        |field| format!("it has no data points, and {field}"),
-                    )))
-                }
+                Ok(true) => finish_batch(assembler, format, || unknown::find_in_protobuf(&plain)),
+                Ok(false) => match unknown::find_in_protobuf(&plain) {
+                    Some(field) => Err(no_points_error(format, &field)),
+                    None => Err(malformed("it has no resource_metrics".to_owned())),
+                },
                 Err(error) => Err(malformed(error.to_string())),
             }
         }
@@ -101,21 +98,30 @@ pub fn decode_with_limit(
             let request = json::parse(text.as_bytes()).map_err(|error| malformed(error.to_string()))?;
             let mut assembler = BatchAssembler::for_text(text.len(), matches!(text, Cow::Owned(_)));
             request.add_to_batch(&mut assembler);
-            finish_batch(assembler, || unknown::find_in_json(json::strip_bom(text.as_bytes())))
-                .map_err(malformed)
+            finish_batch(assembler, format, || unknown::find_in_json(json::strip_bom(text.as_bytes())))
         }
     }
+}
+
+/// Returns the error for a request without points. `field` describes the unknown field that may hide them.
+fn no_points_error(format: OtlpFormat, field: &str) -> DecodeError {
+    let why = format!("it has no data points, and {field}");
+    DecodeError::Malformed { expected: format.describe_expected_body(), why }
 }
 
 /// Returns the assembled batch of data points. If the batch has no valid points, calls `find_unknown` to look
 /// for an unrecognized field in the request that may be the cause, and reports that field to the client.
 fn finish_batch(
     assembler: BatchAssembler<'_>,
+    format: OtlpFormat,
     find_unknown: impl Fn() -> Option<String>,
-) -> Result<Batch, String> {
+) -> Result<Batch, DecodeError> {
     let mut batch = assembler.finish();
     if batch.is_empty() && batch.refusal_counts().is_empty() {
-        return find_unknown().map_or(Ok(batch), |field| Err(format!("it has no data points, and {field}")));
+        return match find_unknown() {
+            Some(field) => Err(no_points_error(format, &field)),
+            None => Ok(batch),
+        };
     }
     if batch.is_empty() {
         batch.explain_missing_fields(find_unknown);

@@ -215,7 +215,9 @@ impl ExportRequest {
                     meter.and_then(|meter| meter.name.as_deref()),
                     meter.and_then(|meter| meter.version.as_deref()),
                 );
-                scope.metrics.iter().flatten().for_each(|metric| metric.add_to_batch(into));
+                for metric in scope.metrics.iter().flatten() {
+                    metric.add_to_batch(into);
+                }
             }
         }
     }
@@ -307,33 +309,29 @@ impl DataPoint {
             | MetricKind::Histogram
             | MetricKind::Summary => self.explicit_buckets(),
         };
-        if let (MetricKind::Histogram, Some(bounds)) = (shape.kind, &self.explicit_bounds.0) {
+        if shape.kind == MetricKind::Histogram
+            && let NumberList(Some(bounds)) = &self.explicit_bounds
+        {
             into.set_bounds(bounds);
         }
-        let (sum, min, max) = (self.sum.to_f64(), self.min.0, self.max.0);
+        let sum = self.sum.to_f64();
+        let HistogramExtreme(min) = self.min;
+        let HistogramExtreme(max) = self.max;
         into.add_histogram(shape, self.header(), Histogram { count, sum, min, max, buckets });
     }
 
     fn explicit_buckets(&self) -> Result<Buckets, BucketsError> {
-        match (&self.explicit_bounds.0, &self.bucket_counts.0) {
-            (Some(bounds), Some(counts)) => Buckets::from_explicit_bounds(bounds, counts),
-            (Some(_) | None, Some(_) | None) => Err(BucketsError::Bounds),
-        }
+        let NumberList(Some(bounds)) = &self.explicit_bounds else { return Err(BucketsError::Bounds) };
+        let NumberList(Some(counts)) = &self.bucket_counts else { return Err(BucketsError::Bounds) };
+        Buckets::from_explicit_bounds(bounds, counts)
     }
 
     fn exponential_buckets(&self) -> Result<Buckets, BucketsError> {
         let scale = if self.scale == LenientNumber::Absent { Some(0) } else { self.scale.to_i64() };
         let zero = self.zero_count.to_u64_or_zero().ok_or(BucketsError::Index)?;
-        let ((below, negative), (above, positive)) = (
-            JsonBucketRange::offset_and_counts(self.negative.as_ref())?,
-            JsonBucketRange::offset_and_counts(self.positive.as_ref())?,
-        );
-        Buckets::from_exponential_counts(
-            scale.ok_or(BucketsError::Scale)?,
-            zero,
-            (below, negative),
-            (above, positive),
-        )
+        let negative = JsonBucketRange::offset_and_counts(self.negative.as_ref())?;
+        let positive = JsonBucketRange::offset_and_counts(self.positive.as_ref())?;
+        Buckets::from_exponential_counts(scale.ok_or(BucketsError::Scale)?, zero, negative, positive)
     }
 
     fn read_summary<'a>(&'a self, into: &mut BatchAssembler<'a>) {
@@ -342,11 +340,10 @@ impl DataPoint {
         // An absent number means zero, as in protobuf.
         let number =
             |loose: &LenientNumber| if *loose == LenientNumber::Absent { Some(0.0) } else { loose.to_f64() };
-        let quantiles = self
-            .quantile_values
-            .iter()
-            .flatten()
-            .map(|one| Some(Quantile { quantile: number(&one.quantile)?, value: number(&one.value)? }));
+        let quantiles =
+            self.quantile_values.iter().flatten().map(|entry| {
+                Some(Quantile { quantile: number(&entry.quantile)?, value: number(&entry.value)? })
+            });
         match (self.count.to_u64_or_zero(), number(&self.sum), quantiles.collect::<Option<Vec<_>>>()) {
             (Some(count), Some(sum), Some(quantiles)) => {
                 into.add_summary(self.header(), count, sum, &quantiles);

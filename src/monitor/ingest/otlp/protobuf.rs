@@ -17,18 +17,34 @@ use crate::body::{
 use quorate_documents::observation::buckets::{Buckets, MAX_BUCKETS_PER_DATA_POINT};
 use quorate_monitor::{MetricKind, Temporality};
 
+// The numbers of the fields that lead from a request to its data points, outermost first.
+const RESOURCE_METRICS_FIELD: u32 = 1;
+const RESOURCE_FIELD: u32 = 1;
+const RESOURCE_ATTRIBUTES_FIELD: u32 = 1;
+const SCOPE_METRICS_FIELD: u32 = 2;
+const SCOPE_FIELD: u32 = 1;
+const SCOPE_NAME_FIELD: u32 = 1;
+const SCOPE_VERSION_FIELD: u32 = 2;
+const METRICS_FIELD: u32 = 2;
+const GAUGE_FIELD: u32 = 5;
+const SUM_FIELD: u32 = 7;
+const HISTOGRAM_FIELD: u32 = 9;
+const EXPONENTIAL_HISTOGRAM_FIELD: u32 = 10;
+const SUMMARY_FIELD: u32 = 11;
+const DATA_POINTS_FIELD: u32 = 1;
+
 /// Reads a request into the assembler. Returns `false` if the body is not empty but has no `resource_metrics`
 /// field.
 pub(super) fn read_request<'a>(body: &'a [u8], into: &mut BatchAssembler<'a>) -> Result<bool, ProtobufError> {
     let mut fields = FieldReader(body);
-    let mut is_one = body.is_empty();
+    let mut is_metrics_request = body.is_empty();
     while let Some(field) = fields.next()? {
-        if field.number == 1 {
-            is_one = true;
+        if field.number == RESOURCE_METRICS_FIELD {
+            is_metrics_request = true;
             read_resource_metrics(field.as_message()?, into)?;
         }
     }
-    Ok(is_one)
+    Ok(is_metrics_request)
 }
 
 fn read_resource_metrics<'a>(
@@ -38,10 +54,10 @@ fn read_resource_metrics<'a>(
     into.begin_attributes();
     let mut fields = message;
     while let Some(field) = fields.next()? {
-        if field.number == 1 {
+        if field.number == RESOURCE_FIELD {
             let mut resource = field.as_message()?;
             while let Some(field) = resource.next()? {
-                if field.number == 1 {
+                if field.number == RESOURCE_ATTRIBUTES_FIELD {
                     read_attribute(field.as_message()?, into)?;
                 }
             }
@@ -50,11 +66,11 @@ fn read_resource_metrics<'a>(
     into.end_resource();
     let mut fields = message;
     while let Some(field) = fields.next()? {
-        if field.number == 2 {
+        if field.number == SCOPE_METRICS_FIELD {
             let mut scope = field.as_message()?;
-            into.begin_scope(scope_field(scope, 1), scope_field(scope, 2));
+            into.begin_scope(scope_field(scope, SCOPE_NAME_FIELD), scope_field(scope, SCOPE_VERSION_FIELD));
             while let Some(field) = scope.next()? {
-                if field.number == 2 {
+                if field.number == METRICS_FIELD {
                     read_metric(field.as_message()?, into)?;
                 }
             }
@@ -64,10 +80,19 @@ fn read_resource_metrics<'a>(
 }
 
 /// Returns a text field of the scope of a `ScopeMetrics` message. A malformed scope does not invalidate its points.
-fn scope_field(mut scope_metrics: FieldReader<'_>, number: u32) -> Option<&str> {
-    let scope = std::iter::from_fn(|| scope_metrics.next().ok()?).find(|field| field.number == 1)?;
-    let mut fields = scope.as_message().ok()?;
-    std::iter::from_fn(|| fields.next().ok()?).find(|field| field.number == number)?.as_str().ok()
+fn scope_field(scope_metrics: FieldReader<'_>, number: u32) -> Option<&str> {
+    let scope = find_field(scope_metrics, SCOPE_FIELD)?.as_message().ok()?;
+    find_field(scope, number)?.as_str().ok()
+}
+
+/// Returns the first field with this number, unless the message is malformed before it.
+fn find_field(mut message: FieldReader<'_>, number: u32) -> Option<Field<'_>> {
+    while let Ok(Some(field)) = message.next() {
+        if field.number == number {
+            return Some(field);
+        }
+    }
+    None
 }
 
 fn read_metric<'a>(message: FieldReader<'a>, into: &mut BatchAssembler<'a>) -> Result<(), ProtobufError> {
@@ -79,7 +104,9 @@ fn read_metric<'a>(message: FieldReader<'a>, into: &mut BatchAssembler<'a>) -> R
         match field.number {
             1 => name = field.as_str().or_else(empty_name_if_not_utf8)?,
             3 => unit = field.as_str().unwrap_or_default(),
-            5 | 7 | 9 | 10 | 11 => data = Some(field),
+            GAUGE_FIELD | SUM_FIELD | HISTOGRAM_FIELD | EXPONENTIAL_HISTOGRAM_FIELD | SUMMARY_FIELD => {
+                data = Some(field);
+            }
             _ => {}
         }
     }
@@ -91,20 +118,19 @@ fn read_metric<'a>(message: FieldReader<'a>, into: &mut BatchAssembler<'a>) -> R
     let (temporality, monotonic) = read_shape(data.as_message()?)?;
     let mut points = data.as_message()?;
     while let Some(field) = points.next()? {
-        if field.number != 1 {
+        if field.number != DATA_POINTS_FIELD {
             continue;
         }
         let point = field.as_message()?;
         match data.number {
-            5 => read_number(point, MetricShape::GAUGE, into)?,
-            7 => read_number(point, MetricShape::for_sum_metric(temporality, monotonic), into)?,
-            9 => read_histogram(point, MetricShape { kind: MetricKind::Histogram, temporality }, into)?,
-            10 => {
-                read_exponential_histogram(
-                    point,
-                    MetricShape { kind: MetricKind::ExponentialHistogram, temporality },
-                    into,
-                )?;
+            GAUGE_FIELD => read_number(point, MetricShape::GAUGE, into)?,
+            SUM_FIELD => read_number(point, MetricShape::for_sum_metric(temporality, monotonic), into)?,
+            HISTOGRAM_FIELD => {
+                read_histogram(point, MetricShape { kind: MetricKind::Histogram, temporality }, into)?;
+            }
+            EXPONENTIAL_HISTOGRAM_FIELD => {
+                let shape = MetricShape { kind: MetricKind::ExponentialHistogram, temporality };
+                read_exponential_histogram(point, shape, into)?;
             }
             _ => read_summary(point, into)?,
         }
@@ -115,7 +141,8 @@ fn read_metric<'a>(message: FieldReader<'a>, into: &mut BatchAssembler<'a>) -> R
 /// Reads a metric's temporality and whether it is monotonic. These field numbers are the same for all metric
 /// kinds.
 fn read_shape(mut fields: FieldReader<'_>) -> Result<(Option<Temporality>, bool), ProtobufError> {
-    let (mut temporality, mut monotonic) = (None, false);
+    let mut temporality = None;
+    let mut monotonic = false;
     while let Some(field) = fields.next()? {
         match field.number {
             2 => temporality = decode_temporality(field.as_varint()?),
@@ -140,7 +167,8 @@ fn read_number<'a>(
     into: &mut BatchAssembler<'a>,
 ) -> Result<(), ProtobufError> {
     into.begin_attributes();
-    let (mut head, mut value) = (PointHeader::default(), None);
+    let mut head = PointHeader::default();
+    let mut value = None;
     while let Some(field) = point.next()? {
         match field.number {
             2 => head.start = field.as_fixed64()?,
@@ -162,9 +190,13 @@ fn read_histogram<'a>(
     into: &mut BatchAssembler<'a>,
 ) -> Result<(), ProtobufError> {
     into.begin_attributes();
-    let (mut head, mut count, mut sum) = (PointHeader::default(), 0, None);
-    let (mut min, mut max) = (None, None);
-    let (mut counts, mut bounds) = (Vec::new(), Vec::new());
+    let mut head = PointHeader::default();
+    let mut count = 0;
+    let mut sum = None;
+    let mut min = None;
+    let mut max = None;
+    let mut counts = Vec::new();
+    let mut bounds = Vec::new();
     while let Some(field) = point.next()? {
         match field.number {
             2 => head.start = field.as_fixed64()?,
@@ -192,10 +224,15 @@ fn read_exponential_histogram<'a>(
     into: &mut BatchAssembler<'a>,
 ) -> Result<(), ProtobufError> {
     into.begin_attributes();
-    let (mut head, mut count, mut sum) = (PointHeader::default(), 0, None);
-    let (mut min, mut max) = (None, None);
-    let (mut scale, mut zero) = (0, 0);
-    let (mut negative, mut positive) = (ProtobufBucketRange::default(), ProtobufBucketRange::default());
+    let mut head = PointHeader::default();
+    let mut count = 0;
+    let mut sum = None;
+    let mut min = None;
+    let mut max = None;
+    let mut scale = 0;
+    let mut zero = 0;
+    let mut negative = ProtobufBucketRange::default();
+    let mut positive = ProtobufBucketRange::default();
     while let Some(field) = point.next()? {
         match field.number {
             1 => read_attribute(field.as_message()?, into)?,
@@ -260,7 +297,10 @@ const fn decode_zigzag(number: u64) -> i64 {
 fn read_summary<'a>(mut point: FieldReader<'a>, into: &mut BatchAssembler<'a>) -> Result<(), ProtobufError> {
     into.begin_attributes();
     // Absent numbers, including the sum, mean zero, because protobuf omits default values.
-    let (mut head, mut count, mut sum, mut quantiles) = (PointHeader::default(), 0, 0.0, Vec::new());
+    let mut head = PointHeader::default();
+    let mut count = 0;
+    let mut sum = 0.0;
+    let mut quantiles = Vec::new();
     while let Some(field) = point.next()? {
         match field.number {
             2 => head.start = field.as_fixed64()?,
@@ -308,7 +348,8 @@ fn read_attribute<'a>(message: FieldReader<'a>, into: &mut BatchAssembler<'a>) -
 }
 
 fn read_key_value(mut message: FieldReader<'_>) -> Result<(&str, Option<FieldReader<'_>>), ProtobufError> {
-    let (mut key, mut value) = ("", None);
+    let mut key = "";
+    let mut value = None;
     while let Some(field) = message.next()? {
         match field.number {
             1 => key = field.as_str()?,
@@ -358,7 +399,8 @@ fn read_nested(field: Field<'_>, depth: usize) -> Result<String, ProtobufError> 
         3 => field.as_varint()?.cast_signed().to_string(),
         4 => nested::encode_double(field.as_double()?),
         5 => {
-            let (mut list, mut values) = (field.as_message()?, Vec::new());
+            let mut list = field.as_message()?;
+            let mut values = Vec::new();
             while let Some(field) = list.next()? {
                 if field.number == 1 && values.len() < nested::MAX_VALUES {
                     values.push(nested_value(Some(field.as_message()?))?);
@@ -367,7 +409,8 @@ fn read_nested(field: Field<'_>, depth: usize) -> Result<String, ProtobufError> 
             nested::encode_list(&values)
         }
         6 => {
-            let (mut map, mut entries) = (field.as_message()?, BTreeMap::new());
+            let mut map = field.as_message()?;
+            let mut entries = BTreeMap::new();
             while let Some(field) = map.next()? {
                 if field.number == 1 && entries.len() < nested::MAX_VALUES {
                     let (key, value) = read_key_value(field.as_message()?)?;

@@ -182,11 +182,11 @@ impl UnknownFieldSearch {
     /// Records an unknown field of the current message. Keeps an earlier unknown field instead if that one is
     /// at least as likely to explain the missing data points.
     fn record(&mut self, message: OtlpMessage, describe: impl FnOnce(&str) -> String) {
-        if self
-            .found
-            .as_ref()
-            .is_none_or(|(earlier, _)| message.contains_points() && !earlier.contains_points())
-        {
+        let is_more_relevant = match &self.found {
+            Some((earlier, _)) => message.contains_points() && !earlier.contains_points(),
+            None => true,
+        };
+        if is_more_relevant {
             self.found = Some((message, describe(&self.describe_location())));
         }
     }

@@ -76,9 +76,9 @@ impl TypeHints {
         }
         // Each series is looked up, so the gauges that are used as such are left out.
         hints.numbers.retain(|name, readers| {
-            readers.any_source.as_other
-                || readers.by_source.values().any(|usage| usage.as_other)
-                || has_counter_suffix(name) && genesis.rules.counters_override_metadata()
+            let contradicts_name =
+                readers.any_source.as_other || readers.by_source.values().any(|usage| usage.as_other);
+            contradicts_name || (has_counter_suffix(name) && genesis.rules.counters_override_metadata())
         });
         hints
     }
@@ -117,11 +117,14 @@ impl TypeHints {
     /// Returns whether policies read this job's metric as a counter, if they read it in only one way. It may be `None`
     /// where the name gives the same answer.
     pub(super) fn is_read_as_counter(&self, job: Option<&str>, name: &str) -> Option<bool> {
-        self.numbers.get(name).and_then(|readers| {
-            let any = readers.any_source;
-            let own = readers.by_source.get(job.unwrap_or(DEFAULT_SERVICE_NAME)).copied().unwrap_or_default();
-            let as_named = any.as_named || own.as_named;
-            (as_named != (any.as_other || own.as_other)).then(|| as_named == has_counter_suffix(name))
-        })
+        let readers = self.numbers.get(name)?;
+        let any = readers.any_source;
+        let own = readers.by_source.get(job.unwrap_or(DEFAULT_SERVICE_NAME)).copied().unwrap_or_default();
+        let as_named = any.as_named || own.as_named;
+        let as_other = any.as_other || own.as_other;
+        if as_named == as_other {
+            return None; // Policies read it both ways, or not at all.
+        }
+        Some(as_named == has_counter_suffix(name))
     }
 }

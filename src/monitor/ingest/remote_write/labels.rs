@@ -3,8 +3,11 @@
 //! Labels make up most of a body, so their usual encoding has a fast path. Invariant: the fast path gives the
 //! same result as the general path, and falls back to it for all other input, including errors.
 
-use super::{DecodeContext, PositionedMessage, RemoteWriteError, error_at, for_each_message};
-use crate::body::{MAX_ATTRIBUTES, wire::ProtobufError};
+use super::{DecodeContext, LABELS_FIELD, PositionedMessage, RemoteWriteError, error_at, for_each_message};
+use crate::body::{
+    MAX_ATTRIBUTES,
+    wire::{FieldReader, ProtobufError},
+};
 
 const NAME_LABEL: &str = "__name__";
 const JOB_LABEL: &str = "job";
@@ -40,14 +43,15 @@ impl<'a> SeriesLabels<'a> {
     ) -> Result<PositionedMessage<'a>, RemoteWriteError> {
         self.attributes.clear();
         *self = Self { attributes: std::mem::take(&mut self.attributes), ..Self::default() };
-        let (mut short, mut rest) = (leading_short_labels(series.fields.0), series);
-        rest.fields.0 = &series.fields.0[short.len()..];
+        let encoded = series.fields.unread();
+        let mut short = leading_short_labels(encoded);
+        let rest = PositionedMessage { fields: FieldReader(&encoded[short.len()..]), ..series };
         while let Some((name_end, end)) = parse_short_label(short.as_bytes()) {
             // Each slice boundary is next to a tag or length byte, which is ASCII, so no character is split.
             self.add(&short[4..name_end], &short[name_end + 2..end], context);
             short = &short[end..];
         }
-        for_each_message(rest, 1, |label, byte| {
+        for_each_message(rest, LABELS_FIELD, |label, byte| {
             match read_label(label, byte)? {
                 Some((name, value)) => self.add(name, value, context),
                 None => self.has_invalid_label = true,
@@ -70,7 +74,8 @@ impl<'a> SeriesLabels<'a> {
             _ if value.is_empty() => return,
             NAME_LABEL => self.name = value,
             JOB_LABEL => self.job = Some(value),
-            _ if context.is_ha_label(name) => self.server = value, // REMOTE-6
+            // REMOTE-6: this is no attribute, so that both servers of a pair write to the same series.
+            _ if context.is_ha_label(name) => self.server = value,
             _ if self.attributes.len() > MAX_ATTRIBUTES => {}
             _ => self.attributes.push((name, value)),
         }
@@ -96,7 +101,8 @@ fn leading_short_labels(series: &[u8]) -> &str {
 #[inline]
 fn parse_short_label(fields: &[u8]) -> Option<(usize, usize)> {
     let &[FIELD_1_TAG, length @ 0..=0x7f, FIELD_1_TAG, name_length, ..] = fields else { return None };
-    let (name_end, end) = (4 + usize::from(name_length), 2 + usize::from(length));
+    let name_end = 4 + usize::from(name_length); // Two tags and two lengths precede the name.
+    let end = 2 + usize::from(length);
     let [FIELD_2_TAG, value_length, value @ ..] = fields.get(name_end..end)? else { return None };
     (usize::from(*value_length) == value.len()).then_some((name_end, end))
 }
@@ -106,23 +112,31 @@ fn read_label<'a>(
     mut label: PositionedMessage<'a>,
     byte: usize,
 ) -> Result<Option<(&'a str, &'a str)>, RemoteWriteError> {
-    let mut texts = [""; 2];
+    let mut name = "";
+    let mut value = "";
     while let Some(field) = label.next()? {
-        let Some(text) = texts.get_mut(field.number.wrapping_sub(1) as usize) else { continue };
+        let text = match field.number {
+            1 => &mut name,
+            2 => &mut value,
+            _ => continue,
+        };
         match field.as_str() {
             Ok(read) => *text = read,
             Err(ProtobufError::NotText(_)) => return Ok(None),
             Err(error) => return Err(error_at(byte, error)),
         }
     }
-    let [name, value] = texts;
     Ok(Some((name, value)))
 }
 
 fn has_duplicate_label(series: PositionedMessage<'_>) -> Result<bool, RemoteWriteError> {
     let mut names = Vec::new();
-    for_each_message(series, 1, |label, byte| {
-        names.extend(read_label(label, byte)?.filter(|(_, value)| !value.is_empty()).map(|(name, _)| name));
+    for_each_message(series, LABELS_FIELD, |label, byte| {
+        if let Some((name, value)) = read_label(label, byte)?
+            && !value.is_empty()
+        {
+            names.push(name);
+        }
         Ok(())
     })?;
     names.sort_unstable();

@@ -36,17 +36,17 @@ impl DeclaredTypes {
         has_counter_suffix(name) != is_exception
     }
 
-    fn would_change(&self, name: &str, rises: bool) -> bool {
+    fn would_change(&self, name: &str, is_counter: bool) -> bool {
         let is_new = |names: &BTreeSet<String>| names.len() < MAX_NAMES && !names.contains(name);
-        if rises == has_counter_suffix(name) {
+        if is_counter == has_counter_suffix(name) {
             self.exceptions.contains(name) || is_new(&self.confirmed)
         } else {
             is_new(&self.exceptions)
         }
     }
 
-    fn insert(&mut self, name: &str, rises: bool) {
-        let (names, others) = if rises == has_counter_suffix(name) {
+    fn insert(&mut self, name: &str, is_counter: bool) {
+        let (names, others) = if is_counter == has_counter_suffix(name) {
             (&mut self.confirmed, &mut self.exceptions)
         } else {
             (&mut self.exceptions, &mut self.confirmed)
@@ -80,7 +80,7 @@ impl MetricTypes {
             let known = self.types_declared_by(client);
             declared
                 .iter()
-                .filter(|(name, rises)| known.would_change(name, *rises))
+                .filter(|(name, is_counter)| known.would_change(name, *is_counter))
                 .take(2 * MAX_NAMES)
                 .collect()
         };
@@ -89,8 +89,8 @@ impl MetricTypes {
         }
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let types = Arc::make_mut(all.entry(client.cloned()).or_default());
-        for (name, rises) in changes {
-            types.insert(name, *rises);
+        for (name, is_counter) in changes {
+            types.insert(name, *is_counter);
         }
     }
 }

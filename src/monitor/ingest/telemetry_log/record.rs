@@ -55,7 +55,7 @@ impl LoggedRequest {
             protocol: format.protocol(),
             content_type: format.content_type().to_owned(),
             content_encoding: encoding.map(str::to_owned),
-            tenant: tenant.map(|tenant| tenant.0.iter().cloned().collect()),
+            tenant: tenant.map(|AllowedSources(sources)| sources.iter().cloned().collect()),
         }
     }
 }

@@ -84,13 +84,14 @@ impl Replay {
 
     fn is_current(&self, replayed: &Replayed, own_next: u64) -> bool {
         let latest = self.empty.latest_accepted_timestamp(self.started_at).plus(Millis::from_secs(10));
-        (self.started_at.minus(SERIES_IDLE_TIMEOUT)..=latest).contains(&replayed.newest_at)
-            && (own_next == 0 || replayed.next == own_next)
-            && self.reported_until.is_none_or(|reported| {
-                let open_since =
-                    replayed.monitor.oldest_open_window().start(replayed.monitor.window_length());
-                reported <= replayed.closed_until.unwrap_or(open_since)
-            })
+        let is_recent = (self.started_at.minus(SERIES_IDLE_TIMEOUT)..=latest).contains(&replayed.newest_at);
+        let has_own_records = own_next == 0 || replayed.next == own_next;
+        if !is_recent || !has_own_records {
+            return false;
+        }
+        let Some(reported_until) = self.reported_until else { return true };
+        let open_since = replayed.monitor.oldest_open_window().start(replayed.monitor.window_length());
+        reported_until <= replayed.closed_until.unwrap_or(open_since)
     }
 
     fn apply_file(&self, bytes: &[u8], replayed: &mut Option<Replayed>) -> Result<(), Unreadable> {
@@ -142,7 +143,7 @@ impl Replay {
             return replayed.monitor.record_overload(at, at);
         };
         self.types.record_declared_types(tenant.as_ref(), &batch.metric_types);
-        for source in tenant.iter().flat_map(|tenant| &*tenant.0) {
+        for source in tenant.iter().flat_map(|AllowedSources(sources)| sources.iter()) {
             if replayed.monitor.reserve_partition(source) {
                 replayed.tenants.insert(source.clone());
             }

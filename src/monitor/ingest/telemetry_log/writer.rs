@@ -123,7 +123,9 @@ impl Writer {
     }
 
     fn start_segment(&mut self, first: &Record, retention: Millis) -> io::Result<()> {
-        self.file.take().map(|mut file| file.flush()).transpose()?;
+        if let Some(mut file) = self.file.take() {
+            file.flush()?;
+        }
         // After a step of the clock, older files could sort after the new one.
         if self.segments.back().is_some_and(|last| last.first >= first.number) {
             self.delete_all();

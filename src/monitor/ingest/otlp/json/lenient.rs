@@ -170,10 +170,11 @@ impl<'de, T: FromLenientNumber> Visitor<'de> for NumberListVisitor<T> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<NumberList<T>, A::Error> {
         let mut numbers = Some(Vec::new());
         while let Some(loose) = seq.next_element::<LenientNumber>()? {
-            numbers = numbers.zip(T::of(&loose)).map(|(mut numbers, number)| {
-                numbers.push(number);
-                numbers
-            });
+            match (&mut numbers, T::of(&loose)) {
+                (Some(numbers), Some(number)) => numbers.push(number),
+                // The rest of an invalid list must still be consumed.
+                (None, _) | (_, None) => numbers = None,
+            }
         }
         Ok(NumberList(numbers))
     }
