@@ -297,8 +297,10 @@ impl VerifiedEvidence {
         if document == proven {
             return Ok(verified);
         }
-        let (claimed, proven) = (document.describe_offence(), proven.describe_offence());
-        Err(EvidenceError::OtherClaim { claimed, proven })
+        Err(EvidenceError::OtherClaim {
+            claimed: document.describe_offence(),
+            proven: proven.describe_offence(),
+        })
     }
 
     fn document(&self) -> EvidenceDocument {
@@ -417,13 +419,11 @@ impl AllegedOffence {
         let offender = evidence.offender();
         let (kind, slot) = match evidence {
             Evidence::Contradiction { statements: [first, second], .. } => {
-                if first.bytes >= second.bytes {
-                    let equal = first.bytes == second.bytes;
-                    return Err(if equal {
-                        EvidenceError::NoContradiction
-                    } else {
-                        EvidenceError::OutOfOrder
-                    });
+                if first.bytes == second.bytes {
+                    return Err(EvidenceError::NoContradiction);
+                }
+                if first.bytes > second.bytes {
+                    return Err(EvidenceError::OutOfOrder);
                 }
                 let claimed = classify_statement(first, offender, committee)?;
                 // The bytes differ, so two statements of the same kind and subject contradict each other.
@@ -463,12 +463,8 @@ pub fn is_supported_by_rules(evidence: &Evidence, rules: Rules) -> bool {
 #[must_use]
 pub fn is_proposer_entitled(evidence: &Evidence, committee: &Committee) -> bool {
     let Evidence::InvalidCertificate { offender, proposal, certificates } = evidence else { return true };
-    let view = proposal_view(proposal, certificates, committee);
-    let (Ok(view), Ok((justify, entry))) =
-        (view, decode_body::<(DecodedQuorumCertificate, Option<DecodedTimeoutCertificate>)>(certificates))
-    else {
-        return true;
-    };
+    let Ok(view) = proposal_view(proposal, certificates, committee) else { return true };
+    let Ok((justify, entry)) = decode_certificates(certificates) else { return true };
     let precedes = |certified: View| certified.number().checked_add(1) == Some(view.number());
     let enters_by = |entry: DecodedTimeoutCertificate| {
         let is_stale = committee.protocol() == Protocol::HotStuff2 && justify.view < entry.high_qc.view;
@@ -484,7 +480,8 @@ fn classify_statement(
     offender: ReplicaIndex,
     committee: &Committee,
 ) -> Result<(EvidenceKind, StatementSlot), EvidenceError> {
-    let (statement, consensus) = (decode_statement(signed)?, committee.protocol().number());
+    let statement = decode_statement(signed)?;
+    let consensus = committee.protocol().number();
     let (kind, protocol) = match statement.kind {
         StatementKind::Vote | StatementKind::Prepare | StatementKind::Commit => {
             (EvidenceKind::DoubleVote, consensus)
@@ -574,9 +571,12 @@ fn require_invalid_certificate(
     committee: &Committee,
 ) -> Result<(), EvidenceError> {
     let Some(signatures) = signatures_to_verify(certificates, committee)? else { return Ok(()) };
-    let (first, most) = index.map_or((0, usize::MAX), |index| (usize::from(index), 1));
-    let mut looked_at = signatures.iter().skip(first).take(most);
-    if looked_at.all(|signed| signed.is_valid_signature(committee)) {
+    let (first, count) = match index {
+        Some(index) => (usize::from(index), 1),
+        None => (0, usize::MAX),
+    };
+    let mut checked = signatures.iter().skip(first).take(count);
+    if checked.all(|signed| signed.is_valid_signature(committee)) {
         return Err(EvidenceError::CertificatesVerify);
     }
     Ok(())
@@ -604,13 +604,20 @@ fn signatures_to_verify(
     certificates: &[u8],
     committee: &Committee,
 ) -> Result<Option<BTreeSet<ClaimedSignature>>, EvidenceError> {
-    let (justify, entry): (DecodedQuorumCertificate, Option<DecodedTimeoutCertificate>) =
-        decode_body(certificates)?;
-    let in_entry = entry.map_or_else(|| Some(BTreeSet::new()), |entry| entry.signatures(committee));
-    Ok(justify.signatures(committee).zip(in_entry).map(|(mut all, in_entry)| {
-        all.extend(in_entry);
-        all
-    }))
+    let (justify, entry) = decode_certificates(certificates)?;
+    let Some(mut signatures) = justify.signatures(committee) else { return Ok(None) };
+    if let Some(entry) = entry {
+        let Some(in_entry) = entry.signatures(committee) else { return Ok(None) };
+        signatures.extend(in_entry);
+    }
+    Ok(Some(signatures))
+}
+
+/// Decodes the certificate of a proposed block's parent, and the timeout certificate if the proposal has one.
+fn decode_certificates(
+    certificates: &[u8],
+) -> Result<(DecodedQuorumCertificate, Option<DecodedTimeoutCertificate>), EvidenceError> {
+    decode_body(certificates)
 }
 
 /// An unverified signature from a certificate, with its signer and the bytes that it should cover.
@@ -753,7 +760,10 @@ impl DecodedTimeoutCertificate {
         let is_formed = is_quorum(committee, timeouts.iter().map(|(signer, ..)| *signer))
             && highest == Some(high_qc.view)
             && high_qc.view < *view;
-        let mut all = high_qc.signatures(committee).filter(|_| is_formed)?;
+        if !is_formed {
+            return None;
+        }
+        let mut all = high_qc.signatures(committee)?;
         all.extend(timeouts.iter().map(|(signer, high_qc_view, signature)| {
             let bytes = consensus_statement(committee, StatementKind::Timeout, &(view, high_qc_view));
             ClaimedSignature { signer: *signer, statement: SignedStatement { bytes, signature: *signature } }

@@ -391,7 +391,8 @@ impl VerifiedOperatorRequest {
         Self::verify_envelope(
             Rules::NEWEST,
             Envelope::from_json(envelope_bytes)?,
-            (operators, &Governance::default()),
+            operators,
+            &Governance::default(),
             cluster,
             epoch,
         )
@@ -417,15 +418,18 @@ impl VerifiedOperatorRequest {
         cluster: Digest,
         epoch: Epoch,
     ) -> Result<Self, OperatorRequestError> {
+        let (operators, governance) = signers;
+        let verify = |envelope| Self::verify_envelope(rules, envelope, operators, governance, cluster, epoch);
         let refusal = match Envelope::from_json(bytes) {
-            Ok(envelope) => return Self::verify_envelope(rules, envelope, signers, cluster, epoch),
+            Ok(envelope) => return verify(envelope),
             Err(refusal) => refusal,
         };
         if rules.reconfigures_within_an_epoch()
             && bytes.len() <= MAX_TARGET_CHANGE_BYTES
             && let Some(large) = Envelope::from_large_json(bytes)
         {
-            let verified = Self::verify_envelope(rules, large, signers, cluster, epoch)?;
+            // Only a request that changes targets may exceed the usual size limit.
+            let verified = verify(large)?;
             if matches!(verified.request.request, OperatorAction::ChangePolicies { targets: Some(_), .. }) {
                 return Ok(verified);
             }
@@ -436,24 +440,32 @@ impl VerifiedOperatorRequest {
     fn verify_envelope(
         rules: Rules,
         envelope: Envelope,
-        (operators, governance): (&Operators, &Governance),
+        operators: &Operators,
+        governance: &Governance,
         cluster: Digest,
         epoch: Epoch,
     ) -> Result<Self, OperatorRequestError> {
         let body = envelope.unverified_body();
-        // FOLD-O22: an owner signs a suspension, and nothing else.
-        let owner = envelope.signatures().first().and_then(|(key, _)| operators.find_owner(*key));
         let is_suspension =
             |request: &OperatorRequest| matches!(request.request, OperatorAction::Suspend { .. });
-        let owner =
-            owner.filter(|_| rules.authenticates_by_key() && parse(body).is_ok_and(|it| is_suspension(&it)));
-        let first = envelope
-            .signatures()
-            .first()
-            .map(|(key, _)| *key)
-            .filter(|key| operators.find_by_key(*key).is_none());
-        let proposer = first.filter(|_| owner.is_none()).and_then(|key| proposer_as_signer(governance, key));
-        let others = owner.map(|(_, key)| key).or(proposer.as_ref().map(|it| &it.key));
+        let first_key = envelope.signatures().first().map(|(key, _)| *key);
+        // FOLD-O22: an owner signs a suspension, and nothing else.
+        let owner = match first_key.and_then(|key| operators.find_owner(key)) {
+            Some(owner)
+                if rules.authenticates_by_key()
+                    && parse(body).is_ok_and(|request| is_suspension(&request)) =>
+            {
+                Some(owner)
+            }
+            Some(_) | None => None,
+        };
+        let proposer = match first_key {
+            Some(key) if owner.is_none() && operators.find_by_key(key).is_none() => {
+                proposer_as_signer(governance, key)
+            }
+            Some(_) | None => None,
+        };
+        let others = owner.map(|(_, key)| key).or(proposer.as_ref().map(|proposer| &proposer.key));
         let keys = operators.iter().map(|(_, operator)| &operator.key).chain(others);
         let signed = if rules.authenticates_by_key() && envelope.document_type() == REQUEST_BY_DIGEST_TYPE {
             let signed =
@@ -473,7 +485,8 @@ impl VerifiedOperatorRequest {
                 .ok_or(EnvelopeError::UnknownKey(*signer))?
                 .clone(),
         };
-        let (request, is_from_proposer) = (parse(body)?, proposer.is_some());
+        let request = parse(body)?;
+        let is_from_proposer = proposer.is_some();
         if is_from_proposer
             && !matches!(request.request, OperatorAction::Proposal { action: ProposalAction::Submit(_) })
         {
@@ -537,7 +550,9 @@ fn parse(body: &[u8]) -> Result<OperatorRequest, OperatorRequestError> {
     if request.v != 1 {
         return Err(refused(format!("version {} is not supported", request.v)));
     }
-    request.request.reason().map(check_reason).transpose().map_err(refused)?;
+    if let Some(reason) = request.request.reason() {
+        check_reason(reason).map_err(refused)?;
+    }
     match &request.request {
         OperatorAction::Stop { targets: TargetSelection::These(names), .. }
         | OperatorAction::StopWithDetails { targets: TargetSelection::These(names), .. }

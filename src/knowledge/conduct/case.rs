@@ -279,5 +279,8 @@ impl VerifiedCase {
 }
 
 fn parse_envelope(bytes: &[u8]) -> Option<Envelope> {
-    (bytes.len() <= MAX_CASE_BYTES).then(|| Envelope::from_large_json(bytes))?
+    if bytes.len() > MAX_CASE_BYTES {
+        return None;
+    }
+    Envelope::from_large_json(bytes)
 }

@@ -64,7 +64,8 @@ pub struct Drill {
 impl Drill {
     /// Checks that the replicas, duration and delay are within the allowed limits.
     pub fn check(&self, size: CommitteeSize) -> Result<(), String> {
-        let (mut named, mut delay) = (self.replicas.clone(), None);
+        let mut named = self.replicas.clone();
+        let mut delay = None;
         match &self.trouble {
             DrillFault::DelayLinks { by_ms } | DrillFault::SlowDisk { by_ms } => delay = Some(*by_ms),
             DrillFault::CutLinks { peers } => named.extend(peers),
@@ -74,7 +75,8 @@ impl Drill {
             return Err(format!("there is no replica {stranger}"));
         }
         if !(1..=size.max_faults()).contains(&self.replicas.len()) {
-            let (bears, named) = (size.max_faults(), self.replicas.len());
+            let bears = size.max_faults();
+            let named = self.replicas.len();
             return Err(format!(
                 "the drill names {named} replicas; it must name at least one, and at most the {bears} \
                      that this committee can tolerate as faulty"

@@ -63,10 +63,10 @@ impl Reachability {
     /// Returns whether the link works in every direction that was reported, or `None` if neither replica has
     /// reported.
     fn are_linked(&self, one: ReplicaIndex, other: ReplicaIndex) -> Option<bool> {
-        [self.receives_from(one, other), self.receives_from(other, one)]
-            .into_iter()
-            .flatten()
-            .reduce(|there, back| there && back)
+        match (self.receives_from(one, other), self.receives_from(other, one)) {
+            (Some(there), Some(back)) => Some(there && back),
+            (there, back) => there.or(back),
+        }
     }
 
     /// Returns the connected components, largest first. More than one component means that the network is
@@ -75,8 +75,9 @@ impl Reachability {
     pub fn connected_components(&self) -> Vec<BTreeSet<ReplicaIndex>> {
         let mut groups: Vec<BTreeSet<ReplicaIndex>> = Vec::new();
         for replica in self.replicas() {
-            let reaches =
-                |group: &mut BTreeSet<_>| group.iter().any(|it| self.are_linked(replica, *it) == Some(true));
+            let reaches = |group: &mut BTreeSet<_>| {
+                group.iter().any(|peer| self.are_linked(replica, *peer) == Some(true))
+            };
             let joined = groups.extract_if(.., reaches).flatten().chain([replica]).collect();
             groups.push(joined);
         }
@@ -100,12 +101,16 @@ impl Reachability {
     /// each broken link. The list is empty until a replica has reported.
     #[must_use]
     pub fn problems(&self) -> Vec<String> {
+        let mut problems = Vec::new();
         let groups = self.connected_components();
-        let sides = groups.iter().map(super::comma_separated).collect::<Vec<_>>().join(" | ");
-        let is_split = groups.len() > 1 && self.0.iter().any(Option::is_some);
-        let links =
-            self.bad_links().into_iter().map(|(one, other)| format!("bad link between {one} and {other}"));
-        is_split.then(|| format!("partition: {sides}")).into_iter().chain(links).collect()
+        if groups.len() > 1 && self.0.iter().any(Option::is_some) {
+            let sides = groups.iter().map(super::comma_separated).collect::<Vec<_>>().join(" | ");
+            problems.push(format!("partition: {sides}"));
+        }
+        for (one, other) in self.bad_links() {
+            problems.push(format!("bad link between {one} and {other}"));
+        }
+        problems
     }
 }
 

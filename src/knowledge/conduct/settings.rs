@@ -5,7 +5,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
-use std::{fmt, ops::RangeInclusive};
+use std::fmt;
 
 use quorate_types::{CommitteeSize, Millis, Sensitivity, format_duration, on_off};
 
@@ -68,32 +68,24 @@ impl ConductSettings {
 
     /// Checks that every setting is within its allowed range.
     pub fn check(&self, size: CommitteeSize) -> Result<(), String> {
-        let (least, most) = (size.weak_quorum(), size.replicas() - 1);
+        let least = size.weak_quorum();
+        let most = size.replicas() - 1;
         if self.witnesses != 0 && !(least..=most).contains(&usize::from(self.witnesses)) {
             return Err(format!(
                 "witnesses must be between {least} and {most} in this committee, so that at least one \
                      of the replicas that must observe a misbehaviour is honest"
             ));
         }
-        let spans: [(Millis, RangeInclusive<Millis>, &str); 3] = [
-            (
-                self.quarantine_ms,
-                MINUTE..=Self::LONGEST_QUARANTINE,
-                "the quarantine duration must be between 1m and 30d",
-            ),
-            (
-                self.retention_ms,
-                HOUR..=DAY.times(3_650),
-                "the evidence retention must be between 1h and 3650d",
-            ),
-            (
-                self.switch_pause_ms,
-                Millis::from_secs(10)..=DAY.times(365),
-                "the time between protocol switches must be between 10s and 365d",
-            ),
-        ];
-        let broken = spans.into_iter().find(|(span, bounds, _)| !bounds.contains(span));
-        broken.map_or(Ok(()), |(.., why)| Err(why.to_owned()))
+        if !(MINUTE..=Self::LONGEST_QUARANTINE).contains(&self.quarantine_ms) {
+            return Err("the quarantine duration must be between 1m and 30d".to_owned());
+        }
+        if !(HOUR..=DAY.times(3_650)).contains(&self.retention_ms) {
+            return Err("the evidence retention must be between 1h and 3650d".to_owned());
+        }
+        if !(Millis::from_secs(10)..=DAY.times(365)).contains(&self.switch_pause_ms) {
+            return Err("the time between protocol switches must be between 10s and 365d".to_owned());
+        }
+        Ok(())
     }
 }
 

@@ -91,8 +91,10 @@ impl ConductStatement {
     pub fn decode_totals(&self, size: CommitteeSize) -> Option<ConductCounts> {
         let most =
             size_of::<u32>() + size.replicas() * ConductCounter::VARIANTS.len() * ENCODED_COUNTER_BYTES;
-        let totals: ConductCounts =
-            borsh::from_slice(self.totals.get(..).filter(|it| it.len() <= most)?).ok()?;
+        if self.totals.len() > most {
+            return None;
+        }
+        let totals: ConductCounts = borsh::from_slice(&self.totals).ok()?;
         let is_peer =
             |peer: ReplicaIndex| peer != self.signed.header.observer && peer.as_usize() < size.replicas();
         let is_sound = totals.iter().all(|(peer, _, count)| is_peer(peer) && count > 0);

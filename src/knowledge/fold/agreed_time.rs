@@ -23,8 +23,9 @@ impl AgreedTime {
     /// Returns a copy for the next epoch's committee. Each replica that stays in the committee keeps its
     /// newest timestamp, under its new index (FOLD-N1).
     pub(super) fn for_next_epoch(&self, before: &Committee, after: &Committee) -> Self {
-        let newest = |key| before.index_of(key).and_then(|index| self.replica_time(index));
-        Self { size: after.size(), newest: after.iter().map(|(_, key)| newest(key)).collect(), now: self.now }
+        let newest_time = |key| before.index_of(key).and_then(|index| self.replica_time(index));
+        let newest = after.iter().map(|(_, key)| newest_time(key)).collect();
+        Self { size: after.size(), newest, now: self.now }
     }
 
     /// Returns whether there is one timestamp entry for each member of a committee of this size.
@@ -55,14 +56,15 @@ impl AgreedTime {
         window: Millis,
     ) -> Option<UnixMillis> {
         let newest = self.newest.get_mut(replica.as_usize())?;
-        *newest = (*newest).max(Some(time)); // FOLD-T1
+        *newest = (*newest).max(Some(time)); // FOLD-T1: a replica's time never goes back.
         let mut times: Vec<UnixMillis> = self.newest.iter().flatten().copied().collect();
         times.sort_unstable_by(|earlier, later| later.cmp(earlier));
         // FOLD-T2: the k-th largest time is at index k - 1. The lookup fails until a quorum of replicas has a
         // time.
-        let reached = *times.get(self.size.weak_quorum() - 1)?;
-        let quorum = *times.get(self.size.quorum() - 1)?;
-        let candidate = Some(reached.min(quorum.plus(window.times(2))));
+        let reached_by_honest = *times.get(self.size.weak_quorum() - 1)?;
+        let reached_by_quorum = *times.get(self.size.quorum() - 1)?;
+        // The second bound keeps f + 1 fast clocks from moving agreed time far ahead of the others.
+        let candidate = Some(reached_by_honest.min(reached_by_quorum.plus(window.times(2))));
         if candidate <= self.now {
             return None;
         }

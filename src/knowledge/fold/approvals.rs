@@ -44,17 +44,18 @@ impl PlanApprovals {
     /// (FOLD-G1).
     pub(super) fn for_plan(plan: &Plan, digest: Digest, policy: &Policy) -> Option<Self> {
         let required = policy.action.as_ref()?.controls.approvals;
-        let is_asked = match plan.reason {
+        let needs_approvals = match plan.reason {
             PlanReason::Threshold
             | PlanReason::Absence
             | PlanReason::Capacity
             | PlanReason::Detector
             | PlanReason::Expression
             | PlanReason::Fallback => required.needed > 0,
+            // A rollback was approved with the plan that it reverts, and a proposal before it had a plan.
             PlanReason::Rollback | PlanReason::Proposal => false,
         };
         let deadline = plan.issued_at.plus(required.within).min(plan.expires_at);
-        is_asked.then_some(Self {
+        needs_approvals.then_some(Self {
             plan: digest,
             required,
             deadline,

@@ -67,8 +67,8 @@ pub enum UndoObstacle {
 pub(super) fn allows_step(kind: &TargetKind, from: DesiredState, to: DesiredState) -> bool {
     match kind {
         TargetKind::Pool { min, max, max_step, .. } | TargetKind::Number { min, max, max_step, .. } => {
-            let amounts = from.numeric_value().zip(to.numeric_value());
-            amounts.is_some_and(|(from, to)| (*min..=*max).contains(&to) && from.abs_diff(to) <= *max_step)
+            let (Some(from), Some(to)) = (from.numeric_value(), to.numeric_value()) else { return false };
+            (*min..=*max).contains(&to) && from.abs_diff(to) <= *max_step
         }
         TargetKind::Choice { values, .. } => {
             matches!(to, DesiredState::Chosen { choice } if values.contains(&choice))

@@ -80,17 +80,17 @@ impl AgentReportedState {
         };
         let claimed = Quantity::from_u64(u64::from(amount));
         if seen.low <= claimed && claimed <= seen.high {
-            self.dispute = None; // FOLD-D2
+            self.dispute = None; // FOLD-D2: the metrics agree with the claim.
             return None;
         }
         let end = closed.window.end_time(parameters.window);
-        let denied = *self.dispute.get_or_insert(StateMismatchStart { from: end, since: closed.closed_at });
-        let patience = target.cooldown.max(parameters.longest_hold);
-        (end.since(denied.from) >= patience).then_some(Contradiction {
-            receipt: self.receipt,
-            seen,
-            since: denied.since,
-        }) // FOLD-D3
+        let dispute = *self.dispute.get_or_insert(StateMismatchStart { from: end, since: closed.closed_at });
+        // FOLD-D3: correct series would have caught up with the claim in this time.
+        let tolerated = target.cooldown.max(parameters.longest_hold);
+        if end.since(dispute.from) < tolerated {
+            return None;
+        }
+        Some(Contradiction { receipt: self.receipt, seen, since: dispute.since })
     }
 
     /// Builds the finding that the metrics contradict the target state that an agent reported (FOLD-D4).
@@ -131,17 +131,18 @@ pub(super) fn observed_sum(
         Finality::Confirmed => {}
         Finality::Unconfirmed => return None,
     }
-    let whole = closed.reporters.iter().filter(|(_, missed)| *missed == MissedSamples::Nothing).count();
-    let is_whole = has_enough_reports(size, whole);
-    let last = |selector: &Selector| {
-        if selector.source.is_none() && !is_whole {
-            return None; // MERGE-9
+    let complete_reports = closed.reporters.iter().filter(|(_, missed)| *missed == MissedSamples::Nothing);
+    let has_enough_complete = has_enough_reports(size, complete_reports.count());
+    let sum_of_last_values = |selector: &Selector| {
+        // MERGE-9: a selector without a source needs reports that missed no samples at all.
+        if selector.source.is_none() && !has_enough_complete {
+            return None;
         }
         let values = series
             .matching_values(selector)
             .filter_map(|statistics| statistics.get(&Statistic::Last).copied());
         values.reduce(Interval::plus)
     };
-    let terms: Option<Vec<Interval>> = selectors.iter().map(last).collect();
+    let terms: Option<Vec<Interval>> = selectors.iter().map(sum_of_last_values).collect();
     terms?.into_iter().reduce(Interval::plus)
 }

@@ -47,7 +47,10 @@ fn write_policy_index<W: io::Write>(index: &Option<usize>, writer: &mut W) -> io
 
 fn read_policy_index<R: io::Read>(reader: &mut R) -> io::Result<Option<usize>> {
     let index = u64::deserialize_reader(reader)?;
-    (index != u64::MAX).then(|| usize::try_from(index).map_err(io::Error::other)).transpose()
+    if index == u64::MAX {
+        return Ok(None);
+    }
+    usize::try_from(index).map(Some).map_err(io::Error::other)
 }
 
 impl PlanAwaitingEvaluation {
@@ -57,8 +60,8 @@ impl PlanAwaitingEvaluation {
 
     /// Returns whether an agent may still apply this plan, however late. That is the case if no receipt
     /// reports its outcome yet, and the plan is released to agents.
-    pub(super) fn may_be_applied(&self, permit: Option<&TargetControls>) -> bool {
-        !self.answered && permit.is_some_and(TargetControls::is_plan_released)
+    pub(super) fn may_be_applied(&self, controls: Option<&TargetControls>) -> bool {
+        !self.answered && controls.is_some_and(TargetControls::is_plan_released)
     }
 
     /// Lets the baseline follow a worsening value until every sender has exported since the plan, because those exports
@@ -70,8 +73,10 @@ impl PlanAwaitingEvaluation {
         histories: &[IndicatorHistory],
         genesis: &Genesis,
     ) -> bool {
-        let history =
-            self.policy.and_then(|index| histories.get(index)).filter(|_| genesis.rules.tracks_senders());
+        if !genesis.rules.tracks_senders() {
+            return false;
+        }
+        let history = self.policy.and_then(|index| histories.get(index));
         let Some((policy, history)) = self.policy(genesis).zip(history) else { return false };
         let is_catching_up = matches!(policy.condition, Condition::Threshold { .. })
             && end.plus(genesis.parameters.window) < plan.issued_at.plus(history.learned_interval());
@@ -101,18 +106,16 @@ impl PlanAwaitingEvaluation {
         {
             return PlanEffect::Inconclusive; // FOLD-E14
         }
-        let evaluate = if is_proposed { compare_symptom } else { evaluate_symptom };
-        match self
-            .policy
-            .filter(|_| self.applied)
-            .map(|index| evaluate(closed, genesis, index, &self.baseline))
-        {
-            Some(PlanEffect::Worse) if pauses_for_events && genesis.rules.protects_pauses() => {
-                PlanEffect::Inconclusive
-            } // FOLD-E11
-            Some(effect) => effect,
-            None => PlanEffect::Inconclusive,
+        let Some(index) = self.policy else { return PlanEffect::Inconclusive };
+        if !self.applied {
+            return PlanEffect::Inconclusive; // FOLD-E2
         }
+        let evaluate = if is_proposed { compare_symptom } else { evaluate_symptom };
+        let effect = evaluate(closed, genesis, index, &self.baseline);
+        if effect == PlanEffect::Worse && pauses_for_events && genesis.rules.protects_pauses() {
+            return PlanEffect::Inconclusive; // FOLD-E11: work that was already running may still fail.
+        }
+        effect
     }
 }
 
@@ -171,8 +174,10 @@ pub(super) fn compare_symptom(
     index: usize,
     seen: &[IndicatorObservation],
 ) -> PlanEffect {
-    let judged = genesis.policies.get(index).filter(|policy| policy.calendar_condition().is_none());
-    let Some(policy) = judged else { return PlanEffect::Inconclusive };
+    let Some(policy) = genesis.policies.get(index) else { return PlanEffect::Inconclusive };
+    if policy.calendar_condition().is_some() {
+        return PlanEffect::Inconclusive;
+    }
     let reading = match closed.finality {
         Finality::Confirmed => closed.readings.get(index),
         Finality::Unconfirmed => None,
@@ -192,16 +197,28 @@ pub(super) fn compare_symptom(
         (
             Condition::Threshold { side, leave, .. },
             Some(IndicatorReading::Fresh(value) | IndicatorReading::Held { value, .. }),
-        ) => evaluate_threshold_effect(*side, *leave, IndicatorObservation { window: closed.window, value: *value }, seen),
-        (Condition::Absence { .. } | Condition::Inactivity { .. }, Some(IndicatorReading::Fresh(_) | IndicatorReading::Held { .. })) => PlanEffect::Better,
-        (Condition::Absence { after_milli_intervals } | Condition::Inactivity { after_milli_intervals }, Some(reading @ IndicatorReading::NoSamples { .. })) => {
+        ) => {
+            let now = IndicatorObservation { window: closed.window, value: *value };
+            evaluate_threshold_effect(*side, *leave, now, seen)
+        }
+        (
+            Condition::Absence { .. } | Condition::Inactivity { .. },
+            Some(IndicatorReading::Fresh(_) | IndicatorReading::Held { .. }),
+        ) => PlanEffect::Better,
+        (
+            Condition::Absence { after_milli_intervals } | Condition::Inactivity { after_milli_intervals },
+            Some(reading @ IndicatorReading::NoSamples { .. }),
+        ) => {
             let close = closed.window.end_time(genesis.parameters.window);
             // After windows without observations, the next sample may not be due yet.
             let absent = reading.detect_absence(close, *after_milli_intervals).is_some();
             if absent { PlanEffect::Worse } else { PlanEffect::Inconclusive }
         }
         (Condition::Threshold { .. }, Some(IndicatorReading::NoSamples { .. }))
-        | (Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Inactivity { .. }, Some(IndicatorReading::Unknown) | None)
+        | (
+            Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Inactivity { .. },
+            Some(IndicatorReading::Unknown) | None,
+        )
         | (Condition::Expression { .. }, None)
         // Only a later run can end a series of failures, and none may be due.
         | (Condition::Failing(_), _)
@@ -279,16 +296,18 @@ fn has_symptom_growth_slowed(
     now: IndicatorObservation,
     before: &[IndicatorObservation],
 ) -> bool {
-    let ([first, _, _, last], true) =
-        (before, before.is_sorted_by(|one, next| symptom_growth(side, *one, *next) > 0))
-    else {
+    let [first, _, _, last] = before else { return false };
+    let grew_at_every_step = before.is_sorted_by(|one, next| symptom_growth(side, *one, *next) > 0);
+    if !grew_at_every_step {
         return false;
-    };
+    }
     let windows = |from: &IndicatorObservation, to: &IndicatorObservation| {
         i128::from(to.window.index().saturating_sub(from.window.index()))
     };
-    let (old, new) = (symptom_growth(side, *first, *last), symptom_growth(side, *last, now));
-    new.saturating_mul(windows(first, last)) < old.saturating_mul(windows(last, &now))
+    let growth_before = symptom_growth(side, *first, *last);
+    let growth_after = symptom_growth(side, *last, now);
+    // Compare the growth per window, cross-multiplied to avoid a division.
+    growth_after.saturating_mul(windows(first, last)) < growth_before.saturating_mul(windows(last, &now))
 }
 
 /// Returns how much a metric's median worsened between two windows, in billionths of the metric's unit.

@@ -13,11 +13,13 @@ impl TargetRecord {
     /// Makes the newest plan wait for the measurement of its gain instead of its evaluation deadline, if it is
     /// an applied increase by a capacity model or a goal.
     pub(super) fn await_gain(&mut self, now: UnixMillis, genesis: &Genesis) {
-        let adds_workers = self.newest.as_ref().map(|it| it.document()).is_some_and(|plan| {
+        let adds_workers = self.newest.as_ref().map(|newest| newest.document()).is_some_and(|plan| {
             plan.reason == PlanReason::Capacity
                 && plan.desired.numeric_value() > plan.preconditions.state.numeric_value()
         });
-        if adds_workers && genesis.rules.learns_scaling() && self.pending.take_if(|it| it.applied).is_some() {
+        let is_applied = self.pending.as_ref().is_some_and(|pending| pending.applied);
+        if adds_workers && genesis.rules.learns_scaling() && is_applied {
+            self.pending = None;
             self.tracking.awaits_gain_until = Some(now.plus(MAX_WAIT_FOR_GAIN));
         }
     }
@@ -27,9 +29,12 @@ impl TargetRecord {
     pub(super) fn settle_gain(&mut self, effect: PlanEffect, genesis: &Genesis) -> Option<FoldChange> {
         self.tracking.awaits_gain_until.take()?;
         let newest = self.newest.as_ref()?;
-        let (target, seq) = (newest.document().target.clone(), newest.document().seq);
+        let target = newest.document().target.clone();
+        let seq = newest.document().seq;
         let policy = self.state.recent_plans.last().and_then(|plan| genesis.policy(&plan.policy));
-        if let Some(policy) = policy.filter(|it| it.action.as_ref().is_some_and(|it| it.target == target)) {
+        if let Some(policy) = policy
+            && policy.action.as_ref().is_some_and(|action| action.target == target)
+        {
             let record = self.state.records.entry(policy.name.clone()).or_default();
             record.record_effect(effect);
             record.failures_in_a_row = 0;

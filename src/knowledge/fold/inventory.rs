@@ -146,11 +146,12 @@ impl Inventory {
             return;
         }
         let members = genesis.members(pattern.name()).count();
-        let empty = (list.listed == 0 && members > 0).then(|| EMPTY_LIST.to_owned());
+        // An engine without any objects may only be hiding them, so such a list must retire no member.
+        let empty_error = (list.listed == 0 && members > 0).then(|| EMPTY_LIST.to_owned());
         let mut stored = AgentList {
             signed_at: list.at,
             logged_at: now,
-            error: list.error.or(empty),
+            error: list.error.or(empty_error),
             ..AgentList::default()
         };
         if stored.error.is_none() {
@@ -200,7 +201,8 @@ impl Inventory {
                 list.missing.get(*id).is_some_and(|since| list.logged_at.since(*since) >= RETIRE_AFTER)
             })
         };
-        live.first().into_iter().flat_map(|list| list.missing.keys()).filter(is_gone).cloned().collect()
+        let Some(first) = live.first() else { return Vec::new() };
+        first.missing.keys().filter(is_gone).cloned().collect()
     }
 
     /// Takes the objects that wait to join a pattern, and returns their definitions as members.
@@ -283,10 +285,10 @@ impl PatternInventory {
     ) {
         let mut seen = BTreeSet::new();
         for object in objects {
-            let Some(id) = new_target_id(&object, pattern, genesis).filter(|id| seen.insert(id.clone()))
-            else {
+            let Some(id) = new_target_id(&object, pattern, genesis) else { continue };
+            if !seen.insert(id.clone()) {
                 continue;
-            };
+            }
             match self.admit(&object, pattern, genesis) {
                 Ok(_) if list.joining.len() < capacity => list.joining.push(object),
                 Ok(_) => list.skipped.entry(SkippedObjects::OVER_LIMIT.to_owned()).or_default().add(id),
@@ -303,15 +305,18 @@ impl PatternInventory {
         pattern: &Pattern,
         genesis: &Genesis,
     ) -> Result<Target, AdmissionError> {
-        let fitting = |state| {
+        let define_member = |state| {
             let member = pattern.member(&object.name, state).map_err(AdmissionError::Object)?;
             genesis.check_fits_templates(&member).map_err(AdmissionError::Template)?;
             Ok(member)
         };
-        let retired = self.retired.get(&pattern.target_id(&object.name)).filter(|_| pattern.pool.is_some());
-        retired
-            .and_then(|retired| fitting(retired.first_state).ok())
-            .map_or_else(|| fitting(object.state), Ok)
+        if let Some(retired) = self.retired.get(&pattern.target_id(&object.name))
+            && pattern.pool.is_some()
+            && let Ok(member) = define_member(retired.first_state)
+        {
+            return Ok(member);
+        }
+        define_member(object.state)
     }
 }
 

@@ -25,7 +25,9 @@ pub(super) fn place_targets(
     let mut new = wanted.into_values();
     let is_vacant = |target: &Target| target.kind == TargetKind::Removed;
     let vacant = placed.iter_mut().zip(current).filter(|(slot, before)| is_vacant(slot) && is_vacant(before));
-    vacant.zip(&mut new).for_each(|((slot, _), target)| *slot = target);
+    for ((slot, _), target) in vacant.zip(&mut new) {
+        *slot = target;
+    }
     placed.extend(new);
     let genesis = signed.with_targets(placed)?;
     genesis.check()?;
@@ -39,7 +41,9 @@ pub(super) fn present_targets_by_id(genesis: &Genesis) -> BTreeMap<TargetId, Tar
 /// Returns what owners have `signed`, together with the targets of `current` that are members under it (FOLD-M9).
 pub(super) fn carry_over_members(signed: &Genesis, current: &Genesis) -> Result<Genesis, OperatorRefusal> {
     for (_, row) in signed.present_targets() {
-        current.target(&row.id).map_or(Ok(()), |target| check_override(row, target))?;
+        if let Some(target) = current.target(&row.id) {
+            check_override(row, target)?;
+        }
     }
     let mut wanted = present_targets_by_id(signed);
     let members = members_under(signed, current, |pattern, target| pattern.owner == target.owner);
@@ -60,28 +64,31 @@ pub fn preview_members(file: &Genesis, current: &Genesis) -> Genesis {
 fn members_under(signed: &Genesis, current: &Genesis, may_own: fn(&Pattern, &Target) -> bool) -> Vec<Target> {
     let mut by_pattern: BTreeMap<&str, Vec<Target>> = BTreeMap::new();
     for (_, target) in current.present_targets().filter(|(_, target)| signed.target(&target.id).is_none()) {
-        let Some(pattern) = signed.covering_pattern(&target.id).filter(|pattern| may_own(pattern, target))
-        else {
+        let Some(pattern) = signed.covering_pattern(&target.id) else { continue };
+        if !may_own(pattern, target) {
+            continue;
+        }
+        let members = by_pattern.entry(pattern.name()).or_default();
+        let Ok(member) = pattern.member(&pattern.object_name(target), target.kind.initial_state()) else {
             continue;
         };
-        let members = by_pattern.entry(pattern.name()).or_default();
-        let member = pattern.member(&pattern.object_name(target), target.kind.initial_state()).ok();
         let has_capacity = members.len() < pattern.max_members as usize;
-        members.extend(member.filter(|member| {
-            has_capacity && member.id == target.id && signed.check_fits_templates(member).is_ok()
-        }));
+        if has_capacity && member.id == target.id && signed.check_fits_templates(&member).is_ok() {
+            members.push(member);
+        }
     }
     by_pattern.into_values().flatten().collect()
 }
 
 /// Checks that a row which replaces a member keeps its kind and owner, because it also keeps its plans.
 fn check_override(row: &Target, current: &Target) -> Result<(), OperatorRefusal> {
-    let is_alike = row.owner == current.owner && row.kind.accepts_state_kind(current.kind.initial_state());
-    current.pattern().filter(|_| !is_alike).map_or(Ok(()), |pattern| {
-        Err(OperatorRefusal::BadTargets(format!(
-            "target {} is a member of the pattern {pattern}, so a row for it must keep its kind and owner; to change \
-             those, first add it to the pattern's `except`",
-            row.id
-        )))
-    })
+    let Some(pattern) = current.pattern() else { return Ok(()) };
+    if row.owner == current.owner && row.kind.accepts_state_kind(current.kind.initial_state()) {
+        return Ok(());
+    }
+    Err(OperatorRefusal::BadTargets(format!(
+        "target {} is a member of the pattern {pattern}, so a row for it must keep its kind and owner; to change \
+         those, first add it to the pattern's `except`",
+        row.id
+    )))
 }

@@ -36,7 +36,8 @@ pub fn check_root_may_be_ordered(next: &VerifiedRoot, parties: EpochContext<'_>)
         return Err(RootRefusal::STANDBY_TOO_SOON);
     }
     let is_known = rules.orders_roots_without_acceptance() && next.root().rules == Some(rules.number());
-    let (got, needed) = (next.count_accepting_replicas(committee), committee.size().quorum());
+    let got = next.count_accepting_replicas(committee);
+    let needed = committee.size().quorum();
     if is_known || got >= needed { Ok(()) } else { Err(RootRefusal::TooFewAccept { got, needed }) }
 }
 
@@ -80,7 +81,8 @@ pub fn verify_next_root(
     let next = VerifiedRoot::verify_successor(before, envelope)
         .map_err(|error| RootRefusal::NotVerified(error.to_string()))?;
     check_succession(committee, next.committee(), next.root(), now)?;
-    let (least, asked) = (genesis.rules, next.root().rules.unwrap_or_default());
+    let least = genesis.rules;
+    let asked = next.root().rules.unwrap_or_default();
     let rules = Rules::from_number(asked).filter(|rules| *rules >= least).ok_or(RootRefusal::Rules {
         asked,
         least: least.number(),
@@ -94,13 +96,25 @@ pub fn verify_next_root(
     begun.check().map_err(|error| in_force(&error))?;
     next.check_current_genesis(genesis).map_err(|error| in_force(&error))?;
     if rules.authenticates_by_key() {
+        // FOLD-O24: a standby or recovery root is not refused for a target that already has no operator.
         let is_urgent = next.root().standby || next.root().recovery.is_some();
         let before = (is_urgent && genesis.rules.authenticates_by_key()).then_some((genesis, operators));
-        let none = BTreeSet::new();
-        let suspended = if next.root().standby { &none } else { operations.suspended_keys() }; // FOLD-O24
-        check_targets_stay_controlled(before, (genesis, next.operators()), suspended)
-            .map_err(RootRefusal::InForce)?;
+        // A standby root is checked as if no key were suspended.
+        let no_keys = BTreeSet::new();
+        let suspended = if next.root().standby { &no_keys } else { operations.suspended_keys() };
+        check_targets_stay_controlled(before, genesis, next.operators(), suspended)
+            .map_err(|error| in_force(&error))?;
     }
+    check_agent_keys_have_no_role(&next, genesis, operations)?;
+    Ok(next)
+}
+
+/// Checks that the root lists no bound agent key as the key of a replica, an operator or an owner.
+fn check_agent_keys_have_no_role(
+    next: &VerifiedRoot,
+    genesis: &Genesis,
+    operations: &OperatorState,
+) -> Result<(), RootRefusal> {
     let replicas: BTreeSet<KeyId> = next.committee().iter().map(|(_, key)| key.id()).collect();
     let has_role =
         |key: &PublicKey| replicas.contains(&key.id()) || next.operators().is_operator_or_owner(key);
@@ -114,9 +128,9 @@ pub fn verify_next_root(
     }
     let targets = genesis.targets.iter().zip(0..).filter(|(target, _)| target.kind != TargetKind::Removed);
     for (target, index) in targets {
-        if operations.target(index).is_some_and(|permit| permit.bound_agent_keys().any(has_role)) {
+        if operations.target(index).is_some_and(|controls| controls.bound_agent_keys().any(has_role)) {
             return Err(RootRefusal::AgentKeyTaken(target.id.clone()));
         }
     }
-    Ok(next)
+    Ok(())
 }

@@ -78,14 +78,16 @@ impl EvidenceLog {
 
     /// Returns whether every proof verifies and the number of proofs is within the limit.
     pub(super) fn is_valid(&self, committee: &Committee) -> bool {
-        let few = self.proofs.values().all(|proofs| (1..=MAX_PROOFS_PER_KIND).contains(&proofs.len()));
-        few && self.iter().all(|proven| {
-            let ProvenOffence { offender, kind, slot, proof } = proven;
-            VerifiedEvidence::verify(proof.evidence.clone(), committee).is_ok_and(|verified| {
-                (verified.offender(), verified.kind(), verified.slot(), verified.digest())
-                    == (offender, kind, slot, proof.digest)
+        let is_within_limit =
+            self.proofs.values().all(|proofs| (1..=MAX_PROOFS_PER_KIND).contains(&proofs.len()));
+        is_within_limit
+            && self.iter().all(|proven| {
+                let ProvenOffence { offender, kind, slot, proof } = proven;
+                VerifiedEvidence::verify(proof.evidence.clone(), committee).is_ok_and(|verified| {
+                    (verified.offender(), verified.kind(), verified.slot(), verified.digest())
+                        == (offender, kind, slot, proof.digest)
+                })
             })
-        })
     }
 
     /// Returns all proven offences, ordered by replica, kind and subject.

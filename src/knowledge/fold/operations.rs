@@ -99,13 +99,24 @@ pub(super) fn check_supported_by_rules(
     rules: Rules,
 ) -> Result<(), OperatorRefusal> {
     let action = &request.request().request;
-    if matches!(action, OperatorAction::ChangeAgents { .. }) && !rules.changes_agents_in_bulk()
-        || matches!(action, OperatorAction::Conduct { .. }) && !rules.tracks_conduct()
-        || matches!(action, OperatorAction::Relearn { .. }) && !rules.learns_scaling()
-        || matches!(action, OperatorAction::Suspend { .. }) && !rules.authenticates_by_key()
-        || matches!(action, OperatorAction::StopWithDetails { .. } | OperatorAction::Proposal { .. })
-            && !rules.accepts_proposals()
-    {
+    let is_unknown_action = match action {
+        OperatorAction::ChangeAgents { .. } => !rules.changes_agents_in_bulk(),
+        OperatorAction::Conduct { .. } => !rules.tracks_conduct(),
+        OperatorAction::Relearn { .. } => !rules.learns_scaling(),
+        OperatorAction::Suspend { .. } => !rules.authenticates_by_key(),
+        OperatorAction::StopWithDetails { .. } | OperatorAction::Proposal { .. } => {
+            !rules.accepts_proposals()
+        }
+        OperatorAction::Stop { .. }
+        | OperatorAction::Resume { .. }
+        | OperatorAction::BindAgent { .. }
+        | OperatorAction::UnbindAgent { .. }
+        | OperatorAction::ChangePolicies { .. }
+        | OperatorAction::WithdrawPolicies {}
+        | OperatorAction::Approve { .. }
+        | OperatorAction::Reject { .. } => false,
+    };
+    if is_unknown_action {
         let why = format!("the body is malformed: unknown variant `{}`", action.kind());
         return Err(OperatorRefusal::NotVerified(why));
     }
@@ -120,15 +131,19 @@ pub(super) fn check_supported_by_rules(
             "relays with keys need rules 3: see docs/upgrade.md".to_owned(),
         ));
     }
-    let fields = [(targets.is_some(), "targets"), (sources.is_some(), "sources"), (times.is_some(), "times")];
-    let unknown = fields.into_iter().find_map(|(is_there, field)| is_there.then_some(field));
-    match unknown.filter(|_| !rules.reconfigures_within_an_epoch()) {
-        Some(field) => {
-            let why = format!("the body is malformed: unknown field `{field}`");
-            Err(OperatorRefusal::NotVerified(why))
-        }
-        None => Ok(()),
+    if rules.reconfigures_within_an_epoch() {
+        return Ok(());
     }
+    let field = if targets.is_some() {
+        "targets"
+    } else if sources.is_some() {
+        "sources"
+    } else if times.is_some() {
+        "times"
+    } else {
+        return Ok(());
+    };
+    Err(OperatorRefusal::NotVerified(format!("the body is malformed: unknown field `{field}`")))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -165,7 +180,7 @@ impl OperatorState {
     /// of `operators`.
     pub(super) fn is_consistent_with(&self, genesis: &Genesis, operators: &Operators) -> bool {
         self.targets.len() == genesis.targets.len()
-            && self.targets.iter().all(|permit| permit.is_valid(genesis.rules))
+            && self.targets.iter().all(|controls| controls.is_valid(genesis.rules))
             && self.patterns.keys().eq(genesis.patterns().iter().map(Pattern::name))
             && self.patterns.values().all(|keys| keys.is_valid(genesis.rules))
             && self.removed.is_consistent_with(genesis)
@@ -175,15 +190,15 @@ impl OperatorState {
     /// Drops the pending approvals and policy signatures of the operators that are suspended, or do not carry
     /// over to the next epoch (FOLD-N5, FOLD-O23).
     pub(super) fn retain_pending_signatures(&mut self, stays: impl Fn(KeyId) -> bool) {
-        self.targets.iter_mut().for_each(|permit| Arc::make_mut(permit).retain_approvals(&stays));
+        self.targets.iter_mut().for_each(|controls| Arc::make_mut(controls).retain_approvals(&stays));
         self.policies.retain_pending_signatures(&stays);
     }
 
     /// Puts every target on hold after recovery from a lost quorum (FOLD-N8).
     pub(super) fn hold_after_quorum_loss(&mut self, genesis: &Genesis, now: Option<UnixMillis>) {
         for (index, _) in genesis.present_targets() {
-            if let Some(permit) = self.target_mut(index) {
-                permit.hold_after_quorum_loss(now);
+            if let Some(controls) = self.target_mut(index) {
+                controls.hold_after_quorum_loss(now);
             }
         }
         for pattern in genesis.patterns() {
@@ -256,8 +271,13 @@ impl OperatorState {
             | OperatorAction::UnbindAgent { .. }
             | OperatorAction::ChangeAgents { .. }) => self.changed_keys(action, operator, parties).map(drop),
             OperatorAction::ChangePolicies { in_force, policies, targets, sources, times } => {
-                let (targets, sources, times) = (targets.as_ref(), sources.as_deref(), times.as_deref());
-                let asked = RequestedChange { in_force: *in_force, policies, targets, sources, times };
+                let asked = RequestedChange {
+                    in_force: *in_force,
+                    policies,
+                    targets: targets.as_ref(),
+                    sources: sources.as_deref(),
+                    times: times.as_deref(),
+                };
                 self.validate_change(&asked, parties).map(drop)
             }
             OperatorAction::Conduct { .. }
@@ -281,25 +301,30 @@ impl OperatorState {
         request: &VerifiedOperatorRequest,
         parties: EpochContext<'_>,
         verdict: Result<(), OperatorRefusal>,
-        (now, cycle): (Option<UnixMillis>, CycleNumber),
+        now: Option<UnixMillis>,
+        cycle: CycleNumber,
         has_plan: impl Fn(usize) -> bool,
     ) -> Result<RequestEffects, OperatorRefusal> {
         check_rights(request, &self.suspended, parties)?;
         let signed = request.request();
         if matches!(signed.request, OperatorAction::Suspend { .. }) {
-            return self.apply_action(request, parties, verdict, (now, cycle), has_plan); // FOLD-O22
+            // FOLD-O22: the counter and the expiry of a suspension are ignored.
+            return self.apply_action(request, parties, verdict, now, cycle, has_plan);
         }
         self.check_counter(request)?;
 
         if now.is_some_and(|now| now > signed.expires_at) {
             return Err(OperatorRefusal::Expired(signed.expires_at)); // FOLD-O2
         }
-        let taken = self.apply_action(request, parties, verdict, (now, cycle), has_plan);
-        let (counter, digest, took_effect) = (signed.counter, request.digest(), taken.is_ok());
-        self.newest
-            // FOLD-O2
-            .insert(request.operator().key.id(), NewestOperatorRequest { counter, digest, took_effect });
-        taken
+        let result = self.apply_action(request, parties, verdict, now, cycle, has_plan);
+        // FOLD-O2: a refused action also consumes the counter, so that it can never be replayed.
+        let newest = NewestOperatorRequest {
+            counter: signed.counter,
+            digest: request.digest(),
+            took_effect: result.is_ok(),
+        };
+        self.newest.insert(request.operator().key.id(), newest);
+        result
     }
 
     /// Applies the action of a request whose counter has been checked (FOLD-O3 to FOLD-O18).
@@ -308,13 +333,15 @@ impl OperatorState {
         request: &VerifiedOperatorRequest,
         parties: EpochContext<'_>,
         verdict: Result<(), OperatorRefusal>,
-        (now, cycle): (Option<UnixMillis>, CycleNumber),
+        now: Option<UnixMillis>,
+        cycle: CycleNumber,
         has_plan: impl Fn(usize) -> bool,
     ) -> Result<RequestEffects, OperatorRefusal> {
-        let (operator, signed) = (request.operator(), request.request());
+        let operator = request.operator();
+        let signed = request.request();
         match &signed.request {
             OperatorAction::Stop { targets, mode } => {
-                self.stop(request, parties, (targets, *mode), now, &StopDetails::default())
+                self.stop(request, parties, targets, *mode, now, &StopDetails::default())
             }
             OperatorAction::StopWithDetails { targets, mode, reason, lasts } => {
                 // FOLD-O26: right after an outage, the agreed time is still that of the outage's start.
@@ -323,7 +350,8 @@ impl OperatorState {
                 self.stop(
                     request,
                     parties,
-                    (targets, *mode),
+                    targets,
+                    *mode,
                     now,
                     &StopDetails { reason: reason.clone(), until },
                 )
@@ -341,15 +369,14 @@ impl OperatorState {
                 Ok(RequestEffects::default())
             }
             OperatorAction::ChangePolicies { in_force, policies, targets, sources, times } => {
-                let (targets, sources, times) = (targets.as_ref(), sources.as_deref(), times.as_deref());
-                let asked = RequestedChange { in_force: *in_force, policies, targets, sources, times };
-                let wanted = self.validate_change(&asked, parties)?; // FOLD-O13, FOLD-O17
-                let (request, until) = (request.digest(), signed.expires_at);
-                let signature = PolicySignature { policies: wanted.digest, request, until };
-                let requests =
-                    self.policies.record_signature(operator.key.id(), signature, &wanted, parties, now);
-                let adopted = requests.map(|requests| (wanted, requests));
-                Ok(RequestEffects { target_indexes: BTreeSet::new(), adopted })
+                let asked = RequestedChange {
+                    in_force: *in_force,
+                    policies,
+                    targets: targets.as_ref(),
+                    sources: sources.as_deref(),
+                    times: times.as_deref(),
+                };
+                self.sign_change(request, &asked, parties, now)
             }
             OperatorAction::Conduct { .. } | OperatorAction::Proposal { .. } => {
                 verdict.map(|()| RequestEffects::default())
@@ -368,19 +395,40 @@ impl OperatorState {
             }
             OperatorAction::Approve { target, plan } => {
                 let (index, owner) = self.check_approval(target, *plan, operator, parties, now)?;
-                if let Some(permit) = self.target_mut(index) {
-                    permit.approve(operator, owner, parties.operators);
+                if let Some(controls) = self.target_mut(index) {
+                    controls.approve(operator, owner, parties.operators);
                 }
                 Ok(RequestEffects::for_targets(BTreeSet::from([index])))
             }
             OperatorAction::Reject { target, plan } => {
                 let (index, _) = self.check_awaiting_approval(target, *plan, parties.genesis, now)?;
-                if let Some(permit) = self.target_mut(index) {
-                    permit.reject_plan();
+                if let Some(controls) = self.target_mut(index) {
+                    controls.reject_plan();
                 }
                 Ok(RequestEffects::for_targets(BTreeSet::from([index])))
             }
         }
+    }
+
+    /// Validates a change of the configuration, and records the request as one signature for it (FOLD-O13 to
+    /// FOLD-O15, FOLD-O17).
+    fn sign_change(
+        &mut self,
+        request: &VerifiedOperatorRequest,
+        asked: &RequestedChange<'_>,
+        parties: EpochContext<'_>,
+        now: Option<UnixMillis>,
+    ) -> Result<RequestEffects, OperatorRefusal> {
+        let wanted = self.validate_change(asked, parties)?;
+        let signature = PolicySignature {
+            policies: wanted.digest,
+            request: request.digest(),
+            until: request.request().expires_at,
+        };
+        let signer = request.operator().key.id();
+        let requests = self.policies.record_signature(signer, signature, &wanted, parties, now);
+        let adopted = requests.map(|requests| (wanted, requests));
+        Ok(RequestEffects { target_indexes: BTreeSet::new(), adopted })
     }
 
     /// Validates a change of the configuration, and checks that the stops of its removed targets can be kept.
@@ -419,7 +467,8 @@ impl OperatorState {
         &mut self,
         request: &VerifiedOperatorRequest,
         parties: EpochContext<'_>,
-        (targets, mode): (&TargetSelection, StopMode),
+        targets: &TargetSelection,
+        mode: StopMode,
         now: Option<UnixMillis>,
         details: &StopDetails,
     ) -> Result<RequestEffects, OperatorRefusal> {
@@ -429,16 +478,20 @@ impl OperatorState {
             controls.stop(by, mode, request.request().counter, now, details.clone());
         };
         for index in &indices {
-            self.target_mut(*index).into_iter().for_each(stop);
-        }
-        for pattern in
-            parties.genesis.patterns().iter().filter(|_| matches!(targets, TargetSelection::All(_)))
-        {
-            if parties.operators.scope_of(by).overlaps(pattern.name()) {
-                self.removed.stop_future_members(pattern, parties.genesis.rules, stop); // FOLD-M8
+            if let Some(controls) = self.target_mut(*index) {
+                stop(controls);
             }
         }
-        if matches!(targets, TargetSelection::All(_)) && parties.genesis.rules.has_patterns() {
+        // FOLD-M8: a stop of all targets also applies to the members and rows that are added later.
+        let stops_all = matches!(targets, TargetSelection::All(_));
+        if stops_all {
+            for pattern in parties.genesis.patterns() {
+                if parties.operators.scope_of(by).overlaps(pattern.name()) {
+                    self.removed.stop_future_members(pattern, parties.genesis.rules, stop);
+                }
+            }
+        }
+        if stops_all && parties.genesis.rules.has_patterns() {
             let inherited =
                 OperatorStop { mode: mode.mode(), since: now, counter: request.request().counter };
             self.stops_of_all.record(by, inherited, details);
@@ -454,26 +507,28 @@ impl OperatorState {
         cycle: CycleNumber,
         has_plan: bool,
     ) -> BTreeSet<KeyId> {
-        let details = self.target(index).into_iter().flat_map(|permit| &permit.stop_details);
-        let ended: BTreeSet<KeyId> =
-            details.filter(|(_, it)| it.until.is_some_and(|until| until <= now)).map(|(by, _)| *by).collect();
+        let details = self.target(index).into_iter().flat_map(|controls| &controls.stop_details);
+        let ended: BTreeSet<KeyId> = details
+            .filter(|(_, stop)| stop.until.is_some_and(|until| until <= now))
+            .map(|(by, _)| *by)
+            .collect();
         if !ended.is_empty()
-            && let Some(permit) = self.target_mut(index)
+            && let Some(controls) = self.target_mut(index)
         {
-            permit.remove_stops(&ended, cycle, has_plan);
+            controls.remove_stops(&ended, cycle, has_plan);
         }
         ended
     }
 
     /// Encodes the reasons and ends of all stops.
     pub(super) fn write_stop_details<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
-        self.targets.iter().try_for_each(|permit| permit.stop_details.serialize(writer))
+        self.targets.iter().try_for_each(|controls| controls.stop_details.serialize(writer))
     }
 
     /// Decodes what [`Self::write_stop_details`] wrote.
     pub(super) fn read_stop_details<R: io::Read>(&mut self, reader: &mut R) -> io::Result<()> {
-        for permit in &mut self.targets {
-            Arc::make_mut(permit).stop_details = BorshDeserialize::deserialize_reader(reader)?;
+        for controls in &mut self.targets {
+            Arc::make_mut(controls).stop_details = BorshDeserialize::deserialize_reader(reader)?;
         }
         Ok(())
     }
@@ -486,11 +541,13 @@ impl OperatorState {
 
     /// Marks the target at this index as removed in control cycle `cycle` (FOLD-F7).
     pub(super) fn remove_target(&mut self, index: usize, target: &Target, rules: Rules, cycle: CycleNumber) {
-        if let Some(controls) = self.targets.get(index).filter(|_| rules.keeps_stops_by_name()) {
+        if rules.keeps_stops_by_name()
+            && let Some(controls) = self.targets.get(index)
+        {
             self.removed.keep(target, controls); // FOLD-O29
         }
-        if let Some(permit) = self.target_mut(index) {
-            permit.remove(cycle);
+        if let Some(controls) = self.target_mut(index) {
+            controls.remove(cycle);
         }
     }
 
@@ -504,9 +561,9 @@ impl OperatorState {
         cycle: CycleNumber,
         is_returning: bool,
     ) {
-        if let Some(permit) = self.targets.get_mut(index).map(Arc::make_mut) {
-            permit.reset_for_added_target(target, rules, cycle, is_returning);
-            self.removed.restore(&target.id, permit); // FOLD-O29
+        if let Some(controls) = self.targets.get_mut(index).map(Arc::make_mut) {
+            controls.reset_for_added_target(target, rules, cycle, is_returning);
+            self.removed.restore(&target.id, controls); // FOLD-O29
         }
     }
 
@@ -529,10 +586,10 @@ impl OperatorState {
         let newest = self.newest.get(&request.operator().key.id());
         let last = newest.map_or(0, |newest| newest.counter);
         let most = last.saturating_add(MAX_COUNTER_JUMP);
-        if let Some(NewestOperatorRequest { took_effect, .. }) =
-            newest.filter(|newest| newest.digest == request.digest())
+        if let Some(newest) = newest
+            && newest.digest == request.digest()
         {
-            Err(OperatorRefusal::Duplicate { took_effect: *took_effect })
+            Err(OperatorRefusal::Duplicate { took_effect: newest.took_effect })
         } else if got <= last {
             Err(OperatorRefusal::OldCounter { got, last })
         } else if got > most {
@@ -553,11 +610,11 @@ impl OperatorState {
     ) -> Result<(usize, &PlanApprovals), OperatorRefusal> {
         let unknown = || OperatorRefusal::UnknownTarget(id.clone());
         let index = genesis.target_index(id).ok_or_else(unknown)?;
-        let permit = self.targets.get(index).ok_or_else(unknown)?;
+        let controls = self.targets.get(index).ok_or_else(unknown)?;
         let refused = |why| OperatorRefusal::NotAwaited { target: id.clone(), why };
-        let consent = permit.plan_approvals().ok_or_else(|| refused(ApprovalRefusal::NoneNeeded))?;
-        consent.check(plan, now).map_err(refused)?;
-        Ok((index, consent))
+        let approvals = controls.plan_approvals().ok_or_else(|| refused(ApprovalRefusal::NoneNeeded))?;
+        approvals.check(plan, now).map_err(refused)?;
+        Ok((index, approvals))
     }
 
     /// Checks that the operator may approve the plan, and returns the target's index and owner (FOLD-G2,
@@ -570,10 +627,13 @@ impl OperatorState {
         parties: EpochContext<'a>,
         now: Option<UnixMillis>,
     ) -> Result<(usize, &'a str), OperatorRefusal> {
-        let (index, consent) = self.check_awaiting_approval(id, plan, parties.genesis, now)?;
-        if let Some(other) = consent.approver_for_owner(&operator.owner, parties.operators) {
-            let (by, owner) = (other.name.clone(), other.owner.clone());
-            return Err(OperatorRefusal::OwnerHasApproved { by, owner }); // FOLD-G3
+        let (index, approvals) = self.check_awaiting_approval(id, plan, parties.genesis, now)?;
+        if let Some(other) = approvals.approver_for_owner(&operator.owner, parties.operators) {
+            // FOLD-G3: each owner counts once.
+            return Err(OperatorRefusal::OwnerHasApproved {
+                by: other.name.clone(),
+                owner: other.owner.clone(),
+            });
         }
         let owner = parties.genesis.targets.get(index).map(|target| target.owner.as_str());
         Ok((index, owner.ok_or_else(|| OperatorRefusal::UnknownTarget(id.clone()))?))
@@ -586,7 +646,8 @@ fn target_indexes(
     operator: &Operator,
     parties: EpochContext<'_>,
 ) -> Result<BTreeSet<usize>, OperatorRefusal> {
-    let (genesis, scope) = (parties.genesis, parties.operators.scope_of(operator.key.id()));
+    let genesis = parties.genesis;
+    let scope = parties.operators.scope_of(operator.key.id());
     match targets {
         TargetSelection::All(AllTargets::All) => Ok(genesis
             .present_targets()
@@ -606,7 +667,7 @@ fn target_indexes(
 fn check_pools_are_scaled(targets: &BTreeSet<TargetId>, genesis: &Genesis) -> Result<(), OperatorRefusal> {
     let actions = genesis.policies.iter().filter_map(|policy| policy.action.as_ref());
     let scaled: BTreeSet<&TargetId> =
-        actions.filter(|it| it.change == ActionKind::Scale).map(|it| &it.target).collect();
+        actions.filter(|action| action.change == ActionKind::Scale).map(|action| &action.target).collect();
     match targets.iter().find(|target| !scaled.contains(target)).cloned() {
         Some(target) if genesis.target(&target).is_none() => Err(OperatorRefusal::UnknownTarget(target)),
         Some(target) => Err(OperatorRefusal::NotScaled(target)),
@@ -636,8 +697,8 @@ fn initial_target_controls<'a>(
     rules: Rules,
 ) -> impl Iterator<Item = Arc<TargetControls>> {
     let mut last: Option<Arc<TargetControls>> = None;
-    targets.map(move |target| TargetControls::for_new_target(target, rules)).map(move |permit| {
-        let shared = last.take().filter(|last| **last == permit).unwrap_or_else(|| Arc::new(permit));
+    targets.map(move |target| TargetControls::for_new_target(target, rules)).map(move |controls| {
+        let shared = last.take().filter(|last| **last == controls).unwrap_or_else(|| Arc::new(controls));
         Arc::clone(last.insert(shared))
     })
 }

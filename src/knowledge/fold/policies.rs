@@ -91,7 +91,7 @@ impl PolicySignatures {
         parties: EpochContext<'_>,
         now: Option<UnixMillis>,
     ) -> Option<BTreeMap<KeyId, Digest>> {
-        self.waiting.insert(by, signature); // FOLD-O14
+        self.waiting.insert(by, signature); // FOLD-O14: it replaces the operator's earlier signature.
         self.waiting.retain(|_, other| now.is_none_or(|now| now <= other.until)); // FOLD-O14
         let alike = self.waiting.iter().filter(|(_, other)| other.policies == signature.policies);
         let requests: BTreeMap<KeyId, Digest> = alike.map(|(key, other)| (*key, other.request)).collect();
@@ -102,9 +102,11 @@ impl PolicySignatures {
         }
         if wanted.changes_policies {
             let adopted = PolicyAdoption { at: now, requests: requests.clone() };
-            *self = Self { adopted: Some(adopted), waiting: BTreeMap::new() }; // FOLD-O15
+            // FOLD-O15: all other pending signatures are for the replaced policies.
+            *self = Self { adopted: Some(adopted), waiting: BTreeMap::new() };
         } else {
-            self.waiting.retain(|_, other| other.policies != signature.policies); // FOLD-O18
+            // FOLD-O18: the signatures for other changes remain valid.
+            self.waiting.retain(|_, other| other.policies != signature.policies);
         }
         Some(requests)
     }
@@ -151,12 +153,13 @@ pub fn owners_of_affected_patterns(in_force: &Genesis, wanted: &Genesis) -> BTre
 
 /// Returns whether signatures from these owners are enough to adopt the change (FOLD-O15, FOLD-O18).
 fn has_enough_owners(owners: &BTreeSet<&str>, asked: &RequiredOwners, parties: EpochContext<'_>) -> bool {
-    let has = |owner: &String| owners.contains(owner.as_str());
-    if asked.of_wider.is_empty() && !asked.of_narrower.is_empty() {
-        return asked.of_narrower.iter().all(has);
+    let has_signed = |owner: &String| owners.contains(owner.as_str());
+    let only_tightens_limits = asked.of_wider.is_empty() && !asked.of_narrower.is_empty();
+    if only_tightens_limits {
+        return asked.of_narrower.iter().all(has_signed);
     }
     owners.len() >= owners_needed_to_change(parties.operators, parties.genesis)
-        && asked.of_wider.iter().all(has)
+        && asked.of_wider.iter().all(has_signed)
 }
 
 /// A validated change to the policies, targets, sources or timing parameters.
@@ -196,8 +199,12 @@ pub fn requested_change_digest(
     let sources = sources.map(|change| (&in_force.sources, change.sources()));
     let times = times.map(|change| (in_force.parameters, change.after));
     let digest = Digest::of_value(&(policies, targets, sources, times));
-    let relays = relays.filter(|(before, after)| !before.is_empty() || !after.is_empty());
-    relays.map_or(digest, |relays| Digest::of_value(&(digest, relays)))
+    match relays {
+        Some((before, after)) if !before.is_empty() || !after.is_empty() => {
+            Digest::of_value(&(digest, (before, after)))
+        }
+        Some(_) | None => digest,
+    }
 }
 
 /// A change as it appears in an operator's request, before validation.
@@ -231,11 +238,12 @@ fn validate_signed_change(
 ) -> Result<ValidatedChange, OperatorRefusal> {
     let RequestedChange { in_force, policies: list, targets, sources, times } = *change;
     let EpochContext { genesis, operators, .. } = parties;
-    let now = genesis.policies_digest();
-    if in_force != now {
-        return Err(OperatorRefusal::OtherPolicies { named: in_force, in_force: now });
+    let current_digest = genesis.policies_digest();
+    if in_force != current_digest {
+        return Err(OperatorRefusal::OtherPolicies { named: in_force, in_force: current_digest });
     }
-    let (mut changed, mut required_owners) = (genesis.clone(), RequiredOwners::default());
+    let mut changed = genesis.clone();
+    let mut required_owners = RequiredOwners::default();
     if let Some(change) = targets {
         changed.targets = validate_target_change(change, parties)?;
         required_owners = change.targets.required_owners(&genesis.targets);
@@ -273,13 +281,13 @@ fn validate_signed_change(
         .check_approvals(&with_stand_ins, &with_stand_ins.policies)
         .map_err(|error| OperatorRefusal::BadPolicies(error.to_string()))?;
     if genesis.rules.authenticates_by_key() {
-        check_targets_stay_controlled(Some((genesis, operators)), (&changed, operators), suspended)
-            .map_err(OperatorRefusal::BadTargets)?;
+        check_targets_stay_controlled(Some((genesis, operators)), &changed, operators, suspended)
+            .map_err(|error| OperatorRefusal::BadTargets(error.to_string()))?;
     }
     if genesis.rules.checks_policy_steps() {
-        check_policy_step_sizes(&changed).map_err(OperatorRefusal::BadPolicies)?;
+        check_policy_step_sizes(&changed)?;
     }
-    let changes_policies = changed.policies_digest() != now;
+    let changes_policies = changed.policies_digest() != current_digest;
     if !changes_policies && targets.is_none() && sources.is_none() && times.is_none() {
         return Err(OperatorRefusal::NothingChanges);
     }
@@ -299,16 +307,17 @@ fn check_proposers(
 ) -> Result<(), OperatorRefusal> {
     let is_taken =
         |key: PublicKey| operators.is_operator_or_owner(&key) || committee.index_of(&key).is_some();
-    for (name, proposer) in
-        wanted.proposers.iter().filter(|(name, it)| genesis.governance.proposers.get(*name) != Some(it))
-    {
+    for (name, proposer) in &wanted.proposers {
+        if genesis.governance.proposers.get(name) == Some(proposer) {
+            continue;
+        }
         if PublicKey::from_bytes(proposer.ed25519.as_bytes()).is_ok_and(is_taken) {
             return Err(OperatorRefusal::BadPolicies(
                 GenesisMismatch::ProposerKeyTaken { proposer: name.escape_debug().to_string() }.to_string(),
             ));
         }
-        if let Some(owner) =
-            proposer.owner.as_ref().filter(|owner| operators.iter().all(|(_, it)| it.owner != **owner))
+        if let Some(owner) = &proposer.owner
+            && operators.iter().all(|(_, operator)| operator.owner != *owner)
         {
             return Err(OperatorRefusal::BadPolicies(format!(
                 "proposer {name:?}: no operator acts for its owner {owner:?}"
@@ -322,11 +331,14 @@ fn check_proposers(
 fn check_patterns(wanted: &Governance, parties: EpochContext<'_>) -> Result<(), OperatorRefusal> {
     let EpochContext { genesis, operators, committee } = parties;
     for pattern in &wanted.patterns {
+        let is_key_taken =
+            || operators.is_operator_or_owner(&pattern.agent) || committee.index_of(&pattern.agent).is_some();
         let why = match genesis.pattern(pattern.name()) {
             Some(known) => pattern.check_replaces(known).err(),
-            None => (operators.is_operator_or_owner(&pattern.agent)
-                || committee.index_of(&pattern.agent).is_some())
-            .then_some("its agent uses a replica, owner or operator key; give it a separate key"),
+            None if is_key_taken() => {
+                Some("its agent uses a replica, owner or operator key; give it a separate key")
+            }
+            None => None,
         };
         if let Some(why) = why {
             return Err(OperatorRefusal::BadPolicies(format!(
@@ -340,15 +352,16 @@ fn check_patterns(wanted: &Governance, parties: EpochContext<'_>) -> Result<(), 
 
 /// Checks that no policy changes its target by more than the target's `max_step`. The current policies are
 /// served as a policy file, and policy files must pass this same check.
-fn check_policy_step_sizes(genesis: &Genesis) -> Result<(), String> {
+fn check_policy_step_sizes(genesis: &Genesis) -> Result<(), OperatorRefusal> {
     for policy in &genesis.policies {
         let Some(action) = &policy.action else { continue };
         let kind = genesis.target(&action.target).map(|target| &target.kind);
         if let Some(max_step) = kind.and_then(|kind| action.exceeded_max_step(kind)) {
-            let (name, target) = (&policy.name, &action.target);
-            return Err(format!(
+            let name = &policy.name;
+            let target = &action.target;
+            return Err(OperatorRefusal::BadPolicies(format!(
                 "policy {name}: its step is too large: one plan may move {target} by at most {max_step}"
-            ));
+            )));
         }
     }
     Ok(())
@@ -398,9 +411,8 @@ fn validate_source_change(
         return Err(OperatorRefusal::OtherSources { named: change.before, in_force: before });
     }
     let sources = change.sources();
-    let acts = |owner: &str| operators.iter().any(|(_, operator)| operator.owner == owner);
-    if let Some(source) = sources.iter().find(|source| !acts(&source.owner)) {
-        let (id, owner) = (&source.id, &source.owner);
+    let has_operator = |owner: &str| operators.iter().any(|(_, operator)| operator.owner == owner);
+    if let Some(BoundSource { id, owner }) = sources.iter().find(|source| !has_operator(&source.owner)) {
         return Err(OperatorRefusal::BadSources(format!(
             "source {id}: no operator acts for its owner {owner:?}"
         )));
@@ -408,7 +420,7 @@ fn validate_source_change(
     let is_taken =
         |key: PublicKey| operators.is_operator_or_owner(&key) || committee.index_of(&key).is_some();
     if let Some(relay) =
-        change.relays.iter().find(|it| PublicKey::from_bytes(it.ed25519.as_bytes()).is_ok_and(is_taken))
+        change.relays.iter().find(|relay| PublicKey::from_bytes(relay.ed25519.as_bytes()).is_ok_and(is_taken))
     {
         let error = GenesisMismatch::RelayKeyTaken { relay: relay.name.clone() };
         return Err(OperatorRefusal::BadSources(error.to_string()));

@@ -77,12 +77,16 @@ impl ProposalBook {
     /// Drops the oldest finished proposals. `may_be_applied` marks those whose plan may be in force.
     pub(super) fn drop_old(&mut self, may_be_applied: impl Fn(&Proposal) -> bool) {
         let finished = self.iter().filter(|proposal| is_finished(proposal) && !may_be_applied(proposal));
-        let newest_last: BTreeSet<_> = finished.map(|it| (it.updated_ms, it.id, it.author.keyid)).collect();
-        let (mut counts, mut kept, mut dropped) = (BTreeMap::<KeyId, usize>::new(), 0, BTreeSet::new());
+        let newest_last: BTreeSet<_> =
+            finished.map(|proposal| (proposal.updated_ms, proposal.id, proposal.author.keyid)).collect();
+        let mut kept_by_author = BTreeMap::<KeyId, usize>::new();
+        let mut kept = 0;
+        let mut dropped = BTreeSet::new();
         for (_, id, author) in newest_last.into_iter().rev() {
-            let count = counts.entry(author).or_default();
+            let count = kept_by_author.entry(author).or_default();
             if *count < KEPT_PER_AUTHOR && kept < MAX_KEPT {
-                (*count, kept) = (*count + 1, kept + 1);
+                *count += 1;
+                kept += 1;
             } else {
                 dropped.insert(id);
             }

@@ -76,7 +76,8 @@ impl Provenance {
     pub(super) fn record_plan(&mut self, plan: &Plan, author: PlanAuthor, is_applied: bool) {
         self.obsolete = None;
         if plan.reason != PlanReason::Rollback {
-            self.resumed_pause = self.paused_by.clone().filter(|_| plan.desired == DesiredState::Running {});
+            let resumes = plan.desired == DesiredState::Running {};
+            self.resumed_pause = if resumes { self.paused_by.clone() } else { None };
         }
         if self.changes.len() == MAX_PLANS_ACCEPTING_RECEIPTS {
             // The oldest is the only one that may have a receipt.
@@ -118,7 +119,9 @@ impl Provenance {
             ReceiptOutcome::Reverted {} => change.is_applied = false,
             ReceiptOutcome::Refused { .. } | ReceiptOutcome::Partial {} => return,
         }
-        if receipt.after == (DesiredState::Paused {}) && receipt.before != receipt.after {
+        let has_paused = receipt.after == (DesiredState::Paused {}) && receipt.before != receipt.after;
+        if has_paused {
+            // FOLD-U5: the rollback of a resume gives the pause back to its author.
             self.paused_by = Some(self.resumed_pause.as_ref().unwrap_or(&change.author).clone());
         }
     }

@@ -64,27 +64,37 @@ pub(super) enum Silence {
 /// Returns how each indicator is used, in the order of `Genesis::indicators` (MERGE-17).
 pub(super) fn indicator_usages(genesis: &Genesis) -> impl Iterator<Item = IndicatorUsage> {
     let policies = genesis.policies.iter();
-    let further = policies.clone().flat_map(|policy| {
+    // Each indicator is paired with its policy and its position in that policy. The main indicators come first.
+    let additional = policies.clone().flat_map(|policy| {
         (1..=policy.condition.additional_indicators().len()).map(move |position| (policy, position))
     });
-    let readers = policies.map(|policy| (policy, 0)).chain(further);
-    genesis.indicators().zip(readers).map(|(indicator, (policy, position))| IndicatorUsage {
-        statistic: indicator.statistic,
-        increases: if position > 0
+    let readers = policies.map(|policy| (policy, 0)).chain(additional);
+    genesis.indicators().zip(readers).map(|(indicator, (policy, position))| {
+        let is_work_in_seconds = position > 0
             && genesis.rules.reads_work_in_seconds()
-            && JobSeries::Work.position_in(&policy.job_series()) == Some(position)
-        {
+            && JobSeries::Work.position_in(&policy.job_series()) == Some(position);
+        let increases = if is_work_in_seconds {
             IncreaseMode::Seconds { unit: TimeUnit::default_for(&indicator.selector.name) }
         } else {
             increase_mode(policy, genesis.rules)
-        },
-        silence: if matches!(policy.condition, Condition::Absence { .. }) {
-            Some(Silence::NoSamples)
-        } else {
-            matches!(policy.condition, Condition::Inactivity { .. }).then_some(Silence::NoIncrease)
-        },
-        stated_interval: policy.silence_duration(),
+        };
+        IndicatorUsage {
+            statistic: indicator.statistic,
+            increases,
+            silence: awaited_silence(&policy.condition),
+            stated_interval: policy.silence_duration(),
+        }
     })
+}
+
+const fn awaited_silence(condition: &Condition) -> Option<Silence> {
+    if matches!(condition, Condition::Absence { .. }) {
+        Some(Silence::NoSamples)
+    } else if matches!(condition, Condition::Inactivity { .. }) {
+        Some(Silence::NoIncrease)
+    } else {
+        None
+    }
 }
 
 fn increase_mode(policy: &Policy, rules: Rules) -> IncreaseMode {
@@ -215,7 +225,8 @@ impl IndicatorHistory {
     /// Returns the reading for a closed window and updates the history, under rules 4 (FOLD-R9).
     pub(super) fn read(
         &mut self,
-        (window, finality): (WindowIndex, Finality),
+        window: WindowIndex,
+        finality: Finality,
         merged: &MergedIndicator,
         usage: IndicatorUsage,
         parameters: &Parameters,
@@ -244,20 +255,22 @@ impl IndicatorHistory {
                 let is_due = |age: Millis| {
                     age.times(2) > usual.times(3) || usage.stated_interval.is_some_and(|stated| age >= stated)
                 };
-                last_value.filter(|_| age.is_some_and(|age| !is_due(age)))
+                if age.is_some_and(|age| !is_due(age)) { last_value } else { None }
             }
-            // A histogram that is exported without new values has no mean or quantile.
-            MergeOutcome::NoSamples => last_value.filter(|_| {
-                describes_values && merged.interval.is_some() && age <= Some(parameters.longest_hold)
-            }),
+            MergeOutcome::NoSamples => {
+                // A histogram that is exported without new values has no mean or quantile.
+                let is_idle_histogram = describes_values && merged.interval.is_some();
+                if is_idle_histogram && age <= Some(parameters.longest_hold) { last_value } else { None }
+            }
         };
         let reading = reading.unwrap_or_else(|| {
             let interval = usage.stated_interval.unwrap_or_else(|| self.usual_interval(usage, parameters));
             self.silence(interval, parameters)
         });
         match reading {
-            _ if finality == Finality::Unconfirmed => self.mark_uncertain(window), // FOLD-R4
-            IndicatorReading::Unknown => self.mark_uncertain(window),              // FOLD-R4
+            // FOLD-R4: only the values of confirmed windows are stored.
+            _ if finality == Finality::Unconfirmed => self.mark_uncertain(window),
+            IndicatorReading::Unknown => self.mark_uncertain(window),
             IndicatorReading::Fresh(value) => self.push_value(window, value),
             IndicatorReading::Held { .. } | IndicatorReading::NoSamples { .. } => {}
         }
@@ -432,7 +445,7 @@ mod tests {
                 continuity: crate::windows::merge::readings::Continuity::default(),
             };
             let window = WindowIndex::new(*number);
-            let reading = history.read((window, Finality::Confirmed), &merged, usage, &genesis.parameters);
+            let reading = history.read(window, Finality::Confirmed, &merged, usage, &genesis.parameters);
             reading.detect_absence(window.end_time(WINDOW), after_milli_intervals).is_some()
         };
         (0..60).filter(is_inactive).collect()
@@ -475,12 +488,7 @@ mod tests {
                 increases: Vec::new(),
                 continuity: crate::windows::merge::readings::Continuity::default(),
             };
-            history.read(
-                (WindowIndex::new(*window), Finality::Confirmed),
-                &merged,
-                usage,
-                &genesis.parameters,
-            );
+            history.read(WindowIndex::new(*window), Finality::Confirmed, &merged, usage, &genesis.parameters);
         }
         history.usual_interval(usage, &genesis.parameters).as_millis() / 1_000
     }

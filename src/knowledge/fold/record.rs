@@ -102,7 +102,8 @@ impl TargetRecord {
     pub(super) fn reset_for_readded_target(&mut self, target: &Target, rules: Rules) {
         let Self { state, newest, .. } = std::mem::replace(self, Self::for_new_target(target, rules));
         self.newest = newest;
-        (self.state.newest_plan, self.state.newest_seq) = (state.newest_plan, state.newest_seq);
+        self.state.newest_plan = state.newest_plan;
+        self.state.newest_seq = state.newest_seq;
     }
 
     /// Returns whether the record is consistent with this target and genesis, and within its size limits.
@@ -136,17 +137,18 @@ impl TargetRecord {
             let action = genesis.policy(name).and_then(|policy| policy.action.as_ref());
             action.is_some_and(|action| action.target == target.id)
         };
-        let newest = self.newest.as_ref().zip(self.state.failed.as_ref()).map(|(newest, failed)| {
-            let plan = newest.document();
-            let may_be_retimed = genesis.rules.safeguards_outlast_new_timing();
-            to_failed_plan(plan, if may_be_retimed { failed.policy } else { plan.policy })
-        });
-        let remembers_enough = |record: &AdviceRecord| {
+        let newest_as_failed =
+            self.newest.as_ref().zip(self.state.failed.as_ref()).map(|(newest, failed)| {
+                let plan = newest.document();
+                let may_be_retimed = genesis.rules.safeguards_outlast_new_timing();
+                to_failed_plan(plan, if may_be_retimed { failed.policy } else { plan.policy })
+            });
+        let is_baseline_bounded = |record: &AdviceRecord| {
             record.standing.as_ref().is_none_or(|advice| advice.seen.len() <= MAX_RECENT_VALUES)
         };
         self.state.records.keys().chain(self.state.advice.keys()).all(acts_here)
-            && self.state.advice.values().all(remembers_enough)
-            && (self.state.failed.is_none() || self.state.failed == newest)
+            && self.state.advice.values().all(is_baseline_bounded)
+            && (self.state.failed.is_none() || self.state.failed == newest_as_failed)
     }
 
     /// Returns the policy and the evaluation deadline of the newest plan, if that plan is applied and its
@@ -159,11 +161,11 @@ impl TargetRecord {
     }
 
     /// Returns the time at which the effect of the newest plan is currently due to be evaluated (FOLD-E1).
-    pub(super) fn evaluation_due_at(&self, permit: Option<&TargetControls>) -> Option<UnixMillis> {
+    pub(super) fn evaluation_due_at(&self, controls: Option<&TargetControls>) -> Option<UnixMillis> {
         let (pending, newest) = self.pending.as_ref().zip(self.newest.as_ref())?;
         let expires = newest.document().expires_at;
         let by = pending.by.max(self.tracking.withdrawal_deadline().unwrap_or_default()); // FOLD-S7
-        Some(if pending.may_be_applied(permit) { by.max(expires) } else { by })
+        Some(if pending.may_be_applied(controls) { by.max(expires) } else { by })
     }
 
     /// Returns the time until which the target counts towards the limit on the number of targets that may
@@ -172,31 +174,42 @@ impl TargetRecord {
     pub(super) fn change_in_progress_until(
         &self,
         target: &Target,
-        permit: Option<&TargetControls>,
+        controls: Option<&TargetControls>,
         now: UnixMillis,
     ) -> Option<UnixMillis> {
-        let is_acting = permit.is_some_and(TargetControls::is_plan_released);
-        let withdrawn = self.tracking.withdrawal_deadline().filter(|until| now < *until);
-        let withdrawn = withdrawn.filter(|_| target.kind != TargetKind::Removed);
-        if let Some(until) = self.tracking.withdraw_at.filter(|_| is_acting).or(withdrawn) {
-            return Some(until); // FOLD-S7
+        // FOLD-S7: an unanswered plan counts until it is withdrawn, and for a while after that.
+        if let Some(withdraw_at) = self.tracking.withdraw_at
+            && controls.is_some_and(TargetControls::is_plan_released)
+        {
+            return Some(withdraw_at);
+        }
+        if let Some(until) = self.tracking.withdrawal_deadline()
+            && now < until
+            && target.kind != TargetKind::Removed
+        {
+            return Some(until);
         }
         let pending = self.pending.as_ref()?;
-        let changes = pending.applied || pending.may_be_applied(permit) && now < pending.by;
+        let is_changing = pending.applied || (pending.may_be_applied(controls) && now < pending.by);
         let is_notice = matches!(target.kind, TargetKind::Notice);
-        (changes && !is_notice).then_some(pending.by)
+        (is_changing && !is_notice).then_some(pending.by)
     }
 
     /// Schedules another rollback if the newest plan is a rollback that no agent applied and the target is
     /// unchanged (FOLD-E4). Retries end at the attempt limit, or when an operator resumes the target. Under rules 4,
     /// only the attempts that an agent has answered count.
-    pub(super) fn retry_rollback(&mut self, permit: Option<&TargetControls>, policy: &Policy, rules: Rules) {
+    pub(super) fn retry_rollback(
+        &mut self,
+        controls: Option<&TargetControls>,
+        policy: &Policy,
+        rules: Rules,
+    ) {
         let Some(plan) = self.newest.as_ref().map(|newest| newest.document()) else { return };
         let was_applied = self.state.recent_plans.last().is_some_and(|plan| plan.applied);
         let (may_retry, is_attempt) = if rules.derives_modes() {
             (self.unapplied_rollbacks < MAX_ROLLBACK_ATTEMPTS, self.reported >= plan.seq)
         } else {
-            (permit.is_some_and(|permit| permit.resumed_in_cycle() < plan.seq), true)
+            (controls.is_some_and(|controls| controls.resumed_in_cycle() < plan.seq), true)
         };
         if plan.reason == PlanReason::Rollback
             && !was_applied
@@ -254,9 +267,9 @@ impl TargetRecord {
             | PlanReason::Capacity
             | PlanReason::Detector
             | PlanReason::Expression => {}
-            PlanReason::Rollback => return, // FOLD-E4
-            PlanReason::Fallback => return, // FOLD-E9
-            PlanReason::Proposal => return, // FOLD-Q8
+            PlanReason::Rollback => return, // FOLD-E4: the policy did not choose it.
+            PlanReason::Fallback => return, // FOLD-E9: the policy had no data to act on.
+            PlanReason::Proposal => return, // FOLD-Q8: the result counts for the proposer.
         }
         self.state.records.entry(policy.name.clone()).or_default().record_effect(effect);
         let digest = Digest::of_value(policy);

@@ -10,7 +10,8 @@ use crate::{
 };
 use quorate_documents::{
     genesis::Genesis,
-    root::{Operators, RequestKind},
+    policy::Target,
+    root::{GenesisMismatch, Operators, RequestKind},
 };
 use quorate_types::{KeyId, TargetId};
 
@@ -20,14 +21,17 @@ pub(super) fn check_rights(
     suspended: &BTreeSet<KeyId>,
     EpochContext { genesis, operators, .. }: EpochContext<'_>,
 ) -> Result<(), OperatorRefusal> {
-    let (signer, action) = (request.operator(), &request.request().request);
+    let signer = request.operator();
+    let action = &request.request().request;
     let (kind, targets): (_, Vec<&TargetId>) = match action {
         OperatorAction::Suspend { keyid } => {
             let operator = operators.find_by_key(*keyid).ok_or(OperatorRefusal::NotAnOperator(*keyid))?;
             let is_owner = operators.is_owner(signer.key.id()) && signer.owner == operator.owner;
             return if !is_owner && signer.key != operator.key {
-                let (operator, owner) = (operator.name.clone(), operator.owner.clone());
-                Err(OperatorRefusal::MayNotSuspend { operator, owner })
+                Err(OperatorRefusal::MayNotSuspend {
+                    operator: operator.name.clone(),
+                    owner: operator.owner.clone(),
+                })
             } else if suspended.contains(keyid) {
                 Err(OperatorRefusal::Duplicate { took_effect: true })
             } else {
@@ -71,7 +75,7 @@ pub(super) fn check_rights(
         format!("target {target}")
     } else if is_for_all
         && scope.targets.is_some()
-        && !genesis.present_targets().any(|(_, it)| scope.covers(&it.id))
+        && !genesis.present_targets().any(|(_, target)| scope.covers(&target.id))
         && !genesis.patterns().iter().any(|pattern| scope.covers(&pattern.stand_in_id()))
     {
         "any existing target".to_owned()
@@ -88,25 +92,27 @@ fn named_targets(selection: &TargetSelection) -> Vec<&TargetId> {
     }
 }
 
-/// Checks that a change from `before` to `after` leaves each target with an operator of its owner who can stop
-/// and resume it (FOLD-O24). A target that a suspension has already left without one does not block the change.
+/// Checks that `operators` leave each target of `genesis` with an operator of its owner who can stop and resume it
+/// (FOLD-O24). A target that already had none in the configuration `before` does not block the change.
 pub(super) fn check_targets_stay_controlled(
     before: Option<(&Genesis, &Operators)>,
-    (genesis, operators): (&Genesis, &Operators),
+    genesis: &Genesis,
+    operators: &Operators,
     suspended: &BTreeSet<KeyId>,
-) -> Result<(), String> {
+) -> Result<(), GenesisMismatch> {
     let before = before.map(|(genesis, operators)| (genesis.with_stand_ins(), operators));
-    let genesis = genesis.with_stand_ins();
-    let mut uncontrolled =
-        genesis.present_targets().filter(|(_, it)| !operators.can_stop_and_resume(it, suspended));
-    let newly = uncontrolled.find(|(_, target)| {
-        before.as_ref().is_none_or(|(genesis, operators)| {
-            genesis
-                .target(&target.id)
-                .is_none_or(|it| it.owner != target.owner || operators.can_stop_and_resume(it, suspended))
+    let was_uncontrolled = |target: &Target| {
+        let Some((genesis, operators)) = &before else { return false };
+        let former = genesis.target(&target.id);
+        former.is_some_and(|former| {
+            former.owner == target.owner && !operators.can_stop_and_resume(former, suspended)
         })
-    });
-    newly.map_or(Ok(()), |(_, target)| {
-        Err(quorate_documents::root::GenesisMismatch::uncontrolled(target).to_string())
-    })
+    };
+    let genesis = genesis.with_stand_ins();
+    for (_, target) in genesis.present_targets() {
+        if !operators.can_stop_and_resume(target, suspended) && !was_uncontrolled(target) {
+            return Err(GenesisMismatch::uncontrolled(target));
+        }
+    }
+    Ok(())
 }

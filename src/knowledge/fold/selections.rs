@@ -81,7 +81,8 @@ impl SeriesSelectionHistory {
                 "the series that it records as selected do not match its policies",
             ));
         }
-        (self.earlier, self.ages) = (earlier, ages);
+        self.earlier = earlier;
+        self.ages = ages;
         Ok(())
     }
 }

@@ -42,15 +42,16 @@ impl TemplateFailures {
         now: UnixMillis,
         genesis: &Genesis,
     ) {
-        let template = genesis.policy(policy).and_then(|policy| genesis.template_for_policy(policy));
-        if let Some(Template { policy, .. }) =
-            template.filter(|template| template.policy.acts_on_each_target())
-        {
-            let name = genesis
-                .target(target)
-                .map_or_else(|| policy.name.clone(), |known| known.halt_name(&policy.name));
-            self.recent.entry(name).or_default().insert(target.clone(), now);
+        let Some(instance) = genesis.policy(policy) else { return };
+        let Some(template) = genesis.template_for_policy(instance) else { return };
+        if !template.policy.acts_on_each_target() {
+            return;
         }
+        let name = match genesis.target(target) {
+            Some(known) => known.halt_name(&template.policy.name),
+            None => template.policy.name.clone(),
+        };
+        self.recent.entry(name).or_default().insert(target.clone(), now);
     }
 
     /// Halts the policy templates whose plans failed or were undone on too many targets. Returns each newly
@@ -65,15 +66,15 @@ impl TemplateFailures {
         let mut halted = Vec::new();
         self.recent.retain(|name, targets| {
             targets.retain(|_, at| now.since(*at) < PLAN_HISTORY_RETENTION);
-            let (template, pattern) = split_halt_name(name);
-            let template = genesis.templates().iter().find(|known| known.policy.name == template);
+            let (template_name, pattern) = split_halt_name(name);
+            let template = genesis.templates().iter().find(|known| known.policy.name == template_name);
             let halts = targets.len() >= MIN_FAILED_TARGETS_TO_HALT
                 && template.is_some_and(|template| {
                     targets.len() * HALT_RATIO_DENOMINATOR >= changed(template, pattern)
                 });
             if halts && !self.halts.contains_key(name) {
                 let targets: Vec<TargetId> = targets.keys().take(MAX_LISTED_TARGETS).cloned().collect();
-                halted.push((split_halt_name(name).0.to_owned(), targets[0].clone()));
+                halted.push((template_name.to_owned(), targets[0].clone()));
                 self.halts.insert(name.clone(), TemplateHalt { since: now, targets });
             }
             !targets.is_empty()
@@ -95,9 +96,9 @@ impl TemplateFailures {
         let is_unchanged =
             |new: &Policy| before.iter().any(|old| is_same_but_for_timing(old, new, genesis.rules));
         let stays = |name: &String| {
-            genesis.templates().iter().any(|template| {
-                template.policy.name == split_halt_name(name).0 && is_unchanged(&template.policy)
-            })
+            let (template_name, _) = split_halt_name(name);
+            let mut templates = genesis.templates().iter();
+            templates.any(|template| template.policy.name == template_name && is_unchanged(&template.policy))
         };
         self.recent.retain(|name, targets| {
             targets.retain(|target, _| genesis.target_index(target).is_some());
@@ -109,10 +110,13 @@ impl TemplateFailures {
         });
         // A halt follows its targets into and out of a pattern.
         for (name, halt) in std::mem::take(&mut self.halts) {
+            let (template_name, _) = split_halt_name(&name);
             for target in halt.targets.iter().filter_map(|target| genesis.target(target)) {
-                let moved = self.halts.entry(target.halt_name(split_halt_name(&name).0));
+                let moved = self.halts.entry(target.halt_name(template_name));
                 let moved = moved.or_insert(TemplateHalt { since: halt.since, targets: Vec::new() });
-                moved.targets.extend((moved.targets.len() < MAX_LISTED_TARGETS).then(|| target.id.clone()));
+                if moved.targets.len() < MAX_LISTED_TARGETS {
+                    moved.targets.push(target.id.clone());
+                }
             }
         }
     }
@@ -120,8 +124,11 @@ impl TemplateFailures {
 
 /// Returns whether two policies are equal, or under rules 4 differ only in `cooldown` and `verify_within`.
 pub(super) fn is_same_but_for_timing(old: &Policy, new: &Policy, rules: Rules) -> bool {
-    if old == new || old.name != new.name || !rules.safeguards_outlast_new_timing() {
-        return old == new;
+    if old == new {
+        return true;
+    }
+    if old.name != new.name || !rules.safeguards_outlast_new_timing() {
+        return false;
     }
     let mut retimed = old.clone();
     if let Some((action, wanted)) = retimed.action.as_mut().zip(new.action.as_ref()) {

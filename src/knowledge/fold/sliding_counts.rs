@@ -48,6 +48,15 @@ struct EventBucket {
 }
 
 impl SlidingCount {
+    /// Extends the range without a missed window by the window from `start` to `end`, or restarts it after a gap.
+    /// Returns the start of that range.
+    fn cover(&mut self, start: UnixMillis, end: UnixMillis) -> UnixMillis {
+        let (covered_since, covered_until) = self.covered;
+        let since = if covered_until >= start { covered_since } else { start };
+        self.covered = (since, end);
+        since
+    }
+
     /// Adds events to the bucket of the step of `over` that contains `time`.
     fn add(&mut self, time: UnixMillis, events: Interval, over: Millis) {
         let step = |time: UnixMillis| time.as_millis() / over.as_millis().div_ceil(BUCKETS_PER_PERIOD);
@@ -88,7 +97,8 @@ impl SlidingCounts {
         &mut self,
         genesis: &Genesis,
         index: usize,
-        (window, finality): (WindowIndex, Finality),
+        window: WindowIndex,
+        finality: Finality,
         silent_since: UnixMillis,
         merged: &mut MergedIndicator,
     ) {
@@ -96,12 +106,13 @@ impl SlidingCounts {
             return;
         };
         let events = match (finality, merged.outcome) {
-            // FOLD-R7
+            // FOLD-R7: the sum is unknown in an uncertain window.
             (Finality::Unconfirmed, _) | (_, MergeOutcome::Unknown) => {
                 merged.outcome = MergeOutcome::Unknown;
                 return;
             }
-            (_, MergeOutcome::NoSamples) if !self.0.contains_key(&index) => return, // FOLD-R6
+            // FOLD-R6: a sum starts with the first sample of its series.
+            (_, MergeOutcome::NoSamples) if !self.0.contains_key(&index) => return,
             (_, MergeOutcome::NoSamples) => NO_EVENTS,
             (_, MergeOutcome::Value(events)) => events,
         };
@@ -112,7 +123,7 @@ impl SlidingCounts {
         let covered_since = if side == ThresholdSide::Above { silent_since } else { start };
         let first = SlidingCount { covered: (covered_since, start), ..SlidingCount::default() };
         let count = self.0.entry(index).or_insert(first);
-        count.covered = (if count.covered.1 >= start { count.covered.0 } else { start }, end);
+        let covered_since = count.cover(start, end);
         let period_start = end.minus(over);
         for (age, increase) in &merged.increases {
             let began = age.windows().map(|windows| start.minus(length.times(windows)));
@@ -122,13 +133,14 @@ impl SlidingCounts {
         }
         count.add(end, Interval { high: events.high, ..NO_EVENTS }, over);
         let sum = count.sum_since(period_start);
-        let has_gap = end.since(count.covered.0) < over && count.covered.0 > UnixMillis::ZERO;
+        let has_gap = end.since(covered_since) < over && covered_since > UnixMillis::ZERO;
         let has_enough = matches!(genesis.policies[index].condition, Condition::Threshold { leave, .. } if sum.low >= leave);
         merged.is_sampled = true;
         // The median is the end that is further from the symptom, so that a range alone disputes nothing.
         merged.outcome = match side {
             ThresholdSide::Below if has_gap && has_enough => MergeOutcome::Value(sum.without_upper_bound()),
-            ThresholdSide::Below if has_gap => MergeOutcome::Unknown, // FOLD-R7
+            // FOLD-R7: the missing events may have occurred in the gap.
+            ThresholdSide::Below if has_gap => MergeOutcome::Unknown,
             ThresholdSide::Below if !sum.is_unbounded() => {
                 MergeOutcome::Value(Interval { median: sum.high, ..sum })
             }
@@ -168,9 +180,9 @@ impl SlidingCounts {
             let old = before.get(index)?;
             let index = genesis.policy_index(&old.name)?;
             let new = &genesis.policies[index];
-            (old.indicator == new.indicator
-                && period_and_threshold_side(old) == period_and_threshold_side(new))
-            .then_some((index, count))
+            let is_same_count = old.indicator == new.indicator
+                && period_and_threshold_side(old) == period_and_threshold_side(new);
+            is_same_count.then_some((index, count))
         });
         self.0 = moved.collect();
     }
@@ -240,8 +252,7 @@ mod tests {
         };
         let mut spans = SlidingCounts::default();
         let count = |(window, merged)| {
-            let count =
-                spans.add_and_sum(&genesis, 0, (WindowIndex::new(window), Finality::Confirmed), merged);
+            let count = spans.add_and_sum(&genesis, 0, WindowIndex::new(window), Finality::Confirmed, merged);
             assert!(spans.is_consistent_with(&genesis));
             count
         };

@@ -225,15 +225,18 @@ impl ReplicatedState {
             body.cache_summary(known);
         }
         let command = ControlCommand::decode(head, body);
-        if !matches!(
+        // Plans and receipts update the cache of changing targets themselves, and conduct does not affect it.
+        let keeps_changing_targets = matches!(
             command,
             Ok(ControlCommand::Certified { .. }
                 | ControlCommand::Receipt { .. }
                 | ControlCommand::Conduct(_))
                 | Err(_)
-        ) {
+        );
+        if !keeps_changing_targets {
             self.targets.invalidate_changing_targets();
         }
+        // FOLD-C1: a command that only later rules define is malformed.
         match command {
             Ok(ControlCommand::Report { report, summary })
                 if !report.header.is_valid_under(self.genesis.rules)
@@ -242,7 +245,7 @@ impl ReplicatedState {
                 changes.push(FoldChange::Malformed); // FOLD-C1
             }
             Ok(ControlCommand::Report { report, summary }) => {
-                self.change_members(&mut changes); // FOLD-M6
+                self.change_members(&mut changes); // FOLD-M6: members change in batches, before a report.
                 self.apply_report(&report, summary, body, &mut changes);
             }
             Ok(ControlCommand::Tick(tick)) => self.apply_clock_reading(&tick, &mut changes),
@@ -366,10 +369,9 @@ impl ReplicatedState {
     /// Returns the stopped targets, each with the names of the operators who stopped it, ordered by key
     /// (FOLD-O8).
     fn stopped_targets(&self) -> BTreeMap<TargetId, Vec<String>> {
-        let permits = self.genesis.targets.iter().zip(0..);
-        let stopped = permits.filter_map(|(target, index)| {
-            let permit = self.operations.target(index).filter(|permit| permit.is_stopped())?;
-            let names = permit.stops().filter_map(|(key, _)| self.operators.find_by_key(key));
+        let stopped = self.genesis.targets.iter().enumerate().filter_map(|(index, target)| {
+            let controls = self.operations.target(index).filter(|controls| controls.is_stopped())?;
+            let names = controls.stops().filter_map(|(key, _)| self.operators.find_by_key(key));
             Some((target.id.clone(), names.map(|operator| operator.name.clone()).collect()))
         });
         stopped.collect()
@@ -379,15 +381,14 @@ impl ReplicatedState {
     /// deadline. Under rules 3, an approved plan also waits for its receipt, until it expires (PLAN-29). Under
     /// rules 4, every valid plan does (PLAN-42).
     fn targets_awaiting_approval(&self, now: UnixMillis) -> BTreeMap<TargetId, UnixMillis> {
-        let permits = self.genesis.targets.iter().zip(0..);
-        let awaiting = permits.filter_map(|(target, index)| {
+        let awaiting = self.genesis.targets.iter().enumerate().filter_map(|(index, target)| {
             let controls = self.operations.target(index)?;
             let approvals = controls.plan_approvals();
             let unanswered = || {
                 let expires = self.targets.plan_without_receipt(index)?.document().expires_at;
                 let rules = self.genesis.rules;
                 let is_kept =
-                    rules.budgets_count_changes() || rules.keeps_approved_plans() && approvals.is_some();
+                    rules.budgets_count_changes() || (rules.keeps_approved_plans() && approvals.is_some());
                 (is_kept && controls.is_plan_released() && now < expires).then_some(expires)
             };
             let until =
@@ -407,7 +408,8 @@ impl ReplicatedState {
         reported: UnixMillis,
         clock: UnixMillis,
     ) -> bool {
-        let (size, parameters) = (self.committee.size(), &self.genesis.parameters);
+        let size = self.committee.size();
+        let parameters = &self.genesis.parameters;
         self.windows.should_submit_clock_reading(replica, reported, clock, size, &self.agreed, parameters)
     }
 
@@ -521,7 +523,9 @@ impl ReplicatedState {
 
     /// Verifies a request's signature, and checks that the current rules define it (FOLD-O1).
     fn verify_request(&self, envelope: &[u8]) -> Result<VerifiedOperatorRequest, OperatorRefusal> {
-        let (cluster, epoch, rules) = (self.committee.cluster(), self.committee.epoch(), self.genesis.rules);
+        let cluster = self.committee.cluster();
+        let epoch = self.committee.epoch();
+        let rules = self.genesis.rules;
         let signers = (&self.operators, &self.genesis.governance);
         let verified =
             VerifiedOperatorRequest::verify_with_proposers(rules, envelope, signers, cluster, epoch);
@@ -558,67 +562,11 @@ impl ReplicatedState {
             EpochContext { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
         let has_plan = |index| self.targets.newest_seq(index).is_some_and(|seq| seq > CycleNumber::ZERO);
 
-        let (decided, now) = (self.decide_request(&request, parties), self.agreed.now());
+        let decided = self.decide_request(&request, parties);
+        let now = self.agreed.now();
         let verdict = decided.as_ref().map(drop).map_err(Clone::clone);
-        match self.operations.apply_request(&request, parties, verdict, (now, self.cycle), has_plan) {
-            Ok(RequestEffects { target_indexes, adopted }) => {
-                let (mut facts, mut updates) = (Vec::new(), Vec::new());
-                match &request.request().request {
-                    OperatorAction::Conduct { motion } => {
-                        facts = self.conduct.record_operator_vote(motion, &request, parties, now);
-                    }
-                    OperatorAction::Suspend { keyid } => self.conduct.drop_operator_vote(*keyid), // FOLD-O23
-                    OperatorAction::Resume { .. } => self.resume_targets(&target_indexes),
-                    OperatorAction::Approve { .. } => {
-                        target_indexes.iter().for_each(|index| self.start_plan_evaluation(*index)); // FOLD-G6
-                    }
-                    OperatorAction::Proposal { action } => {
-                        self.apply_proposal_request(
-                            (request.operator().into(), action),
-                            decided.unwrap_or_default(),
-                            &mut updates,
-                        );
-                    }
-                    OperatorAction::Stop { .. }
-                    | OperatorAction::StopWithDetails { .. }
-                    | OperatorAction::BindAgent { .. }
-                    | OperatorAction::UnbindAgent { .. }
-                    | OperatorAction::ChangeAgents { .. }
-                    | OperatorAction::Reject { .. }
-                    | OperatorAction::Relearn { .. }
-                    | OperatorAction::ChangePolicies { .. }
-                    | OperatorAction::WithdrawPolicies {} => {}
-                }
-                // FOLD-H1
-                let shards: BTreeSet<usize> =
-                    target_indexes.iter().map(|index| index / SHARD_TARGETS).collect();
-                let changes_keys = matches!(
-                    request.request().request,
-                    OperatorAction::BindAgent { .. }
-                        | OperatorAction::UnbindAgent { .. }
-                        | OperatorAction::ChangeAgents { .. }
-                );
-                let mut heads = Vec::new();
-                // FOLD-O9
-                let numbers = shards.iter().filter_map(|shard| self.renew_head(*shard, &mut heads)).collect();
-                let request = Box::new(request);
-                changes.push(FoldChange::OperatorRequestLogged { request, heads: numbers });
-                changes
-                    .extend(heads.into_iter().chain(updates).chain(facts.into_iter().map(FoldChange::from)));
-                let denied = |index: &&usize| {
-                    self.operations.target(**index).is_some_and(TargetControls::is_approval_denied)
-                };
-                for index in target_indexes.iter().filter(denied) {
-                    changes.extend(self.targets.abandon_plan(*index, now, &self.genesis)); // FOLD-G4, FOLD-G5
-                }
-                if let Some((wanted, requests)) = adopted {
-                    self.change_policies(wanted.genesis, &requests, changes);
-                    self.refresh_shard_metadata(changes);
-                } else if changes_keys {
-                    self.remove_outdated_lists();
-                    self.refresh_shard_metadata(changes);
-                }
-            }
+        match self.operations.apply_request(&request, parties, verdict, now, self.cycle, has_plan) {
+            Ok(effects) => self.complete_request(request, effects, decided.unwrap_or_default(), changes),
             Err(why) => {
                 let request = Some((request.digest(), request.operator().name.clone()));
                 changes.push(FoldChange::OperatorRequestRefused { request, why });
@@ -626,11 +574,76 @@ impl ReplicatedState {
         }
     }
 
+    /// Applies an accepted request to the rest of the state, and appends the resulting changes. `proposal` is the
+    /// result of [`Self::decide_request`].
+    fn complete_request(
+        &mut self,
+        request: VerifiedOperatorRequest,
+        effects: RequestEffects,
+        proposal: Option<Proposal>,
+        changes: &mut Vec<FoldChange>,
+    ) {
+        let RequestEffects { target_indexes, adopted } = effects;
+        let now = self.agreed.now();
+        let mut updates = Vec::new();
+        let mut changes_keys = false;
+        match &request.request().request {
+            OperatorAction::Conduct { motion } => {
+                let parties = EpochContext {
+                    genesis: &self.genesis,
+                    operators: &self.operators,
+                    committee: &self.committee,
+                };
+                let facts = self.conduct.record_operator_vote(motion, &request, parties, now);
+                updates.extend(facts.into_iter().map(FoldChange::from));
+            }
+            OperatorAction::Suspend { keyid } => self.conduct.drop_operator_vote(*keyid), // FOLD-O23
+            OperatorAction::Resume { .. } => self.resume_targets(&target_indexes),
+            OperatorAction::Approve { .. } => {
+                target_indexes.iter().for_each(|index| self.start_plan_evaluation(*index)); // FOLD-G6
+            }
+            OperatorAction::Proposal { action } => {
+                self.apply_proposal_request(request.operator().into(), action, proposal, &mut updates);
+            }
+            OperatorAction::BindAgent { .. }
+            | OperatorAction::UnbindAgent { .. }
+            | OperatorAction::ChangeAgents { .. } => {
+                changes_keys = true;
+            }
+            OperatorAction::Stop { .. }
+            | OperatorAction::StopWithDetails { .. }
+            | OperatorAction::Reject { .. }
+            | OperatorAction::Relearn { .. }
+            | OperatorAction::ChangePolicies { .. }
+            | OperatorAction::WithdrawPolicies {} => {}
+        }
+        // FOLD-H1, FOLD-O9: each affected shard gets a new head, even if no mode has changed.
+        let shards: BTreeSet<usize> = target_indexes.iter().map(|index| index / SHARD_TARGETS).collect();
+        let mut heads = Vec::new();
+        let numbers = shards.iter().filter_map(|shard| self.renew_head(*shard, &mut heads)).collect();
+        changes.push(FoldChange::OperatorRequestLogged { request: Box::new(request), heads: numbers });
+        changes.extend(heads);
+        changes.extend(updates);
+        for index in target_indexes {
+            // FOLD-G4, FOLD-G5: a waiting plan that was rejected or stopped can never be applied.
+            if self.operations.target(index).is_some_and(TargetControls::is_approval_denied) {
+                changes.extend(self.targets.abandon_plan(index, now, &self.genesis));
+            }
+        }
+        if let Some((wanted, requests)) = adopted {
+            self.change_policies(wanted.genesis, &requests, changes);
+            self.refresh_shard_metadata(changes);
+        } else if changes_keys {
+            self.remove_outdated_lists();
+            self.refresh_shard_metadata(changes);
+        }
+    }
+
     /// Starts the period after which the effect of the target's newest plan is evaluated, if the plan now has
     /// all its approvals (FOLD-G6).
     fn start_plan_evaluation(&mut self, index: usize) {
         let may_act = self.operations.target(index).is_some_and(TargetControls::is_plan_released);
-        if let Some(now) = self.agreed.now().filter(|_| may_act) {
+        if may_act && let Some(now) = self.agreed.now() {
             self.targets.start_evaluation(index, now, &self.genesis, recent_values_lookup(&self.histories));
         }
     }
@@ -655,6 +668,6 @@ impl ReplicatedState {
 }
 
 /// Returns a function that maps an indicator's index to its newest values, oldest first.
-fn recent_values_lookup(memories: &[IndicatorHistory]) -> impl Fn(usize) -> Vec<IndicatorObservation> {
-    |index| memories.get(index).map_or_else(Vec::new, IndicatorHistory::recent_values)
+fn recent_values_lookup(histories: &[IndicatorHistory]) -> impl Fn(usize) -> Vec<IndicatorObservation> {
+    |index| histories.get(index).map_or_else(Vec::new, IndicatorHistory::recent_values)
 }

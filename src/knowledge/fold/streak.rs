@@ -113,9 +113,11 @@ impl Streak {
             self.doubt_until = self.doubt_until.max(span.end);
         }
         let was_paused = std::mem::replace(&mut self.was_paused, switch.is_paused);
-        let is_idle = switch.is_paused_by_hand || was_paused && !switch.is_paused;
-        if let Some(time) =
-            is_idle.then_some(span.end).max(switch.changed_by_hand).filter(|time| *time > self.reset_at)
+        let is_resumed = was_paused && !switch.is_paused;
+        let restarts_now = switch.is_paused_by_hand || is_resumed;
+        let restart = restarts_now.then_some(span.end).max(switch.changed_by_hand);
+        if let Some(time) = restart
+            && time > self.reset_at
         {
             self.reset_at = time;
             self.batches.retain(|batch| batch.exported > time);
@@ -130,7 +132,8 @@ impl Streak {
     /// Lowers the count to `most` if a target of its template is resumed at the cap (FOLD-R13). People resume targets once their common
     /// cause is fixed, so only a further failure shows that this one is still broken.
     pub(super) fn follow_cap(&mut self, is_at_cap: bool, has_resume: bool, most: Quantity) {
-        if std::mem::replace(&mut self.was_at_cap, is_at_cap) && has_resume && !self.was_paused {
+        let was_at_cap = std::mem::replace(&mut self.was_at_cap, is_at_cap);
+        if was_at_cap && has_resume && !self.was_paused {
             let mut left = most;
             for batch in self.batches.iter_mut().rev() {
                 batch.possible = batch.possible.min(left);
@@ -202,7 +205,9 @@ impl Streak {
             let earliest = span.start_of(*age).plus(span.length());
             self.batches.retain(|batch| batch.exported > earliest);
             // The events of an earlier gap no longer matter.
-            self.baseline.take_if(|_| self.gap_until.is_some_and(|until| until <= earliest));
+            if self.gap_until.is_some_and(|until| until <= earliest) {
+                self.baseline = None;
+            }
         }
         if may_have_risen(successes) {
             self.batches.iter_mut().for_each(|batch| batch.certain = Quantity::ZERO);
@@ -229,7 +234,9 @@ impl Streak {
         };
         for (age, increase) in &failures.increases {
             let began = span.start_of(*age);
-            self.baseline.iter_mut().for_each(|baseline| baseline.add_counted_failures(*increase));
+            if let Some(baseline) = &mut self.baseline {
+                baseline.add_counted_failures(*increase);
+            }
             // A counter that was just selected brings its whole history.
             if began >= self.reset_at.minus(span.lookback) {
                 batch.possible = batch.possible.plus(*increase);
@@ -256,7 +263,7 @@ impl Streak {
             }
             self.gap_until = None;
             match self.baseline.take().zip(now) {
-                Some((before, now)) => self.add_gap(now.since(before), (before.at, gap_until), span),
+                Some((before, now)) => self.add_gap(now.since(before), before.at, gap_until, span),
                 None => self.doubt(gap_until),
             }
         }
@@ -265,7 +272,8 @@ impl Streak {
         self.baseline = now.filter(|now| now.has_series()).or(earlier).or(now);
     }
 
-    fn add_gap(&mut self, missed: GapContents, (since, until): (UnixMillis, UnixMillis), span: Span) {
+    /// Adds the events that the running totals show for the gap from `since` to `until` (FOLD-R12).
+    fn add_gap(&mut self, missed: GapContents, since: UnixMillis, until: UnixMillis, span: Span) {
         if missed.has_success == Some(true) {
             self.batches.retain(|batch| batch.exported > since);
         }
@@ -312,7 +320,8 @@ fn is_incomplete(counter: &MergedIndicator) -> bool {
 /// Returns whether the reports show an increase, even one that may be old.
 fn may_have_risen(counter: &MergedIndicator) -> bool {
     let MergeOutcome::Value(increase) = counter.outcome else { return false };
-    (if increase.is_unbounded() { increase.low } else { increase.high }) > Quantity::ZERO
+    let shown = if increase.is_unbounded() { increase.low } else { increase.high };
+    shown > Quantity::ZERO
 }
 
 #[cfg(test)]

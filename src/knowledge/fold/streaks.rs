@@ -82,7 +82,8 @@ impl Streaks {
     fn groups_with_a_resume(&self, genesis: &Genesis, targets: &TargetTable) -> BTreeSet<String> {
         let group = |(index, streak): (&usize, &Streak)| {
             let policy = &genesis.policies[*index];
-            streak.is_resumed(switch_of(policy, genesis, targets)?).then(|| pause_group(policy, genesis))?
+            let is_resumed = streak.is_resumed(switch_of(policy, genesis, targets)?);
+            if is_resumed { pause_group(policy, genesis) } else { None }
         };
         self.0.iter().filter_map(group).collect()
     }
@@ -133,8 +134,10 @@ fn pause_group(policy: &Policy, genesis: &Genesis) -> Option<String> {
 
 fn switch_of(policy: &Policy, genesis: &Genesis, targets: &TargetTable) -> Option<Switch> {
     let index = genesis.target_index(&TargetId::new(watched_target(policy)?).ok()?)?;
-    let view =
-        targets.belief(index).filter(|_| matches!(genesis.targets[index].kind, TargetKind::Switch { .. }))?;
+    if !matches!(genesis.targets[index].kind, TargetKind::Switch { .. }) {
+        return None;
+    }
+    let view = targets.belief(index)?;
     Some(Switch {
         is_paused: view.state == Some(DesiredState::Paused {}),
         is_paused_by_hand: view.restraints.is_paused_by_hand,

@@ -188,7 +188,7 @@ impl TargetControls {
         let has_capacity = self.agents.len() + keys.len() <= MAX_KEYS_EVER_BOUND;
         self.agents.retain(|_, agent| {
             agent.bound = false;
-            keys.contains(&agent.key) || has_capacity && agent.counter > 0
+            keys.contains(&agent.key) || (has_capacity && agent.counter > 0)
         });
         for key in keys {
             self.bind(*key, None);
@@ -232,19 +232,19 @@ impl TargetControls {
     }
 
     /// Records a newly logged plan, with the approvals that it needs (FOLD-O6, FOLD-G1).
-    pub(super) fn record_new_plan(&mut self, consent: Option<PlanApprovals>) {
+    pub(super) fn record_new_plan(&mut self, approvals: Option<PlanApprovals>) {
         if let TargetMode::Derived { withdrawal, .. } = &mut self.mode {
             *withdrawal = None;
         }
-        self.mode.set_stored(if consent.is_some() { Mode::Waiting } else { Mode::Act });
-        self.approvals = consent;
+        self.mode.set_stored(if approvals.is_some() { Mode::Waiting } else { Mode::Act });
+        self.approvals = approvals;
     }
 
     /// Records an operator's approval of the newest plan. Once the plan has all its approvals, agents may
     /// apply it (FOLD-G1).
     pub(super) fn approve(&mut self, operator: &Operator, owner: &str, operators: &Operators) {
-        if let Some(consent) = &mut self.approvals
-            && consent.approve(operator, owner, operators)
+        if let Some(approvals) = &mut self.approvals
+            && approvals.approve(operator, owner, operators)
         {
             self.mode.set_stored(Mode::Act);
         }
@@ -252,22 +252,22 @@ impl TargetControls {
 
     /// Rejects the plan that is waiting for approvals (FOLD-G4).
     pub(super) fn reject_plan(&mut self) {
-        if let Some(consent) = &mut self.approvals {
-            consent.reject();
+        if let Some(approvals) = &mut self.approvals {
+            approvals.reject();
         }
     }
 
     /// Cancels the wait for approvals because the plan can no longer be applied (FOLD-G7).
     pub(super) fn mark_plan_outdated(&mut self) {
-        if let Some(consent) = &mut self.approvals {
-            consent.mark_outdated();
+        if let Some(approvals) = &mut self.approvals {
+            approvals.mark_outdated();
         }
     }
 
     /// Keeps an approval of the waiting plan only if `stays` returns `true` for its operator's key (FOLD-N5).
     pub(super) fn retain_approvals(&mut self, stays: impl Fn(KeyId) -> bool) {
-        if let Some(consent) = &mut self.approvals {
-            consent.retain_approvals(stays);
+        if let Some(approvals) = &mut self.approvals {
+            approvals.retain_approvals(stays);
         }
     }
 
@@ -285,12 +285,13 @@ impl TargetControls {
         now: Option<UnixMillis>,
         details: StopDetails,
     ) {
-        if let Some(consent) = &mut self.approvals {
-            consent.stop();
+        if let Some(approvals) = &mut self.approvals {
+            approvals.stop();
         }
         let mode = mode.mode();
         self.mode.raise_stored(mode);
-        self.merge_stop(by, OperatorStop { mode, since: now, counter }, details).counter = counter;
+        let merged = self.merge_stop(by, OperatorStop { mode, since: now, counter }, details);
+        merged.counter = counter;
     }
 
     /// Combines a stop with the same operator's earlier one, so that neither weakens the other.
@@ -308,7 +309,9 @@ impl TargetControls {
             old => (new, old.unwrap_or_default()),
         };
         let details = StopDetails { reason: longer.reason.or(shorter.reason), ..longer };
-        self.stop_details.extend((details != StopDetails::default()).then_some((by, details)));
+        if details != StopDetails::default() {
+            self.stop_details.insert(by, details);
+        }
         let merged = self.stops.entry(by).or_insert(stop);
         merged.mode = merged.mode.max(stop.mode);
         merged.counter = merged.counter.max(stop.counter);
@@ -398,7 +401,8 @@ impl TargetControls {
         bind: Option<PublicKey>,
         unbind: Option<KeyId>,
     ) -> Result<Self, OperatorRefusal> {
-        let (mut changed, unbind) = (self.clone(), unbind.filter(|key| self.is_bound(*key)));
+        let mut changed = self.clone();
+        let unbind = unbind.filter(|key| self.is_bound(*key));
         if let Some(key) = bind.filter(|key| !self.is_bound(key.id())) {
             self.check_can_bind_key(key.id(), unbind)?;
             changed.bind(key, unbind);

@@ -84,6 +84,13 @@ pub(super) struct PlanOrigin {
     pub(super) baseline: Vec<IndicatorObservation>,
 }
 
+impl PlanOrigin {
+    /// Returns the policy that made the plan, or `None` if it came from a proposal.
+    pub(super) fn authoring_policy<'a>(&self, genesis: &'a Genesis) -> Option<&'a Policy> {
+        if self.is_proposal { None } else { genesis.policies.get(self.policy?) }
+    }
+}
+
 /// The encoding of the targets in a snapshot. The envelopes of the newest plans are stored separately from
 /// the records.
 type EncodedTargetTable = (Vec<TargetRecord>, Vec<Option<Vec<u8>>>, MerkleTree, Vec<HeadNumber>, Option<u64>);
@@ -185,7 +192,8 @@ impl TargetTable {
             record.newest = match (envelope, verified(&target.id)) {
                 (Some(envelope), Some(plan)) if plan.envelope().to_json() == envelope => Some(plan),
                 (Some(envelope), _) => {
-                    let certified = Certified::verify_with_any_committee(&envelope, committees()); // FOLD-N3
+                    // FOLD-N3: a plan keeps the certificate of its own epoch.
+                    let certified = Certified::verify_with_any_committee(&envelope, committees());
                     let certified = certified.map_err(|error| RestoreError::Malformed(error.to_string()))?;
                     Some(Arc::new(certified))
                 }
@@ -275,7 +283,9 @@ impl TargetTable {
     /// Forgets the values with which the effects of plans and of shadow plans would be compared (FOLD-N10).
     pub(super) fn forget_baselines(&mut self) {
         for record in &mut self.records {
-            record.pending.iter_mut().for_each(|pending| pending.baseline.clear());
+            if let Some(pending) = &mut record.pending {
+                pending.baseline.clear();
+            }
             let advice = record.state.advice.values_mut().filter_map(|advice| advice.standing.as_mut());
             advice.for_each(|advice| advice.seen.clear());
         }
@@ -306,13 +316,13 @@ impl TargetTable {
     ) -> Option<Head> {
         let number = self.numbers.get(shard)?;
         let first = shard * SHARD_TARGETS;
-        let lines = genesis.targets.iter().zip(&self.records).enumerate().skip(first).take(SHARD_TARGETS);
-        let is_there = |(_, (target, _)): &(usize, (&Target, _))| target.kind != TargetKind::Removed;
-        let targets = lines.filter(is_there).map(|(index, (target, record))| HeadEntry {
+        let rows = genesis.targets.iter().zip(&self.records).enumerate().skip(first).take(SHARD_TARGETS);
+        let present = rows.filter(|(_, (target, _))| target.kind != TargetKind::Removed);
+        let targets = present.map(|(index, (target, record))| HeadEntry {
             target: target.id.clone(),
             seq: record.state.newest_seq,
             plan: record.state.newest_plan,
-            // Fail safe: a target without a permit is on hold.
+            // Fail safe: a target without controls is on hold.
             mode: operations.target(index).map_or(Mode::Hold, TargetControls::mode),
         });
         let digest = || build_roster(shard, genesis, operations).digest();
@@ -414,19 +424,20 @@ impl TargetTable {
     pub(super) fn log_plan(
         &mut self,
         index: usize,
-        PlanOrigin { name, policy, is_proposal, baseline }: PlanOrigin,
+        origin: PlanOrigin,
         certified: &Certified<Plan>,
         genesis: &Genesis,
         operations: &OperatorState,
         now: UnixMillis,
     ) -> Result<Option<FoldChange>, PlanRefusal> {
         let changing = self.changing_targets(genesis, operations, now);
-        let too_many = match policy.filter(|_| !is_proposal).and_then(|policy| genesis.policies.get(policy)) {
-            Some(by) => changing.exceeded_concurrency_limit(genesis, by, index),
+        let too_many = match origin.authoring_policy(genesis) {
+            Some(policy) => changing.exceeded_concurrency_limit(genesis, policy, index),
             None => changing.exceeded_cluster_limit(genesis, index),
         };
         let record = self.records.get_mut(index).ok_or(PlanRefusal::UnknownTarget)?;
-        let (plan, digest) = (certified.document(), certified.digest());
+        let plan = certified.document();
+        let digest = certified.digest();
         if digest == record.state.newest_plan {
             return Err(PlanRefusal::Duplicate); // FOLD-P2
         }
@@ -436,8 +447,9 @@ impl TargetTable {
         if now > plan.issued_at.plus(genesis.parameters.activation_limit) {
             return Err(PlanRefusal::Late); // FOLD-P3
         }
-        let waits = plan.reason != PlanReason::Rollback && !matches!(plan.desired, DesiredState::Told { .. });
-        if waits && too_many.is_some() {
+        let is_exempt =
+            plan.reason == PlanReason::Rollback || matches!(plan.desired, DesiredState::Told { .. });
+        if too_many.is_some() && !is_exempt {
             return Err(PlanRefusal::TooManyChanging); // FOLD-P6
         }
         self.log.append(certified.envelope().unverified_body()); // FOLD-P4
@@ -458,24 +470,25 @@ impl TargetTable {
             seq: plan.seq,
             plan: digest,
             by: plan.verify.by,
-            policy,
+            policy: origin.policy,
             applied: false,
             answered: false,
-            baseline,
+            baseline: origin.baseline,
         });
         push_bounded(&mut record.answerable, (plan.seq, digest), MAX_PLANS_ACCEPTING_RECEIPTS);
         drop_old_plans(&mut record.state.recent_plans, now);
-        let (from, to) = (plan.preconditions.state, plan.desired);
+        // FOLD-P5: cooldowns and hourly budgets are computed from the recent plans.
         record.state.recent_plans.push(RecentPlan {
             at: now,
-            policy: name.clone(),
-            from,
-            to,
+            policy: origin.name.clone(),
+            from: plan.preconditions.state,
+            to: plan.desired,
             reason: plan.reason,
             applied: false,
-        }); // FOLD-P5
-        if let DesiredState::Told { .. } = to {
-            record.state.records.entry(name).or_default(); // FOLD-A5
+        });
+        if let DesiredState::Told { .. } = plan.desired {
+            // FOLD-A5: the receipt stores the start of the symptom in this track record.
+            record.state.records.entry(origin.name).or_default();
         }
         let surplus = record.state.recent_plans.len().saturating_sub(MAX_PLANS_PER_HOUR as usize);
         record.state.recent_plans.drain(..surplus);
@@ -526,10 +539,11 @@ impl TargetTable {
             record.reported = receipt.seq;
             record.claim = match record.claim {
                 Some(claimed) if record.state.state == receipt.after => {
-                    Some(claimed.with_newer_receipt(receipt.seq, body)) // FOLD-D2
+                    // FOLD-D2: the same state leaves a dispute unchanged.
+                    Some(claimed.with_newer_receipt(receipt.seq, body))
                 }
                 Some(_) | None => {
-                    record.state.contradiction = None; // FOLD-D2
+                    record.state.contradiction = None; // FOLD-D2: a different state ends the dispute.
                     Some(AgentReportedState::new(receipt.seq, body))
                 }
             };
@@ -553,9 +567,13 @@ impl TargetTable {
         let was_applied = pending.applied;
         match receipt.outcome {
             ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {} => {
-                (pending.applied, pending.answered) = (true, true);
+                pending.applied = true;
+                pending.answered = true;
             }
-            ReceiptOutcome::Reverted {} => (pending.applied, pending.answered) = (false, true),
+            ReceiptOutcome::Reverted {} => {
+                pending.applied = false;
+                pending.answered = true;
+            }
             // An applied plan stays in force, even if another agent or a later attempt refuses it.
             ReceiptOutcome::Refused { .. } => pending.answered = true,
             // The rest of the plan may still be applied.
@@ -602,29 +620,34 @@ impl TargetTable {
         let end = closed.window.end_time(genesis.parameters.window);
         let mut changes = Vec::new();
         for (index, (record, target)) in self.records.iter_mut().zip(&genesis.targets).enumerate() {
-            let permit = operations.target(index);
+            let controls = operations.target(index);
             let is_catching_up = match (&mut record.pending, &record.newest) {
                 (Some(pending), Some(plan)) => {
                     pending.catch_up_baseline(plan.document(), end, histories, genesis)
                 }
                 (None, _) | (_, None) => false,
             };
-            let is_due = record.evaluation_due_at(permit).is_some_and(|due| end >= due);
+            let is_due = record.evaluation_due_at(controls).is_some_and(|due| end >= due);
             if is_due {
                 record.await_gain(end, genesis);
             } else if record.tracking.awaits_gain_until.is_some_and(|until| end >= until) {
                 changes.extend(record.settle_gain(PlanEffect::Inconclusive, genesis));
             }
-            let Some(pending) = record.pending.take_if(|_| is_due) else { continue };
-            let plan = record
-                .newest
-                .as_ref()
-                .map(|plan| plan.document())
-                .filter(|_| !record.newest_plan_is_fallback());
-            let effect = plan.map(|plan| pending.evaluate_effect(plan, closed, genesis));
-            let effect = effect
-                .filter(|effect| !(is_catching_up && *effect == PlanEffect::Worse))
-                .unwrap_or(PlanEffect::Inconclusive);
+            if !is_due {
+                continue;
+            }
+            let Some(pending) = record.pending.take() else { continue };
+            let plan = if record.newest_plan_is_fallback() {
+                None // FOLD-E9: its policy had no data to act on, so the effect is inconclusive.
+            } else {
+                record.newest.as_ref().map(|plan| plan.document())
+            };
+            let effect = match plan.map(|plan| pending.evaluate_effect(plan, closed, genesis)) {
+                // FOLD-E13: the newest exports still describe the time before the plan.
+                Some(PlanEffect::Worse) if is_catching_up => PlanEffect::Inconclusive,
+                Some(effect) => effect,
+                None => PlanEffect::Inconclusive,
+            };
             let is_own =
                 plan.is_some_and(|plan| !matches!(plan.reason, PlanReason::Rollback | PlanReason::Proposal));
             if effect == PlanEffect::Worse
@@ -637,7 +660,7 @@ impl TargetTable {
             }
             record.record_effect(&pending, effect, genesis);
             if let Some(policy) = pending.policy(genesis) {
-                record.retry_rollback(permit, policy, genesis.rules); // FOLD-E4
+                record.retry_rollback(controls, policy, genesis.rules); // FOLD-E4
             }
             changes.push(build_plan_effect_change(&target.id, &pending, effect));
         }
@@ -660,22 +683,24 @@ impl TargetTable {
     /// Updates the target records after a policy change (FOLD-F3 and FOLD-F4). Returns an inconclusive effect
     /// for each pending plan whose policy was changed or removed.
     pub(super) fn change_policies(&mut self, before: &[Policy], genesis: &Genesis) -> Vec<FoldChange> {
-        let place_now = |index: usize| {
+        let unchanged_index = |index: usize| {
             let policy = before.get(index)?;
             genesis.policy_index(&policy.name).filter(|index| genesis.policies[*index] == *policy)
         };
-        let staying: BTreeSet<&String> =
-            (0..before.len()).filter_map(place_now).map(|index| &genesis.policies[index].name).collect();
+        let staying: BTreeSet<&String> = (0..before.len())
+            .filter_map(unchanged_index)
+            .map(|index| &genesis.policies[index].name)
+            .collect();
         let stays = |name: &String| staying.contains(name);
         let digests: BTreeSet<Digest> = genesis.policies.iter().map(Digest::of_value).collect();
-        let retimed = |index: usize| {
+        let retimed_index = |index: usize| {
             let old = before.get(index)?;
             let index = genesis.policy_index(&old.name)?;
             is_same_but_for_timing(old, &genesis.policies[index], genesis.rules).then_some(index)
         };
         let new_digests: BTreeMap<Digest, Digest> = (0..before.len())
             .filter(|index| !stays(&before[*index].name))
-            .filter_map(|index| Some((&before[index], &genesis.policies[retimed(index)?])))
+            .filter_map(|index| Some((&before[index], &genesis.policies[retimed_index(index)?])))
             .map(|(old, new)| (Digest::of_value(old), Digest::of_value(new)))
             .collect();
         let mut changes = Vec::new();
@@ -686,31 +711,24 @@ impl TargetTable {
             if record.state.recent_plans.last().is_some_and(|plan| !stays(&plan.policy)) {
                 changes.extend(record.settle_gain(PlanEffect::Inconclusive, genesis)); // FOLD-F3
             }
-            if let Some(pending) = record.pending.take() {
-                let outlasts_timing = pending.applied || record.newest_plan_has_reason(PlanReason::Rollback);
-                match pending
-                    .policy
-                    .map(|index| if outlasts_timing { retimed(index) } else { place_now(index) })
-                {
-                    None => record.pending = Some(pending),
-                    Some(policy @ Some(_)) => {
-                        record.pending = Some(PlanAwaitingEvaluation { policy, ..pending });
-                    }
-                    // FOLD-F3
-                    Some(None) => {
-                        changes.push(build_plan_effect_change(
-                            &target.id,
-                            &pending,
-                            PlanEffect::Inconclusive,
-                        ));
-                    }
+            let is_rollback = record.newest_plan_has_reason(PlanReason::Rollback);
+            if let Some(pending) = &mut record.pending
+                && let Some(old_index) = pending.policy
+            {
+                // FOLD-F4: an applied plan or a rollback is still evaluated if only the timing has changed.
+                let outlasts_timing = pending.applied || is_rollback;
+                pending.policy =
+                    if outlasts_timing { retimed_index(old_index) } else { unchanged_index(old_index) };
+                if pending.policy.is_none() {
+                    // FOLD-F3: the plan's policy is no longer in effect.
+                    changes.push(build_plan_effect_change(&target.id, pending, PlanEffect::Inconclusive));
+                    record.pending = None;
                 }
             }
             record.state.records.retain(|name, _| stays(name)); // FOLD-F4
             record.state.advice.retain(|name, _| stays(name)); // FOLD-F4
             record.tracking.answered.retain(|name, _| genesis.policy_index(name).is_some()); // FOLD-S6
-            record.state.failed =
-                record.state.failed.take().filter(|failed| digests.contains(&failed.policy)); // FOLD-F4
+            record.state.failed.take_if(|failed| !digests.contains(&failed.policy)); // FOLD-F4
         }
         changes
     }
@@ -754,11 +772,14 @@ impl TargetTable {
             let present = (state.state, state.newest_plan, state.contradiction);
             for (name, record) in &mut state.advice {
                 let Some(advice) = record.standing.take_if(|advice| end >= advice.by) else { continue };
-                let index = genesis.policy_index(name);
+                // The outcome is known only if nothing has changed the target since the advice.
                 let is_untouched = present == (advice.from, advice.newest_plan, None);
-                let regret = index.filter(|_| is_untouched).map_or(AdviceOutcome::Unknown, |index| {
-                    evaluate_symptom(closed, genesis, index, &advice.seen).into()
-                });
+                let regret = match genesis.policy_index(name) {
+                    Some(index) if is_untouched => {
+                        evaluate_symptom(closed, genesis, index, &advice.seen).into()
+                    }
+                    Some(_) | None => AdviceOutcome::Unknown,
+                };
                 record.record_outcome(regret);
                 changes.push(build_shadow_outcome_change(name, &target.id, advice, regret));
             }
@@ -778,11 +799,12 @@ impl TargetTable {
         let series = LazyCell::new(|| SeriesLookup::new(genesis.rules, &closed.series));
         let mut changes = Vec::new();
         for (record, target) in self.records.iter_mut().zip(&genesis.targets) {
-            let (Some(claimed), state) = (&mut record.claim, &mut record.state) else { continue };
+            let Some(claimed) = &mut record.claim else { continue };
+            let state = &mut record.state;
             let before = state.contradiction;
             let is_reported = !target.seen.is_empty() && !target.seen.iter().any(&is_too_new); // MERGE-12
             let seen =
-                is_reported.then(|| claim::observed_sum(&target.seen, &series, closed, size)).flatten();
+                if is_reported { claim::observed_sum(&target.seen, &series, closed, size) } else { None };
             state.contradiction =
                 claimed.compare_with_metrics(state.state, before, seen, target, closed, &genesis.parameters);
             if let Some(contradiction) = &state.contradiction {
@@ -823,7 +845,7 @@ impl TargetTable {
         let (record, target) = self.records.get_mut(index).zip(genesis.targets.get(index))?;
         let pending = record.pending.take()?;
         if let Some((plan, now)) = record.state.recent_plans.last_mut().zip(now) {
-            plan.at = now;
+            plan.at = now; // Cooldowns start now, so that operators are not asked again at once.
         }
         record.record_effect(&pending, PlanEffect::Inconclusive, genesis);
         Some(build_plan_effect_change(&target.id, &pending, PlanEffect::Inconclusive))
@@ -847,7 +869,9 @@ impl TargetTable {
 
     /// Stops repeating the target's newest plan, if that is a rollback.
     pub(super) fn give_up_rollback(&mut self, index: usize) {
-        self.records.get_mut(index).into_iter().for_each(TargetRecord::give_up_rollback);
+        if let Some(record) = self.records.get_mut(index) {
+            record.give_up_rollback();
+        }
     }
 
     /// Clears the target's failed plan, because its rollback may violate the target's new limits (FOLD-F6).

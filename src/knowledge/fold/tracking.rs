@@ -83,7 +83,7 @@ impl TargetView {
         let differs = match observation.found {
             TargetReadResult::Unreadable => !is_unreadable,
             TargetReadResult::Served => {
-                is_unreadable || follows_withdrawal && !kind.initial_state().is_persistent()
+                is_unreadable || (follows_withdrawal && !kind.initial_state().is_persistent())
             }
             TargetReadResult::State(state) => {
                 let differs = is_unreadable || follows_withdrawal || self.state != Some(state);
@@ -134,7 +134,14 @@ impl TargetTrackingState {
 
     /// Clears the backoff and the counts of manual resets and unapplied plans (FOLD-S10).
     pub(super) const fn resume(&mut self) {
-        (self.restraints.resets, self.restraints.unapplied, self.restraints.backoff_until) = (0, 0, None);
+        self.restraints.resets = 0;
+        self.clear_backoff();
+    }
+
+    /// Ends the backoff, and resets the count of unapplied plans.
+    pub(super) const fn clear_backoff(&mut self) {
+        self.restraints.unapplied = 0;
+        self.restraints.backoff_until = None;
     }
 
     /// Counts an unapplied plan and starts an exponential backoff (FOLD-S8).

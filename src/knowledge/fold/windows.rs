@@ -80,13 +80,15 @@ impl OpenWindows {
         agreed: &AgreedTime,
         parameters: &Parameters,
     ) -> Result<(), ReportRefusal> {
-        let (replica, window) = (report.header.replica, report.header.window);
+        let replica = report.header.replica;
+        let window = report.header.window;
         let closed = self.next.is_none_or(|next| window < next);
         if closed || agreed.has_passed(window_deadline(window, parameters)) {
             return Err(ReportRefusal::OutsideOpenWindows); // FOLD-W2
         }
         if report.header.signed_at < window.end_time(parameters.window) {
-            return Err(ReportRefusal::OutsideOpenWindows); // FOLD-W3
+            // FOLD-W3: a report that was signed this early cannot cover the whole window.
+            return Err(ReportRefusal::OutsideOpenWindows);
         }
         let mut held = self.reported.iter().filter(|(_, reports)| reports.contains_key(&replica));
         if held.clone().any(|(held, _)| *held == window) {
@@ -97,7 +99,8 @@ impl OpenWindows {
             && count >= MAX_OPEN_WINDOWS
         {
             if window < oldest {
-                return Err(ReportRefusal::OutsideOpenWindows); // FOLD-W5
+                // FOLD-W5: only a replica's newest reports are kept.
+                return Err(ReportRefusal::OutsideOpenWindows);
             }
             self.evict_report(replica, oldest); // FOLD-W5
         }
@@ -143,12 +146,13 @@ impl OpenWindows {
             replicas.all(|replica| reports.contains_key(&replica) || is_down(replica))
         };
         let is_final = |window: WindowIndex, reports: &ReportsByReplica| {
+            let has_quorum = reports.len() >= size.quorum();
             reports.len() == size.replicas() // FOLD-W6a
-                // FOLD-W6b
-                || (reports.len() >= size.quorum() && agreed.has_passed(quorum_close_time(window, parameters)))
+                || (has_quorum && agreed.has_passed(quorum_close_time(window, parameters))) // FOLD-W6b
                 || agreed.has_passed(window_deadline(window, parameters)) // FOLD-W6c
-                || (reports.len() >= size.quorum() && lacks_only_down_replicas(reports)) // FOLD-W6d
+                || (has_quorum && lacks_only_down_replicas(reports)) // FOLD-W6d
         };
+        // FOLD-W12: a window that waits for pending reports also holds back all newer ones.
         let may_close = self.reported.iter().take_while(|(window, reports)| {
             !(rules.awaits_pending_reports()
                 && self.awaits_pending_reports(**window, reports, size, agreed, parameters))
@@ -231,10 +235,10 @@ impl OpenWindows {
     /// Returns whether the stored reports satisfy the module's invariants for a committee of this size.
     pub(super) fn is_valid_for(&self, size: CommitteeSize) -> bool {
         let mut held: BTreeMap<ReplicaIndex, usize> = BTreeMap::new();
-        let opens = |window: &WindowIndex| self.next.is_some_and(|next| next <= *window);
+        let is_open = |window: &WindowIndex| self.next.is_some_and(|next| next <= *window);
         for (window, reports) in &self.reported {
-            let is_of_it = |report: &StoredReport| report.header.window == *window;
-            if !opens(window) || reports.is_empty() || !reports.values().all(is_of_it) {
+            let is_for_window = |report: &StoredReport| report.header.window == *window;
+            if !is_open(window) || reports.is_empty() || !reports.values().all(is_for_window) {
                 return false;
             }
             for replica in reports.keys() {
@@ -309,9 +313,10 @@ pub(super) fn weighted_summaries<'a>(
     let mut distinct: BTreeMap<_, ReportGroup<'_>> = BTreeMap::new();
     for held in reports.values().filter(counts) {
         let Ok(earlier) = selections.lookup(held.header.selection) else { continue };
-        let (summary, missed) = (&held.summary, &held.header.missed);
-        let weighted = distinct.entry((held.header.body, missed, held.header.selection));
-        weighted.or_insert(ReportGroup { summary, reports: 0, missed, earlier }).reports += 1;
+        let summary = &held.summary;
+        let missed = &held.header.missed;
+        let group = distinct.entry((held.header.body, missed, held.header.selection));
+        group.or_insert(ReportGroup { summary, reports: 0, missed, earlier }).reports += 1;
     }
     distinct.into_values().collect()
 }
@@ -324,12 +329,12 @@ pub(super) fn is_selector_too_new(
     selections: &SeriesSelectionHistory,
     size: CommitteeSize,
 ) -> bool {
-    let has_it = |held: &&StoredReport| {
+    let has_selector = |held: &&StoredReport| {
         let named = selections.lookup(held.header.selection);
         named.is_ok_and(|earlier| earlier.is_none_or(|earlier| earlier.has_selector(selector)))
     };
-    let with_it = reports.values().filter(has_it).count();
-    with_it < reports.len() && !has_enough_reports(size, with_it)
+    let with_selector = reports.values().filter(has_selector).count();
+    with_selector < reports.len() && !has_enough_reports(size, with_selector)
 }
 
 /// Returns, for each report, the series that are still active but did not export a sample in the report's
@@ -354,8 +359,8 @@ pub(super) fn is_sum_incomplete(
         MissedSamples::Of(MissedSources { unheard, .. }) => {
             // Resolving is slow, and rarely needed.
             !unheard.includes(source)
-                || matches!(unheard, UnconfirmedSources::Marked { .. })
-                    && !unheard.resolve_bitmap(&genesis.named_sources()).includes(source)
+                || (matches!(unheard, UnconfirmedSources::Marked { .. })
+                    && !unheard.resolve_bitmap(&genesis.named_sources()).includes(source))
         }
     };
     let whole = reports

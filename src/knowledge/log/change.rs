@@ -65,10 +65,9 @@ impl MergedWindow {
     /// megabytes.
     #[must_use]
     pub fn without_series(&self) -> Self {
-        let (reporters, readings) = (self.reporters.clone(), self.readings.clone());
         Self {
-            reporters,
-            readings,
+            reporters: self.reporters.clone(),
+            readings: self.readings.clone(),
             series: BTreeMap::new(),
             by_report: BTreeMap::new(),
             uneven: Vec::new(),

@@ -26,18 +26,23 @@ impl Confirmation {
         committee: &Committee,
         key: &SecretKey,
     ) -> Self {
-        let signature = key.sign(&signed_bytes((replica, signed_at, through), committee));
+        let signature = key.sign(&signed_bytes(replica, signed_at, through, committee));
         Self { replica, signed_at, through, signature }
     }
 
     pub(crate) fn is_authentic(&self, committee: &Committee) -> bool {
-        let bytes = signed_bytes((self.replica, self.signed_at, self.through), committee);
+        let bytes = signed_bytes(self.replica, self.signed_at, self.through, committee);
         committee.key(self.replica).is_some_and(|key| key.verify(&bytes, &self.signature).is_ok())
     }
 }
 
 /// The body is longer than that of a plain clock reading, so neither can pass for the other.
-fn signed_bytes(body: (ReplicaIndex, UnixMillis, u64), committee: &Committee) -> Vec<u8> {
-    let body = borsh::to_vec(&body).expect("writing to memory does not fail");
+fn signed_bytes(
+    replica: ReplicaIndex,
+    signed_at: UnixMillis,
+    through: u64,
+    committee: &Committee,
+) -> Vec<u8> {
+    let body = borsh::to_vec(&(replica, signed_at, through)).expect("writing to memory does not fail");
     statement_bytes(StatementKind::Tick, &committee.domain(0), &body)
 }

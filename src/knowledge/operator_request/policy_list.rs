@@ -59,7 +59,9 @@ impl PolicyList {
     /// Adds the calendars, proposers and settings for proposals, if `wanted` differs from the current ones.
     #[must_use]
     pub fn with_governance(mut self, in_force: &Governance, wanted: &Governance) -> Self {
-        self.0.extend((in_force != wanted).then(|| PolicyListEntry::Governance(Box::new(wanted.clone()))));
+        if in_force != wanted {
+            self.0.push(PolicyListEntry::Governance(Box::new(wanted.clone())));
+        }
         self
     }
 

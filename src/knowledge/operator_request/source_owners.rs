@@ -61,10 +61,13 @@ impl SourceChange {
         fn routes(relays: &[RegisteredRelay]) -> BTreeSet<(&SourceId, &str, Digest)> {
             relays
                 .iter()
-                .flat_map(|it| it.sources.iter().map(|source| (source, it.name.as_str(), it.ed25519)))
+                .flat_map(|relay| {
+                    relay.sources.iter().map(|source| (source, relay.name.as_str(), relay.ed25519))
+                })
                 .collect()
         }
-        let (before, after) = (routes(&in_force.relays), routes(&self.relays));
+        let before = routes(&in_force.relays);
+        let after = routes(&self.relays);
         let rerouted =
             before.symmetric_difference(&after).filter_map(|(source, ..)| self.owners.get(*source).cloned());
         self.required_owners(&in_force.sources).into_iter().chain(rerouted).collect()

@@ -60,7 +60,8 @@ impl TargetList {
     /// none.
     #[must_use]
     pub fn from_difference(in_force: &[Target], wanted: &[Target]) -> Option<Self> {
-        let (known, stay) = (indexes_by_id(in_force), indexes_by_id(wanted));
+        let known = indexes_by_id(in_force);
+        let stay = indexes_by_id(wanted);
         let is_gone = |known: &&Target| known.kind != TargetKind::Removed && !stay.contains_key(&known.id);
         let differs =
             |target: &&Target| known.get(&target.id).is_none_or(|index| in_force[*index] != **target);
@@ -76,7 +77,8 @@ impl TargetList {
     /// # Errors
     /// Returns a message if the change removes an unknown target or alters a field that cannot change.
     pub fn apply_to(&self, in_force: &[Target]) -> Result<Vec<Target>, String> {
-        let (mut wanted, mut new) = (in_force.to_vec(), Vec::new());
+        let mut wanted = in_force.to_vec();
+        let mut new = Vec::new();
         let indices = indexes_by_id(in_force);
         for target in &self.0 {
             match indices.get(&target.id).map(|index| &mut wanted[*index]) {
@@ -113,7 +115,9 @@ impl TargetList {
             let vacant = wanted.iter_mut().zip(in_force).filter(|(slot, before)| {
                 slot.kind == TargetKind::Removed && before.kind == TargetKind::Removed
             });
-            vacant.zip(&mut new).for_each(|((slot, _), target)| *slot = target);
+            for ((slot, _), target) in vacant.zip(&mut new) {
+                *slot = target;
+            }
             wanted.extend(new);
         }
         Ok(wanted)
@@ -204,9 +208,12 @@ fn is_at_least_as_strict(one: &Target, other: &Target) -> bool {
         (TargetKind::Choice { values, .. }, TargetKind::Choice { values: others, .. }) => {
             values.iter().all(|value| others.contains(value))
         }
-        (one, other) => limits(one)
-            .zip(limits(other))
-            .is_none_or(|(one, other)| one.0 >= other.0 && one.1 <= other.1 && one.2 <= other.2),
+        (one, other) => match (limits(one), limits(other)) {
+            (Some((min, max, step)), Some((other_min, other_max, other_step))) => {
+                min >= other_min && max <= other_max && step <= other_step
+            }
+            (None, _) | (_, None) => true,
+        },
     };
     is_narrower
         && one.cooldown >= other.cooldown

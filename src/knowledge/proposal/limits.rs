@@ -44,7 +44,7 @@ impl ProposalRefusal {
     #[must_use]
     pub fn for_freeze(governance: &Governance, target: &TargetId, now: UnixMillis) -> Option<Self> {
         let (name, calendar) =
-            governance.freezes_for(target).find(|(_, it)| it.contains(now) != Some(false))?;
+            governance.freezes_for(target).find(|(_, calendar)| calendar.contains(now) != Some(false))?;
         let note =
             if calendar.contains(now).is_none() { ", whose time zone offsets have run out," } else { "" };
         let refusal = Self::new("freeze", format!("calendar {name}{note} freezes the target"));
@@ -96,12 +96,14 @@ impl TargetFacts<'_> {
         if grant.is_some_and(|grant| !grant.targets.iter().any(|pattern| matches_glob(pattern, target))) {
             return refuse("grant", format!("the proposer's `targets` do not include {target}"));
         }
-        let Some(kind) = ChangeKind::between(*from, *to).filter(|_| self.target.kind.accepts_state_kind(*to))
-        else {
-            return refuse(
-                "kind",
-                format!("{target} cannot be set to {to}; {}", describe_kind(&self.target.kind)),
-            );
+        let kind = match ChangeKind::between(*from, *to) {
+            Some(kind) if self.target.kind.accepts_state_kind(*to) => kind,
+            Some(_) | None => {
+                return refuse(
+                    "kind",
+                    format!("{target} cannot be set to {to}; {}", describe_kind(&self.target.kind)),
+                );
+            }
         };
         if *from != self.state.state {
             return refuse(
@@ -112,14 +114,11 @@ impl TargetFacts<'_> {
         if from == to {
             return refuse("no_change", format!("the target is already at {to}"));
         }
-        let needed = [Some(kind), hold.map(|_| ChangeKind::Hold)].into_iter().flatten();
-        if let Some(kind) =
-            needed.into_iter().find(|kind| grant.is_some_and(|grant| !grant.changes.contains(kind)))
-        {
-            return refuse(
-                "grant",
-                format!("the proposer's `changes` do not include \"{}\"", <&str>::from(kind)),
-            );
+        if let Some(grant) = grant {
+            check_granted(grant, kind)?;
+            if hold.is_some() {
+                check_granted(grant, ChangeKind::Hold)?;
+            }
         }
         self.check_bounds((*from, *to), grant.and_then(|grant| grant.max_step))?;
         let max_hold = self.genesis.governance.proposals.max_hold;
@@ -155,24 +154,23 @@ impl TargetFacts<'_> {
     /// # Errors
     /// Returns the limit that the change exceeds, with the nearest allowed state.
     pub fn check_bounds(&self, (from, to): (DesiredState, DesiredState), own_step: Option<u32>) -> Verdict {
-        if let TargetKind::Choice { values, .. } = &self.target.kind
-            && [from, to]
-                .iter()
-                .any(|state| !values.iter().any(|choice| *state == DesiredState::Chosen { choice: *choice }))
-        {
-            return refuse(
-                "bounds",
-                format!("the current and the wanted value must each be one of {values:?}"),
-            );
+        let kind = &self.target.kind;
+        if let TargetKind::Choice { values, .. } = kind {
+            let is_listed =
+                |state| values.iter().any(|choice| state == DesiredState::Chosen { choice: *choice });
+            if !is_listed(from) || !is_listed(to) {
+                return refuse(
+                    "bounds",
+                    format!("the current and the wanted value must each be one of {values:?}"),
+                );
+            }
         }
-        let (
-            TargetKind::Pool { min, max, max_step, .. } | TargetKind::Number { min, max, max_step, .. },
-            Some(now),
-            Some(wanted),
-        ) = (&self.target.kind, from.numeric_value(), to.numeric_value())
+        let (TargetKind::Pool { min, max, max_step, .. } | TargetKind::Number { min, max, max_step, .. }) =
+            kind
         else {
             return Ok(());
         };
+        let (Some(now), Some(wanted)) = (from.numeric_value(), to.numeric_value()) else { return Ok(()) };
         if !(*min..=*max).contains(&now) {
             return refuse(
                 "bounds",
@@ -180,10 +178,12 @@ impl TargetFacts<'_> {
             );
         }
         let step = own_step.unwrap_or(u32::MAX).min(*max_step);
-        let nearest = wanted.clamp(*min, *max).clamp(now.saturating_sub(step), now.saturating_add(step));
-        let refusal = if nearest == wanted {
+        let within_bounds = wanted.clamp(*min, *max);
+        let nearest = within_bounds.clamp(now.saturating_sub(step), now.saturating_add(step));
+        if nearest == wanted {
             return Ok(());
-        } else if nearest == wanted.clamp(*min, *max) {
+        }
+        let refusal = if nearest == within_bounds {
             ProposalRefusal::new("bounds", format!("the target's limits are {min} to {max}"))
         } else {
             let whose = if step == *max_step { "target" } else { "proposer" };
@@ -222,11 +222,15 @@ impl TargetFacts<'_> {
         too_many: Option<(usize, usize)>,
     ) -> Verdict {
         let Self { genesis, target, state, blockers, now, .. } = *self;
-        let wait = |limit, why: &str, until: Option<UnixMillis>| match until.filter(|until| now < *until) {
-            Some(_) => Err(ProposalRefusal::new(limit, why).until(until)),
-            None => Ok(()),
+        let wait = |limit, why: &str, until: Option<UnixMillis>| {
+            if until.is_some_and(|until| now < until) {
+                return Err(ProposalRefusal::new(limit, why).until(until));
+            }
+            Ok(())
         };
-        ProposalRefusal::for_freeze(&genesis.governance, &target.id, now).map_or(Ok(()), Err)?;
+        if let Some(freeze) = ProposalRefusal::for_freeze(&genesis.governance, &target.id, now) {
+            return Err(freeze);
+        }
         if let Some(policy) = change.finding.as_ref().filter(|policy| !has_finding(policy)) {
             return refuse("finding", format!("policy {policy} has no finding now"));
         }
@@ -255,13 +259,22 @@ impl TargetFacts<'_> {
             "the target is in cooldown",
             after_plan.map(|at| at.plus(cooldown)).max(after_manual_change),
         )?;
-        too_many.map_or(Ok(()), |(_, most)| {
-            refuse(
+        if let Some((_, most)) = too_many {
+            return refuse(
                 "blast_radius",
                 format!("other targets are changing, and `changing_at_once` allows at most {most} at a time"),
-            )
-        })
+            );
+        }
+        Ok(())
     }
+}
+
+/// Checks that a proposer's grant includes this kind of change.
+fn check_granted(grant: &Proposer, kind: ChangeKind) -> Verdict {
+    if grant.changes.contains(&kind) {
+        return Ok(());
+    }
+    refuse("grant", format!("the proposer's `changes` do not include \"{}\"", <&str>::from(kind)))
 }
 
 const fn describe_kind(kind: &TargetKind) -> &'static str {

@@ -155,7 +155,9 @@ impl Proposal {
 
     /// Returns how many more approvals are needed, and the owner whose approval is still required.
     pub(crate) fn shortfall<'a>(&self, approvers: impl Iterator<Item = &'a Party>) -> (u32, Option<&str>) {
-        let (mut counted, mut required) = (BTreeSet::new(), self.required_owner.as_ref());
+        // An entry identifies an operator by its key, or an owner if each owner counts once.
+        let mut counted = BTreeSet::new();
+        let mut required = self.required_owner.as_ref();
         required.take_if(|owner| self.author.owner.as_ref() == Some(owner));
         for Party { owner, keyid, .. } in approvers.filter(|party| party.keyid != self.author.keyid) {
             required.take_if(|required| owner.as_ref() == Some(required));
@@ -202,7 +204,7 @@ impl Proposal {
     /// Describes the state in words that can follow the proposal's label.
     #[must_use]
     pub fn describe_state(&self) -> String {
-        let (from, to) = (self.change.from, self.change.to);
+        let ProposedChange { from, to, .. } = self.change;
         match &self.state {
             ProposalState::Shadow => "is recorded in shadow mode, and will not be applied".to_owned(),
             ProposalState::Waiting => {

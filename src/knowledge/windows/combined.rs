@@ -154,7 +154,10 @@ fn is_pooled(indicator: &Indicator) -> bool {
 
 /// Returns the bound that a value gives if samples may be missing (READ-2).
 fn to_bound(value: Interval, indicator: &Indicator, series: &[&CombinedSeries]) -> Option<Interval> {
-    let is_gauge = |series: &&CombinedSeries| matches!(series.value, CombinedValue::Level(level) if !matches!(level.doubt, LevelDoubt::Sum { .. }));
+    let is_gauge = |series: &&CombinedSeries| match series.value {
+        CombinedValue::Level(level) => !matches!(level.doubt, LevelDoubt::Sum { .. }),
+        CombinedValue::Growth(_) | CombinedValue::Unchanged => false,
+    };
     let is_partial =
         series.iter().any(|series| matches!(series.value, CombinedValue::Level(level) if level.is_partial));
     let has_bound = match (indicator.statistic, indicator.combine) {
@@ -204,10 +207,11 @@ fn combine(indicator: &Indicator, query: Query, series: &[&CombinedSeries]) -> O
                 .filter_map(|growth| growth.values.as_ref())
                 .map(|values| values.count.saturating_add(values.doubtful_count))
                 .fold(0, u64::saturating_add);
-            let limit = (statistic != Statistic::Mean && count > 0)
-                .then(|| pool(statistic, certain, count))
-                .flatten();
-            let limit = limit.unwrap_or(widest);
+            let limit = if statistic != Statistic::Mean && count > 0 {
+                pool(statistic, certain, count).unwrap_or(widest)
+            } else {
+                widest
+            };
             let low = widest.low.max(limit.low);
             let high = widest.high.min(limit.high).max(low);
             return Some(Interval { low, median: widest.median.clamp(low, high), high });
@@ -248,8 +252,8 @@ fn doubled_part(series: &[&CombinedSeries], statistic: Statistic, query: Query) 
     let count = kept.len();
     let new = largest_first(Turnover::New).into_iter().zip(0..count);
     // It is unknown which gauge a further release repeats, so it is compared with the largest.
-    let further =
-        largest_first(Turnover::FurtherRelease).into_iter().filter(|_| count > 0).map(|value| (value, 0));
+    let further = if count > 0 { largest_first(Turnover::FurtherRelease) } else { Vec::new() };
+    let further = further.into_iter().map(|value| (value, 0));
     let mut doubled = Quantity::ZERO;
     for (value, index) in new.chain(further) {
         doubled = doubled.plus(value.min(kept[index]).max(Quantity::ZERO));
@@ -336,7 +340,8 @@ fn increase(growth: &CombinedGrowth, query: Query) -> Interval {
         IncreaseMode::InWindow => {
             let part = |(age, increase): &(IncreaseAge, Quantity)| match age.windows() {
                 Some(_) => Interval::point(*increase),
-                None => range(Quantity::ZERO, *increase), // READ-3
+                // READ-3: an increase whose start is unknown is only possible.
+                None => range(Quantity::ZERO, *increase),
             };
             growth.increases.iter().map(part).fold(ZERO, Interval::plus)
         }
@@ -386,8 +391,13 @@ fn pool<'a>(
         }
     }
     if count == 0 {
-        let bounded = doubtful_high.filter(|_| !is_mean).map(|high| Interval { high, ..ZERO });
-        return (doubtful > 0).then(|| bounded.unwrap_or(ZERO.without_upper_bound()));
+        if doubtful == 0 {
+            return None;
+        }
+        return match doubtful_high {
+            Some(high) if !is_mean => Some(Interval { high, ..ZERO }),
+            Some(_) | None => Some(ZERO.without_upper_bound()),
+        };
     }
     let all = count.saturating_add(doubtful);
     match statistic.quantile() {

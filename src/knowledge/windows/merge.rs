@@ -158,13 +158,13 @@ impl<'a> CountedReports<'a> {
         distinct: Vec<ReportGroup<'a>>,
         named: BTreeSet<&'a SourceId>,
     ) -> Self {
-        let counted = distinct.iter().map(|weighted| weighted.reports).sum();
-        let index = |weighted: &ReportGroup<'a>| {
-            let unheard = match weighted.missed {
+        let counted = distinct.iter().map(|group| group.reports).sum();
+        let index = |group: &ReportGroup<'a>| {
+            let unheard = match group.missed {
                 MissedSamples::Of(missed) => missed.unheard.resolve_bitmap(&named),
                 MissedSamples::Nothing | MissedSamples::Anything => UnconfirmedSources::Nobody,
             };
-            IndexedReport::new(rules, weighted.summary, unheard)
+            IndexedReport::new(rules, group.summary, unheard)
         };
         let indexed = distinct.iter().map(index).collect();
         Self { rules, size, counted, indexed, distinct, named }
@@ -187,9 +187,9 @@ impl<'a> CountedReports<'a> {
 
     /// Returns whether a group of identical reports can be used to merge the series that `selector` matches
     /// (MERGE-9 and MERGE-12).
-    fn is_usable_for_selector(&self, weighted: &ReportGroup<'_>, selector: &Selector) -> bool {
-        self.is_usable_for_source(weighted.missed, selector.source.as_ref())
-            && weighted.earlier.is_none_or(|earlier| earlier.has_selector(selector))
+    fn is_usable_for_selector(&self, group: &ReportGroup<'_>, selector: &Selector) -> bool {
+        self.is_usable_for_source(group.missed, selector.source.as_ref())
+            && group.earlier.is_none_or(|earlier| earlier.has_selector(selector))
     }
 
     /// Merges an indicator's value across all reports that cover its source and its series.
@@ -204,14 +204,15 @@ impl<'a> CountedReports<'a> {
     /// Merges an indicator's value like [`Self::merge_in_window`]. `rises` selects which counter increases
     /// are included. Only rules 1 to 3 use it.
     pub(crate) fn merge_indicator(&self, indicator: &Indicator, rises: IncreaseMode) -> MergeOutcome {
-        let (mut values, mut silent) = (Vec::with_capacity(self.counted), 0);
-        let reports = self.distinct.iter().zip(&self.indexed);
-        for (weighted, indexed) in
-            reports.filter(|(weighted, _)| self.is_usable_for_selector(weighted, &indicator.selector))
-        {
+        let mut values = Vec::with_capacity(self.counted);
+        let mut silent = 0;
+        for (group, indexed) in self.distinct.iter().zip(&self.indexed) {
+            if !self.is_usable_for_selector(group, &indicator.selector) {
+                continue;
+            }
             match indexed.indicator_value(indicator, rises) {
-                Some(value) => values.extend(std::iter::repeat_n(value, weighted.reports)),
-                None if indexed.proves_no_samples(&indicator.selector) => silent += weighted.reports,
+                Some(value) => values.extend(std::iter::repeat_n(value, group.reports)),
+                None if indexed.proves_no_samples(&indicator.selector) => silent += group.reports,
                 None => {}
             }
         }
@@ -227,7 +228,7 @@ impl<'a> CountedReports<'a> {
             .iter()
             .zip(&self.indexed)
             .filter(|(_, indexed)| indexed.has_awaited_series(selector));
-        has_enough_reports(self.size, awaiting.map(|(weighted, _)| weighted.reports).sum())
+        has_enough_reports(self.size, awaiting.map(|(group, _)| group.reports).sum())
     }
 
     /// Returns whether this subset of a window's reports is large enough to merge wherever the full set `all`
@@ -237,15 +238,17 @@ impl<'a> CountedReports<'a> {
         all: &Self,
         mut indicators: impl Iterator<Item = &'i Indicator>,
     ) -> bool {
-        (!self.has_too_few_reports() || all.has_too_few_reports())
-            && indicators.all(|it| {
-                self.has_enough_reports_for(&it.selector) || !all.has_enough_reports_for(&it.selector)
-            })
+        if self.has_too_few_reports() && !all.has_too_few_reports() {
+            return false;
+        }
+        indicators.all(|Indicator { selector, .. }| {
+            self.has_enough_reports_for(selector) || !all.has_enough_reports_for(selector)
+        })
     }
 
     fn has_enough_reports_for(&self, selector: &Selector) -> bool {
-        let counted = self.distinct.iter().filter(|weighted| self.is_usable_for_selector(weighted, selector));
-        has_enough_reports(self.size, counted.map(|weighted| weighted.reports).sum())
+        let counted = self.distinct.iter().filter(|group| self.is_usable_for_selector(group, selector));
+        has_enough_reports(self.size, counted.map(|group| group.reports).sum())
     }
 
     /// Returns the groups of identical reports that disagree significantly with the merged value of any of
@@ -253,14 +256,15 @@ impl<'a> CountedReports<'a> {
     pub fn find_outliers<'i>(&self, indicators: impl Iterator<Item = &'i Indicator>) -> Vec<ReportGroup<'a>> {
         let mut outlying = BTreeSet::new();
         for indicator in indicators {
-            let (merged, selector) = (self.merge_in_window(indicator), &indicator.selector);
-            let reports = self.distinct.iter().zip(&self.indexed).enumerate();
-            for (index, (weighted, indexed)) in
-                reports.filter(|(_, (it, _))| self.is_usable_for_selector(it, selector))
-            {
+            let merged = self.merge_in_window(indicator);
+            let selector = &indicator.selector;
+            for (index, (group, indexed)) in self.distinct.iter().zip(&self.indexed).enumerate() {
+                if !self.is_usable_for_selector(group, selector) {
+                    continue;
+                }
                 let is_outlying = match (merged, indexed.indicator_value(indicator, IncreaseMode::InWindow)) {
                     (MergeOutcome::Value(interval), Some(value)) => is_outside_tolerance(interval, value),
-                    // MERGE-19
+                    // MERGE-19: a report without the counter counts as an increase of zero.
                     (MergeOutcome::Value(value), None)
                         if self.rules.tracks_senders()
                             && indicator.statistic == Statistic::Increase
@@ -274,7 +278,7 @@ impl<'a> CountedReports<'a> {
                 };
                 if is_outlying
                     && !outlying.contains(&index)
-                    && !self.is_explained_by_uneven_telemetry(weighted, indexed, selector)
+                    && !self.is_explained_by_uneven_telemetry(group, indexed, selector)
                 {
                     outlying.insert(index);
                 }
@@ -287,7 +291,7 @@ impl<'a> CountedReports<'a> {
     /// different telemetry than the other replicas. Such a report is not treated as an outlier (MERGE-16).
     fn is_explained_by_uneven_telemetry(
         &self,
-        weighted: &ReportGroup<'_>,
+        group: &ReportGroup<'_>,
         indexed: &IndexedReport<'_>,
         selector: &Selector,
     ) -> bool {
@@ -297,11 +301,11 @@ impl<'a> CountedReports<'a> {
             2 * holders.map(|other| other.reports).sum::<usize>() <= self.counted
         };
         let has_rare_series =
-            indexed.matching_keys(selector).any(|key| is_rare(key, |it| !it.is_awaiting_sample()))
+            indexed.matching_keys(selector).any(|key| is_rare(key, |series| !series.is_awaiting_sample()))
                 || indexed.awaited_keys(selector).any(|key| is_rare(key, |_| true));
         let has_source = || match &selector.source {
-            Some(source) => has_source(&weighted.summary.series, source),
-            None => !weighted.summary.series.is_empty(),
+            Some(source) => has_source(&group.summary.series, source),
+            None => !group.summary.series.is_empty(),
         };
         self.rules.excuses_uneven_telemetry() && (has_rare_series || !has_source())
     }
@@ -320,14 +324,14 @@ impl<'a> CountedReports<'a> {
         let increases =
             if self.rules.tracks_senders() { IncreaseMode::Newest } else { IncreaseMode::InWindow };
         let reports = (self.distinct.iter().zip(&self.indexed))
-            .filter(|(weighted, _)| {
-                selectors.iter().all(|selector| self.is_usable_for_selector(weighted, selector))
+            .filter(|(group, _)| {
+                selectors.iter().all(|selector| self.is_usable_for_selector(group, selector))
             })
-            .map(|(weighted, indexed)| {
+            .map(|(group, indexed)| {
                 let median = |indicator: &&Indicator| {
                     indexed.indicator_value(indicator, increases).map(|value| value.median)
                 };
-                (indicators.iter().map(median).collect(), weighted.reports)
+                (indicators.iter().map(median).collect(), group.reports)
             })
             .collect();
         Some(PerReportValues { reports, one_honest: self.size.weak_quorum() })
@@ -345,27 +349,29 @@ impl<'a> CountedReports<'a> {
             .distinct
             .iter()
             .zip(&self.indexed)
-            .map(|(weighted, indexed)| SeriesCursor {
-                series: weighted.summary.series.iter().peekable(),
-                weighted,
+            .map(|(group, indexed)| SeriesCursor {
+                series: group.summary.series.iter().peekable(),
+                group,
                 indexed,
             })
             .collect();
-        let (mut values, mut here) = (Vec::with_capacity(self.counted), Vec::new());
+        let mut values = Vec::with_capacity(self.counted);
+        let mut here = Vec::new();
+        // All summaries are sorted by key, so one pass over them visits each series once.
         while let Some(key) = cursors.iter_mut().filter_map(SeriesCursor::peek_key).min() {
             let source = Some(&key.source);
             here.clear();
             let mut silent = 0;
             for cursor in &mut cursors {
-                let (summary, weighted) =
-                    (cursor.take_if_next(key).filter(|it| !it.is_awaiting_sample()), cursor.weighted);
+                let summary = cursor.take_if_next(key).filter(|summary| !summary.is_awaiting_sample());
+                let group = cursor.group;
                 match summary {
-                    Some(_) | None if !self.is_usable_for_source(weighted.missed, source) => {}
+                    Some(_) | None if !self.is_usable_for_source(group.missed, source) => {}
                     Some(summary) if summary.is_partial() && self.rules.partial_values_are_bounds() => {}
-                    Some(summary) => here.push((summary, weighted.reports)),
-                    // MERGE-12
-                    None if weighted.earlier.is_some_and(|earlier| !earlier.includes_series(key)) => {}
-                    None if cursor.indexed.is_complete(source) => silent += weighted.reports,
+                    Some(summary) => here.push((summary, group.reports)),
+                    // MERGE-12: a report with an earlier selection proves nothing about a series outside it.
+                    None if group.earlier.is_some_and(|earlier| !earlier.includes_series(key)) => {}
+                    None if cursor.indexed.is_complete(source) => silent += group.reports,
                     None => {}
                 }
             }
@@ -397,19 +403,22 @@ impl<'a> CountedReports<'a> {
     /// Merges one value per report into a median and an interval. `values` comes from the reports that have
     /// samples, and `silent` is the number of usable reports without samples.
     fn merge(&self, values: &mut [Interval], silent: usize) -> MergeOutcome {
-        let (faults, counted) = (self.size.max_faults(), values.len() + silent);
+        let faults = self.size.max_faults();
+        let counted = values.len() + silent;
         if !has_enough_reports(self.size, counted) {
             return MergeOutcome::Unknown; // MERGE-2
         }
         match silent.cmp(&values.len()) {
-            Ordering::Greater => return MergeOutcome::NoSamples, // MERGE-3
-            Ordering::Equal => return MergeOutcome::Unknown,     // MERGE-4
+            // MERGE-3: a majority includes an honest report.
+            Ordering::Greater => return MergeOutcome::NoSamples,
+            Ordering::Equal => return MergeOutcome::Unknown, // MERGE-4
             Ordering::Less => {}
         }
         let Some(last) = values.len().checked_sub(self.size.honest_majority_size()) else {
             return MergeOutcome::Unknown; // MERGE-4
         };
-        let trimmed = faults.saturating_sub(self.size.replicas().saturating_sub(counted)); // MERGE-6
+        // MERGE-6: each missing report uses up one tolerated fault.
+        let trimmed = faults.saturating_sub(self.size.replicas().saturating_sub(counted));
         let highest = values.len() - 1 - trimmed;
         let mut nth = |index: usize, end: fn(&Interval) -> Quantity| {
             values.sort_unstable_by_key(end);
@@ -449,7 +458,7 @@ pub fn has_source<V>(series: &BTreeMap<SeriesKey, V>, source: &SourceId) -> bool
 /// A cursor over the series of one summary that have not been merged yet, in key order.
 struct SeriesCursor<'a, 'r> {
     series: Peekable<btree_map::Iter<'a, SeriesKey, SeriesSummary>>,
-    weighted: &'a ReportGroup<'a>,
+    group: &'a ReportGroup<'a>,
     indexed: &'a IndexedReport<'r>,
 }
 

@@ -48,19 +48,14 @@ impl<'a> AwaitedSeries<'a> {
     pub(crate) fn new(rules: Rules, summary: &'a WindowSummary) -> Self {
         let awaited = || summary.series.iter().filter(|(_, summary)| summary.is_awaiting_sample());
         let mut unseen: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-        for (key, _) in awaited()
-            .filter(|(key, _)| key.resource.iter().any(|(name, _)| name == PendingSeries::ANY_SERIES))
-        {
-            unseen.entry(key.name.as_str()).or_default().insert(&key.source);
+        for (key, _) in awaited() {
+            if key.resource.iter().any(|(name, _)| name == PendingSeries::ANY_SERIES) {
+                unseen.entry(key.name.as_str()).or_default().insert(&key.source);
+            }
         }
         let index = |list: &'a IncompleteSeries| {
-            (
-                list,
-                SeriesLookup::new(
-                    rules,
-                    list.series.iter().filter(|key| !is_overflow(key)).map(|key| (key, &())),
-                ),
-            )
+            let single_series = list.series.iter().filter(|key| !is_overflow(key));
+            (list, SeriesLookup::new(rules, single_series.map(|key| (key, &()))))
         };
         let listed = summary.incomplete_series().into_iter().flat_map(|list| &list.series);
         let is_inexact = |summary: &SeriesSummary| {
@@ -113,12 +108,8 @@ impl<'a> AwaitedSeries<'a> {
     pub(crate) fn may_be_incomplete_for(&self, selector: &Selector) -> bool {
         self.may_have_unreceived_series(selector)
             || self.may_lack_senders(selector)
-            || self
-                .series
-                .matching_values(selector)
-                .chain(self.inexact.matching_values(selector))
-                .next()
-                .is_some()
+            || self.series.matching_values(selector).next().is_some()
+            || self.inexact.matching_values(selector).next().is_some()
     }
 }
 
@@ -220,8 +211,10 @@ impl<'a> IndexedReport<'a> {
         let totals = Totals::sum(reachable.map(|series| series.totals));
         let reading = self.read_series(indicator, query, allowed, *filter == LabelFilter::default());
         let list = self.awaited.incomplete.as_ref();
+        let are_totals_exact =
+            totals.is_some() && reading.is_complete && !self.awaited.has_overflow(selector, |_| true);
         let continuity = Continuity {
-            totals: totals.filter(|_| reading.is_complete && !self.awaited.has_overflow(selector, |_| true)),
+            totals: if are_totals_exact { totals } else { None },
             has_cut_off_sender: list.is_some_and(|(list, _)| list.has_cut_off_sender(selector)),
         };
         ReportReading { continuity, ..reading }
@@ -285,7 +278,8 @@ fn combine_with_awaited<'a>(
     sampled: &(impl Iterator<Item = &'a SeriesSummary> + Clone),
     awaited: &(impl Iterator<Item = &'a SeriesSummary> + Clone),
 ) -> Option<Interval> {
-    let certain = awaited.clone().filter(|it| matches!(it, SeriesSummary::Awaited(PendingSeries::Level(_))));
+    let certain =
+        awaited.clone().filter(|series| matches!(series, SeriesSummary::Awaited(PendingSeries::Level(_))));
     let without = combine_series(rules, indicator, &sampled.clone().chain(certain))?;
     let with = combine_series(rules, indicator, &sampled.clone().chain(awaited.clone()))?;
     // A gauge usually keeps its value, but a counter's events have happened only once.
@@ -312,18 +306,21 @@ fn combine_series<'a>(
         (SeriesAggregation::Min, _) => by_ends(Quantity::min),
         (SeriesAggregation::Max, _) => by_ends(Quantity::max),
         (SeriesAggregation::Sum, Statistic::Mean) => {
-            let nothing = (Quantity::ZERO, 0_u64);
-            let (sum, count) = matching()
-                .filter_map(sum_and_count)
-                .fold(nothing, |(sum, count), part| (sum.plus(part.0), count.saturating_add(part.1)));
+            let mut sum = Quantity::ZERO;
+            let mut count = 0_u64;
+            for (series_sum, series_count) in matching().filter_map(sum_and_count) {
+                sum = sum.plus(series_sum);
+                count = count.saturating_add(series_count);
+            }
             sum.divided_by(count).map(Interval::point)
         }
         (SeriesAggregation::Sum, Statistic::P50 | Statistic::P90 | Statistic::P99) => {
-            let (all, count) = matching()
-                .filter_map(buckets_and_count)
-                .fold((Buckets::default(), 0_u64), |(all, count), one| {
-                    (all.merge(one.0), count.saturating_add(one.1))
-                });
+            let mut all = Buckets::default();
+            let mut count = 0_u64;
+            for (buckets, series_count) in matching().filter_map(buckets_and_count) {
+                all = all.merge(buckets);
+                count = count.saturating_add(series_count);
+            }
             quantile(rules, indicator.statistic, &all, count)
         }
         (SeriesAggregation::Sum, Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Increase) => {

@@ -21,11 +21,12 @@ use quorate_types::{Digest, SourceId};
 /// Returns whether the selector matches this series (MERGE-10).
 #[must_use]
 pub fn selector_matches(rules: Rules, selector: &Selector, key: &SeriesKey) -> bool {
-    let is = |found: &AttributeValue, value| {
+    let is_equal = |found: &AttributeValue, value| {
         if rules.selectors_compare_as_text() { found.has_same_text(value) } else { found == value }
     };
-    let has =
-        |attributes: &Attributes, name, value| attributes.get(name).is_some_and(|found| is(found, value));
+    let has = |attributes: &Attributes, name, value| {
+        attributes.get(name).is_some_and(|found| is_equal(found, value))
+    };
     key.name == selector.name
         && selector.source.as_ref().is_none_or(|source| *source == key.source)
         && selector
@@ -211,12 +212,14 @@ impl TermIndex {
         if self.0.is_empty() {
             return &[];
         }
-        let mut fewest = None;
-        for filed in selector_index_terms(selector).map(|term| self.lookup(term)) {
-            if filed.len() <= 1 {
-                return filed;
+        let mut fewest: Option<&[(u64, usize)]> = None;
+        for entries in selector_index_terms(selector).map(|term| self.lookup(term)) {
+            if entries.len() <= 1 {
+                return entries;
             }
-            fewest = fewest.into_iter().chain([filed]).min_by_key(|entries: &&[_]| entries.len());
+            if fewest.is_none_or(|fewest| entries.len() < fewest.len()) {
+                fewest = Some(entries);
+            }
         }
         fewest.unwrap_or_default()
     }

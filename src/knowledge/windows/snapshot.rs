@@ -195,7 +195,8 @@ impl TargetState {
     pub(crate) fn hourly_limit_end(&self, most: u32, rules: Rules) -> Option<UnixMillis> {
         let mut times: Vec<UnixMillis> = self.charged_plans(rules).map(|plan| plan.at).collect();
         times.sort_unstable();
-        Some(times.get(times.len().checked_sub(most as usize)?)?.plus(PLAN_HISTORY_RETENTION))
+        let oldest_counted = times.get(times.len().checked_sub(most as usize)?)?;
+        Some(oldest_counted.plus(PLAN_HISTORY_RETENTION))
     }
 }
 

@@ -39,7 +39,8 @@ pub(crate) fn compare(
     size: CommitteeSize,
 ) -> Vec<UnevenTelemetry> {
     // Identical reports share one allocation, so comparing pointers is enough.
-    if reports.iter().all(|(_, summary)| std::ptr::eq(*summary, reports[0].1)) {
+    let Some((_, first)) = reports.first() else { return Vec::new() };
+    if reports.iter().all(|(_, summary)| std::ptr::eq(*summary, *first)) {
         return Vec::new();
     }
     let mut series: BTreeMap<&SeriesKey, usize> = BTreeMap::new();

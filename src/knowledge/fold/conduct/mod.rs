@@ -214,7 +214,7 @@ impl ConductState {
 
     /// Returns whether the per-replica data matches a committee of this size.
     pub(super) fn matches_committee_size(&self, size: CommitteeSize) -> bool {
-        self.size == size && [self.observers.len(), self.records.len()] == [size.replicas(); 2]
+        self.size == size && self.observers.len() == size.replicas() && self.records.len() == size.replicas()
     }
 
     #[must_use]
@@ -231,9 +231,9 @@ impl ConductState {
     /// Returns the replicas on which this sanction, such as a quarantine, is currently enforced (COND-R6).
     #[must_use]
     pub fn replicas_under_response(&self, response: ConductResponse) -> BTreeSet<ReplicaIndex> {
-        let counts = self.settings.respond || !response.needs_consent();
+        let is_enforced = self.settings.respond || !response.needs_consent();
         self.indexed_records()
-            .filter(|(_, record)| counts && record.responses.contains(&response))
+            .filter(|(_, record)| is_enforced && record.responses.contains(&response))
             .map(|(replica, _)| replica)
             .collect()
     }
@@ -255,11 +255,11 @@ impl ConductState {
 
     /// Returns the replicas that are exempt from evaluation because of a current or recent drill (COND-D3).
     fn exempt_replicas(&self) -> BTreeSet<ReplicaIndex> {
-        let drill = self
-            .drill
-            .as_ref()
-            .filter(|_| self.drill_cooldown > EVALUATIONS_BETWEEN_DRILLS - EXEMPT_EVALUATIONS_AFTER_DRILL);
-        drill.map(|record| record.drill.replicas.clone()).unwrap_or_default()
+        let is_recent = self.drill_cooldown > EVALUATIONS_BETWEEN_DRILLS - EXEMPT_EVALUATIONS_AFTER_DRILL;
+        match &self.drill {
+            Some(record) if is_recent => record.drill.replicas.clone(),
+            Some(_) | None => BTreeSet::new(),
+        }
     }
 
     /// Validates and records a replica's signed counters about its peers (COND-S2 to COND-S5). Returns an
@@ -270,47 +270,47 @@ impl ConductState {
         committee: &Committee,
         now: Option<WindowIndex>,
     ) -> Result<Vec<ConductFact>, StatementRefusal> {
-        let (signed, excused) = (statement.signed, self.exempt_replicas());
+        let signed = statement.signed;
+        let exempt = self.exempt_replicas();
         let observer = signed.header.observer;
         if !signed.has_valid_signature(committee) {
             return Err(StatementRefusal::Refused(ReportRefusal::BadSignature)); // COND-S2
         }
-        let testimony = &mut self.observers[observer.as_usize()];
-        match testimony.newest_statement() {
-            Some(newest)
-                if newest.header.window == signed.header.window && newest.header != signed.header =>
-            {
-                let [first, second] = [newest, signed].map(|signed| signed.as_evidence(committee));
-                return Err(StatementRefusal::Contradicts(
-                    Evidence::from_contradiction(observer, first, second).into(),
-                )); // COND-S3
+        let observer_record = &mut self.observers[observer.as_usize()];
+        if let Some(newest) = observer_record.newest_statement() {
+            // COND-S3: two different statements on the same window are evidence.
+            if newest.header.window == signed.header.window && newest.header != signed.header {
+                let first = newest.as_evidence(committee);
+                let second = signed.as_evidence(committee);
+                let evidence = Evidence::from_contradiction(observer, first, second);
+                return Err(StatementRefusal::Contradicts(evidence.into()));
             }
-            Some(newest) if newest.header.window >= signed.header.window => {
+            if newest.header.window >= signed.header.window {
                 return Err(StatementRefusal::Refused(ReportRefusal::Duplicate)); // COND-S2
             }
-            Some(_) | None => {}
         }
         // Without this bound, a faulty replica could produce facts as fast as commands are ordered.
-        if now.is_none_or(|now| {
-            now.index().abs_diff(signed.header.window.index()) > MAX_STATEMENT_DISTANCE_WINDOWS
-        }) {
+        let distance = now.map(|now| now.index().abs_diff(signed.header.window.index()));
+        if distance.is_none_or(|windows| windows > MAX_STATEMENT_DISTANCE_WINDOWS) {
             return Err(StatementRefusal::Refused(ReportRefusal::OutsideOpenWindows)); // COND-S2
         }
         if Digest::of(&statement.totals) != signed.header.totals {
             return Err(StatementRefusal::Refused(ReportRefusal::BadBody)); // COND-S2
         }
-        testimony.apply_statement(signed, statement.decode_totals(self.size), self.size, &excused).ok_or_else(
-            || {
-                self.records[observer.as_usize()].count_false_statement(); // COND-S3
-                StatementRefusal::Refused(ReportRefusal::BadBody)
-            },
-        )
+        let totals = statement.decode_totals(self.size);
+        let Some(facts) = observer_record.apply_statement(signed, totals, self.size, &exempt) else {
+            // COND-S3: the signature covers these invalid totals, so they count against the signer.
+            self.records[observer.as_usize()].count_false_statement();
+            return Err(StatementRefusal::Refused(ReportRefusal::BadBody));
+        };
+        Ok(facts)
     }
 
     /// Checks whether the offence that `claim` alleges would count against the offender if it were proven
     /// (COND-G2).
     pub(super) fn check_admissible(&self, claim: &AllegedOffence) -> Result<(), EvidenceRefusal> {
-        self.records.get(claim.offender.as_usize()).map_or(Ok(()), |record| record.check_admissible(claim))
+        let Some(record) = self.records.get(claim.offender.as_usize()) else { return Ok(()) };
+        record.check_admissible(claim)
     }
 
     /// Records logged evidence against its offender, and updates the sanctions against replicas and the
@@ -320,12 +320,15 @@ impl ConductState {
         evidence: &VerifiedEvidence,
         now: Option<UnixMillis>,
     ) -> Vec<ConductFact> {
-        let (offender, now) = (evidence.offender(), now.unwrap_or_default());
-        let mut facts = Vec::from_iter(self.end_drill(DrillEnd::Failure { replica: offender })); // COND-D2
+        let offender = evidence.offender();
+        let now = now.unwrap_or_default();
+        // COND-D2: any evidence ends a drill.
+        let mut facts = Vec::from_iter(self.end_drill(DrillEnd::Failure { replica: offender }));
         self.records[offender.as_usize()].record_offence(evidence, now, &self.settings);
-        self.motions.discard_signatures(&Motion::Lift { replica: offender }); // COND-M2
+        // COND-M2: a new offence discards the signatures for a lift.
+        self.motions.discard_signatures(&Motion::Lift { replica: offender });
         self.update_responses(&mut facts);
-        // COND-T2
+        // COND-T2: an offence raises the threat level without hysteresis.
         facts.extend(self.threat.raise_immediately(
             self.indicated_threat_level(),
             now,
@@ -336,26 +339,31 @@ impl ConductState {
 
     /// Evaluates the conduct of all replicas after a window has closed. Returns the resulting changes to the
     /// conduct state.
-    pub(super) fn evaluate(&mut self, attendance: &WindowParticipation) -> Vec<ConductFact> {
-        let (now, excused, mut facts) = (attendance.now, self.exempt_replicas(), Vec::new());
+    pub(super) fn evaluate(&mut self, participation: &WindowParticipation) -> Vec<ConductFact> {
+        let now = participation.now;
+        let exempt = self.exempt_replicas();
+        let mut facts = Vec::new();
         let elapsed = self.evaluated_at.replace(now).map_or(Millis::ZERO, |before| now.since(before));
         exempt_broken_links(&mut self.observers, self.size);
-        let jury = RecentObservers::new(&self.observers, self.size, &self.settings);
+        let observers = RecentObservers::new(&self.observers, self.size, &self.settings);
         for (replica, record) in self.size.indices().zip(&mut self.records) {
             record.advance_time(elapsed, now, &self.settings);
-            // COND-P5, COND-D3
-            let Some(jury) = jury.as_ref().filter(|_| !excused.contains(&replica)) else { continue };
+            // COND-P5: patterns do not change while too few observers are fresh.
+            let Some(observers) = &observers else { continue };
+            if exempt.contains(&replica) {
+                continue; // COND-D3: a drill must not cost its replicas any standing.
+            }
             record.record_participation(
-                attendance.reported.contains(&replica),
-                attendance.outlying.contains(&replica),
+                participation.reported.contains(&replica),
+                participation.outlying.contains(&replica),
             );
-            let found = jury.detect_misbehaviour(replica, &record.logged, &record.patterns, now);
+            let found = observers.detect_misbehaviour(replica, &record.logged, &record.patterns, now);
             facts.extend(record.set_misbehaviour_patterns(replica, found));
-            record.update_standing(jury.has_seen_votes(replica), attendance.window);
+            record.update_standing(observers.has_seen_votes(replica), participation.window);
         }
         self.observers.iter_mut().for_each(ObserverRecord::decay); // COND-S4
         self.motions.drop_expired_signatures(now);
-        facts.extend(self.update_drill(attendance));
+        facts.extend(self.update_drill(participation));
         self.update_responses(&mut facts);
         facts.extend(self.threat.update(self.indicated_threat_level(), now, self.describe_suspects()));
         facts
@@ -364,19 +372,24 @@ impl ConductState {
     /// Recomputes the sanctions against each replica, such as quarantine, and appends an entry to `facts` for
     /// each change (COND-R1 to COND-R5).
     fn update_responses(&mut self, facts: &mut Vec<ConductFact>) {
-        let first = |rank: fn(&ReplicaRecord) -> Option<u64>| -> BTreeSet<ReplicaIndex> {
+        // COND-R2, COND-R3: each response applies to at most f replicas, those with the lowest rank.
+        let lowest_ranked = |rank: fn(&ReplicaRecord) -> Option<u64>| -> BTreeSet<ReplicaIndex> {
             let ranked: BTreeSet<_> = self
                 .indexed_records()
                 .filter_map(|(replica, record)| Some((rank(record)?, replica)))
                 .collect();
             ranked.into_iter().take(self.size.max_faults()).map(|(_, replica)| replica).collect()
         };
-        let distrusted = first(|record| record.is_distrusted().then(|| record.standing().into())); // COND-R2
-        let quarantined = first(|record| record.quarantined_since().map(UnixMillis::as_millis)); // COND-R3
+        let distrusted = lowest_ranked(|record| record.is_distrusted().then(|| record.standing().into()));
+        let quarantined = lowest_ranked(|record| record.quarantined_since().map(UnixMillis::as_millis));
         for (replica, record) in self.size.indices().zip(&mut self.records) {
             let mut responses = record.penalties_from_own_record();
-            responses.extend(distrusted.contains(&replica).then_some(ConductResponse::LessInfluence));
-            responses.extend(quarantined.contains(&replica).then_some(ConductResponse::Quarantine));
+            if distrusted.contains(&replica) {
+                responses.insert(ConductResponse::LessInfluence);
+            }
+            if quarantined.contains(&replica) {
+                responses.insert(ConductResponse::Quarantine);
+            }
             facts.extend(record.set_penalties(replica, responses, self.settings.respond));
         }
     }
@@ -410,64 +423,77 @@ impl ConductState {
         operator: &Operator,
         parties: EpochContext<'_>,
     ) -> Result<(), OperatorRefusal> {
-        let record = |replica: &ReplicaIndex| {
-            self.records.get(replica.as_usize()).ok_or_else(|| format!("there is no replica {replica}"))
+        let refuse = |why: String| Err(OperatorRefusal::Motion(why));
+        let record_of = |replica: &ReplicaIndex| {
+            let record = self.records.get(replica.as_usize());
+            record.ok_or_else(|| OperatorRefusal::Motion(format!("there is no replica {replica}")))
         };
-        let require = |holds: bool, why: String| if holds { Ok(()) } else { Err(why) };
-        let checked = match motion {
-            Motion::Settings { settings } => settings.check(self.size).and_then(|()| {
-                require(*settings != self.settings, "these settings are already in effect".to_owned())
-            }),
-            Motion::Lift { replica } => record(replica).and_then(|record| {
-                require(
-                    !record.is_at_proof_limit(),
-                    format!(
+        match motion {
+            Motion::Settings { settings } => {
+                settings.check(self.size).map_err(OperatorRefusal::Motion)?;
+                if *settings == self.settings {
+                    return refuse("these settings are already in effect".to_owned());
+                }
+            }
+            Motion::Lift { replica } => {
+                let record = record_of(replica)?;
+                if record.is_at_proof_limit() {
+                    return refuse(format!(
                         "{replica} has too many offences in this epoch for its restrictions to be lifted: \
                          replace its key"
-                    ),
-                )?;
-                require(
-                    record.has_any_penalty(),
-                    format!("{replica} has full standing and no restrictions to lift"),
-                )
-            }),
-            Motion::Quarantine { replica } => record(replica).and_then(|record| {
-                let why = format!(
-                    "no quarantine is proposed for {replica}: one is proposed only after a persistent \
+                    ));
+                }
+                if !record.has_any_penalty() {
+                    return refuse(format!("{replica} has full standing and no restrictions to lift"));
+                }
+            }
+            Motion::Quarantine { replica } => {
+                // COND-M3
+                if !record_of(replica)?.responses.contains(&ConductResponse::QuarantineProposed) {
+                    return refuse(format!(
+                        "no quarantine is proposed for {replica}: one is proposed only after a persistent \
                          pattern of misbehaviour"
-                );
-                require(record.responses.contains(&ConductResponse::QuarantineProposed), why) // COND-M3
-            }),
+                    ));
+                }
+            }
             Motion::Drill { drill } => {
-                drill.check(self.size).and_then(|()| self.check_drill_may_start()).and_then(|()| {
-                    let Operator { name, owner, .. } = operator;
-                    let runs =
-                        |replica: &ReplicaIndex| parties.operators.owner_of(*replica) == Some(owner.as_str());
-                    let why = format!(
+                drill.check(self.size).map_err(OperatorRefusal::Motion)?;
+                self.check_drill_may_start()?;
+                let Operator { name, owner, .. } = operator;
+                let is_run_by_owner =
+                    |replica: &ReplicaIndex| parties.operators.owner_of(*replica) == Some(owner.as_str());
+                // COND-M1
+                if !drill.replicas.iter().any(is_run_by_owner) {
+                    return refuse(format!(
                         "{name} acts for {owner}, who runs none of the drill's replicas; only an operator \
                          of an owner that runs one of them may sign for the drill"
-                    );
-                    require(drill.replicas.iter().any(runs), why) // COND-M1
-                })
+                    ));
+                }
             }
-            Motion::EndDrill {} => require(self.drill().is_some(), "no drill is running".to_owned()),
-        };
-        checked.map_err(OperatorRefusal::Motion)
+            Motion::EndDrill {} => {
+                if self.drill().is_none() {
+                    return refuse("no drill is running".to_owned());
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Checks that a drill may start: the drill cooldown has ended and all replicas are healthy (COND-D1).
-    fn check_drill_may_start(&self) -> Result<(), String> {
-        let is_faulty = |(_, record): &(_, &ReplicaRecord)| record.is_suspect() || !record.has_reported;
-        match self.indexed_records().find(is_faulty) {
-            _ if self.drill_cooldown > 0 => {
-                Err("another drill is running or ended recently; wait nine windows after it ends".to_owned())
-            }
-            Some((replica, _)) => Err(format!(
-                "{replica} is suspect or missed the last window; a drill can start only when all \
-                     replicas are healthy"
-            )),
-            None => Ok(()),
+    fn check_drill_may_start(&self) -> Result<(), OperatorRefusal> {
+        if self.drill_cooldown > 0 {
+            let why = "another drill is running or ended recently; wait nine windows after it ends";
+            return Err(OperatorRefusal::Motion(why.to_owned()));
         }
+        let unhealthy =
+            self.indexed_records().find(|(_, record)| record.is_suspect() || !record.has_reported);
+        if let Some((replica, _)) = unhealthy {
+            return Err(OperatorRefusal::Motion(format!(
+                "{replica} is suspect or missed the last window; a drill can start only when all \
+                 replicas are healthy"
+            )));
+        }
+        Ok(())
     }
 
     /// Records an operator's signature for a proposed action that has passed [`Self::check_operator_vote`],
@@ -479,7 +505,8 @@ impl ConductState {
         parties: EpochContext<'_>,
         now: Option<UnixMillis>,
     ) -> Vec<ConductFact> {
-        let (now, mut facts) = (now.unwrap_or_default(), Vec::new());
+        let now = now.unwrap_or_default();
+        let mut facts = Vec::new();
         self.motions.drop_expired_signatures(now);
         if !self.motions.record_signature(motion, request, parties.operators) {
             return facts;
@@ -491,9 +518,9 @@ impl ConductState {
                 if before.respond != settings.respond {
                     // COND-R6: clear these responses, so that they are announced again as enforced or as not
                     // enforced.
-                    self.records
-                        .iter_mut()
-                        .for_each(|record| record.responses.retain(|it| !it.needs_consent()));
+                    for record in &mut self.records {
+                        record.responses.retain(|response| !response.needs_consent());
+                    }
                 }
             }
             // COND-M2
@@ -506,7 +533,8 @@ impl ConductState {
             Motion::Drill { drill } => {
                 let record =
                     DrillRecord { request: request.digest(), drill: drill.clone(), began_ms: now, end: None };
-                (self.drill, self.drill_cooldown) = (Some(record), EVALUATIONS_BETWEEN_DRILLS);
+                self.drill = Some(record);
+                self.drill_cooldown = EVALUATIONS_BETWEEN_DRILLS;
                 facts.push(ConductFact::DrillBegan { drill: drill.clone() });
             }
             Motion::EndDrill {} => {
@@ -519,24 +547,28 @@ impl ConductState {
 
     /// Ends the running drill if it has failed or completed (COND-D2). If no drill is running, counts down
     /// the drill cooldown.
-    fn update_drill(&mut self, attendance: &WindowParticipation) -> Option<ConductFact> {
+    fn update_drill(&mut self, participation: &WindowParticipation) -> Option<ConductFact> {
         let Some(DrillRecord { drill, began_ms, .. }) = self.drill() else {
             self.drill_cooldown = self.drill_cooldown.saturating_sub(1);
             return None;
         };
         let has_failed = |(replica, record): &(ReplicaIndex, &ReplicaRecord)| {
             !drill.replicas.contains(replica)
-                && (record.is_suspect() || !attendance.reported.contains(replica))
+                && (record.is_suspect() || !participation.reported.contains(replica))
         };
         // Allow one more window, because agreed time was up to one window behind when the drill started.
-        let is_over = attendance.now >= began_ms.plus(drill.lasts_ms).plus(attendance.window);
-        let failure =
-            self.indexed_records().find(has_failed).map(|(replica, _)| DrillEnd::Failure { replica });
-        self.end_drill(failure.or(is_over.then_some(DrillEnd::Completed))?)
+        let is_over = participation.now >= began_ms.plus(drill.lasts_ms).plus(participation.window);
+        let failed = self.indexed_records().find(has_failed).map(|(replica, _)| replica);
+        match failed {
+            Some(replica) => self.end_drill(DrillEnd::Failure { replica }),
+            None if is_over => self.end_drill(DrillEnd::Completed),
+            None => None,
+        }
     }
 
     fn end_drill(&mut self, end: DrillEnd) -> Option<ConductFact> {
-        self.drill.as_mut().filter(|drill| drill.end.is_none())?.end = Some(end.clone());
+        let running = self.drill.as_mut().filter(|drill| drill.end.is_none())?;
+        running.end = Some(end.clone());
         Some(ConductFact::DrillEnded { end })
     }
 
@@ -562,22 +594,23 @@ impl ConductState {
     /// Returns the envelope of the queued, pre-signed root that should end the epoch and switch the consensus
     /// protocol now, if there is one (COND-T4).
     pub(super) fn standby_root_to_activate(&self, now: UnixMillis) -> Option<&[u8]> {
-        let has_offender = self
-            .records
-            .iter()
-            .any(|it| it.is_distrusted() || it.responses.contains(&ConductResponse::RemovalProposed));
-        let is_wise = !has_offender || self.threat.level().protocol() == ThreatLevel::High.protocol();
-        let may_switch = self.settings.switch && self.drill().is_none() && is_wise;
-        self.standby
-            .root_to_activate(self.threat.level().protocol(), now, self.settings.switch_pause_ms)
-            .filter(|_| may_switch)
+        let has_offender = self.records.iter().any(|record| {
+            record.is_distrusted() || record.responses.contains(&ConductResponse::RemovalProposed)
+        });
+        let recommended = self.threat.level().protocol();
+        // With an offender in the committee, the cluster switches only to the protocol for threat level high.
+        let is_protocol_allowed = !has_offender || recommended == ThreatLevel::High.protocol();
+        if !self.settings.switch || self.drill().is_some() || !is_protocol_allowed {
+            return None;
+        }
+        self.standby.root_to_activate(recommended, now, self.settings.switch_pause_ms)
     }
 
     /// Records that a pre-signed root has ended the epoch to switch the consensus protocol. `next` is the
     /// committee of the next epoch (COND-T4).
     pub(super) fn record_protocol_switch(&mut self, next: &Committee, now: UnixMillis) -> ConductFact {
         self.standby.record_protocol_switch(now);
-        self.threat.record_protocol_switch((next.epoch(), next.protocol()), now, self.describe_suspects())
+        self.threat.record_protocol_switch(next.epoch(), next.protocol(), now, self.describe_suspects())
     }
 
     /// Clears the queue of pre-signed roots for protocol switches, after the first root in the queue was
@@ -598,21 +631,24 @@ impl ConductState {
         };
         let mut retired: Vec<_> = before.committee.iter().filter(retires).map(|(index, _)| index).collect();
         retired.sort_by_key(|index| self.records[index.as_usize()].standing());
-        let record = |(index, key)| match before.committee.index_of(key) {
-            Some(former) => self.records[former.as_usize()].for_next_epoch(),
-            None => {
-                let owner = after.operators.owner_of(index);
-                let at = retired.iter().position(|former| before.operators.owner_of(*former) == owner);
-                at.map_or_else(ReplicaRecord::default, |at| {
-                    self.records[retired.remove(at).as_usize()].for_replacement_key()
-                })
+        let record_for = |(index, key)| {
+            if let Some(former) = before.committee.index_of(key) {
+                return self.records[former.as_usize()].for_next_epoch();
+            }
+            // A new key inherits the lowest standing among the keys that its owner retires.
+            let owner = after.operators.owner_of(index);
+            match retired.iter().position(|former| before.operators.owner_of(*former) == owner) {
+                Some(position) => self.records[retired.remove(position).as_usize()].for_replacement_key(),
+                None => ReplicaRecord::default(),
             }
         };
-        self.records = after.committee.iter().map(record).collect();
+        self.records = after.committee.iter().map(record_for).collect();
         self.size = after.committee.size();
         self.observers = vec![ObserverRecord::default(); self.size.replicas()];
-        if !self.standby.start_next_epoch(after.committee.root()) {
-            self.motions = PendingOperatorVotes::default(); // COND-M1
+        let is_standby_root = self.standby.start_next_epoch(after.committee.root());
+        if !is_standby_root {
+            // COND-M1: only a standby root keeps the pending votes.
+            self.motions = PendingOperatorVotes::default();
         }
         self.end_drill(DrillEnd::EpochEnded);
         self.drill_cooldown = 0;

@@ -28,11 +28,11 @@ impl PendingOperatorVotes {
         operators: &Operators,
     ) -> bool {
         self.0.insert(request.operator().key.id(), (motion.clone(), request.request().expires_at));
-        let is_carried = self.count_signatures(motion, operators).missing == 0;
-        if is_carried {
+        let has_passed = self.count_signatures(motion, operators).missing == 0;
+        if has_passed {
             self.discard_signatures(motion);
         }
-        is_carried
+        has_passed
     }
 
     pub(super) fn discard_signatures(&mut self, motion: &Motion) {

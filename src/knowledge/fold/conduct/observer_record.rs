@@ -67,30 +67,31 @@ impl ObserverRecord {
         signed: SignedConduct,
         totals: Option<ConductCounts>,
         size: CommitteeSize,
-        excused: &BTreeSet<ReplicaIndex>,
+        exempt: &BTreeSet<ReplicaIndex>,
     ) -> Option<Vec<ConductFact>> {
         let observer = signed.header.observer;
         self.newest = Some(signed);
         let totals = totals?;
-        let risen = totals.increase_since(&self.totals)?;
+        let increases = totals.increase_since(&self.totals)?;
         self.totals = totals;
-        let before: BTreeSet<_> = self.silent_peers().collect();
-        self.update_silent_peers(&risen, size.indices().filter(|peer| *peer != observer));
-        let counts = |peer| {
-            self.receives_steadily_from(peer) && !excused.contains(&peer) && !excused.contains(&observer)
+        let silent_before: BTreeSet<_> = self.silent_peers().collect();
+        self.update_silent_peers(&increases, size.indices().filter(|peer| *peer != observer));
+        // COND-S5, COND-D3: counts are ignored for silent peers, and for the replicas of a drill.
+        let is_counted = |peer| {
+            self.receives_steadily_from(peer) && !exempt.contains(&peer) && !exempt.contains(&observer)
         };
-        let new = risen
+        let new = increases
             .iter()
             .map(|(peer, counter, rise)| (peer, counter, rise.saturating_mul(INCIDENT_FIXED_POINT_SCALE)));
-        self.recent = self.recent.iter().chain(new).filter(|(peer, ..)| counts(*peer)).collect();
+        self.recent = self.recent.iter().chain(new).filter(|(peer, ..)| is_counted(*peer)).collect();
         self.fresh_for = MAX_STATEMENT_AGE_WINDOWS;
-        let after: BTreeSet<_> = self.silent_peers().collect();
+        let silent_now: BTreeSet<_> = self.silent_peers().collect();
         let link = |peer: &ReplicaIndex| ConductFact::Link {
             replica: observer,
             peer: *peer,
-            heard: !after.contains(peer),
+            heard: !silent_now.contains(peer),
         };
-        Some(before.symmetric_difference(&after).map(link).collect())
+        Some(silent_before.symmetric_difference(&silent_now).map(link).collect())
     }
 
     /// Records, for each peer, whether this replica's newest conduct statement shows no message from that
@@ -98,18 +99,22 @@ impl ObserverRecord {
     /// reports several windows at once receives nothing between them.
     fn update_silent_peers(
         &mut self,
-        risen: &ConductCounts,
+        increases: &ConductCounts,
         peers: impl Iterator<Item = ReplicaIndex> + Clone,
     ) {
         let is_received = |peer| {
-            [ConductCounter::Messages, ConductCounter::Batches].iter().any(|it| risen.get(peer, *it) > 0)
+            increases.get(peer, ConductCounter::Messages) > 0
+                || increases.get(peer, ConductCounter::Batches) > 0
         };
-        if peers.clone().any(is_received) {
-            let before = |peer| self.silences.get(&peer).copied().unwrap_or(0);
-            let silences = peers
-                .map(|peer| (peer, (before(peer) << 1 | u8::from(!is_received(peer))) & SILENT_PEER_BITMASK));
-            self.silences = silences.filter(|(_, silence)| *silence != 0).collect();
+        if !peers.clone().any(is_received) {
+            return;
         }
+        let updated_bits = |peer| {
+            let earlier_bits = self.silences.get(&peer).copied().unwrap_or(0);
+            let newest_bit = u8::from(!is_received(peer));
+            (earlier_bits << 1 | newest_bit) & SILENT_PEER_BITMASK
+        };
+        self.silences = peers.map(|peer| (peer, updated_bits(peer))).filter(|(_, bits)| *bits != 0).collect();
     }
 
     /// Ages this replica's counts of its peers' behaviour by one window: reduces them by 25%, and decrements
@@ -123,19 +128,20 @@ impl ObserverRecord {
 
 /// Discards the recent vote and proposal counts about any two replicas that receive no messages from each
 /// other, so that a network fault is not treated as misbehaviour (COND-P6).
-pub(super) fn exempt_broken_links(testimonies: &mut [ObserverRecord], size: CommitteeSize) {
+pub(super) fn exempt_broken_links(observer_records: &mut [ObserverRecord], size: CommitteeSize) {
     use ConductCounter::{
         ProposalsAwaited, ProposalsLate, ProposalsWithheld, VotesAwaited, VotesLate, VotesWithheld,
     };
     let misses = |observer: ReplicaIndex, peer| {
-        let testimony = &testimonies[observer.as_usize()];
-        testimony.has_recent_statement() && testimony.silences.get(&peer) == Some(&SILENT_PEER_BITMASK)
+        let observer_record = &observer_records[observer.as_usize()];
+        observer_record.has_recent_statement()
+            && observer_record.silences.get(&peer) == Some(&SILENT_PEER_BITMASK)
     };
-    let is_an_end =
+    let has_broken_link =
         |one: &ReplicaIndex| size.indices().any(|other| misses(*one, other) && misses(other, *one));
-    let ends: BTreeSet<_> = size.indices().filter(is_an_end).collect();
+    let exempt: BTreeSet<_> = size.indices().filter(has_broken_link).collect();
     let is_excused = |peer, counter| {
-        ends.contains(&peer)
+        exempt.contains(&peer)
             && matches!(
                 counter,
                 ProposalsAwaited
@@ -146,7 +152,7 @@ pub(super) fn exempt_broken_links(testimonies: &mut [ObserverRecord], size: Comm
                     | VotesWithheld
             )
     };
-    for ObserverRecord { recent, .. } in testimonies {
+    for ObserverRecord { recent, .. } in observer_records {
         *recent = recent.iter().filter(|(peer, counter, _)| !is_excused(*peer, *counter)).collect();
     }
 }

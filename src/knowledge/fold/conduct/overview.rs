@@ -44,8 +44,8 @@ impl ConductState {
         log: &EvidenceLog,
     ) -> Option<ConductCase> {
         let mut observed: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
-        for (observer, testimony) in self.size.indices().zip(&self.observers) {
-            for (_, counter, count) in testimony.totals.iter().filter(|(peer, ..)| *peer == replica) {
+        for (observer, observer_record) in self.size.indices().zip(&self.observers) {
+            for (_, counter, count) in observer_record.totals.iter().filter(|(peer, ..)| *peer == replica) {
                 observed.entry(observer).or_default().insert(counter, count);
             }
         }
@@ -53,15 +53,15 @@ impl ConductState {
             let mut counts: Vec<u64> =
                 observed.values().filter_map(|counts| counts.get(counter).copied()).collect();
             counts.sort_unstable_by(|one, other| other.cmp(one));
-            Some((*counter, *counts.get(self.size.max_faults())?)) // COND-P2
+            // COND-P2: at least one honest observer has reached the (f + 1)-th largest count.
+            Some((*counter, *counts.get(self.size.max_faults())?))
         };
         let mut kinds = BTreeSet::new();
+        // The case contains only the first proof of each kind.
         let proofs = log.iter().filter(|proven| proven.offender == replica && kinds.insert(proven.kind));
         let document = |proven: ProvenOffence<'_>| {
-            String::from_utf8(
-                VerifiedEvidence::verify(proven.proof.evidence.clone(), committee).ok()?.to_json(),
-            )
-            .ok()
+            let verified = VerifiedEvidence::verify(proven.proof.evidence.clone(), committee).ok()?;
+            String::from_utf8(verified.to_json()).ok()
         };
         Some(ConductCase {
             v: 1,
@@ -94,7 +94,7 @@ impl ConductState {
         Reachability(
             self.observers
                 .iter()
-                .map(|it| it.has_recent_statement().then(|| it.silent_peers().collect()))
+                .map(|observer| observer.has_recent_statement().then(|| observer.silent_peers().collect()))
                 .collect(),
         )
     }

@@ -54,22 +54,26 @@ enum IncidentCount {
 
 impl IncidentCount {
     /// Returns the incidents as a percentage of the opportunities for them, or `None` if they are below the
-    /// thresholds that `sensitivity` selects (COND-P1). The thresholds are halved if `lasts` is set, which
+    /// thresholds that `sensitivity` selects (COND-P1). The thresholds are halved if `is_active` is set, which
     /// means that this misbehaviour is already being reported.
-    fn percent_if_significant(self, sensitivity: Sensitivity, lasts: bool) -> Option<u8> {
-        let (least, least_percent) = match sensitivity {
+    fn percent_if_significant(self, sensitivity: Sensitivity, is_active: bool) -> Option<u8> {
+        let (min_incidents, min_percent) = match sensitivity {
             Sensitivity::Low => (3 * INCIDENT_FIXED_POINT_SCALE, 75),
             Sensitivity::Normal => (2 * INCIDENT_FIXED_POINT_SCALE, 50),
             Sensitivity::High => (3 * INCIDENT_FIXED_POINT_SCALE / 2, 30),
         };
-        let (shown, of, least_percent) = match self {
-            Self::Ratio(shown, of) => (shown, of, least_percent),
-            Self::Absolute(shown, of) => (shown, of, 0),
+        let (incidents, opportunities, min_percent) = match self {
+            Self::Ratio(incidents, opportunities) => (incidents, opportunities, min_percent),
+            Self::Absolute(incidents, opportunities) => (incidents, opportunities, 0),
         };
-        let percent =
-            u8::try_from((u128::from(shown) * 100).div_ceil(u128::from(of.max(shown).max(1)))).ok()?;
-        let halved = u8::from(lasts);
-        (shown >= least >> halved && percent >= least_percent >> halved).then_some(percent)
+        let total = opportunities.max(incidents).max(1);
+        let percent = u8::try_from((u128::from(incidents) * 100).div_ceil(u128::from(total))).ok()?;
+        let is_significant = if is_active {
+            incidents >= min_incidents / 2 && percent >= min_percent / 2
+        } else {
+            incidents >= min_incidents && percent >= min_percent
+        };
+        is_significant.then_some(percent)
     }
 }
 
@@ -86,13 +90,13 @@ impl<'a> RecentObservers<'a> {
     /// Collects the observers whose conduct statements are recent enough to count. Returns `None` if there
     /// are fewer than f + 1 (rule COND-P5).
     pub(super) fn new(
-        testimonies: &'a [ObserverRecord],
+        records: &'a [ObserverRecord],
         size: CommitteeSize,
         settings: &'a ConductSettings,
     ) -> Option<Self> {
-        let fresh = size.indices().zip(testimonies).filter(|(_, testimony)| testimony.has_recent_statement());
+        let fresh = size.indices().zip(records).filter(|(_, record)| record.has_recent_statement());
         let fresh: Vec<_> =
-            fresh.map(|(observer, testimony)| (observer, testimony, median_messages(testimony))).collect();
+            fresh.map(|(observer, record)| (observer, record, median_messages(record))).collect();
         (fresh.len() >= size.weak_quorum()).then_some(Self { fresh, size, settings })
     }
 
@@ -104,54 +108,58 @@ impl<'a> RecentObservers<'a> {
         before: &MisbehaviourPatterns,
         now: UnixMillis,
     ) -> MisbehaviourPatterns {
-        let (needed, sensitivity) = (self.settings.required_observers(self.size), self.settings.sensitivity);
+        let needed = self.settings.required_observers(self.size);
+        let sensitivity = self.settings.sensitivity;
         let peers = || self.fresh.iter().filter(|(observer, ..)| *observer != replica);
         let mut accusations: BTreeMap<ConductPattern, Vec<(u8, ReplicaIndex)>> = BTreeMap::new();
-        let hearers = peers().filter(|(_, testimony, _)| testimony.receives_steadily_from(replica)).count();
+        let receivers = peers().filter(|(_, record, _)| record.receives_steadily_from(replica)).count();
         // COND-P3: f receivers include an honest one, because the replica itself is one of the f faulty
         // replicas.
-        let unheard = if hearers >= self.size.max_faults().max(1) {
+        let silence_pattern = if receivers >= self.size.max_faults().max(1) {
             ConductPattern::Selective
         } else {
             ConductPattern::Absent
         };
-        for (observer, testimony, median) in peers() {
-            if testimony.silent_peers().any(|peer| peer == replica) {
-                accusations.entry(unheard).or_default().push((100, *observer));
+        for (observer, record, median) in peers() {
+            if record.silent_peers().any(|peer| peer == replica) {
+                accusations.entry(silence_pattern).or_default().push((100, *observer));
             }
-            for (pattern, showing) in observed_incidents(testimony, replica, *median) {
-                let percent = showing.percent_if_significant(sensitivity, before.contains_key(&pattern));
+            for (pattern, incidents) in observed_incidents(record, replica, *median) {
+                let percent = incidents.percent_if_significant(sensitivity, before.contains_key(&pattern));
                 accusations.entry(pattern).or_default().extend(percent.map(|percent| (percent, *observer)));
             }
         }
-        let noted = |pattern, percent, witnesses| {
-            let since_ms = before.get(&pattern).map_or(now, |noted| noted.since_ms);
-            (pattern, ActivePattern { pattern, since_ms, witnesses, percent })
+        let active = |pattern, percent, witnesses| {
+            let since_ms = before.get(&pattern).map_or(now, |active| active.since_ms);
+            ActivePattern { pattern, since_ms, witnesses, percent }
         };
-        let witnessed = accusations.into_iter().filter_map(|(pattern, mut accusations)| {
+        let mut found = MisbehaviourPatterns::new();
+        for (pattern, mut accusations) in accusations {
+            // COND-P2: the percentage is the highest that `needed` observers reach, so liars cannot raise it.
             accusations.sort_unstable_by(|one, other| other.cmp(one));
-            let (percent, _) = *accusations.get(needed - 1)?; // COND-P2
-            Some(noted(pattern, percent, accusations.into_iter().map(|(_, observer)| observer).collect()))
-        });
-        let shown = logged_incidents(logged).into_iter().filter_map(|(pattern, showing)| {
-            // COND-P4
-            Some(noted(
-                pattern,
-                showing.percent_if_significant(sensitivity, before.contains_key(&pattern))?,
-                [].into(),
-            ))
-        });
-        let mut found: MisbehaviourPatterns = witnessed.chain(shown).collect();
+            let Some(&(percent, _)) = accusations.get(needed - 1) else { continue };
+            let witnesses = accusations.into_iter().map(|(_, observer)| observer).collect();
+            found.insert(pattern, active(pattern, percent, witnesses));
+        }
+        // COND-P4: the log shows these patterns, so they need no observers.
+        for (pattern, incidents) in logged_incidents(logged) {
+            if let Some(percent) =
+                incidents.percent_if_significant(sensitivity, before.contains_key(&pattern))
+            {
+                found.insert(pattern, active(pattern, percent, [].into()));
+            }
+        }
         if found.contains_key(&ConductPattern::Absent) {
-            found.retain(|pattern, _| *pattern == ConductPattern::Absent); // COND-P3
+            // COND-P3: an absent replica shows no other pattern.
+            found.retain(|pattern, _| *pattern == ConductPattern::Absent);
         }
         found
     }
 
     /// Returns whether f + 1 observers have recently seen the replica vote (COND-G4).
     pub(super) fn has_seen_votes(&self, replica: ReplicaIndex) -> bool {
-        let has_seen = |(_, testimony, _): &&(_, &ObserverRecord, _)| {
-            let recent = |counter| testimony.recent.get(replica, counter);
+        let has_seen = |(_, record, _): &&(_, &ObserverRecord, _)| {
+            let recent = |counter| record.recent.get(replica, counter);
             recent(ConductCounter::VotesAwaited) > recent(ConductCounter::VotesWithheld)
         };
         self.fresh.iter().filter(has_seen).count() >= self.size.weak_quorum()
@@ -160,8 +168,8 @@ impl<'a> RecentObservers<'a> {
 
 /// Returns the median of the recent message counts of the peers from which the observer receives messages. Of
 /// two middle values it returns the lower, so that a flooding peer cannot be the median.
-fn median_messages(testimony: &ObserverRecord) -> u64 {
-    let messages = testimony.recent.iter().filter(|(_, counter, _)| *counter == ConductCounter::Messages);
+fn median_messages(record: &ObserverRecord) -> u64 {
+    let messages = record.recent.iter().filter(|(_, counter, _)| *counter == ConductCounter::Messages);
     let mut messages: Vec<u64> = messages.map(|(.., recent)| recent).collect();
     messages.sort_unstable();
     messages.get(messages.len().saturating_sub(1) / 2).copied().unwrap_or(0)
@@ -170,7 +178,7 @@ fn median_messages(testimony: &ObserverRecord) -> u64 {
 /// Returns the incident count for each kind of misbehaviour, according to one observer's recent counts
 /// (COND-P1).
 fn observed_incidents(
-    testimony: &ObserverRecord,
+    record: &ObserverRecord,
     replica: ReplicaIndex,
     median: u64,
 ) -> [(ConductPattern, IncidentCount); 7] {
@@ -178,7 +186,7 @@ fn observed_incidents(
         Messages, OtherEndorsements, ProposalsAwaited, ProposalsLate, ProposalsWithheld, VotesAwaited,
         VotesLate, VotesWithheld,
     };
-    let recent = |counter| testimony.recent.get(replica, counter);
+    let recent = |counter| record.recent.get(replica, counter);
     let share = |shown, of| IncidentCount::Ratio(recent(shown), recent(of));
     // Halve the vote counts: a replica votes several times for each turn as leader, and skips a vote whenever
     // the others were faster.

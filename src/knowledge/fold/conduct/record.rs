@@ -100,8 +100,8 @@ impl ReplicaRecord {
     /// Returns whether the replica appears malicious (COND-T1). That is the case if it is quarantined with a
     /// proven offence, or if it misbehaves in a way that being down or slow does not explain.
     pub(super) fn is_hostile(&self) -> bool {
-        self.quarantine.is_some() && !self.offence_kinds().is_empty()
-            || self.patterns.keys().any(|pattern| !pattern.is_passive())
+        let is_proven_offender = self.quarantine.is_some() && !self.offence_kinds().is_empty();
+        is_proven_offender || self.patterns.keys().any(|pattern| !pattern.is_passive())
     }
 
     pub(super) fn has_any_penalty(&self) -> bool {
@@ -124,11 +124,13 @@ impl ReplicaRecord {
     pub(super) fn check_admissible(&self, claim: &AllegedOffence) -> Result<(), EvidenceRefusal> {
         let has_enough =
             self.proofs.get(&claim.kind).is_some_and(|proofs| *proofs as usize >= MAX_PROOFS_PER_KIND);
-        match self.counted.contains(&offence_digest(claim)) {
-            true => Err(EvidenceRefusal::Duplicate),
-            false if has_enough || self.is_at_proof_limit() => Err(EvidenceRefusal::Enough),
-            false => Ok(()),
+        if self.counted.contains(&offence_digest(claim)) {
+            return Err(EvidenceRefusal::Duplicate);
         }
+        if has_enough || self.is_at_proof_limit() {
+            return Err(EvidenceRefusal::Enough);
+        }
+        Ok(())
     }
 
     /// Records verified evidence. If it starts a new offence, lowers the standing and starts a quarantine
@@ -139,7 +141,8 @@ impl ReplicaRecord {
         now: UnixMillis,
         settings: &ConductSettings,
     ) {
-        if self.offence_left == Millis::ZERO {
+        let is_new_offence = self.offence_left == Millis::ZERO;
+        if is_new_offence {
             self.offence_left = Millis::new(settings.quarantine_ms.as_millis() / 4);
             self.lost_to_offences = self
                 .lost_to_offences
@@ -149,12 +152,11 @@ impl ReplicaRecord {
         }
         *self.proofs.entry(evidence.kind()).or_default() += 1;
         self.counted.insert(offence_digest(&evidence.offence()));
-        let (kind, epoch, digest) = (evidence.kind(), evidence.epoch(), evidence.digest());
         self.offences.push(LoggedOffence {
-            kind,
-            epoch,
+            kind: evidence.kind(),
+            epoch: evidence.epoch(),
             about: evidence.slot().to_string(),
-            digest,
+            digest: evidence.digest(),
             at_ms: now,
         });
         self.drop_oldest_offences(self.offences.len().saturating_sub(MAX_OFFENCES));
@@ -189,10 +191,14 @@ impl ReplicaRecord {
             self.proofs.clear();
         }
         // Evidence that was logged before there was an agreed time is dated at the first evaluation.
-        self.offences.iter_mut().filter(|it| it.at_ms == UnixMillis::ZERO).for_each(|it| it.at_ms = now);
-        self.drop_oldest_offences(
-            self.offences.partition_point(|it| now.since(it.at_ms) > settings.retention_ms),
-        );
+        for offence in &mut self.offences {
+            if offence.at_ms == UnixMillis::ZERO {
+                offence.at_ms = now;
+            }
+        }
+        let expired =
+            self.offences.partition_point(|offence| now.since(offence.at_ms) > settings.retention_ms);
+        self.drop_oldest_offences(expired);
     }
 
     /// Returns whether the replica's conduct record lists the evidence with this digest.
@@ -246,23 +252,24 @@ impl ReplicaRecord {
                     .div_ceil(STANDING_RECOVERY_TIME_CONSTANT_MS);
                 *lost = lost.saturating_sub(u64::try_from(returned).unwrap_or(u64::MAX));
             }
-            self.count_down_quarantine(window); // COND-R3
+            self.count_down_quarantine(window); // COND-R3: a window with good votes counts double.
         }
     }
 
     /// Returns the sanctions against this replica that follow from its own record alone, regardless of other
     /// replicas (COND-R1, COND-R5).
     pub(super) fn penalties_from_own_record(&self) -> BTreeSet<ConductResponse> {
-        let is_noted = !self.patterns.is_empty();
-        let is_lasting =
-            is_noted && self.lost_to_patterns >= QUARANTINE_PROPOSAL_COST && self.quarantine.is_none();
-        let is_hopeless = self.offence_kinds().len() >= 2 || self.quarantines >= QUARANTINES_BEFORE_REMOVAL;
-        let responses = [
-            (is_noted, ConductResponse::Noted),
-            (is_lasting, ConductResponse::QuarantineProposed),
-            (is_hopeless, ConductResponse::RemovalProposed),
-        ];
-        responses.into_iter().filter_map(|(holds, response)| holds.then_some(response)).collect()
+        let mut responses = BTreeSet::new();
+        if !self.patterns.is_empty() {
+            responses.insert(ConductResponse::Noted);
+            if self.lost_to_patterns >= QUARANTINE_PROPOSAL_COST && self.quarantine.is_none() {
+                responses.insert(ConductResponse::QuarantineProposed);
+            }
+        }
+        if self.offence_kinds().len() >= 2 || self.quarantines >= QUARANTINES_BEFORE_REMOVAL {
+            responses.insert(ConductResponse::RemovalProposed);
+        }
+        responses
     }
 
     /// Replaces the sanctions against the replica, such as quarantine. Returns an event for each change to
@@ -271,34 +278,37 @@ impl ReplicaRecord {
         &mut self,
         replica: ReplicaIndex,
         responses: BTreeSet<ConductResponse>,
-        is_on: bool,
+        is_enforced: bool,
     ) -> Vec<ConductFact> {
+        let mut facts = Vec::new();
         let standing = self.standing();
-        let is_new = std::mem::replace(&mut self.last_emitted_loss, FULL_STANDING - standing)
-            != FULL_STANDING - standing;
+        let loss = FULL_STANDING - standing;
+        if loss != self.last_emitted_loss {
+            self.last_emitted_loss = loss;
+            facts.push(ConductFact::Standing { replica, standing });
+        }
         let before = std::mem::replace(&mut self.responses, responses);
-        let ended = before
-            .difference(&self.responses)
-            .map(|response| ConductFact::ResponseEnded { replica, response: *response });
-        let began = self.responses.difference(&before).map(|response| ConductFact::ResponseBegan {
-            replica,
-            response: *response,
-            in_force: is_on || !response.needs_consent(),
-            reasons: self.penalty_reasons(),
-        });
-        is_new
-            .then_some(ConductFact::Standing { replica, standing })
-            .into_iter()
-            .chain(ended)
-            .chain(began)
-            .collect()
+        for response in before.difference(&self.responses) {
+            facts.push(ConductFact::ResponseEnded { replica, response: *response });
+        }
+        for response in self.responses.difference(&before) {
+            facts.push(ConductFact::ResponseBegan {
+                replica,
+                response: *response,
+                in_force: is_enforced || !response.needs_consent(),
+                reasons: self.penalty_reasons(),
+            });
+        }
+        facts
     }
 
     /// Returns human-readable reasons for the sanctions against the replica.
     pub(super) fn penalty_reasons(&self) -> Vec<String> {
         let proven = self.offence_kinds().into_iter().map(|kind| format!("{} (proven)", kind.as_str()));
         let mut reasons: Vec<_> = proven.chain(self.patterns.keys().map(ConductPattern::to_string)).collect();
-        reasons.extend((self.quarantines > 1).then(|| format!("{} quarantines", self.quarantines)));
+        if self.quarantines > 1 {
+            reasons.push(format!("{} quarantines", self.quarantines));
+        }
         if reasons.is_empty() {
             reasons.push(format!("a standing of {}", self.standing()));
         }
@@ -309,8 +319,12 @@ impl ReplicaRecord {
     /// (COND-M2). Proven offences stay in its record, but do not count again.
     pub(super) fn restore_standing(&mut self, replica: ReplicaIndex) -> Vec<ConductFact> {
         let ended = self.set_misbehaviour_patterns(replica, MisbehaviourPatterns::new());
-        (self.lost_to_offences, self.lost_to_patterns, self.logged) = (0, 0, LoggedIncidents::default());
-        (self.quarantine, self.quarantines, self.offence_left) = (None, 0, Millis::ZERO);
+        self.lost_to_offences = 0;
+        self.lost_to_patterns = 0;
+        self.logged = LoggedIncidents::default();
+        self.quarantine = None;
+        self.quarantines = 0;
+        self.offence_left = Millis::ZERO;
         self.proofs.clear();
         self.lifted = u32::try_from(self.offences.len()).unwrap_or(u32::MAX);
         ended

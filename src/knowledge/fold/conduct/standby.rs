@@ -36,12 +36,12 @@ impl PresignedRootQueue {
     }
 
     /// Checks that a new standby root (signed in advance to switch the consensus protocol) can be queued.
-    /// `judge` verifies the new root against its predecessor: the last queued root, or the current root if
+    /// `verify` verifies the new root against its predecessor: the last queued root, or the current root if
     /// the queue is empty.
     pub(super) fn check(
         &self,
         in_force: EpochContext<'_>,
-        judge: impl FnOnce(EpochContext<'_>) -> Result<VerifiedRoot, RootRefusal>,
+        verify: impl FnOnce(EpochContext<'_>) -> Result<VerifiedRoot, RootRefusal>,
     ) -> Result<StandbyRootSummary, RootRefusal> {
         if self.waiting.len() >= MAX_PRESIGNED_ROOTS {
             return Err(RootRefusal::Standby(
@@ -49,20 +49,18 @@ impl PresignedRootQueue {
             ));
         }
         let not_verified = |error: RootError| RootRefusal::NotVerified(error.to_string());
-        let last = self
-            .waiting
-            .last()
-            .map(|(_, last)| VerifiedRoot::verify_pinned(last))
-            .transpose()
-            .map_err(not_verified)?;
+        let last = match self.waiting.last() {
+            Some((_, envelope)) => Some(VerifiedRoot::verify_pinned(envelope).map_err(not_verified)?),
+            None => None,
+        };
         let before = last.as_ref().map_or(in_force, |last| EpochContext {
             operators: last.operators(),
             committee: last.committee(),
             ..in_force
         });
-        let next = judge(before)?;
-        let (committee, keys) =
-            (next.committee(), |of: &Committee| Vec::from_iter(of.iter().map(|(_, key)| *key)));
+        let next = verify(before)?;
+        let committee = next.committee();
+        let keys = |committee: &Committee| Vec::from_iter(committee.iter().map(|(_, key)| *key));
         if keys(committee) != keys(before.committee)
             || next.root().recovery.is_some()
             || next.root().rules != Some(in_force.genesis.rules.number())
@@ -115,7 +113,11 @@ impl PresignedRootQueue {
     /// returns `false`.
     pub(super) fn start_next_epoch(&mut self, begun: Digest) -> bool {
         let is_first = self.waiting.first().is_some_and(|(root, _)| root.digest == begun);
-        self.waiting.drain(..if is_first { 1 } else { self.waiting.len() });
+        if is_first {
+            self.waiting.remove(0);
+        } else {
+            self.waiting.clear();
+        }
         is_first
     }
 }

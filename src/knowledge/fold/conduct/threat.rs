@@ -42,17 +42,13 @@ impl ThreatLevelTracker {
     ) -> Option<ConductFact> {
         self.indicated_levels.push(danger);
         self.indicated_levels.drain(..self.indicated_levels.len().saturating_sub(EVALUATIONS_TO_LOWER_LEVEL));
-        let newest = |judgements| {
-            self.indicated_levels.rchunks_exact(judgements).next().into_iter().flatten().copied()
-        };
+        // The newest `count` levels, or none until there have been that many evaluations.
+        let newest =
+            |count| self.indicated_levels.rchunks_exact(count).next().unwrap_or_default().iter().copied();
         let higher = newest(EVALUATIONS_TO_RAISE_LEVEL).min().filter(|level| *level > self.level());
         let lower = newest(EVALUATIONS_TO_LOWER_LEVEL).max().filter(|level| *level < self.level());
-        Some(self.record_level_change(ThreatChange {
-            at_ms: now,
-            level: higher.or(lower)?,
-            reasons,
-            switch: None,
-        }))
+        let level = higher.or(lower)?;
+        Some(self.record_level_change(ThreatChange { at_ms: now, level, reasons, switch: None }))
     }
 
     /// Raises the cluster-wide threat level to `danger` immediately after a proven offence, if `danger` is
@@ -63,17 +59,19 @@ impl ThreatLevelTracker {
         now: UnixMillis,
         reasons: Vec<String>,
     ) -> Option<ConductFact> {
-        (danger > self.level()).then(|| {
-            self.indicated_levels.clear();
-            self.record_level_change(ThreatChange { at_ms: now, level: danger, reasons, switch: None })
-        })
+        if danger <= self.level() {
+            return None;
+        }
+        self.indicated_levels.clear();
+        Some(self.record_level_change(ThreatChange { at_ms: now, level: danger, reasons, switch: None }))
     }
 
     /// Records in the threat history that a pre-signed root has ended the epoch to switch the consensus
     /// protocol.
     pub(super) fn record_protocol_switch(
         &mut self,
-        switch: (Epoch, Protocol),
+        epoch: Epoch,
+        protocol: Protocol,
         now: UnixMillis,
         reasons: Vec<String>,
     ) -> ConductFact {
@@ -81,7 +79,7 @@ impl ThreatLevelTracker {
             at_ms: now,
             level: self.level(),
             reasons,
-            switch: Some(switch),
+            switch: Some((epoch, protocol)),
         })
     }
 

@@ -9,7 +9,7 @@ use super::{OperatorState, initial_pattern_controls};
 use crate::{fold::target_controls::TargetControls, log::refusal::OperatorRefusal};
 use quorate_documents::{
     genesis::Genesis,
-    pattern::{Pattern, display_name, is_stand_in},
+    pattern::{display_name, is_stand_in},
     policy::Target,
     root::Operators,
 };
@@ -39,17 +39,17 @@ impl OperatorState {
     /// and removed patterns from which it takes over names, and the stops of all targets.
     pub(in crate::fold) fn update_patterns(&mut self, genesis: &Genesis, operators: &Operators) {
         let mut known = std::mem::replace(&mut self.patterns, initial_pattern_controls(genesis));
-        let stopped = self.removed.0.iter().filter(|(id, _)| is_stand_in(id));
-        for (name, stops) in Vec::from_iter(stopped.map(|(id, stops)| (display_name(id), stops.clone()))) {
-            let is_new = |pattern: &&Pattern| !known.contains_key(pattern.name());
-            for pattern in
-                genesis.patterns().iter().filter(is_new).filter(|pattern| pattern.may_overlap(&name))
-            {
+        let stopped_patterns = self.removed.0.iter().filter(|(id, _)| is_stand_in(id));
+        let stopped_patterns =
+            Vec::from_iter(stopped_patterns.map(|(id, stops)| (display_name(id), stops.clone())));
+        let new_patterns = || genesis.patterns().iter().filter(|pattern| !known.contains_key(pattern.name()));
+        for (name, stops) in stopped_patterns {
+            for pattern in new_patterns().filter(|pattern| pattern.may_overlap(&name)) {
                 self.removed
                     .stop_future_members(pattern, genesis.rules, |controls| stops.add_to(controls, |_| true));
             }
         }
-        for pattern in genesis.patterns().iter().filter(|pattern| !known.contains_key(pattern.name())) {
+        for pattern in new_patterns() {
             self.removed.stop_future_members(pattern, genesis.rules, |controls| {
                 self.stops_of_all.add_to(controls, |by| operators.scope_of(by).overlaps(pattern.name()));
             });
@@ -64,31 +64,36 @@ impl OperatorState {
         index: usize,
         target: &Target,
         former: Option<&Target>,
-        (genesis, operators): (&Genesis, &Operators),
+        genesis: &Genesis,
+        operators: &Operators,
     ) {
+        let is_new = former.is_none();
+        let may_stop = |by| operators.scope_of(by).covers(&target.id);
         // A row takes the place of a member, so it gets the stops that the member would have got.
-        if let Some(pattern) = genesis.covering_pattern(&target.id).filter(|_| former.is_none())
+        if is_new
+            && let Some(pattern) = genesis.covering_pattern(&target.id)
             && let Some(stops) = self.removed.0.get(&pattern.stand_in_id()).cloned()
             && let Some(controls) = self.target_mut(index)
         {
-            stops.add_to(controls, |by| operators.scope_of(by).covers(&target.id));
+            stops.add_to(controls, may_stop);
         }
-        let Some(pattern) = target.pattern().and_then(|name| genesis.pattern(name)) else {
-            if let Some(controls) = self.targets.get_mut(index).filter(|_| former.is_none()) {
-                self.stops_of_all
-                    .add_to(Arc::make_mut(controls), |by| operators.scope_of(by).covers(&target.id));
-            }
-            let has_own_key = |controls: &&mut TargetControls| !controls.is_bound(target.agent.id());
-            if former.and_then(Target::pattern).is_some()
-                && let Some(controls) = self.target_mut(index).filter(has_own_key)
-            {
-                controls.replace_keys(&[target.agent]);
+        if let Some(pattern) = target.pattern().and_then(|name| genesis.pattern(name)) {
+            let keys = self.pattern_keys(pattern.name());
+            if let Some(controls) = self.target_mut(index) {
+                controls.replace_keys(&keys);
             }
             return;
-        };
-        let keys = self.pattern_keys(pattern.name());
-        if let Some(controls) = self.target_mut(index) {
-            controls.replace_keys(&keys);
+        }
+        if is_new && let Some(controls) = self.targets.get_mut(index) {
+            self.stops_of_all.add_to(Arc::make_mut(controls), may_stop);
+        }
+        // A row that replaces a member keeps the pattern's keys only if its own key is among them.
+        let was_member = former.and_then(Target::pattern).is_some();
+        if was_member
+            && let Some(controls) = self.target_mut(index)
+            && !controls.is_bound(target.agent.id())
+        {
+            controls.replace_keys(&[target.agent]);
         }
     }
 
@@ -101,7 +106,9 @@ impl OperatorState {
         self.patterns.insert(pattern.to_owned(), controls);
         let keys = self.pattern_keys(pattern);
         for (index, _) in genesis.members(pattern) {
-            self.target_mut(index).into_iter().for_each(|member| member.replace_keys(&keys));
+            if let Some(member) = self.target_mut(index) {
+                member.replace_keys(&keys);
+            }
         }
     }
 
@@ -130,14 +137,17 @@ impl OperatorState {
         };
         let targets = wanted.present_targets().map(|(_, target)| target).filter(is_new);
         let patterns = wanted.patterns().iter().filter(|pattern| current.pattern(pattern.name()).is_none());
-        let mut new = targets
+        let first_keys = targets
             .map(|target| (target.id.clone(), target.agent.id()))
             .chain(patterns.map(|pattern| (pattern.stand_in_id(), pattern.agent.id())));
-        new.find(|(_, key)| unbound.contains(key) && !bound.contains(key)).map_or(Ok(()), |(id, key)| {
-            Err(OperatorRefusal::BadTargets(format!(
-                "{}: its agent key {key} was unbound; set `agent` to the key that the agent has now",
-                display_name(&id)
-            )))
-        })
+        for (id, key) in first_keys {
+            if unbound.contains(&key) && !bound.contains(&key) {
+                return Err(OperatorRefusal::BadTargets(format!(
+                    "{}: its agent key {key} was unbound; set `agent` to the key that the agent has now",
+                    display_name(&id)
+                )));
+            }
+        }
+        Ok(())
     }
 }

@@ -28,6 +28,8 @@ struct Selected<'a> {
 }
 
 impl OperatorState {
+    /// Returns the stops that a resume lifts. `seen` has the counter of each operator's newest stop that the signer
+    /// has seen, and later stops remain (FOLD-O5).
     pub(super) fn stops_removed_by_resume(
         &self,
         targets: &TargetSelection,
@@ -36,7 +38,7 @@ impl OperatorState {
         parties: EpochContext<'_>,
     ) -> Result<LiftedStops, OperatorRefusal> {
         let mut lifted = LiftedStops::new();
-        let mut later = None;
+        let mut first_unseen = None;
         for target in self.select_for_resume(targets, operator, parties)? {
             let is_owner = operator.owner == target.owner;
             let mut stops = BTreeSet::new();
@@ -48,19 +50,23 @@ impl OperatorState {
                     unseen = Some(stopped_later_refusal(target.id, *by, parties.operators));
                 }
             }
-            if !stops.is_empty() || target.is_resumable && is_owner && target.stops.is_empty() {
+            let resumes_without_stop = target.is_resumable && is_owner && target.stops.is_empty(); // FOLD-S10
+            if !stops.is_empty() || resumes_without_stop {
                 lifted.insert(target.id.clone(), stops);
             } else if matches!(targets, TargetSelection::These(_)) {
                 return Err(unseen.unwrap_or_else(|| nothing_to_resume_refusal(&target, operator)));
             }
-            later = later.or(unseen);
+            first_unseen = first_unseen.or(unseen);
         }
         if lifted.is_empty() {
-            return Err(later.unwrap_or_else(|| OperatorRefusal::NothingToResume(operator.name.clone())));
+            return Err(
+                first_unseen.unwrap_or_else(|| OperatorRefusal::NothingToResume(operator.name.clone()))
+            );
         }
         Ok(lifted)
     }
 
+    /// Returns the present targets that a resume names, followed by the removed ones that still have stops.
     fn select_for_resume<'a>(
         &'a self,
         targets: &TargetSelection,
@@ -70,15 +76,15 @@ impl OperatorState {
         let scope = parties.operators.scope_of(operator.key.id());
         let is_selected = |id: &TargetId| match targets {
             TargetSelection::All(_) => {
-                scope.covers(id) || is_stand_in(id) && scope.overlaps(&display_name(id))
+                scope.covers(id) || (is_stand_in(id) && scope.overlaps(&display_name(id)))
             }
             TargetSelection::These(names) => names.contains(id),
         };
-        let mut others = targets.clone();
-        if let TargetSelection::These(names) = &mut others {
+        let mut without_removed = targets.clone();
+        if let TargetSelection::These(names) = &mut without_removed {
             names.retain(|name| !self.removed.0.contains_key(name));
         }
-        let present = target_indexes(&others, operator, parties)?.into_iter().filter_map(|index| {
+        let present = target_indexes(&without_removed, operator, parties)?.into_iter().filter_map(|index| {
             let target = parties.genesis.targets.get(index)?;
             let stops = &self.targets.get(index)?.stops;
             Some(Selected {

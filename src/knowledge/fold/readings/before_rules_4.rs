@@ -40,7 +40,8 @@ impl IndicatorHistory {
                 Finality::Unconfirmed,
                 MergeOutcome::Value(_) | MergeOutcome::NoSamples | MergeOutcome::Unknown,
             ) => {
-                self.mark_uncertain(window); // FOLD-R4
+                // FOLD-R4: only the known values of confirmed windows are stored.
+                self.mark_uncertain(window);
             }
         }
         reading
@@ -49,7 +50,8 @@ impl IndicatorHistory {
     /// Returns the reading for a window without samples: the last value while it is recent enough to reuse,
     /// and `NoSamples` after that (FOLD-R2, FOLD-R5).
     fn reading_without_samples(&self, window: WindowIndex, genesis: &Genesis) -> IndicatorReading {
-        let (learned, parameters) = (self.learned_interval(), &genesis.parameters);
+        let learned = self.learned_interval();
+        let parameters = &genesis.parameters;
         let Some(IndicatorObservation { window: last, value }) = self.values.back().copied() else {
             return self.silence(self.learned_interval(), parameters);
         };
@@ -61,8 +63,10 @@ impl IndicatorHistory {
             self.distances.is_empty() && self.values.len() > 2 && genesis.rules.reports_await_series();
         let recent = self
             .recent_sample_intervals(None, parameters)
-            .filter(|it| is_learning && *it <= parameters.longest_hold);
-        if age.times(2) <= recent.max().unwrap_or(learned).times(3) && age <= parameters.longest_hold {
+            .filter(|distance| is_learning && *distance <= parameters.longest_hold);
+        let interval = recent.max().unwrap_or(learned);
+        // A value is held for 1.5 intervals.
+        if age.times(2) <= interval.times(3) && age <= parameters.longest_hold {
             IndicatorReading::Held { value, since }
         } else {
             self.silence(self.learned_interval(), parameters)
@@ -97,7 +101,10 @@ impl IndicatorHistory {
     ) -> Option<Millis> {
         let distances = self.recent_sample_intervals(Some(window), parameters);
         let is_cadence = |distance: &Millis| *distance <= parameters.longest_hold;
-        let newest = distances.clone().last().filter(|it| self.last_uncertain.is_none() && is_cadence(it))?;
+        let newest = distances.clone().last()?;
+        if self.last_uncertain.is_some() || !is_cadence(&newest) {
+            return None;
+        }
         if !is_staggered {
             return Some(newest);
         }
@@ -113,8 +120,12 @@ impl IndicatorHistory {
         next: Option<WindowIndex>,
         parameters: &Parameters,
     ) -> impl Iterator<Item = Millis> + Clone {
-        let closes =
-            self.values.iter().map(|seen| seen.window).chain(next).map(|it| it.end_time(parameters.window));
+        let closes = self
+            .values
+            .iter()
+            .map(|seen| seen.window)
+            .chain(next)
+            .map(|window| window.end_time(parameters.window));
         closes.clone().skip(1).zip(closes).map(|(next, one)| next.since(one))
     }
 }

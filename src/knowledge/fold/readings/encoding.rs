@@ -23,8 +23,9 @@ impl BorshDeserialize for IndicatorHistory {
         let origin = origins.into_iter().find(|origin| *origin as u8 == tag >> 1);
         let origin = origin
             .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a history has an unknown origin"))?;
+        let has_uncertain = tag & 1 == 1;
         let last_uncertain =
-            (tag & 1 == 1).then(|| BorshDeserialize::deserialize_reader(reader)).transpose()?;
+            if has_uncertain { Some(BorshDeserialize::deserialize_reader(reader)?) } else { None };
         Ok(Self { values, distances, last_uncertain, origin })
     }
 }

@@ -28,13 +28,12 @@ pub(in crate::fold) fn align(
         let Condition::Expression { expression, others, .. } = &policy.condition else { continue };
         let inputs = std::iter::once((index, &policy.indicator)).chain(further.zip(others));
         let counters = Vec::from_iter(inputs.enumerate().filter_map(|(input, (index, indicator))| {
-            let interval =
-                (indicator.statistic == Statistic::Increase).then(|| histories[index].learned_interval())?;
-            (interval > Millis::ZERO).then(|| Counter {
-                input,
-                index,
-                period: interval.max(genesis.parameters.window),
-            })
+            if indicator.statistic != Statistic::Increase {
+                return None;
+            }
+            let interval = histories[index].learned_interval();
+            let period = interval.max(genesis.parameters.window);
+            (interval > Millis::ZERO).then_some(Counter { input, index, period })
         }));
         for counter in &counters {
             let slower = counters.iter().filter(|other| {
@@ -62,14 +61,18 @@ struct Counter {
 
 /// Returns whether one comparison depends on both inputs.
 fn compares(expression: &Expression, inputs: [usize; 2]) -> bool {
-    let mut operands: Vec<[bool; 2]> = Vec::new();
-    expression.steps().iter().any(|step| {
-        let taken = operands.split_off(operands.len().saturating_sub(step.operand_count()));
+    // Each entry of the stack records which of the two inputs an operand depends on.
+    let mut stack: Vec<[bool; 2]> = Vec::new();
+    for step in expression.steps() {
+        let operands = stack.split_off(stack.len().saturating_sub(step.operand_count()));
         let depends = [0, 1].map(|nth| {
             matches!(step, ExpressionStep::Input(input) if usize::from(*input) == inputs[nth])
-                || taken.iter().any(|operand| operand[nth])
+                || operands.iter().any(|operand| operand[nth])
         });
-        operands.push(depends);
-        matches!(step, ExpressionStep::Compare(_)) && depends == [true; 2]
-    })
+        if matches!(step, ExpressionStep::Compare(_)) && depends == [true; 2] {
+            return true;
+        }
+        stack.push(depends);
+    }
+    false
 }

@@ -30,10 +30,11 @@ pub(in crate::fold) struct ManualChange {
 impl TargetRecord {
     pub(in crate::fold) fn belief(&self) -> TargetView {
         let TargetTrackingState { as_of, is_observed, unreadable_since, withdrawal, .. } = self.tracking;
+        let is_withdrawn = withdrawal.is_some_and(|withdrawal| !withdrawal.is_confirmed);
         TargetView {
             state: is_observed.then_some(self.state.state),
             unreadable_since,
-            withdrawn: withdrawal.filter(|it| !it.is_confirmed).map(|_| self.state.newest_seq),
+            withdrawn: is_withdrawn.then_some(self.state.newest_seq),
             restraints: self.restraints(),
             as_of,
             reported: self.reported,
@@ -57,8 +58,8 @@ impl TargetRecord {
 
     /// Makes the state of a running switch unknown, so that its next observation is committed (FOLD-N12).
     pub(in crate::fold) fn doubt_running_state(&mut self) {
-        if let Some(provenance) =
-            self.provenance.as_mut().filter(|_| self.state.state == DesiredState::Running {})
+        if let Some(provenance) = &mut self.provenance
+            && self.state.state == (DesiredState::Running {})
         {
             provenance.may_have_unreported_pause = true;
             self.tracking.is_observed = false;
@@ -79,7 +80,8 @@ impl TargetRecord {
         if self.tracking.undone.is_none_or(|at| now.since(at) >= PLAN_HISTORY_RETENTION) {
             self.tracking.restraints.resets = 0;
         }
-        (self.tracking.withdrawal, self.tracking.restraints.backoff_until) = (None, None);
+        self.tracking.withdrawal = None;
+        self.tracking.restraints.backoff_until = None;
     }
 
     /// Updates the record from an agent's observation of the target. The observation must contain new
@@ -97,18 +99,22 @@ impl TargetRecord {
         }
         self.tracking.unreadable_since = None;
         let state = if let TargetReadResult::State(state) = observation.found { Some(state) } else { None };
+        // FOLD-S8: an observation that names the newest plan shows whether that plan was applied.
         let is_proof =
             observation.seq == self.state.newest_seq && state.is_some() == self.state.state.is_persistent();
         let manual = state.and_then(|state| self.record_observed_state(state, when, genesis));
         let is_applied = is_proof && self.newest.as_ref().map(|plan| plan.document().desired) == state;
-        if let Some(withdrawal) = self.tracking.withdrawal.as_mut().filter(|_| is_applied) {
+        if is_applied && let Some(withdrawal) = &mut self.tracking.withdrawal {
             withdrawal.is_confirmed = true;
             self.update_late_plan_time(when, genesis);
-            self.state.recent_plans.last_mut().into_iter().for_each(|plan| plan.applied = true);
-        } else if let Some(withdrawal) = self.tracking.withdrawal.take_if(|_| is_proof) {
+            if let Some(plan) = self.state.recent_plans.last_mut() {
+                plan.applied = true;
+            }
+        } else if is_proof && let Some(withdrawal) = self.tracking.withdrawal.take() {
+            // The withdrawn plan was not applied, so it counts towards no limit.
             self.state.recent_plans.pop_if(|plan| !plan.applied);
             if !withdrawal.was_unreadable {
-                (self.tracking.restraints.unapplied, self.tracking.restraints.backoff_until) = (0, None);
+                self.tracking.clear_backoff();
             }
         }
         match manual {
@@ -126,14 +132,16 @@ impl TargetRecord {
         genesis: &Genesis,
     ) -> Option<ManualChange> {
         let is_in_force = matches!(receipt.outcome, ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {});
-        let is_found = !is_in_force && receipt.before == receipt.after && receipt.after.is_persistent();
-        let manual = is_found.then(|| self.record_observed_state(receipt.after, when, genesis)).flatten();
+        // FOLD-S2: if the agent changed nothing, the receipt's state counts as an observation.
+        let is_observation = !is_in_force && receipt.before == receipt.after && receipt.after.is_persistent();
+        let manual =
+            if is_observation { self.record_observed_state(receipt.after, when, genesis) } else { None };
         self.set_state(receipt.after, when);
         if let Some(provenance) = &mut self.provenance {
             provenance.record_receipt(receipt);
         }
-        let tracking = &mut self.tracking;
-        (tracking.as_of, tracking.unreadable_since) = (tracking.as_of.max(when.stated), None);
+        self.tracking.as_of = self.tracking.as_of.max(when.stated);
+        self.tracking.unreadable_since = None;
         if receipt.plan != self.state.newest_plan {
             return manual;
         }
@@ -141,16 +149,17 @@ impl TargetRecord {
             self.update_late_plan_time(when, genesis);
         }
         let tracking = &mut self.tracking;
-        (tracking.withdraw_at, tracking.withdrawal) = (None, None);
+        tracking.withdraw_at = None;
+        tracking.withdrawal = None;
         if is_in_force {
-            (tracking.restraints.unapplied, tracking.restraints.backoff_until) = (0, None);
-            let answered =
-                self.state.recent_plans.last().filter(|plan| {
-                    receipt.after.is_persistent() && genesis.policy_index(&plan.policy).is_some()
-                });
-            tracking
-                .answered
-                .extend(answered.map(|plan| (plan.policy.clone(), when.later_of_agreed_and_agent_time())));
+            tracking.clear_backoff();
+            // FOLD-S6: the plan has answered the events that its policy has counted so far.
+            if let Some(plan) = self.state.recent_plans.last()
+                && receipt.after.is_persistent()
+                && genesis.policy_index(&plan.policy).is_some()
+            {
+                tracking.answered.insert(plan.policy.clone(), when.later_of_agreed_and_agent_time());
+            }
         } else if receipt.outcome == (ReceiptOutcome::Refused { why: Refusal::TargetFailed }) {
             tracking.back_off(when.agreed, genesis);
         }
@@ -175,19 +184,22 @@ impl TargetRecord {
         if let Some(provenance) = &mut self.provenance {
             provenance.may_have_unreported_pause &= state == DesiredState::Paused {};
         }
-        if std::mem::replace(&mut self.state.state, state) == state {
+        if self.state.state == state {
             return;
         }
-        (self.state.contradiction, self.claim) = (None, None); // FOLD-D2
+        self.state.state = state;
+        // FOLD-D2: a different state ends any dispute of the earlier one.
+        self.state.contradiction = None;
+        self.claim = None;
         self.tracking.restraints.is_paused_by_hand = false;
         if let Some(provenance) = &mut self.provenance {
             provenance.paused_by = None;
         }
         if matches!(state, DesiredState::Paused {} | DesiredState::Running {}) {
-            self.tracking
-                .answered
-                .values_mut()
-                .for_each(|until| *until = when.later_of_agreed_and_agent_time()); // FOLD-S6
+            // FOLD-S6: a change of the switch answers the events so far.
+            for until in self.tracking.answered.values_mut() {
+                *until = when.later_of_agreed_and_agent_time();
+            }
         }
     }
 
@@ -199,13 +211,16 @@ impl TargetRecord {
         when: ObservationTime,
         genesis: &Genesis,
     ) -> Option<ManualChange> {
-        let (from, is_first) = (self.state.state, !self.tracking.is_observed);
-        let is_open = self.newest_plan_lacks_receipt()
+        let from = self.state.state;
+        let is_first = !self.tracking.is_observed;
+        let has_unanswered_plan = self.newest_plan_lacks_receipt()
             && (self.pending.is_some() || self.tracking.withdrawal.is_some());
-        let is_asked = is_open && self.newest_plan_requests(to);
+        let is_plan_result = has_unanswered_plan && self.newest_plan_requests(to);
         self.set_state(to, when);
-        let is_unplanned = is_first && !self.newest_plan_requests(to);
-        if from == to && !is_unplanned || is_asked {
+        // FOLD-S4: a first observation can show a manual pause, even if it equals the declared state.
+        let is_first_unplanned = is_first && !self.newest_plan_requests(to);
+        let is_unchanged = from == to && !is_first_unplanned;
+        if is_unchanged || is_plan_result {
             return None;
         }
         self.tracking.restraints.is_paused_by_hand = to == DesiredState::Paused {};
@@ -214,6 +229,16 @@ impl TargetRecord {
         }
         self.tracking.restraints.changed_by_hand = Some(when.later_of_agreed_and_agent_time());
         self.state.failed = None;
+        self.record_manual_provenance(to, when);
+        let setback_for = self.count_undone_plan(from, to, when, genesis);
+        if let Some(pending) = &mut self.pending {
+            pending.applied = false; // Later readings no longer show the plan's effect.
+        }
+        Some(ManualChange { fact: TargetUpdate::ChangedByHand { from, to }, setback_for })
+    }
+
+    /// Records the origin of the state `to` after a manual change, under rules 4 (FOLD-U1, FOLD-U5).
+    fn record_manual_provenance(&mut self, to: DesiredState, when: ObservationTime) {
         // An engine may commit a write after its request has timed out.
         let follows_failed_plan = self.newest_plan_requests(to)
             && self.tracking.restraints.unapplied > 0
@@ -231,30 +256,40 @@ impl TargetRecord {
                 provenance.manual_amount = to.numeric_value(); // PLAN-47
             }
         }
-        let applied = self.state.recent_plans.iter().rfind(|plan| plan.applied);
-        let undone = applied.filter(|plan| {
-            let is_back = match (plan.from.numeric_value(), from.numeric_value(), to.numeric_value()) {
-                (Some(before), Some(planned), Some(now)) => (before < planned) == (now < planned),
-                (_, _, _) => true,
-            };
-            // FOLD-E14
-            let is_pause =
-                genesis.policy(&plan.policy).is_some_and(|policy| policy.pauses_until_resumed(genesis.rules));
-            plan.to == from && is_back && !is_pause && when.agreed.since(plan.at) < PLAN_HISTORY_RETENTION
-        });
-        let is_new = undone.is_some_and(|plan| self.tracking.undone.replace(plan.at) != Some(plan.at));
-        let resets = &mut self.tracking.restraints.resets;
-        *resets = resets.saturating_add(is_new.into());
-        let is_unjudged = self.pending.as_ref().is_some_and(|pending| pending.applied);
-        let setback = undone.filter(|plan| {
-            let action = genesis.policy(&plan.policy).and_then(|policy| policy.action.as_ref());
-            let is_soon = action.is_some_and(|action| when.agreed.since(plan.at) < action.cooldown);
-            plan.reason != PlanReason::Rollback && (is_unjudged || is_soon)
-        });
-        let setback_for = setback.map(|plan| plan.policy.clone());
-        // Later readings no longer show the plan's effect.
-        self.pending.iter_mut().for_each(|pending| pending.applied = false);
-        Some(ManualChange { fact: TargetUpdate::ChangedByHand { from, to }, setback_for })
+    }
+
+    /// Counts the last applied plan as undone if a manual change has moved the target back (FOLD-S5). Returns
+    /// that plan's policy if this is also a setback (FOLD-S9).
+    fn count_undone_plan(
+        &mut self,
+        from: DesiredState,
+        to: DesiredState,
+        when: ObservationTime,
+        genesis: &Genesis,
+    ) -> Option<String> {
+        let plan = self.state.recent_plans.iter().rfind(|plan| plan.applied)?;
+        let policy = genesis.policy(&plan.policy);
+        let age = when.agreed.since(plan.at);
+        let moves_back = match (plan.from.numeric_value(), from.numeric_value(), to.numeric_value()) {
+            (Some(before), Some(planned), Some(now)) => (before < planned) == (now < planned),
+            (_, _, _) => true,
+        };
+        // FOLD-E14: a resume does not undo a policy's pause.
+        let is_pause = policy.is_some_and(|policy| policy.pauses_until_resumed(genesis.rules));
+        let is_undone = plan.to == from && moves_back && !is_pause && age < PLAN_HISTORY_RETENTION;
+        if !is_undone {
+            return None;
+        }
+        // A plan that is reverted in several steps counts once.
+        if self.tracking.undone != Some(plan.at) {
+            self.tracking.undone = Some(plan.at);
+            self.tracking.restraints.resets = self.tracking.restraints.resets.saturating_add(1);
+        }
+        let awaits_evaluation = self.pending.as_ref().is_some_and(|pending| pending.applied);
+        let action = policy.and_then(|policy| policy.action.as_ref());
+        let is_within_cooldown = action.is_some_and(|action| age < action.cooldown);
+        let is_setback = plan.reason != PlanReason::Rollback && (awaits_evaluation || is_within_cooldown);
+        is_setback.then(|| plan.policy.clone())
     }
 
     /// Updates the deadline for withdrawing a plan that has no receipt, when a window closes (FOLD-S7).
@@ -262,13 +297,13 @@ impl TargetRecord {
     /// applies to the plan.
     pub(in crate::fold) fn track_unanswered(
         &mut self,
-        permit: Option<&TargetControls>,
+        controls: Option<&TargetControls>,
         is_limited: bool,
         now: UnixMillis,
         genesis: &Genesis,
     ) -> bool {
         let is_valid =
-            self.newest_plan_lacks_receipt() && permit.is_some_and(TargetControls::is_plan_released);
+            self.newest_plan_lacks_receipt() && controls.is_some_and(TargetControls::is_plan_released);
         let plan = self.newest.as_ref().map(|newest| newest.document());
         let is_exempt = |plan: &&Plan| {
             plan.reason == PlanReason::Rollback || matches!(plan.desired, DesiredState::Told { .. })
@@ -277,17 +312,21 @@ impl TargetRecord {
             self.tracking.withdraw_at = None;
             return false;
         };
-        let (parameters, was_unreadable) = (&genesis.parameters, self.tracking.unreadable_since.is_some());
+        let parameters = &genesis.parameters;
+        let was_unreadable = self.tracking.unreadable_since.is_some();
         if let Some((verify_within, share)) = self.newest_plan_limits(genesis) {
+            // The share of targets that may change at once is in thousandths, so 1,000 is no limit.
             let share = share.unwrap_or(1_000).min(parameters.changing_milli);
             if share < 1_000 || is_limited || was_unreadable {
                 let patience = verify_within.min(parameters.stale_after.times(4));
                 self.tracking.withdraw_at.get_or_insert(now.plus(patience));
             }
         }
-        if self.tracking.withdraw_at.take_if(|at| now >= *at).is_none() {
+        let is_due = self.tracking.withdraw_at.take_if(|at| now >= *at).is_some();
+        if !is_due {
             return false;
         }
+        // An agent may still hold the previous head, and a silent one may have applied the plan.
         let heads_are_stale = now.plus(parameters.stale_after);
         let until = if was_unreadable { heads_are_stale } else { heads_are_stale.max(plan.verify.by) };
         self.tracking.withdrawal = Some(PlanWithdrawal { until, was_unreadable, is_confirmed: false });

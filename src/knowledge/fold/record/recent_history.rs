@@ -41,9 +41,8 @@ impl RecentHistory {
 
     /// Returns whether forgetting it could allow a plan sooner.
     pub(in crate::fold) fn restrains(&self, now: UnixMillis) -> bool {
-        let changes =
-            self.plans.last().map(|plan| plan.at).into_iter().chain(self.restraints.changed_by_hand);
-        changes.max().is_some_and(|at| now.since(at) < PLAN_HISTORY_RETENTION)
+        let last_change = self.plans.last().map(|plan| plan.at).max(self.restraints.changed_by_hand);
+        last_change.is_some_and(|at| now.since(at) < PLAN_HISTORY_RETENTION)
             || self.restraints.has_too_many_undone_plans()
             || self.records.values().any(|record| record.failures_in_a_row > 0)
     }
@@ -83,8 +82,8 @@ impl TargetRecord {
         }
         if let Some(provenance) = &mut self.provenance {
             provenance.manual_amount = history.manual_amount;
-            provenance.paused_by =
-                history.paused_by.filter(|_| member.kind.initial_state() == DesiredState::Paused {});
+            let returns_paused = member.kind.initial_state() == DesiredState::Paused {};
+            provenance.paused_by = if returns_paused { history.paused_by } else { None };
             // A member's first state is from its agent's list, but a row's is only assumed.
             let may_be_paused = member.pattern().is_none() || self.state.state == DesiredState::Paused {};
             provenance.may_have_unreported_pause =

@@ -17,33 +17,38 @@ impl SlidingCounts {
         &mut self,
         genesis: &Genesis,
         index: usize,
-        (window, finality): (WindowIndex, Finality),
+        window: WindowIndex,
+        finality: Finality,
         merged: MergeOutcome,
     ) -> MergeOutcome {
         let Some((over, side)) = genesis.policies.get(index).and_then(period_and_threshold_side) else {
             return merged;
         };
         let events = match (finality, merged) {
-            // FOLD-R7
+            // FOLD-R7: the sum is unknown in an uncertain window.
             (Finality::Unconfirmed, _) | (_, MergeOutcome::Unknown) => return MergeOutcome::Unknown,
-            (_, MergeOutcome::NoSamples) if !self.0.contains_key(&index) => return merged, // FOLD-R6
+            // FOLD-R6: a sum starts with the first sample of its series.
+            (_, MergeOutcome::NoSamples) if !self.0.contains_key(&index) => return merged,
             (_, MergeOutcome::NoSamples) => NO_EVENTS,
             (_, MergeOutcome::Value(events)) => events,
         };
         let length = genesis.parameters.window;
-        let (start, close) = (window.start(length), window.end_time(length));
+        let start = window.start(length);
+        let close = window.end_time(length);
         let is_bound = side == ThresholdSide::Above && genesis.rules.partial_values_are_bounds();
         // A series had no events before its first sample, so the earlier windows do not count as a gap.
         let first = SlidingCount {
             covered: (UnixMillis::ZERO, if is_bound { start } else { UnixMillis::ZERO }),
             ..SlidingCount::default()
         };
-        let SlidingCount { buckets, covered } = self.0.entry(index).or_insert(first);
-        *covered = (if covered.1 >= start { covered.0 } else { start }, close);
+        let count = self.0.entry(index).or_insert(first);
+        let covered_since = count.cover(start, close);
+        let buckets = &mut count.buckets;
         match buckets.back_mut() {
             _ if events == NO_EVENTS => {}
             Some(bucket) if close.since(bucket.first).times(BUCKETS_PER_PERIOD) < over => {
-                (bucket.last, bucket.events) = (close, bucket.events.plus(events));
+                bucket.last = close;
+                bucket.events = bucket.events.plus(events);
             }
             Some(_) | None => buckets.push_back(EventBucket { first: close, last: close, events }),
         }
@@ -52,11 +57,11 @@ impl SlidingCounts {
             ThresholdSide::Below => close.since(bucket.last) < over,
         });
         let sum = buckets.iter().fold(NO_EVENTS, |sum, bucket| sum.plus(bucket.events));
-        // FOLD-R7.
-        let has_gap = close.since(covered.0) < over;
+        // FOLD-R7: a missed window in the period may have had more events.
+        let has_gap = close.since(covered_since) < over;
         match side {
             ThresholdSide::Below if has_gap => MergeOutcome::Unknown,
-            ThresholdSide::Above if has_gap && is_bound && covered.0 > UnixMillis::ZERO => {
+            ThresholdSide::Above if has_gap && is_bound && covered_since > UnixMillis::ZERO => {
                 MergeOutcome::Value(sum.without_upper_bound())
             }
             ThresholdSide::Below | ThresholdSide::Above => MergeOutcome::Value(sum),

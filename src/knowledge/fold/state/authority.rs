@@ -33,7 +33,10 @@ impl ReplicatedState {
     /// may, if there is no plan, or under rules 1 to 3.
     #[must_use]
     pub fn apply_obstacle(&self, index: usize) -> Option<ApplyObstacle> {
-        let controls = self.operations.target(index).filter(|_| self.genesis.rules.derives_modes())?;
+        if !self.genesis.rules.derives_modes() {
+            return None;
+        }
+        let controls = self.operations.target(index)?;
         let plan = self.targets.newest_plan(index)?.document();
         let now = self.now()?;
         if let Some(withdrawal) = controls.withdrawal() {
@@ -49,6 +52,7 @@ impl ReplicatedState {
         }
     }
 
+    /// Returns the first reason to withdraw a target's newest plan, apart from a stop (FOLD-U1).
     fn reason_to_withdraw(
         &self,
         index: usize,
@@ -58,20 +62,21 @@ impl ReplicatedState {
     ) -> Option<Withdrawal> {
         let target = self.genesis.targets.get(index)?;
         let proposal = self.proposals.find(&target.id, plan.policy);
+        let is_from_policy = proposal.is_none();
         // A proposal's rollback depends neither on its author nor on its approvers.
-        let proposed = proposal.filter(|_| plan.reason == PlanReason::Proposal);
+        let proposed = if plan.reason == PlanReason::Proposal { proposal } else { None };
         let of_plan = controls.plan_approvals().into_iter().flat_map(PlanApprovals::approver_keys);
         let of_proposal = proposed.into_iter().flat_map(|proposal| &proposal.approved_by);
         let mut approvers = of_plan.chain(of_proposal.map(|party| party.keyid));
         if target.mode == PolicyMode::Shadow {
             Some(Withdrawal::Shadow)
         } else if !is_within_limits(plan, &target.kind)
-            || proposal.is_none() && self.leaves_calendar_bounds(plan, now)
+            || (is_from_policy && self.leaves_calendar_bounds(plan, now))
         {
             Some(Withdrawal::Limits)
-        } else if proposal.is_none() && !self.policies.contains_key(&plan.policy) {
+        } else if is_from_policy && !self.policies.contains_key(&plan.policy) {
             Some(Withdrawal::PolicyChanged)
-        } else if proposal.is_none()
+        } else if is_from_policy
             && plan.reason != PlanReason::Rollback
             && self.inventory.is_leaving(target, now)
         {
@@ -113,13 +118,20 @@ impl ReplicatedState {
 
     /// Returns the name of a calendar that freezes the plan's target, or that its policy is scheduled around.
     pub(super) fn forbidding_calendar(&self, plan: &Plan, now: UnixMillis) -> Option<String> {
-        let governance = Some(&self.genesis.governance).filter(|_| plan.reason != PlanReason::Rollback)?;
-        let mut freezes = governance.freezes_for(&plan.target).filter(|_| plan.limits != (Limits::Notice {}));
-        if let Some((name, _)) = freezes.find(|(_, calendar)| calendar.contains(now) != Some(false)) {
-            return Some(name.clone());
+        if plan.reason == PlanReason::Rollback {
+            return None; // No calendar forbids a rollback.
         }
-        let policy = self.genesis.policies.get(*self.policies.get(&plan.policy)?)?;
-        let condition = policy.calendar_condition().filter(|_| self.genesis.rules.derives_modes());
+        let governance = &self.genesis.governance;
+        // FOLD-K2: notifications are never frozen.
+        if plan.limits != (Limits::Notice {}) {
+            let mut freezes = governance.freezes_for(&plan.target);
+            // A calendar whose time zone offsets have run out counts as active.
+            if let Some((name, _)) = freezes.find(|(_, calendar)| calendar.contains(now) != Some(false)) {
+                return Some(name.clone());
+            }
+        }
+        let policy = self.policy_of_plan(plan)?;
+        let condition = if self.genesis.rules.derives_modes() { policy.calendar_condition() } else { None };
         condition.iter().chain(governance.schedule_for(&policy.name)).find_map(|schedule| {
             let is_in = governance.calendars.get(&schedule.calendar)?.contains(now);
             (is_in != Some(schedule.is_during)).then(|| schedule.calendar.clone())
@@ -128,11 +140,15 @@ impl ReplicatedState {
 
     /// Returns whether a policy's plan moves its target out of a calendar's bound, or further from it (PLAN-46).
     fn leaves_calendar_bounds(&self, plan: &Plan, now: UnixMillis) -> bool {
-        let amounts = plan.preconditions.state.numeric_value().zip(plan.desired.numeric_value());
-        amounts.filter(|_| plan.reason != PlanReason::Rollback).is_some_and(|(from, to)| {
-            let bounds = self.genesis.size_bounds(&plan.target, now, None);
-            to > from.max(bounds.max) || to < from.min(bounds.min)
-        })
+        if plan.reason == PlanReason::Rollback {
+            return false;
+        }
+        let (Some(from), Some(to)) = (plan.preconditions.state.numeric_value(), plan.desired.numeric_value())
+        else {
+            return false;
+        };
+        let bounds = self.genesis.size_bounds(&plan.target, now, None);
+        to > from.max(bounds.max) || to < from.min(bounds.min)
     }
 
     /// Returns the plan that is or may be in force on the target at this index, and why it may not be undone (FOLD-U2). Returns
@@ -140,10 +156,15 @@ impl ReplicatedState {
     #[must_use]
     pub fn undo_obstacle(&self, index: usize) -> Option<(CycleNumber, UndoObstacle)> {
         let state = self.targets.state(index)?.state;
-        let changes = self.targets.provenance(index).filter(|_| state.is_persistent())?.changes();
+        if !state.is_persistent() {
+            return None;
+        }
+        let changes = self.targets.provenance(index)?.changes();
         let applied = changes.iter().rfind(|change| change.is_applied && change.made == state);
-        let own = applied.and_then(|applied| self.obstacle_to_undoing(index, applied));
-        own.or_else(|| self.apply_obstacle(index).and_then(|_| self.stale_rollback_obstacle(index)))
+        if let Some(obstacle) = applied.and_then(|applied| self.obstacle_to_undoing(index, applied)) {
+            return Some(obstacle);
+        }
+        if self.apply_obstacle(index).is_some() { self.stale_rollback_obstacle(index) } else { None }
     }
 
     fn obstacle_to_undoing(
@@ -151,10 +172,8 @@ impl ReplicatedState {
         index: usize,
         change: &LoggedChange,
     ) -> Option<(CycleNumber, UndoObstacle)> {
-        Some((
-            change.seq,
-            self.way_back_obstacle(index, Some(&change.author.name), change.made, change.back)?,
-        ))
+        let obstacle = self.way_back_obstacle(index, Some(&change.author.name), change.made, change.back)?;
+        Some((change.seq, obstacle))
     }
 
     /// Returns a plan that an agent might roll back when its heads are stale, but must not, and the reason (FOLD-U3).
@@ -242,16 +261,16 @@ impl ReplicatedState {
     /// An overdue proposal needs its finding, of whatever kind.
     fn has_recovered(&self, index: usize, closed: &MergedWindow) -> Option<bool> {
         let plan = self.targets.plan_without_receipt(index)?.document();
-        let of_proposal = || {
-            self.genesis
-                .policy_index(self.proposals.find(&plan.target, plan.policy)?.change.finding.as_ref()?)
+        if plan.reason == PlanReason::Rollback {
+            return None;
+        }
+        let position = match self.policies.get(&plan.policy) {
+            Some(position) => *position,
+            None => {
+                let proposal = self.proposals.find(&plan.target, plan.policy)?;
+                self.genesis.policy_index(proposal.change.finding.as_ref()?)?
+            }
         };
-        let position = self
-            .policies
-            .get(&plan.policy)
-            .copied()
-            .or_else(of_proposal)
-            .filter(|_| plan.reason != PlanReason::Rollback)?;
         let policy = &self.genesis.policies[position];
         // A plan with its approvals may itself have cleared the symptom, before its receipt arrives.
         let waits = self.operations.target(index)?.lacks_approvals()
@@ -259,11 +278,13 @@ impl ReplicatedState {
         if plan.reason == PlanReason::Proposal && waits && !self.proposals.findings.contains(&policy.name) {
             return Some(true);
         }
-        let value =
-            closed.readings.get(position)?.value().filter(|_| closed.finality == Finality::Confirmed)?;
+        if closed.finality != Finality::Confirmed {
+            return None;
+        }
+        let value = closed.readings.get(position)?.value()?;
         if let Condition::Failing(failing) = &policy.condition {
-            let is_owed = matches!(plan.desired, DesiredState::Told { .. });
-            return Some(!is_owed && value.high < Quantity::from_u64(failing.times.into()));
+            let is_notification = matches!(plan.desired, DesiredState::Told { .. });
+            return Some(!is_notification && value.high < Quantity::from_u64(failing.times.into()));
         }
         let Condition::Threshold { side, enter, leave, .. } = policy.condition else { return None };
         let is_gauge = matches!(
@@ -313,6 +334,7 @@ impl ReplicatedState {
         }
     }
 
+    /// Returns the indexes of the targets whose answers may depend on these changes.
     fn affected_targets(&self, earlier: Option<UnixMillis>, changes: &[FoldChange]) -> BTreeSet<usize> {
         let present = || self.genesis.present_targets().map(|(index, _)| index);
         let mut affected = BTreeSet::new();
@@ -324,6 +346,7 @@ impl ReplicatedState {
             } else if let FoldChange::PoliciesChanged(change) = change {
                 affected.extend(change.targets.iter().filter_map(|target| self.genesis.target_index(target)));
             } else if let FoldChange::TimeMoved(_) = change {
+                // Time matters only for the plans that had not expired before this command.
                 let expiry = |index| Some(self.targets.newest_plan(index)?.document().expires_at);
                 affected.extend(present().filter(|index| expiry(*index) >= earlier));
             } else if let FoldChange::PlanLogged(plan) = change {

@@ -81,7 +81,10 @@ impl ReplicatedState {
         controls.mark_plan_outdated();
         let is_denied = controls.is_approval_denied();
         self.targets.clear_failed_plan(index);
-        is_denied.then(|| self.targets.abandon_plan(index, self.agreed.now(), &self.genesis))?
+        if !is_denied {
+            return None;
+        }
+        self.targets.abandon_plan(index, self.agreed.now(), &self.genesis)
     }
 
     /// Converts each target's stored mode, and records what is known about the origin of its state (FOLD-N11).

@@ -79,10 +79,13 @@ impl ReplicatedState {
         let returned = self.update_members(&old.targets);
         let known: BTreeMap<_, IndicatorHistory> =
             history_keys(&old).zip(std::mem::take(&mut self.histories)).collect();
-        let memory = |measure| known.get(&measure).cloned().unwrap_or_default();
-        self.histories = history_keys(&self.genesis).map(memory).collect(); // FOLD-F1
+        let history_for = |key| known.get(&key).cloned().unwrap_or_default();
+        // FOLD-F1: an indicator keeps its history while any policy reads it.
+        self.histories = history_keys(&self.genesis).map(history_for).collect();
         let digests = (old.policies_digest(), self.genesis.policies_digest());
-        let (before, after, ran) = (old.declared_policies(), self.genesis.declared_policies(), old.policies);
+        let before = old.declared_policies();
+        let after = self.genesis.declared_policies();
+        let ran = old.policies;
         self.targets.update_halts(&before, &self.genesis); // FOLD-S10
         self.sliding_counts.change_policies(&ran, &self.genesis); // FOLD-F1
         self.streaks.change_policies(&ran, &self.genesis); // FOLD-R13

@@ -73,15 +73,19 @@ impl ReplicatedState {
         if !self.is_conduct_tracked() {
             return;
         }
-        let (window, reported) = (self.genesis.parameters.window, reports.keys().copied().collect());
-        let attendance =
-            WindowParticipation { now, window, reported, outlying: self.outlier_replicas(reports) };
-        changes.extend(self.conduct.evaluate(&attendance).into_iter().map(FoldChange::from));
-        self.evidence.retain(|proven| self.conduct.retains(proven)); // COND-G6
-        let Some(envelope) = self.conduct.standby_root_to_activate(now).filter(|_| self.next_root.is_none())
-        else {
-            return;
+        let participation = WindowParticipation {
+            now,
+            window: self.genesis.parameters.window,
+            reported: reports.keys().copied().collect(),
+            outlying: self.outlier_replicas(reports),
         };
+        changes.extend(self.conduct.evaluate(&participation).into_iter().map(FoldChange::from));
+        // COND-G6: evidence expires after the retention period.
+        self.evidence.retain(|proven| self.conduct.retains(proven));
+        if self.next_root.is_some() {
+            return; // Another root has already ended the epoch.
+        }
+        let Some(envelope) = self.conduct.standby_root_to_activate(now) else { return };
         let parties =
             EpochContext { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
         match verify_next_root(envelope, parties, self.initial_genesis_digest, &self.operations, Some(now)) {

@@ -130,11 +130,11 @@ impl ReplicatedState {
         let size = committee.size();
         let conduct =
             if genesis.rules.tracks_conduct() { decode_value(bytes)? } else { ConductState::new(size) };
-        let has_all_histories = histories.len() == genesis.indicators().count();
+        let indicators = genesis.indicators().count();
         let checks = [
             (agreed.matches_committee_size(size), "its clock readings do not match the committee"),
             (windows.is_valid_for(size), "the reports in its open windows do not match the committee size"),
-            (has_all_histories, "its metric histories do not match its policies"),
+            (histories.len() == indicators, "its metric histories do not match its policies"),
             (histories.iter().all(IndicatorHistory::is_within_limits), "a metric's history is too long"),
             (sliding_counts.is_consistent_with(&genesis), "its event counts do not match its policies"),
             (operations.is_consistent_with(&genesis, operators), "its operator state is inconsistent"),
@@ -169,8 +169,8 @@ impl ReplicatedState {
             pending_heads: BTreeSet::new(),
             is_for_decisions_only: self.is_for_decisions_only,
         };
-        let read_bytes = &written[..written.len() - bytes.len()];
-        encodes_to(&state, read_bytes).then_some(state).ok_or(RestoreError::Unsound(NON_CANONICAL_MESSAGE))
+        check_canonical(&state, &written[..written.len() - bytes.len()])?;
+        Ok(state)
     }
 }
 
@@ -233,9 +233,11 @@ fn decode_inventory(
         return Ok(Inventory::default());
     }
     (operations.patterns, operations.recently_unbound) = decode_value(bytes)?;
-    let inventory =
-        Some(decode_value::<Inventory>(bytes)?).filter(|inventory| inventory.is_consistent_with(genesis));
-    inventory.ok_or(RestoreError::Unsound("its object lists do not match its patterns"))
+    let inventory: Inventory = decode_value(bytes)?;
+    if !inventory.is_consistent_with(genesis) {
+        return Err(RestoreError::Unsound("its object lists do not match its patterns"));
+    }
+    Ok(inventory)
 }
 
 /// Decodes the counts of failures in a row, which exist since rules 4.
@@ -243,20 +245,24 @@ fn decode_streaks(genesis: &Genesis, bytes: &mut &[u8]) -> Result<Streaks, Resto
     if !genesis.rules.counts_failures_in_a_row() {
         return Ok(Streaks::default());
     }
-    let streaks = Some(decode_value::<Streaks>(bytes)?).filter(|streaks| streaks.is_consistent_with(genesis));
-    streaks.ok_or(RestoreError::Unsound("its counts of failures do not match its policies"))
+    let streaks: Streaks = decode_value(bytes)?;
+    if !streaks.is_consistent_with(genesis) {
+        return Err(RestoreError::Unsound("its counts of failures do not match its policies"));
+    }
+    Ok(streaks)
 }
-
-const NON_CANONICAL_MESSAGE: &str = "its encoding is not canonical";
 
 fn decode_value<T: BorshDeserialize>(bytes: &mut &[u8]) -> Result<T, RestoreError> {
     T::deserialize(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))
 }
 
-/// Returns whether the value's canonical encoding equals `bytes`, without allocating a copy.
-fn encodes_to<T: BorshSerialize>(value: &T, bytes: &[u8]) -> bool {
+/// Checks that the state's canonical encoding equals `bytes`, without allocating a copy.
+fn check_canonical(state: &ReplicatedState, bytes: &[u8]) -> Result<(), RestoreError> {
     let mut expected = ComparingWriter { rest: bytes };
-    value.serialize(&mut expected).is_ok() && expected.rest.is_empty()
+    if state.serialize(&mut expected).is_err() || !expected.rest.is_empty() {
+        return Err(RestoreError::Unsound("its encoding is not canonical"));
+    }
+    Ok(())
 }
 
 struct ComparingWriter<'a> {

@@ -17,11 +17,13 @@ impl ReplicatedState {
         match self.verify_evidence_with_signature_index(evidence, index) {
             Ok(verified) => {
                 self.evidence.log(&verified, self.agreed.now());
-                let facts = self
-                    .is_conduct_tracked()
-                    .then(|| self.conduct.record_offence(&verified, self.agreed.now()));
+                let facts = if self.is_conduct_tracked() {
+                    self.conduct.record_offence(&verified, self.agreed.now())
+                } else {
+                    Vec::new()
+                };
                 changes.push(FoldChange::EvidenceLogged(Box::new(verified)));
-                changes.extend(facts.into_iter().flatten().map(FoldChange::from));
+                changes.extend(facts.into_iter().map(FoldChange::from));
             }
             Err(why) => changes.push(FoldChange::EvidenceRefused { offender, why }),
         }
@@ -71,10 +73,12 @@ impl ReplicatedState {
         if !is_known {
             return Err(EvidenceRefusal::UnknownSubject(claim.slot)); // FOLD-V4
         }
-        // FOLD-V5
+        // FOLD-V5: with an index, invalid evidence costs only two signature checks.
         let verified = VerifiedEvidence::verify_with_signature_index(evidence, index, &self.committee)
             .map_err(not_verified)?;
-        let (evidence, committee) = (verified.evidence(), &self.committee);
+        let evidence = verified.evidence();
+        let committee = &self.committee;
+        // Rules 1 accept evidence of a proposal only if one of its certificates is invalid.
         if !self.is_conduct_tracked()
             && !is_proposer_entitled(evidence, committee)
             && first_invalid_signature(evidence, committee).is_none()

@@ -17,7 +17,7 @@ impl ReplicatedState {
         self.agreed.now()?;
         let number = self.targets.increment_head_number(shard)?;
         if self.genesis.rules.derives_heads_per_block() {
-            self.pending_heads.insert(shard); // FOLD-H3
+            self.pending_heads.insert(shard); // FOLD-H3: the head is derived at the end of the block.
         } else {
             changes.extend(self.derive_head(shard));
         }

@@ -60,10 +60,10 @@ impl ReplicatedState {
 
     /// Adds and retires the members that are due, if enough time has passed since the last batch (FOLD-M6).
     pub(super) fn change_members(&mut self, changes: &mut Vec<FoldChange>) {
-        let Some(now) = self.agreed.now().filter(|now| self.inventory.is_batch_due(&self.genesis, *now))
-        else {
+        let Some(now) = self.agreed.now() else { return };
+        if !self.inventory.is_batch_due(&self.genesis, now) {
             return;
-        };
+        }
         let mut free_stops =
             (MAX_REMOVED_STOPPED_TARGETS / 2).saturating_sub(self.operations.removed.0.len());
         let mut joining: Vec<Target> = Vec::new();
@@ -153,7 +153,7 @@ impl ReplicatedState {
                 }
                 continue;
             }
-            self.operations.update_member(index, target, former, (&self.genesis, &self.operators));
+            self.operations.update_member(index, target, former, &self.genesis, &self.operators);
             returned.extend(self.inventory.recall(&target.id).map(|history| (index, history)));
         }
         self.remove_outdated_lists();

@@ -49,13 +49,15 @@ impl ReplicatedState {
     /// Returns whether a new plan of `policy` for the target at this index would exceed its template's cap.
     pub(super) fn exceeds_pause_cap(&self, plan: &Plan, policy: &Policy, index: usize) -> bool {
         let is_pause = plan.desired == DesiredState::Paused {} && plan.reason != PlanReason::Fallback;
-        let template = self.genesis.template_for_policy(policy).filter(|_| is_pause);
-        template.filter(|template| template.policy.has_pause_cap(self.genesis.rules)).is_some_and(
-            |template| {
-                let quota = self.quotas_of(template).remove(&self.genesis.targets[index].pattern());
-                quota.is_some_and(|(_, quota)| quota.is_used_up()) && !self.holds_paused(policy, index)
-            },
-        )
+        if !is_pause {
+            return false;
+        }
+        let Some(template) = self.genesis.template_for_policy(policy) else { return false };
+        if !template.policy.has_pause_cap(self.genesis.rules) {
+            return false;
+        }
+        let quota = self.quotas_of(template).remove(&self.genesis.targets[index].pattern());
+        quota.is_some_and(|(_, quota)| quota.is_used_up()) && !self.holds_paused(policy, index)
     }
 
     /// Returns the quota of each group, with one of its targets.
@@ -66,7 +68,9 @@ impl ReplicatedState {
             let target = &self.genesis.targets[*index];
             let (_, quota) = groups.entry(target.pattern()).or_insert((target, PauseQuota::default()));
             quota.targets += 1;
-            quota.held += usize::from(self.holds_paused(instance, *index) && !self.is_taken_over(*index));
+            if self.holds_paused(instance, *index) && !self.is_taken_over(*index) {
+                quota.held += 1;
+            }
         }
         for (_, quota) in groups.values_mut() {
             quota.cap = self.genesis.governance.pause_cap(&template.policy.name, quota.targets);
@@ -122,10 +126,11 @@ impl ReplicatedState {
         Some(is_own && (has_just_failed || self.has_pause_of_unknown_origin(index)))
     }
 
+    /// Returns whether a template's instance has paused the target, is about to, or may have.
     fn holds_paused(&self, instance: &Policy, index: usize) -> bool {
         let is_pausing = || {
             let plan = self.targets.plan_without_receipt(index)?.document();
-            let author = self.genesis.policies.get(*self.policies.get(&plan.policy)?)?;
+            let author = self.policy_of_plan(plan)?;
             let is_valid = matches!(self.apply_obstacle(index), None | Some(ApplyObstacle::Unapproved));
             Some(plan.desired == DesiredState::Paused {} && author.name == instance.name && is_valid)
         };

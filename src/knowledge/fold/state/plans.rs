@@ -21,7 +21,7 @@ impl ReplicatedState {
     pub(super) fn apply_certified_plan(&mut self, envelope: &[u8], changes: &mut Vec<FoldChange>) {
         let envelope = Envelope::from_json(envelope).map_err(CertificateError::from);
         if let Some(plan) = envelope.as_ref().ok().and_then(|envelope| self.duplicate_plan_digest(envelope)) {
-            // FOLD-P2
+            // FOLD-P2: duplicates are refused before the costly verification, because busy replicas submit copies.
             changes.push(FoldChange::PlanRefused { plan: Some(plan), why: PlanRefusal::Duplicate });
             return;
         }
@@ -50,7 +50,10 @@ impl ReplicatedState {
     /// Returns the plan's digest if `envelope` holds a duplicate of the newest plan that is logged for the
     /// same target, even if different replicas signed it (FOLD-P2).
     fn duplicate_plan_digest(&self, envelope: &Envelope) -> Option<Digest> {
-        let body = self.genesis.rules.refuses_duplicate_plans_first().then(|| envelope.unverified_body())?;
+        if !self.genesis.rules.refuses_duplicate_plans_first() {
+            return None;
+        }
+        let body = envelope.unverified_body();
         let plan: Plan = serde_json::from_slice(body).ok()?;
         let newest = self.targets.state(self.genesis.target_index(&plan.target)?)?.newest_plan;
         (Digest::of(body) == newest).then_some(newest)
@@ -71,22 +74,21 @@ impl ReplicatedState {
         if self.genesis.rules.checks_plan_limits()
             && (plan.limits != target.kind.limits() || target.mode == TargetMode::Shadow)
         {
-            return Err(PlanRefusal::OtherLimits); // FOLD-F6
+            return Err(PlanRefusal::OtherLimits); // FOLD-F6: the plan was decided under earlier limits.
         }
-        let permit = self.operations.target(index).ok_or(PlanRefusal::UnknownTarget)?;
-        if permit.is_stopped() {
+        let controls = self.operations.target(index).ok_or(PlanRefusal::UnknownTarget)?;
+        if controls.is_stopped() {
             return Err(PlanRefusal::Stopped); // FOLD-O7
         }
-        if plan.seq <= permit.resumed_in_cycle() {
+        if plan.seq <= controls.resumed_in_cycle() {
             return Err(PlanRefusal::BeforeResume); // FOLD-O7
         }
-        let policy =
-            origin.policy.filter(|_| !origin.is_proposal).and_then(|index| self.genesis.policies.get(index));
+        let policy = origin.authoring_policy(&self.genesis);
         if policy.is_some_and(|policy| self.exceeds_pause_cap(plan, policy, index)) {
             return Err(PlanRefusal::TooManyChanging); // PLAN-45
         }
-        let (genesis, operations) = (&self.genesis, &self.operations);
-        let superseded = self.targets.log_plan(index, origin, certified, genesis, operations, now)?;
+        let superseded =
+            self.targets.log_plan(index, origin, certified, &self.genesis, &self.operations, now)?;
 
         let approvals = policy.and_then(|policy| PlanApprovals::for_plan(plan, certified.digest(), policy));
         let author = self.author_of(plan);
@@ -108,7 +110,7 @@ impl ReplicatedState {
             (self.genesis.policies.get(*index)?.name.clone(), Some(*index), false)
         } else {
             let proposal = self.proposal_for_plan(plan)?; // FOLD-Q5
-            let finding = proposal.change.finding.as_ref().filter(|_| proposal.is_open());
+            let finding = if proposal.is_open() { proposal.change.finding.as_ref() } else { None };
             (proposal.label(), finding.and_then(|name| self.genesis.policy_index(name)), true)
         };
         let baseline = policy.map(recent_values_lookup(&self.histories)).unwrap_or_default(); // FOLD-E3
@@ -145,10 +147,10 @@ impl ReplicatedState {
     ) -> Result<(VerifiedReceipt, ReceiptOrder, Option<FoldChange>), ReceiptRefusal> {
         let index = self.genesis.target_index(id).ok_or(ReceiptRefusal::UnknownTarget)?; // FOLD-A1
         let target = self.genesis.targets.get(index).ok_or(ReceiptRefusal::UnknownTarget)?;
-        let permit = self.operations.target(index).ok_or(ReceiptRefusal::UnknownTarget)?;
+        let controls = self.operations.target(index).ok_or(ReceiptRefusal::UnknownTarget)?;
         let verified = VerifiedReceipt::verify_with_any_key(
             envelope,
-            permit.bound_agent_keys(),
+            controls.bound_agent_keys(),
             self.committee.cluster(),
         )
         .map_err(|error| match error {
@@ -166,11 +168,11 @@ impl ReplicatedState {
         }
         let taken = self.operations.consume_receipt_counter(index, verified.signer(), receipt.counter);
         let turn = taken.ok_or(ReceiptRefusal::Replayed)?; // FOLD-A3
-        let fact = (turn == ReceiptOrder::Newest).then(|| self.observe_receipt(index, receipt)).flatten();
+        let fact = if turn == ReceiptOrder::Newest { self.observe_receipt(index, receipt) } else { None };
         let is_applied = self.targets.log_receipt(index, receipt, digest, turn); // FOLD-A4
         if let Some(now) = self.agreed.now() {
             if is_applied {
-                // FOLD-E10
+                // FOLD-E10: a plan that was applied late gets a new verification period.
                 self.targets.postpone_evaluation(
                     index,
                     now,

@@ -31,13 +31,10 @@ impl ReplicatedState {
     pub(super) fn proposal_inputs(&self, now: UnixMillis) -> ProposalInputs {
         let mut inputs = ProposalInputs::default();
         for proposal in self.proposals.iter() {
+            let has_ended = |policy: &String| !self.proposals.findings.contains(policy);
             let lacks_finding = self.genesis.rules.proposals_need_a_shortage()
                 && proposal.is_open()
-                && proposal
-                    .change
-                    .finding
-                    .as_ref()
-                    .is_some_and(|policy| !self.proposals.findings.contains(policy));
+                && proposal.change.finding.as_ref().is_some_and(has_ended);
             if is_due(proposal, now)
                 && !lacks_finding
                 && self.restore_obstacle(proposal).is_none_or(|obstacle| obstacle == UndoObstacle::Stopped)
@@ -65,7 +62,8 @@ impl ReplicatedState {
         if let ProposalState::Restoring { due_ms, .. } = &mut proposal.state {
             *due_ms = None;
         } else {
-            (proposal.state, proposal.plan) = (ProposalState::Planned, Some((plan.seq, certified.digest())));
+            proposal.state = ProposalState::Planned;
+            proposal.plan = Some((plan.seq, certified.digest()));
         }
     }
 
@@ -74,7 +72,9 @@ impl ReplicatedState {
         if self.proposals.by_target.is_empty() {
             return;
         }
-        let (mut targets, mut affects_all, mut updates) = (Vec::new(), false, Vec::new());
+        let mut targets = Vec::new();
+        let mut affects_all = false;
+        let mut updates = Vec::new();
         for change in changes.iter() {
             if let FoldChange::EffectSettled { target, plan, effect, .. } = change {
                 self.record_proposal_effect(target, *plan, *effect, &mut updates);
@@ -106,7 +106,7 @@ impl ReplicatedState {
             });
             book.proposers.retain(|key, record| {
                 self.genesis.governance.proposer_by_key(*key).is_some()
-                    || self.genesis.rules.guards_proposal_requests() && !record.disabled_by.is_empty()
+                    || (self.genesis.rules.guards_proposal_requests() && !record.disabled_by.is_empty())
             });
             self.proposals = book;
         }
@@ -121,8 +121,10 @@ impl ReplicatedState {
         let is_still_paused = self.newest_seq(&receipt.target) == Some(receipt.seq)
             && provenance.is_some_and(|known| known.obsolete.is_none());
         for proposal in self.proposals.by_target.get_mut(&receipt.target).into_iter().flatten() {
+            if proposal.plan != Some((receipt.seq, receipt.plan)) {
+                continue;
+            }
             if receipt.outcome == (ReceiptOutcome::Noop {})
-                && proposal.plan == Some((receipt.seq, receipt.plan))
                 && matches!(proposal.state, ProposalState::Planned | ProposalState::Refused { .. })
                 && proposal.change.to == (DesiredState::Paused {})
                 && proposal.change.hold.is_some()
@@ -133,7 +135,6 @@ impl ReplicatedState {
             } else if self.genesis.rules.restores_every_hold()
                 && is_still_paused
                 && receipt.outcome == (ReceiptOutcome::Applied {})
-                && proposal.plan == Some((receipt.seq, receipt.plan))
                 && matches!(&proposal.state, ProposalState::Ended { why } if why == ALREADY_PAUSED)
             {
                 proposal.state = ProposalState::Planned;
@@ -159,9 +160,11 @@ impl ReplicatedState {
                 after.updated_ms = self.now().unwrap_or_default();
                 changes.push(proposal_change(&after));
             }
-            if let Some(index) =
-                self.genesis.target_index(target).filter(|_| is_cancelled && self.plan_lacks_receipt(&after))
+            if is_cancelled
+                && self.plan_lacks_receipt(&after)
+                && let Some(index) = self.genesis.target_index(target)
             {
+                // FOLD-Q6: agents must no longer apply the plan of a refused proposal.
                 self.hold_plan(index);
                 self.targets.invalidate_changing_targets();
                 self.renew_head(index / SHARD_TARGETS, changes);
@@ -223,12 +226,16 @@ impl ReplicatedState {
     /// Returns when a refused proposal's hold would end, if its change is in force all the same. An engine may commit a
     /// write after its request has failed. Nothing restores such a change, because a person may have made it.
     fn end_of_late_change(&self, proposal: &Proposal) -> Option<UnixMillis> {
-        let hold = proposal.change.hold.filter(|_| self.genesis.rules.restores_every_hold())?;
+        if !self.genesis.rules.restores_every_hold() {
+            return None;
+        }
+        let hold = proposal.change.hold?;
+        let (_, own_plan) = proposal.plan?;
         let plan = self.newest_plan(&proposal.change.target)?;
         let facts = self.target_facts(&proposal.change.target).ok()?;
         let changed_at = facts.blockers.changed_by_hand?;
         let is_its_change = matches!(proposal.state, ProposalState::Refused { .. })
-            && plan.digest() == proposal.plan?.1
+            && plan.digest() == own_plan
             && facts.state.state == proposal.change.to
             && (plan.document().issued_at..=plan.document().expires_at).contains(&changed_at);
         is_its_change.then(|| changed_at.plus(hold))
@@ -249,8 +256,8 @@ impl ReplicatedState {
     ) -> Result<Option<&Proposer>, ProposalRefusal> {
         let (author, grant) = self.find_author(proposal.author.keyid, &facts.target.id)?;
         facts.check_change(&proposal.change, grant)?;
-        let is_shadow =
-            facts.target.mode == PolicyMode::Shadow || grant.is_some_and(|it| it.mode == PolicyMode::Shadow);
+        let is_shadow = facts.target.mode == PolicyMode::Shadow
+            || grant.is_some_and(|grant| grant.mode == PolicyMode::Shadow);
         if is_shadow
             || author != proposal.author
             || self.resolve_finding(&proposal.change, grant)? != proposal.change.finding
@@ -271,10 +278,13 @@ impl ReplicatedState {
     ) -> Result<Proposal, ProposalRefusal> {
         let grant = self.recheck_rights(proposal, facts)?;
         if facts.now > proposal.deadline_ms {
-            let delay = || Some(self.check_timing(proposal, None).err()?.why);
-            let why =
-                proposal.missing_approvals().map(|missing| format!("it lacked {missing}")).or_else(delay);
-            let why = why.unwrap_or_else(|| "no plan was certified".to_owned());
+            let why = if let Some(missing) = proposal.missing_approvals() {
+                format!("it lacked {missing}")
+            } else if let Err(delay) = self.check_timing(proposal, None) {
+                delay.why
+            } else {
+                "no plan was certified".to_owned()
+            };
             return Err(ProposalRefusal::new("expired", format!("it expired, because {why}")));
         }
         let mut updated = proposal.clone();
@@ -284,24 +294,23 @@ impl ReplicatedState {
 
     /// Follows a proposal's plan until it is applied. A late receipt revives a refused proposal (FOLD-Q6).
     fn follow_plan(&self, proposal: &Proposal, facts: &TargetFacts<'_>) -> Option<ProposalState> {
-        let ((_, digest), target) = (proposal.plan?, &facts.target.id);
+        let (_, digest) = proposal.plan?;
+        let target = &facts.target.id;
         let plan =
             self.newest_plan(target).filter(|plan| plan.digest() == digest).map(|plan| plan.document());
+        let last_logged = facts.state.recent_plans.last();
         if let Some(plan) = plan
             && facts.state.state == plan.desired
-            && facts
-                .state
-                .recent_plans
-                .last()
-                .is_some_and(|logged| logged.applied && logged.policy == proposal.label())
+            && last_logged.is_some_and(|logged| logged.applied && logged.policy == proposal.label())
         {
             let holding =
                 |hold| ProposalState::Holding { until_ms: facts.now.min(plan.expires_at).plus(hold) };
             return Some(proposal.change.hold.map_or(ProposalState::Applied, holding));
         }
-        let why = if proposal.state != ProposalState::Planned {
+        if proposal.state != ProposalState::Planned {
             return None;
-        } else if !self.plan_lacks_receipt(proposal) {
+        }
+        let why = if !self.plan_lacks_receipt(proposal) {
             format!("the agent could not apply its plan; see `quorate history --target {target}`")
         } else if facts.is_stopped {
             "an operator stopped the target".to_owned()
@@ -324,9 +333,12 @@ impl ReplicatedState {
         // The agent may be applying the plan right now, so the target's state is no reason to withdraw it.
         let state = TargetState { state: proposal.change.from, ..facts.state.clone() };
         let mut blockers = facts.blockers;
-        blockers.is_paused_by_hand &=
-            !self.genesis.rules.derives_modes() || proposal.change.to != DesiredState::Paused {};
-        Some(self.recheck_rights(proposal, &TargetFacts { state: &state, blockers, ..facts }).err()?.why)
+        if self.genesis.rules.derives_modes() && proposal.change.to == (DesiredState::Paused {}) {
+            blockers.is_paused_by_hand = false;
+        }
+        let refusal =
+            self.recheck_rights(proposal, &TargetFacts { state: &state, blockers, ..facts }).err()?;
+        Some(refusal.why)
     }
 
     /// Returns why a proposal's due rollback has to wait (FOLD-U2).
@@ -336,7 +348,10 @@ impl ReplicatedState {
         let change = &proposal.change;
         let is_restoring = self.genesis.rules.restores_every_hold()
             && matches!(proposal.state, ProposalState::Restoring { .. });
-        let index = self.genesis.target_index(&change.target).filter(|_| is_restoring)?;
+        if !is_restoring {
+            return None;
+        }
+        let index = self.genesis.target_index(&change.target)?;
         self.way_back_obstacle(index, None, change.to, change.from)
     }
 
@@ -346,10 +361,10 @@ impl ReplicatedState {
         if self.genesis.rules.restores_every_hold() {
             return None;
         }
-        let outside = facts.check_bounds((change.to, change.from), None).err().map(|refusal| refusal.why);
-        outside.or_else(|| {
-            (facts.target.mode == PolicyMode::Shadow).then(|| "the target is in shadow mode".to_owned())
-        })
+        if let Err(refusal) = facts.check_bounds((change.to, change.from), None) {
+            return Some(refusal.why);
+        }
+        (facts.target.mode == PolicyMode::Shadow).then(|| "the target is in shadow mode".to_owned())
     }
 
     /// Returns whether an agent may still apply the target's newest plan, or be about to report that it did.
@@ -374,7 +389,8 @@ impl ReplicatedState {
 
     /// Ends a hold, and follows the plans that restore the earlier state (FOLD-Q7).
     fn follow_hold(&self, proposal: &Proposal, facts: &TargetFacts<'_>) -> Option<ProposalState> {
-        let (change, now) = (&proposal.change, facts.now);
+        let change = &proposal.change;
+        let now = facts.now;
         let ended = |why: String| Some(ProposalState::Ended { why });
         let has_restoring_plan = Some(facts.state.newest_plan) != proposal.plan.map(|(_, digest)| digest);
         if facts.state.state == change.from && has_restoring_plan {
@@ -413,10 +429,11 @@ impl ReplicatedState {
         changes: &mut Vec<FoldChange>,
     ) {
         let now = self.now();
-        let proposals = self.proposals.by_target.get_mut(target).into_iter().flatten();
-        let mut own = proposals
-            .filter(|it| it.plan.is_some_and(|(_, digest)| digest == plan) && it.change.finding.is_some());
-        let Some(proposal) = own.next() else { return };
+        let Some(proposals) = self.proposals.by_target.get_mut(target) else { return };
+        let own = proposals.iter_mut().find(|proposal| {
+            proposal.plan.is_some_and(|(_, digest)| digest == plan) && proposal.change.finding.is_some()
+        });
+        let Some(proposal) = own else { return };
         let is_in_force = matches!(proposal.state, ProposalState::Applied | ProposalState::Holding { .. });
         if effect == PlanEffect::Worse && is_in_force && !stays_if_worse(&proposal.change, &self.genesis) {
             proposal.state = ProposalState::Restoring { due_ms: now, failures: 0 };
@@ -428,7 +445,8 @@ impl ReplicatedState {
 
     fn set_proposal_effect(&mut self, target: &TargetId, id: Digest, effect: &str) {
         let Some(proposal) = self.proposals.find_mut(target, id) else { return };
-        (proposal.effect, proposal.baseline) = (Some(effect.to_owned()), Vec::new());
+        proposal.effect = Some(effect.to_owned());
+        proposal.baseline = Vec::new();
         let author = proposal.author.keyid;
         if let Some(record) = self.proposals.proposers.get_mut(&author) {
             let count = record.effects.entry(effect.to_owned()).or_default();
@@ -438,22 +456,28 @@ impl ReplicatedState {
 
     /// Records how the finding of a proposal in shadow mode developed without the change (FOLD-Q8).
     fn evaluate_shadow_proposals(&mut self, closed: &MergedWindow) {
-        let (genesis, end) = (&self.genesis, closed.window.end_time(self.genesis.parameters.window));
-        let due = self.proposals.iter().filter(|it| {
-            it.state == ProposalState::Shadow
-                && it.awaits_evaluation()
-                && end >= it.submitted_ms.plus(genesis.governance.proposals.verify_within)
+        let genesis = &self.genesis;
+        let end = closed.window.end_time(genesis.parameters.window);
+        let due = self.proposals.iter().filter(|proposal| {
+            proposal.state == ProposalState::Shadow
+                && proposal.awaits_evaluation()
+                && end >= proposal.submitted_ms.plus(genesis.governance.proposals.verify_within)
         });
         let evaluate = |Proposal { change, baseline, submitted_ms, .. }: &Proposal| {
             let state = self.target(genesis.target_index(&change.target)?)?;
             let is_untouched =
                 state.state == change.from && state.recent_plans.iter().all(|plan| plan.at < *submitted_ms);
-            let policy = genesis.policy_index(change.finding.as_ref()?).filter(|_| is_untouched)?;
+            if !is_untouched {
+                return None;
+            }
+            let policy = genesis.policy_index(change.finding.as_ref()?)?;
             Some(AdviceOutcome::from(compare_symptom(closed, genesis, policy, baseline)))
         };
-        let outcomes: Vec<_> = due
-            .map(|it| (it.change.target.clone(), it.id, evaluate(it).unwrap_or(AdviceOutcome::Unknown)))
-            .collect();
+        let mut outcomes = Vec::new();
+        for proposal in due {
+            let outcome = evaluate(proposal).unwrap_or(AdviceOutcome::Unknown);
+            outcomes.push((proposal.change.target.clone(), proposal.id, outcome));
+        }
         for (target, id, outcome) in outcomes {
             self.set_proposal_effect(&target, id, outcome.as_str());
         }
@@ -467,7 +491,7 @@ fn stays_if_worse(change: &ProposedChange, genesis: &Genesis) -> bool {
         && policy
             .zip(genesis.target(&change.target))
             .is_some_and(|(policy, target)| policy.regards_as_capacity(&target.kind));
-    change.to == DesiredState::Paused {} || adds_capacity && genesis.rules.keeps_added_capacity()
+    change.to == DesiredState::Paused {} || (adds_capacity && genesis.rules.keeps_added_capacity())
 }
 
 /// Returns whether the planner should derive a plan from the proposal.

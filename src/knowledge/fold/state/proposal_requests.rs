@@ -47,8 +47,10 @@ impl ReplicatedState {
     /// Returns `None` if the finding is not about a size, such as that of a brake.
     fn recommends_growth(&self, finding: &Finding) -> Option<bool> {
         let action = self.genesis.policy(finding.policy.as_ref()?)?.action.as_ref()?;
-        let index =
-            self.genesis.target_index(&action.target).filter(|_| action.change == ActionKind::Scale)?;
+        if action.change != ActionKind::Scale {
+            return None;
+        }
+        let index = self.genesis.target_index(&action.target)?;
         let size = self.target(index)?.state.numeric_value()?;
         Some(finding.observed?.low > Quantity::from_u64(size.into()))
     }
@@ -64,8 +66,8 @@ impl ReplicatedState {
             self.stop_refusal(&change.target).filter(|stop| stop.limit == refusal.limit).unwrap_or(refusal)
         })?;
         let change = ProposedChange { finding: self.resolve_finding(change, grant)?, ..change.clone() };
-        let is_shadow =
-            facts.target.mode == PolicyMode::Shadow || grant.is_some_and(|it| it.mode == PolicyMode::Shadow);
+        let is_shadow = facts.target.mode == PolicyMode::Shadow
+            || grant.is_some_and(|grant| grant.mode == PolicyMode::Shadow);
         let mut proposal = Proposal {
             id,
             change,
@@ -101,15 +103,19 @@ impl ReplicatedState {
                     .stop_refusal(target)
                     .or_else(|| self.target_facts(target).ok()?.check_uncontradicted().err());
             }
-            (proposal.state == ProposalState::Approved)
-                .then(|| self.check_timing(proposal, Some(&changing)).err())?
+            if proposal.state != ProposalState::Approved {
+                return None;
+            }
+            self.check_timing(proposal, Some(&changing)).err()
         }
     }
 
     /// Returns the refusal for a stopped target, with the time at which its last stop ends if all have an end.
     fn stop_refusal(&self, target: &TargetId) -> Option<ProposalRefusal> {
-        let controls =
-            self.operations.target(self.genesis.target_index(target)?).filter(|it| it.is_stopped())?;
+        let controls = self.operations.target(self.genesis.target_index(target)?)?;
+        if !controls.is_stopped() {
+            return None;
+        }
         let ends: Option<Vec<_>> =
             controls.stops().map(|(key, _)| controls.stop_details(key).until).collect();
         let refusal = ProposalRefusal::new("stopped", "an operator has stopped the target");
@@ -234,8 +240,12 @@ impl ReplicatedState {
             let scope = self.operators.scope_of(key);
             key != proposal.author.keyid && scope.allows(RequestKind::Approve) && scope.covers(&target.id)
         };
-        let mut approvers: Vec<Party> =
-            self.operators.iter().filter(|(key, _)| may_approve(*key)).map(|(_, it)| it.into()).collect();
+        let mut approvers: Vec<Party> = self
+            .operators
+            .iter()
+            .filter(|(key, _)| may_approve(*key))
+            .map(|(_, operator)| operator.into())
+            .collect();
         // Suspended operators count here, or suspending a key would lower the requirement.
         proposal.needs_other_owners = approvers.iter().any(|party| party.owner != proposal.author.owner);
         approvers.retain(|party| !self.operations.suspended.contains(&party.keyid));
@@ -244,7 +254,8 @@ impl ReplicatedState {
         proposal.required_owner = grant.is_none_or(|grant| grant.approvals > 0).then(|| target.owner.clone());
         proposal.approved_by.retain(|party| approvers.contains(party));
         let missing = proposal.missing_approvals();
-        if proposal.shortfall(approvers.iter()) != (0, None) {
+        let can_be_approved = proposal.shortfall(approvers.iter()) == (0, None);
+        if !can_be_approved {
             let table = if grant.is_some() {
                 "its [[proposer]] table"
             } else {
@@ -320,7 +331,8 @@ impl ReplicatedState {
     /// Applies a request that [`Self::decide_proposal_request`] has accepted with the result `decided`.
     pub(super) fn apply_proposal_request(
         &mut self,
-        (signer, action): (Party, &ProposalAction),
+        signer: Party,
+        action: &ProposalAction,
         decided: Option<Proposal>,
         changes: &mut Vec<FoldChange>,
     ) {
@@ -332,7 +344,9 @@ impl ReplicatedState {
         let Some(mut proposal) = decided else { return };
         proposal.updated_ms = self.now().unwrap_or_default();
         if let Some(known) = self.proposals.find_mut(&proposal.change.target, proposal.id) {
-            changes.extend((known.state != proposal.state).then(|| proposal_change(&proposal)));
+            if known.state != proposal.state {
+                changes.push(proposal_change(&proposal));
+            }
             *known = proposal;
             return;
         }
@@ -342,7 +356,9 @@ impl ReplicatedState {
             times.push(proposal.submitted_ms);
         }
         let policy = proposal.change.finding.as_ref().and_then(|name| self.genesis.policy_index(name));
-        if let Some(index) = policy.filter(|_| proposal.state == ProposalState::Shadow) {
+        if proposal.state == ProposalState::Shadow
+            && let Some(index) = policy
+        {
             proposal.baseline = recent_values_lookup(&self.histories)(index);
         }
         changes.push(proposal_change(&proposal));

@@ -68,7 +68,7 @@ impl ReplicatedState {
         };
         let record = self.proposals.proposer(proposer.key_id());
         let disablers = record.into_iter().flat_map(|record| record.disabled_by.keys().copied());
-        disablers.filter(|by| *by == operator || may_take_over && cannot_undo(*by)).collect()
+        disablers.filter(|by| *by == operator || (may_take_over && cannot_undo(*by))).collect()
     }
 
     pub(super) fn disable_proposer(&mut self, operator: Party, name: &str) {

@@ -53,7 +53,8 @@ impl ReplicatedState {
             changes.push(FoldChange::ReportRefused { replica, why: ReportRefusal::BadSignature }); // FOLD-C2
             return;
         }
-        self.record_replica_time(replica, header.signed_at, changes); // FOLD-C3, FOLD-T1
+        // FOLD-C3, FOLD-T1: the time counts even if the body or the window is refused.
+        self.record_replica_time(replica, header.signed_at, changes);
         let series_limit = self.genesis.parameters.series_limit as usize;
         let series = summary.series.len() - usize::from(summary.incomplete_series().is_some());
         let kept = if body.size_bytes() > MAX_REPORT_BODY_BYTES
@@ -103,9 +104,10 @@ impl ReplicatedState {
         let size = self.committee.size();
         for closing in self.windows.close(size, &self.agreed, &self.genesis.parameters, self.genesis.rules) {
             if let Some((first, last)) = closing.gap {
-                self.cycle = self.cycle.next(); // FOLD-W9
-                self.histories.iter_mut().for_each(|memory| memory.mark_uncertain(last)); // FOLD-R4
-                self.streaks.skip_until(last.end_time(self.genesis.parameters.window)); // FOLD-R12
+                self.cycle = self.cycle.next(); // FOLD-W9: a gap uses up a cycle number, but runs no cycle.
+                self.histories.iter_mut().for_each(|history| history.mark_uncertain(last)); // FOLD-R4
+                // FOLD-R12: the gap may hide a success.
+                self.streaks.skip_until(last.end_time(self.genesis.parameters.window));
                 changes.push(FoldChange::Gap { first, last, cycle: self.cycle });
             }
             let trusted = self.trusted_reports(&closing.reports); // COND-R4
@@ -125,11 +127,12 @@ impl ReplicatedState {
                     || closed.series.keys().any(|key| selector_matches(rules, selector, key))
             };
             for (policy, reading) in self.genesis.policies.iter().zip(&mut closed.readings) {
+                // MERGE-12: a conservation check needs enough reports for each of its selectors.
                 if let Condition::Conservation { outflow, stock, .. } = &policy.condition
                     && [&policy.indicator.selector, outflow, stock].into_iter().any(is_due)
                     && (is_partial(outflow) || is_partial(stock) || is_incomplete(&policy.indicator.selector))
                 {
-                    *reading = IndicatorReading::Unknown; // MERGE-12
+                    *reading = IndicatorReading::Unknown;
                 }
             }
             // FOLD-E1
@@ -178,28 +181,27 @@ impl ReplicatedState {
             &self.genesis,
             &counted,
             streaks,
-            (closing.window, finality),
+            closing.window,
+            finality,
             &mut self.histories,
             &mut self.sliding_counts,
         );
         if self.genesis.rules.tracks_senders() {
             periods::align(&self.genesis, &self.histories, &mut readings);
         }
+        let reporters = closing.reports.values().map(|held| {
+            let header = &held.header;
+            // COND-R4, MERGE-12: a report that was not merged counts as having missed everything.
+            let is_merged =
+                self.selections.lookup(header.selection).is_ok() && trusted.contains_key(&header.replica);
+            (header.replica, if is_merged { header.missed.clone() } else { MissedSamples::Anything })
+        });
         MergedWindow {
             window: closing.window,
             cycle: self.cycle,
             closed_at: now,
             finality,
-            reporters: closing
-                .reports
-                .values()
-                .map(|held| match self.selections.lookup(held.header.selection) {
-                    Ok(_) if trusted.contains_key(&held.header.replica) => {
-                        (held.header.replica, held.header.missed.clone())
-                    }
-                    Ok(_) | Err(_) => (held.header.replica, MissedSamples::Anything), // COND-R4, MERGE-12
-                })
-                .collect(),
+            reporters: reporters.collect(),
             readings,
             series,
             by_report: self.per_report_values(&counted),
@@ -243,11 +245,11 @@ fn read_indicators(
     genesis: &Genesis,
     counted: &CountedReports<'_>,
     mut streaks: BTreeMap<usize, MergedIndicator>,
-    closed: (WindowIndex, Finality),
+    window: WindowIndex,
+    finality: Finality,
     histories: &mut [IndicatorHistory],
     counts: &mut SlidingCounts,
 ) -> Vec<IndicatorReading> {
-    let (window, finality) = closed;
     let indicators = genesis.indicators().zip(indicator_usages(genesis)).zip(histories).enumerate();
     let readings = indicators.map(|(index, ((indicator, usage), history))| {
         let as_used = |outcome| match usage.silence {
@@ -260,11 +262,11 @@ fn read_indicators(
                 streaks.remove(&index).unwrap_or_else(|| counted.merge_reading(indicator, query));
             merged.outcome = as_used(merged.outcome);
             let silent_since = history.silent_since(genesis.parameters.window);
-            counts.replace_with_sum(genesis, index, closed, silent_since, &mut merged);
-            history.read(closed, &merged, usage, &genesis.parameters)
+            counts.replace_with_sum(genesis, index, window, finality, silent_since, &mut merged);
+            history.read(window, finality, &merged, usage, &genesis.parameters)
         } else {
             let merged = as_used(counted.merge_indicator(indicator, usage.increases));
-            let merged = counts.add_and_sum(genesis, index, closed, merged);
+            let merged = counts.add_and_sum(genesis, index, window, finality, merged);
             let is_staggered = counted.has_awaited_series(&indicator.selector);
             history.update_and_read(window, finality, merged, is_staggered, genesis)
         }

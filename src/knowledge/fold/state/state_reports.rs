@@ -31,8 +31,8 @@ impl ReplicatedState {
 
     /// Verifies an agent's state report and applies its observations (FOLD-S1).
     pub(super) fn apply_state_report(&mut self, envelope: &[u8], changes: &mut Vec<FoldChange>) {
-        let permit = |target: &TargetId| self.operations.target(self.genesis.target_index(target)?);
-        let agents = |target: &TargetId| permit(target).map(TargetControls::bound_agent_keys);
+        let controls = |target: &TargetId| self.operations.target(self.genesis.target_index(target)?);
+        let agents = |target: &TargetId| controls(target).map(TargetControls::bound_agent_keys);
         let refused =
             |why: String| FoldChange::ReceiptRefused { target: None, why: ReceiptRefusal::NotVerified(why) };
         let verified = match VerifiedStateReport::verify(envelope, agents, self.committee.cluster()) {
@@ -46,10 +46,10 @@ impl ReplicatedState {
         let digest = Digest::of(verified.envelope().unverified_body());
         for (target, observation) in &verified.report().targets {
             let is_bound = |index: &usize| {
-                self.operations.target(*index).is_some_and(|it| it.is_bound(verified.signer()))
+                self.operations.target(*index).is_some_and(|controls| controls.is_bound(verified.signer()))
             };
             if let Some(index) = self.genesis.target_index(target).filter(is_bound) {
-                changes.extend(self.targets.observe(index, (observation, digest), &self.genesis, now));
+                changes.extend(self.targets.observe(index, observation, digest, &self.genesis, now));
                 self.update_resumable_flag(index);
             }
         }
@@ -57,7 +57,10 @@ impl ReplicatedState {
 
     /// Applies the state that a receipt reports as an observation of the target (FOLD-S2).
     pub(super) fn observe_receipt(&mut self, index: usize, receipt: &Receipt) -> Option<FoldChange> {
-        let now = self.agreed.now().filter(|_| self.genesis.rules.observes_targets())?;
+        if !self.genesis.rules.observes_targets() {
+            return None;
+        }
+        let now = self.agreed.now()?;
         let fact = self.targets.observe_receipt(index, receipt, &self.genesis, now);
         self.update_resumable_flag(index);
         fact

@@ -93,7 +93,8 @@ impl ReplicatedState {
         let mut ended = self.clone();
         ended.former_committees.pop();
         ended.genesis.rules = encoded_rules_version(bytes).ok_or(RestoreError::Foreign)?;
-        (ended.committee, ended.operators) = (before.committee().clone(), before.operators().clone());
+        ended.committee = before.committee().clone();
+        ended.operators = before.operators().clone();
         let mut begun = ended
             .decode_state_reusing(bytes, verified)?
             .into_next_epoch(self.committee.clone(), self.operators.clone());
@@ -128,7 +129,7 @@ impl ReplicatedState {
         if before != window {
             let resized = |old: WindowIndex| old.convert_length(before, window);
             self.windows.change_window_length(resized);
-            self.histories.iter_mut().for_each(|memory| memory.resize_windows(resized));
+            self.histories.iter_mut().for_each(|history| history.resize_windows(resized));
             self.targets.resize_windows(resized);
         }
     }
@@ -138,37 +139,41 @@ impl ReplicatedState {
     #[must_use]
     pub fn into_next_epoch(mut self, committee: Committee, operators: Operators) -> Self {
         self.agreed = self.agreed.for_next_epoch(&self.committee, &committee); // FOLD-N1
-        self.windows.clear_reports(); // FOLD-N2
-        self.evidence = EvidenceLog::default(); // FOLD-N4
+        // FOLD-N2: the open reports name the previous epoch, so their replicas submit them again.
+        self.windows.clear_reports();
+        self.evidence = EvidenceLog::default(); // FOLD-N4: proofs verify only in their own epoch.
         let ended =
             EpochContext { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
-        self.conduct
-            // COND-G5
-            .start_next_epoch(ended, EpochContext { operators: &operators, committee: &committee, ..ended });
+        let next = EpochContext { operators: &operators, committee: &committee, ..ended };
+        self.conduct.start_next_epoch(ended, next); // COND-G5
         let owner = |operators: &Operators, key| Some(operators.find_by_key(key)?.owner.clone());
         let before = std::mem::replace(&mut self.operators, operators);
         let is_newly_limited = |key| {
             let scope = self.operators.scope_of(key);
             !scope.is_unlimited() && scope != before.scope_of(key)
         };
-        before
-            .iter()
-            .filter(|(key, _)| is_newly_limited(*key))
-            .for_each(|(key, _)| self.conduct.drop_operator_vote(key));
+        for (key, _) in before.iter() {
+            if is_newly_limited(key) {
+                self.conduct.drop_operator_vote(key);
+            }
+        }
         let stays = |key| {
             !is_newly_limited(key)
                 && owner(&self.operators, key).is_some_and(|now| owner(&before, key) == Some(now))
         };
         self.operations.retain_pending_signatures(stays); // FOLD-N5
-        self.former_committees.push(std::mem::replace(&mut self.committee, committee)); // FOLD-N3
+        // FOLD-N3: logged plans keep the certificates of their own epoch.
+        self.former_committees.push(std::mem::replace(&mut self.committee, committee));
         self.next_root = None;
         self.waiting.clear();
         self.targets.invalidate_changing_targets();
         let leap = self.committee.origin().map_or(0, |origin| origin.leap);
         if leap > 0 {
-            self.cycle = CycleNumber::new(self.cycle.number().saturating_add(leap)); // FOLD-N8
-            self.operations.hold_after_quorum_loss(&self.genesis, self.agreed.now()); // FOLD-N8
-            self.targets.doubt_running_states(); // FOLD-N12
+            // FOLD-N8: no new plan may reuse the number of a lost one.
+            self.cycle = CycleNumber::new(self.cycle.number().saturating_add(leap));
+            // FOLD-N8: a stop may have been lost.
+            self.operations.hold_after_quorum_loss(&self.genesis, self.agreed.now());
+            self.targets.doubt_running_states(); // FOLD-N12: a lost plan may have paused a switch.
         }
         self.update_authority_for_new_epoch();
         self

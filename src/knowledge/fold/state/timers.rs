@@ -18,11 +18,12 @@ impl ReplicatedState {
         for (policy, reading) in self.genesis.policies.iter().zip(&mut closed.readings) {
             let Some(schedule) = policy.calendar_condition() else { continue };
             let calendar = self.genesis.governance.calendars.get(&schedule.calendar);
-            let is_in =
-                calendar.and_then(|it| it.contains(end)).filter(|_| closed.finality == Finality::Confirmed);
-            *reading = is_in.map_or(IndicatorReading::Unknown, |is_in| {
-                IndicatorReading::Fresh(Interval::point(Quantity::from_u64(is_in.into())))
-            });
+            *reading = match calendar.and_then(|calendar| calendar.contains(end)) {
+                Some(is_in) if closed.finality == Finality::Confirmed => {
+                    IndicatorReading::Fresh(Interval::point(Quantity::from_u64(is_in.into())))
+                }
+                Some(_) | None => IndicatorReading::Unknown,
+            };
         }
     }
 

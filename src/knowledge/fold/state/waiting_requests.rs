@@ -70,7 +70,7 @@ impl ReplicatedState {
         let is_full = own.clone().count() >= MAX_WAITING_PER_KEY;
         let highest = own.clone().map(|(_, waiting)| waiting.counter).fold(new.counter, u64::max);
         // The result is the same as if a later request of this key had been committed first.
-        if let Some((position, _)) = own.min_by_key(|(_, waiting)| waiting.counter).filter(|_| is_full) {
+        if is_full && let Some((position, _)) = own.min_by_key(|(_, waiting)| waiting.counter) {
             let dropped = requests.remove(position);
             self.operations.discard_request(dropped.signer, dropped.counter, dropped.digest);
             let why = OperatorRefusal::OldCounter { got: dropped.counter, last: highest };

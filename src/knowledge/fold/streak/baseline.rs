@@ -53,8 +53,8 @@ impl Baseline {
         let continues = |before: Totals, now: Totals| before.streams != 0 && before.streams == now.streams;
         let failures_continue = continues(before.failures, self.failures);
         // A process exports no counter of successes until its first one.
-        let has_same_senders =
-            continues(before.successes, self.successes) || before.successes.streams == 0 && failures_continue;
+        let has_same_senders = continues(before.successes, self.successes)
+            || (before.successes.streams == 0 && failures_continue);
         let failures = self.failures.events.saturating_sub(before.failures.events);
         GapContents {
             has_success: has_same_senders.then_some(self.successes.events != before.successes.events),

@@ -59,9 +59,11 @@ impl TargetTable {
 
     pub(in crate::fold) fn read_provenance<R: io::Read>(&mut self, reader: &mut R) -> io::Result<()> {
         for record in &mut self.records {
-            let provenance =
-                Some(Provenance::deserialize_reader(reader)?).filter(Provenance::is_within_limits);
-            record.provenance = Some(provenance.ok_or(io::ErrorKind::InvalidData)?);
+            let provenance = Provenance::deserialize_reader(reader)?;
+            if !provenance.is_within_limits() {
+                return Err(io::ErrorKind::InvalidData.into());
+            }
+            record.provenance = Some(provenance);
         }
         Ok(())
     }
@@ -99,7 +101,8 @@ impl TargetTable {
     pub(in crate::fold) fn observe(
         &mut self,
         index: usize,
-        (observation, report): (&TargetObservation, Digest),
+        observation: &TargetObservation,
+        report: Digest,
         genesis: &Genesis,
         now: UnixMillis,
     ) -> Option<FoldChange> {

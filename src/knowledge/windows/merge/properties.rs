@@ -99,7 +99,8 @@ fn expected_range(
         }
         (SeriesAggregation::Sum, Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Increase) => {
             let total = |nanos: Vec<i128>| Quantity::from_nanos(nanos.iter().sum());
-            let (low, high) = (low.map(Quantity::as_nanos), high.map(Quantity::as_nanos));
+            let low = low.map(Quantity::as_nanos);
+            let high = high.map(Quantity::as_nanos);
             (!each.is_empty()).then(|| (total(low.collect()), total(high.collect())))
         }
     }
@@ -306,7 +307,8 @@ proptest! {
     fn identical_honest_reports_merge_to_their_own_value(case in arbitrary_scenarios(), shared in arbitrary_samples_by_task()) {
         let case = MergeScenario { honest: vec![shared.clone(); case.honest.len()], ..case };
         let reports = case.reports();
-        let (merged, alone) = (count_reports(case.n, &reports), [summarize_samples(&shared)]);
+        let merged = count_reports(case.n, &reports);
+        let alone = [summarize_samples(&shared)];
         for indicator in all_test_indicators() {
             let own = expected_range(indicator.statistic, indicator.combine, &shared);
             // In a committee of one, the merged value is that of the only report.

@@ -55,7 +55,7 @@ impl CountedReports<'_> {
         }
         let each = || readings.iter().flat_map(|(reading, reports)| std::iter::repeat_n(reading, *reports));
         let valued = || each().filter(|reading| reading.value.is_some());
-        // MERGE-19
+        // MERGE-19: a restarted replica lacks the delta counters that have not risen since, so they count as zero.
         let is_counted = indicator.statistic == Statistic::Increase
             && !query.needs_sample
             && valued().count() >= self.size.weak_quorum();
@@ -64,7 +64,7 @@ impl CountedReports<'_> {
             let zeros = std::iter::repeat_n(Interval::point(Quantity::ZERO), zeros);
             self.merge(&mut valued().filter_map(value).chain(zeros).collect::<Vec<_>>(), silent)
         };
-        // MERGE-20
+        // MERGE-20: the increases up to each age are merged, so a faulty replica cannot make one look recent.
         let ages: BTreeSet<IncreaseAge> =
             valued().flat_map(|reading| reading.increases.keys().copied()).collect();
         let mut younger = Quantity::ZERO;
@@ -81,13 +81,13 @@ impl CountedReports<'_> {
                 younger = low;
             }
         }
-        // MERGE-18
+        // MERGE-18: the interval is the longest that f + 1 reports reach, if 2f + 1 state one.
         let intervals = each().filter_map(|reading| reading.interval);
         let has_series = intervals.clone().count() >= self.size.weak_quorum();
         let mut known: Vec<Millis> = intervals.filter(|interval| *interval > Millis::ZERO).collect();
         known.sort_unstable_by(|one, other| other.cmp(one));
         let interval =
-            known.get(self.size.max_faults()).filter(|_| has_enough_reports(self.size, known.len()));
+            if has_enough_reports(self.size, known.len()) { known.get(self.size.max_faults()) } else { None };
         MergedIndicator {
             outcome: merge(&|reading| reading.value),
             is_sampled: valued().filter(|reading| reading.is_sampled).count() >= self.size.weak_quorum(),
