@@ -1,55 +1,40 @@
-//! Per-target state: the newest logged plans, the observed states, and the heads that publish the plans to
-//! agents (rules FOLD-P2 to FOLD-P6, FOLD-H1, FOLD-H2, FOLD-A1, FOLD-A2, FOLD-A4, FOLD-D2, FOLD-D4, FOLD-E1,
-//! FOLD-E4 to FOLD-E10, FOLD-F3, FOLD-F4). This module verifies no signatures: its input types guarantee that
-//! they are already verified.
+//! [`TargetTable`]: the records of all targets, with the plan log and the head numbers.
+//!
+//! This file adds, resets and reads records, updates them after a change of policies, and manages their failed
+//! plans. The submodules log plans and receipts, apply observations, evaluate effects and build heads. Their input
+//! types guarantee that signatures are already verified. Only `encoding` verifies any, when it restores a snapshot.
 
+mod encoding;
+mod evaluation;
+mod heads;
 mod observations;
+mod plans;
+mod receipts;
 
-use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
-    cell::LazyCell,
     collections::{BTreeMap, BTreeSet, VecDeque},
-    io,
-    ops::Range,
     sync::{Arc, OnceLock},
 };
 
 use super::{
-    claim::{self, AgentReportedState},
-    effect::{PlanAwaitingEvaluation, evaluate_symptom, has_worsened, keeps_added_capacity},
+    claim::AgentReportedState,
+    effect::PlanAwaitingEvaluation,
     operations::OperatorState,
-    provenance::MAX_PLANS_ACCEPTING_RECEIPTS,
-    readings::IndicatorHistory,
-    record::{MAX_RECEIPT_DIGESTS, TargetRecord, recent_history::RecentHistory},
-    restore_error::RestoreError,
-    roster::build_roster,
+    record::{TargetRecord, recent_history::RecentHistory},
     setbacks::{TemplateFailures, is_same_but_for_timing},
-    target_controls::TargetControls,
 };
 use crate::{
-    log::{
-        change::{AdviceOutcome, FoldChange, MergedWindow, PlanEffect, ReceiptOrder},
-        refusal::{PlanRefusal, ReceiptRefusal},
-    },
-    windows::{
-        selection::SeriesLookup,
-        snapshot::{IndicatorObservation, PendingAdvice, RecentPlan, TargetState},
-    },
+    log::change::{FoldChange, PlanEffect},
+    windows::snapshot::{IndicatorObservation, RecentPlan, TargetState},
 };
 use quorate_documents::{
-    advice::Advice,
     certified::Certified,
-    genesis::{ChangingTargets, Genesis, MAX_PLANS_PER_HOUR, PLAN_HISTORY_RETENTION},
-    head::{Head, HeadEntry, Mode, SHARD_TARGETS},
-    plan::{DesiredState, Plan, PlanReason},
-    policy::{Policy, Selector, Target, TargetKind, notification_name},
-    receipt::{Receipt, ReceiptOutcome},
+    genesis::{ChangingTargets, Genesis, PLAN_HISTORY_RETENTION},
+    plan::{Plan, PlanReason},
+    policy::{Policy, Target, TargetKind},
     rules::Rules,
 };
-use quorate_types::{
-    Committee, CommitteeSize, CycleNumber, Digest, HeadNumber, MerkleTree, Millis, Shard, TargetId,
-    UnixMillis, WindowIndex,
-};
+use quorate_types::{CycleNumber, Digest, HeadNumber, MerkleTree, TargetId, UnixMillis, WindowIndex};
 
 /// Returns a target's plan that was already verified against this cluster's roots. If a snapshot holds exactly
 /// that envelope, its signatures are not verified again, which saves most of the time of restoring a fleet.
@@ -88,22 +73,6 @@ impl PlanOrigin {
     /// Returns the policy that made the plan, or `None` if it came from a proposal.
     pub(super) fn authoring_policy<'a>(&self, genesis: &'a Genesis) -> Option<&'a Policy> {
         if self.is_proposal { None } else { genesis.policies.get(self.policy?) }
-    }
-}
-
-/// The encoding of the targets in a snapshot. The envelopes of the newest plans are stored separately from
-/// the records.
-type EncodedTargetTable = (Vec<TargetRecord>, Vec<Option<Vec<u8>>>, MerkleTree, Vec<HeadNumber>, Option<u64>);
-
-impl BorshSerialize for TargetTable {
-    fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
-        self.records.serialize(writer)?;
-        // Same encoding as a `Vec`, but without holding every envelope's JSON in memory at once.
-        u32::try_from(self.records.len()).map_err(io::Error::other)?.serialize(writer)?;
-        for record in &self.records {
-            record.newest.as_ref().map(|newest| newest.envelope().to_json()).serialize(writer)?;
-        }
-        (&self.log, &self.numbers, self.slot).serialize(writer)
     }
 }
 
@@ -166,55 +135,6 @@ impl TargetTable {
         if let Some((record, target)) = self.records.get_mut(index).zip(genesis.targets.get(index)) {
             record.restore_history(history, target, |policy| acts_on(policy) == Some(&target.id));
         }
-    }
-
-    /// Decodes the targets and validates them against the genesis and the committees of all epochs, newest
-    /// first.
-    pub(super) fn restore<'a, R: io::Read, C: Iterator<Item = &'a Committee>>(
-        reader: &mut R,
-        genesis: &Genesis,
-        committees: impl Fn() -> C,
-        verified: VerifiedPlans<'_>,
-    ) -> Result<Self, RestoreError> {
-        let malformed = |error: io::Error| RestoreError::Malformed(error.to_string());
-        let (mut records, envelopes, log, numbers, slot): EncodedTargetTable =
-            BorshDeserialize::deserialize_reader(reader).map_err(malformed)?;
-        let shards = genesis.shard_count();
-        if records.len() != genesis.targets.len() || envelopes.len() != records.len() {
-            return Err(RestoreError::Unsound("it does not have exactly one record per target"));
-        }
-        if numbers.len() != shards || !log.is_well_formed() {
-            return Err(RestoreError::Unsound(
-                "it does not have one head number per shard, or its plan log is invalid",
-            ));
-        }
-        for ((record, envelope), target) in records.iter_mut().zip(envelopes).zip(&genesis.targets) {
-            record.newest = match (envelope, verified(&target.id)) {
-                (Some(envelope), Some(plan)) if plan.envelope().to_json() == envelope => Some(plan),
-                (Some(envelope), _) => {
-                    // FOLD-N3: a plan keeps the certificate of its own epoch.
-                    let certified = Certified::verify_with_any_committee(&envelope, committees());
-                    let certified = certified.map_err(|error| RestoreError::Malformed(error.to_string()))?;
-                    Some(Arc::new(certified))
-                }
-                (None, _) => None,
-            };
-            if !record.is_consistent_with(target, genesis) {
-                return Err(RestoreError::Unsound(
-                    "the stored plan history of a target is too long, or does not match its newest plan",
-                ));
-            }
-        }
-        let rosters = vec![OnceLock::new(); shards];
-        Ok(Self {
-            records,
-            log,
-            numbers,
-            slot,
-            changing: None,
-            rosters,
-            setbacks: TemplateFailures::default(),
-        })
     }
 
     /// Returns the newest logged plan of each target that has one.
@@ -291,395 +211,6 @@ impl TargetTable {
         }
     }
 
-    /// Updates the current time slot (a fixed-length period) after agreed time has advanced, and returns the
-    /// shards that need a new head. Every shard needs one when a new slot starts (FOLD-H2).
-    pub(super) fn advance_time_slot(&mut self, genesis: &Genesis, now: UnixMillis) -> Range<usize> {
-        let slot = time_slot_number(now, genesis.parameters.head_slot);
-        if self.slot.replace(slot) == Some(slot) { 0..0 } else { 0..self.numbers.len() }
-    }
-
-    /// Increments the shard's head number and returns the shard with its new number (FOLD-H2).
-    pub(super) fn increment_head_number(&mut self, shard: usize) -> Option<(Shard, HeadNumber)> {
-        let number = self.numbers.get_mut(shard)?;
-        *number = number.next();
-        Some((Shard::new(u16::try_from(shard).ok()?), *number))
-    }
-
-    /// Builds the newest head of a shard (FOLD-H1).
-    pub(super) fn build_head(
-        &self,
-        shard: usize,
-        genesis: &Genesis,
-        committee: &Committee,
-        operations: &OperatorState,
-        now: UnixMillis,
-    ) -> Option<Head> {
-        let number = self.numbers.get(shard)?;
-        let first = shard * SHARD_TARGETS;
-        let rows = genesis.targets.iter().zip(&self.records).enumerate().skip(first).take(SHARD_TARGETS);
-        let present = rows.filter(|(_, (target, _))| target.kind != TargetKind::Removed);
-        let targets = present.map(|(index, (target, record))| HeadEntry {
-            target: target.id.clone(),
-            seq: record.state.newest_seq,
-            plan: record.state.newest_plan,
-            // Fail safe: a target without controls is on hold.
-            mode: operations.target(index).map_or(Mode::Hold, TargetControls::mode),
-        });
-        let digest = || build_roster(shard, genesis, operations).digest();
-        let roster = || self.rosters.get(shard).map_or_else(digest, |kept| *kept.get_or_init(digest));
-        let has_roster = genesis.rules.heads_carry_rosters(); // FOLD-H4
-        Some(Head {
-            v: 1,
-            cluster: committee.cluster(),
-            epoch: committee.epoch(),
-            shard: Shard::new(u16::try_from(shard).ok()?),
-            number: *number,
-            time: now,
-            targets: targets.collect(),
-            log_size: self.log.size(),
-            log_root: self.log.root(),
-            roster: has_roster.then(roster),
-            stale_after: has_roster.then_some(genesis.parameters.stale_after),
-        })
-    }
-
-    /// Clears the cached digests of the shards' rosters (their targets' owners, agent keys and labels),
-    /// because these may have changed (FOLD-H4). Returns the indexes of all shards.
-    pub(super) fn invalidate_metadata_digests(&mut self) -> Range<usize> {
-        self.rosters = vec![OnceLock::new(); self.numbers.len()];
-        0..self.numbers.len()
-    }
-
-    fn has_change_in_progress(
-        &self,
-        index: usize,
-        genesis: &Genesis,
-        operations: &OperatorState,
-        now: UnixMillis,
-    ) -> bool {
-        let known = self.records.get(index).zip(genesis.targets.get(index));
-        known.is_some_and(|(record, target)| {
-            record.change_in_progress_until(target, operations.target(index), now).is_some()
-        })
-    }
-
-    /// Returns the targets that have a change in progress (FOLD-P6). The result is cached, so only the first
-    /// plan of a batch scans all targets.
-    fn changing_targets(
-        &mut self,
-        genesis: &Genesis,
-        operations: &OperatorState,
-        now: UnixMillis,
-    ) -> &ChangingTargets {
-        let changing =
-            self.changing.take().unwrap_or_else(|| self.find_changing_targets(genesis, operations, now));
-        self.changing.insert(changing)
-    }
-
-    pub(super) fn find_changing_targets(
-        &self,
-        genesis: &Genesis,
-        operations: &OperatorState,
-        now: UnixMillis,
-    ) -> ChangingTargets {
-        ChangingTargets::new(
-            genesis,
-            (0..self.records.len())
-                .filter(|index| self.has_change_in_progress(*index, genesis, operations, now)),
-        )
-    }
-
-    /// Returns whether the effect of this plan of the target at index `index` is still to be evaluated.
-    pub(super) fn is_being_evaluated(&self, index: usize, plan: Digest) -> bool {
-        self.records
-            .get(index)
-            .and_then(|record| record.pending.as_ref())
-            .is_some_and(|pending| pending.plan == plan)
-    }
-
-    /// Updates the cache of changing targets after one target received a new plan or receipt (FOLD-P6).
-    pub(super) fn update_changing_targets(
-        &mut self,
-        index: usize,
-        genesis: &Genesis,
-        operations: &OperatorState,
-        now: UnixMillis,
-    ) {
-        let is_changing = self.has_change_in_progress(index, genesis, operations, now);
-        if let Some(changing) = &mut self.changing {
-            changing.set_changing(genesis, index, is_changing);
-        }
-    }
-
-    /// Clears the cached set of targets that have a change in progress, because that set may be outdated
-    /// (FOLD-P6).
-    pub(super) fn invalidate_changing_targets(&mut self) {
-        self.changing = None;
-    }
-
-    /// Validates a certified plan and appends it to the plan log (FOLD-P2 to FOLD-P6).
-    ///
-    /// `index` is the genesis index of the plan's target. Returns the effect of the superseded plan, if that plan had
-    /// not been evaluated yet (FOLD-E1).
-    pub(super) fn log_plan(
-        &mut self,
-        index: usize,
-        origin: PlanOrigin,
-        certified: &Certified<Plan>,
-        genesis: &Genesis,
-        operations: &OperatorState,
-        now: UnixMillis,
-    ) -> Result<Option<FoldChange>, PlanRefusal> {
-        let changing = self.changing_targets(genesis, operations, now);
-        let too_many = match origin.authoring_policy(genesis) {
-            Some(policy) => changing.exceeded_concurrency_limit(genesis, policy, index),
-            None => changing.exceeded_cluster_limit(genesis, index),
-        };
-        let record = self.records.get_mut(index).ok_or(PlanRefusal::UnknownTarget)?;
-        let plan = certified.document();
-        let digest = certified.digest();
-        if digest == record.state.newest_plan {
-            return Err(PlanRefusal::Duplicate); // FOLD-P2
-        }
-        if plan.prev != record.state.newest_plan || plan.seq <= record.state.newest_seq {
-            return Err(PlanRefusal::Superseded); // FOLD-P2
-        }
-        if now > plan.issued_at.plus(genesis.parameters.activation_limit) {
-            return Err(PlanRefusal::Late); // FOLD-P3
-        }
-        let is_exempt =
-            plan.reason == PlanReason::Rollback || matches!(plan.desired, DesiredState::Told { .. });
-        if too_many.is_some() && !is_exempt {
-            return Err(PlanRefusal::TooManyChanging); // FOLD-P6
-        }
-        self.log.append(certified.envelope().unverified_body()); // FOLD-P4
-        record.track_plan(now);
-        let superseded = record.pending.take().map(|pending| {
-            record.record_effect(&pending, PlanEffect::Inconclusive, genesis); // FOLD-E4
-            build_plan_effect_change(&plan.target, &pending, PlanEffect::Inconclusive)
-        });
-        let superseded = superseded.or_else(|| record.settle_gain(PlanEffect::Inconclusive, genesis));
-        record.state.failed = None; // FOLD-E5
-        if plan.reason != PlanReason::Rollback {
-            record.unapplied_rollbacks = 0;
-        }
-        record.newest = Some(Arc::new(certified.clone()));
-        record.state.newest_plan = digest;
-        record.state.newest_seq = plan.seq;
-        record.pending = Some(PlanAwaitingEvaluation {
-            seq: plan.seq,
-            plan: digest,
-            by: plan.verify.by,
-            policy: origin.policy,
-            applied: false,
-            answered: false,
-            baseline: origin.baseline,
-        });
-        push_bounded(&mut record.answerable, (plan.seq, digest), MAX_PLANS_ACCEPTING_RECEIPTS);
-        drop_old_plans(&mut record.state.recent_plans, now);
-        // FOLD-P5: cooldowns and hourly budgets are computed from the recent plans.
-        record.state.recent_plans.push(RecentPlan {
-            at: now,
-            policy: origin.name.clone(),
-            from: plan.preconditions.state,
-            to: plan.desired,
-            reason: plan.reason,
-            applied: false,
-        });
-        if let DesiredState::Told { .. } = plan.desired {
-            // FOLD-A5: the receipt stores the start of the symptom in this track record.
-            record.state.records.entry(origin.name).or_default();
-        }
-        let surplus = record.state.recent_plans.len().saturating_sub(MAX_PLANS_PER_HOUR as usize);
-        record.state.recent_plans.drain(..surplus);
-        Ok(superseded)
-    }
-
-    /// Validates a receipt for `target`, whose index in the genesis is `index` (FOLD-A1 and FOLD-A2).
-    pub(super) fn check_receipt(
-        &self,
-        index: usize,
-        target: &Target,
-        receipt: &Receipt,
-    ) -> Result<(), ReceiptRefusal> {
-        let record = self.records.get(index).ok_or(ReceiptRefusal::UnknownTarget)?;
-        if !target.kind.accepts_state_kind(receipt.after) {
-            let why = "the receipt's `after` state is not valid for this kind of target".to_owned();
-            return Err(ReceiptRefusal::NotVerified(why)); // FOLD-A1
-        }
-        if !record.answerable.contains(&(receipt.seq, receipt.plan)) {
-            return Err(ReceiptRefusal::UnknownPlan); // FOLD-A2
-        }
-        Ok(())
-    }
-
-    /// Returns whether a receipt with this body digest was logged recently, under any key (FOLD-A3).
-    pub(super) fn has_recent_receipt(&self, index: usize, body: Digest) -> bool {
-        self.records.get(index).is_some_and(|record| record.receipt_digests.contains(&body))
-    }
-
-    /// Records a receipt that has passed validation (FOLD-A1 to FOLD-A3), and updates its target's state
-    /// (FOLD-A4). `body` is the digest of the receipt's body. Returns `true` if this receipt changes the
-    /// newest plan from not applied to applied.
-    pub(super) fn log_receipt(
-        &mut self,
-        index: usize,
-        receipt: &Receipt,
-        body: Digest,
-        turn: ReceiptOrder,
-    ) -> bool {
-        let Some(record) = self.records.get_mut(index) else { return false };
-        push_bounded(&mut record.receipt_digests, body, MAX_RECEIPT_DIGESTS);
-        match turn {
-            ReceiptOrder::Newest => {}
-            // A newer receipt has already reported the target's state and the plan's outcome.
-            ReceiptOrder::Late => return false,
-        }
-        if receipt.seq >= record.reported {
-            record.reported = receipt.seq;
-            record.claim = match record.claim {
-                Some(claimed) if record.state.state == receipt.after => {
-                    // FOLD-D2: the same state leaves a dispute unchanged.
-                    Some(claimed.with_newer_receipt(receipt.seq, body))
-                }
-                Some(_) | None => {
-                    record.state.contradiction = None; // FOLD-D2: a different state ends the dispute.
-                    Some(AgentReportedState::new(receipt.seq, body))
-                }
-            };
-            record.state.state = receipt.after; // FOLD-A4
-        }
-        if let DesiredState::Told { policy, since } = receipt.after
-            && let Some((_, record)) =
-                record.state.records.iter_mut().find(|(name, _)| notification_name(name) == Some(policy))
-        {
-            record.told = Some(since); // FOLD-A5
-        }
-        if receipt.plan == record.state.newest_plan
-            && matches!(receipt.outcome, ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {})
-            && let Some(plan) = record.state.recent_plans.last_mut()
-        {
-            plan.applied = true; // FOLD-P5
-        }
-        let Some(pending) = record.pending.as_mut().filter(|pending| pending.plan == receipt.plan) else {
-            return false;
-        };
-        let was_applied = pending.applied;
-        match receipt.outcome {
-            ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {} => {
-                pending.applied = true;
-                pending.answered = true;
-            }
-            ReceiptOutcome::Reverted {} => {
-                pending.applied = false;
-                pending.answered = true;
-            }
-            // An applied plan stays in force, even if another agent or a later attempt refuses it.
-            ReceiptOutcome::Refused { .. } => pending.answered = true,
-            // The rest of the plan may still be applied.
-            ReceiptOutcome::Partial {} => {}
-        }
-        pending.applied && !was_applied
-    }
-
-    /// Postpones the evaluation of the target's newest plan if it was applied late (FOLD-E10). `seen` returns
-    /// a policy's newest indicator values, which become the baseline if the symptom has grown in the
-    /// meantime.
-    pub(super) fn postpone_evaluation(
-        &mut self,
-        index: usize,
-        now: UnixMillis,
-        genesis: &Genesis,
-        seen: impl Fn(usize) -> Vec<IndicatorObservation>,
-    ) {
-        let Some(record) = self.records.get_mut(index) else { return };
-        let Some((verify_within, _)) = record.newest_plan_limits(genesis) else { return };
-        let (Some(pending), Some(newest)) = (&mut record.pending, &record.newest) else { return };
-        // An agent never applies an expired plan, however late its receipt arrives.
-        let by = now.min(newest.document().expires_at).plus(verify_within);
-        if by > pending.by.plus(genesis.parameters.window) {
-            pending.by = by;
-            let newest = pending.policy.map(seen).unwrap_or_default();
-            if pending
-                .policy(genesis)
-                .is_some_and(|policy| has_worsened(&policy.condition, &pending.baseline, &newest))
-            {
-                pending.baseline = newest;
-            }
-        }
-    }
-
-    /// Evaluates the effect of each plan that is due in this closed window (FOLD-E1).
-    pub(super) fn evaluate_due_plans(
-        &mut self,
-        closed: &MergedWindow,
-        genesis: &Genesis,
-        operations: &OperatorState,
-        histories: &[IndicatorHistory],
-    ) -> Vec<FoldChange> {
-        let end = closed.window.end_time(genesis.parameters.window);
-        let mut changes = Vec::new();
-        for (index, (record, target)) in self.records.iter_mut().zip(&genesis.targets).enumerate() {
-            let controls = operations.target(index);
-            let is_catching_up = match (&mut record.pending, &record.newest) {
-                (Some(pending), Some(plan)) => {
-                    pending.catch_up_baseline(plan.document(), end, histories, genesis)
-                }
-                (None, _) | (_, None) => false,
-            };
-            let is_due = record.evaluation_due_at(controls).is_some_and(|due| end >= due);
-            if is_due {
-                record.await_gain(end, genesis);
-            } else if record.tracking.awaits_gain_until.is_some_and(|until| end >= until) {
-                changes.extend(record.settle_gain(PlanEffect::Inconclusive, genesis));
-            }
-            if !is_due {
-                continue;
-            }
-            let Some(pending) = record.pending.take() else { continue };
-            let plan = if record.newest_plan_is_fallback() {
-                None // FOLD-E9: its policy had no data to act on, so the effect is inconclusive.
-            } else {
-                record.newest.as_ref().map(|plan| plan.document())
-            };
-            let effect = match plan.map(|plan| pending.evaluate_effect(plan, closed, genesis)) {
-                // FOLD-E13: the newest exports still describe the time before the plan.
-                Some(PlanEffect::Worse) if is_catching_up => PlanEffect::Inconclusive,
-                Some(effect) => effect,
-                None => PlanEffect::Inconclusive,
-            };
-            let is_own =
-                plan.is_some_and(|plan| !matches!(plan.reason, PlanReason::Rollback | PlanReason::Proposal));
-            if effect == PlanEffect::Worse
-                && is_own
-                && genesis.rules.halts_templates()
-                && let Some(policy) = pending.policy(genesis)
-                && !plan.is_some_and(|plan| keeps_added_capacity(plan, policy, genesis.rules))
-            {
-                self.setbacks.record_failure(&policy.name, &target.id, closed.closed_at, genesis); // FOLD-S9
-            }
-            record.record_effect(&pending, effect, genesis);
-            if let Some(policy) = pending.policy(genesis) {
-                record.retry_rollback(controls, policy, genesis.rules); // FOLD-E4
-            }
-            changes.push(build_plan_effect_change(&target.id, &pending, effect));
-        }
-        changes
-    }
-
-    /// Settles the effect of a target's newest plan, if that plan added workers (FOLD-E12).
-    pub(super) fn record_gain(
-        &mut self,
-        index: usize,
-        effect: PlanEffect,
-        genesis: &Genesis,
-    ) -> Option<FoldChange> {
-        let record = self.records.get_mut(index)?;
-        record.await_gain(UnixMillis::ZERO, genesis);
-        self.changing = None;
-        record.settle_gain(effect, genesis)
-    }
-
     /// Updates the target records after a policy change (FOLD-F3 and FOLD-F4). Returns an inconclusive effect
     /// for each pending plan whose policy was changed or removed.
     pub(super) fn change_policies(&mut self, before: &[Policy], genesis: &Genesis) -> Vec<FoldChange> {
@@ -733,124 +264,6 @@ impl TargetTable {
         changes
     }
 
-    /// Records a policy's shadow-mode plan (FOLD-E7). `seen` holds the newest values of the policy's
-    /// indicator. If the plan replaces an earlier shadow-mode plan, returns the evaluated outcome of the
-    /// earlier one.
-    pub(super) fn record_shadow_plan(
-        &mut self,
-        index: usize,
-        policy: &str,
-        advice: &Advice,
-        seen: Vec<IndicatorObservation>,
-    ) -> Option<FoldChange> {
-        let plan = advice.plan();
-        let record = self.records.get_mut(index)?.state.advice.entry(policy.to_owned()).or_default();
-        let standing = PendingAdvice {
-            seq: plan.seq,
-            digest: Digest::of(&advice.to_bytes()),
-            by: plan.verify.by,
-            from: plan.preconditions.state,
-            to: plan.desired,
-            newest_plan: plan.prev,
-            seen,
-        };
-        let superseded = record.standing.replace(standing)?;
-        record.record_outcome(AdviceOutcome::Unknown);
-        Some(build_shadow_outcome_change(policy, &plan.target, superseded, AdviceOutcome::Unknown))
-    }
-
-    /// Evaluates each shadow-mode plan whose deadline is at or before the end of this closed window. Such a
-    /// plan is never applied, so the result shows how its symptom developed without it (FOLD-E8).
-    pub(super) fn evaluate_shadow_plans(
-        &mut self,
-        closed: &MergedWindow,
-        genesis: &Genesis,
-    ) -> Vec<FoldChange> {
-        let end = closed.window.end_time(genesis.parameters.window);
-        let mut changes = Vec::new();
-        for (TargetRecord { state, .. }, target) in self.records.iter_mut().zip(&genesis.targets) {
-            let present = (state.state, state.newest_plan, state.contradiction);
-            for (name, record) in &mut state.advice {
-                let Some(advice) = record.standing.take_if(|advice| end >= advice.by) else { continue };
-                // The outcome is known only if nothing has changed the target since the advice.
-                let is_untouched = present == (advice.from, advice.newest_plan, None);
-                let regret = match genesis.policy_index(name) {
-                    Some(index) if is_untouched => {
-                        evaluate_symptom(closed, genesis, index, &advice.seen).into()
-                    }
-                    Some(_) | None => AdviceOutcome::Unknown,
-                };
-                record.record_outcome(regret);
-                changes.push(build_shadow_outcome_change(name, &target.id, advice, regret));
-            }
-        }
-        changes
-    }
-
-    /// Compares the states that agents reported with this window's series, and returns a finding for each
-    /// target whose metrics contradict its reported state (FOLD-D1 to FOLD-D4).
-    pub(super) fn check_reported_states(
-        &mut self,
-        closed: &MergedWindow,
-        genesis: &Genesis,
-        size: CommitteeSize,
-        is_too_new: impl Fn(&Selector) -> bool,
-    ) -> Vec<FoldChange> {
-        let series = LazyCell::new(|| SeriesLookup::new(genesis.rules, &closed.series));
-        let mut changes = Vec::new();
-        for (record, target) in self.records.iter_mut().zip(&genesis.targets) {
-            let Some(claimed) = &mut record.claim else { continue };
-            let state = &mut record.state;
-            let before = state.contradiction;
-            let is_reported = !target.seen.is_empty() && !target.seen.iter().any(&is_too_new); // MERGE-12
-            let seen =
-                if is_reported { claim::observed_sum(&target.seen, &series, closed, size) } else { None };
-            state.contradiction =
-                claimed.compare_with_metrics(state.state, before, seen, target, closed, &genesis.parameters);
-            if let Some(contradiction) = &state.contradiction {
-                let finding = claimed.build_mismatch_finding(contradiction, state.state, target, closed);
-                changes.push(FoldChange::Found { cycle: closed.cycle, finding }); // FOLD-D4
-            }
-        }
-        changes
-    }
-
-    /// Starts the evaluation period of the target's newest plan once it is approved (FOLD-G6). `seen` returns
-    /// a policy's newest indicator values, which become the baseline.
-    pub(super) fn start_evaluation(
-        &mut self,
-        index: usize,
-        now: UnixMillis,
-        genesis: &Genesis,
-        seen: impl Fn(usize) -> Vec<IndicatorObservation>,
-    ) {
-        let Some(pending) = self.records.get_mut(index).and_then(|record| record.pending.as_mut()) else {
-            return;
-        };
-        let action = pending.policy(genesis).and_then(|policy| policy.action.as_ref());
-        if let Some(action) = action {
-            pending.by = pending.by.min(now.plus(action.verify_within));
-            pending.baseline = pending.policy.map(seen).unwrap_or_default();
-        }
-    }
-
-    /// Marks the effect of the target's newest plan as inconclusive, because the plan can no longer be
-    /// applied (FOLD-G4).
-    pub(super) fn abandon_plan(
-        &mut self,
-        index: usize,
-        now: Option<UnixMillis>,
-        genesis: &Genesis,
-    ) -> Option<FoldChange> {
-        let (record, target) = self.records.get_mut(index).zip(genesis.targets.get(index))?;
-        let pending = record.pending.take()?;
-        if let Some((plan, now)) = record.state.recent_plans.last_mut().zip(now) {
-            plan.at = now; // Cooldowns start now, so that operators are not asked again at once.
-        }
-        record.record_effect(&pending, PlanEffect::Inconclusive, genesis);
-        Some(build_plan_effect_change(&target.id, &pending, PlanEffect::Inconclusive))
-    }
-
     /// Makes a policy's rollback due again after it was withdrawn, before another plan can take its place (FOLD-U2).
     pub(super) fn retry_withdrawn_rollback(&mut self, index: usize, genesis: &Genesis) {
         if let Some(record) = self.records.get_mut(index)
@@ -896,35 +309,12 @@ impl TargetTable {
     }
 }
 
-fn build_shadow_outcome_change(
-    policy: &str,
-    target: &TargetId,
-    advice: PendingAdvice,
-    regret: AdviceOutcome,
-) -> FoldChange {
-    FoldChange::AdviceScored {
-        policy: policy.to_owned(),
-        target: target.clone(),
-        advice: Box::new(advice),
-        regret,
-    }
-}
-
 fn build_plan_effect_change(
     target: &TargetId,
     pending: &PlanAwaitingEvaluation,
     effect: PlanEffect,
 ) -> FoldChange {
     FoldChange::EffectSettled { target: target.clone(), seq: pending.seq, plan: pending.plan, effect }
-}
-
-/// Returns the number of the time slot that contains `now`. Slots have the length `slot` and are counted from
-/// the Unix epoch, so that all replicas enter them together.
-const fn time_slot_number(now: UnixMillis, slot: Millis) -> u64 {
-    match now.as_millis().checked_div(slot.as_millis()) {
-        Some(number) => number,
-        None => 0,
-    }
 }
 
 /// Drops the plans that were logged at least an hour ago (FOLD-P5).

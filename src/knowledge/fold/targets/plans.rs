@@ -1,0 +1,161 @@
+//! Logs certified plans, and tracks which targets have a change in progress. `state::plans` verifies a plan's
+//! certificate and checks its target's stops first.
+
+use std::sync::Arc;
+
+use super::{PlanOrigin, TargetTable, build_plan_effect_change, drop_old_plans, push_bounded};
+use crate::{
+    fold::{
+        effect::PlanAwaitingEvaluation, operations::OperatorState, provenance::MAX_PLANS_ACCEPTING_RECEIPTS,
+    },
+    log::{
+        change::{FoldChange, PlanEffect},
+        refusal::PlanRefusal,
+    },
+    windows::snapshot::RecentPlan,
+};
+use quorate_documents::{
+    certified::Certified,
+    genesis::{ChangingTargets, Genesis, MAX_PLANS_PER_HOUR},
+    plan::{DesiredState, Plan, PlanReason},
+};
+use quorate_types::UnixMillis;
+
+impl TargetTable {
+    /// Validates a certified plan and appends it to the plan log (FOLD-P2 to FOLD-P6).
+    ///
+    /// `index` is the genesis index of the plan's target. Returns the effect of the superseded plan, if that plan had
+    /// not been evaluated yet (FOLD-E1).
+    pub(in crate::fold) fn log_plan(
+        &mut self,
+        index: usize,
+        origin: PlanOrigin,
+        certified: &Certified<Plan>,
+        genesis: &Genesis,
+        operations: &OperatorState,
+        now: UnixMillis,
+    ) -> Result<Option<FoldChange>, PlanRefusal> {
+        let changing = self.changing_targets(genesis, operations, now);
+        let too_many = match origin.authoring_policy(genesis) {
+            Some(policy) => changing.exceeded_concurrency_limit(genesis, policy, index),
+            None => changing.exceeded_cluster_limit(genesis, index),
+        };
+        let record = self.records.get_mut(index).ok_or(PlanRefusal::UnknownTarget)?;
+        let plan = certified.document();
+        let digest = certified.digest();
+        if digest == record.state.newest_plan {
+            return Err(PlanRefusal::Duplicate); // FOLD-P2
+        }
+        if plan.prev != record.state.newest_plan || plan.seq <= record.state.newest_seq {
+            return Err(PlanRefusal::Superseded); // FOLD-P2
+        }
+        if now > plan.issued_at.plus(genesis.parameters.activation_limit) {
+            return Err(PlanRefusal::Late); // FOLD-P3
+        }
+        let is_exempt =
+            plan.reason == PlanReason::Rollback || matches!(plan.desired, DesiredState::Told { .. });
+        if too_many.is_some() && !is_exempt {
+            return Err(PlanRefusal::TooManyChanging); // FOLD-P6
+        }
+        self.log.append(certified.envelope().unverified_body()); // FOLD-P4
+        record.track_plan(now);
+        let superseded = record.pending.take().map(|pending| {
+            record.record_effect(&pending, PlanEffect::Inconclusive, genesis); // FOLD-E4
+            build_plan_effect_change(&plan.target, &pending, PlanEffect::Inconclusive)
+        });
+        let superseded = superseded.or_else(|| record.settle_gain(PlanEffect::Inconclusive, genesis));
+        record.state.failed = None; // FOLD-E5
+        if plan.reason != PlanReason::Rollback {
+            record.unapplied_rollbacks = 0;
+        }
+        record.newest = Some(Arc::new(certified.clone()));
+        record.state.newest_plan = digest;
+        record.state.newest_seq = plan.seq;
+        record.pending = Some(PlanAwaitingEvaluation {
+            seq: plan.seq,
+            plan: digest,
+            by: plan.verify.by,
+            policy: origin.policy,
+            applied: false,
+            answered: false,
+            baseline: origin.baseline,
+        });
+        push_bounded(&mut record.answerable, (plan.seq, digest), MAX_PLANS_ACCEPTING_RECEIPTS);
+        drop_old_plans(&mut record.state.recent_plans, now);
+        // FOLD-P5: cooldowns and hourly budgets are computed from the recent plans.
+        record.state.recent_plans.push(RecentPlan {
+            at: now,
+            policy: origin.name.clone(),
+            from: plan.preconditions.state,
+            to: plan.desired,
+            reason: plan.reason,
+            applied: false,
+        });
+        if let DesiredState::Told { .. } = plan.desired {
+            // FOLD-A5: the receipt stores the start of the symptom in this track record.
+            record.state.records.entry(origin.name).or_default();
+        }
+        let surplus = record.state.recent_plans.len().saturating_sub(MAX_PLANS_PER_HOUR as usize);
+        record.state.recent_plans.drain(..surplus);
+        Ok(superseded)
+    }
+
+    /// Returns the targets that have a change in progress (FOLD-P6). The result is cached, so only the first
+    /// plan of a batch scans all targets.
+    fn changing_targets(
+        &mut self,
+        genesis: &Genesis,
+        operations: &OperatorState,
+        now: UnixMillis,
+    ) -> &ChangingTargets {
+        let changing =
+            self.changing.take().unwrap_or_else(|| self.find_changing_targets(genesis, operations, now));
+        self.changing.insert(changing)
+    }
+
+    pub(in crate::fold) fn find_changing_targets(
+        &self,
+        genesis: &Genesis,
+        operations: &OperatorState,
+        now: UnixMillis,
+    ) -> ChangingTargets {
+        ChangingTargets::new(
+            genesis,
+            (0..self.records.len())
+                .filter(|index| self.has_change_in_progress(*index, genesis, operations, now)),
+        )
+    }
+
+    /// Updates the cache of changing targets after one target received a new plan or receipt (FOLD-P6).
+    pub(in crate::fold) fn update_changing_targets(
+        &mut self,
+        index: usize,
+        genesis: &Genesis,
+        operations: &OperatorState,
+        now: UnixMillis,
+    ) {
+        let is_changing = self.has_change_in_progress(index, genesis, operations, now);
+        if let Some(changing) = &mut self.changing {
+            changing.set_changing(genesis, index, is_changing);
+        }
+    }
+
+    /// Clears the cached set of targets that have a change in progress, because that set may be outdated
+    /// (FOLD-P6).
+    pub(in crate::fold) fn invalidate_changing_targets(&mut self) {
+        self.changing = None;
+    }
+
+    fn has_change_in_progress(
+        &self,
+        index: usize,
+        genesis: &Genesis,
+        operations: &OperatorState,
+        now: UnixMillis,
+    ) -> bool {
+        let known = self.records.get(index).zip(genesis.targets.get(index));
+        known.is_some_and(|(record, target)| {
+            record.change_in_progress_until(target, operations.target(index), now).is_some()
+        })
+    }
+}

@@ -1,0 +1,102 @@
+//! Checks and logs agents' receipts. `state::plans` verifies a receipt's signature and consumes its counter.
+
+use super::{TargetTable, push_bounded};
+use crate::{
+    fold::{claim::AgentReportedState, record::MAX_RECEIPT_DIGESTS},
+    log::{change::ReceiptOrder, refusal::ReceiptRefusal},
+};
+use quorate_documents::{
+    plan::DesiredState,
+    policy::{Target, notification_name},
+    receipt::{Receipt, ReceiptOutcome},
+};
+use quorate_types::Digest;
+
+impl TargetTable {
+    /// Validates a receipt for `target`, whose index in the genesis is `index` (FOLD-A1 and FOLD-A2).
+    pub(in crate::fold) fn check_receipt(
+        &self,
+        index: usize,
+        target: &Target,
+        receipt: &Receipt,
+    ) -> Result<(), ReceiptRefusal> {
+        let record = self.records.get(index).ok_or(ReceiptRefusal::UnknownTarget)?;
+        if !target.kind.accepts_state_kind(receipt.after) {
+            let why = "the receipt's `after` state is not valid for this kind of target".to_owned();
+            return Err(ReceiptRefusal::NotVerified(why)); // FOLD-A1
+        }
+        if !record.answerable.contains(&(receipt.seq, receipt.plan)) {
+            return Err(ReceiptRefusal::UnknownPlan); // FOLD-A2
+        }
+        Ok(())
+    }
+
+    /// Returns whether a receipt with this body digest was logged recently, under any key (FOLD-A3).
+    pub(in crate::fold) fn has_recent_receipt(&self, index: usize, body: Digest) -> bool {
+        self.records.get(index).is_some_and(|record| record.receipt_digests.contains(&body))
+    }
+
+    /// Records a receipt that has passed validation (FOLD-A1 to FOLD-A3), and updates its target's state
+    /// (FOLD-A4). `body` is the digest of the receipt's body. Returns `true` if this receipt changes the
+    /// newest plan from not applied to applied.
+    pub(in crate::fold) fn log_receipt(
+        &mut self,
+        index: usize,
+        receipt: &Receipt,
+        body: Digest,
+        turn: ReceiptOrder,
+    ) -> bool {
+        let Some(record) = self.records.get_mut(index) else { return false };
+        push_bounded(&mut record.receipt_digests, body, MAX_RECEIPT_DIGESTS);
+        match turn {
+            ReceiptOrder::Newest => {}
+            // A newer receipt has already reported the target's state and the plan's outcome.
+            ReceiptOrder::Late => return false,
+        }
+        if receipt.seq >= record.reported {
+            record.reported = receipt.seq;
+            record.claim = match record.claim {
+                Some(claimed) if record.state.state == receipt.after => {
+                    // FOLD-D2: the same state leaves a dispute unchanged.
+                    Some(claimed.with_newer_receipt(receipt.seq, body))
+                }
+                Some(_) | None => {
+                    record.state.contradiction = None; // FOLD-D2: a different state ends the dispute.
+                    Some(AgentReportedState::new(receipt.seq, body))
+                }
+            };
+            record.state.state = receipt.after; // FOLD-A4
+        }
+        if let DesiredState::Told { policy, since } = receipt.after
+            && let Some((_, record)) =
+                record.state.records.iter_mut().find(|(name, _)| notification_name(name) == Some(policy))
+        {
+            record.told = Some(since); // FOLD-A5
+        }
+        if receipt.plan == record.state.newest_plan
+            && matches!(receipt.outcome, ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {})
+            && let Some(plan) = record.state.recent_plans.last_mut()
+        {
+            plan.applied = true; // FOLD-P5
+        }
+        let Some(pending) = record.pending.as_mut().filter(|pending| pending.plan == receipt.plan) else {
+            return false;
+        };
+        let was_applied = pending.applied;
+        match receipt.outcome {
+            ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {} => {
+                pending.applied = true;
+                pending.answered = true;
+            }
+            ReceiptOutcome::Reverted {} => {
+                pending.applied = false;
+                pending.answered = true;
+            }
+            // An applied plan stays in force, even if another agent or a later attempt refuses it.
+            ReceiptOutcome::Refused { .. } => pending.answered = true,
+            // The rest of the plan may still be applied.
+            ReceiptOutcome::Partial {} => {}
+        }
+        pending.applied && !was_applied
+    }
+}
