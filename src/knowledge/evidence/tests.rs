@@ -2,7 +2,9 @@
 
 use borsh::BorshSerialize;
 
-use super::{EvidenceError, EvidenceKind, StatementSlot, VerifiedEvidence, signatures_to_verify};
+use super::{
+    EvidenceError, EvidenceKind, StatementSlot, VerifiedEvidence, certificates::signatures_to_verify,
+};
 use quorate_documents::{
     fixtures::{committee, double_report, replica_keys},
     observation::{ClockReading, MissedSamples, ReportHeader},

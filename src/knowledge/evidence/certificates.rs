@@ -1,0 +1,181 @@
+//! Checks the certificates of a signed proposal: whether they entitle its signer to propose, and whether their
+//! signatures verify.
+//!
+//! Invariant: the certificates are decoded independently of the consensus crate.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::collections::BTreeSet;
+
+use super::{
+    error::EvidenceError,
+    statement::{decode_body, proposal_view},
+};
+use quorate_types::{
+    Committee, Digest, Epoch, Evidence, Height, Protocol, ReplicaIndex, Signature, SignedStatement,
+    StatementKind, View, statement_bytes,
+};
+
+/// For evidence about a proposal, returns whether the signer was allowed to propose, assuming that the
+/// proposal's certificates are valid. The signer must be the view's leader, and the certificates must justify
+/// entering the view (HS-B2). Returns `true` for other kinds of evidence.
+#[must_use]
+pub fn is_proposer_entitled(evidence: &Evidence, committee: &Committee) -> bool {
+    let Evidence::InvalidCertificate { offender, proposal, certificates } = evidence else { return true };
+    let Ok(view) = proposal_view(proposal, certificates, committee) else { return true };
+    let Ok((justify, entry)) = decode_certificates(certificates) else { return true };
+    let precedes = |certified: View| certified.number().checked_add(1) == Some(view.number());
+    let enters_by = |entry: DecodedTimeoutCertificate| {
+        let is_stale = committee.protocol() == Protocol::HotStuff2 && justify.view < entry.high_qc.view;
+        precedes(entry.view) && justify.view < view && !is_stale
+    };
+    committee.size().leader(view) == *offender && (precedes(justify.view) || entry.is_some_and(enters_by))
+}
+
+/// Succeeds if one of a proposal's certificates is invalid. Checks only the signature at index `index` if it
+/// is given, and otherwise all signatures.
+pub(super) fn require_invalid_certificate(
+    certificates: &[u8],
+    index: Option<u16>,
+    committee: &Committee,
+) -> Result<(), EvidenceError> {
+    let Some(signatures) = signatures_to_verify(certificates, committee)? else { return Ok(()) };
+    let (first, count) = match index {
+        Some(index) => (usize::from(index), 1),
+        None => (0, usize::MAX),
+    };
+    let mut checked = signatures.iter().skip(first).take(count);
+    if checked.all(|signed| signed.is_valid_signature(committee)) {
+        return Err(EvidenceError::CertificatesVerify);
+    }
+    Ok(())
+}
+
+/// Returns the index of the first invalid signature in a proposal's certificates, counting distinct
+/// signatures in signer order.
+///
+/// Returns 0 if the certificates are invalid regardless of their signatures. Returns `None` if the evidence
+/// is of another kind or proves nothing.
+#[must_use]
+pub fn first_invalid_signature(evidence: &Evidence, committee: &Committee) -> Option<u16> {
+    let Evidence::InvalidCertificate { certificates, .. } = evidence else { return None };
+    let Some(signatures) = signatures_to_verify(certificates, committee).ok()? else { return Some(0) };
+    let index = signatures.iter().position(|signed| !signed.is_valid_signature(committee))?;
+    u16::try_from(index).ok()
+}
+
+/// Returns the distinct signatures to verify in a proposal's certificates, or `None` if the certificates are
+/// invalid regardless of their signatures.
+///
+/// Duplicates are common, because the highest quorum certificate in a timeout certificate is usually also the
+/// certificate of the proposed block's parent.
+pub(super) fn signatures_to_verify(
+    certificates: &[u8],
+    committee: &Committee,
+) -> Result<Option<BTreeSet<ClaimedSignature>>, EvidenceError> {
+    let (justify, entry) = decode_certificates(certificates)?;
+    let Some(mut signatures) = justify.signatures(committee) else { return Ok(None) };
+    if let Some(entry) = entry {
+        let Some(in_entry) = entry.signatures(committee) else { return Ok(None) };
+        signatures.extend(in_entry);
+    }
+    Ok(Some(signatures))
+}
+
+/// Decodes the certificate of a proposed block's parent, and the timeout certificate if the proposal has one.
+fn decode_certificates(
+    certificates: &[u8],
+) -> Result<(DecodedQuorumCertificate, Option<DecodedTimeoutCertificate>), EvidenceError> {
+    decode_body(certificates)
+}
+
+/// An unverified signature from a certificate, with its signer and the bytes that it should cover.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ClaimedSignature {
+    signer: ReplicaIndex,
+    statement: SignedStatement,
+}
+
+impl ClaimedSignature {
+    fn is_valid_signature(&self, committee: &Committee) -> bool {
+        let SignedStatement { bytes, signature } = &self.statement;
+        committee.key(self.signer).is_some_and(|key| key.verify(bytes, signature).is_ok())
+    }
+}
+
+/// A quorum certificate, decoded independently of the consensus crate.
+#[derive(BorshDeserialize)]
+struct DecodedQuorumCertificate {
+    view: View,
+    height: Height,
+    block: Digest,
+    signatures: Vec<(ReplicaIndex, Signature)>,
+}
+
+impl DecodedQuorumCertificate {
+    /// Returns the signatures to verify, or `None` if the certificate is invalid regardless of its
+    /// signatures.
+    fn signatures(&self, committee: &Committee) -> Option<BTreeSet<ClaimedSignature>> {
+        let Self { view, height, block, signatures } = self;
+        if *view == View::ZERO {
+            let epoch = ("quorate genesis", committee.cluster(), committee.epoch());
+            let genesis = match committee.origin() {
+                Some(origin) => (origin.start_height(), Digest::of_value(&(epoch, origin))),
+                // The genesis block of a later epoch cannot be derived from its root alone, so accept any
+                // block rather than accuse the proposer.
+                None if committee.epoch() > Epoch::new(1) => (*height, *block),
+                None => (Height::ZERO, Digest::of_value(&epoch)),
+            };
+            let is_genesis = (*height, *block) == genesis && signatures.is_empty();
+            return is_genesis.then(BTreeSet::new);
+        }
+        let bytes = consensus_statement(committee, StatementKind::Vote, &(view, height, block));
+        let signed = |(signer, signature): &(ReplicaIndex, Signature)| {
+            let statement = SignedStatement { bytes: bytes.clone(), signature: *signature };
+            ClaimedSignature { signer: *signer, statement }
+        };
+        is_quorum(committee, signatures.iter().map(|(signer, _)| *signer))
+            .then(|| signatures.iter().map(signed).collect())
+    }
+}
+
+/// A timeout certificate, decoded independently of the consensus crate.
+#[derive(BorshDeserialize)]
+struct DecodedTimeoutCertificate {
+    view: View,
+    timeouts: Vec<(ReplicaIndex, View, Signature)>,
+    high_qc: DecodedQuorumCertificate,
+}
+
+impl DecodedTimeoutCertificate {
+    /// Returns the signatures to verify, like [`DecodedQuorumCertificate::signatures`].
+    fn signatures(&self, committee: &Committee) -> Option<BTreeSet<ClaimedSignature>> {
+        let Self { view, timeouts, high_qc } = self;
+        let highest = timeouts.iter().map(|(_, high_qc_view, _)| *high_qc_view).max();
+        let is_formed = is_quorum(committee, timeouts.iter().map(|(signer, ..)| *signer))
+            && highest == Some(high_qc.view)
+            && high_qc.view < *view;
+        if !is_formed {
+            return None;
+        }
+        let mut all = high_qc.signatures(committee)?;
+        all.extend(timeouts.iter().map(|(signer, high_qc_view, signature)| {
+            let bytes = consensus_statement(committee, StatementKind::Timeout, &(view, high_qc_view));
+            ClaimedSignature { signer: *signer, statement: SignedStatement { bytes, signature: *signature } }
+        }));
+        Some(all)
+    }
+}
+
+/// Returns whether the signers are a quorum of distinct committee members, in ascending order.
+fn is_quorum(committee: &Committee, signers: impl Iterator<Item = ReplicaIndex>) -> bool {
+    let signers: Vec<ReplicaIndex> = signers.collect();
+    let size = committee.size();
+    (size.quorum()..=size.replicas()).contains(&signers.len())
+        && signers.is_sorted_by(|earlier, later| earlier < later)
+        && signers.iter().all(|signer| committee.key(*signer).is_some())
+}
+
+fn consensus_statement(committee: &Committee, kind: StatementKind, body: &impl BorshSerialize) -> Vec<u8> {
+    let body = borsh::to_vec(body).expect("writing to memory does not fail");
+    statement_bytes(kind, &committee.consensus_domain(), &body)
+}
