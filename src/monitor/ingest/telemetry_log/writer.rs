@@ -123,9 +123,7 @@ impl Writer {
     }
 
     fn start_segment(&mut self, first: &Record, retention: Millis) -> io::Result<()> {
-        if let Some(mut file) = self.file.take() {
-            file.flush()?;
-        }
+        self.file.take().map(|mut file| file.flush()).transpose()?;
         // After a step of the clock, older files could sort after the new one.
         if self.segments.back().is_some_and(|last| last.first >= first.number) {
             self.delete_all();
