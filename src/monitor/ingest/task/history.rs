@@ -4,16 +4,10 @@
 
 use axum::body::Bytes;
 
-use super::{MonitorHandle, MonitorTask};
+use super::{handle::MonitorHandle, queue::Start, worker::MonitorTask};
 use crate::telemetry_log::{Event, Replay, TelemetryLog};
 use quorate_monitor::WindowResult;
 use quorate_types::UnixMillis;
-
-/// What a replay needs from the journal.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Start {
-    reported_until: Option<UnixMillis>,
-}
 
 impl MonitorHandle {
     /// Lets a monitor with a log replay it, and then process requests. Call it once the policies in force are set.
