@@ -34,6 +34,7 @@ use crate::{
 use quorate_cycle::Cycle;
 use quorate_documents::{
     engine_errors::EngineError,
+    finding::Certainty,
     observation::SeriesKey,
     policy::{ActionKind, Policy, PolicyAction, PolicyMode},
 };
@@ -90,7 +91,8 @@ pub(crate) fn explain(
         (Some(without), _) => {
             let detail = format!("the replicas lack {without}");
             let stalled = Obstacle::new(
-                (Link::Cycle, StepState::Blocked),
+                Link::Cycle,
+                StepState::Blocked,
                 "stalled",
                 "the control loop is not running",
                 detail,
@@ -171,7 +173,7 @@ pub(crate) fn is_target_stopped(cycle: &Cycle, policy: &Policy) -> bool {
 }
 
 fn awaits_cycle(detail: &str) -> Box<Obstacle> {
-    Obstacle::new((Link::Cycle, StepState::Waiting), "next_cycle", "the next control cycle decides", detail)
+    Obstacle::new(Link::Cycle, StepState::Waiting, "next_cycle", "the next control cycle decides", detail)
 }
 
 impl<'a> ChainWalk<'a> {
@@ -184,16 +186,27 @@ impl<'a> ChainWalk<'a> {
         Self::new(self.cycle, self.evaluation, index, self.local)
     }
 
+    /// Returns the index of the policy's target, if the policy has an action.
+    fn target_index(&self) -> Option<usize> {
+        let action = self.policy.action.as_ref()?;
+        self.cycle.state().genesis().target_index(&action.target)
+    }
+
+    /// Records that `link` is satisfied.
     fn pass(&mut self, link: Link, detail: impl Into<String>) {
         self.steps.push(Step { link, state: StepState::Ok, detail: detail.into() });
     }
 
+    /// Walks the chain, and returns the first link that is not satisfied.
     fn first_obstacle(&mut self) -> Box<Obstacle> {
         if self.local.inputs.is_some_and(|inputs| inputs.has_repeated_gaps(&self.policy.name)) {
             return repeated_gaps();
         }
         let own_inputs = self.check_inputs();
-        let inputs = self.blind_dependency().map_or(own_inputs, Err);
+        let inputs = match self.blind_dependency() {
+            Some(obstacle) => Err(obstacle),
+            None => own_inputs,
+        };
         // A plan in flight matters even if its symptom has ended.
         let walked = self.check_plan_in_flight().and(inputs).and_then(|()| self.check_decision());
         // The usual reason to drop a plan is that its symptom has ended.
@@ -206,11 +219,9 @@ impl<'a> ChainWalk<'a> {
     /// Adds that the target pages for a pause of unknown origin. That is its reason, unless it has a more urgent one.
     fn with_unknown_pause(&self, mut obstacle: Box<Obstacle>) -> Box<Obstacle> {
         let state = self.cycle.state();
-        let pause = self.policy.action.as_ref().filter(|action| action.change == ActionKind::Pause);
-        let target = pause.and_then(|action| state.genesis().target_index(&action.target));
-        if !target
-            .is_some_and(|index| state.has_pause_of_unknown_origin(index) && !state.is_taken_over(index))
-        {
+        let pauses = self.policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause);
+        let pages_for_pause = |index| state.has_pause_of_unknown_origin(index) && !state.is_taken_over(index);
+        if !pauses || !self.target_index().is_some_and(pages_for_pause) {
             return obstacle;
         }
         let detail = "the target was found paused, perhaps by a failed or lost plan, so it pages";
@@ -218,7 +229,7 @@ impl<'a> ChainWalk<'a> {
                     for that target ends the page";
         if obstacle.step.state == StepState::Quiet {
             let summary = "its target was found paused";
-            return Obstacle::new((Link::Target, StepState::Blocked), "found_paused", summary, detail)
+            return Obstacle::new(Link::Target, StepState::Blocked, "found_paused", summary, detail)
                 .next(next);
         }
         obstacle.step.detail += &format!("; {detail}");
@@ -235,59 +246,70 @@ impl<'a> ChainWalk<'a> {
                 "the policy has no action, so it only reports a finding"
             };
             return Err(Obstacle::new(
-                (Link::Mode, StepState::Quiet),
+                Link::Mode,
+                StepState::Quiet,
                 "no_action",
                 "its condition holds, but it has no action",
                 detail,
             ));
         };
-        let (decision, decided_in) = self.evaluation.decision(self.index);
+        let (decision, _) = self.evaluation.decision(self.index);
         if let PolicyDecision::Held { why: why @ HoldReason::Unwitnessed { .. } } = decision {
             return Err(holds::obstacle(why, self.policy, action));
         }
-        let confirms = |witness: &String| {
-            let finding = self
-                .cycle
-                .state()
-                .genesis()
-                .policy_index(witness)
-                .and_then(|index| self.evaluation.finding(index));
-            finding.is_some_and(|finding| {
-                finding.symptom.certainty() == quorate_documents::finding::Certainty::Proven
-            })
-        };
-        if !action.witnesses.is_empty() && action.witnesses.iter().all(confirms) {
+        if !action.witnesses.is_empty() && action.witnesses.iter().all(|name| self.has_proven_symptom(name)) {
             self.pass(Link::Witness, format!("confirmed by {}", action.witnesses.join(", ")));
         }
-        self.shadow_obstacle(action).map_or(Ok(()), Err)?;
+        if let Some(shadow) = self.shadow_obstacle(action) {
+            return Err(shadow);
+        }
         self.pass(Link::Mode, "act");
         self.check_stops(action)?;
-        self.leaving_obstacle(action).map_or(Ok(()), Err)?;
+        if let Some(leaving) = self.leaving_obstacle(action) {
+            return Err(leaving);
+        }
         if let Some(veto) = self.evaluation.veto(self.index) {
             return Err(vetoes::obstacle(veto));
         }
         // A halt does not end by itself, so it comes before any cooldown. It allows rollbacks.
-        if matches!(decision, PolicyDecision::Held { .. }) {
-            self.halt(action).map_or(Ok(()), Err)?;
+        if matches!(decision, PolicyDecision::Held { .. })
+            && let Some(halt) = self.halt(action)
+        {
+            return Err(halt);
         }
         let is_deliberate = self.pending_approval().is_some()
             || matches!(decision, PolicyDecision::Held { why } if holds::verdict(why) == Verdict::Held);
-        if let Some(dead_end) = self.dead_end(action).filter(|_| !is_deliberate) {
+        if !is_deliberate && let Some(dead_end) = self.dead_end(action) {
             return Err(self.standing_hold(action).unwrap_or(dead_end));
         }
+        self.check_planner_decision(action)
+    }
+
+    fn has_proven_symptom(&self, policy: &str) -> bool {
+        let Some(index) = self.cycle.state().genesis().policy_index(policy) else { return false };
+        self.evaluation.finding(index).is_some_and(|finding| finding.symptom.certainty() == Certainty::Proven)
+    }
+
+    /// Explains the planner's last decision. Returns `Ok` if that decision is out of date.
+    fn check_planner_decision(&mut self, action: &PolicyAction) -> Check {
+        let (decision, decided_in) = self.evaluation.decision(self.index);
         match decision {
+            // `check_stops` has found no stop, so this one was lifted after the last cycle.
             PolicyDecision::Held { why: HoldReason::Stopped { .. } } => Ok(()),
             PolicyDecision::Held { why: HoldReason::Awaiting { .. } }
                 if self.newest_plan().is_none_or(|plan| !plan.is_in_flight()) =>
             {
                 // The plan was applied or rejected after the last cycle.
-                let own = self.newest_plan().filter(|plan| plan.record.policy == self.policy.name);
-                own.map_or(Ok(()), |plan| {
-                    self.check_new_plan(plan.document.seq, (plan.record.from, plan.record.to))
-                })
+                match self.newest_plan() {
+                    Some(plan) if plan.record.policy == self.policy.name => {
+                        self.check_new_plan(plan.document.seq, plan.record.from, plan.record.to)
+                    }
+                    Some(_) | None => Ok(()),
+                }
             }
             PolicyDecision::Held { why } => {
-                let (obstacle, window) = (self.explain_hold(why, action), &self.evaluation.window);
+                let obstacle = self.explain_hold(why, action);
+                let window = &self.evaluation.window;
                 // A capacity model's decision can be several windows old.
                 let has_ended = decided_in < window.cycle
                     && obstacle.until.is_some_and(|until| until <= window.closed_at);
@@ -295,13 +317,14 @@ impl<'a> ChainWalk<'a> {
             }
             PolicyDecision::Fired { from, to, .. } => {
                 self.pass_limits(holds::LIMIT_CHECKS.len(), Link::Certificate);
-                self.check_new_plan(decided_in, (*from, *to))
+                self.check_new_plan(decided_in, *from, *to)
             }
-            PolicyDecision::TookBack { from, to, .. } => self.check_new_plan(decided_in, (*from, *to)),
+            PolicyDecision::TookBack { from, to, .. } => self.check_new_plan(decided_in, *from, *to),
             PolicyDecision::Quiet { .. } | PolicyDecision::Found | PolicyDecision::Advised { .. } => Ok(()),
         }
     }
 
+    /// Returns the obstacle if the policy or its target is in shadow mode, or it lacks a required witness.
     fn shadow_obstacle(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
         let (decision, _) = self.evaluation.decision(self.index);
         let genesis = self.cycle.state().genesis();
@@ -327,7 +350,7 @@ impl<'a> ChainWalk<'a> {
             "shadow".to_owned()
         };
         Some(
-            Obstacle::new((Link::Mode, StepState::Blocked), "shadow", "it is in shadow mode", detail)
+            Obstacle::new(Link::Mode, StepState::Blocked, "shadow", "it is in shadow mode", detail)
                 .next(next),
         )
     }
@@ -339,13 +362,14 @@ impl<'a> ChainWalk<'a> {
             .genesis()
             .target_index(&action.target)
             .and_then(|index| state.operator_state().target(index));
-        let stops = controls.into_iter().flat_map(TargetControls::stops).map(|(key, stop)| {
+        let Some(controls) = controls else { return Ok(()) };
+        let stops = controls.stops().map(|(key, stop)| {
             let by = state
                 .operators()
                 .find_by_key(key)
-                .map_or("a former operator or a lost quorum", |it| &it.name);
+                .map_or("a former operator or a lost quorum", |operator| &operator.name);
             let since = stop.since.map_or_else(String::new, |since| format!(" since {}", format_date(since)));
-            let details = controls.map(|it| it.stop_details(key)).unwrap_or_default();
+            let details = controls.stop_details(key);
             format!("{by}{since}{}", describe_stop_details(details.until, details.reason.as_deref()))
         });
         let stops: Vec<String> = stops.collect();
@@ -353,7 +377,7 @@ impl<'a> ChainWalk<'a> {
             return Ok(());
         }
         let detail = format!("stopped by {}", stops.join(", and by "));
-        Err(Obstacle::new((Link::Stop, StepState::Blocked), "stopped", "its target is stopped", detail)
+        Err(Obstacle::new(Link::Stop, StepState::Blocked, "stopped", "its target is stopped", detail)
             .next(format!("`quorate resume --target {}` lifts the stop", action.target)))
     }
 
@@ -366,13 +390,18 @@ impl<'a> ChainWalk<'a> {
     }
 
     fn explain_hold(&mut self, why: &HoldReason, action: &PolicyAction) -> Box<Obstacle> {
-        if let Some(limit) = self.scaling_limit(action).filter(|_| *why == HoldReason::Noop) {
+        // A model may have nothing to change only because its pool has reached a limit.
+        if *why == HoldReason::Noop
+            && let Some(limit) = self.scaling_limit(action)
+        {
             return limit;
         }
         let mut obstacle = holds::obstacle(why, self.policy, action);
         let state = self.cycle.state();
         let paused_by = state.genesis().target_index(&action.target).and_then(|index| state.paused_by(index));
-        if let Some(proposal) = paused_by.filter(|_| *why == HoldReason::PausedByHand) {
+        if *why == HoldReason::PausedByHand
+            && let Some(proposal) = paused_by
+        {
             obstacle.step.detail += &format!("; {proposal} paused it");
         }
         // The planner checks its limits first, but their end leads to no plan if nothing is left to do.
@@ -388,7 +417,7 @@ impl<'a> ChainWalk<'a> {
         self.pass_limits(holds::passed_limit_checks(why), obstacle.step.link);
         let is_after_plan = matches!(obstacle.step.link, Link::Cooldown | Link::Effect | Link::Approval)
             && !matches!(why, HoldReason::ChangedByHand { .. });
-        if let Some(plan) = self.newest_plan().filter(|_| is_after_plan) {
+        if is_after_plan && let Some(plan) = self.newest_plan() {
             obstacle.step.detail += &format!("; the newest is {}", plan.describe());
             obstacle = obstacle.about(plan.document.seq);
         }

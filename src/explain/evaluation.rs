@@ -37,7 +37,8 @@ impl Evaluation {
     pub(crate) fn new(
         window: &MergedWindow,
         result: &CycleResult,
-        (cycle, genesis): (&Cycle, &Genesis),
+        cycle: &Cycle,
+        genesis: &Genesis,
         mut before: Option<Self>,
     ) -> Self {
         let decisions =
@@ -52,7 +53,7 @@ impl Evaluation {
         let unready = cycle
             .unready_detectors()
             // The chain reports a bottleneck after the finding.
-            .filter(|(_, by, _)| *by != "bottleneck")
+            .filter(|(_, detector, _)| *detector != "bottleneck")
             .filter_map(|(policy, _, why)| Some((genesis.policy_index(policy)?, why)));
         let has_holds =
             result.report.policies.iter().any(|line| matches!(line.decision, PolicyDecision::Held { .. }));
@@ -69,23 +70,31 @@ impl Evaluation {
             unready: unready.collect(),
             answered: if has_holds { cycle.state().answered_policies() } else { BTreeSet::new() },
         };
-        // A capacity model decides only in windows with new samples. Its decision holds in between.
-        let Some(mut before) = before else { return this };
-        for (index, decision) in before.decisions {
-            let is_capacity =
-                genesis.policies.get(index).is_some_and(|it| matches!(it.condition, Condition::Capacity(_)));
-            let is_between = matches!(window.readings.get(index), Some(IndicatorReading::Held { .. }));
-            if is_capacity
-                && is_between
-                && !this.decisions.contains_key(&index)
-                && let Some(finding) = before.findings.remove(&index)
-            {
-                this.decisions.insert(index, decision);
-                this.findings.insert(index, finding);
-                this.vetoes.extend(before.vetoes.remove_entry(&index));
-            }
+        if let Some(before) = before {
+            this.keep_capacity_decisions(before, genesis);
         }
         this
+    }
+
+    /// Carries over the decisions of capacity models, which decide only in windows with new samples.
+    fn keep_capacity_decisions(&mut self, mut before: Self, genesis: &Genesis) {
+        for (index, decision) in before.decisions {
+            let is_capacity = genesis
+                .policies
+                .get(index)
+                .is_some_and(|policy| matches!(policy.condition, Condition::Capacity(_)));
+            let is_between_samples =
+                matches!(self.window.readings.get(index), Some(IndicatorReading::Held { .. }));
+            if is_capacity
+                && is_between_samples
+                && !self.decisions.contains_key(&index)
+                && let Some(finding) = before.findings.remove(&index)
+            {
+                self.decisions.insert(index, decision);
+                self.findings.insert(index, finding);
+                self.vetoes.extend(before.vetoes.remove_entry(&index));
+            }
+        }
     }
 
     /// Drops what [`Self::new`] would carry over by policy index.
@@ -100,16 +109,20 @@ impl Evaluation {
             earlier
                 .iter()
                 .enumerate()
-                .filter_map(|(index, old)| Some((index, by_index.remove(&(*old)?)?)))
+                .filter_map(|(index, &old_index)| {
+                    let value = by_index.remove(&old_index?)?;
+                    Some((index, value))
+                })
                 .collect()
         }
         let extra_readings = extra_reading_ranges(after);
         let mut readings = vec![IndicatorReading::Unknown; after.indicators().count()];
         for (index, old) in earlier.iter().enumerate() {
-            let places = std::iter::once(index).chain(extra_readings[index].clone());
-            places
-                .zip(old.iter().flat_map(|old| self.readings(*old)))
-                .for_each(|(place, reading)| readings[place] = reading);
+            let Some(old) = *old else { continue };
+            let positions = std::iter::once(index).chain(extra_readings[index].clone());
+            for (position, reading) in positions.zip(self.readings(old)) {
+                readings[position] = reading;
+            }
         }
         self.window.readings = readings;
         Self {

@@ -37,7 +37,8 @@ impl Explanation {
     /// Returns a text that changes when the reason changes, but not when only the readings do.
     #[must_use]
     pub fn key(&self) -> String {
-        let (plan, until) = (self.plan.map_or(0, CycleNumber::number), self.until_ms.unwrap_or_default());
+        let plan = self.plan.map_or(0, CycleNumber::number);
+        let until = self.until_ms.unwrap_or_default();
         // These details name operators and count approvals. All others are readings, or repeat the summary.
         let operators = self.steps.last().filter(|step| matches!(step.link, Link::Stop | Link::Approval));
         let texts = Digest::of_value(&(
@@ -142,7 +143,8 @@ pub(crate) struct Obstacle {
 
 impl Obstacle {
     pub(crate) fn new(
-        (link, state): (Link, StepState),
+        link: Link,
+        state: StepState,
         reason: &'static str,
         summary: impl Into<String>,
         detail: impl Into<String>,

@@ -75,8 +75,9 @@ impl HistoryEntry {
         let mut entry =
             Self::new(HistoryKind::Finding, "the replicas", &format!("{verb}: {}", problem.summary));
         entry.outcome = Some(outcome.to_owned());
-        entry.why =
-            Some(escape_line(&problem.cause).into_owned()).filter(|cause| has_started && !cause.is_empty());
+        if has_started && !problem.cause.is_empty() {
+            entry.why = Some(escape_line(&problem.cause).into_owned());
+        }
         if let Subject::Policy(name) = &problem.subject {
             entry.policies.push(name.clone());
         }
@@ -183,8 +184,9 @@ pub struct HistoryFilter {
 impl HistoryFilter {
     #[must_use]
     pub fn matches(&self, entry: &HistoryEntry) -> bool {
-        let has_target =
-            |wanted: &String| entry.targets.iter().any(|it| it == wanted || it == HistoryEntry::ALL_TARGETS);
+        let has_target = |wanted: &String| {
+            entry.targets.iter().any(|target| target == wanted || target == HistoryEntry::ALL_TARGETS)
+        };
         self.since.is_none_or(|since| since <= entry.time_ms)
             && self.until.is_none_or(|until| entry.time_ms <= until)
             && self.before.is_none_or(|before| (entry.height, entry.ordinal) < before)

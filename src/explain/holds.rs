@@ -99,7 +99,7 @@ pub(crate) const fn verdict(why: &Hold) -> Verdict {
 pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Box<Obstacle> {
     let target = &action.target;
     let new =
-        |link, state, reason, summary: &str| Obstacle::new((link, state), reason, summary, why.to_string());
+        |link, state, reason, summary: &str| Obstacle::new(link, state, reason, summary, why.to_string());
     let change = |key: &str| format!("change {key} with `quorate policy apply`");
     let resume = || format!("fix the cause, then run `quorate resume --target {target}`");
     match why {
@@ -118,7 +118,7 @@ pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Bo
         }
         Hold::Judging { by } => {
             let detail = format!("the effect of the last plan is evaluated at {}", format_time(*by));
-            Obstacle::new((Link::Effect, Waiting), "evaluating", "the last plan is being evaluated", detail)
+            Obstacle::new(Link::Effect, Waiting, "evaluating", "the last plan is being evaluated", detail)
                 .until(Some(*by))
         }
         Hold::PolicyCooldown { until } => {
@@ -127,11 +127,11 @@ pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Bo
                 format_elapsed(action.cooldown),
                 policy.name
             );
-            Obstacle::new((Link::Cooldown, Waiting), "cooldown", "cooldown", detail).until(Some(*until))
+            Obstacle::new(Link::Cooldown, Waiting, "cooldown", "cooldown", detail).until(Some(*until))
         }
         Hold::TargetCooldown { until } => {
             let detail = format!("the target's cooldown follows every plan for {target}");
-            Obstacle::new((Link::Cooldown, Waiting), "target_cooldown", "the target's cooldown", detail)
+            Obstacle::new(Link::Cooldown, Waiting, "target_cooldown", "the target's cooldown", detail)
                 .until(Some(*until))
         }
         Hold::ChangedByHand { until } => {
@@ -146,13 +146,8 @@ pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Bo
         }
         Hold::BackedOff { until, times } => {
             let detail = format!("the cooldown doubles with each plan that does not help ({times} in a row)");
-            Obstacle::new(
-                (Link::Cooldown, Waiting),
-                "backoff",
-                "backoff after plans that did not help",
-                detail,
-            )
-            .until(Some(*until))
+            Obstacle::new(Link::Cooldown, Waiting, "backoff", "backoff after plans that did not help", detail)
+                .until(Some(*until))
         }
         Hold::KeepsFailing { .. } => {
             new(Link::Effect, Blocked, "keeps_failing", "it is suspended after plans that did not help").next(
@@ -224,7 +219,7 @@ pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Bo
             } else {
                 why.to_string()
             };
-            Obstacle::new((Link::Change, Quiet), "no_change", "there is nothing to change", detail)
+            Obstacle::new(Link::Change, Quiet, "no_change", "there is nothing to change", detail)
         }
         Hold::NeededByLoad { by } => new(Link::Change, Quiet, "needed_by_load", "the load needs the slots")
             .next(format!("see `quorate why {by}`")),
@@ -250,35 +245,36 @@ pub(crate) fn leaving() -> Box<Obstacle> {
     let detail = "the last complete list of its engine lacks it, so it was deleted, has lost its limit, shares its \
                   name in metrics, or has an autoscaler now; \
                   it is retired once the lists have lacked it for five minutes";
-    Obstacle::new((Link::Stop, Blocked), "leaving", "its target is leaving its pattern", detail)
+    Obstacle::new(Link::Stop, Blocked, "leaving", "its target is leaving its pattern", detail)
 }
 
 pub(crate) fn at_maximum(detail: String) -> Box<Obstacle> {
-    Obstacle::new((Link::Change, Blocked), "at_maximum", "the target is at its `max`", detail)
+    Obstacle::new(Link::Change, Blocked, "at_maximum", "the target is at its `max`", detail)
         .next("find the source of the load, or raise `max` with `quorate policy apply`")
 }
 
 pub(crate) fn at_set_size(detail: String) -> Box<Obstacle> {
-    Obstacle::new((Link::Change, Blocked), "at_set_size", "its change has not ended the symptom", detail)
+    Obstacle::new(Link::Change, Blocked, "at_set_size", "its change has not ended the symptom", detail)
         .next("find the cause, or set `judged = false` if the symptom is expected to last")
 }
 
 pub(crate) fn contradictory_series(contradiction: quorate_cycle::Contradiction) -> Box<Obstacle> {
     let summary = "its series contradict each other";
-    Obstacle::new((Link::Learned, Blocked), "contradictory_series", summary, contradiction.to_string())
+    Obstacle::new(Link::Learned, Blocked, "contradictory_series", summary, contradiction.to_string())
         .next("correct the goal's series with `quorate policy apply`; until then the pool does not shrink")
 }
 
 pub(crate) fn missed_goal() -> Box<Obstacle> {
     let detail =
         "jobs wait longer than `wait`, and have done so for more time than new workers take to start";
-    Obstacle::new((Link::Learned, Blocked), "goal_missed", "its goal keeps being missed", detail)
+    Obstacle::new(Link::Learned, Blocked, "goal_missed", "its goal keeps being missed", detail)
         .next("check that new workers start, that no other limit of the engine holds the jobs back, and that no two series are swapped")
 }
 
 /// Explains why a pool stays below the size that its load needs.
 pub(crate) fn bottleneck(limit: quorate_cycle::ScalingLimit, action: &PolicyAction) -> Box<Obstacle> {
-    let (best, size, target) = (limit.best, limit.size, &action.target);
+    let quorate_cycle::ScalingLimit { best, size, .. } = limit;
+    let target = &action.target;
     let probe = if size > best {
         format!("{size} are being tried now")
     } else {
@@ -290,7 +286,7 @@ pub(crate) fn bottleneck(limit: quorate_cycle::ScalingLimit, action: &PolicyActi
         ("never began to work", "check the pool's nodes and quota, and the policy's `startup`")
     };
     let detail = format!("workers beyond {best} {cause}; {probe}");
-    Obstacle::new((Link::Learned, Blocked), "bottleneck", "the bottleneck is elsewhere", detail).next(format!(
+    Obstacle::new(Link::Learned, Blocked, "bottleneck", "the bottleneck is elsewhere", detail).next(format!(
         "{check}; after the fix the pool grows step by step, or at once with `quorate relearn --target {target}`"
     ))
 }

@@ -295,20 +295,24 @@ pub fn list_problems(faults: Vec<Fault>) -> Vec<Problem> {
         explained.extend(fault.consequences.iter().map(|consequence| (consequence.clone(), key.clone())));
         match by_key.get_mut(&key) {
             Some(first) => first.absorb(fault),
-            None => drop(by_key.insert(key, fault)),
+            None => {
+                by_key.insert(key, fault);
+            }
         }
     }
-    let problem = |(key, fault): (&ProblemKey, &Fault)| {
+    let mut problems = Vec::with_capacity(by_key.len());
+    for (key, fault) in &by_key {
         let cluster_causes = key.kind.cluster_causes().iter().map(|kind| kind.about(Subject::Cluster));
-        let mut causes = cluster_causes.chain(fault.causes.iter().chain(explained.get(key)).cloned());
+        let own_causes = fault.causes.iter().chain(explained.get(key)).cloned();
+        let mut causes = cluster_causes.chain(own_causes);
         let mut problem = fault.problem.clone();
         problem.caused_by = causes.find(|cause| by_key.contains_key(cause));
         if fault.pages() {
             problem.severity = Severity::Page;
         }
-        problem
-    };
-    by_key.iter().map(problem).collect()
+        problems.push(problem);
+    }
+    problems
 }
 
 /// Returns the service level of a replica with these problems.
@@ -322,11 +326,10 @@ pub fn service_level(problems: &[Problem]) -> ServiceLevel {
 pub fn describe_missing(problems: &[Problem]) -> Vec<String> {
     let mut lowering = Vec::from_iter(problems.iter().filter(|problem| problem.level() > ServiceLevel::Full));
     lowering.sort_by_key(|problem| std::cmp::Reverse(problem.level()));
-    let mut lowering = lowering.into_iter();
-    let mut missing = Vec::from_iter(
-        lowering.by_ref().take(MAX_MISSING).map(|problem| problem.kind.missing(problem.subject.name())),
-    );
-    if let more @ 1.. = lowering.count() {
+    let named = lowering.iter().take(MAX_MISSING);
+    let mut missing = Vec::from_iter(named.map(|problem| problem.kind.missing(problem.subject.name())));
+    let more = lowering.len() - missing.len();
+    if more > 0 {
         missing.push(format!("{more} more"));
     }
     missing

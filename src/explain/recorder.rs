@@ -28,7 +28,7 @@ use quorate_knowledge::{
     windows::snapshot::Finality,
 };
 use quorate_monitor::Catalog;
-use quorate_plan::PolicyDecision;
+use quorate_plan::{PolicyDecision, QuietReason};
 use quorate_types::{CycleNumber, Quantity, TargetId, UnixMillis};
 
 /// The number of cycles after which all reasons are recorded again, about an hour. It fills a database that
@@ -176,7 +176,8 @@ impl DecisionRecorder {
                 waiting: backlog.value()?.low,
                 slots: Quantity::from_u64(max.into()),
             };
-            jobs.arrived.and(jobs.completed).is_none().then_some((policy.name.as_str(), jobs))
+            let lacks_counter = jobs.arrived.is_none() || jobs.completed.is_none();
+            lacks_counter.then_some((policy.name.as_str(), jobs))
         })
     }
 
@@ -210,7 +211,7 @@ impl DecisionRecorder {
     ) -> BlockRecord {
         let mut history =
             HistoryBuilder { state: cycle.state(), height: folded.block.height(), entries: Vec::new() };
-        let is_change = |it: &FoldChange| matches!(it, FoldChange::PoliciesChanged(_));
+        let is_change = |change: &FoldChange| matches!(change, FoldChange::PoliciesChanged(_));
         let last_change = folded.changes.iter().rposition(is_change);
         // The state has only the block's last policies, so earlier windows cannot be matched with theirs. A batch of
         // members often follows a window, and changes no other policy.
@@ -219,8 +220,9 @@ impl DecisionRecorder {
                 |change| matches!(change, FoldChange::PoliciesChanged(policies) if !policies.is_signed()),
             );
         let before_batch = is_one_batch.then(|| self.follow_configuration(cycle));
-        let (mut request, mut touched, mut has_cycle, mut has_request) =
-            (None, BTreeSet::new(), false, false);
+        let mut last_request = None;
+        let mut touched = BTreeSet::new();
+        let mut has_cycle = false;
         let mut thresholds = None;
         for (position, change) in folded.changes.iter().enumerate() {
             history.add_change(change, self.evaluation.as_ref());
@@ -231,28 +233,26 @@ impl DecisionRecorder {
                 && let Some(result) = results.iter().find(|result| result.cycle == window.cycle)
                 && (is_one_batch || last_change < Some(position))
             {
-                let evaluation = match before_batch.as_ref().filter(|_| Some(position) < last_change) {
-                    Some(before) => self.evaluate_before_batch(window, result, cycle, before),
-                    None => {
+                let evaluation = match &before_batch {
+                    Some(before) if Some(position) < last_change => {
+                        self.evaluate_before_batch(window, result, cycle, before)
+                    }
+                    Some(_) | None => {
                         thresholds = thresholds.or_else(|| self.unrecorded_thresholds(window));
-                        Evaluation::new(window, result, (cycle, &self.genesis), self.evaluation.take())
+                        Evaluation::new(window, result, cycle, &self.genesis, self.evaluation.take())
                     }
                 };
                 self.record_cycle(cycle, evaluation, result, &mut history);
                 has_cycle = true;
             } else if let FoldChange::OperatorRequestLogged { request: logged, .. } = change {
-                (request, has_request) = (Some(&logged.request().request), true);
+                last_request = Some(&logged.request().request);
             } else if let FoldChange::PoliciesChanged(change) = change {
                 let after = cycle.state().genesis();
                 let is_last = last_change == Some(position);
                 if change.is_signed() {
                     let diff = is_last.then(|| (self.render_diff)(&self.genesis, after));
-                    history.add_policy_change(change, request, &self.genesis, diff);
-                    self.evaluation = None;
-                    self.repeat_all_reasons();
-                    // A changed policy starts over. That is not the end of its symptom.
-                    let lasting: BTreeSet<&str> = cycle.policies_with_symptom().collect();
-                    self.firing.retain(|policy| lasting.contains(policy.as_str()));
+                    history.add_policy_change(change, last_request, &self.genesis, diff);
+                    self.reset_for_new_policies(cycle);
                 } else {
                     history.add_member_change(change, before_batch.as_ref().unwrap_or(&self.genesis));
                 }
@@ -260,24 +260,34 @@ impl DecisionRecorder {
                     self.follow_configuration(cycle);
                 }
             }
-            touched.extend(
-                changed_target(change).and_then(|target| self.by_target.get(target)).into_iter().flatten(),
-            );
+            if let Some(target) = changed_target(change)
+                && let Some(policies) = self.by_target.get(target)
+            {
+                touched.extend(policies);
+            }
         }
         self.record_vetoes(cycle, results, &mut history);
         let mut record = BlockRecord { entries: history.entries, thresholds, ..BlockRecord::default() };
         // An unconfirmed window changes the reason of every policy, and the stored window already shows it.
-        if self.evaluation.as_ref().is_some_and(|it| it.window.finality == Finality::Confirmed) {
+        if self.confirmed_evaluation().is_some() {
             let count = self.genesis.policies.len();
             record.is_complete = self.recorded.len() != count;
             self.recorded.resize(count, RecordedReason::default());
-            if record.is_complete || has_cycle || has_request {
+            if record.is_complete || has_cycle || last_request.is_some() {
                 touched = (0..count).collect();
             }
             record.reasons =
                 touched.into_iter().filter_map(|index| self.reason_if_changed(cycle, index)).collect();
         }
         record
+    }
+
+    fn reset_for_new_policies(&mut self, cycle: &Cycle) {
+        self.evaluation = None;
+        self.repeat_all_reasons();
+        // A changed policy starts over. That is not the end of its symptom.
+        let lasting: BTreeSet<&str> = cycle.policies_with_symptom().collect();
+        self.firing.retain(|policy| lasting.contains(policy.as_str()));
     }
 
     /// These entries come last in their block, so that the others have the same ordinals in every release.
@@ -298,7 +308,7 @@ impl DecisionRecorder {
         before: &Genesis,
     ) -> Evaluation {
         let previous = self.evaluation.take().map(Evaluation::without_decisions);
-        Evaluation::new(window, result, (cycle, before), previous)
+        Evaluation::new(window, result, cycle, before, previous)
             .for_other_members(&self.genesis, &earlier_indexes(before, &self.genesis))
     }
 
@@ -311,8 +321,10 @@ impl DecisionRecorder {
             self.evaluation.take().map(|evaluation| evaluation.for_other_members(after, &earlier));
         if self.recorded.len() == self.genesis.policies.len() {
             let mut known = std::mem::take(&mut self.recorded);
-            let moved =
-                earlier.iter().map(|old| old.map(|old| std::mem::take(&mut known[old])).unwrap_or_default());
+            let moved = earlier.iter().map(|old_index| match *old_index {
+                Some(index) => std::mem::take(&mut known[index]),
+                None => RecordedReason::default(),
+            });
             self.recorded = moved.collect();
         }
         self.has_recorded_thresholds = false;
@@ -325,8 +337,11 @@ impl DecisionRecorder {
     fn record_outage(&mut self, window: &MergedWindow, history: &mut HistoryBuilder<'_>) {
         let parameters = &self.genesis.parameters;
         let start = window.window.start(parameters.window);
-        if window.finality == Finality::Confirmed
-            && let Some(since) = self.running_until.replace(window.window.end_time(parameters.window))
+        if window.finality != Finality::Confirmed {
+            return;
+        }
+        let previous_end = self.running_until.replace(window.window.end_time(parameters.window));
+        if let Some(since) = previous_end
             && start.since(since) > progress_limit(parameters)
         {
             history.add_outage(since, start);
@@ -337,9 +352,13 @@ impl DecisionRecorder {
         &mut self,
         window: &MergedWindow,
     ) -> Option<(UnixMillis, Vec<PolicyThresholds>)> {
+        if self.has_recorded_thresholds {
+            return None;
+        }
+        self.has_recorded_thresholds = true;
         let since = window.window.start(self.genesis.parameters.window);
-        (!std::mem::replace(&mut self.has_recorded_thresholds, true))
-            .then(|| (since, self.genesis.policies.iter().map(PolicyThresholds::from_policy).collect()))
+        let thresholds = self.genesis.policies.iter().map(PolicyThresholds::from_policy).collect();
+        Some((since, thresholds))
     }
 
     fn record_cycle(
@@ -378,7 +397,7 @@ impl DecisionRecorder {
                 let known = state.genesis().target_index(target).and_then(|index| state.target(index));
                 let advice = known.and_then(|known| known.advice.get(&policy.name)?.standing.as_ref());
                 if advice.is_some_and(|advice| advice.seq == result.cycle) {
-                    history.add_shadow_plan(policy, (target, *from, *to), finding);
+                    history.add_shadow_plan(policy, target, *from, *to, finding);
                 }
             }
         }
@@ -387,8 +406,8 @@ impl DecisionRecorder {
         }
         self.unobserved_ends.retain(|name, until| {
             let genesis = state.genesis();
-            let index = genesis.policy_index(name).filter(|_| window.closed_at <= *until);
-            index.is_some_and(|index| may_lack_samples(&genesis.policies[index], &evaluation, index))
+            let Some(index) = genesis.policy_index(name) else { return false };
+            window.closed_at <= *until && may_lack_samples(&genesis.policies[index], &evaluation, index)
         });
         self.evaluation = Some(evaluation);
     }
@@ -449,28 +468,34 @@ impl DecisionRecorder {
     /// Returns the inputs of a policy's reason, if it has nothing to decide. That holds for most
     /// policies of a large fleet, and spares building their explanations in every cycle.
     fn idle_inputs(&self, cycle: &Cycle, index: usize) -> Option<IdleInputs> {
-        let (evaluation, state) = (self.evaluation.as_ref()?, cycle.state());
-        let is_stopped = chain::is_target_stopped(cycle, &self.genesis.policies[index]);
-        if let Some(plan) = chain::plan_awaiting_agent(cycle, &self.genesis.policies[index]) {
+        let evaluation = self.evaluation.as_ref()?;
+        let state = cycle.state();
+        let policy = &self.genesis.policies[index];
+        let is_stopped = chain::is_target_stopped(cycle, policy);
+        if let Some(plan) = chain::plan_awaiting_agent(cycle, policy) {
             return Some(IdleInputs::AwaitsAgent { plan, is_stopped });
         }
         let mut readings = evaluation.readings(index);
         let reading = readings.next()?;
-        let target =
-            self.genesis.policies[index].action.as_ref().and_then(|it| self.genesis.target_index(&it.target));
-        let is_idle = matches!(
-            evaluation.decision(index).0,
-            PolicyDecision::Quiet {
-                why: quorate_plan::QuietReason::NoSymptom | quorate_plan::QuietReason::NeverSeen
-            }
-        ) && evaluation.window.finality == Finality::Confirmed
-            && readings.next().is_none()
-            && reading.value().is_none_or(|value| value.low == value.high)
+        let (decision, _) = evaluation.decision(index);
+        let is_quiet = matches!(
+            decision,
+            PolicyDecision::Quiet { why: QuietReason::NoSymptom | QuietReason::NeverSeen }
+        );
+        if !is_quiet || evaluation.window.finality != Finality::Confirmed {
+            return None;
+        }
+        let has_one_input = readings.next().is_none();
+        let is_exact = reading.value().is_none_or(|value| value.low == value.high);
+        let target = policy.action.as_ref().and_then(|action| self.genesis.target_index(&action.target));
+        let is_settled = |target| {
+            state.plan_without_receipt(target).is_none() && !state.has_pause_of_unknown_origin(target)
+        };
+        let is_idle = has_one_input
+            && is_exact
             && evaluation.unready_reason(index).is_none()
             && cycle.pending_symptom(index).is_none()
-            && target.is_none_or(|target| {
-                state.plan_without_receipt(target).is_none() && !state.has_pause_of_unknown_origin(target)
-            });
+            && target.is_none_or(is_settled);
         let never_seen = matches!(reading, IndicatorReading::NoSamples { since: None, .. });
         is_idle.then_some(IdleInputs::Quiet { reading: discriminant(&reading), never_seen, is_stopped })
     }
@@ -479,7 +504,7 @@ impl DecisionRecorder {
 /// Returns whether a policy's reading may be the result of missing samples. A sum over a period does not show that.
 fn may_lack_samples(policy: &Policy, evaluation: &Evaluation, index: usize) -> bool {
     let is_upper_limit = matches!(policy.condition, Condition::Threshold { side: ThresholdSide::Above, .. });
-    policy.over.is_some() && is_upper_limit
+    (policy.over.is_some() && is_upper_limit)
         || matches!(policy.condition, Condition::Failing(_))
         || evaluation.readings(index).next().is_some_and(|reading| {
             matches!(reading, IndicatorReading::NoSamples { since: Some(_), .. } | IndicatorReading::Unknown)
@@ -493,10 +518,10 @@ fn earlier_indexes(before: &Genesis, after: &Genesis) -> Vec<Option<usize>> {
 
 fn index_by_target(genesis: &Genesis) -> BTreeMap<TargetId, Vec<usize>> {
     let mut by_target: BTreeMap<TargetId, Vec<usize>> = BTreeMap::new();
-    for (index, action) in
-        genesis.policies.iter().enumerate().filter_map(|(index, it)| Some((index, it.action.as_ref()?)))
-    {
-        by_target.entry(action.target.clone()).or_default().push(index);
+    for (index, policy) in genesis.policies.iter().enumerate() {
+        if let Some(action) = &policy.action {
+            by_target.entry(action.target.clone()).or_default().push(index);
+        }
     }
     by_target
 }

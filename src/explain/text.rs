@@ -29,11 +29,12 @@ pub fn escape_lines(text: &str) -> Cow<'_, str> {
 
 fn escape_except<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
     // The ranges hold the line and paragraph separators, and the controls for bidirectional text.
-    let is_unsafe = |it: char| {
-        (it.is_control() || matches!(it, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'))
-            && !kept.contains(&it)
+    let is_unsafe = |character: char| {
+        let changes_layout = matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        (character.is_control() || changes_layout) && !kept.contains(&character)
     };
-    if text.bytes().all(|byte| matches!(byte, b' '..=b'~')) || !text.contains(is_unsafe) {
+    let is_printable_ascii = text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+    if is_printable_ascii || !text.contains(is_unsafe) {
         return text.into();
     }
     let mut escaped = String::with_capacity(text.len() + 8);
@@ -173,10 +174,13 @@ pub fn describe_selector(selector: &Selector) -> String {
 /// Describes what a policy found, with the numbers, such as `80 >= 20`.
 #[must_use]
 pub fn describe_symptom(policy: &Policy, finding: &Finding) -> String {
-    if let Some(schedule) = policy.calendar_condition().filter(|_| finding.symptom == Symptom::Threshold) {
+    if finding.symptom == Symptom::Threshold
+        && let Some(schedule) = policy.calendar_condition()
+    {
         return format!("it is {schedule}");
     }
-    let (since, against) = (format_time(finding.since), finding.against.unwrap_or(Quantity::ZERO));
+    let since = format_time(finding.since);
+    let against = finding.against.unwrap_or(Quantity::ZERO);
     match (&policy.condition, finding.symptom, finding.observed) {
         (_, Symptom::Blind, _) => format!("no usable reading since {since}, so the fallback is due"),
         (_, Symptom::Absence, _) => format!("no activity since {since}"),
@@ -266,8 +270,9 @@ pub fn describe_condition(policy: &Policy) -> String {
             format_duration(*over)
         ),
         Condition::Capacity(capacity) => {
-            let (milli, drain) = (capacity.utilization_milli, format_duration(capacity.drain));
-            let (whole, thousandths) = (milli / 1000, milli % 1000);
+            let drain = format_duration(capacity.drain);
+            let whole = capacity.utilization_milli / 1000;
+            let thousandths = capacity.utilization_milli % 1000;
             format!(
                 "enough slots for the load at a utilization of {whole}.{thousandths:03}, and enough to \
                      drain the backlog within {drain}"
@@ -349,9 +354,9 @@ pub fn describe_reading(reading: &IndicatorReading) -> String {
 #[must_use]
 pub fn describe_stop_details(until: Option<UnixMillis>, reason: Option<&str>) -> String {
     let until = until.map_or_else(String::new, |until| format!(" until {}", format_date(until)));
-    until
-        + &reason
-            .map_or_else(String::new, |reason| format!(" (\"{}\")", escape_line(reason).replace('"', "'")))
+    let reason =
+        reason.map_or_else(String::new, |reason| format!(" (\"{}\")", escape_line(reason).replace('"', "'")));
+    until + &reason
 }
 
 /// Describes a vetoed change and the reason.

@@ -23,23 +23,24 @@ impl PolicyThresholds {
     pub fn from_policy(policy: &Policy) -> Self {
         let calendar = policy.calendar_condition();
         let bounds = if let Condition::Threshold { enter, leave, .. } = policy.condition {
-            Some((enter, leave)).filter(|_| calendar.is_none())
+            if calendar.is_some() { None } else { Some((enter, leave)) }
         } else if let Condition::Failing(failing) = &policy.condition {
             Some((failing.threshold(), Quantity::ZERO))
         } else {
             None
         };
-        let over = policy
-            .summed_period()
-            .map(|over| format!(", over the last {}", crate::text::format_duration(over)));
-        let over = over.or_else(|| {
-            matches!(policy.condition, Condition::Failing(_)).then(|| ", since the last success".to_owned())
-        });
+        let period = if let Some(over) = policy.summed_period() {
+            format!(", over the last {}", crate::text::format_duration(over))
+        } else if matches!(policy.condition, Condition::Failing(_)) {
+            ", since the last success".to_owned()
+        } else {
+            String::new()
+        };
         let condition = describe_condition(policy);
         Self {
             policy: policy.name.clone(),
             target: policy.action.as_ref().map(|action| action.target.clone()),
-            indicator: describe_indicator(&policy.indicator) + &over.unwrap_or_default(),
+            indicator: describe_indicator(&policy.indicator) + &period,
             condition: escape_line(&condition).into_owned(),
             bounds,
         }

@@ -8,7 +8,7 @@ use quorate_cycle::Veto;
 
 pub(crate) fn obstacle(veto: &Veto) -> Box<Obstacle> {
     let new = |link, state, reason, summary: &str| {
-        Obstacle::new((link, state), reason, summary, format!("vetoed, because {veto}"))
+        Obstacle::new(link, state, reason, summary, format!("vetoed, because {veto}"))
     };
     match veto {
         Veto::StaleSample { .. } => new(

@@ -74,13 +74,16 @@ impl WorstSeries {
         Some(format!("{}{more}", names.join(", ").replace('=', " ")))
     }
 
+    /// Returns the names of the worst series, and a suffix that counts the others.
     fn worst(&self, policy: &Policy) -> Option<(Vec<String>, String)> {
         let threshold = Threshold::of(policy)?;
         let series = self.0.get(&policy.name)?.iter();
         let mut series: Vec<_> = series.map(|(key, (severity, _))| (key, *severity)).collect();
         series.sort_by_key(|(_, severity)| std::cmp::Reverse(*severity));
         let enter = threshold.severity(threshold.enter);
-        if series.first()?.1 >= enter {
+        let (_, highest_severity) = *series.first()?;
+        // Prefer the series that are past the threshold to those that are still recovering.
+        if highest_severity >= enter {
             series.retain(|(_, severity)| *severity >= enter);
         }
         let named = series.iter().take(MAX_NAMED_SERIES);

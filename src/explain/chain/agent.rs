@@ -12,7 +12,7 @@ use quorate_plan::{HoldReason, PolicyDecision};
 use quorate_types::{TargetId, UnixMillis};
 
 fn blocked(reason: &'static str, summary: String, detail: String) -> Box<Obstacle> {
-    Obstacle::new((Link::Agent, StepState::Blocked), reason, summary, detail)
+    Obstacle::new(Link::Agent, StepState::Blocked, reason, summary, detail)
 }
 
 impl ChainWalk<'_> {
@@ -33,8 +33,11 @@ impl ChainWalk<'_> {
             let obstacle = blocked("unreadable", format!("the agent cannot read {target}"), detail);
             return Some(obstacle.next("run `quorate agent check` on the agent's machine"));
         }
-        let since = self.local.agent_silent_since?(target)
-            .filter(|since| !self.applies_plans_since(target, *since))?;
+        let agent_silent_since = self.local.agent_silent_since?;
+        let since = agent_silent_since(target)?;
+        if self.applies_plans_since(target, since) {
+            return None; // The log shows a working agent, although this replica has no contact with it.
+        }
         let detail = format!("no agent has served the target since {}", format_date(since));
         let obstacle = blocked("no_agent", format!("{target} has no live agent"), detail);
         Some(obstacle.next("start the agent, or read its log"))
@@ -56,9 +59,11 @@ impl ChainWalk<'_> {
     }
 
     fn engine_error(&self, target: &TargetId) -> Option<EngineError> {
-        self.local.engine_error?(target)
+        let look_up = self.local.engine_error?;
+        look_up(target)
     }
 
+    /// Returns the obstacle if the target's recent plans were dropped, refused or never answered.
     fn failed_plans(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
         let state = self.cycle.state();
         let target = &action.target;
@@ -68,7 +73,9 @@ impl ChainWalk<'_> {
         let is_suspended = matches!(decision, PolicyDecision::Held { why: HoldReason::KeepsFailing { .. } });
         let stop =
             if is_suspended { format!("`quorate stop --target {target}` and ") } else { String::new() };
-        let obstacle = match self.engine_error(target).filter(|error| error.seq.number() > 0) {
+        let needs_approval = action.controls.approvals.needed > 0;
+        let plan_error = self.engine_error(target).filter(|error| error.seq.number() > 0);
+        let obstacle = match plan_error {
             // A single plan may have met a recovery that the replicas had not read yet.
             Some(error) if error.is_dropped_plan() && failed > 1 => blocked(
                 "plans_dropped",
@@ -86,17 +93,19 @@ impl ChainWalk<'_> {
                 )
             }
             // A single plan may have met a manual change, and one that needs approval may not have got it.
-            None if failed > 1 && action.controls.approvals.needed == 0 => {
+            None if failed > 1 && !needs_approval => {
                 let detail = format!("the last {failed} plans for {target} were not applied");
                 blocked("unapplied", "its plans are not applied".to_owned(), detail)
                     .next(format!("`quorate history --target {target}` shows what the agent reported"))
             }
+            Some(_) | None if needs_approval => return None,
             Some(_) | None => {
-                let plan = self.overdue_plan().filter(|_| action.controls.approvals.needed == 0)?;
+                    let plan = self.overdue_plan()?;
                 blocked("unapplied", "its plans are not applied".to_owned(), plan.describe())
                     .next("read the log of the target's agent")
             }
         };
-        Some(obstacle.until(view.restraints.backoff_until.filter(|until| Some(*until) > state.now())))
+        let backoff_until = view.restraints.backoff_until.filter(|until| Some(*until) > state.now());
+        Some(obstacle.until(backoff_until))
     }
 }

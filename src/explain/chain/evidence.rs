@@ -56,8 +56,9 @@ impl ChainWalk<'_> {
         }
         if let Some((_, hold)) = self.cycle.pending_symptom(self.index) {
             let indicator = &self.policy.indicator;
-            let is_sparse = indicator.statistic.quantile().is_some()
+            let is_histogram_mean =
                 || indicator.statistic == Statistic::Mean && self.is_level(indicator) == Some(false);
+            let is_sparse = indicator.statistic.quantile().is_some() || is_histogram_mean();
             return Evidence::Pending { hold, is_sparse };
         }
         let is_doubtful =
@@ -68,6 +69,7 @@ impl ChainWalk<'_> {
         self.threshold_evidence().unwrap_or(Evidence::Clear)
     }
 
+    /// Judges a threshold's reading. Returns `None` if it is clear, or the condition is no threshold.
     fn threshold_evidence(&self) -> Option<Evidence> {
         let Condition::Threshold { side, enter, leave, .. } = self.policy.condition else { return None };
         if self.policy.calendar_condition().is_some() {
@@ -75,25 +77,26 @@ impl ChainWalk<'_> {
         }
         if let IndicatorReading::NoSamples { since: Some(since), .. } = self.reading() {
             let indicator = &self.policy.indicator;
-            return if indicator.statistic == Statistic::Increase {
-                self.counter_gap().map(|_| Evidence::Unknown)
-            } else if self
-                .local
-                .catalog
-                .is_some_and(|catalog| self.tracks_senders() && catalog.is_missed(indicator))
-            {
-                Some(Evidence::Unknown)
-            } else {
-                Some(Evidence::Idle { age: self.evaluation.window.closed_at.since(since) })
-            };
+            if indicator.statistic == Statistic::Increase {
+                return self.counter_gap().map(|_| Evidence::Unknown);
+            }
+            let is_missed = self.tracks_senders()
+                && self.local.catalog.is_some_and(|catalog| catalog.is_missed(indicator));
+            if is_missed {
+                return Some(Evidence::Unknown);
+            }
+            return Some(Evidence::Idle { age: self.evaluation.window.closed_at.since(since) });
         }
         let value = self.reading().value()?;
         let is_unrecovered = |point| match side {
             ThresholdSide::Above => point >= enter || point > leave,
             ThresholdSide::Below => point <= enter || point < leave,
         };
-        let ends = [value.low, value.high].map(is_unrecovered);
-        ends.contains(&true).then_some(Evidence::Between { is_certain: !ends.contains(&false) })
+        match (is_unrecovered(value.low), is_unrecovered(value.high)) {
+            (true, true) => Some(Evidence::Between { is_certain: true }),
+            (true, false) | (false, true) => Some(Evidence::Between { is_certain: false }),
+            (false, false) => None,
+        }
     }
 
     /// Returns whether the condition cannot be decided, because of its own inputs or those of a policy that it refers to.

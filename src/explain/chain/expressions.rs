@@ -19,34 +19,36 @@ const ZERO: Interval = Interval::point(Quantity::ZERO);
 impl ChainWalk<'_> {
     /// Returns whether the expression would hold if its counters without samples had no events.
     pub(super) fn holds_without_events(&self) -> bool {
-        self.steps(|_, events| events).last() == Some(&StepValue::Condition(Truth::Every))
+        is_true(&self.steps(|_, events| events))
     }
 
+    /// Returns whether the expression would hold if each counter had risen by its upper bound.
     pub(super) fn holds_with_all_possible_events(&self) -> bool {
-        self.steps(|indicator, events| Interval::point(self.bound_by_first_values(indicator, events).high))
-            .last()
-            == Some(&StepValue::Condition(Truth::Every))
+        let upper_bound = |indicator: &Indicator, events| {
+            Interval::point(self.bound_by_first_values(indicator, events).high)
+        };
+        is_true(&self.steps(upper_bound))
     }
 
     /// Returns whether the expression's values are too wide for it, or make it divide by zero. An idle 0 / 0 is harmless.
     pub(super) fn has_undecidable_values(&self) -> bool {
         let Condition::Expression { expression, .. } = &self.policy.condition else { return false };
         let values = self.steps(|_, events| events);
-        // Each operand has its value, and whether it has none only because nothing is happening.
-        let mut operands: Vec<(StepValue, bool)> = Vec::new();
+        // The steps are in postfix order, so each one takes its operands from the top of this stack.
+        let mut operands: Vec<Operand> = Vec::new();
         for (step, value) in expression.steps().iter().zip(values) {
             let taken = operands.split_off(operands.len().saturating_sub(step.operand_count()));
             let is_idle = match (step, value) {
                 (_, StepValue::Number(_) | StepValue::Condition(_)) => false,
                 (ExpressionStep::Found(policy), _) => !self.has_lost_histogram(policy),
                 (ExpressionStep::Input(_), _) => true,
-                (ExpressionStep::Divide, _) if taken[0].0 == StepValue::Number(ZERO.into()) => true,
-                (ExpressionStep::Any(_), _) => !taken.iter().any(is_doubtful),
-                (_, _) => taken.iter().any(|(_, is_idle)| *is_idle),
+                (ExpressionStep::Divide, _) if taken[0].value == StepValue::Number(ZERO.into()) => true,
+                (ExpressionStep::Any(_), _) => !taken.iter().any(Operand::is_doubtful),
+                (_, _) => taken.iter().any(|operand| operand.is_idle),
             };
-            operands.push((value, is_idle));
+            operands.push(Operand { value, is_idle });
         }
-        operands.last().is_some_and(is_doubtful)
+        operands.last().is_some_and(Operand::is_doubtful)
     }
 
     /// Returns whether the policy's histogram stopped while it had new values. Other losses are found from that policy.
@@ -64,19 +66,39 @@ impl ChainWalk<'_> {
         let Condition::Expression { expression, .. } = &self.policy.condition else { return Vec::new() };
         let values = Vec::from_iter(self.inputs().map(|(indicator, reading)| {
             let is_counter = indicator.statistic == Statistic::Increase;
-            let value =
-                reading.value().map(|value| if is_counter { assume(indicator, value) } else { value });
-            let lacks_events = is_counter && matches!(reading, IndicatorReading::NoSamples { .. });
-            value.or(lacks_events.then_some(ZERO)).map(ValueRange::from)
+            let has_no_samples = matches!(reading, IndicatorReading::NoSamples { .. });
+            let value = match reading.value() {
+                Some(increase) if is_counter => assume(indicator, increase),
+                Some(value) => value,
+                None if is_counter && has_no_samples => ZERO,
+                None => return None,
+            };
+            Some(ValueRange::from(value))
         }));
         expression.evaluate(&values, |policy| {
             let index = self.cycle.state().genesis().policy_index(policy)?;
-            let is_known = index == self.index || !self.cycle.is_undecided(policy);
-            Truth::from_finding(self.evaluation.finding(index)).filter(|_| is_known)
+            if index != self.index && self.cycle.is_undecided(policy) {
+                return None;
+            }
+            Truth::from_finding(self.evaluation.finding(index))
         })
     }
 }
 
-const fn is_doubtful(operand: &(StepValue, bool)) -> bool {
-    matches!(operand, (StepValue::Unknown(_) | StepValue::Condition(Truth::Some), false))
+/// Returns whether the last step of an expression, which is its result, is certainly true.
+fn is_true(steps: &[StepValue]) -> bool {
+    steps.last() == Some(&StepValue::Condition(Truth::Every))
+}
+
+/// The result of one step of an expression.
+struct Operand {
+    value: StepValue,
+    /// Whether it lacks a value only because nothing is happening.
+    is_idle: bool,
+}
+
+impl Operand {
+    const fn is_doubtful(&self) -> bool {
+        !self.is_idle && matches!(self.value, StepValue::Unknown(_) | StepValue::Condition(Truth::Some))
+    }
 }

@@ -23,6 +23,7 @@ use quorate_plan::{HoldReason, PolicyDecision, QuietReason};
 use quorate_types::{Millis, UnixMillis};
 
 impl ChainWalk<'_> {
+    /// Checks the links from telemetry up to the policy's condition.
     pub(super) fn check_inputs(&mut self) -> Check {
         let (decision, _) = self.evaluation.decision(self.index);
         let finding = self.evaluation.finding(self.index);
@@ -56,20 +57,27 @@ impl ChainWalk<'_> {
             }
             return Err(self.loss_obstacle(&lost));
         }
-        let spared = lost.filter(|_| self.is_checked_goal());
-        if is_quiet && !self.is_decided() && !self.watches_silence() && spared.is_none() {
-            self.no_events().map_or(Ok(()), Err)?;
+        // A goal can work without some of its series. Their loss is shown with what it has learned.
+        let spared = if self.is_checked_goal() { lost } else { None };
+        let may_lack_events = is_quiet && !self.is_decided() && !self.watches_silence() && spared.is_none();
+        if may_lack_events && let Some(no_events) = self.no_events() {
+            return Err(no_events);
         }
         self.pass_readings();
         if let Some(learned) = self.cycle.learned_scaling(self.index) {
             self.pass_learned(&learned, spared.as_ref());
         }
+        self.check_condition(decision, finding)
+    }
+
+    fn check_condition(&mut self, decision: &PolicyDecision, finding: Option<&Finding>) -> Check {
         match (decision, finding) {
             (PolicyDecision::Held { why: HoldReason::Disputed | HoldReason::Unconfirmed }, _) => {
                 Err(self.undecided())
             }
             (PolicyDecision::Held { why: why @ HoldReason::Withheld }, _) => Err(Obstacle::new(
-                (Link::Condition, StepState::Waiting),
+                Link::Condition,
+                StepState::Waiting,
                 "withheld",
                 "its detector has reported too often",
                 why.to_string(),
@@ -114,14 +122,14 @@ impl ChainWalk<'_> {
 
     fn too_few_reports(&self) -> Box<Obstacle> {
         let detail = format!("only {} reported the last window", self.reporters());
-        Obstacle::new((Link::Telemetry, StepState::Blocked), "unconfirmed", "too few replicas report", detail)
+        Obstacle::new(Link::Telemetry, StepState::Blocked, "unconfirmed", "too few replicas report", detail)
             .next("see `quorate status`")
     }
 
     fn check_calendar(&mut self, schedule: &Schedule) -> Check {
         let calendar = self.cycle.state().genesis().governance.calendars.get(&schedule.calendar);
         let obstacle =
-            |state, reason, summary, detail| Obstacle::new((Link::Condition, state), reason, summary, detail);
+            |state, reason, summary, detail| Obstacle::new(Link::Condition, state, reason, summary, detail);
         match calendar.and_then(|calendar| calendar.contains(self.window_end())) {
             Some(is_in) if is_in == schedule.is_during => {
                 self.pass(Link::Condition, schedule.to_string());
@@ -167,7 +175,8 @@ impl ChainWalk<'_> {
 
     /// Adds the satisfied links for the main reading, if it has a value.
     fn pass_readings(&mut self) {
-        let (reading, indicator) = (self.reading(), &self.policy.indicator);
+        let reading = self.reading();
+        let indicator = &self.policy.indicator;
         let sampled = match reading {
             IndicatorReading::Fresh(_) => self.window_end(),
             IndicatorReading::Held { since, .. } => since,
@@ -183,12 +192,13 @@ impl ChainWalk<'_> {
         self.pass(Link::Series, describe_selector(&indicator.selector));
     }
 
+    /// Returns the obstacle of a policy whose readings neither prove nor rule out its condition.
     pub(super) fn undecided(&self) -> Box<Obstacle> {
         if let (PolicyDecision::Quiet { why: why @ QuietReason::NoValue { .. } }, _) =
             self.evaluation.decision(self.index)
         {
             let summary = "its expression has no value";
-            return Obstacle::new((Link::Reading, StepState::Blocked), "no_value", summary, why.to_string());
+            return Obstacle::new(Link::Reading, StepState::Blocked, "no_value", summary, why.to_string());
         }
         let detail = format!(
             "{} is not precise enough to decide: {}",
@@ -198,10 +208,11 @@ impl ChainWalk<'_> {
         let is_bounded = self.reading().value().is_some_and(|count| !count.is_unbounded());
         if is_bounded && matches!(self.policy.condition, Condition::Failing(_)) {
             let summary = "it may be failing, but a success may lie between its failures";
-            return Obstacle::new((Link::Reading, StepState::Blocked), "undecided", summary, detail)
+            return Obstacle::new(Link::Reading, StepState::Blocked, "undecided", summary, detail)
                 .next("check the latest runs in the engine; a success or further failures end this, and so does a manual pause of a switch");
         }
-        Obstacle::new((Link::Reading, StepState::Blocked), "undecided", "its metric value is too imprecise", detail)
+        let summary = "its metric value is too imprecise";
+        Obstacle::new(Link::Reading, StepState::Blocked, "undecided", summary, detail)
             .next(
                 "`quorate status --details` shows lost samples, replicas that disagree and wide histogram buckets; after a \
                  start or a loss, wait for `longest_hold` plus the policy's `over`; an expression's counters must be \
@@ -213,11 +224,13 @@ impl ChainWalk<'_> {
         if let Some(why) = self.evaluation.unready_reason(self.index) {
             return learning(why.to_owned());
         }
-        let (condition, reading) = (&self.policy.condition, self.reading());
+        let condition = &self.policy.condition;
+        let reading = self.reading();
         if matches!(condition, Condition::Capacity(_) | Condition::Goal(_)) {
             let detail = "the pool is sized only in a window with new samples of all its series";
             return Obstacle::new(
-                (Link::Condition, StepState::Waiting),
+                Link::Condition,
+                StepState::Waiting,
                 "awaits_samples",
                 "it waits for new samples",
                 detail,
@@ -244,7 +257,8 @@ impl ChainWalk<'_> {
             let held = Millis::from_secs(self.window_end().since(started).min(hold).as_millis() / 1000);
             let detail = format!("{comparison} for {} of {}", format_duration(held), format_duration(hold));
             return Obstacle::new(
-                (Link::Condition, StepState::Waiting),
+                Link::Condition,
+                StepState::Waiting,
                 "pending",
                 "its condition must last",
                 detail,
@@ -253,10 +267,10 @@ impl ChainWalk<'_> {
         }
         let detail =
             format!("reads {}; fires when: {}", self.describe_inputs(), describe_condition(self.policy));
-        Obstacle::new((Link::Condition, StepState::Quiet), "no_symptom", "its condition is not met", detail)
+        Obstacle::new(Link::Condition, StepState::Quiet, "no_symptom", "its condition is not met", detail)
     }
 }
 
 fn learning(detail: String) -> Box<Obstacle> {
-    Obstacle::new((Link::Condition, StepState::Waiting), "learning", "it is still learning", detail)
+    Obstacle::new(Link::Condition, StepState::Waiting, "learning", "it is still learning", detail)
 }

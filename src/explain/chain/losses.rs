@@ -67,10 +67,14 @@ impl<'a> ChainWalk<'a> {
         match self.evaluation.finding(self.index) {
             Some(finding) => finding.symptom.certainty() == Certainty::Proven && !self.sizes_a_pool(),
             None => {
-                matches!(self.policy.condition, Condition::Expression { .. })
-                    && matches!(decision, PolicyDecision::Quiet { why: QuietReason::NoSymptom })
-                    && (!self.cycle.is_undecided(&self.policy.name)
-                        || self.cycle.pending_symptom(self.index).is_some())
+                let is_expression = matches!(self.policy.condition, Condition::Expression { .. });
+                let has_no_symptom =
+                    matches!(decision, PolicyDecision::Quiet { why: QuietReason::NoSymptom });
+                if !is_expression || !has_no_symptom {
+                    return false;
+                }
+                !self.cycle.is_undecided(&self.policy.name)
+                    || self.cycle.pending_symptom(self.index).is_some()
             }
         }
     }
@@ -81,6 +85,7 @@ impl<'a> ChainWalk<'a> {
         let counts = |indicator: &Indicator| {
             indicator.statistic == Statistic::Increase && selector_matches(rules, &indicator.selector, series)
         };
+        // A burst stays in the reading for the period `over`, so it can only outlast a shorter `hold`.
         let outlasts = |hold| hold == Millis::ZERO || self.policy.over > Some(hold);
         let may_fire = match self.policy.condition {
             Condition::Threshold { side: ThresholdSide::Above, hold, .. } => outlasts(hold),
@@ -109,9 +114,10 @@ impl<'a> ChainWalk<'a> {
 
     /// Gives a lower bound the upper bound that the first values account for. Its other doubts have their own pages.
     pub(super) fn bound_by_first_values(&self, indicator: &Indicator, reading: Interval) -> Interval {
-        let catalog =
-            self.local.catalog.filter(|catalog| reading.is_unbounded() && catalog.lists_all_first_values());
-        let Some(catalog) = catalog else { return reading };
+        let Some(catalog) = self.local.catalog else { return reading };
+        if !reading.is_unbounded() || !catalog.lists_all_first_values() {
+            return reading;
+        }
         let rules = self.cycle.state().genesis().rules;
         let counted = catalog
             .large_first_values()
@@ -136,30 +142,37 @@ impl<'a> ChainWalk<'a> {
 
     /// Returns the most serious loss among the inputs that the policy needs.
     pub(super) fn lost_input(&self) -> Option<LostInput<'a>> {
-        if self.is_decided() && !self.is_low_sum() || self.policy.calendar_condition().is_some() {
+        // Missing samples also make a sum low, so such a finding does not show that the input arrives.
+        let has_enough_data = self.is_decided() && !self.is_low_sum();
+        if has_enough_data || self.policy.calendar_condition().is_some() {
             return None;
         }
         let lost = self.inputs().enumerate().filter_map(|(position, (indicator, reading))| {
-            Some(LostInput { indicator, reading, loss: self.loss(position, indicator, reading)? })
+            let loss = self.loss(position, indicator, reading)?;
+            Some(LostInput { indicator, reading, loss })
         });
-        lost.min_by_key(|lost| {
+        let is_minor = |lost: &LostInput<'_>| {
             matches!(
                 lost.loss,
                 Loss::NeverRead | Loss::StoppedBeforeStart(_) | Loss::Unknown { has_had_data: false }
             )
-        })
+        };
+        // `false` sorts first, so this is the first serious loss, or else the first minor one.
+        lost.min_by_key(is_minor)
     }
 
     /// Returns whether the policy is a goal that sizes its pool by its gauges, and so does not need the lost series.
     pub(super) fn works_around(&self, lost: &LostInput<'_>) -> bool {
+        let is_usable = |indicator: &Indicator, reading: IndicatorReading| {
+            let is_counter = indicator.statistic == Statistic::Increase;
+            reading.value().is_some() || (is_counter && reading != IndicatorReading::Unknown)
+        };
         lost.indicator.statistic == Statistic::Increase
             && self.cycle.learned_scaling(self.index).is_some_and(|learned| learned.lacks_completions)
-            && self.inputs().all(|(indicator, reading)| {
-                reading.value().is_some()
-                    || indicator.statistic == Statistic::Increase && reading != IndicatorReading::Unknown
-            })
+            && self.inputs().all(|(indicator, reading)| is_usable(indicator, reading))
     }
 
+    /// Returns how the policy's input at `position` is lost, if it is. Position 0 is the main input.
     fn loss(&self, position: usize, indicator: &Indicator, reading: IndicatorReading) -> Option<Loss> {
         let source = || {
             let inputs = self.local.inputs;
@@ -254,8 +267,10 @@ impl<'a> ChainWalk<'a> {
         else {
             return None;
         };
-        let catalog =
-            self.local.catalog.filter(|_| matches!(self.policy.condition, Condition::Threshold { .. }))?;
+        if !matches!(self.policy.condition, Condition::Threshold { .. }) {
+            return None;
+        }
+        let catalog = self.local.catalog?;
         let parameters = &self.cycle.state().genesis().parameters;
         // A running total also ends with its process, so only a short absence is a gap.
         let is_short = self.evaluation.window.closed_at.since(since) <= parameters.longest_hold.times(2);
@@ -266,7 +281,7 @@ impl<'a> ChainWalk<'a> {
             && learned_interval_ms > 0;
         // Exports are counted whenever a window closes, so one that was counted after this window's end may be in the next.
         let without_samples = since.plus(parameters.grace).plus(parameters.window)..self.window_end();
-        let is_gap = is_short && is_running_total
+        let is_gap = (is_short && is_running_total)
             || self.local.inputs?.awaits_export(indicator, catalog, without_samples);
         is_gap.then_some(since)
     }
@@ -342,15 +357,17 @@ impl<'a> ChainWalk<'a> {
     /// Returns whether the metric arrives in a form that the policy cannot read. If `may_lack_events`, it is no fault
     /// that only another source has the metric.
     fn is_unusable(&self, indicator: &Indicator, may_lack_events: bool) -> bool {
-        let catalog = self.local.catalog.filter(|catalog| !may_lack_events || catalog.has_metric(indicator));
-        let diagnosis = catalog.map(|catalog| catalog.explain_missing_value(indicator));
-        matches!(diagnosis, Some(MissingValueDiagnosis::Unusable(_)))
+        let Some(catalog) = self.local.catalog else { return false };
+        if may_lack_events && !catalog.has_metric(indicator) {
+            return false;
+        }
+        matches!(catalog.explain_missing_value(indicator), MissingValueDiagnosis::Unusable(_))
     }
 
     pub(super) fn loss_obstacle(&self, lost: &LostInput<'_>) -> Box<Obstacle> {
         let series = describe_selector(&lost.indicator.selector);
         let blocked = |reason, summary, detail: String| {
-            Obstacle::new((Link::Telemetry, StepState::Blocked), reason, summary, detail)
+            Obstacle::new(Link::Telemetry, StepState::Blocked, reason, summary, detail)
         };
         match lost.loss {
             Loss::NeverRead => self.never_read(lost.indicator, &series, "it has never had a reading"),
@@ -426,7 +443,7 @@ impl<'a> ChainWalk<'a> {
             }
             None => (Link::Series, format!("no value of {series} has been read")),
         };
-        Obstacle::new((link, StepState::Blocked), "never_seen", summary, detail).next(CHECK_POLICY)
+        Obstacle::new(link, StepState::Blocked, "never_seen", summary, detail).next(CHECK_POLICY)
     }
 
     /// Returns the reason of a policy that has no events to count, and has lost nothing.
@@ -438,7 +455,7 @@ impl<'a> ChainWalk<'a> {
         })?;
         let series = describe_selector(&indicator.selector);
         let quiet = |detail| {
-            Obstacle::new((Link::Telemetry, StepState::Quiet), "no_events", "no events are reported", detail)
+            Obstacle::new(Link::Telemetry, StepState::Quiet, "no_events", "no events are reported", detail)
         };
         Some(match since {
             Some(since) => quiet(format!("no samples of {series} since {}", format_date(since))),
@@ -452,7 +469,8 @@ impl<'a> ChainWalk<'a> {
 pub(super) fn repeated_gaps() -> Box<Obstacle> {
     let detail = "its samples show the condition, but they stop before it has held for its `for` time";
     Obstacle::new(
-        (Link::Telemetry, StepState::Blocked),
+        Link::Telemetry,
+        StepState::Blocked,
         "no_samples",
         "gaps in its series keep restarting its `for`",
         detail,

@@ -55,7 +55,8 @@ impl NewestPlan<'_> {
     }
 
     pub(super) fn is_in_flight(&self) -> bool {
-        self.awaited.is_some() || self.mode == Mode::Act && !self.has_receipt
+        let awaits_receipt = self.mode == Mode::Act && !self.has_receipt;
+        self.awaited.is_some() || awaits_receipt
     }
 
     fn approval_obstacle(&self) -> Option<Box<Obstacle>> {
@@ -65,7 +66,7 @@ impl NewestPlan<'_> {
             if required.of_owner == OwnersApproval::Required { ", including the target's owner" } else { "" };
         let detail = format!("{} of {} approvals{owner}", approvals.approver_keys().count(), required.needed);
         let summary = format!("plan {} waits for approval", self.document.seq);
-        let obstacle = Obstacle::new((Link::Approval, StepState::Waiting), "approval", summary, detail);
+        let obstacle = Obstacle::new(Link::Approval, StepState::Waiting, "approval", summary, detail);
         let next = format!("`quorate review`, or `quorate plan approve {:.12}`", self.digest.to_string());
         Some(obstacle.until(Some(deadline)).next(next))
     }
@@ -77,10 +78,15 @@ impl NewestPlan<'_> {
 
 impl<'a> ChainWalk<'a> {
     pub(super) fn newest_plan(&self) -> Option<NewestPlan<'a>> {
-        let (state, target) = (self.cycle.state(), &self.policy.action.as_ref()?.target);
+        let state = self.cycle.state();
+        let target = &self.policy.action.as_ref()?.target;
         let index = state.genesis().target_index(target)?;
-        let (plan, controls) = (state.newest_plan(target)?, state.operator_state().target(index)?);
-        let awaited = controls.plan_approvals().and_then(|it| Some((it, it.pending_deadline(state.now()?)?)));
+        let plan = state.newest_plan(target)?;
+        let controls = state.operator_state().target(index)?;
+        let awaited = controls.plan_approvals().and_then(|approvals| {
+            let deadline = approvals.pending_deadline(state.now()?)?;
+            Some((approvals, deadline))
+        });
         Some(NewestPlan {
             document: plan.document(),
             digest: plan.digest(),
@@ -97,7 +103,11 @@ impl<'a> ChainWalk<'a> {
 
     /// Returns the obstacle if the target's newest plan waits for operators, and an agent could apply it.
     pub(super) fn pending_approval(&self) -> Option<Box<Obstacle>> {
-        self.newest_plan()?.approval_obstacle().filter(|_| self.missing_agent().is_none())
+        let obstacle = self.newest_plan()?.approval_obstacle()?;
+        if self.missing_agent().is_some() {
+            return None;
+        }
+        Some(obstacle)
     }
 
     /// Returns whether a plan for one of the template's targets waits for approval.
@@ -157,7 +167,7 @@ impl<'a> ChainWalk<'a> {
                     format!("no receipt yet; the plan expires at {}", format_time(plan.document.expires_at)),
                 ),
             };
-            Obstacle::new((Link::Agent, state), "agent", format!("plan {seq} waits for its agent"), detail)
+            Obstacle::new(Link::Agent, state, "agent", format!("plan {seq} waits for its agent"), detail)
                 .next("if this lasts, check that the target's agent runs, and read its log")
         } else {
             return Ok(());
@@ -167,26 +177,22 @@ impl<'a> ChainWalk<'a> {
     }
 
     fn pass_certificate(&mut self, plan: &NewestPlan<'_>) {
-        let (seq, signers) = (plan.document.seq, plan.signers);
+        let seq = plan.document.seq;
         self.pass(
             Link::Certificate,
-            format!("plan {seq} ({}), {}", plan.change(), format_count(signers, "signature")),
+            format!("plan {seq} ({}), {}", plan.change(), format_count(plan.signers, "signature")),
         );
     }
 
     /// Follows the plan that the policy derived in cycle `seq`, if it is not waiting for operators or an agent.
-    pub(super) fn check_new_plan(
-        &mut self,
-        seq: CycleNumber,
-        (from, to): (DesiredState, DesiredState),
-    ) -> Check {
+    pub(super) fn check_new_plan(&mut self, seq: CycleNumber, from: DesiredState, to: DesiredState) -> Check {
         let Some(plan) = self.newest_plan().filter(|plan| plan.document.seq == seq) else {
             let detail =
                 format!("{} is derived, but not signed and logged yet", describe_change(from, to, None));
             return Err(awaits_certificate(detail));
         };
         self.pass_certificate(&plan);
-        Err(if plan.record.applied {
+        let obstacle = if plan.record.applied {
             self.pass(Link::Agent, "applied");
             let detail = if self.policy.is_evaluated_under(self.cycle.state().genesis().rules) {
                 "not evaluated yet"
@@ -196,7 +202,8 @@ impl<'a> ChainWalk<'a> {
                 "this policy's plans are not evaluated"
             };
             Obstacle::new(
-                (Link::Effect, StepState::Quiet),
+                Link::Effect,
+                StepState::Quiet,
                 "applied",
                 format!("plan {seq} was applied"),
                 detail,
@@ -209,14 +216,15 @@ impl<'a> ChainWalk<'a> {
                 );
             let link = if is_unapproved { Link::Approval } else { Link::Agent };
             Obstacle::new(
-                (link, StepState::Blocked),
+                link,
+                StepState::Blocked,
                 "not_applied",
                 format!("plan {seq} was not applied"),
                 plan.describe(),
             )
             .next(format!("`quorate history --target {}` shows why", plan.document.target))
-        }
-        .about(seq))
+        };
+        Err(obstacle.about(seq))
     }
 }
 
@@ -227,17 +235,19 @@ pub(crate) fn plan_awaiting_agent(cycle: &Cycle, policy: &Policy) -> Option<Cycl
     let plan = state.plan_without_receipt(index)?.document();
     let controls = state.operator_state().target(index)?;
     let now = state.now()?;
-    let awaits_agent = controls.mode() == Mode::Act
-        && now < plan.expires_at
-        && controls.plan_approvals().and_then(|approvals| approvals.pending_deadline(now)).is_none()
-        && state.target(index)?.recent_plans.last()?.policy == policy.name;
+    let is_applicable = controls.mode() == Mode::Act && now < plan.expires_at;
+    let awaits_approval =
+        controls.plan_approvals().is_some_and(|approvals| approvals.pending_deadline(now).is_some());
+    let author = &state.target(index)?.recent_plans.last()?.policy;
+    let awaits_agent = is_applicable && !awaits_approval && *author == policy.name;
     awaits_agent.then_some(plan.seq)
 }
 
 /// The cycle number is left out: a plan that is not certified is derived again in every cycle.
 pub(super) fn awaits_certificate(detail: impl Into<String>) -> Box<Obstacle> {
     Obstacle::new(
-        (Link::Certificate, StepState::Waiting),
+        Link::Certificate,
+        StepState::Waiting,
         "certificate",
         "its plan waits for a certificate",
         detail,

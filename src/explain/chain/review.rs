@@ -69,8 +69,8 @@ impl<'a> PolicyReview<'a> {
         if self.walk.shadow_obstacle(action).is_some() {
             return Some(Ending::Removed);
         }
-        let state = self.walk.cycle.state();
-        state.is_taken_over(state.genesis().target_index(&action.target)?).then_some(Ending::Paused)
+        let target = self.walk.target_index()?;
+        self.walk.cycle.state().is_taken_over(target).then_some(Ending::Paused)
     }
 
     /// Returns whether a stop, a freeze or the like keeps the policy from acting.
@@ -110,7 +110,8 @@ impl<'a> PolicyReview<'a> {
 
     /// Returns whether the sender has ended a series that the policy reads. `had_ended` is the previous answer.
     pub(crate) fn has_ended(&self, had_ended: bool) -> bool {
-        had_ended && self.walk.has_input_without_value() || self.walk.has_ended_input()
+        let is_still_ended = had_ended && self.walk.has_input_without_value();
+        is_still_ended || self.walk.has_ended_input()
     }
 
     /// Returns the fault of a policy that pages for its symptom or its pause.

@@ -5,7 +5,7 @@
 
 use super::{
     ChainWalk,
-    losses::{Loss, repeated_gaps},
+    losses::{Loss, LostInput, repeated_gaps},
 };
 use crate::remedies::is_remedy;
 use crate::{
@@ -89,6 +89,10 @@ impl Judgement {
             consequences: Vec::new(),
         }
     }
+
+    fn stops_at(&self, link: Link) -> bool {
+        self.obstacle.as_ref().is_some_and(|obstacle| obstacle.step.link == link)
+    }
 }
 
 /// What a policy's symptom asks of its target.
@@ -103,19 +107,19 @@ pub(super) enum Demand {
     BeyondLimit,
 }
 
-impl ChainWalk<'_> {
+impl<'a> ChainWalk<'a> {
     /// Returns `None` if the policy can see and has nothing to do.
     pub(super) fn judge(&self) -> Option<Judgement> {
         let blindness = self.judge_inputs();
-        if blindness.as_ref().is_some_and(|blindness| blindness.verdict == Verdict::Blind { would_act: true })
-        {
+        let input_verdict = blindness.as_ref().map(|blindness| blindness.verdict);
+        if input_verdict == Some(Verdict::Blind { would_act: true }) {
             return blindness;
         }
         // A model sizes its pool from the backlog even before the first job has finished.
         let has_symptom = self.symptom().is_some();
-        let judgement = (blindness.is_none() || has_symptom).then(|| self.judge_finding()).flatten();
+        let judgement = if blindness.is_none() || has_symptom { self.judge_finding() } else { None };
         let awaits_witness = |judgement: &Judgement| {
-            judgement.obstacle.as_ref().is_some_and(|obstacle| obstacle.step.link == Link::Witness)
+            judgement.stops_at(Link::Witness)
                 && self.dependencies().any(|index| self.of_policy(index).lost_input().is_some())
         };
         match (judgement, blindness) {
@@ -137,8 +141,10 @@ impl ChainWalk<'_> {
                 return Some(Judgement::new(Verdict::Pending, Some(repeated_gaps())));
             }
             let is_doubtful = self.evaluation.finding(self.index).is_some();
-            return (self.awaits_new_samples() || is_doubtful)
-                .then(|| Judgement::new(Verdict::Unchanged, None));
+            if self.awaits_new_samples() || is_doubtful {
+                return Some(Judgement::new(Verdict::Unchanged, None));
+            }
+            return None;
         };
         if matches!(self.demand(action, finding), Demand::Met | Demand::Optional)
             && self.goal_fault().is_none()
@@ -152,15 +158,14 @@ impl ChainWalk<'_> {
         if judgement.verdict == Verdict::Held {
             judgement.causes.push(ProblemKind::Stopped.about(target()));
             judgement.causes.extend(self.pause_cap());
-            if judgement.obstacle.as_ref().is_some_and(|obstacle| obstacle.step.link == Link::Approval) {
+            if judgement.stops_at(Link::Approval) {
                 judgement.causes.push(ProblemKind::AwaitingReview.about(Subject::Cluster));
             }
         } else {
-            let template = split_instance_name(&self.policy.name).map(|(template, _)| template.to_owned());
-            judgement
-                .causes
-                .extend(template.map(|name| ProblemKind::PolicyHalted.about(Subject::Policy(name))));
-            if judgement.obstacle.as_ref().is_some_and(|obstacle| obstacle.step.link == Link::Agent) {
+            if let Some((template, _)) = split_instance_name(&self.policy.name) {
+                judgement.causes.push(ProblemKind::PolicyHalted.about(Subject::Policy(template.to_owned())));
+            }
+            if judgement.stops_at(Link::Agent) {
                 let unserved = [ProblemKind::TargetUnreadable, ProblemKind::NoAgent];
                 judgement.causes.extend(unserved.map(|kind| kind.about(target())));
             }
@@ -191,16 +196,15 @@ impl ChainWalk<'_> {
         let state = self.cycle.state();
         let size = || {
             let (_, target) = split_instance_name(&self.policy.name)?;
-            state.target(state.genesis().target_index(&TargetId::new(target).ok()?)?)?.state.numeric_value()
+            let index = state.genesis().target_index(&TargetId::new(target).ok()?)?;
+            state.target(index)?.state.numeric_value()
         };
         self.watches_silence() && size() == Some(0)
     }
 
     pub(super) fn has_paused_its_target(&self) -> bool {
-        let state = self.cycle.state();
-        let target =
-            self.policy.action.as_ref().and_then(|action| state.genesis().target_index(&action.target));
-        target.and_then(|index| state.paused_by(index)) == Some(&self.policy.name)
+        let paused_by = self.target_index().and_then(|index| self.cycle.state().paused_by(index));
+        paused_by == Some(&self.policy.name)
     }
 
     /// Returns the policy's finding, if it is certain or only its detector's budget holds it back.
@@ -215,19 +219,30 @@ impl ChainWalk<'_> {
     pub(super) fn blind_dependency(&self) -> Option<Box<Obstacle>> {
         // A stored reason is not renewed when only another policy changes.
         self.local.inputs?;
-        let judgement = self.judge_inputs().filter(|_| self.lost_input().is_none())?;
+        let judgement = self.judge_inputs()?;
+        if self.lost_input().is_some() {
+            return None; // The loss is the policy's own.
+        }
         let is_needed = self.symptom().is_some()
             && self.policy.action.as_ref().is_some_and(|action| self.would_act(action));
-        judgement.obstacle.filter(|_| is_needed || judgement.verdict == Verdict::Blind { would_act: true })
+        let would_act = judgement.verdict == Verdict::Blind { would_act: true };
+        if is_needed || would_act { judgement.obstacle } else { None }
     }
 
-    /// Judges the inputs of the policy, and those of the policies that it depends on.
-    fn judge_inputs(&self) -> Option<Judgement> {
-        let (walk, lost) =
-            self.lost_input().map(|lost| (self.of_policy(self.index), lost)).or_else(|| {
-                let mut walks = self.dependencies().map(|index| self.of_policy(index));
-                walks.find_map(|walk| walk.lost_input().map(|lost| (walk, lost)))
-            })?;
+    /// Returns the first policy that has lost an input, among this one and its dependencies, and that input.
+    fn first_lost_input(&self) -> Option<(Self, LostInput<'a>)> {
+        if let Some(lost) = self.lost_input() {
+            return Some((self.of_policy(self.index), lost));
+        }
+        self.dependencies().find_map(|index| {
+            let walk = self.of_policy(index);
+            let lost = walk.lost_input()?;
+            Some((walk, lost))
+        })
+    }
+
+    /// Returns what a lost input means for this policy, or `None` if the loss does not matter.
+    fn verdict_on_loss(&self, lost: &LostInput<'_>) -> Option<Verdict> {
         let would_act = || self.would_respond();
         let verdict = match lost.loss {
             Loss::NeverRead | Loss::StoppedBeforeStart(_) => Verdict::NoData,
@@ -253,6 +268,13 @@ impl ChainWalk<'_> {
                 Verdict::Blind { would_act: would_act() }
             }
         };
+        Some(verdict)
+    }
+
+    /// Judges the inputs of the policy, and those of the policies that it depends on.
+    fn judge_inputs(&self) -> Option<Judgement> {
+        let (walk, lost) = self.first_lost_input()?;
+        let verdict = self.verdict_on_loss(&lost)?;
         let mut obstacle = walk.loss_obstacle(&lost);
         if walk.index != self.index {
             obstacle.summary = format!("it depends on {}, and {}", walk.policy.name, obstacle.summary);
@@ -267,16 +289,16 @@ impl ChainWalk<'_> {
         }
         judgement.has_rare_samples =
             matches!(lost.reading, IndicatorReading::NoSamples { since: Some(_), learned_interval_ms: 0 });
-        let is_bound =
+        let is_lower_bound =
             lost.loss == Loss::Imprecise && lost.reading.value().is_some_and(Interval::is_unbounded);
         if let (Condition::Expression { hold, .. }, Loss::Imprecise | Loss::Uncounted) =
             (&self.policy.condition, lost.loss)
-            && !is_bound
+            && !is_lower_bound
         {
             judgement.hold = *hold;
         }
         let is_unproven_absence = matches!(lost.loss, Loss::Unknown { .. }) && walk.awaits_a_first_value();
-        judgement.may_be_warming_up = self.tracks_senders() && (is_bound || is_unproven_absence);
+        judgement.may_be_warming_up = self.tracks_senders() && (is_lower_bound || is_unproven_absence);
         if let Some(source) = &lost.indicator.selector.source {
             let kinds = [ProblemKind::SourceUnreadable, ProblemKind::SourceSilent, ProblemKind::SourceLoss];
             judgement.causes.extend(kinds.map(|kind| kind.about(Subject::Source(source.to_string()))));
@@ -321,6 +343,7 @@ impl ChainWalk<'_> {
     /// pipeline may export nothing, and so may a counter of rejections once a rate is back at its maximum.
     pub(super) fn is_at_rest(&self, action: &PolicyAction) -> bool {
         let state = self.target_state();
+        let amount = state.and_then(DesiredState::numeric_value);
         let kind = self.cycle.state().genesis().target(&action.target).map(|target| &target.kind);
         match (action.change, kind) {
             (ActionKind::Pause, _) => state == Some(DesiredState::Paused {}),
@@ -331,12 +354,12 @@ impl ChainWalk<'_> {
             (
                 ActionKind::AddSlots(..=-1),
                 Some(TargetKind::Pool { min, .. } | TargetKind::Number { min, .. }),
-            ) => state.and_then(DesiredState::numeric_value) == Some(*min),
-            (ActionKind::SetSlots(wanted), _) => state.and_then(DesiredState::numeric_value) == Some(wanted),
+            ) => amount == Some(*min),
+            (ActionKind::SetSlots(wanted), _) => amount == Some(wanted),
             (
                 ActionKind::AddSlots(1..),
                 Some(TargetKind::Pool { max, .. } | TargetKind::Number { max, .. }),
-            ) => self.restores_capacity(action) && state.and_then(DesiredState::numeric_value) == Some(*max),
+            ) => self.restores_capacity(action) && amount == Some(*max),
             _ => false,
         }
     }
@@ -403,9 +426,11 @@ impl ChainWalk<'_> {
         let is_unjudged_expression = matches!(self.policy.condition, Condition::Expression { .. })
             && action.controls.judged == SuccessCriterion::ByNothing;
         let is_low = matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Below, .. });
+        if lowers && (self.acts_when_calm(action) || is_unjudged_expression) {
+            return true;
+        }
         // A low value can also be a fault, such as a low rate of successes.
-        lowers && (self.acts_when_calm(action) || is_unjudged_expression)
-            || is_low && self.is_reduction(action) && self.is_raised_for_load(&action.target)
+        is_low && self.is_reduction(action) && self.is_raised_for_load(&action.target)
     }
 
     /// Returns whether another policy raises the target in order to end a symptom.
@@ -420,10 +445,9 @@ impl ChainWalk<'_> {
                 [only] => only.action.as_ref().is_some_and(|action| action.target == *target),
                 _ => genesis.policy(&format!("{}@{target}", policy.name)).is_some(),
             };
-            raises
-                && (action.change == ActionKind::Scale
-                    || action.controls.judged != SuccessCriterion::ByNothing)
-                && is_for_target()
+            let aims_to_end_symptom =
+                action.change == ActionKind::Scale || action.controls.judged != SuccessCriterion::ByNothing;
+            raises && aims_to_end_symptom && is_for_target()
         })
     }
 
@@ -453,11 +477,12 @@ impl ChainWalk<'_> {
         let genesis = self.cycle.state().genesis();
         let is_undecided =
             matches!(self.policy.condition, Condition::Expression { .. }) && !self.is_decided();
-        let referenced =
-            is_undecided.then(|| referenced_policies(self.policy, genesis)).into_iter().flatten();
-        referenced.skip(1).filter_map(|policy| genesis.policy_index(&policy.name))
+        let referenced = if is_undecided { referenced_policies(self.policy, genesis) } else { Vec::new() };
+        // The first one is the policy itself.
+        referenced.into_iter().skip(1).filter_map(|policy| genesis.policy_index(&policy.name))
     }
 
+    /// Judges a symptom that still asks for a change. Deliberate holds come first, and then dead ends.
     fn judge_symptom(&self, action: &PolicyAction) -> Judgement {
         let (decision, _) = self.evaluation.decision(self.index);
         let judged = |verdict, obstacle| Judgement::new(verdict, Some(obstacle));
@@ -530,23 +555,28 @@ impl ChainWalk<'_> {
     /// Returns what keeps the policy from acting on purpose, whether or not it has a symptom.
     pub(super) fn standing_hold(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
         let state = self.cycle.state();
-        let by_people = self.shadow_obstacle(action).or_else(|| self.check_stops(action).err());
+        if let Some(shadow) = self.shadow_obstacle(action) {
+            return Some(shadow);
+        }
+        if let Err(stop) = self.check_stops(action) {
+            return Some(stop);
+        }
+        let now = state.now()?;
         // A member that no agent can list may have returned, so its symptom is unanswered instead.
-        let is_missing =
-            || state.inventory().is_missing_now(state.genesis().target(&action.target)?, state.now()?);
-        by_people.or_else(|| is_missing()?.then(holds::leaving)).or_else(|| {
-            let why = calendar_hold(state.genesis(), self.policy, state.now()?)?;
-            (holds::verdict(&why) == Verdict::Held).then(|| holds::obstacle(&why, self.policy, action))
-        })
+        if let Some(target) = state.genesis().target(&action.target)
+            && state.inventory().is_missing_now(target, now) == Some(true)
+        {
+            return Some(holds::leaving());
+        }
+        let why = calendar_hold(state.genesis(), self.policy, now)?;
+        (holds::verdict(&why) == Verdict::Held).then(|| holds::obstacle(&why, self.policy, action))
     }
 
     /// Returns the hold on a member that its engine no longer lists.
     pub(super) fn leaving_obstacle(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
         let state = self.cycle.state();
-        state
-            .inventory()
-            .is_leaving(state.genesis().target(&action.target)?, state.now()?)
-            .then(holds::leaving)
+        let target = state.genesis().target(&action.target)?;
+        state.inventory().is_leaving(target, state.now()?).then(holds::leaving)
     }
 
     /// Returns why no plan can answer the symptom, if that is so.
@@ -565,34 +595,35 @@ impl ChainWalk<'_> {
     /// Returns why a goal is not met although its pool has the size that it asks for, or is about to.
     pub(super) fn goal_fault(&self) -> Option<Box<Obstacle>> {
         let learned = self.cycle.learned_scaling(self.index)?;
-        let contradiction = learned.contradiction.map(holds::contradictory_series);
-        let missed = || {
-            let lost = self.lost_input().filter(|lost| !self.works_around(lost));
-            lost.map_or_else(holds::missed_goal, |lost| self.loss_obstacle(&lost))
-        };
-        contradiction.or_else(|| learned.keeps_missing.then(missed))
+        if let Some(contradiction) = learned.contradiction {
+            return Some(holds::contradictory_series(contradiction));
+        }
+        if !learned.keeps_missing {
+            return None;
+        }
+        Some(match self.lost_input() {
+            Some(lost) if !self.works_around(&lost) => self.loss_obstacle(&lost),
+            Some(_) | None => holds::missed_goal(),
+        })
     }
 
     fn limit_obstacle(&self, action: &PolicyAction, finding: &Finding) -> Box<Obstacle> {
-        self.scaling_limit(action).unwrap_or_else(|| {
-            let state = self.target_state().map_or_else(String::new, |state| format!(" at {state}"));
-            let band = match action.controls.up.dead_band {
-                ..=1 => String::new(),
-                band => format!("; its dead band forbids a step of less than {band}"),
-            };
-            let symptom = describe_symptom(self.policy, finding);
-            let obstacle =
-                if matches!(action.change, ActionKind::SetSlots(_)) || self.must_not_be_outlasted(action) {
-                    holds::at_set_size
-                } else {
-                    holds::at_maximum
-                };
-            obstacle(format!(
-                "{symptom}, with {}{state}{band}{}",
-                action.target,
-                self.lowered_max_note(action)
-            ))
-        })
+        if let Some(limit) = self.scaling_limit(action) {
+            return limit;
+        }
+        let state = self.target_state().map_or_else(String::new, |state| format!(" at {state}"));
+        let band = match action.controls.up.dead_band {
+            ..=1 => String::new(),
+            band => format!("; its dead band forbids a step of less than {band}"),
+        };
+        let symptom = describe_symptom(self.policy, finding);
+        let detail =
+            format!("{symptom}, with {}{state}{band}{}", action.target, self.lowered_max_note(action));
+        if matches!(action.change, ActionKind::SetSlots(_)) || self.must_not_be_outlasted(action) {
+            holds::at_set_size(detail)
+        } else {
+            holds::at_maximum(detail)
+        }
     }
 
     /// Returns why a model's pool stays below the size that its load needs.
@@ -629,10 +660,11 @@ impl ChainWalk<'_> {
     }
 
     fn target_state(&self) -> Option<DesiredState> {
-        let state = self.cycle.state();
-        Some(state.target(state.genesis().target_index(&self.policy.action.as_ref()?.target)?)?.state)
+        let target = self.cycle.state().target(self.target_index()?)?;
+        Some(target.state)
     }
 
+    /// Compares what the finding asks for with the target's current state.
     pub(super) fn demand(&self, action: &PolicyAction, finding: &Finding) -> Demand {
         let state = self.target_state();
         let is_met = match action.change {
@@ -673,6 +705,7 @@ impl ChainWalk<'_> {
         })
     }
 
+    /// Returns the demand on a pool or a number, or `None` if the target or the finding has no amount.
     fn demand_on_amount(&self, action: &PolicyAction, finding: &Finding) -> Option<Demand> {
         let amount = i64::from(self.target_state()?.numeric_value()?);
         let (TargetKind::Pool { initial, min, max, .. } | TargetKind::Number { initial, min, max, .. }) =
@@ -711,7 +744,8 @@ impl ChainWalk<'_> {
                 // Any other condition may describe an idle pool, which is no fault.
                 let is_above =
                     matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Above, .. });
-                let answers_load = (wanted >= initial && is_above || wanted > initial && self.was_raised())
+                let is_raise = (wanted >= initial && is_above) || (wanted > initial && self.was_raised());
+                let answers_load = is_raise
                     && action.controls.judged != SuccessCriterion::ByNothing
                     && !self.restores_capacity(action);
                 let is_outlasted = answers_load || self.must_not_be_outlasted(action);

@@ -24,18 +24,18 @@ impl ChainWalk<'_> {
         let engine = self.engine();
         // Other advice is about tuning the policy, which can wait for the morning.
         let is_stuck = judgement.is_some_and(|judgement| judgement.verdict == Verdict::Unanswered);
-        let repair = obstacle.filter(|obstacle| {
-            is_stuck
-                && (matches!(obstacle.step.link, Link::Agent | Link::Target)
-                    || obstacle.reason.starts_with("veto_"))
-        });
-        let next = match repair.and_then(|obstacle| obstacle.next.as_deref()) {
-            _ if self.has_paused_its_target() => format!("Fix the cause, then resume it in {engine}"),
-            _ if self.is_pausing(judgement) => {
-                format!("Fix the cause, then resume it in {engine} if it is paused")
-            }
-            Some(repair) => capitalize(repair),
-            None => format!("Find the cause in {engine}"),
+        let needs_repair = |obstacle: &&Obstacle| {
+            matches!(obstacle.step.link, Link::Agent | Link::Target) || obstacle.reason.starts_with("veto_")
+        };
+        let repair = obstacle.filter(needs_repair).and_then(|obstacle| obstacle.next.as_deref());
+        let next = if self.has_paused_its_target() {
+            format!("Fix the cause, then resume it in {engine}")
+        } else if self.is_pausing(judgement) {
+            format!("Fix the cause, then resume it in {engine} if it is paused")
+        } else if is_stuck && let Some(repair) = repair {
+            capitalize(repair)
+        } else {
+            format!("Find the cause in {engine}")
         };
         Message {
             title: format!("{thing}{}", self.what_is_wrong()),
@@ -97,7 +97,8 @@ impl ChainWalk<'_> {
 
     fn engine(&self) -> String {
         let target = self.target();
-        let of_target = target.as_ref().and_then(|target| Some(target.as_str().split_once('/')?.0));
+        let of_target =
+            target.as_ref().and_then(|target| target.as_str().split_once('/')).map(|(engine, _)| engine);
         let source = self.policy.indicator.selector.source.as_ref().map(SourceId::as_str);
         of_target.or(source).map_or_else(|| "the engine".to_owned(), capitalize)
     }
@@ -105,7 +106,10 @@ impl ChainWalk<'_> {
     fn target(&self) -> Option<TargetId> {
         match &self.policy.action {
             Some(action) => Some(action.target.clone()),
-            None => TargetId::new(split_instance_name(&self.policy.name)?.1).ok(),
+            None => {
+                let (_, target) = split_instance_name(&self.policy.name)?;
+                TargetId::new(target).ok()
+            }
         }
     }
 
@@ -266,8 +270,10 @@ impl ChainWalk<'_> {
     }
 
     fn engine_errors(&self) -> Vec<String> {
-        let error = self.target().zip(self.local.engine_error).and_then(|(target, look_up)| look_up(&target));
-        error.map(|error| error.text).into_iter().collect()
+        let (Some(target), Some(look_up)) = (self.target(), self.local.engine_error) else {
+            return Vec::new();
+        };
+        look_up(&target).map(|error| error.text).into_iter().collect()
     }
 }
 

@@ -55,19 +55,29 @@ impl HistoryBuilder<'_> {
         kind: HistoryKind,
         who: &str,
         what: &str,
-        (target, seq, digest): (&TargetId, CycleNumber, Digest),
+        target: &TargetId,
+        seq: CycleNumber,
+        digest: Digest,
     ) -> &mut HistoryEntry {
         let policy = self.policy_of_plan(target, digest).filter(|name| !Proposal::is_label(name));
         let entry = self.add(kind, who, what);
-        (entry.targets, entry.policies) = (vec![target.to_string()], Vec::from_iter(policy));
-        (entry.plan, entry.digest) = (Some(seq), Some(digest));
+        entry.targets = vec![target.to_string()];
+        entry.policies = Vec::from_iter(policy);
+        entry.plan = Some(seq);
+        entry.digest = Some(digest);
         entry
     }
 
     /// Returns the name of the policy that made the target's newest plan or the one before it.
     fn policy_of_plan(&self, target: &TargetId, digest: Digest) -> Option<String> {
         let newest = self.state.newest_plan(target)?;
-        let age = [newest.digest(), newest.document().prev].iter().position(|it| *it == digest)?;
+        let age = if digest == newest.digest() {
+            0
+        } else if digest == newest.document().prev {
+            1
+        } else {
+            return None;
+        };
         let plans = &self.state.target(self.state.genesis().target_index(target)?)?.recent_plans;
         Some(plans.iter().rev().nth(age)?.policy.clone())
     }
@@ -79,7 +89,10 @@ impl HistoryBuilder<'_> {
             return Some(Withdrawal::Unanswered.to_string());
         }
         let controls = self.state.operator_state().target(genesis.target_index(target)?)?;
-        controls.withdrawal().filter(|_| self.state.newest_seq(target) == Some(seq)).map(ToString::to_string)
+        if self.state.newest_seq(target) != Some(seq) {
+            return None;
+        }
+        controls.withdrawal().map(ToString::to_string)
     }
 
     fn describe_change(&self, target: &TargetId, from: DesiredState, to: DesiredState) -> String {
@@ -123,12 +136,14 @@ impl HistoryBuilder<'_> {
     pub(crate) fn add_shadow_plan(
         &mut self,
         policy: &Policy,
-        (target, from, to): (&TargetId, DesiredState, DesiredState),
+        target: &TargetId,
+        from: DesiredState,
+        to: DesiredState,
         finding: Option<&Finding>,
     ) {
         let what = format!("would have planned for {target}: {}", self.describe_change(target, from, to));
         self.add_for_policy(HistoryKind::ShadowPlan, policy, &what).why =
-            finding.map(|it| describe_cause(policy, it));
+            finding.map(|finding| describe_cause(policy, finding));
     }
 
     pub(crate) fn add_veto(&mut self, vetoed: &VetoedChange) {
@@ -151,58 +166,70 @@ impl HistoryBuilder<'_> {
         } else if let FoldChange::ReceiptLogged { receipt, .. } = change {
             self.add_receipt(receipt);
         } else if let FoldChange::EffectSettled { target, seq, plan, effect } = change {
-            let policy =
-                self.policy_of_plan(target, *plan).and_then(|name| self.state.genesis().policy(&name));
-            let is_scaling = policy.is_some_and(Policy::recommends);
-            let (verdict, why) = match effect {
-                PlanEffect::Better if is_scaling => ("helped", "the added workers raised the throughput"),
-                PlanEffect::Worse if is_scaling => {
-                    ("did not help", "the added workers did not raise the throughput")
-                }
-                PlanEffect::Better => ("helped", "the symptom ended"),
-                PlanEffect::Worse => ("did not help", "the symptom is as bad as before, or worse"),
-                PlanEffect::Inconclusive => (
-                    "was inconclusive",
-                    "the metrics do not show a clear effect, or the policy does not evaluate its plans",
-                ),
-            };
-            let what = format!("plan {seq} for {target} {verdict}");
-            let entry = self.add_for_plan(HistoryKind::Effect, "the replicas", &what, (target, *seq, *plan));
-            (entry.why, entry.outcome) = (Some(why.to_owned()), Some(effect.as_str().to_owned()));
+            self.add_effect(target, *seq, *plan, *effect);
         } else if let FoldChange::OperatorRequestLogged { request, .. } = change {
             self.add_request(request);
         } else if let FoldChange::Target { target, fact } = change {
             self.add_target_update(target, fact);
         } else if let FoldChange::EpochEnded(next) = change {
             let committee = next.committee();
+            let protocol = next.root().protocol;
+            let protocol_note = if protocol == Protocol::default() {
+                String::new()
+            } else {
+                format!(", using {}", protocol.name())
+            };
             let what = format!(
                 "started epoch {} with {}{}",
                 committee.epoch(),
                 format_count(committee.size().replicas(), "replica"),
-                Some(next.root().protocol)
-                    .filter(|it| *it != Protocol::default())
-                    .map_or_else(String::new, |it| format!(", using {}", it.name()))
+                protocol_note
             );
             self.add(HistoryKind::Epoch, "the owners", &what).why = Some("they signed a new root".to_owned());
         }
     }
 
+    fn add_effect(&mut self, target: &TargetId, seq: CycleNumber, plan: Digest, effect: PlanEffect) {
+        let policy = self.policy_of_plan(target, plan).and_then(|name| self.state.genesis().policy(&name));
+        let is_scaling = policy.is_some_and(Policy::recommends);
+        let (verdict, why) = match effect {
+            PlanEffect::Better if is_scaling => ("helped", "the added workers raised the throughput"),
+            PlanEffect::Worse if is_scaling => {
+                ("did not help", "the added workers did not raise the throughput")
+            }
+            PlanEffect::Better => ("helped", "the symptom ended"),
+            PlanEffect::Worse => ("did not help", "the symptom is as bad as before, or worse"),
+            PlanEffect::Inconclusive => (
+                "was inconclusive",
+                "the metrics do not show a clear effect, or the policy does not evaluate its plans",
+            ),
+        };
+        let what = format!("plan {seq} for {target} {verdict}");
+        let entry = self.add_for_plan(HistoryKind::Effect, "the replicas", &what, target, seq, plan);
+        entry.why = Some(why.to_owned());
+        entry.outcome = Some(effect.as_str().to_owned());
+    }
+
     fn add_plan(&mut self, certified: &Certified<Plan>, evaluation: Option<&Evaluation>) {
-        let (plan, digest, genesis) = (certified.document(), certified.digest(), self.state.genesis());
+        let plan = certified.document();
+        let digest = certified.digest();
+        let genesis = self.state.genesis();
         let Plan { target, seq, .. } = plan;
         let name = self.policy_of_plan(target, digest).unwrap_or_else(|| "a policy".to_owned());
         let controls =
             genesis.target_index(target).and_then(|index| self.state.operator_state().target(index));
-        let needs_approval =
-            controls.and_then(|it| it.plan_approvals()).is_some_and(|it| it.plan_digest() == digest);
+        let needs_approval = controls
+            .and_then(|controls| controls.plan_approvals())
+            .is_some_and(|approvals| approvals.plan_digest() == digest);
         let cause = || {
             let index = genesis.policy_index(&name)?;
-            let finding = evaluation.filter(|it| it.window.cycle == *seq)?.finding(index)?;
+            let finding = evaluation.filter(|evaluation| evaluation.window.cycle == *seq)?.finding(index)?;
             Some(describe_cause(&genesis.policies[index], finding))
         };
         let proposal = self.state.proposals().find(target, plan.policy);
         let (why, outcome, suffix) = if plan.reason == PlanReason::Rollback {
-            let is_hold = proposal.is_some_and(|it| it.effect.as_deref() != Some(PlanEffect::Worse.as_str()));
+            let is_hold = proposal
+                .is_some_and(|proposal| proposal.effect.as_deref() != Some(PlanEffect::Worse.as_str()));
             let why =
                 if is_hold { "the proposal's hold has ended" } else { "the previous plan did not help" };
             (Some(why.to_owned()), Some("rollback"), " (a rollback)")
@@ -215,8 +242,9 @@ impl HistoryBuilder<'_> {
         };
         let change = describe_change(plan.preconditions.state, plan.desired, Some(&plan.limits));
         let what = format!("plan {seq} for {target}: {change}{suffix}");
-        let entry = self.add_for_plan(HistoryKind::Plan, &name, &what, (target, *seq, digest));
-        (entry.why, entry.outcome) = (why, outcome.map(str::to_owned));
+        let entry = self.add_for_plan(HistoryKind::Plan, &name, &what, target, *seq, digest);
+        entry.why = why;
+        entry.outcome = outcome.map(str::to_owned);
     }
 
     fn add_receipt(&mut self, receipt: &Receipt) {
@@ -230,10 +258,9 @@ impl HistoryBuilder<'_> {
             ),
             ReceiptOutcome::Reverted {} if before == after => {
                 let what = format!("found {target} at {after}, so plan {seq} is no longer in effect");
-                let entry =
-                    self.add_for_plan(HistoryKind::Receipt, "the agent", &what, (target, *seq, *plan));
-                (entry.why, entry.outcome) =
-                    (Some("it was changed outside quorate".to_owned()), Some("overridden".to_owned()));
+                let entry = self.add_for_plan(HistoryKind::Receipt, "the agent", &what, target, *seq, *plan);
+                entry.why = Some("it was changed outside quorate".to_owned());
+                entry.outcome = Some("overridden".to_owned());
                 entry.states = Some((*before, *after));
                 return;
             }
@@ -249,19 +276,24 @@ impl HistoryBuilder<'_> {
                 (format!("did not apply plan {seq} to {target}"), Some(describe_refusal(*why)))
             }
         };
-        let entry = self.add_for_plan(HistoryKind::Receipt, "the agent", &what, (target, *seq, *plan));
-        (entry.why, entry.outcome) = (why.map(str::to_owned), Some(outcome.as_str().to_owned()));
+        let entry = self.add_for_plan(HistoryKind::Receipt, "the agent", &what, target, *seq, *plan);
+        entry.why = why.map(str::to_owned);
+        entry.outcome = Some(outcome.as_str().to_owned());
         // A refusal need not have read the target.
-        entry.states = (!matches!(outcome, ReceiptOutcome::Refused { .. })).then_some((*before, *after));
+        if !matches!(outcome, ReceiptOutcome::Refused { .. }) {
+            entry.states = Some((*before, *after));
+        }
     }
 
     fn add_request(&mut self, request: &VerifiedOperatorRequest) {
-        let (operator, action) = (request.operator(), &request.request().request);
+        let operator = request.operator();
+        let action = &request.request().request;
         let who = format!("{} ({})", operator.name, operator.owner);
         let scope = self.state.operators().scope_of(operator.key.id());
         let selected = |selection: &TargetSelection| match selection {
             TargetSelection::All(_) if scope.targets.is_some() => {
-                let targets = self.state.genesis().present_targets().filter(|(_, it)| scope.covers(&it.id));
+                let targets =
+                    self.state.genesis().present_targets().filter(|(_, target)| scope.covers(&target.id));
                 targets.map(|(_, target)| target.id.to_string()).collect()
             }
             TargetSelection::All(_) => vec![HistoryEntry::ALL_TARGETS.to_owned()],
@@ -273,19 +305,12 @@ impl HistoryBuilder<'_> {
                     if matches!(action, OperatorAction::Approve { .. }) { "approved" } else { "rejected" };
                 let seq = self.state.newest_seq(target).unwrap_or(CycleNumber::ZERO);
                 let what = format!("{verb} plan {seq} for {target}");
-                self.add_for_plan(HistoryKind::Approval, &who, &what, (target, seq, *plan)).outcome =
+                self.add_for_plan(HistoryKind::Approval, &who, &what, target, seq, *plan).outcome =
                     Some(verb.to_owned());
                 return;
             }
             OperatorAction::ChangePolicies { .. } => {
-                let mut pending = self.state.operator_state().policies().pending_signatures();
-                let digest =
-                    pending.find(|(_, it)| it.request == request.digest()).map(|(_, it)| it.policies);
-                let name = digest.map_or_else(
-                    || "a policy change".to_owned(),
-                    |it| format!("policy change {:.12}", it.to_string()),
-                );
-                self.add(HistoryKind::Request, &who, &format!("signed {name}")).digest = digest;
+                self.add_policy_signature(&who, request);
                 return;
             }
             OperatorAction::Stop { targets, .. } | OperatorAction::StopWithDetails { targets, .. } => {
@@ -302,7 +327,7 @@ impl HistoryBuilder<'_> {
                 (HistoryKind::Request, targets.iter().map(ToString::to_string).collect())
             }
             OperatorAction::Suspend { keyid } => {
-                let name = self.state.operators().find_by_key(*keyid).map_or("", |it| &it.name);
+                let name = self.state.operators().find_by_key(*keyid).map_or("", |suspended| &suspended.name);
                 self.add(HistoryKind::Request, &who, &format!("suspended the key of operator {name}"));
                 return;
             }
@@ -313,7 +338,22 @@ impl HistoryBuilder<'_> {
         let limit = scope.targets.as_ref().map(|_| format!("within the operator's scope: {scope}"));
         let why = Vec::from_iter(action.reason().map(quote_reason).into_iter().chain(limit)).join("; ");
         let entry = self.add(kind, &who, &action.to_string());
-        (entry.targets, entry.why) = (targets, Some(why).filter(|why| !why.is_empty()));
+        entry.targets = targets;
+        if !why.is_empty() {
+            entry.why = Some(why);
+        }
+    }
+
+    fn add_policy_signature(&mut self, who: &str, request: &VerifiedOperatorRequest) {
+        let mut pending = self.state.operator_state().policies().pending_signatures();
+        let digest = pending
+            .find(|(_, signature)| signature.request == request.digest())
+            .map(|(_, signature)| signature.policies);
+        let name = match digest {
+            Some(digest) => format!("policy change {:.12}", digest.to_string()),
+            None => "a policy change".to_owned(),
+        };
+        self.add(HistoryKind::Request, who, &format!("signed {name}")).digest = digest;
     }
 
     #[expect(clippy::too_many_lines, reason = "one arm for each kind of update")]
@@ -339,7 +379,8 @@ impl HistoryBuilder<'_> {
                     "the replicas",
                     &format!("withdrew plan {seq} for {target}"),
                 );
-                (entry.plan, entry.outcome) = (Some(*seq), Some("withdrawn".to_owned()));
+                entry.plan = Some(*seq);
+                entry.outcome = Some("withdrawn".to_owned());
                 entry.why = why;
                 entry
             }
@@ -358,7 +399,8 @@ impl HistoryBuilder<'_> {
                     "the replicas",
                     &format!("withdrew plan {seq} for {target}"),
                 );
-                (entry.plan, entry.outcome) = (Some(*seq), Some("withdrawn".to_owned()));
+                entry.plan = Some(*seq);
+                entry.outcome = Some("withdrawn".to_owned());
                 entry.why = Some(format!("calendar {calendar} does not allow it now"));
                 entry
             }
@@ -380,8 +422,8 @@ impl HistoryBuilder<'_> {
                     &proposal.label(),
                     &format!("{} ({})", proposal.describe_state(), proposal.change),
                 );
-                (entry.digest, entry.outcome) =
-                    (Some(proposal.id), Some(<&str>::from(&proposal.state).to_owned()));
+                entry.digest = Some(proposal.id);
+                entry.outcome = Some(<&str>::from(&proposal.state).to_owned());
                 entry.why = proposal.is_open().then(|| quote_reason(&proposal.change.reason));
                 entry
             }
@@ -423,8 +465,9 @@ impl HistoryBuilder<'_> {
         diff: Option<String>,
     ) {
         let after = self.state.genesis();
-        let signed = match completing.filter(|_| diff.is_some()) {
-            Some(OperatorAction::ChangePolicies { targets, sources, times, .. }) => {
+        let signed = match completing {
+            // Only a block's last change has a diff, and only that change leads to `after`.
+            Some(OperatorAction::ChangePolicies { targets, sources, times, .. }) if diff.is_some() => {
                 let targets = targets.as_ref().map(|change| &change.targets);
                 Some(requested_change_digest(after, targets, sources.as_deref(), times.as_deref(), before))
             }
@@ -432,7 +475,8 @@ impl HistoryBuilder<'_> {
         };
         let in_force =
             after.governance.digest_with(quorate_documents::genesis::policies_digest(&change.after));
-        let signed_as = signed.map_or_else(String::new, |it| format!("signed as {:.12}, ", it.to_string()));
+        let signed_as =
+            signed.map_or_else(String::new, |digest| format!("signed as {:.12}, ", digest.to_string()));
         let what = format!("changed the policies ({signed_as}in force as {:.12})", in_force.to_string());
         let who = Vec::from_iter(change.signed_by.keys().map(String::as_str)).join(", ");
         let differing = |these: &[Policy], those: &[Policy]| {
@@ -442,10 +486,10 @@ impl HistoryBuilder<'_> {
                 .map(|policy| policy.name.clone())
                 .collect::<BTreeSet<_>>()
         };
+        let old_or_changed = differing(&change.before, &change.after);
+        let new_or_changed = differing(&change.after, &change.before);
         let entry = self.add(HistoryKind::PolicyChange, &who, &what);
-        entry.policies = Vec::from_iter(
-            &differing(&change.before, &change.after) | &differing(&change.after, &change.before),
-        );
+        entry.policies = old_or_changed.union(&new_or_changed).cloned().collect();
         let is_changed =
             |policy: &&Policy| entry.policies.iter().any(|name| policy.name.split('@').next() == Some(name));
         let acted_on = change
@@ -453,10 +497,12 @@ impl HistoryBuilder<'_> {
             .iter()
             .chain(&after.policies)
             .filter(is_changed)
-            .filter_map(|it| Some(&it.action.as_ref()?.target));
+            .filter_map(|policy| Some(&policy.action.as_ref()?.target));
         entry.targets =
             BTreeSet::from_iter(acted_on.chain(&change.targets)).iter().map(ToString::to_string).collect();
-        (entry.digest, entry.in_force, entry.diff) = (signed, Some(in_force), diff);
+        entry.digest = signed;
+        entry.in_force = Some(in_force);
+        entry.diff = diff;
     }
 }
 

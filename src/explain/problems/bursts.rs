@@ -30,6 +30,7 @@ struct Burst {
 }
 
 impl PossibleBursts {
+    /// Records new possible bursts, cancels the pages that are no longer needed, and drops the expired ones.
     pub(super) fn update(
         &mut self,
         recorder: &DecisionRecorder,
@@ -63,7 +64,8 @@ impl PossibleBursts {
     }
 
     pub(super) fn due(&self, policy: &str, now: UnixMillis) -> Option<&Fault> {
-        self.by_policy.get(policy).filter(|burst| now >= burst.pages_from)?.fault.as_ref()
+        let burst = self.by_policy.get(policy)?;
+        if now >= burst.pages_from { burst.fault.as_ref() } else { None }
     }
 }
 

@@ -61,7 +61,8 @@ fn reached_caps<'a>(
                 "{affected} of {} targets are paused or have the symptom, so look for a common cause",
                 quota.targets
             );
-            caps.insert(split_halt_name(&name).0.to_owned(), cause);
+            let (template, _) = split_halt_name(&name);
+            caps.insert(template.to_owned(), cause);
         }
     }
     caps

@@ -13,7 +13,10 @@ use super::{
     words::describe,
 };
 use crate::text::engine_name_of;
-use quorate_documents::{genesis::Genesis, policy::split_instance_name};
+use quorate_documents::{
+    genesis::Genesis,
+    policy::{Policy, split_instance_name},
+};
 use quorate_knowledge::fold::ReplicatedState;
 use quorate_paging::{Audience, Ending, Incident, Labels, Message, Urgency};
 use quorate_types::{Millis, TargetId, UnixMillis};
@@ -58,6 +61,7 @@ fn key_of(problem: &Problem) -> String {
     }
 }
 
+/// Assigns each paging fault to a page, and returns the open pages.
 pub(super) fn pages(
     tracker: &mut Tracker,
     problems: &[Problem],
@@ -66,17 +70,18 @@ pub(super) fn pages(
     page_after: Millis,
 ) -> Vec<Incident> {
     let listed = BTreeMap::from_iter(problems.iter().map(|problem| (problem.key(), problem)));
-    let mut joined = Vec::from_iter(tracker.entries.iter_mut().filter(|(_, entry)| entry.health.is_paging()));
+    let mut paging = Vec::from_iter(tracker.entries.iter_mut().filter(|(_, entry)| entry.health.is_paging()));
     // The page of each incident, and when each page was opened.
     let mut of_incident = BTreeMap::new();
     let mut opened = BTreeMap::new();
-    let new = joined.iter().filter(|(_, entry)| entry.page.is_none());
+    let new = paging.iter().filter(|(_, entry)| entry.page.is_none());
     let worsened = BTreeSet::from_iter(new.map(|(_, entry)| key_of(&entry.fault.problem)));
-    for (_, entry) in &mut joined {
+    // First, keep each fault in its page, or release it if that page's cause has gone.
+    for (_, entry) in &mut paging {
         let Some(page) = &mut entry.page else { continue };
         let is_explained =
             page.key() == key_of(&entry.fault.problem) || listed.contains_key(&page.cause.key());
-        page.absent_since = (!is_explained).then(|| page.absent_since.unwrap_or(now));
+        page.absent_since = if is_explained { None } else { page.absent_since.or(Some(now)) };
         // A new problem cannot be the consequence of a cause that has gone.
         let has_worsened = worsened.contains(&key_of(&entry.fault.problem));
         let has_outlasted = |since| now.since(since) > page_after && !entry.health.is_recovering();
@@ -89,11 +94,12 @@ pub(super) fn pages(
         }
     }
     let mut members = BTreeMap::<String, Vec<(&Tracked, &Membership)>>::new();
-    for (key, entry) in joined {
+    // Then, add each fault without a page to the page of its root cause, or open one for it.
+    for (key, entry) in paging {
         if entry.page.is_none() {
             let own = &entry.fault.problem;
             let page = of_incident.entry(key_of(own)).or_insert_with(|| {
-                let root = listed.contains_key(key).then(|| root_cause(key, &listed)).flatten();
+                let root = if listed.contains_key(key) { root_cause(key, &listed) } else { None };
                 let is_recent = |cause: &&Problem| {
                     opened.get(&key_of(cause)).is_none_or(|at| now.since(*at) < JOINING_TIME)
                 };
@@ -109,13 +115,14 @@ pub(super) fn pages(
             members.entry(page.key()).or_default().push((entry, page));
         }
     }
-    let page = |(key, members): (String, Vec<(&Tracked, &Membership)>)| {
-        let cause = &members[0].1.cause;
-        let cause = listed.get(&cause.key()).copied().unwrap_or(cause);
+    let mut pages = Vec::new();
+    for (key, members) in members {
+        let (_, membership) = members[0];
+        let cause = listed.get(&membership.cause.key()).copied().unwrap_or(&membership.cause);
         let members = Vec::from_iter(members.into_iter().map(|(entry, _)| entry));
-        build_page(key, cause, &members, genesis)
-    };
-    members.into_iter().map(page).collect()
+        pages.push(build_page(key, cause, &members, genesis));
+    }
+    pages
 }
 
 fn build_page(key: String, cause: &Problem, members: &[&Tracked], genesis: Option<&Genesis>) -> Incident {
@@ -124,7 +131,8 @@ fn build_page(key: String, cause: &Problem, members: &[&Tracked], genesis: Optio
     // A page that is sent must not repeat what only a backup has shown.
     let described = Vec::from_iter(members.iter().filter(|entry| !is_confirmed || !entry.is_restored));
     let own = described.iter().position(|entry| key_of(&entry.fault.problem) == key);
-    let lead = own.or((described.len() == 1).then_some(0));
+    // The message is that of the cause itself, or else of the only member.
+    let lead = if described.len() == 1 { Some(0) } else { own };
     let mut message = lead.map_or_else(|| describe(cause, genesis), |lead| words(described[lead]));
     if own.is_none() && lead.is_some() {
         message.related.push(format!("Cause: {}", describe(cause, genesis).title));
@@ -192,12 +200,9 @@ pub fn labels(subject: &Subject, genesis: Option<&Genesis>) -> Labels {
     let mut labels = Labels::default();
     if let Some(id) = target_of(subject, genesis) {
         let target = genesis.and_then(|genesis| genesis.target(&id));
-        labels.tags.extend(
-            target
-                .iter()
-                .flat_map(|target| target.labels.iter())
-                .map(|(key, value)| format!("{key}={value}")),
-        );
+        if let Some(target) = target {
+            labels.tags.extend(target.labels.iter().map(|(key, value)| format!("{key}={value}")));
+        }
         labels.names.extend([engine_name_of(genesis, id.as_str()), id.to_string()]);
         labels.owners.extend(target.map(|target| target.owner.clone()));
     }
@@ -222,7 +227,10 @@ fn target_of(subject: &Subject, genesis: Option<&Genesis>) -> Option<TargetId> {
         Subject::Target(name) => TargetId::new(name).ok(),
         Subject::Policy(name) => match genesis.and_then(|genesis| genesis.policy(name)?.action.as_ref()) {
             Some(action) => Some(action.target.clone()),
-            None => TargetId::new(split_instance_name(name)?.1).ok(),
+            None => {
+                let (_, target) = split_instance_name(name)?;
+                TargetId::new(target).ok()
+            }
         },
         Subject::Cluster | Subject::Replica(_) | Subject::Source(_) => None,
     }
@@ -240,14 +248,14 @@ pub(super) fn why_gone(key: &ProblemKey, state: &ReplicatedState) -> Option<Endi
             }
         }
         Subject::Policy(name) => {
-            let is_template = || {
-                genesis
-                    .policies
-                    .iter()
-                    .any(|policy| split_instance_name(&policy.name).is_some_and(|(of, _)| of == name))
+            if genesis.policy(name).is_some() {
+                return None;
+            }
+            let is_instance = |policy: &Policy| {
+                split_instance_name(&policy.name).is_some_and(|(template, _)| template == name)
             };
-            (genesis.policy(name).is_none() && (split_instance_name(name).is_some() || !is_template()))
-                .then_some(Ending::Removed)
+            let is_template = split_instance_name(name).is_none() && genesis.policies.iter().any(is_instance);
+            if is_template { None } else { Some(Ending::Removed) }
         }
         Subject::Cluster | Subject::Replica(_) | Subject::Source(_) => None,
     }

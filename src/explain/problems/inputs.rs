@@ -60,8 +60,8 @@ pub(crate) struct JobCounts {
 #[derive(Clone, Copy, Debug)]
 struct JobBalance {
     newest: JobCounts,
-    /// While arrivals are missing: the lowest backlog, and how many more jobs can complete without an arrival.
-    without_arrivals: Option<(Quantity, Quantity)>,
+    /// While arrivals are missing: the limits within which the other series stay if no job arrives.
+    without_arrivals: Option<ArrivalBounds>,
     /// While completions are missing: how many more jobs can start without a completion.
     without_completions: Option<Quantity>,
     /// The number of windows since `without_completions` last fell, while it is negative.
@@ -72,31 +72,56 @@ struct JobBalance {
     missing_for: u32,
 }
 
+#[derive(Clone, Copy, Debug)]
+struct ArrivalBounds {
+    lowest_backlog: Quantity,
+    /// How many more jobs can complete without an arrival.
+    completions_left: Quantity,
+}
+
 impl JobBalance {
+    /// Returns the balance after the window `now`.
     fn after(before: Option<Self>, now: JobCounts) -> Self {
-        if let Some(same) = before.filter(|before| before.newest.window == now.window) {
-            return same;
+        if let Some(before) = before
+            && before.newest.window == now.window
+        {
+            return before;
         }
         let is_idle = now.completed <= Some(Quantity::ZERO) && now.waiting == Quantity::ZERO;
-        let idle_for = before.filter(|_| is_idle).map_or(0, |before| before.idle_for.saturating_add(1));
-        let missing = before.filter(|before| before.without_arrivals.is_some());
-        let missing_for = missing.map_or(0, |before| before.missing_for.saturating_add(1));
-        let known = before
-            .and_then(|before| before.without_arrivals)
-            .filter(|_| idle_for < IMBALANCE_WINDOWS && missing_for >= GAUGE_LAG_WINDOWS);
-        let without_arrivals = now.arrived.is_none().then(|| match known {
-            Some((lowest, left)) => {
-                (lowest.min(now.waiting), left.minus(now.completed.unwrap_or(Quantity::ZERO)))
-            }
-            None => (now.waiting, now.waiting.plus(now.slots)),
-        });
+        let idle_for = match before {
+            Some(before) if is_idle => before.idle_for.saturating_add(1),
+            Some(_) | None => 0,
+        };
+        let missing_for = match before {
+            Some(before) if before.without_arrivals.is_some() => before.missing_for.saturating_add(1),
+            Some(_) | None => 0,
+        };
+        // The count starts again while the gauge may still lag, and after a long idle period.
+        let keeps_bounds = idle_for < IMBALANCE_WINDOWS && missing_for >= GAUGE_LAG_WINDOWS;
+        let without_arrivals = match before.and_then(|before| before.without_arrivals) {
+            _ if now.arrived.is_some() => None,
+            Some(bounds) if keeps_bounds => Some(ArrivalBounds {
+                lowest_backlog: bounds.lowest_backlog.min(now.waiting),
+                completions_left: bounds.completions_left.minus(now.completed.unwrap_or(Quantity::ZERO)),
+            }),
+            Some(_) | None => Some(ArrivalBounds {
+                lowest_backlog: now.waiting,
+                completions_left: now.waiting.plus(now.slots),
+            }),
+        };
+
         let before = before.filter(|before| before.unchanged_for < IMBALANCE_WINDOWS);
-        let without_completions = now.completed.is_none().then(|| {
-            let known = before.and_then(|before| Some((before.without_completions?, before.newest.waiting)));
-            known.map_or(now.slots, |(free, waited)| {
-                free.minus(now.arrived.unwrap_or(Quantity::ZERO)).plus(now.waiting).minus(waited)
-            })
-        });
+        let without_completions = if now.completed.is_some() {
+            None
+        } else if let Some(before) = before
+            && let Some(free_slots) = before.without_completions
+        {
+            // Each job that arrived or left the backlog has taken a slot.
+            let arrived = now.arrived.unwrap_or(Quantity::ZERO);
+            Some(free_slots.minus(arrived).plus(now.waiting).minus(before.newest.waiting))
+        } else {
+            Some(now.slots)
+        };
         let is_unchanged = |before: &Self| {
             before
                 .without_completions
@@ -170,12 +195,13 @@ impl InputActivity {
             match self.sources.get_mut(source) {
                 Some(run) if run.accepted != accepted => {
                     let started = if run.is_paused { now.elapsed } else { run.started };
-                    let is_steady = run.is_steady
-                        || is_periodic(source)
-                            && time_between(started, now.elapsed) >= durations.steady_after;
+                    let has_run_long = time_between(started, now.elapsed) >= durations.steady_after;
+                    let is_steady = run.is_steady || (is_periodic(source) && has_run_long);
                     *run = SourceRun { started, is_steady, previous: run.last.wall, ..first };
                 }
-                None if has_capacity => drop(self.sources.insert(source.clone(), first)),
+                None if has_capacity => {
+                    self.sources.insert(source.clone(), first);
+                }
                 Some(_) | None => {}
             }
         }
@@ -188,19 +214,17 @@ impl InputActivity {
     /// Records the jobs of each model that lacks a counter.
     pub(super) fn record_jobs<'a>(&mut self, models: impl Iterator<Item = (&'a str, JobCounts)>) {
         let before = std::mem::take(&mut self.balances);
-        let balance = |(policy, jobs): (&str, _)| {
-            (policy.to_owned(), JobBalance::after(before.get(policy).copied(), jobs))
-        };
-        self.balances = models.map(balance).collect();
+        for (policy, jobs) in models {
+            let balance = JobBalance::after(before.get(policy).copied(), jobs);
+            self.balances.insert(policy.to_owned(), balance);
+        }
     }
 
     /// Returns whether jobs must have arrived since a model's counter of arrivals had a sample.
     pub(crate) fn has_uncounted_arrivals(&self, policy: &str) -> bool {
-        self.balances.get(policy).is_some_and(|balance| {
-            balance
-                .without_arrivals
-                .is_some_and(|(lowest, left)| balance.newest.waiting > lowest || left < Quantity::ZERO)
-        })
+        let Some(balance) = self.balances.get(policy) else { return false };
+        let Some(bounds) = balance.without_arrivals else { return false };
+        balance.newest.waiting > bounds.lowest_backlog || bounds.completions_left < Quantity::ZERO
     }
 
     /// Returns whether jobs must have completed since a model's counter of completions had a sample.

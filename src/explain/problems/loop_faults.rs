@@ -42,8 +42,9 @@ impl Progress {
         let stall = self.stall(state, now).map(|stall| stall.caused_by(own_causes));
         // The first fault with a key has the start time.
         faults.splice(..0, stall);
-        if let Some(agreed) =
-            state.now().filter(|agreed| agreed.since(now.wall) > MAX_TIME_AHEAD && !has_wrong_clock)
+        if !has_wrong_clock
+            && let Some(agreed) = state.now()
+            && agreed.since(now.wall) > MAX_TIME_AHEAD
         {
             let cause = format!("it never goes back, so the loop resumes at {}", format_date(agreed));
             faults.push(Fault::new(ProblemKind::TimeAhead, Subject::Cluster, cause));
@@ -78,8 +79,9 @@ impl Progress {
 pub(super) fn state_faults(state: &ReplicatedState) -> impl Iterator<Item = Fault> {
     let halts = state.halted_templates().iter().map(|(name, halt)| {
         let why = HoldReason::Halted { since: halt.since, targets: halt.targets.clone() };
-        let template = Subject::Policy(split_halt_name(name).0.to_owned());
-        Fault::new(ProblemKind::PolicyHalted, template, "its plans did not help or were undone")
+        let (template, _) = split_halt_name(name);
+        let subject = Subject::Policy(template.to_owned());
+        Fault::new(ProblemKind::PolicyHalted, subject, "its plans did not help or were undone")
             .since(Some(halt.since))
             .details([why.to_string()])
     });

@@ -26,6 +26,8 @@ type Version<'a> = (&'a str, &'a Problem);
 /// Merges the lists of the named replicas. The committee tolerates `max_faults` faulty ones.
 #[must_use]
 pub fn merge(lists: &[(&str, &[Problem])], max_faults: usize) -> Vec<MergedProblem> {
+    // f + 1 reports include a correct replica's. If few replicas answer, fewer reports are enough, so that
+    // f of them cannot hide a problem.
     let needed = lists.len().saturating_sub(max_faults).clamp(1, max_faults + 1);
     let mut shared: BTreeMap<ProblemKey, Vec<Version<'_>>> = BTreeMap::new();
     let mut merged = Vec::new();
@@ -55,20 +57,26 @@ pub fn merge(lists: &[(&str, &[Problem])], max_faults: usize) -> Vec<MergedProbl
         }
     }
     for (replica, claims) in unconfirmed {
-        let subject = Subject::Replica(replica.to_owned());
-        let describe = |claim: &&Problem| {
-            let detail = claim.details.first().map(|detail| format!(" ({detail})")).unwrap_or_default();
-            quote(replica, &format!("{}{detail}", claim.headline(None)))
-        };
-        let mut problem = Problem::new(ProblemKind::Unconfirmed, subject.clone(), "");
-        problem.details = claims.iter().take(MAX_QUOTED).map(describe).collect();
-        let causes = [ProblemKind::ReplicaDown, ProblemKind::NotSigning, ProblemKind::WrongClock];
-        let is_listed = |key: &ProblemKey| merged.iter().any(|listed| listed.problem.key() == *key);
-        problem.caused_by = causes.into_iter().map(|kind| kind.about(subject.clone())).find(is_listed);
+        let problem = unconfirmed_claims(replica, &claims, &merged);
         merged.push(MergedProblem { problem, reported_by: 1 });
     }
     merged.sort_by_cached_key(|listed| listed.problem.key());
     merged
+}
+
+/// Returns the problem of a replica whose claims too few others confirm. Its cause is looked up in `merged`.
+fn unconfirmed_claims(replica: &str, claims: &[&Problem], merged: &[MergedProblem]) -> Problem {
+    let subject = Subject::Replica(replica.to_owned());
+    let describe = |claim: &&Problem| {
+        let detail = claim.details.first().map(|detail| format!(" ({detail})")).unwrap_or_default();
+        quote(replica, &format!("{}{detail}", claim.headline(None)))
+    };
+    let mut problem = Problem::new(ProblemKind::Unconfirmed, subject.clone(), "");
+    problem.details = claims.iter().take(MAX_QUOTED).map(describe).collect();
+    let causes = [ProblemKind::ReplicaDown, ProblemKind::NotSigning, ProblemKind::WrongClock];
+    let is_listed = |key: &ProblemKey| merged.iter().any(|listed| listed.problem.key() == *key);
+    problem.caused_by = causes.into_iter().map(|kind| kind.about(subject.clone())).find(is_listed);
+    problem
 }
 
 /// Rebuilds a replica's claim about itself, so that it cannot read as a statement about anything else.
@@ -86,11 +94,14 @@ fn combine(versions: &[Version<'_>], needed: usize) -> Problem {
     let mut problem = Problem::new(first.kind, first.subject.clone(), "");
     let mut severities: Vec<Severity> = versions.iter().map(|(_, version)| version.severity).collect();
     severities.sort_unstable();
+    // This is the most urgent severity that at least `needed` versions reach.
     problem.severity = severities[needed - 1];
     let mut times = Vec::from_iter(versions.iter().filter_map(|(_, version)| version.since_ms));
     times.sort_unstable();
     problem.since_ms = times.get(times.len() / 2).copied();
-    problem.caused_by = agreed(versions, needed, |version| &version.caused_by).ok().cloned().flatten();
+    if let Ok(caused_by) = agreed(versions, needed, |version| &version.caused_by) {
+        problem.caused_by.clone_from(caused_by);
+    }
     if let Ok(summary) = agreed(versions, needed, |version| &version.summary) {
         problem.summary.clone_from(summary);
     }

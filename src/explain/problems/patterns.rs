@@ -92,10 +92,10 @@ pub(super) fn find_missing_targets(
         let covers = names.target_matcher();
         for selector in template.selectors().into_iter().filter(|selector| selector.has_placeholder()) {
             let ids = keys.iter().filter_map(|key| implied_target(selector, key, &names.target));
-            for id in
-                ids.filter(|id| covers(id) && genesis.target(id).is_none() && !is_accounted_for(id, state))
-            {
-                missing.entry(names.target.clone()).or_default().insert(id);
+            for id in ids {
+                if covers(&id) && genesis.target(&id).is_none() && !is_accounted_for(&id, state) {
+                    missing.entry(names.target.clone()).or_default().insert(id);
+                }
             }
         }
     }
@@ -152,7 +152,10 @@ fn match_text<'a>(template: &'a str, text: &str, values: &mut BTreeMap<&'a str, 
 
 /// Drops the faults of members that their engine no longer has, and delays those that such a member has first.
 pub(super) fn excuse_leaving_members(faults: &mut Vec<Fault>, state: &ReplicatedState) {
-    let Some(now) = state.now().filter(|_| !state.genesis().patterns().is_empty()) else { return };
+    if state.genesis().patterns().is_empty() {
+        return;
+    }
+    let Some(now) = state.now() else { return };
     faults.retain_mut(|fault| {
         let Some(member) = member_of(&fault.problem, state.genesis()) else { return true };
         if fault.problem.kind == ProblemKind::TargetUnreadable {
@@ -170,7 +173,7 @@ pub(super) fn excuse_leaving_members(faults: &mut Vec<Fault>, state: &Replicated
 fn member_of<'a>(problem: &Problem, genesis: &'a Genesis) -> Option<&'a Target> {
     let name = match &problem.subject {
         Subject::Target(name) => name,
-        Subject::Policy(name) => split_instance_name(name)?.1,
+        Subject::Policy(name) => split_instance_name(name).map(|(_, target)| target)?,
         Subject::Cluster | Subject::Replica(_) | Subject::Source(_) => return None,
     };
     genesis.target(&TargetId::new(name).ok()?).filter(|target| target.pattern().is_some())

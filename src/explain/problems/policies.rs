@@ -179,8 +179,9 @@ impl Review<'_> {
             let page_after = self.is_warm().then_some(self.page_after.max(judgement.hold));
             Input::Bad { age: Millis::ZERO, page_after }
         } else if before.is_paging()
-            && (policy.would_respond() || policy.is_held() && policy.release().is_none())
+            && (policy.would_respond() || (policy.is_held() && policy.release().is_none()))
         {
+            // The data is still missing, so the open page continues.
             NO_NEWS
         } else {
             Input::Gone

@@ -20,16 +20,20 @@ pub(super) struct Starts(Vec<UnixMillis>);
 
 impl Starts {
     pub(super) fn record(&mut self, now: UnixMillis) {
-        self.0.retain(|start| *start <= now && now.since(*start) < PERIOD);
-        self.0.push(now);
-        self.0.drain(..self.0.len().saturating_sub(REPEATED_STARTS));
+        let Self(starts) = self;
+        starts.retain(|start| *start <= now && now.since(*start) < PERIOD);
+        starts.push(now);
+        let excess = starts.len().saturating_sub(REPEATED_STARTS);
+        starts.drain(..excess);
     }
 
     pub(super) fn fault(&self, replica: &str, uptime: Millis, page_after: Millis) -> Option<Fault> {
-        if self.0.len() < REPEATED_STARTS || uptime >= STABLE_AFTER.min(page_after) {
+        let Self(starts) = self;
+        if starts.len() < REPEATED_STARTS || uptime >= STABLE_AFTER.min(page_after) {
             return None;
         }
-        let (first, last) = self.0.first().zip(self.0.last())?;
+        let first = starts.first()?;
+        let last = starts.last()?;
         let cause =
             format!("it has started {REPEATED_STARTS} times in {}", format_elapsed(last.since(*first)));
         Some(

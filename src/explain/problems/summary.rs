@@ -62,24 +62,37 @@ pub fn summarize<'a>(
     let mut consequences: BTreeMap<&ProblemKey, Vec<&Problem>> = BTreeMap::new();
     for (key, problem) in &by_key {
         let root = root_cause(key, &by_key).unwrap_or(key);
-        consequences.entry(root).or_default().extend((root != key).then_some(*problem));
+        let of_root = consequences.entry(root).or_default();
+        if root != key {
+            of_root.push(*problem);
+        }
     }
     let mut causes = Vec::from_iter(consequences.into_iter().map(|(key, consequences)| {
         let cause = by_key[key];
         let severity =
             consequences.iter().map(|problem| problem.severity).fold(cause.severity, Severity::min);
-        (severity, cause, consequences)
+        RootCause { severity, problem: cause, consequences }
     }));
-    causes.sort_by_key(|(severity, ..)| *severity);
+    causes.sort_by_key(|cause| cause.severity);
     let mut lines = Vec::new();
-    for alike in causes.chunk_by(|one, next| (one.0, one.1.kind) == (next.0, next.1.kind)) {
+    for alike in
+        causes.chunk_by(|one, next| one.severity == next.severity && one.problem.kind == next.problem.kind)
+    {
         for group in alike.chunks(group_size(alike.len())) {
-            let causes = Vec::from_iter(group.iter().map(|(_, cause, _)| *cause));
-            let consequences = group.iter().flat_map(|(_, _, consequences)| consequences).copied().collect();
-            lines.push(build_line(group[0].0, causes, consequences, now));
+            let causes = Vec::from_iter(group.iter().map(|cause| cause.problem));
+            let consequences = group.iter().flat_map(|cause| &cause.consequences).copied().collect();
+            lines.push(build_line(group[0].severity, causes, consequences, now));
         }
     }
     lines
+}
+
+/// A problem that no other problem causes, with all that follow from it.
+struct RootCause<'a> {
+    /// The most urgent severity among the problem and its consequences.
+    severity: Severity,
+    problem: &'a Problem,
+    consequences: Vec<&'a Problem>,
 }
 
 const fn group_size(alike: usize) -> usize {
@@ -109,7 +122,9 @@ fn build_line<'a>(
         details.extend(alike.chunks(group_size(alike.len())).map(|group| group_headline(group, now)));
     }
     for cause in causes.iter().take(MAX_NAMED) {
-        details.extend((causes.len() > 1).then(|| cause.headline(Some(now))));
+        if causes.len() > 1 {
+            details.push(cause.headline(Some(now)));
+        }
         details.extend_from_slice(&cause.details);
     }
     details.extend(consequences.iter().take(MIN_GROUPED).flat_map(|problem| &problem.details).cloned());

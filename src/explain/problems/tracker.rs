@@ -98,30 +98,18 @@ impl Tracker {
         let health = before.after(if is_another { Input::Gone } else { input }, now);
         self.has_changed |= health != before;
         if health == Health::Healthy {
-            if let Some(Tracked { page: Some(page), fault, .. }) = self.entries.remove(key) {
-                // A later ending replaces this one, so the last member of a page decides.
-                let is_still_paging =
-                    POLICY_KINDS.iter().any(|kind| self.health(&kind.about(key.subject.clone())).is_paging());
-                let ending = if ending != Ending::Recovered {
-                    ending
-                } else if is_still_paging {
-                    Ending::Moved
-                } else if fault.is_pause {
-                    Ending::Resumed
-                } else {
-                    ending
-                };
-                self.endings.insert(page.key(), ending);
-            }
+            self.remove(key, ending);
             return fault;
         }
         let is_bad = matches!(input, Input::Bad { .. });
         let fault = if is_bad { fault } else { None };
         match (self.entries.get_mut(key), fault) {
             (Some(entry), Some(mut fault)) => {
-                self.has_changed |=
-                    entry.is_restored && is_fresh || entry.fault.words.title != fault.words.title;
-                entry.is_restored &= !is_fresh;
+                if entry.is_restored && is_fresh {
+                    entry.is_restored = false;
+                    self.has_changed = true;
+                }
+                self.has_changed |= entry.fault.words.title != fault.words.title;
                 entry.health = health;
                 fault.problem.since_ms = entry.fault.problem.since_ms.or(fault.problem.since_ms);
                 if key.kind == ProblemKind::Symptom {
@@ -140,6 +128,24 @@ impl Tracker {
             return None;
         }
         self.entries.get(key).map(|entry| entry.fault.clone())
+    }
+
+    /// Removes an entry that has become healthy, and records why its page has ended, if it had one.
+    fn remove(&mut self, key: &ProblemKey, ending: Ending) {
+        let Some(Tracked { page: Some(page), fault, .. }) = self.entries.remove(key) else { return };
+        let is_still_paging =
+            POLICY_KINDS.iter().any(|kind| self.health(&kind.about(key.subject.clone())).is_paging());
+        let ending = if ending != Ending::Recovered {
+            ending
+        } else if is_still_paging {
+            Ending::Moved
+        } else if fault.is_pause {
+            Ending::Resumed
+        } else {
+            Ending::Recovered
+        };
+        // A later ending replaces this one, so the last member of a page decides.
+        self.endings.insert(page.key(), ending);
     }
 
     /// Keeps only the pages, each of which then waits for fresh data. Nothing shows what happened after the backup.

@@ -281,9 +281,11 @@ impl ProblemWatch {
             let key = fault.problem.key();
             let is_paging = fault.may_page && self.memory.faults.health(&key).is_paging();
             fault.is_paging = Some(is_paging);
-            is_paging
-                || time_between(self.first_seen[&key].elapsed, now.elapsed)
-                    >= fault.shown_after.min(self.page_after)
+            if is_paging {
+                return true;
+            }
+            let seen_for = time_between(self.first_seen[&key].elapsed, now.elapsed);
+            seen_for >= fault.shown_after.min(self.page_after)
         });
         list_problems(faults)
     }
@@ -311,13 +313,8 @@ impl ProblemWatch {
             first.is_some_and(|first| time_between(first.elapsed, now.elapsed).times(2) >= self.page_after)
         };
         let words = |key: &ProblemKey| {
-            self.memory
-                .faults
-                .entries
-                .get(key)
-                .map(|entry| &entry.fault)
-                .or(self.notes.get(key))
-                .map(|fault| &fault.words)
+            let tracked = self.memory.faults.entries.get(key).map(|entry| &entry.fault);
+            tracked.or(self.notes.get(key)).map(|fault| &fault.words)
         };
         open.extend(incidents::warnings(problems, &open, has_lasted, words, genesis));
         Incidents { open, endings: std::mem::take(&mut self.memory.faults.endings) }
@@ -386,13 +383,17 @@ impl PagingMemory {
         let keys = POLICY_KINDS.map(|kind| kind.about(Subject::Policy(name.to_owned())));
         let had_ended = self.ended.remove(name);
         let has_ended = policy.has_ended(had_ended);
-        self.ended.extend(has_ended.then(|| name.to_owned()));
+        if has_ended {
+            self.ended.insert(name.to_owned());
+        }
         let before = self.readings.remove(name).unwrap_or_default();
         let mut readings = Health::Healthy;
         if !has_ended && (policy.has_action() || policy.would_page()) {
             readings = review.readings_after(before, policy.evidence);
         }
-        self.readings.extend((readings != Health::Healthy).then(|| (name.to_owned(), readings)));
+        if readings != Health::Healthy {
+            self.readings.insert(name.to_owned(), readings);
+        }
         self.faults.has_changed |= readings != before || has_ended != had_ended;
         let observations = if has_ended {
             review.ended(policy)

@@ -57,14 +57,15 @@ fn name_thing(problem: &Problem, genesis: Option<&Genesis>) -> String {
         Subject::Target(name) => name_target(genesis, name),
         Subject::Policy(name) if matches!(problem.kind, Kind::PauseCap | Kind::PolicyHalted) => {
             let mut instances = genesis.into_iter().flat_map(|genesis| &genesis.policies);
-            let target =
-                instances.find_map(|policy| split_instance_name(&policy.name).filter(|(of, _)| of == name));
+            let target = instances.find_map(|policy| {
+                split_instance_name(&policy.name).filter(|(template, _)| template == name)
+            });
             let group =
                 target.and_then(|(_, target)| target.rsplit_once('/')).map(|(group, _)| format!("{group}/*"));
             group.map_or_else(|| name.clone(), |group| name_target(genesis, &group))
         }
         Subject::Policy(name) => {
-            split_instance_name(name).map_or_else(|| name.clone(), |(_, it)| name_target(genesis, it))
+            split_instance_name(name).map_or_else(|| name.clone(), |(_, target)| name_target(genesis, target))
         }
     }
 }
