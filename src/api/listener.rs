@@ -48,8 +48,7 @@ impl ListenerFlags {
     /// Returns the certificate and key files, if both flags are set.
     #[must_use]
     pub fn tls_files(&self) -> Option<TlsFiles> {
-        let files = self.tls_certificate.clone().zip(self.tls_key.clone());
-        files.map(|(certificate, key)| TlsFiles { certificate, key })
+        Some(TlsFiles { certificate: self.tls_certificate.clone()?, key: self.tls_key.clone()? })
     }
 
     #[must_use]
@@ -74,8 +73,10 @@ impl ListenerConfig {
     /// Checks that `address` may be served with this configuration. A loopback address needs nothing. Any
     /// other address needs both TLS and tokens.
     pub fn check_address(&self, address: SocketAddr) -> Result<(), UnprotectedAddress> {
+        if address.ip().to_canonical().is_loopback() {
+            return Ok(());
+        }
         let missing = match (&self.tls, &self.tokens) {
-            _ if address.ip().to_canonical().is_loopback() => return Ok(()),
             (Some(_), Some(_)) => return Ok(()),
             (None, None) => "neither a TLS certificate nor a token file is configured",
             (None, Some(_)) => "no TLS certificate is configured",

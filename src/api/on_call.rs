@@ -136,12 +136,14 @@ pub fn review_items(status: &StatusSnapshot) -> BTreeMap<String, ReviewItem> {
             ReviewItem::Motion { open: open.clone() },
         );
     }
-    let valid = || status.policies.waiting.iter().filter(|it| it.until_ms >= status.agreed_time_ms);
+    let valid =
+        || status.policies.waiting.iter().filter(|signature| signature.until_ms >= status.agreed_time_ms);
     for digest in valid().map(|signature| signature.policies) {
-        let signatures = valid().filter(|it| it.policies == digest).cloned().collect();
+        let signatures = valid().filter(|signature| signature.policies == digest).cloned().collect();
         items.insert(format!("2-{digest}"), ReviewItem::PolicyChange { digest, signatures });
     }
-    for (row, awaits) in status.targets.iter().filter_map(|row| Some((row, row.awaits.clone()?))) {
+    for row in &status.targets {
+        let Some(awaits) = row.awaits.clone() else { continue };
         let plan = ReviewItem::Plan { target: row.target.clone(), seq: row.seq, plan: row.plan, awaits };
         items.insert(format!("3-{}", row.target), plan);
     }

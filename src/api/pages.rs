@@ -62,7 +62,7 @@ pub fn page_after_cursor<'a, T: Clone + 'a>(
     // Targets are mostly in order already, and the stable sort is linear then.
     page.sort_by_key(|item| name(item));
     page.truncate(MAX_TARGETS_PER_PAGE);
-    let next = page.last().filter(|_| has_more).map(|last| name(last).clone());
+    let next = if has_more { page.last().map(|last| name(last).clone()) } else { None };
     (page.into_iter().cloned().collect(), next)
 }
 
@@ -72,7 +72,8 @@ pub fn page_after_cursor<'a, T: Clone + 'a>(
 pub fn text_page(text: &str, offset: usize) -> Option<(&str, Option<usize>)> {
     let rest = text.get(offset..)?;
     let end = (0..=rest.len().min(MAX_TEXT_BYTES_PER_PAGE)).rfind(|end| rest.is_char_boundary(*end))?;
-    Some((&rest[..end], (end < rest.len()).then_some(offset + end)))
+    let next = (end < rest.len()).then_some(offset + end);
+    Some((&rest[..end], next))
 }
 
 impl StatusSnapshot {

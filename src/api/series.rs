@@ -35,15 +35,22 @@ impl ServedSeries {
         let attributes: Attributes = (self.attributes.iter())
             .filter_map(|(name, value)| Some((name.clone(), attribute_value_from_json(value)?)))
             .collect();
-        let (source, name) = (self.source.clone(), self.name.clone());
-        SeriesKey { source, name, attributes, resource: Attributes::new() }
+        SeriesKey {
+            source: self.source.clone(),
+            name: self.name.clone(),
+            attributes,
+            resource: Attributes::new(),
+        }
     }
 }
 
 fn attribute_value_from_json(value: &Value) -> Option<AttributeValue> {
-    let text = value.as_str().map(|text| AttributeValue::Text(text.to_owned()));
-    text.or_else(|| value.as_bool().map(AttributeValue::Bool))
-        .or_else(|| value.as_i64().map(AttributeValue::Integer))
+    match value {
+        Value::String(text) => Some(AttributeValue::Text(text.clone())),
+        Value::Bool(flag) => Some(AttributeValue::Bool(*flag)),
+        Value::Number(number) => number.as_i64().map(AttributeValue::Integer),
+        Value::Null | Value::Array(_) | Value::Object(_) => None,
+    }
 }
 
 /// The series that a replica has received recently.

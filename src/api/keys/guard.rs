@@ -107,9 +107,12 @@ fn authorize(
     let Some(&ClientKey(peer)) = request.extensions().get() else {
         return Err(Refusal::new(Denial::Missing, "the connection has no client key"));
     };
-    let grant = request.headers().get(header::AUTHORIZATION);
-    let key = grant.map_or(Ok(peer), |grant| SessionGrant::verify(grant, cluster, peer, wall_clock()));
-    let key = key.map_err(|why| Refusal::new(Denial::Expired, why))?;
+    // With a session grant, the peer acts on behalf of the key that signed it.
+    let key = match request.headers().get(header::AUTHORIZATION) {
+        Some(grant) => SessionGrant::verify(grant, cluster, peer, wall_clock())
+            .map_err(|why| Refusal::new(Denial::Expired, why))?,
+        None => peer,
+    };
     let path = request.uri().path();
     let scopes = required_scopes(path);
     let holder = look_up(&key, scopes.contains(&TokenScope::Ingest))

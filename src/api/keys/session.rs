@@ -46,12 +46,13 @@ impl SessionGrant {
         now: UnixMillis,
     ) -> Result<PublicKey, &'static str> {
         let decode = || {
-            let envelope =
-                Envelope::from_json(&STANDARD.decode(header.to_str().ok()?.strip_prefix(SCHEME)?).ok()?)
-                    .ok()?;
+            let encoded = header.to_str().ok()?.strip_prefix(SCHEME)?;
+            let json = STANDARD.decode(encoded).ok()?;
+            let envelope = Envelope::from_json(&json).ok()?;
             let grant: Self = from_strict_json(envelope.unverified_body()).ok()?;
             let holder = PublicKey::from_bytes(grant.holder.as_bytes()).ok()?;
-            envelope.verify(SESSION_TYPE, [&holder], 1).ok().map(|_| (grant, holder))
+            envelope.verify(SESSION_TYPE, [&holder], 1).ok()?;
+            Some((grant, holder))
         };
         let (grant, holder) = decode().ok_or("the Authorization header is not a signed session grant")?;
         if grant.cluster != cluster || grant.session != peer.id() {

@@ -77,7 +77,9 @@ impl StatusSnapshot {
     pub fn update_service_level(&mut self, parameters: &Parameters, is_settled: bool) {
         let context = FaultContext { is_warming_up: !is_settled, ..FaultContext::default() };
         let mut faults = list_faults(self, parameters, &context);
-        faults.extend(policy_faults(self).filter(|_| is_settled));
+        if is_settled {
+            faults.extend(policy_faults(self));
+        }
         show_problems(self, &list_problems(faults));
     }
 }
@@ -126,12 +128,15 @@ pub fn infer_problems(status: &StatusSnapshot) -> Vec<Problem> {
 /// Returns the faults of policies as far as a status shows them. A replica takes them from the chain of `why`.
 fn policy_faults(status: &StatusSnapshot) -> impl Iterator<Item = Fault> {
     status.hindered.iter().filter_map(|blocked| {
-        let kind = match blocked.by.as_str() {
-            _ if blocked.prevents_detection() => ProblemKind::PolicyBlind,
-            REASON_TEMPLATE_HALTED => ProblemKind::PolicyHalted,
-            REASON_METRIC_NEVER_SEEN | "no_samples" => ProblemKind::NoData,
-            REASON_AT_MAXIMUM | "bottleneck" => ProblemKind::Unanswered,
-            _ => return None,
+        let kind = if blocked.prevents_detection() {
+            ProblemKind::PolicyBlind
+        } else {
+            match blocked.by.as_str() {
+                REASON_TEMPLATE_HALTED => ProblemKind::PolicyHalted,
+                REASON_METRIC_NEVER_SEEN | "no_samples" => ProblemKind::NoData,
+                REASON_AT_MAXIMUM | "bottleneck" => ProblemKind::Unanswered,
+                _ => return None,
+            }
         };
         Some(Fault::new(kind, Subject::Policy(blocked.policy.clone()), &blocked.detail))
     })
@@ -157,15 +162,16 @@ fn component_faults(status: &StatusSnapshot, context: &FaultContext<'_>) -> Vec<
         };
         faults.extend(stops.iter().map(|stop| stop_fault(target, stop, note)));
     }
-    faults.extend(status.hindered.iter().filter(|blocked| blocked.by == "keeps_failing").map(|blocked| {
+    for blocked in status.hindered.iter().filter(|blocked| blocked.by == "keeps_failing") {
         let subject = Subject::Policy(blocked.policy.clone());
-        Fault::new(ProblemKind::PolicySuspended, subject, "its plans did not help")
-            .details([blocked.detail.clone()])
-    }));
+        let fault = Fault::new(ProblemKind::PolicySuspended, subject, "its plans did not help");
+        faults.push(fault.details([blocked.detail.clone()]));
+    }
     faults.extend(review_fault(status));
     faults
 }
 
+/// Returns the faults that the replica observes in itself: its readiness, alarms, dependencies and disk.
 fn own_faults(status: &StatusSnapshot) -> Vec<Fault> {
     let own = |kind, cause: &str| Fault::new(kind, Subject::Replica(status.replica.clone()), cause);
     let mut faults = Vec::from_iter(status.not_ready.iter().map(|not_ready| {
@@ -187,31 +193,24 @@ fn own_faults(status: &StatusSnapshot) -> Vec<Fault> {
         };
         fault.details([not_ready.detail.clone()])
     }));
-    faults.extend(status.alarms.iter().map(|alarm| {
-        own(ProblemKind::Alarm, &format!("{} caused by {}", alarm.kind.as_str(), alarm.replica))
-            .since(Some(alarm.first_ms))
-            .details([
-                alarm.detail.clone(),
-                format!(
-                    "raised {}, most recently at {}",
-                    format_count(usize::try_from(alarm.count).unwrap_or(usize::MAX), "time"),
-                    format_date(alarm.last_ms)
-                ),
-            ])
-            .paging_only_if(status.agreed_time_ms.since(alarm.last_ms) < ALARM_PAGE)
-    }));
-    let refused = status.recovery_alarm.iter();
-    faults.extend(
-        refused.map(|detail| own(ProblemKind::Alarm, "it refuses a recovery root").details([detail.clone()])),
-    );
+    for alarm in &status.alarms {
+        let cause = format!("{} caused by {}", alarm.kind.as_str(), alarm.replica);
+        let times = format_count(usize::try_from(alarm.count).unwrap_or(usize::MAX), "time");
+        let occurrences = format!("raised {}, most recently at {}", times, format_date(alarm.last_ms));
+        let is_recent = status.agreed_time_ms.since(alarm.last_ms) < ALARM_PAGE;
+        let fault = own(ProblemKind::Alarm, &cause).since(Some(alarm.first_ms));
+        faults.push(fault.details([alarm.detail.clone(), occurrences]).paging_only_if(is_recent));
+    }
+    if let Some(detail) = &status.recovery_alarm {
+        faults.push(own(ProblemKind::Alarm, "it refuses a recovery root").details([detail.clone()]));
+    }
     // A failure of the database is already a reason for not being ready.
     let failing = status.edges.iter().filter(|edge| edge.next_try_ms.is_some() && edge.name != "database");
     faults.extend(
         failing.map(|edge| own(ProblemKind::ExportFailing, &edge.name).details(edge.trouble.clone())),
     );
-    faults.extend(
-        status.vitals.iter().filter_map(|vital| Some(own(ProblemKind::Declining, vital.warning.as_ref()?))),
-    );
+    let warnings = status.vitals.iter().filter_map(|vital| vital.warning.as_ref());
+    faults.extend(warnings.map(|warning| own(ProblemKind::Declining, warning)));
     let disk = status.vitals.iter().find(|vital| vital.kind == VitalKind::DiskRoom);
     if let Some(free_mib) = disk.map(|disk| disk.now >> 20).filter(|free_mib| *free_mib < DISK_WARNING_MIB) {
         let fault = own(ProblemKind::DiskFull, &format!("{free_mib} MiB are free"));
@@ -222,16 +221,15 @@ fn own_faults(status: &StatusSnapshot) -> Vec<Fault> {
         let heights = gap.last.number().saturating_sub(gap.first.number()).saturating_add(1);
         !heights.is_multiple_of(quorate_documents::root::RECOVERY_SEQUENCE_OFFSET)
     };
-    faults.extend(status.store.gap.filter(lacks_blocks).map(|gap| {
-        own(ProblemKind::DatabaseGap, "")
-            .details([format!("it lacks the blocks from {} to {}", gap.first, gap.last)])
-    }));
+    if let Some(gap) = status.store.gap.filter(lacks_blocks) {
+        let detail = format!("it lacks the blocks from {} to {}", gap.first, gap.last);
+        faults.push(own(ProblemKind::DatabaseGap, "").details([detail]));
+    }
     faults
 }
 
 fn peer_fault(peer: &PeerStatus, operators: Option<&Operators>, has_margin: bool) -> Fault {
-    let owner =
-        operators.zip(peer.replica.parse().ok()).and_then(|(operators, index)| operators.owner_of(index));
+    let owner = operators.and_then(|operators| operators.owner_of(peer.replica.parse().ok()?));
     let name = owner.map_or_else(|| peer.replica.clone(), |owner| format!("{} ({owner})", peer.replica));
     let link = match (peer.connected, peer.only_outbound) {
         (true, _) => format!("{} is connected, but does not vote", peer.replica),
@@ -267,20 +265,20 @@ fn conduct_faults(status: &StatusSnapshot) -> Vec<Fault> {
         let responses = summary.format_responses(conduct.settings.respond);
         faults.push(Fault::new(ProblemKind::Conduct, subject, responses).caused_by(causes));
     }
-    let drill = conduct.drill.as_ref().filter(|record| record.end.is_none());
-    faults.extend(drill.map(|record| {
-        Fault::new(ProblemKind::Drill, Subject::Cluster, record.drill.to_string())
-            .since(Some(record.began_ms))
-    }));
+    if let Some(record) = &conduct.drill
+        && record.end.is_none()
+    {
+        let fault = Fault::new(ProblemKind::Drill, Subject::Cluster, record.drill.to_string());
+        faults.push(fault.since(Some(record.began_ms)));
+    }
     faults
 }
 
 fn threat_fault(status: &StatusSnapshot, delay: Millis) -> Option<Fault> {
-    let threat = status
-        .conduct
-        .as_ref()
-        .map(|conduct| &conduct.threat)
-        .filter(|threat| threat.level == ThreatLevel::Critical)?;
+    let threat = &status.conduct.as_ref()?.threat;
+    if threat.level != ThreatLevel::Critical {
+        return None;
+    }
     let critical = threat.history.iter().rev().take_while(|change| change.level == ThreatLevel::Critical);
     let since = critical.last().map(|change| change.at_ms);
     let cause = "more replicas are suspected than the cluster can tolerate";
@@ -385,7 +383,9 @@ fn review_fault(status: &StatusSnapshot) -> Option<Fault> {
         };
         *counts.entry(noun).or_default() += 1;
     }
-    counts.extend((status.waiting_proposals > 0).then_some(("proposal", status.waiting_proposals)));
+    if status.waiting_proposals > 0 {
+        counts.insert("proposal", status.waiting_proposals);
+    }
     let counts = Vec::from_iter(counts.into_iter().map(|(noun, count)| format_count(count, noun))).join(", ");
     (!counts.is_empty()).then(|| Fault::new(ProblemKind::AwaitingReview, Subject::Cluster, counts))
 }

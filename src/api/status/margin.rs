@@ -53,12 +53,13 @@ impl Margin {
         operators: &Operators,
     ) -> Self {
         let replicas = conduct.map_or(&[][..], |conduct| &conduct.replicas);
-        let gives_no_votes =
-            |it: &&ReplicaSummary| it.patterns.iter().any(|noted| noted.pattern.contributes_no_votes());
-        missing.extend(replicas.iter().filter(gives_no_votes).map(|it| it.replica));
-        let may_lie = |it: &&ReplicaSummary| {
-            it.quarantine_left_ms > Millis::ZERO
-                || it.patterns.iter().any(|noted| !noted.pattern.is_passive())
+        let gives_no_votes = |summary: &&ReplicaSummary| {
+            summary.patterns.iter().any(|noted| noted.pattern.contributes_no_votes())
+        };
+        missing.extend(replicas.iter().filter(gives_no_votes).map(|summary| summary.replica));
+        let may_lie = |summary: &&ReplicaSummary| {
+            summary.quarantine_left_ms > Millis::ZERO
+                || summary.patterns.iter().any(|noted| !noted.pattern.is_passive())
         };
         let working: BTreeSet<_> = size.indices().filter(|replica| !missing.contains(replica)).collect();
         let spare = working.len().checked_sub(size.quorum());
@@ -66,8 +67,10 @@ impl Margin {
         for owner in working.iter().filter_map(|replica| operators.owner_of(*replica)) {
             *by_owner.entry(owner).or_default() += 1;
         }
-        by_owner.retain(|_, runs| spare.is_some_and(|spare| *runs > spare));
-        let difference = |have: usize, need: usize| have.checked_signed_diff(need).map_or(0, |it| it as i64);
+        // An owner is critical if it runs more working replicas than the quorum can spare.
+        by_owner.retain(|_, count| spare.is_some_and(|spare| *count > spare));
+        let difference =
+            |have: usize, need: usize| have.checked_signed_diff(need).map_or(0, |signed| signed as i64);
         Self {
             failures: difference(working.len(), size.quorum()),
             liars: difference(size.max_faults(), replicas.iter().filter(may_lie).count()),
@@ -98,7 +101,9 @@ impl Margin {
             match spare {
                 Some(0) => self.critical_replicas.extend(seeing),
                 Some(_) => {}
-                None => drop(self.unseen_sources.insert(source.clone())),
+                None => {
+                    self.unseen_sources.insert(source.clone());
+                }
             }
         }
         let by_name = |replicas: &BTreeMap<ReplicaIndex, BTreeSet<SourceId>>| {

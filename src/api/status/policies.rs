@@ -119,8 +119,14 @@ impl RecordStatus {
 /// The status before the state is loaded: no policies are in force.
 impl Default for PoliciesStatus {
     fn default() -> Self {
-        let (in_force, waiting) = (policies_digest(&[]), Vec::new());
-        Self { in_force, count: 0, since_ms: None, signed_by: Vec::new(), owners_needed: 0, waiting }
+        Self {
+            in_force: policies_digest(&[]),
+            count: 0,
+            since_ms: None,
+            signed_by: Vec::new(),
+            owners_needed: 0,
+            waiting: Vec::new(),
+        }
     }
 }
 

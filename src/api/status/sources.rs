@@ -83,8 +83,11 @@ impl SourceStatus {
     #[must_use]
     pub fn list_from_tally(tally: &IngestTally) -> Vec<Self> {
         let named = tally.by_source.iter().map(|(source, counts)| Self::from_counts(Some(source), counts));
-        let others = Some(&tally.others).filter(|others| **others != SourceCounts::default());
-        named.chain(others.map(|others| Self::from_counts(None, others))).collect()
+        let mut statuses = Vec::from_iter(named);
+        if tally.others != SourceCounts::default() {
+            statuses.push(Self::from_counts(None, &tally.others));
+        }
+        statuses
     }
 
     fn from_counts(source: Option<&SourceId>, counts: &SourceCounts) -> Self {
@@ -136,24 +139,25 @@ impl SourceStatus {
     pub fn rejected_points_warning(&self) -> Option<String> {
         let refused: u64 = self.refused.values().sum();
         let all = refused.saturating_add(self.accepted);
+        if refused == 0 || refused < all / 10 {
+            return None;
+        }
         let source = self.source.as_ref().map_or_else(
             || "sources that have no accepted series".to_owned(),
             |source| format!("source {source}"),
         );
-        (refused > 0 && refused >= all / 10).then(|| {
-            let is_time = |reason: &String| {
-                [RefusalReason::Late, RefusalReason::Future].iter().any(|time| time.as_str() == reason)
-            };
-            let advice = if self.refused.keys().all(is_time) {
-                "; check its clock, unless a relay was delivering a backlog of old points"
-            } else {
-                ""
-            };
-            format!(
-                "{source}: {refused} of {all} points were rejected since the replica started: {}{advice}",
-                self.why
-            )
-        })
+        let is_time = |reason: &String| {
+            [RefusalReason::Late, RefusalReason::Future].iter().any(|time| time.as_str() == reason)
+        };
+        let advice = if self.refused.keys().all(is_time) {
+            "; check its clock, unless a relay was delivering a backlog of old points"
+        } else {
+            ""
+        };
+        Some(format!(
+            "{source}: {refused} of {all} points were rejected since the replica started: {}{advice}",
+            self.why
+        ))
     }
 
     /// Returns the data that was dropped because the source exceeded its ingest quota, if any. The source's

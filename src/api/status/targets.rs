@@ -152,8 +152,13 @@ impl AdviceStatus {
             to: standing.to,
             by_ms: standing.by,
         });
-        let (needless, regretted, unknown) = (*needless, *regretted, *unknown);
-        Self { policy: policy.to_owned(), standing, needless, regretted, unknown }
+        Self {
+            policy: policy.to_owned(),
+            standing,
+            needless: *needless,
+            regretted: *regretted,
+            unknown: *unknown,
+        }
     }
 }
 
@@ -220,7 +225,8 @@ impl StopStatus {
     pub fn new(by: KeyId, stop: OperatorStop, details: StopDetails, operators: &Operators) -> Self {
         let operator = match operators.find_by_key(by) {
             Some(operator) => operator.name.clone(),
-            None if by == KeyId::ZERO => "a lost quorum".to_owned(), // FOLD-N8
+            // FOLD-N8: a recovery stops targets in the name of the zero key.
+            None if by == KeyId::ZERO => "a lost quorum".to_owned(),
             None => by.to_string(),
         };
         Self {

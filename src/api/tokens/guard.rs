@@ -190,10 +190,12 @@ fn bearer_token(headers: &HeaderMap) -> Option<&str> {
 fn basic_password(headers: &HeaderMap) -> Option<String> {
     let encoded = headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Basic ")?;
     let login = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
-    Some(login.split_once(':')?.1.to_owned())
+    let (_user, password) = login.split_once(':')?;
+    Some(password.to_owned())
 }
 
 fn denial_response(access: PathAccess, denial: Denial, headers: &HeaderMap) -> Response {
+    const INVALID_TOKEN: &str = ", error=\"invalid_token\"";
     let scopes: Vec<&str> = access.scopes().iter().map(|scope| scope.as_str()).collect();
     let needed = scopes.join(" or ");
     let (status, challenge, why) = match denial {
@@ -202,15 +204,15 @@ fn denial_response(access: PathAccess, denial: Denial, headers: &HeaderMap) -> R
             String::new(),
             format!("a token with the scope {needed} is needed: `Authorization: Bearer TOKEN`"),
         ),
-        Denial::Unknown | Denial::Expired => (
+        Denial::Unknown => (
             StatusCode::UNAUTHORIZED,
-            ", error=\"invalid_token\"".to_owned(),
-            match denial {
-                Denial::Expired => format!("the token has expired; one with the scope {needed} is needed"),
-                Denial::Missing | Denial::Unknown | Denial::WrongScope => {
-                    format!("the token is unknown; one with the scope {needed} is needed")
-                }
-            },
+            INVALID_TOKEN.to_owned(),
+            format!("the token is unknown; one with the scope {needed} is needed"),
+        ),
+        Denial::Expired => (
+            StatusCode::UNAUTHORIZED,
+            INVALID_TOKEN.to_owned(),
+            format!("the token has expired; one with the scope {needed} is needed"),
         ),
         Denial::WrongScope => (
             StatusCode::FORBIDDEN,

@@ -140,14 +140,16 @@ impl Tokens {
         now: UnixMillis,
     ) -> Result<&ListedToken, Denial> {
         let digest = hash_token(text);
-        let (mut found, mut index) = (Choice::from(0), 0);
+        // Compare with every entry, without branching, so that the duration does not depend on a match.
+        let mut found = Choice::from(0);
+        let mut index = 0;
         for (at, token) in self.0.iter().enumerate() {
             let equal = token.sha256.as_bytes().ct_eq(digest.as_bytes());
             // The index always fits, because the list has at most `MAX_TOKENS` entries.
             index = u32::conditional_select(&index, &u32::try_from(at).unwrap_or(u32::MAX), equal);
             found |= equal;
         }
-        let known = bool::from(found).then(|| self.0.get(index as usize)).flatten();
+        let known = if bool::from(found) { self.0.get(index as usize) } else { None };
         match known {
             None => Err(Denial::Unknown),
             Some(token) if token.has_expired(now) => Err(Denial::Expired),
