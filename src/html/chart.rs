@@ -23,6 +23,8 @@ use quorate_types::UnixMillis;
 
 /// The number of positions on the time axis at which markers of one kind can be drawn without merging.
 const MARK_POSITIONS: u64 = 120;
+/// The number of marks up to which each also gets a vertical line across the plots.
+const MAX_RULES: usize = 24;
 
 /// Panels that share a time axis.
 #[derive(Clone, Debug)]
@@ -108,15 +110,19 @@ impl Chart {
     #[must_use]
     pub fn render(&self) -> Markup {
         let axis = TimeAxis::new(self.period.clone());
+        // Marks of one kind that would overlap are drawn once.
         let mut taken = BTreeSet::new();
-        let is_shown = |mark: &&Mark| {
-            (self.period.start..=self.period.end).contains(&mark.at)
-                && taken.insert((mark.kind, axis.slot(mark.at, MARK_POSITIONS)))
-        };
-        let marks = Vec::from_iter(self.marks.iter().filter(is_shown));
+        let mut marks = Vec::new();
+        for mark in &self.marks {
+            let is_in_period = (self.period.start..=self.period.end).contains(&mark.at);
+            if is_in_period && taken.insert((mark.kind, axis.slot(mark.at, MARK_POSITIONS))) {
+                marks.push(mark);
+            }
+        }
         // Many lines across the plots would hide the data.
+        let ruled_marks = if marks.len() <= MAX_RULES { &marks[..] } else { &[] };
         let rules = html! {
-            @for mark in marks.iter().filter(|_| marks.len() <= 24) {
+            @for mark in ruled_marks {
                 line.rule x1=(axis.percent(mark.at)) x2=(axis.percent(mark.at)) y1="0" y2="100%" {}
             }
         };
@@ -143,9 +149,9 @@ impl Chart {
                 Plot::States(_) => None,
             })
         };
-        let has_interval =
-            readings().flat_map(|(points, _)| points).any(|it| it.low < it.high && it.is_bounded());
-        let has_unbounded = readings().flat_map(|(points, _)| points).any(|it| !it.is_bounded());
+        let points = || readings().flat_map(|(points, _)| points);
+        let has_interval = points().any(|point| point.low < point.high && point.is_bounded());
+        let has_unbounded = points().any(|point| !point.is_bounded());
         html! {
             figcaption.legend {
                 @if readings().next().is_some() { span { i.key.reading {} "reading" } }
@@ -164,9 +170,9 @@ impl Chart {
 
 /// Draws the marks, with findings in a row of their own because a plan usually follows at once.
 fn render_marks(marks: &[&Mark], axis: &TimeAxis) -> Markup {
-    let is_finding = |mark: &&&Mark| mark.kind == MarkKind::Finding;
-    let rows =
-        [true, false].map(|findings| Vec::from_iter(marks.iter().filter(|it| is_finding(it) == findings)));
+    let (findings, others): (Vec<&Mark>, Vec<&Mark>) =
+        marks.iter().partition(|mark| mark.kind == MarkKind::Finding);
+    let rows = [findings, others];
     html! {
         @for row in rows.iter().filter(|row| !row.is_empty()) {
             svg.marks height="18" { @for mark in row {

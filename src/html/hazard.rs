@@ -51,10 +51,11 @@ fn timeline(hazard: &Hazard) -> Markup {
     };
     // A run's line spans its first and its last action, which shows where the runs overlap.
     let is_running = |run: usize, row: usize| {
-        let (before, after) = (&hazard.timeline[..=row], &hazard.timeline[row..]);
-        let actions = |entries: &[TimelineEntry]| entries.iter().filter(|it| it.run == run).count();
+        let actions = |entries: &[TimelineEntry]| entries.iter().filter(|entry| entry.run == run).count();
+        let so_far = actions(&hazard.timeline[..=row]);
+        let remaining = actions(&hazard.timeline[row..]);
         // A run with a single action has not reported its end.
-        actions(before) > 0 && (actions(after) > 0 || actions(before) == 1)
+        so_far > 0 && (remaining > 0 || so_far == 1)
     };
     let has_columns = hazard.runs.len() <= MAX_COLUMNS;
     html! {

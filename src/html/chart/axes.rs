@@ -83,13 +83,20 @@ pub(super) struct ValueAxis {
 impl ValueAxis {
     /// Creates an axis with round ticks that covers zero and the finite values.
     pub(super) fn new(values: impl Iterator<Item = f64>, height: f64, smallest_step: f64) -> Self {
-        let (low, high) = values
-            .filter(|it| it.is_finite())
-            .fold((0.0_f64, 0.0_f64), |(low, high), it| (low.min(it), high.max(it)));
-        let (low, high) = (low.max(-1e30), if high > low { high.min(1e30) } else { 1.0 });
-        let steps =
+        let mut low = 0.0_f64;
+        let mut high = 0.0_f64;
+        for value in values.filter(|value| value.is_finite()) {
+            low = low.min(value);
+            high = high.max(value);
+        }
+        // An axis needs a length, even if all values are zero.
+        let high = if high > low { high.min(1e30) } else { 1.0 };
+        let low = low.max(-1e30);
+        // The step is the smallest round number of which four cover the range.
+        let mut round_numbers =
             (-9..=31).flat_map(|exponent| [1.0, 2.0, 5.0].map(|digit| digit * 10.0_f64.powi(exponent)));
-        let step = steps.filter(|it| *it >= smallest_step).find(|it| it * 4.0 >= high - low).unwrap_or(1.0);
+        let step =
+            round_numbers.find(|step| *step >= smallest_step && step * 4.0 >= high - low).unwrap_or(1.0);
         let bottom = (low / step).floor() * step;
         let steps = (1..6).find(|count| bottom + f64::from(*count) * step >= high).unwrap_or(6);
         Self { bottom, step, steps, height }
@@ -120,7 +127,7 @@ impl ValueAxis {
 /// Formats a number with at most four significant digits, such as `0.25`, `80` or `1.5M`.
 pub(super) fn format_value(value: f64) -> String {
     let size = value.abs();
-    if size >= 1e15 || size > 0.0 && size < 1e-3 {
+    if size >= 1e15 || (size > 0.0 && size < 1e-3) {
         return format!("{value:.1e}");
     }
     let units = [(1e12, "T"), (1e9, "G"), (1e6, "M"), (1e3, "k")];
@@ -128,5 +135,6 @@ pub(super) fn format_value(value: f64) -> String {
         units.into_iter().find(|(unit, _)| size >= *unit && size >= 1e4).unwrap_or((1.0, ""));
     let decimals = [1e3, 1e2, 1e1].iter().filter(|limit| size / unit < **limit).count();
     let text = format!("{:.decimals$}", value / unit);
-    format!("{}{suffix}", if decimals > 0 { text.trim_end_matches('0').trim_end_matches('.') } else { &text })
+    let digits = if decimals > 0 { text.trim_end_matches('0').trim_end_matches('.') } else { &text };
+    format!("{digits}{suffix}")
 }

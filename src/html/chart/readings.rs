@@ -19,31 +19,19 @@ pub(super) fn render(points: &[Point], thresholds: &[Threshold], time: &TimeAxis
     let Some(last) = points.last() else {
         return html! { p.empty { "No readings in this period." } };
     };
-    let values = points.iter().flat_map(|it| [it.low, it.median, it.high]);
-    let axis = ValueAxis::new(
-        values.chain(thresholds.iter().flat_map(|it| [it.starts_at, it.ends_at])),
-        HEIGHT,
-        0.0,
-    );
-    let (mut line, mut band) = (String::new(), String::new());
+    let values = points.iter().flat_map(|point| [point.low, point.median, point.high]);
+    let bounds = thresholds.iter().flat_map(|threshold| [threshold.starts_at, threshold.ends_at]);
+    let axis = ValueAxis::new(values.chain(bounds), HEIGHT, 0.0);
+    let mut line = String::new();
+    let mut band = String::new();
     for run in runs(points) {
-        let trace = |path: &mut String, points: &mut dyn Iterator<Item = (&Point, f64)>| {
-            for (index, (point, value)) in points.enumerate() {
-                let command = if index == 0 { 'M' } else { 'L' };
-                let _ = write!(path, "{command}{:.1} {:.1}", time.x(point.at), axis.y(value));
-            }
-        };
-        trace(&mut line, &mut run.iter().map(|it| (it, it.median)));
+        append_path(&mut line, run.iter().map(|point| (point, point.median)), time, &axis);
         // A line without length is drawn as a dot.
         line.push_str("h0");
-        if run.iter().any(|it| it.low < it.high) {
-            trace(
-                &mut band,
-                &mut run
-                    .iter()
-                    .map(|it| edge(it, it.high))
-                    .chain(run.iter().rev().map(|it| edge(it, it.low))),
-            );
+        if run.iter().any(|point| point.low < point.high) {
+            let upper_edge = run.iter().map(|point| edge(point, point.high));
+            let lower_edge = run.iter().rev().map(|point| edge(point, point.low));
+            append_path(&mut band, upper_edge.chain(lower_edge), time, &axis);
             band.push('z');
         }
     }
@@ -51,11 +39,13 @@ pub(super) fn render(points: &[Point], thresholds: &[Threshold], time: &TimeAxis
     let overlay = html! {
         (rules)
         @for (index, threshold) in thresholds.iter().enumerate() {
-            (render_threshold(threshold, index + 1 == thresholds.len() || time.width(&threshold.period) >= 20.0, time, &axis))
+            @let is_newest = index + 1 == thresholds.len();
+            @let has_labels = is_newest || time.width(&threshold.period) >= 20.0;
+            (render_threshold(threshold, has_labels, time, &axis))
         }
         @for strip in points.chunk_by(|one, next| time.slot(one.at, TOOLTIPS) == time.slot(next.at, TOOLTIPS)) {
             @let point = strip.iter().max_by(|one, other| one.median.total_cmp(&other.median)).unwrap_or(last);
-            @if let Some(open) = strip.iter().find(|it| !it.is_bounded()) {
+            @if let Some(open) = strip.iter().find(|point| !point.is_bounded()) {
                 text.unbounded x=(time.percent(open.at)) y=(format!("{:.1}", axis.y(open.median) - 5.0)) { "?" }
             }
             rect.strip x={ (time.slot(point.at, TOOLTIPS).min(TOOLTIPS - 1)) "%" } width="1%" height="100%" {
@@ -63,12 +53,25 @@ pub(super) fn render(points: &[Point], thresholds: &[Threshold], time: &TimeAxis
             }
         }
     };
-    let highest = points.iter().map(|it| it.median).fold(f64::MIN, f64::max);
+    let highest = points.iter().map(|point| point.median).fold(f64::MIN, f64::max);
     axis.render(
         &format!("The reading peaks at {}, and was last {}", format_value(highest), describe_point(last)),
         &paths,
         &overlay,
     )
+}
+
+/// Appends an SVG subpath that passes through each value at its point's time.
+fn append_path<'a>(
+    path: &mut String,
+    values: impl Iterator<Item = (&'a Point, f64)>,
+    time: &TimeAxis,
+    axis: &ValueAxis,
+) {
+    for (index, (point, value)) in values.enumerate() {
+        let command = if index == 0 { 'M' } else { 'L' };
+        let _ = write!(path, "{command}{:.1} {:.1}", time.x(point.at), axis.y(value));
+    }
 }
 
 /// A missing bound gets a mark instead of a band, which would look like a spike.
@@ -87,18 +90,23 @@ fn runs(points: &[Point]) -> impl Iterator<Item = &[Point]> {
 
 fn render_threshold(threshold: &Threshold, has_labels: bool, time: &TimeAxis, axis: &ValueAxis) -> Markup {
     let Threshold { period, starts_at, ends_at } = threshold;
-    let (starts_y, ends_y) = (axis.y(*starts_at), axis.y(*ends_at));
-    let lines = [
-        (starts_at, starts_y, "starts", true),
-        (ends_at, ends_y, "ends", (starts_y - ends_y).abs() >= LABEL_HEIGHT),
-    ];
+    let starts_y = axis.y(*starts_at);
+    let ends_y = axis.y(*ends_at);
+    let distance = (starts_y - ends_y).abs();
+    let lines = [(starts_at, starts_y, "starts", true), (ends_at, ends_y, "ends", distance >= LABEL_HEIGHT)];
+    // Two lines within one pixel are drawn as one.
+    let line_count = if distance < 1.0 { 1 } else { 2 };
     html! {
-        @for (value, y, class, has_space) in lines.into_iter().take(if (starts_y - ends_y).abs() < 1.0 { 1 } else { 2 }) {
+        @for (value, y, class, has_space) in lines.into_iter().take(line_count) {
             @let position = format!("{y:.1}");
             line.threshold.(class) x1=(time.percent(period.start)) x2=(time.percent(period.end)) y1=(position) y2=(position) {}
             @if has_labels && has_space {
                 @let is_late = time.width(&(period.start..time.period.end)) < 20.0;
-                text.limit.late[is_late] x=(if is_late { "100%".to_owned() } else { time.percent(period.start) }) dx=(if is_late { 0 } else { 12 }) y=(format!("{:.1}", y - 4.0)) { (class) " at " (format_value(*value)) }
+                @let x = if is_late { "100%".to_owned() } else { time.percent(period.start) };
+                @let dx = if is_late { 0 } else { 12 };
+                text.limit.late[is_late] x=(x) dx=(dx) y=(format!("{:.1}", y - 4.0)) {
+                    (class) " at " (format_value(*value))
+                }
             }
         }
     }

@@ -45,19 +45,22 @@ impl Series {
         self.merge(Point { at, low, median: value.median.to_f64(), high }, 1.0);
         while self.points.len() > self.capacity {
             self.step_ms = self.step_ms.saturating_mul(2);
-            std::mem::take(&mut self.points).into_iter().for_each(|(point, count)| self.merge(point, count));
+            for (point, count) in std::mem::take(&mut self.points) {
+                self.merge(point, count);
+            }
         }
     }
 
     fn merge(&mut self, new: Point, added: f64) {
         let step = |point: &Point| point.at.as_millis() / self.step_ms;
-        match self.points.last_mut().filter(|(last, _)| step(last) == step(&new)) {
-            Some((last, count)) => {
+        match self.points.last_mut() {
+            Some((last, count)) if step(last) == step(&new) => {
                 *count += added;
                 last.median += (new.median - last.median) * added / *count;
-                (last.low, last.high) = (last.low.min(new.low), last.high.max(new.high));
+                last.low = last.low.min(new.low);
+                last.high = last.high.max(new.high);
             }
-            None => self.points.push((new, added)),
+            Some(_) | None => self.points.push((new, added)),
         }
     }
 
@@ -67,10 +70,8 @@ impl Series {
         // Merged points are spaced evenly, so that only real gaps are wider than the others.
         let is_merged = self.points.iter().filter(|(_, count)| *count > 1.0).count() * 2 > self.points.len();
         let step = if is_merged { self.step_ms } else { 1 };
-        let align = |(point, _): &(Point, f64)| Point {
-            at: UnixMillis::new(point.at.as_millis() / step * step),
-            ..*point
-        };
-        self.points.iter().map(align).collect()
+        let align =
+            |point: &Point| Point { at: UnixMillis::new(point.at.as_millis() / step * step), ..*point };
+        self.points.iter().map(|(point, _)| align(point)).collect()
     }
 }

@@ -19,8 +19,8 @@ pub(super) fn render(states: &[(UnixMillis, DesiredState)], time: &TimeAxis, rul
     let Some((_, last)) = spans.last() else {
         return html! { p.empty { "No agent has reported the target's state." } };
     };
-    let (description, tooltip) =
-        (format!("The state was last {last}"), |at, state| format!("{state} from {}", format_date(at)));
+    let description = format!("The state was last {last}");
+    let tooltip = |at, state| format!("{state} from {}", format_date(at));
     let width = |span: &Range<UnixMillis>| format!("{:.2}%", time.width(span));
     let visible = || spans.iter().enumerate().filter(|(_, (span, _))| time.width(span) >= 0.1);
     let numbers: Option<Vec<f64>> =
@@ -38,10 +38,10 @@ pub(super) fn render(states: &[(UnixMillis, DesiredState)], time: &TimeAxis, rul
         };
     };
     let axis = ValueAxis::new(numbers.iter().copied(), HEIGHT, 1.0);
-    let step = |((span, _), value): (&(Range<UnixMillis>, _), &f64)| {
+    let steps = spans.iter().zip(&numbers).map(|((span, _), value)| {
         format!("{:.1} {:.1}H{:.1}", time.x(span.start), axis.y(*value), time.x(span.end))
-    };
-    let path = format!("M{}", Vec::from_iter(spans.iter().zip(&numbers).map(step)).join("L"));
+    });
+    let path = format!("M{}", Vec::from_iter(steps).join("L"));
     let overlay = html! {
         (rules)
         @for (_, (span, state)) in visible() {
