@@ -175,7 +175,8 @@ async fn measure_on_cluster(
     let genesis =
         genesis.map_err(DevError::from)?.genesis(&GenesisDefaults::default()).map_err(DevError::from)?;
     let parameters = genesis.parameters;
-    let (client, mut seen) = (HttpClient::new(), CycleEventTimes::default());
+    let client = HttpClient::new();
+    let mut seen = CycleEventTimes::default();
     let first = WindowIndex::from_time(clock::wall_clock(), parameters.window).next();
     let mut window = first;
     let deadline = parameters.deadline.as_millis().div_ceil(parameters.window.as_millis());
@@ -195,8 +196,9 @@ async fn measure_on_cluster(
         window = window.next();
     }
     record_events_until(cluster, &mut seen, Instant::now() + DRAIN_TIMEOUT).await;
-    let [certified, logged, applied] =
-        [&seen.certified, &seen.logged, &seen.applied].map(|at| seen.latencies_since_sample(at));
+    let certified = seen.latencies_since_sample(&seen.certified);
+    let logged = seen.latencies_since_sample(&seen.logged);
+    let applied = seen.latencies_since_sample(&seen.applied);
     Ok(CycleBenchResults {
         one_down: setting.one_down,
         window_ms: parameters.window.as_millis(),

@@ -53,7 +53,9 @@ impl fmt::Display for DetectorBenchResults {
 #[must_use]
 pub fn measure(kind: CleanSeries) -> DetectorBenchResults {
     let length = usize::try_from(SAMPLES_PER_SERIES).expect("it is small");
-    let (mut elapsed_ms, mut largest, mut alarms) = (0, 0, 0);
+    let mut elapsed_ms = 0;
+    let mut largest = 0;
+    let mut alarms = 0;
     for seed in 0..SERIES_COUNT {
         let samples: Vec<SeriesSample> = CleanSamples::new(kind, seed).take(length).collect();
         let mut detector = AutoDetector::default();

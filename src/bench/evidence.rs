@@ -33,15 +33,14 @@ struct InvalidCertificateTimes {
 impl fmt::Display for EvidenceBenchResults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "verifying two conflicting signed statements: {} us", self.two_statements_us)?;
-        self.false_certificates.iter().try_for_each(
-            |InvalidCertificateTimes { signatures, fold_us, offline_us }| {
-                write!(
-                    f,
-                    "\nverifying a proposal with {signatures} signatures: {fold_us} us in the \
+        for InvalidCertificateTimes { signatures, fold_us, offline_us } in &self.false_certificates {
+            write!(
+                f,
+                "\nverifying a proposal with {signatures} signatures: {fold_us} us in the \
                          replicated state machine, {offline_us} us offline"
-                )
-            },
-        )
+            )?;
+        }
+        Ok(())
     }
 }
 
@@ -74,13 +73,18 @@ impl BenchCommittee {
     }
 
     fn measure_invalid_certificate(&self, size: CommitteeSize) -> InvalidCertificateTimes {
+        // The last voter signs another block, which makes its signature invalid in the certificate.
         let block = |voter: ReplicaIndex| {
             if voter.as_usize() < size.quorum() - 1 { Digest::ZERO } else { Digest::of(b"") }
         };
-        let votes: Vec<_> =
-            size.indices().take(size.quorum()).map(|it| (it, self.vote(it, block(it)).signature)).collect();
+        let votes: Vec<_> = size
+            .indices()
+            .take(size.quorum())
+            .map(|voter| (voter, self.vote(voter, block(voter)).signature))
+            .collect();
         let certificates = borsh::to_vec(&((View::new(1), Height::new(1), Digest::ZERO, votes), None::<()>));
-        let (certificates, view) = (certificates.expect("writing to memory does not fail"), View::new(2));
+        let certificates = certificates.expect("writing to memory does not fail");
+        let view = View::new(2);
         let offender = size.leader(view);
         let proposal =
             self.sign(offender, StatementKind::Proposal, &(view, Digest::ZERO, Digest::of(&certificates)));
@@ -106,7 +110,8 @@ impl BenchCommittee {
 /// Verifies each piece of evidence many times, and returns the mean times.
 #[must_use]
 pub fn measure() -> EvidenceBenchResults {
-    let (four, offender) = (BenchCommittee::new(4), ReplicaIndex::new(0));
+    let four = BenchCommittee::new(4);
+    let offender = ReplicaIndex::new(0);
     let [one, other] = [Digest::ZERO, Digest::of(b"")].map(|block| four.vote(offender, block));
     let two_statements_us = four.time_verification(&Evidence::from_contradiction(offender, one, other), None);
     let false_certificates = [4, 31]

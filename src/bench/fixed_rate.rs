@@ -63,8 +63,10 @@ impl fmt::Display for FixedRateBenchResults {
         )?;
         for (status, quantiles) in [("200", &self.taken), ("429", &self.turned_away)] {
             if quantiles.count > 0 {
-                let (p50, p99) = (millis(quantiles.p50_us), millis(quantiles.p99_us));
-                let (share, max) = (share(quantiles), millis(quantiles.max_us));
+                let share = share(quantiles);
+                let p50 = millis(quantiles.p50_us);
+                let p99 = millis(quantiles.p99_us);
+                let max = millis(quantiles.max_us);
                 write!(f, " {share:.1} % {status} (p50 {p50:.2} ms, p99 {p99:.2} ms, max {max:.1} ms),")?;
             }
         }
@@ -152,7 +154,8 @@ async fn post_on_schedule(
     plan: RequestSchedule,
 ) -> Result<RequestLatencies, IngestBenchError> {
     // A separate client has its own connection.
-    let (client, mut sent) = (HttpClient::new(), RequestLatencies::default());
+    let client = HttpClient::new();
+    let mut sent = RequestLatencies::default();
     while let Some((number, due)) = plan.reserve_next_request() {
         tokio::time::sleep_until(due).await;
         let request = usize::try_from(number).unwrap_or_default();

@@ -71,18 +71,21 @@ pub async fn measure_footprint(setting: &FootprintBenchConfig) -> Result<Vec<Foo
         agents: true,
         grpc_port: None,
     };
-    let (mut processes, mut otlp) = (BTreeMap::new(), String::new());
+    let mut processes = BTreeMap::new();
+    let mut otlp = String::new();
     let (_never, interrupted) = tokio::sync::watch::channel(false);
     let mut cluster = DevCluster::start(directory, config, interrupted, &mut |shown| {
         if let DevClusterUpdate::Ready(info) = shown {
-            (processes, otlp) = (info.processes, info.otlp);
+            processes = info.processes;
+            otlp = info.otlp;
         }
     })
     .await?;
     let posting = async {
-        match setting.telemetry {
-            true => ingest::post_every_window(&format!("{otlp}/v1/metrics")).await,
-            false => std::future::pending().await,
+        if setting.telemetry {
+            ingest::post_every_window(&format!("{otlp}/v1/metrics")).await
+        } else {
+            std::future::pending().await
         }
     };
     let measured = tokio::select! {

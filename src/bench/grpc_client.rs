@@ -34,11 +34,12 @@ impl GrpcClient {
     pub(crate) async fn export(&self, message: &[u8]) -> Result<(), Failure> {
         let request = Request::post(EXPORT).header("content-type", "application/grpc").body(())?;
         let (response, mut stream) = self.0.clone().ready().await?.send_request(request, false)?;
-        stream.send_data(
-            [&[0], &u32::try_from(message.len())?.to_be_bytes()[..], message].concat().into(),
-            true,
-        )?;
-        let ((head, mut body), mut reply) = (response.await?.into_parts(), Vec::new());
+        let uncompressed_flag = [0];
+        let length = u32::try_from(message.len())?.to_be_bytes();
+        let frame = [&uncompressed_flag[..], &length, message].concat();
+        stream.send_data(frame.into(), true)?;
+        let (head, mut body) = response.await?.into_parts();
+        let mut reply = Vec::new();
         while let Some(data) = body.data().await.transpose()? {
             body.flow_control().release_capacity(data.len())?;
             reply.extend(data);

@@ -218,8 +218,15 @@ struct HistoryBenchDriver {
 #[derive(Default)]
 struct RoundProgress {
     derived: usize,
-    logged: Vec<(TargetId, CycleNumber, Digest)>,
+    logged: Vec<LoggedPlan>,
     receipts: usize,
+}
+
+#[derive(Clone)]
+struct LoggedPlan {
+    target: TargetId,
+    seq: CycleNumber,
+    digest: Digest,
 }
 
 impl RoundProgress {
@@ -229,7 +236,7 @@ impl RoundProgress {
             self.derived += 1;
             self.derived == targets
         } else if let ReplicaEvent::PlanLogged { target, cycle, digest, .. } = event {
-            self.logged.push((target, cycle, digest));
+            self.logged.push(LoggedPlan { target, seq: cycle, digest });
             self.logged.len() == targets
         } else if let ReplicaEvent::ReceiptLogged { .. } = event {
             self.receipts += 1;
@@ -246,7 +253,8 @@ impl HistoryBenchDriver {
         setting: &HistoryBenchConfig,
         mut show: impl FnMut(HistoryBenchResults),
     ) -> Result<(), HistoryBenchError> {
-        let (targets, stopwatch) = (setting.targets, Stopwatch::start());
+        let targets = setting.targets;
+        let stopwatch = Stopwatch::start();
         let mut bodies = backlog_requests(0..targets, 1, HIGH_BACKLOG);
         for plans in 1..=setting.plans {
             self.round.send_replace(RoundProgress::default());
@@ -278,7 +286,8 @@ impl HistoryBenchDriver {
         bodies: &mut RequestBodies,
         number: u16,
     ) -> Result<(), HistoryBenchError> {
-        let (targets, mut round) = (setting.targets, self.round.subscribe());
+        let targets = setting.targets;
+        let mut round = self.round.subscribe();
         loop {
             self.post_backlogs(bodies).await;
             if timeout(REPOST_DELAY, round.wait_for(|round| round.derived >= targets)).await.is_ok() {
@@ -296,7 +305,8 @@ impl HistoryBenchDriver {
         senders.join_all().await.into_iter().collect::<Result<(), _>>()?;
         drop(round.wait_for(|round| round.receipts >= targets).await);
         if setting.has_database {
-            let (height, mut status) = (self.status.borrow().height, self.status.clone());
+            let height = self.status.borrow().height;
+            let mut status = self.status.clone();
             drop(status.wait_for(|status| status.store.applied_height >= height).await);
         }
         Ok(())
@@ -325,13 +335,13 @@ impl HistoryBenchDriver {
     }
 
     /// Builds the receipt for a target's plan of round `number`. Each plan adds one slot.
-    fn receipt(&self, (target, seq, plan): &(TargetId, CycleNumber, Digest), number: u16) -> Receipt {
+    fn receipt(&self, plan: &LoggedPlan, number: u16) -> Receipt {
         Receipt {
             v: 1,
             cluster: self.cluster,
-            target: target.clone(),
-            seq: *seq,
-            plan: *plan,
+            target: plan.target.clone(),
+            seq: plan.seq,
+            plan: plan.digest,
             outcome: ReceiptOutcome::Applied {},
             before: DesiredState::Slots { slots: number.into() },
             after: DesiredState::Slots { slots: u32::from(number) + 1 },
@@ -345,7 +355,9 @@ impl HistoryBenchDriver {
     /// Checks that the replica still serves all plans of one target, so that memory was not saved by losing
     /// them.
     async fn check_all_plans_served(&self, plans: usize) -> Result<(), HistoryBenchError> {
-        let Some((target, ..)) = self.round.borrow().logged.first().cloned() else { return Ok(()) };
+        let Some(LoggedPlan { target, .. }) = self.round.borrow().logged.first().cloned() else {
+            return Ok(());
+        };
         let history =
             ReplicaClient::new(self.client.clone(), &self.url).fetch_plans(&target, plans + 1).await?;
         if history.plans.len() == plans && history.unavailable.is_none() {
@@ -398,7 +410,8 @@ async fn send_receipts(
 impl fmt::Display for HistoryBenchResults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { targets, plans, resident_bytes, peak_bytes, elapsed_ms } = self;
-        let (resident, peak) = (resident_bytes / 1_000_000, peak_bytes / 1_000_000);
+        let resident = resident_bytes / 1_000_000;
+        let peak = peak_bytes / 1_000_000;
         write!(
             f,
             "{targets} targets, {plans} plans each: {resident} MB resident, peak {peak} MB, {} s \

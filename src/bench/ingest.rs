@@ -260,11 +260,13 @@ fn new_monitor(started_at: UnixMillis) -> Monitor {
 /// # Errors
 /// Returns [`IngestBenchError`] if a point is not counted.
 pub fn measure_decoding(measure: Duration) -> Result<DecodeBenchResults, IngestBenchError> {
-    let (mut bodies, process) = (RequestBodies::new(POINTS_PER_METRIC), std::process::id());
+    let mut bodies = RequestBodies::new(POINTS_PER_METRIC);
+    let process = std::process::id();
     let mut time = clock::wall_clock();
     let mut monitor = new_monitor(time);
     let mut open = WindowIndex::from_time(time, WINDOW_LENGTH);
-    let (began, before) = (Instant::now(), ProcessUsage::read_for_process(process)?);
+    let began = Instant::now();
+    let before = ProcessUsage::read_for_process(process)?;
     let mut points = 0;
     while began.elapsed() < measure {
         for request in 0..REQUEST_COUNT {
@@ -418,7 +420,8 @@ async fn measure_transport(
     for request in 0..REQUEST_COUNT {
         post(&HttpClient::new(), &endpoint.url, bodies.body_at(request, clock::wall_clock())).await?;
     }
-    let (began, before) = (Instant::now(), endpoint.usage()?);
+    let began = Instant::now();
+    let before = endpoint.usage()?;
     let clients: Vec<_> = (0..connections)
         .map(|first| {
             tokio::spawn(post_for_duration(measure, endpoint.url.clone(), bodies.clone(), first, is_grpc))
@@ -431,7 +434,8 @@ async fn measure_transport(
         })?;
         durations.extend(one?);
     }
-    let (elapsed, after) = (began.elapsed(), endpoint.usage()?);
+    let elapsed = began.elapsed();
+    let after = endpoint.usage()?;
     endpoint.stop().await?;
     let latency = durations.quantiles();
     let points = latency.count * POINTS_PER_REQUEST;
@@ -450,7 +454,8 @@ async fn measure_transport(
 
 /// Posts every series once per window, until a request fails.
 pub(crate) async fn post_every_window(url: &str) -> Result<std::convert::Infallible, IngestBenchError> {
-    let (client, mut bodies) = (HttpClient::new(), RequestBodies::new(POINTS_PER_METRIC));
+    let client = HttpClient::new();
+    let mut bodies = RequestBodies::new(POINTS_PER_METRIC);
     loop {
         for request in 0..REQUEST_COUNT {
             post(&client, url, bodies.body_at(request, clock::wall_clock())).await?;
@@ -470,7 +475,8 @@ async fn post_for_duration(
     let client = HttpClient::new();
     let failed = |error| IngestBenchError::NotCounted(format!("gRPC: {error}"));
     let grpc = if is_grpc { Some(GrpcClient::connect(&url).await.map_err(failed)?) } else { None };
-    let (began, mut durations) = (Instant::now(), Durations::default());
+    let began = Instant::now();
+    let mut durations = Durations::default();
     for request in first.. {
         if began.elapsed() >= measure {
             break;

@@ -60,12 +60,18 @@ fn load_event_templates() -> io::Result<Vec<String>> {
 
 /// Posts up to `rate` events per second, and waits until all of them have been processed.
 pub async fn measure(measure: Duration, rate: u32) -> Result<LineageBenchResults, IngestBenchError> {
-    let (templates, endpoint, client) =
-        (load_event_templates()?, EndpointProcess::start().await?, HttpClient::new());
+    let templates = load_event_templates()?;
+    let endpoint = EndpointProcess::start().await?;
+    let client = HttpClient::new();
     let url = endpoint.url.replace("/v1/metrics", LINEAGE_PATHS[0]);
-    let (began, before, mut events) = (Instant::now(), endpoint.usage()?, 0);
+    let began = Instant::now();
+    let before = endpoint.usage()?;
+    let mut events = 0;
     let rounds = (0_usize..).flat_map(|round| templates.iter().map(move |template| (round, template)));
-    for (round, template) in rounds.take_while(|_| began.elapsed() < measure) {
+    for (round, template) in rounds {
+        if began.elapsed() >= measure {
+            break;
+        }
         let due = began + Duration::from_secs(1) * events / rate;
         if due > Instant::now() {
             tokio::time::sleep_until(due).await;

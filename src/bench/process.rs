@@ -41,38 +41,44 @@ impl ProcessUsage {
     /// # Errors
     /// Returns [`UsageError`] if the process has exited.
     pub fn read_for_process(process: u32) -> Result<Self, UsageError> {
-        let stat = read_proc_file(format!("/proc/{process}/stat"))?;
-        let status = read_proc_file(format!("/proc/{process}/status"))?;
-        Self::parse(&stat.1, &status.1).map_err(|(is_stat, field)| UsageError::Form {
-            path: if is_stat { stat.0 } else { status.0 },
-            field,
+        let stat_path = format!("/proc/{process}/stat");
+        let status_path = format!("/proc/{process}/status");
+        let stat = read_proc_file(&stat_path)?;
+        let status = read_proc_file(&status_path)?;
+        Self::parse(&stat, &status).map_err(|missing| match missing {
+            MissingField::Stat(field) => UsageError::Form { path: stat_path, field },
+            MissingField::Status(field) => UsageError::Form { path: status_path, field },
         })
     }
 
-    fn parse(stat: &str, status: &str) -> Result<Self, (bool, &'static str)> {
+    fn parse(stat: &str, status: &str) -> Result<Self, MissingField> {
         // The process name, in parentheses, may contain any character. The fields after it are numbered
         // from 3.
         let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
         let field = |number: usize| fields.split_whitespace().nth(number - 3)?.parse::<u32>().ok();
-        let user = field(14).ok_or((true, "the user CPU time"))?;
-        let kernel = field(15).ok_or((true, "the system CPU time"))?;
+        let user = field(14).ok_or(MissingField::Stat("the user CPU time"))?;
+        let kernel = field(15).ok_or(MissingField::Stat("the system CPU time"))?;
         let kibibytes = |name: &str| {
             let line = status.lines().find_map(|line| line.strip_prefix(name))?;
             line.trim().strip_suffix(" kB")?.parse::<u64>().ok()
         };
         Ok(Self {
             processor: CPU_TIME_UNIT * user + CPU_TIME_UNIT * kernel,
-            resident_bytes: 1024 * kibibytes("VmRSS:").ok_or((false, "VmRSS"))?,
-            peak_bytes: 1024 * kibibytes("VmHWM:").ok_or((false, "VmHWM"))?,
+            resident_bytes: 1024 * kibibytes("VmRSS:").ok_or(MissingField::Status("VmRSS"))?,
+            peak_bytes: 1024 * kibibytes("VmHWM:").ok_or(MissingField::Status("VmHWM"))?,
         })
     }
 }
 
-fn read_proc_file(path: String) -> Result<(String, String), UsageError> {
-    match fs::read_to_string(&path) {
-        Ok(text) => Ok((path, text)),
-        Err(error) => Err(UsageError::Unreadable { path, error }),
-    }
+/// A field that is absent from one of the two files in `/proc`.
+#[derive(Debug, PartialEq, Eq)]
+enum MissingField {
+    Stat(&'static str),
+    Status(&'static str),
+}
+
+fn read_proc_file(path: &str) -> Result<String, UsageError> {
+    fs::read_to_string(path).map_err(|error| UsageError::Unreadable { path: path.to_owned(), error })
 }
 
 #[cfg(test)]

@@ -56,7 +56,8 @@ impl BenchClient {
         let most = (BATCH_BYTES / self.load.command_bytes).max(1);
         while self.in_flight.len() < self.load.outstanding {
             let commands = self.generate_commands(most.min(self.load.outstanding - self.in_flight.len()));
-            let (numbers, now) = (self.next..self.next + commands.len() as u64, Instant::now());
+            let numbers = self.next..self.next + commands.len() as u64;
+            let now = Instant::now();
             self.next = numbers.end;
             self.in_flight.extend(numbers.map(|number| (number, now)));
             self.requests.send(ConsensusRequest::SubmitAll(commands)).await.map_err(|_| TaskExitedError)?;

@@ -193,14 +193,14 @@ fn compute_results(
     latency: Quantiles,
 ) -> ConsensusBenchResults {
     let seconds = (after.at - before.at).as_secs_f64();
-    let more = |of: fn(&BenchReplicaCounters) -> u64| (of(&after.counts) - of(&before.counts)) as f64;
-    let (blocks, full, commands) =
-        (more(|counts| counts.blocks), more(|counts| counts.full_blocks), more(|counts| counts.commands));
+    let blocks = (after.counts.blocks - before.counts.blocks) as f64;
+    let full_blocks = (after.counts.full_blocks - before.counts.full_blocks) as f64;
+    let commands = (after.counts.commands - before.counts.commands) as f64;
     let running = f64::from(setting.replicas - u16::from(setting.one_down));
     let syncs = (after.syncs - before.syncs) as f64 / running;
     let one_copy = commands * setting.command_bytes as f64 * (running - 1.0);
     let sent = (after.sent_bytes - before.sent_bytes) as f64;
-    let per_block = |count: f64| if full > 0.0 { count / full } else { 0.0 };
+    let per_block = |count: f64| if full_blocks > 0.0 { count / full_blocks } else { 0.0 };
     ConsensusBenchResults {
         replicas: setting.replicas,
         protocol: setting.protocol,
@@ -208,9 +208,9 @@ fn compute_results(
         command_bytes: setting.command_bytes,
         seconds,
         commands_per_second: commands / seconds,
-        blocks_per_second: full / seconds,
+        blocks_per_second: full_blocks / seconds,
         commands_per_block: per_block(commands),
-        empty_blocks_per_block: per_block(blocks - full),
+        empty_blocks_per_block: per_block(blocks - full_blocks),
         latency,
         cores: (after.cpu_time - before.cpu_time).as_secs_f64() / seconds,
         flushes_per_block: per_block(syncs),

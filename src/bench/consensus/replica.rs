@@ -114,7 +114,8 @@ fn start<E>(
     let members = (0..seat.replicas).map(|index| replica_secret_key(index).public()).collect();
     let committee = Committee::new(Digest::of(b"quorate bench"), Epoch::new(1), members)?;
     let committee = committee.with_protocol(seat.protocol);
-    let (me, secret) = (ReplicaIndex::new(seat.place), replica_secret_key(seat.place));
+    let me = ReplicaIndex::new(seat.place);
+    let secret = replica_secret_key(seat.place);
     let config = Config::new(committee.clone(), me, secret.clone());
     let (mut opened, _) = task::open(config, &seat.journal, Salt::new([0; SALT_BYTES]))?;
     opened.write_batches_on_arrival();

@@ -78,11 +78,13 @@ pub(super) async fn measure_agent(
 ) -> Result<AgentCost, FleetError> {
     let listener = TcpListener::bind("127.0.0.1:0").await.map_err(FleetError::Agent)?;
     let url = format!("http://{}/{{target.pool}}", listener.local_addr().map_err(FleetError::Agent)?);
-    let (engine, mut server) = (watch::Sender::<BenchEngine>::default(), JoinSet::new());
+    let engine = watch::Sender::<BenchEngine>::default();
+    let mut server = JoinSet::new();
     server.spawn(axum::serve(listener, routes(engine.clone())).into_future());
     FleetCluster::measure_on_new_cluster(
         setting,
-        ("agent", 0),
+        "agent",
+        0,
         FleetSize::with_pool_count(targets),
         async |fleet| {
             let mut agent =
@@ -97,16 +99,13 @@ pub(super) async fn measure_agent(
             }
             let peak_bytes = ProcessUsage::read_for_process(agent.id().unwrap_or_default())?.peak_bytes;
             agent.kill().await.map_err(FleetError::Agent)?;
-            let (engine, first_logged) =
-                (engine.borrow(), fleet.events.first_logged.ok_or(FleetError::NoPlans)?);
+            let engine = engine.borrow();
+            let first_logged = fleet.events.first_logged.ok_or(FleetError::NoPlans)?;
+            let last_change = engine.changed.values().max();
             Ok(AgentCost {
                 targets,
                 applied: engine.changed.len(),
-                applied_ms: engine
-                    .changed
-                    .values()
-                    .max()
-                    .map_or(0, |last| last.since(first_logged).as_millis()),
+                applied_ms: last_change.map_or(0, |last| last.since(first_logged).as_millis()),
                 receipts: fleet.events.receipts / replicas,
                 requests_at_once: engine.most_requests,
                 peak_bytes,

@@ -61,10 +61,11 @@ impl FleetCluster {
     /// Runs a measurement on a new cluster in the directory `name`, whose `agent.key` is the agent key of all
     /// targets.
     ///
-    /// `seat` selects the port range, so clusters that run at the same time need different values.
+    /// `port_range` selects the ports, so clusters that run at the same time need different values.
     pub(super) async fn measure_on_new_cluster<T>(
         setting: &FleetBenchConfig,
-        (name, seat): (&str, u16),
+        name: &str,
+        port_range: u16,
         shape: FleetSize,
         measure: impl AsyncFnOnce(&mut Self) -> Result<T, FleetError>,
     ) -> Result<T, FleetError> {
@@ -76,13 +77,14 @@ impl FleetCluster {
         std::fs::write(&policy, shape.policy_file(&agent.public())).map_err(unwritten)?;
         let asked = DevOptions {
             replicas: Some(setting.replicas),
-            base_port: Some(setting.base_port.saturating_add(seat * 2 * setting.replicas)),
-            otlp_port: Some(setting.otlp_port.saturating_add(seat)),
+            base_port: Some(setting.base_port.saturating_add(port_range * 2 * setting.replicas)),
+            otlp_port: Some(setting.otlp_port.saturating_add(port_range)),
             policy: Some(policy),
             ..DevOptions::default()
         };
         let directory = DevDirectory::acquire(&directory.join("cluster")).map_err(DevError::from)?;
-        let (config, mut ready) = (DevConfig { asked, ..DevConfig::default() }, None);
+        let config = DevConfig { asked, ..DevConfig::default() };
+        let mut ready = None;
         let mut show = |shown| {
             if let DevClusterUpdate::Ready(info) = shown {
                 ready = Some(*info);
@@ -124,11 +126,11 @@ impl FleetCluster {
         bodies: &mut RequestBodies,
         window: WindowIndex,
     ) -> Result<(), FleetError> {
-        let (url, requests) = (format!("{}/v1/metrics", self.info.otlp), bodies.request_count());
+        let url = format!("{}/v1/metrics", self.info.otlp);
+        let requests = bodies.request_count();
         for request in 0..requests {
-            let time = window
-                .start(WINDOW_LENGTH)
-                .plus(Millis::new(POSTING_PERIOD.as_millis() * request as u64 / requests as u64));
+            let offset = Millis::new(POSTING_PERIOD.as_millis() * request as u64 / requests as u64);
+            let time = window.start(WINDOW_LENGTH).plus(offset);
             self.wait(time).await;
             ingest::post(&self.client, &url, bodies.body_at(request, time)).await?;
         }
@@ -151,7 +153,8 @@ impl FleetEvents {
             self.certified.entry(*digest).or_insert(now);
         } else if let ReplicaEvent::PlanLogged { digest, .. } = event {
             let (replicas, at) = self.logged.entry(*digest).or_default();
-            (*replicas, *at) = (*replicas + 1, now);
+            *replicas += 1;
+            *at = now;
             self.first_logged.get_or_insert(now);
         } else if let ReplicaEvent::ReceiptLogged { .. } = event {
             self.receipts += 1;

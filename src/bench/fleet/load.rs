@@ -35,7 +35,7 @@ impl FleetSize {
     /// Returns the fleet's policy file, with default timings and one agent for all targets.
     pub(crate) fn policy_file(self, agent: &PublicKey) -> String {
         let agent = Digest::from_bytes(agent.to_bytes());
-        let targets = |(kind, count): (&str, usize)| {
+        let targets = |kind: &str, count: usize| {
             let each: Vec<String> =
                 (0..count).map(|pool| format!("{{ pool = {:?} }}", pool_name(pool))).collect();
             let each = each.join(",\n");
@@ -68,9 +68,14 @@ mode = "act"
 "#
             )
         };
-        let tables =
-            [("pool", self.pools), ("spare", self.spare)].into_iter().filter(|(_, count)| *count > 0);
-        tables.map(targets).chain((0..self.policies).map(policy)).collect()
+        let mut file = String::new();
+        for (kind, count) in [("pool", self.pools), ("spare", self.spare)] {
+            if count > 0 {
+                file += &targets(kind, count);
+            }
+        }
+        file.extend((0..self.policies).map(policy));
+        file
     }
 }
 
@@ -94,14 +99,16 @@ pub(super) fn gauge_requests(
     queues: usize,
     mut value: impl FnMut() -> Value,
 ) -> RequestBodies {
-    let point = |(pool, queue): (usize, usize)| NumberDataPoint {
+    let mut point = |pool: usize, queue: usize| NumberDataPoint {
         attributes: vec![attribute("pool", pool_name(pool)), attribute("queue", format!("queue_{queue}"))],
         time_unix_nano: TIME_PLACEHOLDER,
         value: Some(value()),
         ..Default::default()
     };
-    let points: Vec<_> =
-        pools.flat_map(|pool| (0..queues).map(move |queue| (pool, queue))).map(point).collect();
+    let mut points = Vec::new();
+    for pool in pools {
+        points.extend((0..queues).map(|queue| point(pool, queue)));
+    }
     RequestBodies::from_requests(points.chunks(POINTS_PER_REQUEST).map(|points| {
         let data = Some(Data::Gauge(Gauge { data_points: points.to_vec() }));
         build_airflow_request(vec![Metric {

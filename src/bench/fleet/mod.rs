@@ -145,37 +145,45 @@ pub async fn run_scenarios(
     setting: &FleetBenchConfig,
     mut show: impl FnMut(&FleetBenchResults),
 ) -> Result<(), FleetError> {
-    let (targets, shape) = (setting.targets, FleetSize::with_pool_count(setting.targets));
+    let targets = setting.targets;
+    let shape = FleetSize::with_pool_count(targets);
     let twice = setting.rows.contains(&FleetScenario::Twice);
     let asked = |row| twice || setting.rows.contains(&row);
-    let steady = async |is_asked: bool, index, shape, queues| match is_asked {
-        true => Box::pin(measure_steady_state(setting, index, shape, queues)).await.map(Some),
-        false => Ok(None),
+    let steady = async |is_asked: bool, name, port_range, shape, queues| {
+        if !is_asked {
+            return Ok(None);
+        }
+        Box::pin(measure_steady_state(setting, name, port_range, shape, queues)).await.map(Some)
     };
 
     let (rest, more_targets, more_instances) = tokio::join!(
-        steady(asked(FleetScenario::Rest), ("rest", 0), shape, 0),
-        steady(twice, ("targets", 1), FleetSize { spare: targets, ..shape }, 0),
-        steady(twice, ("instances", 2), FleetSize { policies: 2, ..shape }, 0),
+        steady(asked(FleetScenario::Rest), "rest", 0, shape, 0),
+        steady(twice, "targets", 1, FleetSize { spare: targets, ..shape }, 0),
+        steady(twice, "instances", 2, FleetSize { policies: 2, ..shape }, 0),
     );
-    let (rest, more_targets, more_instances) = (rest?, more_targets?, more_instances?);
+    let rest = rest?;
+    let more_targets = more_targets?;
+    let more_instances = more_instances?;
     if let Some(cost) = rest {
         show(&FleetBenchResults::Rest { targets, cost });
     }
 
     let (all, half) = tokio::join!(
-        steady(asked(FleetScenario::Series), ("series", 0), shape, 2),
-        steady(twice, ("half", 1), shape, 1)
+        steady(asked(FleetScenario::Series), "series", 0, shape, 2),
+        steady(twice, "half", 1, shape, 1)
     );
-    let (all, half, (named, posted)) = (all?, half?, series_counts(targets, 2));
+    let all = all?;
+    let half = half?;
+    let (named, posted) = series_counts(targets, 2);
     if let Some(cost) = all {
         show(&FleetBenchResults::Series { posted, named, cost });
     }
 
-    let (mut plans, mut more_plans) = (None, None);
+    let mut plans = None;
+    let mut more_plans = None;
     if asked(FleetScenario::Plans) {
         let pools = |first| (first..targets).step_by(TARGETS_PER_PLAN);
-        Box::pin(FleetCluster::measure_on_new_cluster(setting, ("plans", 0), shape, async |fleet| {
+        Box::pin(FleetCluster::measure_on_new_cluster(setting, "plans", 0, shape, async |fleet| {
             let first = measure_burst(fleet, pools(0)).await?;
             show(&FleetBenchResults::Plans(first));
             plans = Some(first.cost);

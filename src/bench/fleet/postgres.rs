@@ -43,20 +43,23 @@ pub struct DatabaseGrowth {
 }
 
 pub(super) async fn measure_growth(setting: &FleetBenchConfig) -> Result<DatabaseGrowth, FleetError> {
-    let (series, mut random) = (setting.targets * QUEUES_PER_POOL, BenchRng::new(1));
+    let series = setting.targets * QUEUES_PER_POOL;
+    let mut random = BenchRng::new(1);
     // The values stay below the policy's threshold.
     let mut value =
         || Value::AsDouble(-f64::from(u32::try_from(random.next() >> 32).expect("32 bits")) / 4_297.0);
     FleetCluster::measure_on_new_cluster(
         setting,
-        ("postgres", 0),
+        "postgres",
+        0,
         FleetSize::with_pool_count(setting.targets),
         async |fleet| {
             let mut database = PgConnection::connect(&fleet.info.databases[0]).await?;
             let first = FleetCluster::next_window().index();
             let last = first + u64::from(setting.windows);
             // Record the size after each window is stored. The first window also creates the day's tables.
-            let (mut sizes, mut next) = (Vec::new(), first);
+            let mut sizes = Vec::new();
+            let mut next = first;
             while sizes.last().is_none_or(|(window, _)| *window < last) {
                 if next <= last && wall_clock() >= WindowIndex::new(next).start(WINDOW_LENGTH) {
                     let mut sample = || gauge_requests(0..setting.targets, QUEUES_PER_POOL, &mut value);
@@ -64,17 +67,18 @@ pub(super) async fn measure_growth(setting: &FleetBenchConfig) -> Result<Databas
                     next += 1;
                 }
                 let (window, bytes): (i64, i64) = sqlx::query_as(SIZE_QUERY).fetch_one(&mut database).await?;
-                sizes.extend(Some((window.unsigned_abs(), bytes)).filter(|(window, _)| *window >= first));
+                if window.unsigned_abs() >= first {
+                    sizes.push((window.unsigned_abs(), bytes));
+                }
                 fleet.wait(wall_clock().plus(Millis::new(200))).await;
                 if wall_clock() > WindowIndex::new(last).end_time(WINDOW_LENGTH).plus(STORE_TIMEOUT) {
                     return Err(FleetError::Behind { series });
                 }
             }
-            let ((from, before), (to, after)) = (sizes[0], sizes[sizes.len() - 1]);
-            if from == to
-                || (from..=to)
-                    .any(|window| fleet.events.series.get(&WindowIndex::new(window)) < Some(&series))
-            {
+            let (from, before) = sizes[0];
+            let (to, after) = sizes[sizes.len() - 1];
+            let is_incomplete = |window| fleet.events.series.get(&WindowIndex::new(window)) < Some(&series);
+            if from == to || (from..=to).any(is_incomplete) {
                 return Err(FleetError::Behind { series });
             }
             Ok(DatabaseGrowth {
@@ -90,7 +94,8 @@ pub(super) async fn measure_growth(setting: &FleetBenchConfig) -> Result<Databas
 
 impl fmt::Display for DatabaseGrowth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (per_day, most) = (self.bytes_per_day / 1_000_000, self.most_bytes / 1_000_000_000);
+        let per_day = self.bytes_per_day / 1_000_000;
+        let most = self.most_bytes / 1_000_000_000;
         write!(
             f,
             "{per_day} MB per day; the oldest day of data is dropped before the database reaches {most} GB"

@@ -32,19 +32,23 @@ pub struct ReplicaCost {
 }
 
 /// The replicas' resource usage at the start of a measurement.
-struct UsageMeter(UnixMillis, Vec<ProcessUsage>);
+struct UsageMeter {
+    started: UnixMillis,
+    usage: Vec<ProcessUsage>,
+}
 
 impl UsageMeter {
     fn start(fleet: &FleetCluster) -> Result<Self, FleetError> {
-        Ok(Self(wall_clock(), fleet.resource_usage()?))
+        Ok(Self { started: wall_clock(), usage: fleet.resource_usage()? })
     }
 
     fn read(&self, fleet: &FleetCluster) -> Result<ReplicaCost, FleetError> {
-        let (Self(began, before), Self(now, after)) = (self, Self::start(fleet)?);
+        let now = wall_clock();
+        let after = fleet.resource_usage()?;
         let busy = |all: &[ProcessUsage]| all.iter().map(|usage| usage.processor.as_secs_f64()).sum::<f64>();
         let replicas = f64::from(u16::try_from(after.len()).unwrap_or(u16::MAX));
-        let processor_seconds = (busy(&after) - busy(before)) / replicas;
-        let time = std::time::Duration::from_millis(now.since(*began).as_millis());
+        let processor_seconds = (busy(&after) - busy(&self.usage)) / replicas;
+        let time = std::time::Duration::from_millis(now.since(self.started).as_millis());
         Ok(ReplicaCost {
             core_percent: 100.0 * processor_seconds / time.as_secs_f64(),
             processor_seconds,
@@ -62,14 +66,15 @@ pub(super) const fn series_counts(pools: usize, queues: usize) -> (usize, usize)
 /// Measures a fleet that needs no plans. If `queues` is 0, no telemetry is posted.
 pub(super) async fn measure_steady_state(
     setting: &FleetBenchConfig,
-    place: (&str, u16),
+    name: &str,
+    port_range: u16,
     shape: FleetSize,
     queues: usize,
 ) -> Result<ReplicaCost, FleetError> {
     let (named, posted) = series_counts(shape.pools, queues);
     let mut bodies = RequestBodies::with_request_count((posted - named) / POINTS_PER_REQUEST)
         .concat(backlog_requests(0..shape.pools, queues, LOW_BACKLOG));
-    FleetCluster::measure_on_new_cluster(setting, place, shape, async |fleet| {
+    FleetCluster::measure_on_new_cluster(setting, name, port_range, shape, async |fleet| {
         // A window is analyzed during the next one, and the first window with series costs more than later
         // ones.
         let first = FleetCluster::next_window().index();
@@ -118,8 +123,9 @@ pub(super) async fn measure_burst(
     fleet: &mut FleetCluster,
     pools: impl Iterator<Item = usize> + Clone,
 ) -> Result<PlanBurstResults, FleetError> {
-    let (window, plans, replicas) =
-        (FleetCluster::next_window(), pools.clone().count(), fleet.info.replicas.len());
+    let window = FleetCluster::next_window();
+    let plans = pools.clone().count();
+    let replicas = fleet.info.replicas.len();
     fleet.post(&mut backlog_requests(pools, 1, HIGH_BACKLOG), window).await?;
     let due = reports_due_at(window);
     fleet.wait(due).await;
