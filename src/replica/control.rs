@@ -363,11 +363,12 @@ impl ControlTask {
         for command in &commands {
             self.oversight.pace.record_submission(command, clock::steady_clock());
         }
-        let (notify, durable) = held.is_some().then(oneshot::channel).unzip();
-        self.endorsements.send(records, endorsements, commands, notify).await;
-        if let Some((held, durable)) = held.zip(durable)
-            && durable.await.is_ok()
-        {
+        let Some(held) = held else {
+            return self.endorsements.send(records, endorsements, commands, None).await;
+        };
+        let (notify, durable) = oneshot::channel();
+        self.endorsements.send(records, endorsements, commands, Some(notify)).await;
+        if durable.await.is_ok() {
             self.driver.handle_durable(held);
         }
     }

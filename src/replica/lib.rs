@@ -116,6 +116,7 @@ impl Replica {
                 ExitReason::PeerEnded(ending) => {
                     match self.member.epochs.record_ending(&ending, running.progress()) {
                         Ok(()) => self.enter_next_epoch(None).await,
+                        // The proof is not at fault: the next epoch needs a newer release.
                         Err(
                             error @ ReplicaError::Ending {
                                 error: EpochEndProofError::NewerRules { .. }, ..

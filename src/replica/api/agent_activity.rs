@@ -207,7 +207,8 @@ impl AgentActivity {
         let is_recent = |time: UnixMillis| now.since(time) < SILENCE_TIMEOUT;
         // An agent that cannot log in exits before its first report.
         let is_silent = |key: &KeyId| {
-            !is_recent(received.reports.get(key).map_or(received.started, |reports| reports.newest))
+            let last_report = received.reports.get(key).map_or(received.started, |reports| reports.newest);
+            !is_recent(last_report)
         };
         let mut failing = BTreeMap::<KeyId, Vec<&TargetId>>::new();
         for (index, Target { id, .. }) in state.genesis().present_targets() {
@@ -217,14 +218,14 @@ impl AgentActivity {
             let keys =
                 state.operator_state().target(index).into_iter().flat_map(TargetControls::bound_agent_keys);
             for key in keys.map(PublicKey::id).filter(|key| key != reader) {
-                if is_silent(&key)
-                    || received.reports.get(&key).is_some_and(|reports| reports.unreadable.contains(id))
-                {
+                let cannot_read =
+                    || received.reports.get(&key).is_some_and(|reports| reports.unreadable.contains(id));
+                if is_silent(&key) || cannot_read() {
                     failing.entry(key).or_default().push(id);
                 }
             }
         }
-        let fault = |(key, targets): (KeyId, Vec<&TargetId>)| {
+        let fault = |key: KeyId, targets: &[&TargetId]| {
             let what = if is_silent(&key) { "does not report" } else { "cannot read" };
             let cause = format!(
                 "the agent with keyid {:.12} {what} {}",
@@ -235,7 +236,7 @@ impl AgentActivity {
             let fault = Fault::new(ProblemKind::AgentFailing, Subject::Target(targets[0].to_string()), cause);
             fault.details(error.map(|(error, _)| error.text.clone())).shown_after(FAILURE_DELAY)
         };
-        failing.into_iter().map(fault).collect()
+        failing.into_iter().map(|(key, targets)| fault(key, &targets)).collect()
     }
 
     pub(super) fn record_engine_errors(&self, errors: BTreeMap<TargetId, EngineError>, now: UnixMillis) {
@@ -260,10 +261,13 @@ impl AgentActivity {
     /// Returns the error of each failed plan once.
     pub(crate) fn take_new_engine_errors(&self) -> Vec<(TargetId, EngineError)> {
         let mut received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let targets = std::mem::take(&mut received.new_errors).into_iter();
-        targets
-            .filter_map(|target| Some((target.clone(), received.engine_errors.get(&target)?.0.clone())))
-            .collect()
+        let mut errors = Vec::new();
+        for target in std::mem::take(&mut received.new_errors) {
+            if let Some((error, _)) = received.engine_errors.get(&target) {
+                errors.push((target, error.clone()));
+            }
+        }
+        errors
     }
 
     /// Drops the entries of removed targets and of keys and agents that have gone silent.

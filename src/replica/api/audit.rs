@@ -59,12 +59,16 @@ async fn get_documents(
         _ => return Err(ApiError::NotFound("the kinds are plans, requests and receipts".to_owned())),
     };
     // The cursor is a height, and the number of that block's documents that were already served.
-    let (from, skip) = query?.after.as_deref().map(parse_cursor).transpose()?.unwrap_or((Height::ZERO, 0));
+    let (from, skip) = match &query?.after {
+        Some(cursor) => parse_cursor(cursor)?,
+        None => (Height::ZERO, 0),
+    };
     let archive = sources.require_archive("an audit export")?;
     let rows = archive.fetch_documents(kind, (from, skip), limit).await?;
     let next = rows.get(limit - 1).map(|(last, _)| {
         let served = rows.iter().filter(|(height, _)| height == last).count();
-        format!("{}.{}", last.number(), served + if *last == from { skip as usize } else { 0 })
+        let served_earlier = if *last == from { skip as usize } else { 0 };
+        format!("{}.{}", last.number(), served + served_earlier)
     });
     let has_gaps = archive.fetch_recorded_periods(UnixMillis::ZERO).await?.has_gaps;
     let documents = rows.iter().map(|(_, envelope)| String::from_utf8_lossy(envelope).into_owned()).collect();

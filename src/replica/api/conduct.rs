@@ -62,8 +62,10 @@ async fn get_conduct_record(
     State(api): State<AgentApi>,
     path: Result<Path<ReplicaIndex>, PathRejection>,
 ) -> Result<Json<Envelope>, ApiError> {
-    let (Path(replica), EpochMembers { operators, committee, key }) = (path?, &*api.members);
-    let (conduct, log) = (api.conduct_state()?, Arc::clone(&api.evidence.borrow()));
+    let Path(replica) = path?;
+    let EpochMembers { operators, committee, key } = &*api.members;
+    let conduct = api.conduct_state()?;
+    let log = Arc::clone(&api.evidence.borrow());
     let case = conduct.build_conduct_case(replica, committee, operators, &log);
     case.map(|case| Json(case.sign(key)))
         .ok_or_else(|| ApiError::NotFound(format!("there is no replica {replica}")))

@@ -55,33 +55,36 @@ async fn get_heads(
 ) -> Result<Json<Heads>, ApiError> {
     record_agent_request(&api, &headers);
     let Query(HeadsQuery { shard, after, wait }) = query?;
-    api.heard.record_supported_rules(
-        &headers,
-        shard.is_some() && after.is_some() && wait.is_some(),
-        steady_clock(),
-    );
-    let (shard, after) = (shard.map(Shard::new), HeadNumber::new(after.unwrap_or(0)));
+    let polls_a_shard = shard.is_some() && after.is_some() && wait.is_some();
+    api.heard.record_supported_rules(&headers, polls_a_shard, steady_clock());
+    let shard = shard.map(Shard::new);
+    let after = HeadNumber::new(after.unwrap_or(0));
     let known = headers.get(HEADS_HEADER).map(parse_known_heads).transpose()?;
     let is_news = |head: &Head| {
-        known.as_ref().is_none_or(|known| known.get(&head.shard).is_some_and(|known| head.number > *known))
+        let Some(known) = &known else { return true };
+        // A client that lists its heads gets only those of the listed shards.
+        known.get(&head.shard).is_some_and(|number| head.number > *number)
     };
     let found = poll_feed(&api, wait, |feed| {
         let mut heads = feed.heads_after(shard, after);
         heads.retain(|head| is_news(head.document()));
-        Some(heads).filter(|heads| !heads.is_empty())
+        if heads.is_empty() { None } else { Some(heads) }
     });
     let heads = found.await.unwrap_or_default().iter().map(|head| head.envelope().clone()).collect();
     Ok(Json(Heads { heads }))
 }
 
 fn parse_known_heads(header: &HeaderValue) -> Result<BTreeMap<Shard, HeadNumber>, ApiError> {
-    let numbers = header.to_str().unwrap_or_default().split(',').zip(0..=u16::MAX);
-    let known = numbers
-        .map(|(number, shard)| Some((Shard::new(shard), HeadNumber::new(number.trim().parse().ok()?))));
-    let wrong = || {
+    let malformed = || {
         ApiError::BadRequest(format!("{HEADS_HEADER} must list one head number per shard, such as 41,17,0"))
     };
-    known.collect::<Option<_>>().ok_or_else(wrong)
+    let numbers = header.to_str().unwrap_or_default().split(',');
+    let mut known = BTreeMap::new();
+    for (number, shard) in numbers.zip(0..=u16::MAX) {
+        let number = number.trim().parse().map_err(|_| malformed())?;
+        known.insert(Shard::new(shard), HeadNumber::new(number));
+    }
+    Ok(known)
 }
 
 /// Records a request for heads as proof that the requesting agent is alive. Does nothing if the agent sends
@@ -94,8 +97,9 @@ fn record_agent_request(api: &AgentApi, headers: &HeaderMap) {
     let Some(key) = headers.get(AGENT_HEADER).and_then(|key| key.to_str().ok()?.parse().ok()) else {
         return api.heard.record_request(headers, steady_clock());
     };
-    let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
-    let is_bound = |index| operations.target(index).is_some_and(|permit| permit.is_bound(key));
+    let in_force = Arc::clone(&api.in_force.borrow());
+    let operations = Arc::clone(&api.operations.borrow());
+    let is_bound = |index| operations.target(index).is_some_and(|controls| controls.is_bound(key));
     let bound = in_force.genesis.present_targets().filter(|(index, _)| is_bound(*index));
     api.heard.record_key_request(key, bound.map(|(_, target)| &target.id), steady_clock());
 }

@@ -79,29 +79,30 @@ async fn get_history(
     };
     let (entries, missing) = stored.unwrap_or_else(|cause| {
         let (entries, complete_since) = sources.recent.newest(&filter, limit);
-        let is_missing = since.unwrap_or_default() < complete_since;
-        (
-            entries,
-            Vec::from_iter(
-                is_missing
-                    .then(|| format!("entries before {}, because {cause}", format_date(complete_since))),
-            ),
-        )
+        let mut missing = Vec::new();
+        if since.unwrap_or_default() < complete_since {
+            missing.push(format!("entries before {}, because {cause}", format_date(complete_since)));
+        }
+        (entries, missing)
     });
     // The history can also have names that were removed since. An entry for all targets proves nothing.
     let in_force = Arc::clone(&api.in_force.borrow());
-    for name in filter.target.iter().chain(&filter.policy).filter(|_| before.is_none()) {
-        if !entries
-            .iter()
-            .any(|entry| entry.targets.contains(name) || entry.policy_names().any(|it| it == name))
-        {
-            check_name(&in_force.genesis, name)?;
+    let is_first_page = before.is_none();
+    if is_first_page {
+        for name in filter.target.iter().chain(&filter.policy) {
+            let mentions_name = |entry: &HistoryEntry| {
+                entry.targets.contains(name) || entry.policy_names().any(|policy| policy == name)
+            };
+            if !entries.iter().any(mentions_name) {
+                check_name(&in_force.genesis, name)?;
+            }
         }
     }
     let next = entries.get(limit - 1).map(|last| format!("{}.{}", last.height.number(), last.ordinal));
     Ok(Json(HistoryPage { entries, next, missing }))
 }
 
+/// Returns the stored entries, and describes each part of the requested period that the database lacks.
 async fn read_stored(
     archive: &ArchiveReader,
     filter: &HistoryFilter,
@@ -110,23 +111,31 @@ async fn read_stored(
 ) -> Result<(Vec<HistoryEntry>, Vec<String>), ConnectError> {
     let entries = archive.fetch_history(filter, limit).await?;
     let recorded = archive.fetch_recorded_periods(now).await?;
-    let (since, until) = (filter.since.unwrap_or_default(), filter.until.unwrap_or(now));
-    let (mut missing, mut end) = (Vec::new(), None);
-    for (start, next_end) in recorded.periods {
-        if since < start && end.is_none_or(|end| end < until) {
-            missing.push(match end {
-                Some(end) => format!("entries from {} to {}", format_date(end), format_date(start)),
+    let since = filter.since.unwrap_or_default();
+    let until = filter.until.unwrap_or(now);
+    let mut missing = Vec::new();
+    let mut previous_end = None;
+    for (start, end) in recorded.periods {
+        let is_gap_requested = since < start && previous_end.is_none_or(|gap_start| gap_start < until);
+        if is_gap_requested {
+            missing.push(match previous_end {
+                Some(gap_start) => {
+                    format!("entries from {} to {}", format_date(gap_start), format_date(start))
+                }
                 None => format!("some or all entries before {}", format_date(start)),
             });
         }
-        end = Some(next_end);
+        previous_end = Some(end);
     }
-    if let Some(end) = end.filter(|end| until.min(now).since(*end) > TOLERATED_LAG) {
+    if let Some(end) = previous_end
+        && until.min(now).since(end) > TOLERATED_LAG
+    {
         missing.push(format!("entries after {}, because its database is behind", format_date(end)));
     }
-    if let Some(oldest) = recorded
-        .oldest_window
-        .filter(|oldest| filter.since.is_some() && since < *oldest && missing.is_empty())
+    if filter.since.is_some()
+        && missing.is_empty()
+        && let Some(oldest) = recorded.oldest_window
+        && since < oldest
     {
         missing.push(format!("findings before {}, the start of its oldest window", format_date(oldest)));
     }

@@ -53,17 +53,15 @@ impl OnCallSources {
         let (questions, receiver) = mpsc::channel(QUESTION_QUEUE_CAPACITY);
         let archive =
             config.database.clone().map(|url| Arc::new(ArchiveReader::new(move || url.reveal_current())));
-        (
-            Self {
-                questions,
-                read_permits: Arc::new(Semaphore::new(MAX_QUEUED_READS)),
-                recent,
-                lineage,
-                status,
-                archive,
-            },
-            receiver,
-        )
+        let sources = Self {
+            questions,
+            read_permits: Arc::new(Semaphore::new(MAX_QUEUED_READS)),
+            recent,
+            lineage,
+            status,
+            archive,
+        };
+        (sources, receiver)
     }
 
     /// Returns what `read` finds in the control cycle. Callers wait in order, so none can starve another.
@@ -96,8 +94,9 @@ impl OnCallSources {
 /// history and no control task.
 #[doc(hidden)]
 pub fn with_empty_on_call_sources(router: Router, status: watch::Receiver<StatusSnapshot>) -> Router {
+    let (questions, _) = mpsc::channel(1);
     router.layer(Extension(OnCallSources {
-        questions: mpsc::channel(1).0,
+        questions,
         read_permits: Arc::new(Semaphore::new(MAX_QUEUED_READS)),
         recent: RecentHistory::default(),
         lineage: SharedLineageState::default(),

@@ -24,6 +24,7 @@ use super::{
     request_log::{MAX_RETAINED_OUTCOMES, RequestLog},
 };
 use quorate_api::{RequestOutcome, routes};
+use quorate_documents::genesis::Genesis;
 use quorate_knowledge::{
     log::{command::ControlCommand, refusal::OperatorRefusal},
     operator_request::{
@@ -99,15 +100,8 @@ async fn post_operator_request(
     body: Result<Bytes, BytesRejection>,
 ) -> Result<Response, ApiError> {
     let envelope = body?;
-    let committee = &api.members.committee;
-    let (cluster, epoch) = (committee.cluster(), committee.epoch());
     let in_force = Arc::clone(&api.in_force.borrow());
-    let (rules, signers) = (in_force.genesis.rules, (&api.members.operators, &in_force.genesis.governance));
-    let request = VerifiedOperatorRequest::verify_with_proposers(rules, &envelope, signers, cluster, epoch)
-        .map_err(|error| {
-        api.refused.increment(SubmissionKind::OperatorRequest, RejectionStage::Api, rejection_label(&error));
-        verification_error(&error)
-    })?;
+    let request = verify_request(&api, &in_force.genesis, &envelope)?;
     let digest = request.digest();
     let queued = || {
         (StatusCode::ACCEPTED, Json(QueuedRequestResponse { digest, status: "queued", suspended: None }))
@@ -144,14 +138,35 @@ async fn post_operator_request(
             return Err(rejection_error(&why));
         }
     }
-    let (signer, envelope) = (request.operator().key.id(), request.envelope().to_json());
-    let command = ControlCommand::OperatorRequest { envelope };
+    let signer = request.operator().key.id();
+    let command = ControlCommand::OperatorRequest { envelope: request.envelope().to_json() };
     if request.is_from_proposer() {
         api.submitter.submit_for_proposer(signer, command).await?;
     } else {
         api.submitter.submit(SubmissionKind::OperatorRequest, signer, command).await?;
     }
     Ok(queued())
+}
+
+/// Verifies that an operator or a proposer has signed the request, and counts a rejection if not.
+fn verify_request(
+    api: &AgentApi,
+    genesis: &Genesis,
+    envelope: &[u8],
+) -> Result<VerifiedOperatorRequest, ApiError> {
+    let committee = &api.members.committee;
+    let signers = (&api.members.operators, &genesis.governance);
+    let verified = VerifiedOperatorRequest::verify_with_proposers(
+        genesis.rules,
+        envelope,
+        signers,
+        committee.cluster(),
+        committee.epoch(),
+    );
+    verified.map_err(|error| {
+        api.refused.increment(SubmissionKind::OperatorRequest, RejectionStage::Api, rejection_label(&error));
+        verification_error(&error)
+    })
 }
 
 /// Queues a suspension unless it is in effect, and returns whether it is.
@@ -174,10 +189,9 @@ async fn submit_suspension(
         }
     }
     // A quota of its own, which a thief of the key can fill only with suspensions of that key.
-    let (quota, envelope) = (Digest::of(keyid.as_bytes()), request.envelope().to_json());
-    api.submitter
-        .submit(SubmissionKind::OperatorRequest, quota, ControlCommand::OperatorRequest { envelope })
-        .await?;
+    let quota = Digest::of(keyid.as_bytes());
+    let command = ControlCommand::OperatorRequest { envelope: request.envelope().to_json() };
+    api.submitter.submit(SubmissionKind::OperatorRequest, quota, command).await?;
     Ok(false)
 }
 

@@ -59,12 +59,13 @@ pub(super) fn find_outdated_agents(api: &AgentApi, rules: Rules) -> OutdatedAgen
     if !rules.requires_upgraded_agents() {
         return OutdatedAgents { complete: true, ..OutdatedAgents::default() };
     }
-    let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
+    let in_force = Arc::clone(&api.in_force.borrow());
+    let operations = Arc::clone(&api.operations.borrow());
     let now = steady_clock();
     let outdated = api.heard.outdated_agents(rules, now);
     let has_outdated_key = |index| {
-        operations.target(index).is_some_and(|permit| {
-            permit.bound_agent_keys().any(|key| outdated.contains(&AgentName::Key(key.id())))
+        operations.target(index).is_some_and(|controls| {
+            controls.bound_agent_keys().any(|key| outdated.contains(&AgentName::Key(key.id())))
         })
     };
     let targets: Vec<_> = in_force

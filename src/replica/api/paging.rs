@@ -102,8 +102,11 @@ fn authorize(
     let Extension(OwnPager { pager, owner }) = own.ok_or(ApiError::Stopping)?;
     let Some(Extension(AuthenticatedKey(key))) = key else { return Ok(pager) };
     let operators = &api.members.operators;
-    let party = operators.find_by_key(key).map(|operator| operator.owner.as_str());
-    if party.or_else(|| Some(operators.find_owner(key)?.0)) == Some(&owner) {
+    let party = match operators.find_by_key(key) {
+        Some(operator) => Some(operator.owner.as_str()),
+        None => operators.find_owner(key).map(|(name, _)| name),
+    };
+    if party == Some(&owner) {
         Ok(pager)
     } else {
         Err(ApiError::Refused(format!("this replica belongs to {owner}, whose operators control its pages")))

@@ -70,6 +70,24 @@ struct PlansQuery {
 /// A target's plans by sequence number.
 type PlansBySequence = BTreeMap<CycleNumber, Arc<Certified<Plan>>>;
 
+/// The result of looking up a target's plans in the feed.
+enum FeedPlans {
+    Found(PlansBySequence),
+    /// The target is not in force, but the database may have its plans.
+    UnknownTarget,
+}
+
+/// The reason why plans of the requested range are missing from a response.
+#[derive(Debug, thiserror::Error)]
+enum PlansUnavailable {
+    #[error("this replica has no database")]
+    NoDatabase,
+    #[error("cannot read this replica's database: {}", error_chain(.0))]
+    Unreadable(quorate_store::ConnectError),
+    #[error("this replica's database does not have the requested plans; try another replica")]
+    NotStored,
+}
+
 async fn get_plans(
     State(api): State<AgentApi>,
     archive: Option<Extension<Arc<ArchiveReader>>>,
@@ -77,19 +95,24 @@ async fn get_plans(
 ) -> Result<Response, ApiError> {
     let Query(PlansQuery { target, after, before, wait }) = query?;
     let range = PlanRange::new(after, before);
-    // Do not long-poll for an unknown target.
     let found = poll_feed(&api, wait, |feed| {
-        let Some(plans) = feed.plans(&target) else { return Some(None) };
-        let has_news = plans.back().is_some_and(|newest| newest.document().seq > range.after);
-        has_news.then(|| Some(plans.iter().map(|plan| (plan.document().seq, Arc::clone(plan))).collect()))
+        // Do not long-poll for an unknown target.
+        let Some(plans) = feed.plans(&target) else { return Some(FeedPlans::UnknownTarget) };
+        if plans.back()?.document().seq <= range.after {
+            return None;
+        }
+        let by_sequence = plans.iter().map(|plan| (plan.document().seq, Arc::clone(plan)));
+        Some(FeedPlans::Found(by_sequence.collect()))
     });
-    let Some(in_memory): Option<Option<PlansBySequence>> = found.await else {
-        return Ok(Json(PlanPage { plans: Vec::new(), unavailable: None }).into_response());
+    let (mut known, is_present) = match found.await {
+        Some(FeedPlans::Found(plans)) => (plans, true),
+        Some(FeedPlans::UnknownTarget) => (PlansBySequence::new(), false),
+        None => return Ok(Json(PlanPage { plans: Vec::new(), unavailable: None }).into_response()),
     };
-    let is_present = in_memory.is_some();
-    let mut known = in_memory.unwrap_or_default();
     let mut reason = None;
-    if let Some(wanted) = known.get(&range.after.next()).filter(|_| before.is_none() && after.is_some())
+    let pages_forward = before.is_none() && after.is_some();
+    if pages_forward
+        && let Some(wanted) = known.get(&range.after.next())
         && !range.is_covered_by(&known)
     {
         // An agent requests the plan named in its head, and must not wait for the database.
@@ -99,18 +122,20 @@ async fn get_plans(
     if !range.is_covered_by(&known) {
         let read = match archive {
             Some(Extension(archive)) => read_stored_plans(&api, &archive, &target, range, &mut known).await,
-            None => Err("this replica has no database".to_owned()),
+            None => Err(PlansUnavailable::NoDatabase),
         };
-        let lacking =
-            || "this replica's database does not have the requested plans; try another replica".to_owned();
-        reason = (!range.is_covered_by(&known)).then(|| read.err().unwrap_or_else(lacking));
+        if !range.is_covered_by(&known) {
+            reason = Some(read.err().unwrap_or(PlansUnavailable::NotStored).to_string());
+        }
     }
     if !is_present && known.is_empty() {
         return Err(ApiError::NotFound(format!("there is no target {:?}", target.as_str())));
     }
     let plans = range.select_page(&known).map(|plan| plan.envelope().clone()).collect();
     let header = reason.as_ref().map(|_| [(UNAVAILABLE_HEADER, "true")]);
-    Ok((header, Json(PlanPage { plans, unavailable: reason.filter(|_| after.is_none()) })).into_response())
+    // Agents send `after`, and reject unknown fields in the body, so they get only the header.
+    let unavailable = if after.is_none() { reason } else { None };
+    Ok((header, Json(PlanPage { plans, unavailable })).into_response())
 }
 
 /// Adds the stored plans of `range` to `known`. Rows are verified, because anyone with access to the database
@@ -121,12 +146,11 @@ async fn read_stored_plans(
     target: &TargetId,
     range: PlanRange,
     known: &mut PlansBySequence,
-) -> Result<(), String> {
+) -> Result<(), PlansUnavailable> {
     // After a restart the database can be ahead of the feed.
     let before = known.last_key_value().map_or(range.before, |(newest, _)| range.before.min(*newest));
     let rows = archive.fetch_plans(target, before, range.limit + 1).await;
-    let rows =
-        rows.map_err(|error| format!("cannot read this replica's database: {}", error_chain(&error)))?;
+    let rows = rows.map_err(PlansUnavailable::Unreadable)?;
     let roots = api.feed.borrow().roots().clone();
     let verified = rows
         .iter()
@@ -167,7 +191,9 @@ impl PlanRange {
         let mut older = known.range(..self.before).rev().map(|(_, plan)| plan);
         let successor = known.range(self.before..).next().map(|(_, plan)| plan);
         let Some(mut plan) = successor.or_else(|| older.next()) else { return false };
-        for _ in usize::from(successor.is_none())..self.limit {
+        // Follow the `prev` links backwards. Without a successor, `plan` is already the first of the range.
+        let already_counted = usize::from(successor.is_none());
+        for _ in already_counted..self.limit {
             let Plan { seq, prev, .. } = plan.document();
             if *prev == Digest::ZERO || *seq <= self.after.next() {
                 return true;

@@ -73,7 +73,8 @@ fn build_page(
     ProposalsQuery { target, after }: &ProposalsQuery,
 ) -> ProposalsPage {
     let state = cycle.state();
-    let (book, mut page) = (state.proposals(), ProposalsPage::default());
+    let mut page = ProposalsPage::default();
+    let book = state.proposals();
     let range = match target {
         Some(target) => (Bound::Included(target), Bound::Included(target)),
         None => (after.as_ref().map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded),
@@ -86,19 +87,24 @@ fn build_page(
             .or_else(|| other_agent_delay(state, proposal))
     };
     for (target, proposals) in book.by_target().range::<TargetId, _>(range) {
-        let statuses = proposals.iter().map(|it| ProposalStatus { proposal: it.clone(), delay: delay(it) });
+        let statuses = proposals
+            .iter()
+            .map(|proposal| ProposalStatus { proposal: proposal.clone(), delay: delay(proposal) });
         page.proposals.extend(statuses);
         if page.proposals.len() >= MAX_ITEMS_PER_PAGE {
             page.next = Some(target.clone());
             break;
         }
     }
-    for (name, proposer) in state.genesis().governance.proposers.iter().filter(|_| target.is_none()) {
-        let record = book.proposer(proposer.key_id()).cloned().unwrap_or_default();
-        page.proposers
-            .insert(name.clone(), ProposerStatus { shadow: proposer.mode == PolicyMode::Shadow, record });
+    if let Some(target) = target {
+        page.target = describe_target(state, target);
+    } else {
+        for (name, proposer) in &state.genesis().governance.proposers {
+            let record = book.proposer(proposer.key_id()).cloned().unwrap_or_default();
+            let shadow = proposer.mode == PolicyMode::Shadow;
+            page.proposers.insert(name.clone(), ProposerStatus { shadow, record });
+        }
     }
-    page.target = target.as_ref().and_then(|target| describe_target(state, target));
     page
 }
 
@@ -139,11 +145,12 @@ fn other_agent_delay(state: &ReplicatedState, proposal: &Proposal) -> Option<Pro
 }
 
 fn describe_target(state: &ReplicatedState, target: &TargetId) -> Option<TargetOverview> {
-    let (genesis, now) = (state.genesis(), state.now().unwrap_or_default());
+    let genesis = state.genesis();
+    let now = state.now().unwrap_or_default();
     let index = genesis.target_index(target)?;
     let controls = state.operator_state().target(index)?;
     let stops = controls.stops().map(|(key, _)| {
-        let name = state.operators().find_by_key(key).map_or("a former operator", |it| &it.name);
+        let name = state.operators().find_by_key(key).map_or("a former operator", |operator| &operator.name);
         let details = controls.stop_details(key);
         format!("stopped by {name}{}", describe_stop_details(details.until, details.reason.as_deref()))
     });
@@ -152,7 +159,7 @@ fn describe_target(state: &ReplicatedState, target: &TargetId) -> Option<TargetO
         target: target.clone(),
         state: state.target(index)?.state,
         limits: genesis.targets[index].kind.limits(),
-        blocked_by: stops.chain(freeze.map(|it| it.to_string())).collect(),
+        blocked_by: stops.chain(freeze.map(|freeze| freeze.to_string())).collect(),
     })
 }
 
@@ -183,14 +190,15 @@ async fn get_check(
         serde_json::from_str::<DesiredState>(text)
             .map_err(|error| ApiError::BadRequest(format!("not a target's state: {error}")))
     };
-    let (to, from) = (parse(&to)?, from.as_deref().map(parse).transpose()?);
+    let to = parse(&to)?;
+    let from = from.as_deref().map(parse).transpose()?;
     let check = move |state: &ReplicatedState| {
         let current = state.genesis().target_index(&target).and_then(|index| state.target(index));
         let current = current.ok_or_else(|| ApiError::NotFound(format!("there is no target {target}")))?;
         let from = from.unwrap_or(current.state);
         let change = ProposedChange { target, from, to, reason: String::new(), hold, finding };
         let result = state.try_proposal(Digest::ZERO, keyid, &change);
-        let shadow = result.as_ref().is_ok_and(|it| it.state == ProposalState::Shadow);
+        let shadow = result.as_ref().is_ok_and(|proposal| proposal.state == ProposalState::Shadow);
         let needs = result.as_ref().ok().and_then(Proposal::missing_approvals);
         Ok(Json(ProposalCheck { from, refusal: result.err(), shadow, needs }))
     };

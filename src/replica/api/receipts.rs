@@ -99,17 +99,14 @@ fn check_receipt(
         || ("unknown_target", ApiError::NotFound(format!("there is no target {:?}", target.as_str())));
     let operations = Arc::clone(&api.operations.borrow());
     let index = api.in_force.borrow().genesis.target_index(&target);
-    let permit = index.and_then(|index| operations.target(index));
-    let permit = permit.ok_or_else(unknown)?;
-    let receipt = VerifiedReceipt::verify_with_any_key(
-        envelope,
-        permit.bound_agent_keys(),
-        api.members.committee.cluster(),
-    )
-    .map_err(|error| (rejection_label(&error), rejection_error(&error, Some(&target))))?;
-    let (got, signer) = (receipt.receipt().counter, receipt.signer());
-    if permit.classify_receipt_counter(signer, got).is_none() {
-        let last = permit.receipt_counter(signer);
+    let controls = index.and_then(|index| operations.target(index)).ok_or_else(unknown)?;
+    let cluster = api.members.committee.cluster();
+    let receipt = VerifiedReceipt::verify_with_any_key(envelope, controls.bound_agent_keys(), cluster)
+        .map_err(|error| (rejection_label(&error), rejection_error(&error, Some(&target))))?;
+    let got = receipt.receipt().counter;
+    let signer = receipt.signer();
+    if controls.classify_receipt_counter(signer, got).is_none() {
+        let last = controls.receipt_counter(signer);
         let why = format!(
             "a receipt with this key and counter {got} was already logged, or the counter is too far \
              below the newest logged counter, {last}"

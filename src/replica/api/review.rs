@@ -53,11 +53,12 @@ async fn get_review(
     sources: OnCallSources,
     query: Result<Query<ReviewQuery>, QueryRejection>,
 ) -> Result<Json<ReviewPage>, ApiError> {
-    let after = query?.0.after.unwrap_or_default();
+    let Query(ReviewQuery { after }) = query?;
+    let after = after.unwrap_or_default();
     let all = review_items(&sources.status.borrow());
     let (mut keys, items): (Vec<_>, Vec<_>) =
         all.into_iter().filter(|(key, _)| *key > after).take(MAX_ITEMS_PER_PAGE).unzip();
-    let next = keys.pop().filter(|_| items.len() == MAX_ITEMS_PER_PAGE);
+    let next = if items.len() == MAX_ITEMS_PER_PAGE { keys.pop() } else { None };
     Ok(Json(ReviewPage { items, next }))
 }
 
@@ -71,8 +72,9 @@ async fn get_change(
         return Ok(Json(PendingChange::clone(&change)));
     }
     let operations = Arc::clone(&api.operations.borrow());
-    let signatures = operations.policies().pending_signatures().filter(|(_, it)| it.policies == digest);
-    for request in Vec::from_iter(signatures.map(|(_, it)| it.request)) {
+    let signatures =
+        operations.policies().pending_signatures().filter(|(_, signature)| signature.policies == digest);
+    for request in Vec::from_iter(signatures.map(|(_, signature)| signature.request)) {
         if let Some(archive) = &sources.archive
             && let Some(envelope) = archive.fetch_request(request).await?
         {

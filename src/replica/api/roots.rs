@@ -119,7 +119,8 @@ pub struct ClosedEpoch {
 impl Default for ClosedEpoch {
     /// Creates a handle for an epoch that is not closed.
     fn default() -> Self {
-        Self { consensus: watch::channel(ConsensusStatus::default()).1, ended: watch::Sender::new(None) }
+        let (_, consensus) = watch::channel(ConsensusStatus::default());
+        Self { consensus, ended: watch::Sender::new(None) }
     }
 }
 
@@ -146,10 +147,9 @@ async fn post_root(
     let Query(SubmitRootQuery { force }) = query?;
     let envelope = body?;
     let newest = Arc::clone(api.feed.borrow().newest_root());
-    let known = Envelope::from_json(&envelope)
-        .is_ok_and(|it| Digest::of(it.unverified_body()) == newest.committee().root());
-    if known {
-        let (epoch, digest) = (newest.committee().epoch(), newest.committee().root());
+    if body_digest(&envelope) == Some(newest.committee().root()) {
+        let epoch = newest.committee().epoch();
+        let digest = newest.committee().root();
         return Ok(
             Json(QueuedRootResponse { epoch, digest, status: "committed", envelope: None }).into_response()
         );
@@ -157,33 +157,42 @@ async fn post_root(
     if contains_standby_root(&envelope) {
         return submit_standby_root(&api, &envelope, newest.root().genesis).await;
     }
-    let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
-    let (parties, bootstrap) = (api.members.epoch_context(&in_force), newest.root().genesis);
-    let next = verify_next_root(&envelope, parties, bootstrap, &operations, Some(clock::wall_clock()));
+    let in_force = Arc::clone(&api.in_force.borrow());
+    let operations = Arc::clone(&api.operations.borrow());
+    let parties = api.members.epoch_context(&in_force);
+    let next =
+        verify_next_root(&envelope, parties, newest.root().genesis, &operations, Some(clock::wall_clock()));
     let next = next.map_err(|why| reject_root(&api, &why))?;
     if force != Some(true)
         && let Some(rules) = next.root().rules.and_then(Rules::from_number)
     {
         check_agents_support_rules(&api, &in_force.genesis, rules)?;
     }
+    let epoch = next.committee().epoch();
+    let digest = next.committee().root();
+    let queued = QueuedRootResponse { epoch, digest, status: "queued", envelope: None };
+    // A recovery root follows a lost quorum, so consensus cannot order it.
     if next.root().recovery.is_some() {
         api.closed
             .end_with_recovery_root(&next, &api.members.committee)
             .map_err(|why| reject_root(&api, &why))?;
+        return Ok((StatusCode::ACCEPTED, Json(queued)).into_response());
     }
-    let (epoch, digest) = (next.committee().epoch(), next.committee().root());
-    if next.root().recovery.is_none() && check_root_may_be_ordered(&next, parties).is_err() {
+    // Until a quorum has signed the root, the client takes it from one replica to the next.
+    if check_root_may_be_ordered(&next, parties).is_err() {
         let envelope = Some(next.add_replica_signature(&api.members.key));
         return Ok(Json(QueuedRootResponse { epoch, digest, status: "accepted", envelope }).into_response());
-    }
-    let queued = QueuedRootResponse { epoch, digest, status: "queued", envelope: None };
-    if next.root().recovery.is_some() {
-        return Ok((StatusCode::ACCEPTED, Json(queued)).into_response());
     }
     let signer = next.envelope().signatures().first().map_or(KeyId::ZERO, |(signer, _)| *signer);
     let command = ControlCommand::Root { envelope: envelope.to_vec() };
     api.submitter.submit(SubmissionKind::Root, signer, command).await?;
     Ok((StatusCode::ACCEPTED, Json(queued)).into_response())
+}
+
+/// Returns the digest of an envelope's unverified body, or `None` if the envelope is malformed.
+fn body_digest(envelope: &[u8]) -> Option<Digest> {
+    let envelope = Envelope::from_json(envelope).ok()?;
+    Some(Digest::of(envelope.unverified_body()))
 }
 
 /// Rejects an upgrade to `rules` if an agent that does not support them is active, or might be.
@@ -196,8 +205,8 @@ fn check_agents_support_rules(api: &AgentApi, genesis: &Genesis, rules: Rules) -
     if rules == genesis.rules || !rules.requires_upgraded_agents() {
         return Ok(());
     }
-    let (outdated, seconds) =
-        (outdated_agents::find_outdated_agents(api, rules), SILENCE_TIMEOUT.as_millis() / 1_000);
+    let outdated = outdated_agents::find_outdated_agents(api, rules);
+    let seconds = SILENCE_TIMEOUT.as_millis() / 1_000;
     let mut targets: Vec<String> = outdated.targets.iter().map(ToString::to_string).collect();
     if outdated.unnamed {
         targets.push("an unnamed target (see `quorate cluster show`)".to_owned());
@@ -226,7 +235,7 @@ fn check_agents_support_rules(api: &AgentApi, genesis: &Genesis, rules: Rules) -
 /// ordering (rule COND-T3).
 async fn submit_standby_root(api: &AgentApi, envelope: &[u8], genesis: Digest) -> Result<Response, ApiError> {
     let conduct = api.conduct_state().map_err(|_| reject_root(api, &RootRefusal::STANDBY_TOO_SOON))?;
-    let digest = Envelope::from_json(envelope).map(|it| Digest::of(it.unverified_body())).ok();
+    let digest = body_digest(envelope);
     if let Some(StandbyRootSummary { epoch, digest, .. }) =
         conduct.standby_roots().find(|root| Some(root.digest) == digest)
     {
@@ -234,7 +243,8 @@ async fn submit_standby_root(api: &AgentApi, envelope: &[u8], genesis: Digest) -
             Json(QueuedRootResponse { epoch, digest, status: "committed", envelope: None }).into_response()
         );
     }
-    let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
+    let in_force = Arc::clone(&api.in_force.borrow());
+    let operations = Arc::clone(&api.operations.borrow());
     let parties = (api.members.epoch_context(&in_force), &*operations);
     let checked = conduct.check_standby_root(envelope, parties, genesis, Some(clock::wall_clock()));
     let StandbyRootSummary { epoch, digest, .. } = checked.map_err(|why| reject_root(api, &why))?;

@@ -35,6 +35,7 @@ async fn get_shard_target_list(
     path: Result<Path<u16>, PathRejection>,
 ) -> Result<Json<Roster>, ApiError> {
     let Path(shard) = path?;
-    let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
+    let in_force = Arc::clone(&api.in_force.borrow());
+    let operations = Arc::clone(&api.operations.borrow());
     Ok(Json(quorate_knowledge::fold::build_roster(shard.into(), &in_force.genesis, &operations)))
 }

@@ -29,7 +29,7 @@ use quorate_documents::{
 };
 use quorate_knowledge::log::change::MergedWindow;
 use quorate_monitor::{Catalog, UnselectedSeries};
-use quorate_types::{Millis, SourceId, WindowIndex};
+use quorate_types::{Millis, WindowIndex};
 
 /// The number of unselected series (those that no policy or target reads) serialized per response chunk. This
 /// bounds the memory used by a request.
@@ -87,9 +87,11 @@ impl KnownSeries {
             windows.sort_unstable();
             let oldest = windows[surplus - 1];
             self.reported.retain(|_, known| {
-                let leaves = surplus > 0 && known.last <= oldest;
-                surplus -= usize::from(leaves);
-                !leaves
+                let is_evicted = surplus > 0 && known.last <= oldest;
+                if is_evicted {
+                    surplus -= 1;
+                }
+                !is_evicted
             });
         }
     }
@@ -103,8 +105,13 @@ fn served_series(key: &SeriesKey, known: &SeriesActivity, catalog: &Catalog, win
     let statistics = known.statistics.iter().map(|statistic| statistic.as_str().to_owned()).collect();
     let apart = known.before.map(|before| known.last.end_time(window).since(before.end_time(window)));
     let apart = catalog.export_interval(key).or(apart);
-    let (source, name) = (key.source.clone(), key.name.clone());
-    ServedSeries { source, name, attributes, statistics, apart_ms: apart.map(Millis::as_millis) }
+    ServedSeries {
+        source: key.source.clone(),
+        name: key.name.clone(),
+        attributes,
+        statistics,
+        apart_ms: apart.map(Millis::as_millis),
+    }
 }
 
 fn attribute_to_json(value: &AttributeValue) -> Option<Value> {
@@ -154,35 +161,41 @@ impl SeriesListBody {
     /// Serializes the chunk that starts at unselected series `from`. The first chunk also contains the
     /// reported series.
     fn serialize_chunk(&mut self, from: usize) -> serde_json::Result<Bytes> {
-        let (KnownSeries { reported, unselected, catalog }, window) = (&*self.known, self.window);
+        let KnownSeries { reported, unselected, catalog } = &*self.known;
         let end = unselected.len().min(from + SERIES_PER_CHUNK);
-        let first = reported
-            .iter()
-            .take_while(|_| from == 0)
-            .map(|(key, known)| served_series(key, known, catalog, window));
-        let others = unselected[from..end].iter().filter_map(|series| {
-            let key = Some(series.key()).filter(|key| !reported.contains_key(key))?;
-            Some(served_series(&key, &SeriesActivity::from_unselected(series, window), catalog, window))
-        });
         let mut piece = Vec::new();
         if from == 0 {
             piece.extend(format!(r#"{{"rules":{},"series":["#, self.rules).bytes());
         }
-        for series in first.chain(others) {
-            if std::mem::replace(&mut self.has_series, true) {
+        let mut append = |key: &SeriesKey, activity: &SeriesActivity| {
+            if self.has_series {
                 piece.push(b',');
             }
-            serde_json::to_writer(&mut piece, &series)?;
+            self.has_series = true;
+            serde_json::to_writer(&mut piece, &served_series(key, activity, catalog, self.window))
+        };
+        if from == 0 {
+            for (key, activity) in reported {
+                append(key, activity)?;
+            }
+        }
+        for series in &unselected[from..end] {
+            let key = series.key();
+            if !reported.contains_key(&key) {
+                append(&key, &SeriesActivity::from_unselected(series, self.window))?;
+            }
         }
         self.next = (end < unselected.len()).then_some(end);
         if self.next.is_none() {
             piece.push(b']');
-            let served = |(source, name, bounds): (&SourceId, &str, &[f64])| ServedHistogram {
-                source: source.clone(),
-                name: name.to_owned(),
-                bounds: bounds.to_vec(),
-            };
-            let histograms: Vec<_> = catalog.histograms().map(served).collect();
+            let histograms: Vec<_> = catalog
+                .histograms()
+                .map(|(source, name, bounds)| ServedHistogram {
+                    source: source.clone(),
+                    name: name.to_owned(),
+                    bounds: bounds.to_vec(),
+                })
+                .collect();
             if !histograms.is_empty() {
                 piece.extend(br#","histograms":"#);
                 serde_json::to_writer(&mut piece, &histograms)?;

@@ -57,7 +57,8 @@ async fn post_state_report(
     State(api): State<AgentApi>,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<(StatusCode, Json<StateReportResponse>), ApiError> {
-    let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
+    let in_force = Arc::clone(&api.in_force.borrow());
+    let operations = Arc::clone(&api.operations.borrow());
     let genesis = &in_force.genesis;
     let beliefs = Arc::clone(&api.beliefs.borrow());
     let now = steady_clock();
@@ -73,18 +74,20 @@ async fn post_state_report(
             );
             receipts::rejection_error(&error, None)
         })?;
-    let (report, signer) = (verified.report(), verified.signer());
+    let report = verified.report();
+    let signer = verified.signer();
     check_timestamp(report.at, now)?;
     let mut news = Vec::new();
     for (target, observation) in &report.targets {
         let is_bound =
-            |index: &usize| operations.target(*index).is_some_and(|permit| permit.is_bound(signer));
+            |index: &usize| operations.target(*index).is_some_and(|controls| controls.is_bound(signer));
         let Some(index) = genesis.target_index(target).filter(is_bound) else { continue };
-        let counts =
-            api.heard.record_report(target, signer, observation.found != TargetReadResult::Unreadable, now);
+        let can_read = observation.found != TargetReadResult::Unreadable;
+        // One agent's failure to read a target does not count while another agent can read it.
+        let counts = api.heard.record_report(target, signer, can_read, now);
         let is_news = beliefs
             .get(index)
-            .is_some_and(|it| it.would_change_state(&genesis.targets[index].kind, observation));
+            .is_some_and(|belief| belief.would_change_state(&genesis.targets[index].kind, observation));
         if counts && is_news && genesis.rules.observes_targets() {
             news.push(target.clone());
         }

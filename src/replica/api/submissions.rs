@@ -55,10 +55,12 @@ impl<K: Ord> Pace<K> {
     fn admit(&self, sender: K, interval: Duration, burst: u32) -> bool {
         let now = Instant::now();
         let mut pace = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        pace.retain(|_, rested| *rested > now);
-        let rested = pace.entry(sender).or_insert(now);
-        let is_admitted = *rested < now + interval * burst;
-        *rested += interval * u32::from(is_admitted);
+        pace.retain(|_, refilled_at| *refilled_at > now);
+        let refilled_at = pace.entry(sender).or_insert(now);
+        let is_admitted = *refilled_at < now + interval * burst;
+        if is_admitted {
+            *refilled_at += interval;
+        }
         is_admitted
     }
 }
@@ -159,7 +161,7 @@ impl Submitter {
             self.refused.increment(kind, RejectionStage::Api, "signer_full");
             return Err(ApiError::TooMany("this proposer sends more than one request per second".to_owned()));
         }
-        self.enqueue((&self.receipts, CommandClass::Ordinary), None, kind, signer, command).await
+        self.enqueue(&self.receipts, CommandClass::Ordinary, None, kind, signer, command).await
     }
 
     /// Submits an agent's list for the pattern with this stand-in. It has a rate limit of its own.
@@ -187,18 +189,19 @@ impl Submitter {
         signer: KeyId,
         command: ControlCommand,
     ) -> Result<(), ApiError> {
-        let lane = match kind {
+        let (queue, share) = match kind {
             SubmissionKind::Receipt => (&self.receipts, CommandClass::Ordinary),
             SubmissionKind::OperatorRequest | SubmissionKind::Root => {
                 (&self.operator_requests, CommandClass::Urgent)
             }
         };
-        self.enqueue(lane, target, kind, signer, command).await
+        self.enqueue(queue, share, target, kind, signer, command).await
     }
 
     async fn enqueue(
         &self,
-        (queue, share): (&mpsc::Sender<CommandSubmission>, CommandClass),
+        queue: &mpsc::Sender<CommandSubmission>,
+        share: CommandClass,
         target: Option<TargetId>,
         kind: SubmissionKind,
         signer: KeyId,
@@ -247,12 +250,12 @@ impl Submitter {
             }
             answer
         });
-        match tokio::time::timeout(ANSWER_TIMEOUT, settled).await {
-            Ok(Ok(Ok(Ok(())))) => Ok(()),
-            Ok(Ok(Ok(Err(_)))) => Err(refused("pending_full", ApiError::Busy)),
-            Ok(Ok(Err(_)) | Err(_)) => Err(ApiError::Stopping),
-            Err(_) => Err(refused("not_taken_in_time", ApiError::Busy)),
-        }
+        let Ok(joined) = tokio::time::timeout(ANSWER_TIMEOUT, settled).await else {
+            return Err(refused("not_taken_in_time", ApiError::Busy));
+        };
+        // The reply channel closes unanswered when the replica stops.
+        let Ok(Ok(reply)) = joined else { return Err(ApiError::Stopping) };
+        reply.map_err(|_| refused("pending_full", ApiError::Busy))
     }
 }
 

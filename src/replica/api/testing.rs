@@ -212,7 +212,8 @@ async fn send(api: AgentApi, request: Request<Body>) -> (StatusCode, Value) {
 }
 
 async fn send_bytes(api: AgentApi, request: Request<Body>) -> (StatusCode, Vec<u8>) {
-    let (method, target) = (request.method().to_string(), request.uri().to_string());
+    let method = request.method().to_string();
+    let target = request.uri().to_string();
     let response = router(api).oneshot(request).await.expect("a router does not fail");
     let response = assert_matches_openapi(&method, &target, response).await;
     let status = response.status();

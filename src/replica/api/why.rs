@@ -63,14 +63,16 @@ async fn get_why(
     query: Result<Query<WhyQuery>, QueryRejection>,
 ) -> Result<Json<WhyPage>, ApiError> {
     let Query(WhyQuery { name, at, after }) = query?;
-    let (in_force, after) = (Arc::clone(&api.in_force.borrow()), after.unwrap_or_default());
+    let in_force = Arc::clone(&api.in_force.borrow());
+    let after = after.unwrap_or_default();
     let genesis = &in_force.genesis;
     let explanations = match at {
-        Some(at) => explain_past(&sources, genesis, (&name, &after), at).await?,
+        Some(at) => explain_past(&sources, genesis, &name, &after, at).await?,
         None => {
             check_name(genesis, &name)?;
-            let selected = genesis.policies.iter().filter(|it| is_selected(it, &name) && it.name > after);
-            let mut names: Vec<&String> = selected.map(|it| &it.name).collect();
+            let selected =
+                genesis.policies.iter().filter(|policy| is_selected(policy, &name) && policy.name > after);
+            let mut names: Vec<&String> = selected.map(|policy| &policy.name).collect();
             names.sort_unstable();
             let policies = names.into_iter().take(MAX_ITEMS_PER_PAGE).cloned().collect();
             let (answer, answered) = oneshot::channel();
@@ -112,12 +114,13 @@ pub(super) fn check_name(genesis: &Genesis, name: &str) -> Result<(), ApiError> 
 async fn explain_past(
     sources: &OnCallSources,
     genesis: &Genesis,
-    (name, after): (&str, &str),
+    name: &str,
+    after: &str,
     at: UnixMillis,
 ) -> Result<Vec<Explanation>, ApiError> {
     let archive = sources.require_archive("an explanation of the past")?;
     let recorded = archive.fetch_recorded_periods(at).await?;
-    check_recorded(&recorded, at, genesis.parameters.window).map_err(ApiError::NotFound)?;
+    check_recorded(&recorded, at, genesis.parameters.window)?;
     let explanations = archive.fetch_reasons(name, at, after, MAX_ITEMS_PER_PAGE).await?;
     if explanations.is_empty() && after.is_empty() {
         check_name(genesis, name)?;
@@ -130,9 +133,9 @@ async fn explain_past(
 }
 
 /// Checks that the control loop was running and being recorded at `at`. The error states what is available.
-fn check_recorded(recorded: &RecordedPeriods, at: UnixMillis, window: Millis) -> Result<(), String> {
-    let (oldest, slack) =
-        (recorded.oldest_window.unwrap_or_default(), window.times(3).plus(Millis::from_secs(5)));
+fn check_recorded(recorded: &RecordedPeriods, at: UnixMillis, window: Millis) -> Result<(), ApiError> {
+    let oldest = recorded.oldest_window.unwrap_or_default();
+    let slack = window.times(3).plus(Millis::from_secs(5));
     let periods = || {
         recorded
             .periods
@@ -143,30 +146,28 @@ fn check_recorded(recorded: &RecordedPeriods, at: UnixMillis, window: Millis) ->
     // Agreed time is a little behind the clock, so the newest period also covers the moments after its end.
     let is_newest = |until| periods().next_back().is_some_and(|(_, newest)| newest == until);
     let nothing = format!("nothing was recorded at {}", format_date(at));
-    if !periods()
-        .any(|(since, until)| since <= at && (at <= until || is_newest(until) && at <= until.plus(slack)))
-    {
+    let reaches_time = |until: UnixMillis| at <= until || (is_newest(until) && at <= until.plus(slack));
+    if !periods().any(|(since, until)| since <= at && reaches_time(until)) {
         let available = periods()
             .rev()
             .take(3)
             .map(|(since, until)| format!("{} to {}", format_date(since), format_date(until)));
         let available = Vec::from_iter(available).join(", and ");
-        return Err(format!(
-            "{nothing}; the records cover {}",
-            if available.is_empty() { "no time yet" } else { &available }
-        ));
+        let covered = if available.is_empty() { "no time yet" } else { &available };
+        return Err(ApiError::NotFound(format!("{nothing}; the records cover {}", covered)));
     }
     match recorded.last_cycle {
-        Some(cycle) if at.since(cycle) > slack => {
-            Err(format!("{nothing}: no window had a quorum of reports since {}", format_date(cycle)))
-        }
+        Some(cycle) if at.since(cycle) > slack => Err(ApiError::NotFound(format!(
+            "{nothing}: no window had a quorum of reports since {}",
+            format_date(cycle)
+        ))),
         Some(_) | None => Ok(()),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Millis, RecordedPeriods, UnixMillis, check_recorded};
+    use super::{ApiError, Millis, RecordedPeriods, UnixMillis, check_recorded};
 
     #[test]
     fn a_time_is_explained_only_if_cycles_were_recorded_then() {
@@ -179,7 +180,10 @@ mod tests {
                 last_cycle: Some(minute(last_cycle)),
                 has_gaps: true,
             };
-            check_recorded(&recorded, minute(at), Millis::from_secs(10))
+            check_recorded(&recorded, minute(at), Millis::from_secs(10)).map_err(|error| {
+                let ApiError::NotFound(text) = error else { panic!("{error:?}") };
+                text
+            })
         };
         for at in [10, 20, 45, 60] {
             assert_eq!(check(at, at), Ok(()), "{at}");

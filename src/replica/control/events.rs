@@ -116,10 +116,11 @@ impl ReplicaEventEmitter {
                 format_truncated_names(&change.targets)
             );
         }
+        let (_, policies) = change.digests;
         self.push(ReplicaEvent::PoliciesChanged {
             replica: self.replica.clone(),
             count: change.after.len(),
-            policies: change.digests.1,
+            policies,
             signed_by: change.signed_by.keys().cloned().collect(),
             targets: change.targets.clone(),
         });

@@ -54,8 +54,9 @@ impl FeedPublisher {
             for change in changes {
                 if let FoldChange::PlanLogged(plan) = change {
                     // The state has the same plan, unless a newer one follows in this block.
-                    let newest =
-                        state.newest_plan(&plan.document().target).filter(|it| it.digest() == plan.digest());
+                    let newest = state
+                        .newest_plan(&plan.document().target)
+                        .filter(|newest| newest.digest() == plan.digest());
                     feed.insert_plan(newest.map_or_else(|| Arc::new(Certified::clone(plan)), Arc::clone));
                 }
             }

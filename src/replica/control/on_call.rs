@@ -144,7 +144,7 @@ impl OnCallRecorder {
         };
         let problems = self.problems.lock();
         let snapshot = status.snapshot();
-        let missing = snapshot.without.first().filter(|_| snapshot.works == ServiceLevel::Holding);
+        let missing = if snapshot.works == ServiceLevel::Holding { snapshot.without.first() } else { None };
         let explanations = with_local_facts(&self.agents, status, |local| {
             let inputs = Some(problems.watch.inputs());
             let local = LocalFacts { stalled_without: missing.map(String::as_str), inputs, ..local };

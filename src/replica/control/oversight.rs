@@ -8,7 +8,10 @@ use tokio::sync::watch;
 
 use super::endorsements::ConsensusRequestSender;
 use crate::{
-    drills::{drill::LocalDrill, pace::PerformanceHistory},
+    drills::{
+        drill::{ClusterProgress, LocalDrill},
+        pace::PerformanceHistory,
+    },
     status::vitals::{HealthMeasurementInputs, HealthTrends},
 };
 use quorate_api::status::{DrillReport, Vital};
@@ -95,12 +98,9 @@ impl DrillAndHealthTracker {
     ) {
         let Some((drill, stopwatch)) = &mut self.drill else { return };
         let ordered = state.conduct().and_then(ConductState::drill);
-        drill.update(
-            stopwatch.elapsed(),
-            ordered,
-            (links, state.now(), state.genesis().parameters.window),
-            &self.pace,
-        );
+        let cluster =
+            ClusterProgress { links, agreed_time: state.now(), window: state.genesis().parameters.window };
+        drill.update(stopwatch.elapsed(), ordered, cluster, &self.pace);
         let fault = drill.active_fault();
         if self.injected_fault.borrow().as_ref() != fault {
             tracing::warn!(

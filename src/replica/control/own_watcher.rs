@@ -95,6 +95,7 @@ impl OwnWatcher {
         self.joined.keys().cloned().collect()
     }
 
+    /// Returns whether a page about the watcher or from it already covers the incident with this key.
     fn stands_for(&self, key: &str, genesis: Option<&Genesis>, now: UnixMillis) -> bool {
         let key = key.strip_prefix("warning/").unwrap_or(key);
         let (kind, name) = key.split_once('/').unwrap_or((key, ""));
@@ -119,8 +120,9 @@ impl OwnWatcher {
         } else if is(ProblemKind::UntrackedPause) {
             remedies.any(|policy| target_of(policy) == name && has_page(policy, IncidentScope::Pipeline))
         } else if is(ProblemKind::PauseCap) {
-            let is_instance =
-                |policy: &Policy| split_instance_name(&policy.name).is_some_and(|(of, _)| of == name);
+            let is_instance = |policy: &Policy| {
+                split_instance_name(&policy.name).is_some_and(|(template, _)| template == name)
+            };
             remedies.any(|policy| is_instance(policy) && has_page(policy, IncidentScope::Pipeline))
         } else {
             let policy = genesis.and_then(|genesis| genesis.policy(name)).filter(|policy| is_remedy(policy));

@@ -138,9 +138,11 @@ impl ProblemState {
             status.alarms.len() + status.evidence.len(),
         );
         let now = self.stopwatch.elapsed();
-        let is_current =
-            |(at, facts): &(Millis, UrgentFacts)| now < at.plus(RENEWAL_INTERVAL) && *facts == urgent;
-        let is_due = self.reviews.is_due(now) || !self.renewed.as_ref().is_some_and(is_current);
+        let is_current = self
+            .renewed
+            .as_ref()
+            .is_some_and(|(at, facts)| now < at.plus(RENEWAL_INTERVAL) && *facts == urgent);
+        let is_due = self.reviews.is_due(now) || !is_current;
         if is_due {
             self.renewed = Some((now, urgent));
         }
@@ -158,8 +160,9 @@ impl ProblemState {
             self.settings.webhook_shadow_plans || entry.kind != HistoryKind::ShadowPlan
         };
         for entry in entries.iter().filter(is_wanted) {
-            chat_events::for_entry(entry, genesis, steady_clock())
-                .inspect(|event| self.pager.push_event(event));
+            if let Some(event) = chat_events::for_entry(entry, genesis, steady_clock()) {
+                self.pager.push_event(&event);
+            }
         }
     }
 
@@ -223,10 +226,12 @@ fn assess(
     for incident in &mut incidents {
         incident.message.link = links.find(&incident.subjects);
     }
+    let changed_memory =
+        if watch.take_memory_change() { serde_json::to_value(watch.memory()).ok() } else { None };
     Assessment {
         incidents,
         endings,
-        state: watch.take_memory_change().then(|| serde_json::to_value(watch.memory()).ok()).flatten(),
+        state: changed_memory,
         is_working: watch.is_watching(now) && service_level(problems) != ServiceLevel::Holding,
     }
 }

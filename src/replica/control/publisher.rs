@@ -74,22 +74,19 @@ impl StatePublisher {
         };
         let waiting = api.submitter.pending_documents().clone();
         let seen_agents = api.heard.clone();
-        (
-            Self {
-                operations,
-                beliefs,
-                seen_agents,
-                in_force,
-                requests,
-                series,
-                evidence,
-                conduct,
-                refused,
-                waiting,
-            },
-            api,
-            submissions,
-        )
+        let publisher = Self {
+            operations,
+            beliefs,
+            seen_agents,
+            in_force,
+            requests,
+            series,
+            evidence,
+            conduct,
+            refused,
+            waiting,
+        };
+        (publisher, api, submissions)
     }
 
     pub(crate) const fn refused_documents(&self) -> &RefusedDocuments {
@@ -181,7 +178,11 @@ impl StatePublisher {
     pub(crate) fn publish_outcomes(&self, changes: &[FoldChange], block: &Block) {
         self.requests.send_if_modified(|log| {
             let log = Arc::make_mut(log);
-            changes.iter().filter(|change| log.record_outcome(change, block.height())).count() > 0
+            let mut has_new_outcome = false;
+            for change in changes {
+                has_new_outcome |= log.record_outcome(change, block.height());
+            }
+            has_new_outcome
         });
         // Release queue slots last, so a client that sees its slot released can also read the outcome.
         self.waiting.mark_ordered(block.payload().commands().iter().map(Command::digest));

@@ -37,9 +37,20 @@ pub(crate) struct LocalDrill {
     /// For each peer outside the drill, the number of frames received and the time of the last one, relative
     /// to the start of the drill.
     peer_activity: BTreeMap<ReplicaIndex, (u64, Millis)>,
-    /// The latest agreed time, and when it last changed, relative to the start of the drill.
-    agreed: (Option<UnixMillis>, Millis),
+    /// The latest agreed time.
+    agreed_time: Option<UnixMillis>,
+    /// When the agreed time last changed, relative to the start of the drill.
+    agreed_time_changed_at: Millis,
     report: DrillReport,
+}
+
+/// The facts that show whether the rest of the cluster still works during a drill.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClusterProgress<'a> {
+    pub(crate) links: &'a LinksStatus,
+    pub(crate) agreed_time: Option<UnixMillis>,
+    /// The length of a window, which sets the timeouts.
+    pub(crate) window: Millis,
 }
 
 impl LocalDrill {
@@ -57,7 +68,8 @@ impl LocalDrill {
             record,
             started_at: now,
             peer_activity: BTreeMap::new(),
-            agreed: (None, Millis::ZERO),
+            agreed_time: None,
+            agreed_time_changed_at: Millis::ZERO,
             report,
         }
     }
@@ -68,18 +80,20 @@ impl LocalDrill {
         &mut self,
         elapsed: Millis,
         ordered: Option<&DrillRecord>,
-        (links, agreed, window): (&LinksStatus, Option<UnixMillis>, Millis),
+        cluster: ClusterProgress<'_>,
         pace: &PerformanceHistory,
     ) {
         if self.report.is_over {
             return;
         }
+        let ClusterProgress { links, agreed_time, window } = cluster;
         let DrillRecord { request, drill, .. } = &self.record;
         if drill.replicas.contains(&self.me) {
             for link in links.peers.iter().filter(|link| !drill.replicas.contains(&link.peer)) {
                 let (frames, last) =
                     self.peer_activity.entry(link.peer).or_insert((link.received_frames, elapsed));
-                if std::mem::replace(frames, link.received_frames) != link.received_frames {
+                if *frames != link.received_frames {
+                    *frames = link.received_frames;
                     *last = elapsed;
                 }
                 let is_silent = elapsed > last.plus(window.times(2)).plus(SILENCE_MARGIN);
@@ -87,10 +101,11 @@ impl LocalDrill {
                     self.report.ended_for = Some(format!("the replica lost contact with {}", link.peer));
                 }
             }
-            if agreed != self.agreed.0 {
-                self.agreed = (agreed, elapsed);
+            if agreed_time != self.agreed_time {
+                self.agreed_time = agreed_time;
+                self.agreed_time_changed_at = elapsed;
             }
-            if elapsed > self.agreed.1.plus(window.times(3)).plus(SILENCE_MARGIN) {
+            if elapsed > self.agreed_time_changed_at.plus(window.times(3)).plus(SILENCE_MARGIN) {
                 self.report
                     .ended_for
                     .get_or_insert_with(|| "the cluster stopped closing telemetry windows".to_owned());
@@ -153,7 +168,7 @@ pub(crate) fn reject_during_drill(endpoint: Router, failure: watch::Receiver<Opt
 
 #[cfg(test)]
 mod tests {
-    use super::LocalDrill;
+    use super::{ClusterProgress, LocalDrill};
     use crate::drills::pace::PerformanceHistory;
     use quorate_consensus_io::transport::{LinkStatus, LinksStatus};
     use quorate_knowledge::conduct::{Drill, DrillFault, DrillRecord};
@@ -187,7 +202,11 @@ mod tests {
             local.update(
                 Millis::from_secs(*second),
                 ordered,
-                (&links, Some(UnixMillis::new(moves_for.min(*second))), Millis::from_secs(10)),
+                ClusterProgress {
+                    links: &links,
+                    agreed_time: Some(UnixMillis::new(moves_for.min(*second))),
+                    window: Millis::from_secs(10),
+                },
                 &pace,
             );
             local.active_fault().is_some()

@@ -187,11 +187,12 @@ impl EpochHistory {
             Some(FinalState { record, signing_records: seals }) => {
                 ControlRecoveryData { base: Some(record), seals, ..ControlRecoveryData::default() }
             }
-            None => open_journal(consensus_config(&before), &directory)?.1,
+            None => open_journal(consensus_config(&before), &directory).map(|(_, remembered)| remembered)?,
         };
         // An earlier report is only relevant if the window length is unchanged.
-        let is_same = before.genesis.parameters.window == seat.genesis.parameters.window;
-        let is_report = |seal: &&SigningRecord| is_same && matches!(seal, SigningRecord::Report { .. });
+        let has_same_window = before.genesis.parameters.window == seat.genesis.parameters.window;
+        let is_report =
+            |seal: &&SigningRecord| has_same_window && matches!(seal, SigningRecord::Report { .. });
         let reported = remembered.seals.iter().rev().find(is_report).cloned();
         let state = match remembered.base {
             Some(base) if base.snapshot.id() == SnapshotId::from_origin(origin) => Some(base.snapshot),

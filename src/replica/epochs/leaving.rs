@@ -88,7 +88,9 @@ async fn wait_for_next_committee(epochs: &EpochHistory, secret: &SecretKey) {
     let mut progress = tokio::time::interval(PROGRESS_LOG_INTERVAL);
     while awaited.len() > spare {
         tokio::select! {
-            Some(Ok(name)) = started.join_next() => drop(awaited.remove(&name)),
+            Some(Ok(name)) = started.join_next() => {
+                awaited.remove(&name);
+            }
             _ = progress.tick() => tracing::info!(
                 target: LOG_TARGET,
                 "this replica has left the committee, and keeps serving the final certificate of epoch \

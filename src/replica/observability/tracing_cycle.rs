@@ -116,8 +116,11 @@ impl CycleTimes {
     }
 
     pub(crate) fn record_certification(&mut self, plan: &Certified<Plan>, now: UnixMillis) {
+        if !self.tracer.is_enabled() {
+            return;
+        }
         let Plan { seq, target, .. } = plan.document();
-        let Some(times) = self.closed.get_mut(seq).filter(|_| self.tracer.is_enabled()) else { return };
+        let Some(times) = self.closed.get_mut(seq) else { return };
         times.certified.insert(target.clone(), now);
         let stage = plan_stage("certify", plan, times.decided.unwrap_or(times.folded), now);
         self.tracer.record_under_root(self.cluster, *seq, vec![stage]);
@@ -129,8 +132,11 @@ impl CycleTimes {
     }
 
     fn record_plan_logged(&mut self, plan: &Certified<Plan>, now: UnixMillis) {
+        if !self.tracer.is_enabled() {
+            return;
+        }
         let Plan { seq, target, .. } = plan.document();
-        let Some(times) = self.closed.get_mut(seq).filter(|_| self.tracer.is_enabled()) else { return };
+        let Some(times) = self.closed.get_mut(seq) else { return };
         let began = times.certified.remove(target).or(times.decided).unwrap_or(times.folded);
         self.tracer.record_under_root(self.cluster, *seq, vec![plan_stage("log", plan, began, now)]);
     }

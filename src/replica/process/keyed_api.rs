@@ -84,7 +84,8 @@ pub(crate) async fn serve(
             close.send_replace(true);
             has_moved
         };
-        if !tokio::join!(serving, has_moved).1 {
+        let ((), has_moved) = tokio::join!(serving, has_moved);
+        if !has_moved {
             return;
         }
     }
@@ -147,9 +148,9 @@ fn look_up(
         return Ok(KeyHolder::Proposer);
     }
     let relay = in_force.genesis.relays.iter().find(|relay| relay.ed25519 == raw);
-    if !(is_for_telemetry && relay.is_some())
-        && operations.all_bound_keys(&in_force.genesis).any(|bound| bound == key)
-    {
+    // A key can be both an agent's and a relay's. On telemetry routes, it is the relay's.
+    let acts_as_relay = is_for_telemetry && relay.is_some();
+    if !acts_as_relay && operations.all_bound_keys(&in_force.genesis).any(|bound| bound == key) {
         return Ok(KeyHolder::Agent);
     }
     if let Some(relay) = relay {

@@ -87,7 +87,7 @@ async fn save(
     let path = path.to_owned();
     let write = move || {
         let written = lineage.save(saved).map_or(Ok(()), |bytes| replace_private_file(&path, &bytes));
-        if let (Err(error), true) = (&written, worked_before) {
+        if worked_before && let Err(error) = &written {
             tracing::warn!(
                 target: LOG_TARGET,
                 path = %path.display(), %error, "cannot save the lineage events; after a restart, this replica would have no record of \

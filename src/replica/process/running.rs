@@ -465,7 +465,11 @@ pub(crate) fn start_monitor(
         Some(log) => {
             quorate_ingest::task::spawn_with_log(monitor, lineage, origins, log, clock::steady_clock)
         }
-        None => quorate_ingest::task::spawn_resumed(monitor, lineage, origins, clock::steady_clock).0,
+        None => {
+            let (handle, _task) =
+                quorate_ingest::task::spawn_resumed(monitor, lineage, origins, clock::steady_clock);
+            handle
+        }
     };
     monitor.set_sources_from_genesis(genesis);
     monitor.set_selection(Arc::new(SeriesSelection::from_genesis(genesis)));
@@ -571,7 +575,10 @@ async fn connect_database(
         journal_at_start: JournalPosition { epoch, signed, height: remembered.height() },
     };
     let mut first = connect_at_startup(&store).await?;
-    if let (Some(writer), None) = (&mut first, &remembered.previous_feed) {
+    // After an epoch change, the previous feed already has these documents.
+    if remembered.previous_feed.is_none()
+        && let Some(writer) = &mut first
+    {
         remembered.served = load_served_documents(writer, member.epochs.roots()).await;
     }
     let former = member.epochs.previous_epoch(&member.genesis, &member.key)?;

@@ -9,9 +9,7 @@ use std::{collections::BTreeMap, mem::take, sync::Arc};
 
 use self::target_rows::TargetRowTracker;
 use crate::{
-    api::{RefusedDocuments, RejectionStage, SubmissionKind},
-    observability::event::describe_alarm,
-    status::external::ExternalState,
+    api::RefusedDocuments, observability::event::describe_alarm, status::external::ExternalState,
     storing::StoreProgress,
 };
 use quorate_api::status::{
@@ -109,19 +107,23 @@ impl ReplicaStatusBuilder {
     /// Updates the previously published status `shown` and returns whether it changed. Lists that grow with
     /// the fleet are compared and copied only if they were modified.
     pub(crate) fn publish_into(&mut self, shown: &mut StatusSnapshot) -> bool {
-        let lists = |of: &mut StatusSnapshot| {
-            (take(&mut of.targets), (take(&mut of.findings), take(&mut of.hindered)))
-        };
         let own = &mut self.snapshot;
-        let (targets, judged) = lists(own);
-        let (mut shown_targets, mut shown_judged) = lists(shown);
+        // Move the large lists out of both statuses, so that comparing and copying the rest is cheap.
+        let targets = take(&mut own.targets);
+        let analysis = (take(&mut own.findings), take(&mut own.hindered));
+        let mut shown_targets = take(&mut shown.targets);
+        let mut shown_analysis = (take(&mut shown.findings), take(&mut shown.hindered));
+
         let mut differs = update_if_changed(shown, own);
         differs |= self.lines.publish_into(&targets, &mut shown_targets);
-        differs |= take(&mut self.analysis_changed) && update_if_changed(&mut shown_judged, &judged);
+        if take(&mut self.analysis_changed) {
+            differs |= update_if_changed(&mut shown_analysis, &analysis);
+        }
+
         own.targets = targets;
-        (own.findings, own.hindered) = judged;
+        (own.findings, own.hindered) = analysis;
         shown.targets = shown_targets;
-        (shown.findings, shown.hindered) = shown_judged;
+        (shown.findings, shown.hindered) = shown_analysis;
         differs
     }
 
@@ -171,13 +173,16 @@ impl ReplicaStatusBuilder {
         snapshot.peers = links
             .peers
             .iter()
-            .map(|link| PeerStatus {
-                replica: link.peer.to_string(),
-                address: link.address.clone(),
-                connected: link.sending_since.is_some() && link.receiving_since.is_some(),
-                only_outbound: Some(link.sending_since.is_some())
-                    .filter(|sends| *sends != link.receiving_since.is_some()),
-                not_voting: consensus.not_voting.contains(&link.peer),
+            .map(|link| {
+                let is_sending = link.sending_since.is_some();
+                let is_receiving = link.receiving_since.is_some();
+                PeerStatus {
+                    replica: link.peer.to_string(),
+                    address: link.address.clone(),
+                    connected: is_sending && is_receiving,
+                    only_outbound: (is_sending != is_receiving).then_some(is_sending),
+                    not_voting: consensus.not_voting.contains(&link.peer),
+                }
             })
             .collect();
         if let Some(store) = store {
@@ -241,8 +246,8 @@ impl ReplicaStatusBuilder {
             .filter_map(|name| name.parse().ok());
         let size = state.committee().size();
         let margin = Margin::compute(size, missing.collect(), snapshot.conduct.as_ref(), state.operators());
-        let [lacking, extra] = [TelemetryDifference::Missing, TelemetryDifference::Extra]
-            .map(|difference| self.visibility.replicas_with_uneven_telemetry(difference));
+        let lacking = self.visibility.replicas_with_uneven_telemetry(TelemetryDifference::Missing);
+        let extra = self.visibility.replicas_with_uneven_telemetry(TelemetryDifference::Extra);
         snapshot.margin = Some(margin.with_telemetry(size, &lacking, &extra));
         snapshot.drill = drill;
         if let Some(vitals) = vitals {
@@ -403,14 +408,13 @@ impl ReplicaStatusBuilder {
     }
 
     pub(crate) fn update_rejections(&mut self, refused: &RefusedDocuments) {
-        let line =
-            |(kind, stage, reason, count): (SubmissionKind, RejectionStage, &str, u64)| RefusedStatus {
-                document: kind.as_str().to_owned(),
-                stage: stage.as_str().to_owned(),
-                reason: reason.to_owned(),
-                count,
-            };
-        self.snapshot.refused = refused.counts().into_iter().map(line).collect();
+        let rows = refused.counts().into_iter().map(|(kind, stage, reason, count)| RefusedStatus {
+            document: kind.as_str().to_owned(),
+            stage: stage.as_str().to_owned(),
+            reason: reason.to_owned(),
+            count,
+        });
+        self.snapshot.refused = rows.collect();
     }
 
     /// Records that this replica missed no telemetry in `window`.

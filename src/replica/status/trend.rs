@@ -42,7 +42,8 @@ impl Trend {
         }
         if self.past.len() > MAX_HISTORY_SAMPLES {
             self.past = self.past.iter().copied().step_by(2).collect();
-            self.spacing = Millis::new(now.since(self.past[0].0).as_millis() / self.past.len() as u64);
+            let (oldest, _) = self.past[0];
+            self.spacing = Millis::new(now.since(oldest).as_millis() / self.past.len() as u64);
         }
     }
 
@@ -53,8 +54,11 @@ impl Trend {
     /// Returns the baseline: the median of the older half of the history. Returns `None` while that half
     /// overlaps the most recent samples.
     pub(crate) fn baseline(&self) -> Option<i64> {
+        if self.past.len() < 2 * RECENT_SAMPLE_COUNT {
+            return None;
+        }
         let older = self.past.iter().take(self.past.len() / 2);
-        median(older.map(|(_, value)| *value)).filter(|_| self.past.len() >= 2 * RECENT_SAMPLE_COUNT)
+        median(older.map(|(_, value)| *value))
     }
 
     /// Estimates when the value will reach `limit` at its current rate.
@@ -65,19 +69,25 @@ impl Trend {
         if self.past.len() < MIN_SAMPLES_FOR_SLOPE {
             return None;
         }
-        let third = self.past.len() / 3;
+        let part_length = self.past.len() / 3;
         let middle_of = |part: usize| {
-            let samples = self.past.range(part * third..(part + 1) * third);
-            Some((self.past[part * third + third / 2].0, median(samples.map(|(_, value)| *value))?))
+            let start = part * part_length;
+            let (time, _) = self.past[start + part_length / 2];
+            let values = self.past.range(start..start + part_length).map(|(_, value)| *value);
+            Some((time, i128::from(median(values)?)))
         };
-        let [(began, first), (_, second), (ended, third)] = [middle_of(0)?, middle_of(1)?, middle_of(2)?];
-        let way = i128::from(limit) - i128::from(third);
-        let steps = [(first, second), (second, third)]
-            .map(|(from, to)| (i128::from(to) - i128::from(from)) * way.signum());
+        let (began, first) = middle_of(0)?;
+        let (_, second) = middle_of(1)?;
+        let (ended, third) = middle_of(2)?;
+        let distance = i128::from(limit) - third;
+        // A step is positive if it leads towards the limit.
+        let first_step = (second - first) * distance.signum();
+        let second_step = (third - second) * distance.signum();
         // A single jump, such as a copied file, is not a trend.
-        let moved = Some(steps[0] + steps[1])
-            .filter(|_| steps.iter().all(|step| 2 * step >= i128::from(least.max(1))))?;
-        let takes = way.abs() * i128::from(ended.since(began).as_millis()) / moved;
+        if 2 * first_step.min(second_step) < i128::from(least.max(1)) {
+            return None;
+        }
+        let takes = distance.abs() * i128::from(ended.since(began).as_millis()) / (first_step + second_step);
         Some(ended.plus(Millis::new(u64::try_from(takes).ok()?)))
     }
 }

@@ -54,17 +54,13 @@ impl HealthTrends {
         for (kind, peer, value) in collect_samples(measured, &before) {
             self.trends.entry((kind, peer)).or_default().add(now, value);
         }
-        let vital = |((kind, peer), trend): (&(VitalKind, Option<ReplicaIndex>), &Trend)| {
-            let warning = warning_for_trend(*kind, *peer, trend, measured.clock_tolerance, now);
-            Some(Vital {
-                kind: *kind,
-                peer: *peer,
-                now: trend.recent_median()?,
-                usual: trend.baseline(),
-                warning,
-            })
-        };
-        self.trends.iter().filter_map(vital).collect()
+        let mut vitals = Vec::new();
+        for (&(kind, peer), trend) in &self.trends {
+            let Some(current) = trend.recent_median() else { continue };
+            let warning = warning_for_trend(kind, peer, trend, measured.clock_tolerance, now);
+            vitals.push(Vital { kind, peer, now: current, usual: trend.baseline(), warning });
+        }
+        vitals
     }
 }
 
@@ -78,8 +74,13 @@ fn collect_samples(
         consensus.sync_time.saturating_sub(before.sync_time),
         consensus.syncs.saturating_sub(before.syncs),
     );
-    let clocks = links.peers.iter().filter_map(|link| link.clock_ahead_ms);
-    let offset = crate::status::trend::median(clocks.clone().chain([0])).filter(|_| clocks.count() > 0);
+    let mut peer_clocks = links.peers.iter().filter_map(|link| link.clock_ahead_ms).peekable();
+    // The median includes this replica's own clock, whose offset is 0.
+    let offset = if peer_clocks.peek().is_some() {
+        crate::status::trend::median(peer_clocks.chain([0]))
+    } else {
+        None
+    };
     let mut samples = vec![
         (
             VitalKind::CommitTime,
@@ -128,7 +129,10 @@ fn warning_for_trend(
         VitalKind::ClockOffset => {
             let limit =
                 i64::try_from(tolerance.times(1_000).as_millis()).ok()? * trend.recent_median()?.signum();
-            let at = trend.predict_crossing(limit, MIN_DRIFT_US).filter(|_| limit != 0)?;
+            if limit == 0 {
+                return None;
+            }
+            let at = trend.predict_crossing(limit, MIN_DRIFT_US)?;
             Some(format!(
                 "the clock drifts: it is {} ms off, and at this rate the replica will stop sending \
                      reports on {}",

@@ -164,14 +164,20 @@ impl BlockSequence {
             return None;
         }
         let blocks = self.blocks.iter().skip_while(|block| block.height() < stored).take(most);
+        let mut batch = Vec::new();
         let mut rows = 0;
         let mut bytes = 0;
-        let fits = |(index, block): &(usize, &Arc<PendingBlock>)| {
+        for block in blocks {
             rows += block.rows;
             bytes += block.bytes;
-            *index == 0 || rows <= MAX_TRANSACTION_ROWS && bytes <= MAX_TRANSACTION_BYTES
-        };
-        Some(blocks.enumerate().take_while(fits).map(|(_, block)| Arc::clone(block)).collect())
+            let fits = rows <= MAX_TRANSACTION_ROWS && bytes <= MAX_TRANSACTION_BYTES;
+            // The first block is always included, or a large one could never be stored.
+            if !fits && !batch.is_empty() {
+                break;
+            }
+            batch.push(Arc::clone(block));
+        }
+        Some(batch)
     }
 
     /// Returns whether the sequence has enough rows or bytes to fill a transaction.

@@ -70,7 +70,7 @@ impl BlockSource {
 
     /// Returns the data for the next transaction, starting above the newest stored height.
     pub(super) async fn next(&mut self, stored: Height) -> Result<NextBatch, FollowError> {
-        // STORE-7
+        // STORE-7: the previous epoch's remaining blocks come first, from its own journal.
         self.select_journal(stored);
         if self.reads_former {
             match self.catch_up(stored).await {
@@ -83,7 +83,7 @@ impl BlockSource {
             self.former = None;
             self.select_journal(stored);
         }
-        // STORE-2
+        // STORE-2: the queue has the next block, unless the store has fallen behind it.
         if let Some(blocks) = self.queue.batch_after(stored, self.max_blocks) {
             if self.follower.take().is_some() {
                 tracing::info!(target: LOG_TARGET, %stored, "the database has caught up with the committed blocks");
@@ -91,14 +91,16 @@ impl BlockSource {
             self.queue.set_capacity(MAX_QUEUE_BYTES);
             return Ok(NextBatch::Blocks(blocks));
         }
-        self.queue.set_capacity(CATCH_UP_QUEUE_BYTES); // STORE-8
+        // STORE-8: the replay needs the queue's memory for a second replicated state.
+        self.queue.set_capacity(CATCH_UP_QUEUE_BYTES);
         self.catch_up(stored).await
     }
 
     /// Chooses the journal that has the next block. A restore can take the database back into the previous epoch.
     fn select_journal(&mut self, stored: Height) {
         let reads_former = self.former.as_ref().is_some_and(|former| stored < former.last);
-        if std::mem::replace(&mut self.reads_former, reads_former) != reads_former {
+        if self.reads_former != reads_former {
+            self.reads_former = reads_former;
             self.follower = None;
         }
     }
@@ -106,11 +108,11 @@ impl BlockSource {
     /// Replays blocks from the journal of the epoch that contains the next block (STORE-3).
     async fn catch_up(&mut self, stored: Height) -> Result<NextBatch, FollowError> {
         let most = self.max_blocks;
-        let (config, journal, through) = match self.former.as_ref().filter(|_| self.reads_former) {
-            Some(PreviousEpoch { config, last, journal }) => {
+        let (config, journal, through) = match &self.former {
+            Some(PreviousEpoch { config, last, journal }) if self.reads_former => {
                 (config, JournalHandle(journal.downgrade()), *last)
             }
-            None => (&self.config, self.journal.clone(), self.queue.base_height()),
+            Some(_) | None => (&self.config, self.journal.clone(), self.queue.base_height()),
         };
         if let Some(follower) = &mut self.follower {
             match follower.batch_after(stored, through, most).await {

@@ -268,7 +268,7 @@ impl StoreTask {
         self.notify_journal(writer, true).await;
         let leftovers = writer.drop_detached_partitions().await;
         self.record_sweep(leftovers)?;
-        let mut lives = false;
+        let mut is_verified = false;
         while !*stop.borrow() {
             self.check_drill()?;
             while let Ok(head) = self.heads.try_recv() {
@@ -283,25 +283,25 @@ impl StoreTask {
             };
             if !blocks.is_empty() {
                 self.store_blocks(writer, &blocks).await?;
-                lives = true;
+                is_verified = true;
                 self.mark_healthy(attempt);
                 self.notify_journal(writer, false).await;
                 self.rotate_daily_tables(writer).await?;
                 continue;
             }
             // A connection counts as healthy only after an operation has succeeded on it.
-            if !lives {
+            if !is_verified {
                 writer
                     .ping()
                     .await
                     .map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error))?;
-                lives = true;
+                is_verified = true;
                 self.mark_healthy(attempt);
             }
             tokio::select! {
                 () = self.source.wait_for_block() => {}
                 Some(head) = self.heads.recv() => self.store_head(writer, &head).await?,
-                () = sleep(PING_INTERVAL) => lives = false,
+                () = sleep(PING_INTERVAL) => is_verified = false,
                 () = wait_for_stop(&mut stop) => return Ok(()),
             }
         }
@@ -347,11 +347,13 @@ impl StoreTask {
         blocks: &[Arc<PendingBlock>],
     ) -> Result<(), ConnectionFailure> {
         let signed = self.record_signed_position(writer);
-        let (blocks, records): (Vec<_>, Vec<_>) = blocks.iter().map(|it| (&it.block, &it.record)).unzip();
+        let (blocks, records): (Vec<_>, Vec<_>) =
+            blocks.iter().map(|pending| (&pending.block, &pending.record)).unzip();
         let applied = writer.apply_with_records(&blocks, &records, signed).await;
         applied.map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error))?;
         self.source.record_stored(writer.applied_height().height);
-        (self.expects_tables, self.emptied) = (true, None);
+        self.expects_tables = true;
+        self.emptied = None;
         // Record every successful transaction, so that failures can be compared with successes.
         if let Some(attempt) = self.breaker.try_start() {
             attempt.record_success();
@@ -370,10 +372,12 @@ impl StoreTask {
 
     /// Publishes the stored height, its agreed time and any gap.
     fn publish_progress(&self, writer: &StoreWriter) {
-        let (applied, gap) = (writer.applied_height(), writer.newest_log_gap());
+        let applied = writer.applied_height();
+        let gap = writer.newest_log_gap();
         self.progress.send_modify(|progress| {
-            (progress.applied, progress.agreed_time, progress.gap) =
-                (applied.height, applied.agreed_time, gap);
+            progress.applied = applied.height;
+            progress.agreed_time = applied.agreed_time;
+            progress.gap = gap;
         });
     }
 
@@ -433,7 +437,8 @@ impl StoreTask {
         head: &Certified<Head>,
     ) -> Result<(), ConnectionFailure> {
         record_head(writer, head).await?;
-        self.new_head_bytes = self.new_head_bytes.map(|it| it + head.envelope().unverified_body().len());
+        self.new_head_bytes =
+            self.new_head_bytes.map(|bytes| bytes + head.envelope().unverified_body().len());
         // The count stays `None` if the sweep fails, so that it does not delay blocks again within the hour.
         if self.new_head_bytes.take_if(|bytes| *bytes >= HEAD_SWEEP_BYTES).is_some() {
             let swept = writer.sweep_heads(self.config.keep_days, writer.applied_height().agreed_time).await;

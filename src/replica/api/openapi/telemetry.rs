@@ -67,7 +67,8 @@ pub(super) fn describe(document: &mut OpenApiBuilder) {
         ]);
     let mut forget = document
         .post(FORGET_RELAY_PATH, "Stop waiting for telemetry from a relay that was permanently shut down");
-    let (body, answer) = (forget.schema::<ForgetRelay>(), forget.schema::<ForgetRelayResponse>());
+    let body = forget.schema::<ForgetRelay>();
+    let answer = forget.schema::<ForgetRelayResponse>();
     forget
         .request_body(&json!({"application/json": {"schema": body}}))
         .add_response(
@@ -162,7 +163,8 @@ fn describe_lineage(operation: OperationBuilder<'_>) {
              that long and delay the workflow task that it runs in",
     );
     let error = json!({"application/json": {"schema": {"$ref": "#/components/schemas/Error"}}});
-    let (mut taken, count) = (ingest_counts_content(), json!({"type": "integer", "minimum": 0}));
+    let mut taken = ingest_counts_content();
+    let count = json!({"type": "integer", "minimum": 0});
     let fields = &mut taken["application/json"]["schema"]["properties"];
     fields["status"] = json!({"type": "string", "enum": ["success", "partial_success"]});
     fields["lost"] = json!({"type": "string", "description": "The data sets whose hazards cannot be determined because events were lost. A response from a \

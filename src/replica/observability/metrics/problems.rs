@@ -63,10 +63,14 @@ impl Collector for ProblemMetrics {
             let is_named = problem.kind == ProblemKind::Symptom
                 && problem.caused_by.is_none()
                 && named_instances < MAX_NAMED_INSTANCES;
-            named_instances += usize::from(is_named);
-            let template = split_instance_name(name)
-                .filter(|_| matches!(problem.subject, Subject::Policy(_)) && !is_named);
-            let subject = template.map_or(name, |(template, _)| template);
+            if is_named {
+                named_instances += 1;
+            }
+            let is_counted_for_template = !is_named && matches!(problem.subject, Subject::Policy(_));
+            let subject = match split_instance_name(name) {
+                Some((template, _)) if is_counted_for_template => template,
+                Some(_) | None => name,
+            };
             *counts.entry([problem.kind.as_str(), subject, problem.severity.into()]).or_default() += 1;
         }
         let help = "1 for each problem that this replica lists; for a template, the number of its instances that have it";

@@ -61,7 +61,7 @@ impl TargetRowTracker {
         }
         let is_judged = |policy: &&Policy| {
             let scales = policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Scale);
-            policy.is_evaluated_under(genesis.rules) || scales && genesis.rules.learns_scaling()
+            policy.is_evaluated_under(genesis.rules) || (scales && genesis.rules.learns_scaling())
         };
         for policy in genesis.policies.iter().filter(is_judged) {
             if let Some(line) = policy.action.as_ref().and_then(|action| self.row_of(&action.target, state)) {
@@ -121,18 +121,18 @@ impl TargetRowTracker {
             let index = self.target_indexes[nth];
             let asked = outside.agents.last_request_time(&line.target);
             let has_receipts =
-                |permit: &TargetControls| line.agents.iter().any(|key| permit.receipt_counter(*key) > 0);
+                |controls: &TargetControls| line.agents.iter().any(|key| controls.receipt_counter(*key) > 0);
             let expected_since = if state.genesis().rules.observes_targets() {
                 let is_expected = asked.is_none() && health::needs_agent(state, index);
                 is_expected.then(|| *self.first_missed.entry(line.target.clone()).or_insert(now))
             } else {
                 // An operator who removes an agent permanently also stops its target, so stopped targets need
                 // no agent.
-                let permit = state.operator_state().target(index).filter(|permit| !permit.is_stopped());
-                permit.is_some_and(has_receipts).then_some(outside.started_at)
+                let controls = state.operator_state().target(index).filter(|controls| !controls.is_stopped());
+                controls.is_some_and(has_receipts).then_some(outside.started_at)
             };
             let silent = outside.agents.silent_since(&line.target, expected_since, now);
-            if (line.agent_silent_since_ms, line.agent_asked_ms) != (silent, asked) {
+            if line.agent_silent_since_ms != silent || line.agent_asked_ms != asked {
                 line.agent_silent_since_ms = silent;
                 line.agent_asked_ms = asked;
                 self.dirty_rows.push(nth);
@@ -171,15 +171,15 @@ impl TargetRowTracker {
 }
 
 fn fill_row(line: &mut TargetStatus, index: usize, state: &ReplicatedState) {
-    let Some(permit) = state.operator_state().target(index) else { return };
-    line.mode = permit.mode();
-    let describe = |(key, stop)| StopStatus::new(key, stop, permit.stop_details(key), state.operators());
-    line.stopped_by = permit.stops().map(describe).collect();
-    line.awaits = permit.plan_approvals().and_then(|consent| awaited_approvals(consent, state));
-    line.agents = permit.bound_agent_keys().map(PublicKey::id).collect();
+    let Some(controls) = state.operator_state().target(index) else { return };
+    line.mode = controls.mode();
+    let describe = |(key, stop)| StopStatus::new(key, stop, controls.stop_details(key), state.operators());
+    line.stopped_by = controls.stops().map(describe).collect();
+    line.awaits = controls.plan_approvals().and_then(|consent| awaited_approvals(consent, state));
+    line.agents = controls.bound_agent_keys().map(PublicKey::id).collect();
     let is_awaited =
-        permit.is_plan_released() && line.awaits.is_none() && state.apply_obstacle(index).is_none();
-    let unreported = state.plan_without_receipt(index).filter(|_| is_awaited);
+        controls.is_plan_released() && line.awaits.is_none() && state.apply_obstacle(index).is_none();
+    let unreported = if is_awaited { state.plan_without_receipt(index) } else { None };
     let issued = unreported.map(|plan| plan.document().issued_at);
     let now = state.now().unwrap_or_default();
     line.unapplied_since_ms = issued.filter(|issued| now.since(*issued) > RECEIPT_TIMEOUT);
