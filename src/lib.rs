@@ -46,7 +46,9 @@ pub mod types {
 ///
 /// # let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/released/41e5dad");
 /// let read = |name: &str| std::fs::read(format!("{directory}/{name}"));
-/// let (root, plan, head) = (read("root.json")?, read("plan.json")?, read("head.json")?);
+/// let root = read("root.json")?;
+/// let plan = read("plan.json")?;
+/// let head = read("head.json")?;
 ///
 /// let verified = verify_documents(&root, &plan, Some(&head))?;
 /// assert_eq!(verified.plan.document().target.as_str(), "airflow/extract_pool");
@@ -138,7 +140,8 @@ pub mod detectors {
 /// let requests = recordings::read(path)?;
 ///
 /// let request = requests.iter().find(|request| request.is_metrics()).ok_or("no metrics")?;
-/// let (content_type, encoding) = (request.content_type.as_deref(), request.content_encoding.as_deref());
+/// let content_type = request.content_type.as_deref();
+/// let encoding = request.content_encoding.as_deref();
 /// let batch = recordings::decode(&request.body, content_type, encoding)?;
 /// assert!(!batch.is_empty());
 ///
