@@ -391,8 +391,9 @@ proptest! {
             }
         }
         let size = CommitteeSize::new(case.n).expect("a possible size");
-        let (first, second, third) =
-            (count_reports(case.n, &reports), count_reports(case.n, &shuffled), CountedReports::new(Rules::Three, size, grouped, BTreeSet::new()));
+        let first = count_reports(case.n, &reports);
+        let second = count_reports(case.n, &shuffled);
+        let third = CountedReports::new(Rules::Three, size, grouped, BTreeSet::new());
         for indicator in all_test_indicators() {
             let expected = first.merge_in_window(&indicator);
             prop_assert_eq!(second.merge_in_window(&indicator), expected);
