@@ -1,5 +1,18 @@
 //! Agreed time: the replicated clock (rules FOLD-T1 and FOLD-T2). It is derived only from logged timestamps
 //! and never decreases.
+//!
+//! # Agreed time
+//!
+//! - **FOLD-T1** For each replica, the fold stores the latest time of a logged report or tick. A report's
+//!   time counts even if its body or its window is refused.
+//! - **FOLD-T2** Agreed time is max(previous, min((f+1)-th largest, quorum-th largest + two windows)) over
+//!   these times. There is no agreed time until a quorum of replicas has a stored time. At least one honest
+//!   clock has reached the (f+1)-th largest time. The second bound prevents f+1 fast clocks from moving
+//!   agreed time far ahead of the other clocks.
+//! - **FOLD-T3** When agreed time advances, the fold emits [`Change::TimeMoved`] and derives heads according
+//!   to FOLD-H2.
+//!
+//! [`Change::TimeMoved`]: crate::log::change::FoldChange::TimeMoved
 
 use borsh::{BorshDeserialize, BorshSerialize};
 

@@ -2,6 +2,27 @@
 //! Heads and stops are managed elsewhere; this module only records that a stop cancelled the wait.
 //!
 //! Invariant: no two approvers of a plan act for the same owner.
+//!
+//! # Approvals
+//!
+//! - **FOLD-G1** If a logged plan's policy requires approvals, the plan's mode is waiting until that many
+//!   operators have approved it. They must act for different owners, and one of them must act for the
+//!   target's owner if the policy requires that. The last approval sets the mode to act. A rollback needs no
+//!   approvals, because it was approved together with the plan that it reverts.
+//! - **FOLD-G2** An approval names the target and the plan's digest. It is refused, with a reason, unless
+//!   that plan is the target's newest plan and is still waiting. It is also refused once agreed time is past
+//!   the approval deadline, which is measured from the plan's issue time.
+//! - **FOLD-G3** An approval is refused if an operator of the same owner has already approved the plan.
+//! - **FOLD-G4** Any single operator may reject a waiting plan, and it is then never applied. A plan that can
+//!   no longer be applied because of FOLD-G4, FOLD-G5 or FOLD-G7 is immediately evaluated as inconclusive.
+//!   Cooldowns start at that time, so that operators are not immediately asked again.
+//! - **FOLD-G5** A stop cancels the wait for approvals, so that a later approval cannot override the stop
+//!   (FOLD-O6).
+//! - **FOLD-G6** For an approved plan, the policy's verification period (FOLD-E1) starts with the last
+//!   approval, and the baseline is the indicator's values at that time (FOLD-E3). A plan that was never
+//!   approved was never applied, so it is inconclusive (FOLD-E2). A new head follows, as after a stop
+//!   (FOLD-O9).
+//! - **FOLD-G7** A plan stops waiting for approvals when its policy is no longer in effect (FOLD-F3).
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeSet;

@@ -2,6 +2,22 @@
 //! FOLD-D1 to FOLD-D4).
 //!
 //! Invariant: a claim is contradicted only by windows that closed after it was logged.
+//!
+//! # Checking an agent's claim against the metrics
+//!
+//! - **FOLD-D1** A target of kind pool or number can name series whose newest values add up to its slot count
+//!   or number. The *claim* is the newest receipt that reports the target's state. A confirmed window in
+//!   which each of these series has samples *disputes* the claim if the claimed value is outside the interval
+//!   of the sum. Series that are named without a source are used only if enough reports missed no samples
+//!   (MERGE-2, MERGE-9).
+//! - **FOLD-D2** A dispute ends with a window that has these series and agrees with the claim, or with a
+//!   receipt that reports a different state. Any other window leaves the dispute unchanged, and so does a
+//!   receipt that reports the same state again.
+//! - **FOLD-D3** A claim is *contradicted* when it has been disputed for at least the target's cooldown and
+//!   at least the longest hold of a reading, measured between window ends. By then the series would have
+//!   caught up.
+//! - **FOLD-D4** A contradicted claim produces a finding in every window while it lasts, and the snapshot
+//!   marks the target. No plan is based on such a claim.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;

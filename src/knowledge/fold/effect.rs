@@ -1,5 +1,62 @@
 //! Evaluates the effect of a logged plan, or the outcome of not applying a shadow-mode plan, from merged
 //! readings (rules FOLD-E1 to FOLD-E3 and FOLD-E8).
+//!
+//! # Effect
+//!
+//! - **FOLD-E1** A logged plan's effect is evaluated once, with the first closed window that ends at or after
+//!   the plan's `verify.by`. If a newer plan for its target is logged first, the effect is inconclusive. A
+//!   plan that no agent has answered may still be applied, so it is not evaluated before it expires.
+//! - **FOLD-E2** The plan is inconclusive unless the window is confirmed, a logged receipt reports that the
+//!   plan was applied (or that the target was already in the desired state), and no later receipt reports
+//!   that it was rolled back. A refusal or a partial change does not count as a rollback: it means that
+//!   another agent, or a later attempt, refused a plan that is already applied.
+//! - **FOLD-E3** Otherwise the reading of the plan's policy decides the result:
+//!   - Threshold: the result is better if the whole interval is at `leave` or on its healthy side. It is
+//!     worse if no part of the interval is, and the whole interval is at least as unhealthy as the whole of
+//!     the indicator's newest value when the plan was logged. However, it is not worse if the median had
+//!     worsened at each of the three steps between the newest four values before the plan, and then worsened
+//!     more slowly: the plan has partly absorbed a growing load.
+//!   - Absence: the result is better if there are fresh or held samples, and worse once the series is absent.
+//!   - Expression: the result is better if its series alone show that the expression is false for every
+//!     choice of points. It is never worse, because a symptom that persists may have become weaker.
+//!   - Everything else is inconclusive and is left to operators. This includes every plan from a capacity
+//!     model, whose next recommendation serves as the evaluation, and every plan from a policy that turns
+//!     evaluation off. It also includes a plan whose indicator has had no new value since the plan was
+//!     logged, because a held value does not show the plan's effect.
+//! - **FOLD-E4** Each target keeps a track record of each policy's plans. A rollback is evaluated and
+//!   reported like any other plan, but is not counted in a track record, because the policy did not choose
+//!   it. If no agent applied a rollback and the target is unchanged, the plan that it was to revert becomes
+//!   the target's failed plan again. This allows up to three consecutive rollbacks, and does not happen if an
+//!   operator has resumed the target since. Under rules 4, only rollbacks that an agent has refused count.
+//! - **FOLD-E5** A plan that was evaluated as worse is its target's failed plan until another plan is logged.
+//! - **FOLD-E6** Resuming a target clears its failed plan, the consecutive-failure counts of its policies,
+//!   and any dispute of its claim, because an operator has reviewed the target.
+//! - **FOLD-E7** The control cycle passes the *advice* of a policy in shadow mode (the plan that it would
+//!   have made) to the fold, during the command that closed the window from which the advice was derived. It
+//!   is the only part of the state that does not come from a command. Each policy has at most one outstanding
+//!   advice. Newer advice replaces it, and the older advice is scored as unknown.
+//! - **FOLD-E8** Advice is scored once, with the first closed window that ends at or after the `verify.by` of
+//!   the advised plan. It is evaluated like a plan (FOLD-E3): better is scored as needless, worse as
+//!   regretted, and everything else as unknown. The score is also unknown if the target's state has changed,
+//!   a plan for it was logged in the meantime, or its state is contradicted, because the target was then not
+//!   left unchanged.
+//! - **FOLD-E9** A fallback plan is inconclusive and is not counted in a track record, because its policy had
+//!   no data to act on.
+//! - **FOLD-E10** If a plan is applied more than one window too late for its policy's verification period
+//!   (because its agent was down), the period restarts with the receipt that reports it as applied. If a
+//!   threshold's value has worsened in the meantime, the values at that time become the baseline, because the
+//!   plan did not cause the change. If the value has improved, the baseline is kept, because the plan may
+//!   have taken effect before its agent reported it.
+//! - **FOLD-E11** Under rules 3, a pause by a policy that counts events is never evaluated as worse, because
+//!   work that was already running may still fail.
+//! - **FOLD-E12** Under rules 3, an applied plan of a capacity model or a goal that added workers gets the verdict
+//!   of analysis (ANA-L3) as its effect. It is inconclusive if another plan follows first, or after 30 minutes. It
+//!   is never rolled back, and causes no backoff.
+//! - **FOLD-E13** Under rules 4, a threshold's baseline follows a worsening value for one export interval after the
+//!   plan, less one window, and the plan is not evaluated as worse in that time.
+//! - **FOLD-E14** Under rules 4, a policy's pause is inconclusive, and a resume neither undoes it (FOLD-S5) nor is a
+//!   setback, unless the policy has `if_worse = "resume"`. Nor is a worse result a setback if added capacity is kept.
+//!   A policy's resume is always inconclusive.
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 

@@ -3,6 +3,67 @@
 //! of plans or derive heads.
 //!
 //! Invariant: a refused request changes nothing except its key's counter.
+//!
+//! # Operators
+//!
+//! - **FOLD-O1** An operator's request is refused unless it is well-formed and is signed, for this cluster
+//!   and epoch, by exactly one operator in the root.
+//! - **FOLD-O2** The request's counter must be higher than the newest counter of the operator's key. It then
+//!   becomes the newest counter, even if a later rule refuses the request, so a failed request can never be
+//!   replayed. A second copy of the same request in the log has its own refusal reason, because requests are
+//!   sent to several replicas. For each key, the state records whether its newest request took effect. A
+//!   request is refused without consuming its counter if agreed time is after its `expires_at`; otherwise a
+//!   replica that withheld a resume could use it to lift a later stop. The counter is also not consumed if it
+//!   is more than 2^44 above the newest; otherwise one wrong number could exhaust the key's counters.
+//! - **FOLD-O3** The request's targets must be in the genesis. It takes effect for all targets that it names,
+//!   or for none. In a stop, "all" means every target. In a resume, it means every target that the operator
+//!   may resume, and there must be at least one.
+//! - **FOLD-O4** Any operator may stop any target. The stops of different operators are independent, and a
+//!   target is stopped while any of them is active. A stop raises the target's mode to at least hold, or to
+//!   revoked. Another stop never lowers the mode.
+//! - **FOLD-O5** An operator of the target's owner can lift all stops of the target. Any other operator can
+//!   lift only their own. A resume lifts only the stops that its signer has seen: for each operator whose
+//!   stops it lifts, it names the counter of the newest stop seen. A stop remains if its operator is not
+//!   named, or if its newest counter is higher than the named one, which means that it came later. Counters
+//!   increase along the log, so a replica cannot lift a stop by ordering an earlier resume after it.
+//! - **FOLD-O6** Lifting the last stop does not change the mode, because the newest plan was logged before
+//!   the resume. The mode returns to act with the next logged plan (or becomes waiting, by FOLD-G1). If the
+//!   target has no plan, it returns to act immediately.
+//! - **FOLD-O7** A certified plan is refused while its target is stopped. After a resume, a plan is refused
+//!   unless its sequence number is higher than the cycle in which the last stop was lifted, because it would
+//!   have been decided before the resume.
+//! - **FOLD-O8** The snapshot lists the stopped targets and the operators who stopped them. No plans are made
+//!   for these targets.
+//! - **FOLD-O9** After an accepted stop or resume, every shard that contains one of its targets gets a new
+//!   head (FOLD-H2), even if no mode changed. If there is no agreed time yet, the heads of the first slot
+//!   show the result.
+//! - **FOLD-O10** An operator of the target's owner can bind an agent key to the target. The key must be a
+//!   valid public key, must not belong to a replica, operator or owner, and must not already be bound to the
+//!   target. A target can have at most 8 bound keys at a time, and 256 in total. The new key may replace a
+//!   bound key in the same request.
+//! - **FOLD-O11** An operator of the target's owner can unbind a bound key, unless it is the target's last
+//!   one.
+//! - **FOLD-O12** The first bound key is the agent key in the genesis. A key's counter is kept after the key
+//!   is unbound, so binding it again does not allow old receipts to be replayed.
+//! - **FOLD-O19** Under rules 2, one request can bind a key to many targets, unbind a key from them, or both.
+//!   FOLD-O10 and FOLD-O11 apply to each target. Targets that are already in the requested state are skipped,
+//!   so the request can be repeated. If the request is refused for one target, no target changes.
+//! - **FOLD-O25** Under rules 3, a request's signature may cover the digest of its body instead of the body.
+//! - **FOLD-O26** Under rules 3, a stop can have a reason and a duration. If an operator stops a target again,
+//!   the later end applies, and a stop without a duration has no end. The duration starts at the agreed time, or
+//!   five minutes before the request's expiry if that is later.
+//! - **FOLD-O27** When a window closes, each stop whose end has passed is removed. Other operators' stops stay.
+//!   Unlike a resume, this clears no failures.
+//! - **FOLD-O28** A request to relearn needs the right to resume its targets, and a policy must scale each of them.
+//!   Analysis applies it (ANA-L6).
+//! - **FOLD-O29** Under rules 4, a removed target's stops are kept under its name. They can be lifted, end in time,
+//!   and return with the target. A change is refused if more than 1,024 removed targets would be stopped.
+//! - **FOLD-O30** Under rules 4, a resume, an approval, a proposal, and a request to end a hold, enable a proposer,
+//!   relearn or bind a key wait until f + 1 replicas have signed a time at which the request was in the log and had not
+//!   expired. It is then checked and applied. Such a time may exceed the expiry by a window and its grace, as agreed
+//!   time lags by that much. Waiting requests are dropped at the end of their epoch.
+//!
+//! `policies` defines FOLD-O13 to FOLD-O18, and `rights` defines FOLD-O20 to FOLD-O24.
 
 mod agent_keys;
 mod patterns;

@@ -3,6 +3,34 @@
 //!
 //! Invariant: there is at most one pending signature per operator, and every pending signature is based on
 //! the current policies.
+//!
+//! # Changes of the configuration
+//!
+//! - **FOLD-O13** A policy change names the digest of the policies that its signer saw in effect, and is
+//!   refused if the current policies differ. It is also refused if the genesis would be invalid with the
+//!   requested policies, if a policy requires more approvals than the operators can give, or if the requested
+//!   policies equal the current ones. Under rules 1 it cannot change parameters.
+//! - **FOLD-O14** The request is one operator's signature for the requested policies. The signature counts
+//!   until agreed time is after its `expires_at`, until the operator withdraws it or signs a different
+//!   change, or until the policies in effect change, which makes it obsolete. So there is at most one pending
+//!   signature per operator, and a change without signatures leaves nothing in the state.
+//! - **FOLD-O15** The policies take effect once operators of enough different owners have signed identical
+//!   policies in the same order. The number of owners must reach the root's `owner_threshold`, because that
+//!   many owners signed the root and with it the initial policies. It must also reach the number of approvals
+//!   that any current policy requires, because fewer owners could otherwise bypass the approvals by removing
+//!   that policy. Two operators of the same owner count as one.
+//! - **FOLD-O16** An operator can withdraw only their own signature.
+//! - **FOLD-O17** Under rules 2, the same request can also change the limits of targets, add and remove
+//!   targets, change the owners of sources, and change the timing parameters, except those from which a
+//!   replica's components are built. The request names the digest of the values that it replaces, and every
+//!   signature covers that digest, so no signature counts for a change that its signer did not see. A target
+//!   keeps its kind, owner and first agent until it is removed. A new target's owner must have an operator,
+//!   and its agent key must have no other role.
+//! - **FOLD-O18** If a change relaxes a target's limits, or adds or removes a target, the required signers
+//!   must include an operator of that target's owner. They must also include operators of the owners that
+//!   lose or gain a source. A change that only tightens the limits of targets, and changes nothing else,
+//!   needs only an operator of each affected owner. If a change leaves the policies unchanged, the signatures
+//!   for other changes remain valid.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,52 @@
 //! Turns the merged value of each indicator into a reading, using the indicator's history from earlier
 //! windows (rules FOLD-R1 to FOLD-R10).
+//!
+//! # Readings
+//!
+//! Each policy's indicator gets a reading from the merged reports of a closed window (MERGE-1 to MERGE-7):
+//!
+//! - **FOLD-R1** A merged value gives the reading `Fresh`. An inconclusive merge gives `Unknown`.
+//! - **FOLD-R2** A merge result of "no samples" gives `Held` with the last value, while the age of that value
+//!   is at most 1.5 learned intervals and at most the longest hold. Otherwise it gives `NoSamples`. The age
+//!   is measured from the close of the value's window to the close of the current window.
+//! - **FOLD-R3** The learned interval is the lower median of the newest 8 distances between successive
+//!   windows with samples. A distance longer than the longest hold is ignored, because it is an outage and
+//!   not the export interval. Before the first distance the learned interval is 0, so no value is held and no
+//!   absence is measured. Under rules 3, a window that still awaits some of the series (MERGE-17) contributes
+//!   the longest of the newest 4 distances. It contributes nothing if there are fewer than 4, or if one of
+//!   them is an outage. Until an interval is learned, and from the third value on, FOLD-R2 uses the longest
+//!   of these distances that is not an outage.
+//! - **FOLD-R4** Only the values of confirmed windows are stored and used for learning. The distance between
+//!   two windows with samples is ignored if there is a gap, an unconfirmed window or an `Unknown` window
+//!   between them.
+//! - **FOLD-R5** Silence is measured from the last window with samples, or from the newest uncertain window
+//!   after it. An *uncertain* window is a gap, an unconfirmed window or an `Unknown` window, and it may
+//!   contain a sample that was not observed.
+//! - **FOLD-R6** For a policy with `over`, the merged value is the sum of the values of the windows in that
+//!   period, starting with the first sample of its series. A window without samples adds nothing.
+//! - **FOLD-R7** In an uncertain window, that sum is `Unknown`. If the symptom is too few events, the sum
+//!   stays `Unknown` until a whole period has passed without an uncertain window, because the missing events
+//!   may have occurred in it. If the symptom is too many events, the sum is a lower bound for the same time
+//!   (rules 3). So is a sum that already shows enough events (rules 4).
+//! - **FOLD-R8** For a policy with `inactive`, an increase of zero counts as "no samples", and an increase
+//!   that may be zero is `Unknown`.
+//! - **FOLD-R9** Under rules 4, the reports carry values forward and state the export interval, which replaces FOLD-R2
+//!   and FOLD-R3. A value without a new sample gives `Held`. For a policy that waits for silence, it does so only for
+//!   1.5 export intervals. The sum of FOLD-R6 is a range, whose lower end has only the increases that start inside
+//!   the period.
+//! - **FOLD-R10** Under rules 4, a reading without samples states the interval in which silence is measured: the
+//!   policy's own duration, or else the export interval. For `inactive`, the latter is raised to the median of the
+//!   last three gaps between increases, and is unknown until there is one. Without an export interval, it is the
+//!   longest of the last three gaps between values, and at least two thirds of the lookback. The same holds for
+//!   `absent` if two of these gaps exceed the lookback, up to three times their median.
+//!   When only senders without an interval are left, the last
+//!   export interval is raised to two thirds of the lookback.
+//! - **FOLD-R14** Under rules 4, a mean or quantile should have a value if it last came from a gauge, or from a regularly exported
+//!   histogram that has not been exported without new values since.
+//! - **FOLD-R15** Under rules 4, an expression may compare an increase with that of a counter whose export interval
+//!   is over 1.5 times as long. The increase is then a range, up to its value scaled to that interval.
+//!
+//! `streak` defines FOLD-R11 to FOLD-R13.
 
 mod before_rules_4;
 mod encoding;

@@ -1,4 +1,17 @@
 //! Decides what an operator's key may request: its scope and its suspension (rules FOLD-O20 to FOLD-O24).
+//!
+//! # Scopes and suspensions
+//!
+//! - **FOLD-O20** Under rules 3, a request is refused if the operator's scope does not include its kind, or a
+//!   target that it names. Its counter is not consumed.
+//! - **FOLD-O21** "All targets" in a stop or a resume means all targets in the operator's scope.
+//! - **FOLD-O22** Under rules 3, an operator's key is suspended by a request that is signed with that key or
+//!   with its owner's key. Such a request needs no scope, and its epoch, counter and expiry are ignored.
+//! - **FOLD-O23** A suspension is permanent, also in later epochs. The key's pending approvals, policy
+//!   signatures and votes are dropped, and its requests are refused. Its stops stay.
+//! - **FOLD-O24** Under rules 3, a root or a policy change is refused if a target would be left without an
+//!   operator of its owner who is not suspended and may stop and resume it. A policy change and a recovery root
+//!   are exempt for a target that already has none. A standby root is checked as if no key were suspended.
 
 use std::collections::BTreeSet;
 

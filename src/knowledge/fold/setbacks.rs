@@ -1,5 +1,15 @@
 //! Halts a template whose plans fail or are undone on several targets (rules FOLD-S9 and FOLD-S10). Each such
 //! failure is called a setback.
+//!
+//! # Halts of templates
+//!
+//! - **FOLD-S9** A template has a *setback* on a target if the target's plan was evaluated as worse, or was
+//!   undone before it was evaluated or within the policy's cooldown. A template halts when, within an hour,
+//!   it had setbacks on at least three targets and on at least a fifth of the targets that it changed.
+//! - **FOLD-S10** An operator of a target's owner may resume a target that is not stopped if it is contested,
+//!   is in backoff, or is named by a halt. Any resume of the target ends all three conditions. A halt also
+//!   ends when its template changes, or when all targets that it names are removed. Under rules 4, a new `cooldown` or
+//!   `verify_within` is no such change, because their defaults follow the targets.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;

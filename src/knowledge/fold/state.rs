@@ -3,6 +3,23 @@
 //!
 //! It dispatches each command to the component that implements its rules, and collects the resulting changes
 //! in order. Invariant: a refused command changes only what the rules specify, and no input causes a panic.
+//!
+//! # Commands
+//!
+//! - **FOLD-C1** Bytes that do not decode as a command change nothing ([`Change::Malformed`]). A command that
+//!   only a later rules version defines is also malformed. Any other refused command produces a reason, and
+//!   changes only what the other rules specify.
+//! - **FOLD-C2** The signature of a report or tick (a replica's signed clock reading) must verify with the
+//!   key of the replica that it names, in the committee's domain with protocol 0. Otherwise the command
+//!   changes nothing.
+//! - **FOLD-C3** A report is processed in three steps. First its time is recorded (FOLD-T1). Then its body is
+//!   checked: the digest must match the header, and the size and the number of series must be within their
+//!   limits. The list of incomplete series does not count as a series. Then its window is checked (FOLD-W2 to
+//!   FOLD-W5).
+//! - **FOLD-C4** After every report and tick, the fold closes the windows that are ready (FOLD-W6 to
+//!   FOLD-W9, FOLD-W12).
+//!
+//! [`Change::Malformed`]: crate::log::change::FoldChange::Malformed
 
 mod authority;
 mod before_rules_4;

@@ -2,6 +2,19 @@
 //!
 //! Counters do not show the order of their events. Invariant: the lower end of the count has only failures that no
 //! success can have followed, and the upper end has every reported failure that no success is known to have followed.
+//!
+//! # Failures in a row
+//!
+//! - **FOLD-R11** The reading of a policy with `failing` is the range of its failures since the last success. A failure
+//!   counts 1.5 export intervals after its own export, when every sender has reported or is overdue. A success removes
+//!   the failures that were exported before its period began, and makes the others only possible.
+//! - **FOLD-R12** A success may be hidden in a gap: an unreported or unconfirmed window, a loss of samples, or an outage of
+//!   a source that sent steadily. Failures that may precede it are only possible. One lookback later, the running totals of
+//!   the same senders show the missed events, if any. They cannot for a sender that stops without a final export.
+//! - **FOLD-R13** The count starts over when its switch is resumed or changed manually, and stays zero during a manual
+//!   pause. It survives any change of policies that leaves its series and its target as they are. When a template is at the
+//!   cap of PLAN-45 and one of its targets is resumed, the counts of those that run are lowered to one less than the threshold.
+//!   Failures while the switch is unreadable are only possible, because an outage of the engine fails healthy jobs too.
 
 mod baseline;
 

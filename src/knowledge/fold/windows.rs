@@ -2,6 +2,52 @@
 //!
 //! This module does not merge reports. Invariant: it stores at most [`MAX_OPEN_WINDOWS`] reports per replica,
 //! and only for open windows.
+//!
+//! # Windows
+//!
+//! [`crate::fold`] defines the terms *close*, *settled*, *due* and *passed*.
+//!
+//! - **FOLD-W1** The first window is the one that contains the first agreed time. Windows close in order.
+//! - **FOLD-W2** A report is refused if there is no agreed time yet, if its window is closed, or if agreed
+//!   time has passed the window's due point. Honest replicas do not report a window after its deadline.
+//! - **FOLD-W3** A report that was signed before its window's close is refused, because it cannot cover the
+//!   whole window.
+//! - **FOLD-W4** A replica's second report on a window is refused, regardless of its content.
+//! - **FOLD-W5** For each replica, the reports on the newest 8 open windows are kept. A report on an older
+//!   window is refused, and a report on a newer window evicts the replica's oldest. There is no other limit
+//!   on how far ahead a report may be: after a long outage the first reports are far ahead of agreed time,
+//!   and only they can advance it.
+//! - **FOLD-W6** A window with reports is final when (a) the reports of all n replicas are logged; or (b) the
+//!   reports of a quorum are logged and agreed time has passed its settled point; or (c) agreed time has
+//!   passed its due point; or (d) under rules 3, the reports of a quorum are logged and all other replicas
+//!   are down (FOLD-W11).
+//! - **FOLD-W7** The newest final window that does not wait (FOLD-W12) closes. Every older window with reports
+//!   closes before it, in order. A closed window is *confirmed* if the reports of a quorum are logged, and
+//!   *unconfirmed* otherwise.
+//! - **FOLD-W8** A range of windows without reports closes as one gap, just before the next window with
+//!   reports closes, however long ago the range was due. The gap therefore produces one finding, regardless
+//!   of how agreed time advanced during it.
+//! - **FOLD-W9** Every closed window gets the next cycle number. A gap also uses up a number, although it
+//!   runs no cycle. A report from a replica that missed samples still counts for FOLD-W6 and FOLD-W7. See
+//!   MERGE-1 and MERGE-9 for how it is merged.
+//! - **FOLD-W10** A replica submits a tick when an open window has reports from a quorum but not from all
+//!   replicas, the window is settled by the replica's clock but not by agreed time, and the replica's own
+//!   time is still before the settled point. Its own time means both the time in the state and the newest
+//!   time that it has submitted, which consensus keeps until it is committed.
+//! - **FOLD-W11** A replica is *down* if its latest logged time (FOLD-T1) is more than the deadline plus one
+//!   window before the end of the newest closed window. Late reports still record a replica's time, so a slow
+//!   replica is down only if it lags so far that no window could accept its reports. The comparison uses a
+//!   closed window and not agreed time, so the first window after an outage of the whole cluster waits for
+//!   every replica. A replica without a logged time is not down. A replica that returns is awaited again once
+//!   a report with a current time is logged, and may miss the windows that close before that. After
+//!   consensus has stalled for longer than the deadline, the same applies to a replica whose queued reports are
+//!   logged last.
+//! - **FOLD-W12** Under rules 4, a window waits despite FOLD-W6(b) if it has fewer than 2f + 1 informed reports
+//!   and pending reports could make up the difference. Newer windows wait with it. A report is *informed*
+//!   unless it lists every series as incomplete, as it does for one lookback after a start, a stall or an
+//!   overload. A report is *pending* if its replica has a logged time, is not down, and has reported neither
+//!   this window nor a newer one. The wait ends at close + grace + three window lengths, or at the due point
+//!   if that is earlier. Without this rule, one restart and one slow report would make a window unknown.
 
 use std::{cell::LazyCell, collections::BTreeMap, io, sync::Arc};
 

@@ -15,7 +15,7 @@ use quorate_documents::{
 use quorate_types::Millis;
 
 /// Widens each increase that an expression compares with that of a slower counter, up to what it would be in the slower
-/// counter's interval.
+/// counter's interval (FOLD-R15).
 pub(in crate::fold) fn align(
     genesis: &Genesis,
     histories: &[IndicatorHistory],

@@ -1,4 +1,40 @@
 //! Updates one target's record from observations, receipts and unanswered plans (rules FOLD-S2 to FOLD-S8).
+//!
+//! # Observed states (rules 3)
+//!
+//! - **FOLD-S1** A state report is refused unless it was signed for this cluster, at most two minutes of
+//!   agreed time ago, by one key that is bound to one of its targets. Observations of targets to which that
+//!   key is not bound are ignored.
+//! - **FOLD-S2** An observation is ignored if a receipt is logged for a newer plan than the one that it
+//!   names, or if a receipt or observation with a later agent timestamp is logged. Otherwise the observed
+//!   state becomes the target's state. The state in a receipt for which the agent changed nothing is treated
+//!   in the same way.
+//! - **FOLD-S3** An observed state that differs from the stored state is a manual change, unless it is the
+//!   first state that an agent reports or the desired state of an unanswered plan. A manual change starts the
+//!   target's cooldown, and the preceding plan is not rolled back.
+//! - **FOLD-S4** A target is manually paused after a manual change to paused, or if it is declared or first
+//!   observed as paused although its newest plan did not pause it. This lasts until its state changes again.
+//! - **FOLD-S5** A manual change *undoes* a plan if, within an hour, it moves the target from that plan's
+//!   state back towards the previous state. After three undone plans, each within an hour of the previous
+//!   one, the target is contested and gets no plan until it is resumed.
+//! - **FOLD-S6** For a policy with `above` and `over`, events count as *answered* if their window started
+//!   before the policy's newest plan was applied, before a manual change of its target, or before a switch
+//!   that the policy changed was changed again.
+//! - **FOLD-S7** A plan that no agent answers counts as changing until it is withdrawn, if `changing_at_once`
+//!   limits its policy or its target is unreadable. It is withdrawn after `verify_within` or four times
+//!   `stale_after`, whichever is shorter, and its mode becomes hold. It still counts for another
+//!   `stale_after`, because an agent may hold the previous head. If its agent was silent, it also counts
+//!   until `verify.by`, because it may have been applied. A late receipt that reports it as applied makes it
+//!   valid again, unless the target was stopped in between.
+//! - **FOLD-S8** After a withdrawal, or a receipt that reports that the target failed, the target backs off:
+//!   it gets no plan for twice `stale_after`. The backoff doubles with each consecutive failure, up to ten
+//!   minutes. An observation that names a withdrawn plan and finds the previous state proves that the plan
+//!   was not applied. The plan then counts towards no limit, and the backoff ends if the agent was merely
+//!   silent.
+//! - **FOLD-S11** If a plan is applied more than two windows after it was logged, cooldowns and hourly
+//!   budgets count it from the time at which it was applied.
+//!
+//! `setbacks` defines FOLD-S9 and FOLD-S10.
 
 use super::TargetRecord;
 use crate::{

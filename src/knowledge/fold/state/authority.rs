@@ -2,6 +2,29 @@
 //! to FOLD-U4). Heads, proposals and `why` all use these answers.
 //!
 //! Invariant: each answer is a function of the current state. Only a withdrawal is remembered.
+//!
+//! # Authority (rules 4)
+//!
+//! These rules replace the changes of the mode in FOLD-O4, FOLD-O6, FOLD-S7, FOLD-F3, FOLD-F6, FOLD-K2, FOLD-Q6 and
+//! FOLD-G1 to FOLD-G7, and the inference in FOLD-S4.
+//!
+//! - **FOLD-U1** The newest plan may be applied if it has its approvals, has not expired and was never withdrawn. It is
+//!   withdrawn when its target is stopped or in shadow mode, the change or its way back is outside the target's limits,
+//!   its policy is no longer in effect, it is rejected or stays unanswered (FOLD-S7), a calendar forbids it, an
+//!   approver may no longer approve it, or its proposal needs more approvals or may no longer be proposed. A rollback
+//!   needs no way back, calendar, approver or author. A plan is also withdrawn by a manual change after its receipt, and
+//!   before its receipt if its policy's count of failures (FOLD-R11) falls below the threshold.
+//!   A gauge that has cleared withdraws a plan that lacks approvals, or has had no receipt for a minute.
+//! - **FOLD-U2** A change may be undone unless its target is stopped, the target or the policy is in shadow mode, or
+//!   the way back is outside the target's limits. A stop delays a rollback, and the other two cancel it.
+//! - **FOLD-U3** The mode of a stopped target is that of its strongest stop. Otherwise it is act if the newest plan may
+//!   be applied. If not, it is hold if a plan with `on_stale = "rollback"` may be in force and may not be undone, act
+//!   if the newest plan has a receipt and has expired, and else waiting.
+//! - **FOLD-U4** These answers are derived again after every command that can change them. A changed mode starts a
+//!   head. A withdrawal lasts until the next plan.
+//! - **FOLD-U5** A pause belongs to the author of a plan whose receipt shows that the agent paused the target. Every
+//!   other pause, and one that an operator proposed, is a manual pause. One that follows a failed plan to pause, before
+//!   that plan expires, pages as under FOLD-N12. The rollback of a resume gives a plan's pause back to its author.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,42 @@
 //! Applies an adopted change of policies, targets, sources or timing parameters (rules FOLD-F1 to FOLD-F9).
 //! The change has already been validated and authorized.
+//!
+//! # Policies in effect
+//!
+//! The policies in effect are initially those of the genesis, and later those of the newest adopted change
+//! (FOLD-O15). State that belongs to a policy or an indicator carries over to an identical one, even if its
+//! index changes. A policy that differs in any way counts as a different policy.
+//!
+//! - **FOLD-F1** An indicator's history (FOLD-R2, FOLD-R3) is kept while any policy reads the indicator. A
+//!   new indicator starts with an empty history. Under rules 3, conditions that read the same counter in
+//!   different ways (MERGE-17, FOLD-R8) have separate histories.
+//! - **FOLD-F2** A policy's detector keeps its state if the name, indicator and condition are unchanged
+//!   (ANA-W7).
+//! - **FOLD-F3** A plan whose policy is no longer in effect is immediately evaluated as inconclusive. It
+//!   stays logged, and agents may still apply it. To prevent that, stop the target.
+//! - **FOLD-F4** The track record, the advice scores and the failed plan of such a policy are cleared,
+//!   because operators have reviewed it. Its plans still count towards the limits of its target, and towards
+//!   those of a policy with the same name (FOLD-P5). Under rules 4, an applied plan is still evaluated and rolled back
+//!   if only `cooldown` or `verify_within` has changed.
+//! - **FOLD-F5** A target keeps its index and its shard. New targets are appended, sorted by name. They start
+//!   with an empty record, and can get plans from the next window on.
+//! - **FOLD-F6** When a target's limits change or it enters shadow mode, plans that were decided under the
+//!   previous limits are refused, and a plan that waits for approvals stops waiting (FOLD-G7). A plan that is
+//!   applied or may be applied is not affected. A failed plan that was due to be rolled back is cleared.
+//! - **FOLD-F7** A removed target leaves its slot empty. It does not appear in heads or snapshots, no policy
+//!   may act on it, and no request, plan or receipt may name it. Under rules 2, a target that is added again
+//!   gets its previous slot. Only its newest plan is kept, and that plan is on hold, as after a stop
+//!   (FOLD-O6, FOLD-O7).
+//! - **FOLD-F8** Since rules 3, new targets, sorted by name, first fill the slots that earlier changes left
+//!   empty, starting with the lowest. A target that is added again gets its previous slot if that is still
+//!   empty. Slots are therefore appended only when none is empty, however many targets are added and removed.
+//!   Shards are never dropped, so head numbers never restart.
+//! - **FOLD-F9** Since rules 3, an added target has no plan, even if a target with the same name had plans
+//!   before. A plan is refused unless its sequence number is higher than the cycle in which the target was
+//!   added (FOLD-O7), so it is higher than that of every earlier plan. Receipts for earlier plans are refused
+//!   (FOLD-A2). A target that gets its previous slot keeps the receipt counters of its keys (FOLD-O12), but
+//!   only the key named in the change is bound. Under rules 4, a row that a plan had paused is remembered as long as a
+//!   member (FOLD-M7). If it returns paused, it pages as under FOLD-N12.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,24 @@
 //! Applies evidence commands to the state (rules FOLD-V1 to FOLD-V5).
+//!
+//! # Evidence
+//!
+//! - **FOLD-V1** Evidence is refused unless the offender's own signatures prove the offence
+//!   ([`crate::evidence`]). Rules 1 do not accept evidence of a proposal that its signer was not entitled to
+//!   make.
+//! - **FOLD-V2** Evidence is refused as a duplicate if an offence of the same kind and with the same subject
+//!   is already proven against the replica.
+//! - **FOLD-V3** For each replica and kind, the first 4 proofs are logged. More would prove nothing new.
+//!   Under rules 1 their only consequence is that the replica is named. Since rules 2 the limit is 4 per
+//!   offence, the newest proofs are kept, and [`conduct`] defines the consequences.
+//! - **FOLD-V4** Evidence is refused if it concerns a plan for a target that is not in the genesis, advice
+//!   from a policy that is not in the genesis, or a head of a shard that does not exist. FOLD-V2 to FOLD-V4
+//!   are checked before any signature is verified.
+//! - **FOLD-V5** Evidence of a proposal with an invalid certificate names the signature that fails to verify.
+//!   The default is the first signature. Only that signature and the proposal's own are verified, so each
+//!   submission of invalid evidence costs two signature checks, regardless of its sender. Under rules 1 no
+//!   signature is named and all are verified, which can be up to three quorums.
+//!
+//! [`conduct`]: crate::fold::conduct
 
 use super::ReplicatedState;
 use crate::{

@@ -1,6 +1,19 @@
 //! Decides when heads are derived (rules FOLD-H2 and FOLD-H3). The `targets` module builds their content.
 //!
 //! Invariant: no head is pending between two blocks, so the encoded state does not include pending heads.
+//!
+//! # Heads
+//!
+//! - **FOLD-H1** Targets are divided by index into shards of 256.
+//! - **FOLD-H2** A head is derived for every shard when agreed time enters a new slot (agreed time / slot
+//!   length). A head is also derived immediately for a target's shard when a plan is logged or a stop or
+//!   resume is accepted. Its number is one higher than that of the shard's previous head.
+//! - **FOLD-H3** Since rules 2, the number is incremented immediately, but the head is derived from the state
+//!   at the end of the block. A block therefore produces at most one head per shard to sign, the newest.
+//!   Agents never request the others.
+//! - **FOLD-H4** Under rules 3, a head carries `stale_after` and the digest of its shard's roster (the
+//!   owners, agent keys and labels of its targets). Every shard gets a new head when policies, targets,
+//!   timing parameters or agent keys change.
 
 use super::ReplicatedState;
 use crate::log::change::FoldChange;

@@ -1,4 +1,36 @@
 //! Applies agents' object lists, and changes the members of patterns in batches (rules FOLD-M3 to FOLD-M7).
+//!
+//! # Patterns (rules 4)
+//!
+//! - **FOLD-M1** A pattern is part of the policies. Its owner must sign a change that adds, changes or removes it, or
+//!   that adds a row which it covers. A change is validated and identified without members and removed targets, so a
+//!   change of members voids no signature. A name belongs to the longest pattern that it starts with. Patterns of
+//!   different owners may be nested only if the broader one excepts the other.
+//! - **FOLD-M2** A configuration is valid only if its members, instances and series would fit their limits with every
+//!   pattern full. A template counts for each pattern that it could overlap.
+//! - **FOLD-M3** An object list counts if a key of its pattern signed it, it is dated within two minutes of agreed time,
+//!   and it is later than that key's previous list. It replaces that list. Its agent is then *live* for two minutes.
+//! - **FOLD-M4** A new object joins if the pattern covers its name, no target has that name, it is valid for the pattern
+//!   and for every template that covers it, and the pattern is not full. Otherwise the reason is kept with the list.
+//! - **FOLD-M5** A member is retired when each live agent's lists have missed it for five minutes without a break. A list
+//!   with an error, or from an engine without any objects, misses nothing. A member stays while a halt names it or a
+//!   hold has time left. From the first such lists on, its policies' plans are withdrawn, and they make no others.
+//!   While no live agent can list the engine, the newest complete list decides this.
+//! - **FOLD-M6** Members change in batches, after an object list or before a report. Batches are at least 30 s apart, and
+//!   at least a quarter of `deadline` plus `window`. A batch takes effect like a change of targets (FOLD-F1 to FOLD-F9).
+//! - **FOLD-M7** A retired member's stops are kept (FOLD-O29). Its sizes, recent plans, records and restraints are
+//!   remembered for a day, for up to 1,024 members of each pattern. If there is no capacity to keep something that still
+//!   restrains a member, it is not retired yet.
+//! - **FOLD-M8** A member has the agent keys of its pattern, which requests name by its stand-in. A stop of all targets,
+//!   and the hold after a recovery, also apply to later members, and to later rows that a pattern covers.
+//!   Every new row and pattern inherits a stop of all targets, until its time ends or its operator has no stop left.
+//!   The limits on changing targets (FOLD-P6) and the halts
+//!   of templates (FOLD-S9) apply separately to the listed targets and to each pattern's members.
+//! - **FOLD-M9** After a signed change, each target without a row is a member of the pattern that now covers it, if it
+//!   has that pattern's owner and would join it with its first state. Otherwise it is removed. A new row replaces a
+//!   member, whose kind and owner it must keep. In both cases the target keeps its plans and stops.
+//! - **FOLD-M10** A new row or pattern is refused if its first key was unbound and is now bound to nothing. The last 256
+//!   such keys are remembered after their target or pattern is removed.
 
 use std::collections::BTreeMap;
 

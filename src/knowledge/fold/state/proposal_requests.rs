@@ -1,4 +1,34 @@
 //! Decides and applies the requests about proposals and proposers (rules FOLD-Q1 to FOLD-Q4, FOLD-Q9).
+//!
+//! # Proposals (rules 3)
+//!
+//! - **FOLD-Q1** A proposal is accepted from an operator whose scope allows it, or from a proposer that is not
+//!   disabled and stays within its grant and hourly budget. A proposer's key can sign no other request.
+//! - **FOLD-Q2** It is refused if it assumes another state than the target's, exceeds the target's bounds or step,
+//!   or could not become a plan now because of a stop, freeze, hold, cooldown, backoff, budget or the blast radius.
+//!   If its proposer or target is in shadow mode, it is only recorded.
+//! - **FOLD-Q3** It needs the configured number of approvals from operators other than its author. If an operator
+//!   of another owner may approve it, only other owners count, once each. The target's owner must be the
+//!   author's owner or an approver's, unless a proposer's grant asks for no approvals.
+//! - **FOLD-Q4** Until it has a plan, it is checked again after every window and operator request. It is refused
+//!   if it is rejected, passes its deadline, or breaks a limit that waiting does not lift.
+//! - **FOLD-Q5** Its plan is logged only while it is approved, and needs no further approvals.
+//! - **FOLD-Q6** A plan without a receipt is withdrawn if it expires, or if its author may no longer propose it.
+//!   If the agent applied it anyway, the late receipt starts the hold.
+//! - **FOLD-Q7** A hold starts when the plan is applied. When it ends, a rollback restores the earlier state, with
+//!   up to three attempts. Any other change to the target ends the hold without a rollback, and so does a pause that
+//!   the agent finds already in place. Under rules 4, attempts are unlimited, and such a pause gets its hold if another
+//!   agent reports that it made it.
+//! - **FOLD-Q8** A proposal that names a finding is evaluated by that policy's symptom (FOLD-E3, FOLD-E8), and the
+//!   result counts for its proposer, not for the policy. If the symptom is no better, the change is rolled back,
+//!   unless it is a pause or, under rules 4, added capacity. Under rules 4, a goal or a capacity model counts as
+//!   having a finding only while it recommends a larger pool.
+//! - **FOLD-Q9** Any operator who may stop targets can disable a proposer. Only that operator can enable it again,
+//!   or any other once that operator's key is suspended, has left the root or may not resume targets.
+//! - **FOLD-Q10** Each author has at most 64 unfinished proposals, and its newest 16 finished ones are kept.
+//! - **FOLD-Q11** Under rules 4, an operator can disable or enable a proposer only if their scope includes one of its
+//!   targets. To undo another operator's request, the scope must include all of them, and the operator must act for
+//!   the owner of one. A proposal is refused if another with the same digest is kept.
 
 use super::{ReplicatedState, recent_values_lookup};
 use crate::{
@@ -55,7 +85,8 @@ impl ReplicatedState {
         Some(finding.observed?.low > Quantity::from_u64(size.into()))
     }
 
-    /// Returns the record that a proposal by the key `author` would start with, without changing anything.
+    /// Returns the record that a proposal by the key `author` would start with, without changing anything
+    /// (FOLD-Q1, FOLD-Q2).
     pub fn try_proposal(&self, id: Digest, author: KeyId, change: &ProposedChange) -> Verdict<Proposal> {
         if !self.genesis.rules.accepts_proposals() {
             return refuse("rules", "proposals need rules 3: see docs/upgrade.md");

@@ -53,7 +53,7 @@ impl ReplicatedState {
         Ok(())
     }
 
-    /// Returns the keys that have disabled the proposer, and whose requests the operator may undo.
+    /// Returns the keys that have disabled the proposer, and whose requests the operator may undo (FOLD-Q9).
     fn disablers_overruled_by(&self, operator: KeyId, proposer: &Proposer) -> Vec<KeyId> {
         let targets = self.guarded_targets(proposer);
         let scope = self.operators.scope_of(operator);

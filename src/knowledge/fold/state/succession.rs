@@ -1,4 +1,57 @@
 //! Ends an epoch and derives the next epoch's initial state (rules FOLD-N1 to FOLD-N9).
+//!
+//! # Epochs
+//!
+//! An epoch starts with the final state of the previous epoch (CONS-E3). Agreed time, windows, cycles, heads,
+//! plans, operator decisions and counters all carry over, with these adjustments:
+//!
+//! - **FOLD-N1** The stored times (FOLD-T1) of the replicas that remain in the committee move to their new
+//!   indexes.
+//! - **FOLD-N2** Reports on open windows are discarded, because they name the previous epoch. Their replicas
+//!   submit them again.
+//! - **FOLD-N3** A logged plan keeps the certificate that the committee of its own epoch signed. A plan that
+//!   was not logged in its epoch can never be logged (FOLD-P1).
+//! - **FOLD-N4** Proofs against replicas are dropped, because they verify only in their own epoch. Standing
+//!   carries over (COND-G5).
+//! - **FOLD-N5** If an operator was removed or now acts for a different owner, their signatures for policy
+//!   changes and their approvals of waiting plans no longer count. Their stops remain active. If an operator
+//!   gets a different, limited scope, their signatures, approvals and votes are dropped.
+//! - **FOLD-N6** A `Root` command ends the epoch at the end of its block ([`Change::EpochEnded`]) if the root
+//!   succeeds the current root and has the owner signatures that each of the two roots requires. It is
+//!   refused in these cases:
+//!   - Another root has already ended the epoch.
+//!   - Fewer current replicas remain than the next quorum, so the next epoch could not start without replicas
+//!     that have never participated. A committee may always grow by one.
+//!   - The root introduces newer rules or ends an epoch under rules 1, and fewer than a quorum of replicas
+//!     have also signed it. A replica's signature confirms that its program version supports the root.
+//!   - The root expires within a day.
+//!   - Its rules are older than the current rules.
+//!   - It lacks the owner of a current target or source, or has too few operators to approve the plans of a
+//!     current policy.
+//!   - It assigns another role to a bound agent key.
+//! - **FOLD-N7** The epoch uses the rules version that its root names. If the version changes, detectors are
+//!   reset. Under rules 4, a threshold or an expression that is firing keeps firing.
+//! - **FOLD-N8** After a lost quorum, the epoch starts from the newest surviving state, which the recovery
+//!   root identifies. Such a root is never ordered. Cycle numbers continue 2^32 above that state's, so that
+//!   no new plan reuses the number of a lost plan. Every target is on hold until an operator of its owner
+//!   resumes it, because a stop may have been lost.
+//! - **FOLD-N9** Since rules 2, a root may change `window`, `series_limit` and `checkpoint_interval`. A new
+//!   window length comes with the default timing parameters for that length. The first new window is the
+//!   first that starts after all closed windows. Data stored for an old window is assigned to the new window
+//!   in which the old one ended. Detectors are reset as in FOLD-N7.
+//! - **FOLD-N10** A move to rules 4 changes what readings mean. So learned intervals are forgotten, except those of
+//!   silent series, no plan is evaluated as worse than values from before the move,
+//!   and counted events are dated at the start of their windows.
+//! - **FOLD-N11** At a move to rules 4, a plan that is on hold stays withdrawn. A pause that is not manual is
+//!   attributed to the newest plan if that is a pause, and else to the last applied one. A policy is identified by its
+//!   name, because it may have been edited. If the newest plan is not applied, the recent ones from the last applied
+//!   one on are assumed to roll back when stale. If that one is no longer known, then until the next receipt a plan that may
+//!   not be applied puts the target on hold.
+//! - **FOLD-N12** Under rules 4, a recovery makes the state of each running switch unknown. If it is next observed as
+//!   paused, a lost plan may have paused it. That pause counts as manual, but pages like a policy's until it ends.
+//!   A timed pause that is over during the recovery's stop is not rolled back, because that may have happened already.
+//!
+//! [`Change::EpochEnded`]: crate::log::change::FoldChange::EpochEnded
 
 use super::{EpochContext, EvidenceLog, ReplicatedState, encoding::encoded_rules_version};
 use crate::{

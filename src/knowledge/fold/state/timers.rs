@@ -1,5 +1,13 @@
 //! Applies what depends only on the agreed time when a window closes: the ends of stops, freezes, and the
 //! readings of calendars (rules FOLD-O27, FOLD-K1, FOLD-K2).
+//!
+//! # Calendars (rules 3)
+//!
+//! - **FOLD-K1** A policy whose condition is a calendar reads 1 if the window's end is in the calendar, and 0 if
+//!   it is not. The reading is unknown if the time zone's offsets have run out.
+//! - **FOLD-K2** When a window closes, a frozen target's plan is withdrawn if it has no receipt and has not expired.
+//!   So is a plan outside its policy's schedule. This covers calendars that were added after the plan. Rollbacks are
+//!   exempt, and notifications are never frozen.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,29 @@
 //! Logs certified plans, and tracks which targets have a change in progress. `state::plans` verifies a plan's
 //! certificate and checks its target's stops first.
+//!
+//! # Plans
+//!
+//! - **FOLD-P1** A `Certified` command is refused unless its certificate verifies against this epoch's
+//!   committee, its target is in the genesis, and its policy is in effect. The fold relies on the honest signers
+//!   to have checked that the policy acts on that target.
+//! - **FOLD-P2** A plan is refused as a duplicate if it is the target's newest logged plan. It is refused as
+//!   superseded unless its `prev` is that plan and its sequence number is higher than that plan's. Since
+//!   rules 2, duplicates are refused before any other check, because busy replicas submit copies and
+//!   verifying them would add more load.
+//! - **FOLD-P3** A plan is refused as late if agreed time is more than the activation limit after its issue
+//!   time, or if there is no agreed time yet.
+//! - **FOLD-P4** Otherwise the plan is logged, exactly once. It becomes the target's newest plan, and its
+//!   body becomes the next leaf of the log tree. A new head follows (FOLD-H2). The certificate is stored as
+//!   it was ordered, because it is served to agents. The set of signers affects nothing else.
+//! - **FOLD-P5** For each target, the fold stores the plans of the last hour of agreed time. Each entry has
+//!   the name of the policy, and whether a receipt has reported the plan as applied.
+//! - **FOLD-P6** A plan is refused if other targets are changing and its own target would bring the count
+//!   above the concurrency limit of its policy or of the cluster. Rollbacks and notifications are exempt. A
+//!   target is *changing* while its newest logged plan is applied but its effect is not yet evaluated
+//!   (FOLD-E1), or may still be applied and is not yet due. A plan that waits for approvals does not count,
+//!   because it changes nothing and the approvers make that decision. The fold enforces the limit because the
+//!   plans of one cycle are decided independently of each other, as are plans of the next cycle that are
+//!   decided before these are logged.
 
 use std::sync::Arc;
 

@@ -1,4 +1,22 @@
 //! Checks and logs agents' receipts. `state::plans` verifies a receipt's signature and consumes its counter.
+//!
+//! # Receipts
+//!
+//! - **FOLD-A1** A receipt is refused unless its target is in the genesis, it is signed for this cluster by
+//!   exactly one key that is bound to the target (FOLD-O10), and the state that it reports matches the
+//!   target's kind.
+//! - **FOLD-A2** A receipt is refused unless it names one of the target's newest 16 logged plans.
+//! - **FOLD-A3** Each receipt is logged once. It is refused if a receipt with the same key, target and
+//!   counter was logged, or if its counter is more than 64 below the key's newest counter, which is outside
+//!   the replay window. It is also refused if its body equals that of one of the target's newest 64 receipts:
+//!   after a key rotation an agent signs its queued receipts again, and both keys may be bound.
+//! - **FOLD-A4** Otherwise the target's state becomes the state that the agent observed afterwards, unless
+//!   the receipt is late. A receipt is late if a receipt for a newer plan was logged earlier (an agent that
+//!   was down reports after another agent has applied a newer plan), or if a receipt with the same key and a
+//!   higher counter was (the leader may order the older one last). A late receipt is logged and changes
+//!   nothing else.
+//! - **FOLD-A5** When a notification about a policy's symptom was delivered, the target's track record for
+//!   that policy stores the time at which the symptom started.
 
 use super::{TargetTable, push_bounded};
 use crate::{
