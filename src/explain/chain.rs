@@ -4,24 +4,28 @@
 //! really checked.
 
 mod agent;
+mod blindness;
+mod dead_ends;
+mod demand;
 mod evidence;
 mod expressions;
 mod inputs;
+mod intent;
 mod losses;
 mod plan;
 mod review;
 mod verdict;
 mod wording;
 
+use self::{
+    demand::Demand,
+    losses::{Loss, repeated_gaps},
+};
 pub(crate) use self::{
     evidence::Evidence,
     plan::plan_awaiting_agent,
     review::{Pause, PolicyReview},
     verdict::{Judgement, Verdict},
-};
-use self::{
-    losses::{Loss, repeated_gaps},
-    verdict::Demand,
 };
 use crate::{
     evaluation::Evaluation,

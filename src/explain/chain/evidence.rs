@@ -3,7 +3,7 @@
 //! A gap in the data resets a detector, so the lack of a finding proves nothing. Invariant: only data that is there, or
 //! a counter without events, is evidence of health.
 
-use super::{ChainWalk, verdict::Demand};
+use super::{ChainWalk, demand::Demand};
 use quorate_documents::{
     finding::Symptom,
     policy::{Condition, Statistic, ThresholdSide},

@@ -1,0 +1,91 @@
+//! Finds the reason why no plan can answer a symptom, such as a pool at its `max` or a missing agent.
+
+use super::{ChainWalk, demand::Demand};
+use crate::{explanation::Obstacle, holds, text::describe_symptom};
+use quorate_documents::{
+    finding::Finding,
+    governance::SizeBounds,
+    policy::{ActionKind, PolicyAction},
+};
+
+impl ChainWalk<'_> {
+    /// Returns why no plan can answer the symptom, if that is so.
+    pub(super) fn dead_end(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
+        let finding = self.symptom()?;
+        match self.demand(action, finding) {
+            Demand::Met => self.goal_fault(),
+            Demand::BeyondLimit => Some(self.limit_obstacle(action, finding)),
+            Demand::Optional | Demand::Change => self
+                .leaving_obstacle(action)
+                .or_else(|| self.agent_obstacle(action))
+                .or_else(|| self.goal_fault()),
+        }
+    }
+
+    /// Returns why a goal is not met although its pool has the size that it asks for, or is about to.
+    pub(super) fn goal_fault(&self) -> Option<Box<Obstacle>> {
+        let learned = self.cycle.learned_scaling(self.index)?;
+        if let Some(contradiction) = learned.contradiction {
+            return Some(holds::contradictory_series(contradiction));
+        }
+        if !learned.keeps_missing {
+            return None;
+        }
+        Some(match self.lost_input() {
+            Some(lost) if !self.works_around(&lost) => self.loss_obstacle(&lost),
+            Some(_) | None => holds::missed_goal(),
+        })
+    }
+
+    fn limit_obstacle(&self, action: &PolicyAction, finding: &Finding) -> Box<Obstacle> {
+        if let Some(limit) = self.scaling_limit(action) {
+            return limit;
+        }
+        let state = self.target_state().map_or_else(String::new, |state| format!(" at {state}"));
+        let band = match action.controls.up.dead_band {
+            ..=1 => String::new(),
+            band => format!("; its dead band forbids a step of less than {band}"),
+        };
+        let symptom = describe_symptom(self.policy, finding);
+        let detail =
+            format!("{symptom}, with {}{state}{band}{}", action.target, self.lowered_max_note(action));
+        if matches!(action.change, ActionKind::SetSlots(_)) || self.must_not_be_outlasted(action) {
+            holds::at_set_size(detail)
+        } else {
+            holds::at_maximum(detail)
+        }
+    }
+
+    /// Returns why a model's pool stays below the size that its load needs.
+    pub(super) fn scaling_limit(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
+        let learned = self.cycle.learned_scaling(self.index);
+        // Wrong series also make the limit and the needed size wrong.
+        if let Some(contradiction) = learned.and_then(|learned| learned.contradiction) {
+            return Some(holds::contradictory_series(contradiction));
+        }
+        if let Some(limit) = learned.and_then(|learned| learned.limit) {
+            return Some(holds::bottleneck(limit, action));
+        }
+        let (need, max) = self.cycle.required_size_above_max(self.index)?;
+        let obstacle = holds::at_maximum(format!(
+            "its load and backlog need {need} slots, but its `max` is {max}{}",
+            self.lowered_max_note(action)
+        ));
+        Some(obstacle.next(if learned.is_some_and(|learned| learned.is_checking) {
+            "the pool is kept smaller, to measure whether its workers slow each other down; wait for the result"
+        } else if learned.is_some_and(|learned| learned.is_stalled) {
+            "no job finishes, so check that the workers start and that `completions` counts, before you raise `max`"
+        } else {
+            "check that all workers have started; then find the source of the load, or raise `max` with `quorate policy \
+             apply`"
+        }))
+    }
+
+    /// Names the policy that has lowered the target's `max`, if one has.
+    fn lowered_max_note(&self, action: &PolicyAction) -> String {
+        let SizeBounds { max, max_by, .. } = self.cycle.state().size_bounds(&action.target);
+        max_by.map_or_else(String::new, |policy| {
+            format!("; the calendar of policy {policy} allows at most {max} now")
+        })
+    }
+}

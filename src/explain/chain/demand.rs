@@ -1,0 +1,141 @@
+//! Compares what a policy's symptom asks for with its target's current state and limits.
+
+use super::ChainWalk;
+use crate::remedies::is_remedy;
+use quorate_documents::{
+    finding::Finding,
+    governance::CalendarBound,
+    plan::DesiredState,
+    policy::{ActionKind, Condition, PolicyAction, SuccessCriterion, TargetKind, ThresholdSide},
+};
+use quorate_types::Quantity;
+
+/// What a policy's symptom asks of its target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Demand {
+    /// The target is in the state that the policy asks for, or a scale-down has reached `min`.
+    Met,
+    /// A model would shrink the pool, which can wait.
+    Optional,
+    Change,
+    /// The policy asks for more than the target's limits or a bottleneck allow, or its symptom outlasts its change.
+    BeyondLimit,
+}
+
+impl ChainWalk<'_> {
+    /// Compares what the finding asks for with the target's current state.
+    pub(super) fn demand(&self, action: &PolicyAction, finding: &Finding) -> Demand {
+        let state = self.target_state();
+        let is_met = match action.change {
+            _ if self.evaluation.is_answered(&self.policy.name) => true,
+            ActionKind::AddSlots(_) | ActionKind::SetSlots(_) | ActionKind::Scale => {
+                return self.demand_on_amount(action, finding).unwrap_or(Demand::Change);
+            }
+            ActionKind::Pause => state == Some(DesiredState::Paused {}),
+            ActionKind::Resume | ActionKind::ResumeManualPause => state == Some(DesiredState::Running {}),
+            ActionKind::Choose(choice) => state == Some(DesiredState::Chosen { choice }),
+            ActionKind::Notify => self.has_notified(action, finding),
+            ActionKind::Retry => false,
+        };
+        if !is_met {
+            Demand::Change
+        } else if self.must_not_be_outlasted(action) && !self.evaluation.is_answered(&self.policy.name) {
+            Demand::BeyondLimit
+        } else {
+            Demand::Met
+        }
+    }
+
+    /// Returns the demand on a pool or a number, or `None` if the target or the finding has no amount.
+    fn demand_on_amount(&self, action: &PolicyAction, finding: &Finding) -> Option<Demand> {
+        let amount = i64::from(self.target_state()?.numeric_value()?);
+        let (TargetKind::Pool { initial, min, max, .. } | TargetKind::Number { initial, min, max, .. }) =
+            self.cycle.state().genesis().target(&action.target)?.kind
+        else {
+            return None;
+        };
+        if amount > max.into() && matches!(action.change, ActionKind::AddSlots(1..)) {
+            return Some(Demand::Change);
+        }
+        let bounds = self.cycle.state().size_bounds(&action.target);
+        let min = i64::from(min.max(bounds.min));
+        let max = i64::from(max.min(bounds.max));
+        // A dead band forbids smaller steps, also the last one to a limit.
+        let can_rise_to =
+            |wanted: i64| wanted.min(max) - amount >= i64::from(action.controls.up.dead_band.max(1));
+        let can_fall_to =
+            |wanted: i64| amount - wanted.max(min) >= i64::from(action.controls.down.dead_band.max(1));
+        let change_if = |is_possible, otherwise| if is_possible { Demand::Change } else { otherwise };
+        Some(match action.change {
+            // A backlog at the limit is a fault only if it delays a pipeline, for which the watcher pages.
+            ActionKind::AddSlots(1..) if !self.restores_capacity(action) && !is_remedy(self.policy) => {
+                change_if(can_rise_to(max), Demand::BeyondLimit)
+            }
+            ActionKind::AddSlots(1..) => change_if(can_rise_to(max), Demand::Met),
+            ActionKind::AddSlots(_) if self.must_not_be_outlasted(action) => {
+                change_if(can_fall_to(min), Demand::BeyondLimit)
+            }
+            ActionKind::AddSlots(_) => change_if(can_fall_to(min), Demand::Met),
+            ActionKind::SetSlots(wanted) => {
+                let is_possible = match self.policy.calendar_bound() {
+                    Some(CalendarBound::Min(_)) => can_rise_to(wanted.into()),
+                    Some(CalendarBound::Max(_)) => can_fall_to(wanted.into()),
+                    None => can_rise_to(wanted.into()) || can_fall_to(wanted.into()),
+                };
+                // Any other condition may describe an idle pool, which is no fault.
+                let is_above =
+                    matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Above, .. });
+                let is_raise = (wanted >= initial && is_above) || (wanted > initial && self.was_raised());
+                let answers_load = is_raise
+                    && action.controls.judged != SuccessCriterion::ByNothing
+                    && !self.restores_capacity(action);
+                let is_outlasted = answers_load || self.must_not_be_outlasted(action);
+                change_if(is_possible, if is_outlasted { Demand::BeyondLimit } else { Demand::Met })
+            }
+            ActionKind::Scale => {
+                let size = finding.observed?;
+                let whole = |slots: Quantity| slots.to_i64().unwrap_or(i64::MAX);
+                let has_bottleneck = finding.against > Some(Quantity::ZERO);
+                let needs_more = has_bottleneck || self.cycle.required_size_above_max(self.index).is_some();
+                if can_rise_to(whole(size.low)) {
+                    Demand::Change
+                } else if needs_more && (has_bottleneck || !can_rise_to(max)) {
+                    Demand::BeyondLimit
+                } else if can_fall_to(whole(size.high)) {
+                    Demand::Optional
+                } else {
+                    Demand::Met
+                }
+            }
+            ActionKind::Pause
+            | ActionKind::Resume
+            | ActionKind::ResumeManualPause
+            | ActionKind::Retry
+            | ActionKind::Choose(_)
+            | ActionKind::Notify => return None,
+        })
+    }
+
+    fn has_notified(&self, action: &PolicyAction, finding: &Finding) -> bool {
+        let state = self.cycle.state();
+        let target = state.genesis().target_index(&action.target).and_then(|index| state.target(index));
+        let Some(target) = target else { return false };
+        let is_planned =
+            target.records.get(&self.policy.name).is_some_and(|record| record.told == Some(finding.since));
+        let newest = target.recent_plans.iter().rfind(|plan| plan.policy == self.policy.name);
+        is_planned && newest.is_none_or(|plan| plan.applied)
+    }
+
+    /// Returns whether the target's newest plan is this policy's, and raises its size.
+    fn was_raised(&self) -> bool {
+        self.newest_plan().is_some_and(|plan| {
+            plan.record.policy == self.policy.name
+                && plan.document.desired.numeric_value() > plan.document.preconditions.state.numeric_value()
+        })
+    }
+
+    pub(super) fn target_state(&self) -> Option<DesiredState> {
+        let target = self.cycle.state().target(self.target_index()?)?;
+        Some(target.state)
+    }
+}

@@ -1,0 +1,143 @@
+//! Infers what a policy is for: whether it responds to a fault, or only returns its target to normal.
+//!
+//! That decides whether a symptom, or the loss of the policy's data, is urgent.
+
+use super::ChainWalk;
+use quorate_documents::{
+    plan::DesiredState,
+    policy::{
+        ActionKind, Condition, PolicyAction, SuccessCriterion, TargetKind, ThresholdSide, split_instance_name,
+    },
+};
+use quorate_types::TargetId;
+
+impl ChainWalk<'_> {
+    /// Returns whether the policy would page for a symptom. One in shadow mode does not.
+    pub(super) fn would_page(&self) -> bool {
+        self.cycle.state().genesis().governance.asks_for_page(&self.policy.name)
+            && self.policy.action.as_ref().is_none_or(|action| self.shadow_obstacle(action).is_none())
+            && !self.expects_silence()
+    }
+
+    /// Returns whether the policy watches for the silence of its own target, which is scaled to zero.
+    fn expects_silence(&self) -> bool {
+        let state = self.cycle.state();
+        let size = || {
+            let (_, target) = split_instance_name(&self.policy.name)?;
+            let index = state.genesis().target_index(&TargetId::new(target).ok()?)?;
+            state.target(index)?.state.numeric_value()
+        };
+        self.watches_silence() && size() == Some(0)
+    }
+
+    /// Returns whether a symptom would lead to a plan or, if the policy has no action, to a page.
+    pub(super) fn would_respond(&self) -> bool {
+        match &self.policy.action {
+            Some(action) => self.would_act(action) && !self.is_switched_off(action),
+            None => self.would_page(),
+        }
+    }
+
+    /// Returns whether a symptom would lead to a plan, or would page because it outlasts one.
+    pub(super) fn would_act(&self, action: &PolicyAction) -> bool {
+        (!self.is_at_rest(action) || self.must_not_be_outlasted(action))
+            && self.standing_hold(action).is_none()
+    }
+
+    /// Returns whether a person has scaled the pool to zero, which no plan could have done. It then exports nothing.
+    fn is_switched_off(&self, action: &PolicyAction) -> bool {
+        let kind = self.cycle.state().genesis().target(&action.target).map(|target| &target.kind);
+        matches!(kind, Some(TargetKind::Pool { min: 1.., .. } | TargetKind::Pool { max: 0, .. }))
+            && self.target_state().and_then(DesiredState::numeric_value) == Some(0)
+    }
+
+    /// Returns whether the target is where the policy would put it, so that a symptom would change nothing. A paused
+    /// pipeline may export nothing, and so may a counter of rejections once a rate is back at its maximum.
+    pub(super) fn is_at_rest(&self, action: &PolicyAction) -> bool {
+        let state = self.target_state();
+        let amount = state.and_then(DesiredState::numeric_value);
+        let kind = self.cycle.state().genesis().target(&action.target).map(|target| &target.kind);
+        match (action.change, kind) {
+            (ActionKind::Pause, _) => state == Some(DesiredState::Paused {}),
+            (ActionKind::Resume | ActionKind::ResumeManualPause, _) => {
+                state == Some(DesiredState::Running {})
+            }
+            (ActionKind::Choose(choice), _) => state == Some(DesiredState::Chosen { choice }),
+            (
+                ActionKind::AddSlots(..=-1),
+                Some(TargetKind::Pool { min, .. } | TargetKind::Number { min, .. }),
+            ) => amount == Some(*min),
+            (ActionKind::SetSlots(wanted), _) => amount == Some(wanted),
+            (
+                ActionKind::AddSlots(1..),
+                Some(TargetKind::Pool { max, .. } | TargetKind::Number { max, .. }),
+            ) => self.restores_capacity(action) && amount == Some(*max),
+            _ => false,
+        }
+    }
+
+    /// Returns whether the policy returns its target to normal or gives back idle capacity, which is never urgent.
+    pub(super) fn can_wait(&self, action: &PolicyAction) -> bool {
+        self.restores_capacity(action)
+            || self.releases_idle_capacity(action)
+            || matches!(action.change, ActionKind::Resume | ActionKind::ResumeManualPause)
+            || matches!(self.policy.condition, Condition::Brake { engages: false })
+    }
+
+    /// Returns whether the policy raises its target because there is spare capacity, and not because of a load.
+    pub(super) fn restores_capacity(&self, action: &PolicyAction) -> bool {
+        self.policy.calendar_condition().is_some() || self.acts_when_calm(action)
+    }
+
+    fn is_reduction(&self, action: &PolicyAction) -> bool {
+        let target = self.cycle.state().genesis().target(&action.target);
+        let initial = target.and_then(|target| target.kind.initial_state().numeric_value());
+        matches!(action.change, ActionKind::AddSlots(..=-1))
+            || matches!(action.change, ActionKind::SetSlots(wanted) if Some(wanted) < initial)
+    }
+
+    /// Returns whether the policy makes a reduction or a choice that is meant to end its symptom.
+    pub(super) fn must_not_be_outlasted(&self, action: &PolicyAction) -> bool {
+        (self.is_reduction(action) || matches!(action.change, ActionKind::Choose(_)))
+            && action.controls.judged != SuccessCriterion::ByNothing
+            && !self.can_wait(action)
+    }
+
+    pub(super) fn releases_idle_capacity(&self, action: &PolicyAction) -> bool {
+        let amount = self.target_state().and_then(DesiredState::numeric_value);
+        let lowers = matches!(action.change, ActionKind::AddSlots(..=-1))
+            || matches!(action.change, ActionKind::SetSlots(wanted) if Some(wanted) < amount);
+        let is_unjudged_expression = matches!(self.policy.condition, Condition::Expression { .. })
+            && action.controls.judged == SuccessCriterion::ByNothing;
+        let is_low = matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Below, .. });
+        if lowers && (self.acts_when_calm(action) || is_unjudged_expression) {
+            return true;
+        }
+        // A low value can also be a fault, such as a low rate of successes.
+        is_low && self.is_reduction(action) && self.is_raised_for_load(&action.target)
+    }
+
+    /// Returns whether another policy raises the target in order to end a symptom.
+    fn is_raised_for_load(&self, target: &TargetId) -> bool {
+        let genesis = self.cycle.state().genesis();
+        let initial = genesis.target(target).and_then(|target| target.kind.initial_state().numeric_value());
+        genesis.declarations().any(|(policy, instances)| {
+            let Some(action) = &policy.action else { return false };
+            let raises = matches!(action.change, ActionKind::AddSlots(1..) | ActionKind::Scale)
+                || matches!(action.change, ActionKind::SetSlots(wanted) if Some(wanted) > initial);
+            let is_for_target = || match &genesis.policies[instances] {
+                [only] => only.action.as_ref().is_some_and(|action| action.target == *target),
+                _ => genesis.policy(&format!("{}@{target}", policy.name)).is_some(),
+            };
+            let aims_to_end_symptom =
+                action.change == ActionKind::Scale || action.controls.judged != SuccessCriterion::ByNothing;
+            raises && aims_to_end_symptom && is_for_target()
+        })
+    }
+
+    /// Returns whether the policy's condition is the absence of load, which its plans are not meant to end.
+    fn acts_when_calm(&self, action: &PolicyAction) -> bool {
+        matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Below, .. })
+            && action.controls.judged == SuccessCriterion::ByNothing
+    }
+}
