@@ -9,7 +9,11 @@ use http_body_util::BodyExt as _;
 use tokio::sync::watch;
 use tower::ServiceExt as _;
 
-use super::{KindLabel, MetricSources, Metrics, TargetLabel, router};
+use super::{
+    MetricSources, Metrics,
+    counters::{KindLabel, TargetLabel},
+    router,
+};
 use crate::api::{RefusedDocuments, RejectionStage, SubmissionKind};
 use quorate_api::{
     listener::ListenerMetrics,
