@@ -139,7 +139,7 @@ impl ReplicaBacklog {
         let (client, backlog) =
             round_robin.find(|(client, backlog)| !backlog.is_empty() && allowed(client))?;
         let ClientBacklog { returned, last_requeued, .. } = backlog;
-        // The last requeued body may have caused the failure, so every other body is tried before it.
+        // The last requeued body may have caused the failure, so other bodies are tried before it.
         let sequence = match returned.range(last_requeued + 1..).next() {
             Some(requeued) => *requeued,
             None if backlog.bodies > 0 => backlog.from,

@@ -232,7 +232,8 @@ impl RecoveredQueueState {
         self.advance_to(sequence);
         match record.head.kind {
             RecordKind::Body => {
-                let (bytes, at) = (record.head.record_bytes() as u64, record.head.at);
+                let bytes = record.head.record_bytes() as u64;
+                let at = record.head.at;
                 let client = segment.current_client.clone();
                 segment.add(&client, BodyLocation { sequence, offset, bytes, at }, false);
                 self.next = self.next.max(sequence + 1);
