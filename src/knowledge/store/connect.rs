@@ -41,7 +41,7 @@ const SERVER_VERSION_MIN: i32 = 140_000;
 /// indefinitely.
 ///
 /// The server times out before the client does, so that its error reaches the client: after 5 s for a lock
-/// and 10 s for a statement. The client abandons a block after [`crate::applied::APPLY_TIMEOUT`].
+/// and 10 s for a statement. The client abandons a block after [`crate::applied_height::APPLY_TIMEOUT`].
 ///
 /// The keepalives release the database 30 s after a client machine disappears, instead of two hours. JIT is
 /// off because statements touch few rows regardless of the planner's estimate, and compiling them used a

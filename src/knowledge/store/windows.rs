@@ -71,7 +71,9 @@ pub(crate) async fn insert_window(
         to_bigint_checked("merged_windows", "cycle", closed.cycle.number())?,
         to_timestamp_ms(closed.closed_at),
         closed.finality.as_str(),
-        &reporters, &partial_reporters, missed_json,
+        &reporters,
+        &partial_reporters,
+        missed_json,
         position.height,
     )
     .execute(&mut *connection)
