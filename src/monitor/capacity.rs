@@ -52,9 +52,10 @@ impl ReportCapacity {
     /// series and all earlier series of its source need together. Rules 1 consider only bytes, so many small
     /// series can displace a large one.
     fn allocation_sort_key(self, needed: Self, rules: Rules) -> u128 {
-        let of = |needed: usize, limit: usize| needed as u128 * limit as u128;
+        let product = |needed: usize, limit: usize| needed as u128 * limit as u128;
         if rules.report_quotas_count_series() {
-            of(needed.bytes, self.series).max(of(needed.series, self.bytes))
+            // The larger of the two shares, both multiplied by `self.series * self.bytes` to stay exact.
+            product(needed.bytes, self.series).max(product(needed.series, self.bytes))
         } else {
             needed.bytes as u128
         }
@@ -85,40 +86,23 @@ impl ReportCapacity {
         if sizes.len() <= self.series && sizes.iter().sum::<usize>() <= self.bytes {
             return (WindowSummary { series: series.collect() }, left_out);
         }
-        let mut line: Vec<CandidateSeries> = Vec::with_capacity(sizes.len());
-        let mut needed = Self::default();
-        for ((key, summary), bytes) in series.zip(sizes) {
-            let before = line.last().filter(|before| before.key.source == key.source);
-            let earlier = before.map_or(Self::default(), |_| needed);
-            needed = Self { series: earlier.series + 1, bytes: earlier.bytes + bytes };
-            let is_other = before.map_or_else(|| !first.contains(&key.source), |before| before.is_other);
-            line.push(CandidateSeries {
-                is_other,
-                rank: self.allocation_sort_key(needed, rules),
-                bytes,
-                key,
-                summary,
-            });
-        }
-        line.sort_by_key(|waiting| (waiting.is_other, waiting.rank));
-        let named = line.partition_point(|waiting| !waiting.is_other);
-        let others = &line[named..];
-        let kept = Self {
+        let candidates = self.rank_candidates(series.zip(sizes), first, rules);
+        let named_count = candidates.partition_point(|candidate| !candidate.is_other);
+        let others = &candidates[named_count..];
+        let others_bytes: usize = others.iter().map(|candidate| candidate.bytes).sum();
+        let reserve = Self {
             series: others.len().min(self.series / UNNAMED_RESERVE_DIVISOR),
-            bytes: others
-                .iter()
-                .map(|waiting| waiting.bytes)
-                .sum::<usize>()
-                .min(self.bytes / UNNAMED_RESERVE_DIVISOR),
+            bytes: others_bytes.min(self.bytes / UNNAMED_RESERVE_DIVISOR),
         };
-        let mut series = Vec::with_capacity(line.len().min(self.series));
+        let mut series = Vec::with_capacity(candidates.len().min(self.series));
         let mut taken = Self::default();
-        let mut line = line.into_iter();
-        for (count, kept) in [(named, kept), (usize::MAX, Self::default())] {
+        let mut candidates = candidates.into_iter();
+        // The named sources go first and must leave the reserve free. The others then share all that is left.
+        for (count, reserve) in [(named_count, reserve), (usize::MAX, Self::default())] {
             let mut needed = taken.bytes;
-            for CandidateSeries { bytes, key, summary, .. } in line.by_ref().take(count) {
+            for CandidateSeries { bytes, key, summary, .. } in candidates.by_ref().take(count) {
                 needed += bytes;
-                if taken.series < self.series - kept.series && needed <= self.bytes - kept.bytes {
+                if taken.series < self.series - reserve.series && needed <= self.bytes - reserve.bytes {
                     taken = Self { series: taken.series + 1, bytes: needed };
                     series.push((key, summary));
                 } else {
@@ -127,6 +111,32 @@ impl ReportCapacity {
             }
         }
         (WindowSummary { series: series.into_iter().collect() }, left_out)
+    }
+
+    /// Orders series for admission to a report: the sources in `first` before the others, and then by rank.
+    /// `series` must be in key order, each with its size in bytes.
+    fn rank_candidates(
+        self,
+        series: impl ExactSizeIterator<Item = ((SeriesKey, SeriesSummary), usize)>,
+        first: &BTreeSet<SourceId>,
+        rules: Rules,
+    ) -> Vec<CandidateSeries> {
+        let mut candidates: Vec<CandidateSeries> = Vec::with_capacity(series.len());
+        let mut needed_by_source = Self::default();
+        let mut is_other = false;
+        for ((key, summary), bytes) in series {
+            let starts_source = candidates.last().is_none_or(|previous| previous.key.source != key.source);
+            if starts_source {
+                needed_by_source = Self::default();
+                is_other = !first.contains(&key.source);
+            }
+            needed_by_source.series += 1;
+            needed_by_source.bytes += bytes;
+            let rank = self.allocation_sort_key(needed_by_source, rules);
+            candidates.push(CandidateSeries { is_other, rank, bytes, key, summary });
+        }
+        candidates.sort_by_key(|candidate| (candidate.is_other, candidate.rank));
+        candidates
     }
 }
 

@@ -101,9 +101,7 @@ impl Catalog {
             self.sources.insert(id.clone(), CatalogSource::default());
         }
         let Some(source) = self.sources.get_mut(id) else { return };
-        if !source.metrics.contains_key(name)
-            && source.bytes < if is_read { MAX_POLICY_METRIC_BYTES } else { MAX_BYTES_PER_SOURCE }
-        {
+        if !source.metrics.contains_key(name) && source.bytes < max_source_bytes(is_read) {
             source.metrics.insert(name.to_owned(), CatalogMetric { is_read, ..CatalogMetric::default() });
             source.bytes += ENTRY_OVERHEAD_BYTES + name.len();
         }
@@ -117,18 +115,20 @@ impl Catalog {
     pub(crate) fn add_series(&mut self, source: &SourceId, name: &str, kind: MetricKind, is_read: bool) {
         self.update(source, name, is_read, |metric| {
             // A summary's quantiles arrive as gauges under its name.
-            if (metric.kind, kind) != (Some(MetricKind::Summary), MetricKind::Gauge) {
-                (metric.kind, metric.refused) = (Some(kind), None);
+            let is_quantile = metric.kind == Some(MetricKind::Summary) && kind == MetricKind::Gauge;
+            if !is_quantile {
+                metric.kind = Some(kind);
+                metric.refused = None;
             }
         });
     }
 
     pub(crate) fn mark_periodic(&mut self, source: &SourceId, name: &str) {
         let Some(source) = self.sources.get_mut(source) else { return };
-        let of_metric = source.metrics.get_mut(name).map(|metric| &mut metric.is_periodic);
-        for is_periodic in of_metric.into_iter().chain([&mut source.is_periodic]) {
-            self.version += u64::from(!std::mem::replace(is_periodic, true));
+        if let Some(metric) = source.metrics.get_mut(name) {
+            set_versioned(&mut self.version, &mut metric.is_periodic, true);
         }
+        set_versioned(&mut self.version, &mut source.is_periodic, true);
     }
 
     /// Records which metrics are in the window that ends at `now`, with their export intervals and units, under rules 4.
@@ -138,14 +138,14 @@ impl Catalog {
         window: Millis,
         now: UnixMillis,
     ) {
-        let stated = |(_, summary): &(_, SeriesSummary)| {
+        let stated_interval = |(_, summary): &(_, SeriesSummary)| {
             let SeriesSummary::Combined(series) = summary else { return None };
-            Some(series.interval).filter(|interval| *interval > Millis::ZERO)
+            (series.interval > Millis::ZERO).then_some(series.interval)
         };
         for series in summaries
             .chunk_by(|((one, _), _), ((next, _), _)| one.name == next.name && one.source == next.source)
         {
-            let longest = series.iter().filter_map(stated).max();
+            let longest = series.iter().filter_map(stated_interval).max();
             let unit = series.iter().find_map(|(_, summary)| time_unit_of(summary));
             let ((key, _), _) = &series[0];
             let metric =
@@ -153,18 +153,17 @@ impl Catalog {
             let Some(metric) = metric else { continue };
             metric.last_reported = now;
             let unit = unit.or(metric.time_unit);
-            self.version += u64::from(std::mem::replace(&mut metric.time_unit, unit) != unit);
+            set_versioned(&mut self.version, &mut metric.time_unit, unit);
             let Some(longest) = longest else { continue };
             // Without rounding, jitter would change the catalog in every window.
             let windows = (longest.as_millis() + window.as_millis() / 2) / window.as_millis();
             let interval = window.times(windows.max(1));
-            self.version += u64::from(metric.export_interval != interval);
-            metric.export_interval = interval;
+            set_versioned(&mut self.version, &mut metric.export_interval, interval);
         }
         let metrics = self.sources.values_mut().flat_map(|source| source.metrics.values_mut());
         for metric in metrics.filter(|metric| metric.is_periodic) {
             let is_missing = metric.last_reported != now;
-            self.version += u64::from(std::mem::replace(&mut metric.is_missing, is_missing) != is_missing);
+            set_versioned(&mut self.version, &mut metric.is_missing, is_missing);
         }
     }
 
@@ -250,7 +249,7 @@ impl Catalog {
     #[must_use]
     pub fn export_interval(&self, key: &SeriesKey) -> Option<Millis> {
         let metric = self.sources.get(&key.source)?.metrics.get(&key.name)?;
-        Some(metric.export_interval).filter(|interval| *interval > Millis::ZERO)
+        (metric.export_interval > Millis::ZERO).then_some(metric.export_interval)
     }
 
     /// Returns whether the indicator's metric is exported even if nothing happens.
@@ -277,7 +276,7 @@ impl Catalog {
 
     pub(crate) fn mark_buckets(&mut self, source: &str, name: &str) {
         if let Some(metric) = self.sources.get_mut(source).and_then(|source| source.metrics.get_mut(name)) {
-            self.version += u64::from(!std::mem::replace(&mut metric.has_buckets, true));
+            set_versioned(&mut self.version, &mut metric.has_buckets, true);
         }
     }
 
@@ -286,11 +285,10 @@ impl Catalog {
         let Some(CatalogSource { metrics, bytes, .. }) = self.sources.get_mut(source) else { return };
         let Some(metric) = metrics.get_mut(name) else { return };
         let bounds = &bounds[..bounds.len().min(MAX_BUCKET_BOUNDS)];
-        let is_same = metric.bounds.iter().map(|it| it.to_bits()).eq(bounds.iter().map(|it| it.to_bits()));
+        let is_same =
+            metric.bounds.iter().map(|bound| bound.to_bits()).eq(bounds.iter().map(|bound| bound.to_bits()));
         // Allow twice the limit, so that the entries that reached it can still store their bounds.
-        if !is_same
-            && *bytes < 2 * if metric.is_read { MAX_POLICY_METRIC_BYTES } else { MAX_BYTES_PER_SOURCE }
-        {
+        if !is_same && *bytes < 2 * max_source_bytes(metric.is_read) {
             *bytes = *bytes + size_of_val(bounds) - size_of_val(&metric.bounds[..]);
             metric.bounds = bounds.to_vec();
             self.version += 1;
@@ -316,12 +314,10 @@ impl Catalog {
     /// Returns whether the indicator's metric arrives, but always too late or as a type that lacks its statistic.
     #[must_use]
     pub fn is_unreadable(&self, indicator: &Indicator) -> bool {
-        self.find_metric_for(indicator).is_some_and(|metric| {
-            metric.kind.map_or(metric.refused == Some(RefusalReason::Late), |kind| {
-                !kind.supported_statistics().contains(&indicator.statistic)
-                    || metric.lacks_buckets_for(indicator.statistic)
-            })
-        })
+        let Some(metric) = self.find_metric_for(indicator) else { return false };
+        let Some(kind) = metric.kind else { return metric.refused == Some(RefusalReason::Late) };
+        !kind.supported_statistics().contains(&indicator.statistic)
+            || metric.lacks_buckets_for(indicator.statistic)
     }
 
     /// Returns the sources that have sent a metric.
@@ -349,17 +345,17 @@ impl Catalog {
     /// Explains why an indicator has never had a value, based on what did arrive.
     #[must_use]
     pub fn explain_missing_value(&self, indicator: &Indicator) -> MissingValueDiagnosis {
-        let (name, statistic) = (indicator.selector.name.escape_debug(), indicator.statistic.as_str());
+        let name = indicator.selector.name.escape_debug();
+        let statistic = indicator.statistic.as_str();
         let Some(metric) = self.find_metric_for(indicator) else {
-            return match (
-                self.sources_with_metric(&indicator.selector.name).next(),
-                &indicator.selector.source,
-            ) {
-                (Some((other, _)), Some(source)) => MissingValueDiagnosis::Unusable(format!(
+            if let Some((other, _)) = self.sources_with_metric(&indicator.selector.name).next()
+                && let Some(source) = &indicator.selector.source
+            {
+                return MissingValueDiagnosis::Unusable(format!(
                     "{name} arrives from source {other}, but the policy reads source {source}"
-                )),
-                (_, _) => MissingValueDiagnosis::Nothing,
-            };
+                ));
+            }
+            return MissingValueDiagnosis::Nothing;
         };
         let Some(kind) = metric.kind else {
             let is_clock = matches!(metric.refused, Some(RefusalReason::Late | RefusalReason::Future));
@@ -401,6 +397,19 @@ impl Catalog {
     }
 }
 
+/// Returns the size up to which a source may add a metric. `is_read` is true if a policy names that metric.
+const fn max_source_bytes(is_read: bool) -> usize {
+    if is_read { MAX_POLICY_METRIC_BYTES } else { MAX_BYTES_PER_SOURCE }
+}
+
+/// Sets a field of the catalog, and increments the catalog's `version` if that changes the field.
+fn set_versioned<T: PartialEq>(version: &mut u64, field: &mut T, value: T) {
+    if *field != value {
+        *field = value;
+        *version += 1;
+    }
+}
+
 fn time_unit_of(summary: &SeriesSummary) -> Option<TimeUnit> {
     let SeriesSummary::Combined(series) = summary else { return None };
     let CombinedValue::Growth(growth) = &series.value else { return None };
@@ -432,8 +441,8 @@ pub fn explain_undecidable_threshold(policy: &Policy, rules: Rules, bounds: &[f6
     let is_decided = |bound: &Quantity| rules.quantiles_are_intervals() && bounds.contains(bound);
     let (key, threshold) =
         [(key, enter), ("until", leave)].into_iter().find(|(_, bound)| !is_decided(bound))?;
-    let (lower, upper) =
-        (bounds.iter().rfind(|bound| **bound < threshold), bounds.iter().find(|bound| **bound >= threshold));
+    let lower = bounds.iter().rfind(|bound| **bound < threshold);
+    let upper = bounds.iter().find(|bound| **bound >= threshold);
     let nearest = match (lower, upper) {
         (Some(lower), Some(upper)) => format!("the nearest bounds are {lower} and {upper}"),
         (Some(last), None) => format!("the last bound is {last}"),

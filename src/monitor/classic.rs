@@ -34,22 +34,31 @@ impl HistogramScrape {
     pub fn to_amount(&self) -> Option<Amount> {
         let mut parts =
             Vec::from_iter(self.counts.iter().map(|(bound, count)| (f64::from_bits(*bound), *count)));
-        parts.sort_by(|one, other| one.0.total_cmp(&other.0));
-        let (&(_, total), finite) = parts.split_last().filter(|((bound, _), _)| bound.is_infinite())?;
+        parts.sort_by(|(bound, _), (other, _)| bound.total_cmp(other));
+        let (&(last_bound, total), finite) = parts.split_last()?;
+        if !last_bound.is_infinite() {
+            return None; // Only the `+Inf` bucket has the total count.
+        }
         let bounds: Vec<f64> = finite.iter().map(|(bound, _)| *bound).collect();
+        // A scrape's counts are cumulative, so each bucket has the difference from the one below it.
+        let mut counts = Vec::with_capacity(parts.len());
         let mut below = 0;
-        let counts = parts.iter().map(|(_, count)| {
-            let count = u64::try_from(
-                count.as_nanos().saturating_add(Quantity::ONE.as_nanos() / 2) / Quantity::ONE.as_nanos(),
-            )
-            .ok()?;
-            count.checked_sub(std::mem::replace(&mut below, count))
-        });
-        let buckets = Buckets::from_explicit_bounds(&bounds, &counts.collect::<Option<Vec<u64>>>()?).ok()?;
+        for (_, cumulative) in &parts {
+            let cumulative = round_to_count(*cumulative)?;
+            counts.push(cumulative.checked_sub(below)?);
+            below = cumulative;
+        }
+        let buckets = Buckets::from_explicit_bounds(&bounds, &counts).ok()?;
         Some(Amount {
             value: total,
             sum: self.sum?,
             buckets: (!buckets.is_empty()).then(|| Arc::new(buckets)),
         })
     }
+}
+
+/// Rounds to the nearest whole number. Returns `None` if that is not a valid count.
+fn round_to_count(value: Quantity) -> Option<u64> {
+    let one = Quantity::ONE.as_nanos();
+    u64::try_from(value.as_nanos().saturating_add(one / 2) / one).ok()
 }

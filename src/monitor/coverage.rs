@@ -102,7 +102,8 @@ impl CoverageTracker {
         source: &SourceId,
         has_quota: bool,
         loss: LossCause,
-        (from, to): (UnixMillis, UnixMillis),
+        from: UnixMillis,
+        to: UnixMillis,
     ) {
         let scope = LossScope::PartOf(source.clone());
         if has_quota || self.losses.len() < MAX_TRACKED_SOURCES || self.losses.contains_key(&scope) {
@@ -127,7 +128,9 @@ impl CoverageTracker {
     pub(crate) fn inherit_shared_losses(&mut self, source: &SourceId) {
         let shared = self.losses.get(&LossScope::Others).cloned().unwrap_or_default();
         for (loss, gaps) in shared {
-            gaps.iter().for_each(|(from, to)| self.record(LossScope::Source(source.clone()), loss, from, to));
+            for (from, to) in gaps.iter() {
+                self.record(LossScope::Source(source.clone()), loss, from, to);
+            }
         }
     }
 
@@ -138,11 +141,13 @@ impl CoverageTracker {
         window: WindowIndex,
         has_quota: impl Fn(&SourceId) -> bool,
     ) -> UnseenSources {
-        let (start, close) = (window.start(self.window), window.end_time(self.window));
+        let start = window.start(self.window);
+        let close = window.end_time(self.window);
         if self.listening_since > start {
             self.record(LossScope::All, LossCause::NotListening, start, start);
         }
-        let (mut unseen, mut causes) = (UnseenSources::default(), BTreeMap::new());
+        let mut unseen = UnseenSources::default();
+        let mut causes = BTreeMap::new();
         for (scope, losses) in &self.losses {
             for (loss, _) in losses.iter().filter(|(_, gaps)| gaps.overlaps(start, close)) {
                 let Some(mark) = loss.report_marker(self.rules) else { continue };
@@ -150,11 +155,11 @@ impl CoverageTracker {
                     (LossScope::PartOf(_), _) => {}
                     (LossScope::All, _) => unseen.anything = true,
                     (LossScope::Source(source), LossMarker::Missed) if has_quota(source) => {
-                        unseen.sources.extend([source.clone()]);
+                        unseen.sources.insert(source.clone());
                     }
                     (LossScope::Source(_) | LossScope::Others, LossMarker::Missed) => unseen.others = true,
                     (LossScope::Source(source), LossMarker::Unproven) => {
-                        unseen.unheard.extend([source.clone()]);
+                        unseen.unheard.insert(source.clone());
                     }
                     (LossScope::Others, LossMarker::Unproven) => unseen.unheard_others = true,
                 }
@@ -181,17 +186,18 @@ impl CoverageTracker {
 
     fn update_loss_streaks(&mut self, window: WindowIndex, causes: BTreeMap<SourceId, LossCause>) {
         let lossy: BTreeSet<&SourceId> = causes.keys().collect();
-        self.runs.retain(|source, run| {
-            let is_recent = window.index().saturating_sub(run.last.index()) <= RECURRING_LOSS_WINDOWS;
-            let cause = run.incomplete.cause;
-            lossy.contains(source)
-                || is_recent && (cause.recurs_with_exports() || cause == LossCause::RelayUnconfirmed)
+        self.runs.retain(|source, streak| {
+            let is_recent = window.index().saturating_sub(streak.last.index()) <= RECURRING_LOSS_WINDOWS;
+            let cause = streak.incomplete.cause;
+            let may_recur = cause.recurs_with_exports() || cause == LossCause::RelayUnconfirmed;
+            lossy.contains(source) || (is_recent && may_recur)
         });
         let mut relays = std::mem::take(&mut self.relays);
         for (source, cause) in causes {
             let before = self.runs.get(&source);
-            let first = before.map_or(window, |run| run.first);
-            let has_returned = before.is_some_and(|run| run.has_returned || run.last.next() < window);
+            let first = before.map_or(window, |streak| streak.first);
+            let has_returned =
+                before.is_some_and(|streak| streak.has_returned || streak.last.next() < window);
             let incomplete =
                 IncompleteData { cause, since: first.start(self.window), relay: relays.remove(&source) };
             self.runs.insert(source, LossStreak { incomplete, first, last: window, has_returned });
@@ -201,23 +207,23 @@ impl CoverageTracker {
     /// Returns whether one of the source's relays failed to confirm that it delivered all data for this
     /// closed window.
     pub(crate) fn lacks_relay_confirmation(&self, source: &SourceId, window: WindowIndex) -> bool {
-        self.runs
-            .get(source)
-            .is_some_and(|run| run.last == window && run.incomplete.cause == LossCause::RelayUnconfirmed)
+        self.runs.get(source).is_some_and(|streak| {
+            streak.last == window && streak.incomplete.cause == LossCause::RelayUnconfirmed
+        })
     }
 
     /// Returns the source's data loss, if it lost samples in this closed window or repeatedly just before it.
     pub(crate) fn recent_data_loss(&self, source: &SourceId, window: WindowIndex) -> Option<IncompleteData> {
-        let is_shown = |run: &&LossStreak| {
+        let is_shown = |streak: &&LossStreak| {
             // One late export can affect two windows. A relay that is back up counts as recovered, unless it
             // refuses every export.
-            let is_repeated = if run.incomplete.cause.recurs_with_exports() {
-                run.last > run.first.next()
+            let is_repeated = if streak.incomplete.cause.recurs_with_exports() {
+                streak.last > streak.first.next()
             } else {
-                run.has_returned
+                streak.has_returned
             };
-            run.last == window || is_repeated
+            streak.last == window || is_repeated
         };
-        self.runs.get(source).filter(is_shown).map(|run| run.incomplete.clone())
+        self.runs.get(source).filter(is_shown).map(|streak| streak.incomplete.clone())
     }
 }

@@ -51,7 +51,9 @@ impl<S: Clone + Default + Ord> RelayedSources<S> {
         if !self.sources.contains_key(source) && self.sources.len() < MAX_RELAYED_SOURCES {
             let new =
                 RelayedSourceState { missed_at: self.unlisted_missed_at, ..RelayedSourceState::default() };
-            self.sources.extend(SourceId::new(source).map(|source| (source, new)));
+            if let Ok(source) = SourceId::new(source) {
+                self.sources.insert(source, new);
+            }
         }
         let source = self.sources.get_mut(source)?;
         source.carried_at = now;
@@ -80,7 +82,9 @@ impl<S: Clone + Default + Ord> RelayedSources<S> {
     ) {
         // A source that has never used this relay must not start to depend on its confirmation.
         for source in permitted.into_iter().flatten() {
-            self.sources.get_mut(source).into_iter().for_each(|known| known.missed_at = now);
+            if let Some(known) = self.sources.get_mut(source) {
+                known.missed_at = now;
+            }
         }
         for source in sent {
             match self.touch_source(source.as_str(), now) {
@@ -105,8 +109,11 @@ impl<S: Clone + Default + Ord> RelayedSources<S> {
             self.missed_at = now;
             return;
         };
-        let theirs = self.sources.values_mut().filter(|source| source.senders.contains(sender));
-        theirs.for_each(|source| source.missed_at = now);
+        for source in self.sources.values_mut() {
+            if source.senders.contains(sender) {
+                source.missed_at = now;
+            }
+        }
     }
 
     /// Records how far the relay has read its Kafka topic. From then on, no heartbeat covers a later time.
@@ -183,10 +190,11 @@ impl<S: Default + Ord> DeliveryTracker<S> {
     ) -> Heartbeat {
         // Exporters may have timed out while the relay was suspended. A clock that was set back must not
         // delay confirmation.
-        let was_suspended = at.since(std::mem::replace(&mut self.beat_at, at)) > EXPORT_TIMEOUT;
+        let was_suspended = at.since(self.beat_at) > EXPORT_TIMEOUT;
+        self.beat_at = at;
         self.resumed_at = if was_suspended { at } else { self.resumed_at.min(at) };
-        let complete = self.read_until.map_or(at, |until| until.min(at));
-        self.marks.push_back((complete, durable));
+        let queued_until = self.read_until.map_or(at, |until| until.min(at));
+        self.marks.push_back((queued_until, durable));
         if self.marks.len() > MAX_PROGRESS_RECORDS {
             self.marks.pop_front();
         }
@@ -197,17 +205,20 @@ impl<S: Default + Ord> DeliveryTracker<S> {
 
         carried.sources.retain(|_, source| at.since(source.carried_at) < SOURCE_LISTING_TTL);
         let begun = self.resumed_at.max(carried.missed_at);
-        let delivered = |begun, periods: &mut dyn Iterator<Item = &SenderPeriod>| {
-            let (since, until) =
-                periods.fold((begun, complete), |(since, until): (UnixMillis, UnixMillis), period| {
-                    (since.max(period.since), until.min(period.until))
-                });
+        let delivered = |begun: UnixMillis, periods: &mut dyn Iterator<Item = &SenderPeriod>| {
+            // Only the intersection of the senders' periods is confirmed.
+            let mut since = begun;
+            let mut until = queued_until;
+            for period in periods {
+                since = since.max(period.since);
+                until = until.min(period.until);
+            }
             DeliveryConfirmation {
                 since_ms: at.since(since).as_millis(),
                 until_ms: at.since(until).as_millis(),
             }
         };
-        let of = |source: &RelayedSourceState<S>| CarriedSource {
+        let describe_source = |source: &RelayedSourceState<S>| CarriedSource {
             carried_ms: at.since(source.carried_at).as_millis(),
             delivered: delivered(
                 begun.max(source.missed_at),
@@ -220,7 +231,11 @@ impl<S: Default + Ord> DeliveryTracker<S> {
         Heartbeat {
             relay: relay.to_owned(),
             delivered: delivered(begun.max(carried.unlisted_missed_at), &mut others),
-            sources: carried.sources.iter().map(|(source, known)| (source.clone(), of(known))).collect(),
+            sources: carried
+                .sources
+                .iter()
+                .map(|(source, known)| (source.clone(), describe_source(known)))
+                .collect(),
         }
     }
 
@@ -243,7 +258,9 @@ impl<S: Default + Ord> DeliveryTracker<S> {
             period.until = period.until.max(*delivered);
         }
         if lost > period.lost {
-            (period.since, period.lost) = (at, lost);
+            // A loss starts a new period.
+            period.since = at;
+            period.lost = lost;
         }
     }
 }

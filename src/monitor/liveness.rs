@@ -23,9 +23,9 @@ impl ActiveSources {
 
     /// Records that a point from this source was accepted. A source without a dedicated partition is recorded
     /// only while the window has fewer than `MAX_SOURCES` sources.
-    pub(crate) fn record(&mut self, window: WindowIndex, source: &str, has_share: impl FnOnce() -> bool) {
+    pub(crate) fn record(&mut self, window: WindowIndex, source: &str, has_partition: impl FnOnce() -> bool) {
         let sources = self.0.entry(window).or_default();
-        if !sources.contains(source) && (sources.len() < MAX_SOURCES || has_share()) {
+        if !sources.contains(source) && (sources.len() < MAX_SOURCES || has_partition()) {
             sources.extend(SourceId::new(source));
         }
     }
@@ -43,7 +43,8 @@ impl ActiveSources {
         if sources.is_empty() || summary.series.len() >= capacity.series {
             return;
         }
-        let (one, mut bytes) = (Quantity::ONE, borsh::object_length(summary).unwrap_or(capacity.bytes));
+        let one = Quantity::ONE;
+        let mut bytes = borsh::object_length(summary).unwrap_or(capacity.bytes);
         for source in sources {
             let key = SeriesKey {
                 source,

@@ -120,7 +120,10 @@ impl Origins {
     #[must_use]
     pub fn restore(bytes: &[u8]) -> Option<Self> {
         let (digest, body) = bytes.strip_prefix(MAGIC)?.split_first_chunk::<32>()?;
-        (Digest::of(body).as_bytes() == digest).then(|| borsh::from_slice(body).ok())?
+        if Digest::of(body).as_bytes() != digest {
+            return None;
+        }
+        borsh::from_slice(body).ok()
     }
 
     /// Returns the state to use when the saved state cannot be read. See [`Self::register_named_source`] for
@@ -152,15 +155,18 @@ impl Origins {
     pub(crate) fn record_intervals(&mut self, measured: ExportIntervals) {
         fn entries(intervals: &ExportIntervals) -> impl Iterator<Item = ((&SourceId, &String), u64)> {
             intervals.iter().flat_map(|(source, metrics)| {
-                metrics.iter().map(move |(name, it)| ((source, name), it.as_millis()))
+                metrics.iter().map(move |(name, interval)| ((source, name), interval.as_millis()))
             })
         }
         let is_same = entries(&measured).count() == entries(&self.intervals).count()
-            && entries(&measured)
-                .zip(entries(&self.intervals))
-                .all(|(new, old)| new.0 == old.0 && new.1.abs_diff(old.1) <= old.1 / 16);
+            && entries(&measured).zip(entries(&self.intervals)).all(
+                |((metric, new_ms), (old_metric, old_ms))| {
+                    metric == old_metric && new_ms.abs_diff(old_ms) <= old_ms / 16
+                },
+            );
         if !is_same {
-            (self.intervals, self.is_unsaved) = (measured, true);
+            self.intervals = measured;
+            self.is_unsaved = true;
         }
     }
 
@@ -173,7 +179,8 @@ impl Origins {
         selectors: impl Iterator<Item = &'a Selector> + Clone,
     ) {
         if self.settled.as_ref().is_none_or(|saved| !selectors.clone().eq(saved)) {
-            (self.settled, self.is_unsaved) = (Some(selectors.cloned().collect()), true);
+            self.settled = Some(selectors.cloned().collect());
+            self.is_unsaved = true;
         }
     }
 
@@ -257,9 +264,10 @@ impl Origins {
         let Some(routes) = self.routes.get_mut(source) else { return };
         let has_space = routes.len() < MAX_ROUTES || name == DIRECT_ROUTE_NAME || routes.contains_key(name);
         let name = if has_space { name } else { UNKNOWN_RELAY_NAME };
-        for (_, other) in
-            routes.iter_mut().filter(|(other, _)| ![name, DIRECT_ROUTE_NAME].contains(&other.as_str()))
-        {
+        for (other_name, other) in routes.iter_mut() {
+            if other_name == name || other_name == DIRECT_ROUTE_NAME {
+                continue;
+            }
             let is_handover = used <= other.first.plus(MAX_ROUTE_OVERLAP)
                 && used <= other.seen.plus(IN_FLIGHT_GRACE_PERIOD);
             if !is_handover && !other.others.contains_key(name) && other.others.len() < MAX_ROUTES {
@@ -267,15 +275,18 @@ impl Origins {
                 self.is_unsaved = true;
             }
         }
+        // Look it up first, so that a known route costs no allocation.
         let route = match routes.get_mut(name) {
             Some(route) => route,
             None => routes.entry(name.to_owned()).or_default(),
         };
         if route.last == UnixMillis::ZERO {
-            (route.first, self.is_unsaved) = (used, true);
+            route.first = used;
+            self.is_unsaved = true;
         }
         self.is_unsaved |= used.as_millis() / SAVE_INTERVAL_MS > route.last.as_millis() / SAVE_INTERVAL_MS;
-        (route.last, route.seen) = (route.last.max(used), now);
+        route.last = route.last.max(used);
+        route.seen = now;
     }
 
     /// Records a relay's heartbeat, for the sources that its token permits.
@@ -300,8 +311,10 @@ impl Origins {
         // A restarted relay no longer lists the sources that it forwarded before the restart.
         for (source, routes) in self.routes.iter_mut().filter(|(source, _)| is_permitted(source)) {
             if let Some(route) = routes.get_mut(&heartbeat.relay) {
-                let delivered = heartbeat.sources.get(source).map_or(heartbeat.delivered, |it| it.delivered);
-                (route.seen, route.confirmed) = (now, (ago(delivered.since_ms), ago(delivered.until_ms)));
+                let delivered =
+                    heartbeat.sources.get(source).map_or(heartbeat.delivered, |listed| listed.delivered);
+                route.seen = now;
+                route.confirmed = (ago(delivered.since_ms), ago(delivered.until_ms));
             }
         }
     }
@@ -321,7 +334,9 @@ impl Origins {
     #[must_use]
     pub fn confirmed_period(&self, source: &SourceId) -> Option<(UnixMillis, UnixMillis)> {
         let relays = self.routes.get(source)?.iter().filter(|(name, _)| *name != DIRECT_ROUTE_NAME);
-        relays.map(|(_, route)| route.confirmed).reduce(|all, one| (all.0.max(one.0), all.1.min(one.1)))
+        relays.map(|(_, route)| route.confirmed).reduce(|(since, until), (other_since, other_until)| {
+            (since.max(other_since), until.min(other_until))
+        })
     }
 
     /// Returns whether anything was received from this relay of the source since `since`.
@@ -338,15 +353,18 @@ impl Origins {
     ) -> BTreeMap<SourceId, String> {
         let mut unconfirmed = BTreeMap::new();
         for (source, routes) in &mut self.routes {
-            let is_confirmed = |route: &Route| route.confirmed.0 <= start && route.confirmed.1 >= close;
+            let is_confirmed = |route: &Route| {
+                let (since, until) = route.confirmed;
+                since <= start && until >= close
+            };
             let waiting =
                 routes.iter().filter(|(name, route)| *name != DIRECT_ROUTE_NAME && !is_confirmed(route));
             let waiting: Vec<(String, Route)> =
                 waiting.map(|(name, route)| (name.clone(), route.clone())).collect();
             for (name, route) in waiting {
-                if route.seen < start
-                    && routes.iter().any(|(name, other)| route.is_replaced_by(name, other, start))
-                {
+                let has_moved = route.seen < start
+                    && routes.iter().any(|(name, other)| route.is_replaced_by(name, other, start));
+                if has_moved {
                     routes.remove(&name);
                     self.is_unsaved = true;
                 } else {

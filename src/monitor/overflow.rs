@@ -41,6 +41,7 @@ impl Overflows {
             (point.identity, context.sender, context.scope, point.sample.start.as_nanos()),
             false,
         );
-        self.0.insert(stream, total) != Some(total)
+        let previous_total = self.0.insert(stream, total);
+        previous_total != Some(total)
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     point::{BatchPoint, MetricKind, UnixNanos},
     reason::RefusalReason,
     selection_tracker::SelectionTracker,
-    senders::{Exports, PointContext, SenderId},
+    senders::{Exports, PointContext, PointInContext, SenderId},
     series::{SERIES_IDLE_TIMEOUT, SeriesEntry, SeriesId, SeriesIndex, SeriesTable},
     streams::{Closing, SenderStreams},
     unselected::{UnselectedList, UnselectedSeries},
@@ -80,16 +80,17 @@ impl SourcePartition {
     /// Adds a point to its window, or skips it if its series is not selected.
     pub(crate) fn add_point(
         &mut self,
-        (point, context): (&BatchPoint<'_>, PointContext),
+        incoming: PointInContext<'_>,
         source: &str,
         window: WindowIndex,
         per_stream: usize,
         selecting: &mut SelectionTracker,
         on_new_series: impl FnOnce(&SeriesKey, bool),
     ) -> Result<(), RefusalReason> {
-        match self.resolve_series((point, context), source, selecting, on_new_series)? {
+        let PointInContext { point, context } = incoming;
+        match self.resolve_series(point, context, source, selecting, on_new_series)? {
             Some(series) => {
-                self.windows.add(window, series, (point, context), source, per_stream)?;
+                self.windows.add(window, series, point, context, source, per_stream)?;
                 self.index.set_unit(series, context.unit);
             }
             None => selecting.pin_window(window),
@@ -105,7 +106,8 @@ impl SourcePartition {
     /// selected.
     fn resolve_series(
         &mut self,
-        (point, context): (&BatchPoint<'_>, PointContext),
+        point: &BatchPoint<'_>,
+        context: PointContext,
         source: &str,
         selecting: &SelectionTracker,
         on_new_series: impl FnOnce(&SeriesKey, bool),
@@ -119,11 +121,11 @@ impl SourcePartition {
         let key = point.series_key();
         let is_wanted = selecting.should_store(&key);
         on_new_series(&key, is_wanted);
-        let is_surplus = || {
+        let is_surplus_heartbeat = || {
             self.index.heartbeat_series_count(source) >= MAX_HEARTBEATS
                 && !selecting.is_read_by_selector(&key)
         };
-        if !is_wanted || is_surplus() {
+        if !is_wanted || is_surplus_heartbeat() {
             let series = UnselectedSeries::new(
                 point.identity,
                 point.sample.kind,
@@ -134,8 +136,9 @@ impl SourcePartition {
             return Ok(None);
         }
         let series = self.index.add(point, key)?;
-        if let Some(passed) = self.unselected.remove(point, source) {
-            self.index.forget_stream(series, UnixNanos::from_millis(passed.plus(Millis::new(1))));
+        if let Some(skipped_until) = self.unselected.remove(point, source) {
+            // A stream whose samples were skipped must not be counted from zero.
+            self.index.forget_stream(series, UnixNanos::from_millis(skipped_until.plus(Millis::new(1))));
         }
         Ok(Some(series))
     }
@@ -143,7 +146,9 @@ impl SourcePartition {
     /// Drops the series that are no longer selected, which frees their samples and their quota.
     pub(crate) fn drop_unselected_series(&mut self, selecting: &mut SelectionTracker) {
         let leftovers = self.index.ids_where(|entry| !selecting.should_store(&entry.key));
-        self.windows.drop_series(&leftovers).into_iter().for_each(|window| selecting.pin_window(window));
+        for window in self.windows.drop_series(&leftovers) {
+            selecting.pin_window(window);
+        }
         for series in leftovers {
             if let Some(SeriesEntry { key, kind, identity, fingerprint, last_sample, .. }) =
                 self.index.entry(series)
@@ -240,11 +245,11 @@ impl SourcePartition {
     /// are kept, because they might receive more samples.
     fn drop_ended_gauges(&mut self, ended: &BTreeMap<StreamKey, UnixNanos>) {
         for (StreamKey { series, .. }, time) in ended {
-            let gone = |entry: &SeriesEntry| {
+            let is_ended_gauge = |entry: &SeriesEntry| {
                 matches!(entry.kind, MetricKind::Gauge | MetricKind::Sum)
                     && entry.last_sample <= time.to_millis()
             };
-            if self.index.entry(*series).is_some_and(gone) && !self.senders.has_series(*series) {
+            if self.index.entry(*series).is_some_and(is_ended_gauge) && !self.senders.has_series(*series) {
                 self.index.drop_series(*series, UnixNanos::ZERO);
             }
         }

@@ -161,7 +161,8 @@ impl Amount {
     pub(crate) fn convert_buckets_for_rules(&self, rules: Rules) -> Self {
         let buckets = match &self.buckets {
             Some(buckets) if buckets.is_exact() && !rules.quantiles_are_intervals() => {
-                Some(buckets.round_to_exponential()).filter(|rounded| !rounded.is_empty()).map(Arc::new)
+                let rounded = buckets.round_to_exponential();
+                (!rounded.is_empty()).then(|| Arc::new(rounded))
             }
             buckets => buckets.clone(),
         };
@@ -354,11 +355,13 @@ impl Batch {
     #[doc(hidden)]
     pub fn roll_back(&mut self, mark: BatchSavepoint) {
         self.entries.truncate(mark.entries);
-        self.contexts
-            .iter_mut()
-            .rev()
-            .take_while(|(first, _)| *first > mark.entries)
-            .for_each(|(first, _)| *first = mark.entries);
+        // A context that was set since the savepoint still applies to the points that are added next.
+        for (first, _) in self.contexts.iter_mut().rev() {
+            if *first <= mark.entries {
+                break;
+            }
+            *first = mark.entries;
+        }
         self.identities.truncate(mark.identities);
         self.bucket_count = mark.bucket_count;
     }
@@ -404,7 +407,8 @@ impl Batch {
         let mut hasher = DefaultHasher::new();
         hasher.write(identity);
         hasher.write_u8(sample.kind as u8);
-        let (identity, fingerprint) = (start..self.identities.len(), hasher.finish());
+        let identity = start..self.identities.len();
+        let fingerprint = hasher.finish();
         self.entries.push(BatchEntry { identity, fingerprint, sample, continues });
     }
 
@@ -477,8 +481,9 @@ impl Batch {
             .entry(reason)
             .or_insert_with(|| RefusalExample { source: source.cloned(), text: text() });
         let source = source.cloned();
-        let known = self.refused_by_source.contains_key(&source);
-        let source = source.filter(|_| known || self.refused_by_source.len() < MAX_REFUSED_SOURCES);
+        let is_counted_separately = self.refused_by_source.contains_key(&source)
+            || self.refused_by_source.len() < MAX_REFUSED_SOURCES;
+        let source = if is_counted_separately { source } else { None };
         *self.refused_by_source.entry(source).or_default().entry(reason).or_default() += points;
     }
 
@@ -516,7 +521,9 @@ impl Batch {
     #[doc(hidden)]
     pub fn push_bounds(&mut self, bounds: Vec<f64>) {
         self.bucket_count += bounds.len();
-        self.bounds.extend(self.entries.len().checked_sub(1).map(|newest| (newest, bounds)));
+        if let Some(newest) = self.entries.len().checked_sub(1) {
+            self.bounds.push((newest, bounds));
+        }
     }
 
     /// Returns the first point and the bucket bounds of each histogram with explicit bounds.
@@ -558,10 +565,11 @@ impl Batch {
     pub fn sources_without_repeats(&self) -> impl Iterator<Item = &str> {
         let mut last = "";
         let firsts = self.points().filter_map(move |point| {
-            (!point.has_source(last)).then(|| {
-                last = point.source();
-                last
-            })
+            if point.has_source(last) {
+                return None;
+            }
+            last = point.source();
+            Some(last)
         });
         firsts.chain((self.event_count() > 0).then_some(LINEAGE_SOURCE))
     }

@@ -113,6 +113,7 @@ impl RecentLosses {
             {
                 losses.values.entry(key.clone()).or_insert(until)
             }
+            // Too many series are tracked, so the loss is widened to the metric.
             LostPart::Series(key) | LostPart::Value(key) => {
                 return self.record(source, has_quota, LostPart::Metric(&key.name), until);
             }
@@ -170,7 +171,9 @@ impl RecentLosses {
     /// Records the selection of the window that starts at `start` and is being closed.
     pub(crate) fn record_selection(&mut self, selection: &Arc<SeriesSelection>, start: UnixMillis) {
         let before = self.selection.replace(Arc::clone(selection));
-        if let Some(before) = before.filter(|before| before.digest() != selection.digest()) {
+        if let Some(before) = before
+            && before.digest() != selection.digest()
+        {
             let added = selection
                 .selectors()
                 .iter()
@@ -204,7 +207,8 @@ impl RecentLosses {
         let own = self.sources.get(&key.source).and_then(|losses| {
             losses.all.max(losses.metrics.get(&key.name).max(losses.series.get(key)).copied())
         });
-        own.max(self.all).max(self.others.filter(|_| !has_quota))
+        let shared = if has_quota { None } else { self.others };
+        own.max(self.all).max(shared)
     }
 
     fn down_until(&self, key: &SeriesKey) -> Option<UnixMillis> {
@@ -256,6 +260,9 @@ impl RecentLosses {
                 list.metrics.entry(metric).or_default().insert(source);
             }
         }
-        (list != IncompleteSeries::default()).then(|| if fits(&list) { list } else { everything })
+        if list == IncompleteSeries::default() {
+            return None;
+        }
+        Some(if fits(&list) { list } else { everything })
     }
 }

@@ -28,7 +28,8 @@ impl MemoryWeight for Amount {
 
 impl MemoryWeight for (UnixNanos, Amount) {
     fn weight(&self) -> usize {
-        self.1.weight()
+        let (_, amount) = self;
+        amount.weight()
     }
 }
 
@@ -58,7 +59,8 @@ impl<V: Clone + Ord + MemoryWeight> SampleSet<V> {
             },
             Some(_) | None => self.newest.len(),
         };
-        let gained = sample.1.weight().cast_signed();
+        let (_, value) = &sample;
+        let gained = value.weight().cast_signed();
         if self.newest.len() < limit {
             if self.newest.is_empty() {
                 // Most series have one sample per window, and the default is capacity for four.

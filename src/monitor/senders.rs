@@ -71,6 +71,13 @@ impl PointContext {
     }
 }
 
+/// A point of a batch, with its sender and role.
+#[derive(Clone, Copy)]
+pub(crate) struct PointInContext<'a> {
+    pub(crate) point: &'a BatchPoint<'a>,
+    pub(crate) context: PointContext,
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum PointRole {
     /// The point does not show that its sender has exported.
@@ -198,8 +205,12 @@ impl Exports {
             let newest =
                 exports.entry(sender).or_insert(Export { at, labels: Some(labels), server: Some(server) });
             newest.at = newest.at.max(at);
-            newest.labels = newest.labels.filter(|known| *known == labels);
-            newest.server = newest.server.filter(|known| *known == server);
+            if newest.labels != Some(labels) {
+                newest.labels = None;
+            }
+            if newest.server != Some(server) {
+                newest.server = None;
+            }
         }
     }
 
@@ -224,8 +235,8 @@ impl Exports {
         }
         // Targets with different labels can share an `instance`, and one's success says nothing about the other.
         self.failing.retain(|sender, (at, labels)| {
-            *at >= since
-                && exports.get(sender).is_none_or(|export| export.at <= *at || export.labels != Some(*labels))
+            let has_recovered = |export: &Export| export.at > *at && export.labels == Some(*labels);
+            *at >= since && !exports.get(sender).is_some_and(has_recovered)
         });
         exports
     }
@@ -248,7 +259,9 @@ impl Exports {
         self.scraped_through.retain(|_, target| failed.contains_key(target));
         let by_time = LazyCell::new(|| BTreeMap::from_iter(failed.iter().map(|(target, at)| (*at, *target))));
         for (sender, at) in markers.filter(|(sender, _)| !self.closed.contains_key(sender)) {
-            if let Some(target) = by_time.get(&at).filter(|_| self.scraped_through.len() < self.limit) {
+            if let Some(target) = by_time.get(&at)
+                && self.scraped_through.len() < self.limit
+            {
                 self.scraped_through.insert(sender, *target);
             }
         }

@@ -178,13 +178,9 @@ impl SeriesIndex {
     /// Moves a source into a new index without losing any state. Returns that index and a map from old to new
     /// series IDs.
     pub(crate) fn split(&mut self, source: &SourceId) -> (Self, BTreeMap<SeriesId, SeriesId>) {
-        let (mut own, mut moved) = (Self::new(), BTreeMap::new());
-        (own.forgotten, own.quota) = (self.forgotten, self.quota);
-        let is_its =
-            |entry: &Option<SeriesEntry>| entry.as_ref().is_some_and(|entry| entry.key.source == *source);
-        let indices: Vec<SeriesId> =
-            (0..).map(SeriesId).zip(&self.entries).filter(|(_, e)| is_its(e)).map(|(id, _)| id).collect();
-        for id in indices {
+        let mut own = Self { forgotten: self.forgotten, quota: self.quota, ..Self::new() };
+        let mut moved = BTreeMap::new();
+        for id in self.ids_where(|entry| entry.key.source == *source) {
             if let Some(entry) = self.remove_entry(id) {
                 moved.insert(id, own.insert_entry(entry));
             }
@@ -204,13 +200,15 @@ impl SeriesIndex {
                     && entry.kind == point.sample.kind
             })
         };
-        let id = Some(self.expected).filter(is_match).or_else(|| {
+        let id = if is_match(&self.expected) {
+            self.expected
+        } else {
             let candidates = self.by_fingerprint.range((point.fingerprint, SeriesId(0))..);
             candidates
                 .take_while(|(fingerprint, _)| *fingerprint == point.fingerprint)
                 .map(|(_, id)| *id)
-                .find(is_match)
-        })?;
+                .find(is_match)?
+        };
         self.expected = SeriesId(id.0 + 1);
         let entry = self.entries.get_mut(id.0 as usize)?.as_mut()?;
         entry.last_sample = entry.last_sample.max(point.sample.time.to_millis());
@@ -221,7 +219,8 @@ impl SeriesIndex {
         if self.identities + point.identity.len() > MAX_TOTAL_IDENTITY_BYTES {
             return Err(RefusalReason::TooManySources);
         }
-        let (sources, heartbeats) = (self.sources.len(), usize::from(is_heartbeat(&key)));
+        let sources = self.sources.len();
+        let heartbeats = usize::from(is_heartbeat(&key));
         match self.sources.get_mut(&key.source) {
             Some(source) if source.series >= self.quota => return Err(RefusalReason::TooManySeries),
             Some(source) => {
@@ -284,8 +283,11 @@ impl SeriesIndex {
             let stated =
                 |unit: Option<TimeUnit>| unit.unwrap_or_else(|| TimeUnit::default_for(&entry.key.name));
             let is_same = entry.unit == unit || stated(entry.unit) == stated(unit);
-            let changed_at = entry.unit_changed_at.map(|at| if is_same { at } else { entry.last_sample });
-            entry.unit_changed_at = changed_at.or(Some(UnixMillis::ZERO));
+            entry.unit_changed_at = match entry.unit_changed_at {
+                None => Some(UnixMillis::ZERO), // The first point is no change.
+                Some(at) if is_same => Some(at),
+                Some(_) => Some(entry.last_sample),
+            };
             entry.unit = unit;
         }
     }
@@ -321,7 +323,10 @@ impl SeriesIndex {
                 summary,
                 window,
             );
-            **entry.cadence.get_or_insert_with(|| Box::new(cadence)) = cadence;
+            match &mut entry.cadence {
+                Some(boxed) => **boxed = cadence,
+                None => entry.cadence = Some(Box::new(cadence)),
+            }
         }
     }
 
@@ -338,10 +343,10 @@ impl SeriesIndex {
     /// Returns a time such that streams of this series that started at or before it may already have been
     /// evicted.
     pub(crate) fn latest_evicted_start(&self, id: SeriesId) -> UnixNanos {
-        self.entry(id).map_or(UnixNanos::ZERO, |entry| {
-            let source = self.sources.get(&entry.key.source).map_or(UnixNanos::ZERO, |s| s.forgotten);
-            entry.forgotten.max(source)
-        })
+        let Some(entry) = self.entry(id) else { return UnixNanos::ZERO };
+        let of_source =
+            self.sources.get(&entry.key.source).map_or(UnixNanos::ZERO, |source| source.forgotten);
+        entry.forgotten.max(of_source)
     }
 
     pub(crate) fn forget_stream(&mut self, id: SeriesId, start: UnixNanos) {
@@ -352,7 +357,7 @@ impl SeriesIndex {
 
     pub(crate) fn ids_where(&self, holds: impl Fn(&SeriesEntry) -> bool) -> Vec<SeriesId> {
         let indices = (0..).map(SeriesId).zip(&self.entries);
-        indices.filter(|(_, e)| e.as_ref().is_some_and(&holds)).map(|(id, _)| id).collect()
+        indices.filter(|(_, entry)| entry.as_ref().is_some_and(&holds)).map(|(id, _)| id).collect()
     }
 
     /// Removes a series. `newest_start` is the start time of its newest stream.

@@ -65,7 +65,7 @@ impl UnselectedSeries {
         *self.identity == *identity && self.kind == kind
     }
 
-    fn record_sample(&mut self, (sender, time): (SenderId, UnixMillis)) {
+    fn record_sample(&mut self, sender: SenderId, time: UnixMillis) {
         self.is_checked = true;
         self.last = self.last.max(time);
         let (followed, previous) = self.followed;
@@ -111,7 +111,9 @@ impl UnselectedList {
     /// Marks every listed series for rechecking, because the set of series that policies and targets select
     /// has changed.
     pub(crate) fn invalidate(&mut self) {
-        self.listed.values_mut().flat_map(BTreeMap::values_mut).for_each(|series| series.is_checked = false);
+        for series in self.listed.values_mut().flat_map(BTreeMap::values_mut) {
+            series.is_checked = false;
+        }
         self.unlisted_before = self.unlisted;
     }
 
@@ -124,7 +126,7 @@ impl UnselectedList {
         else {
             return false;
         };
-        series.record_sample((sender, point.sample.time.to_millis()));
+        series.record_sample(sender, point.sample.time.to_millis());
         true
     }
 
@@ -134,7 +136,8 @@ impl UnselectedList {
             && (self.listed.len() < MAX_SOURCES || self.listed.contains_key(&source));
         match self.listed.get_mut(&source).and_then(|listed| listed.get_mut(&fingerprint)) {
             Some(known) if known.matches(&series.identity, series.kind) => {
-                known.record_sample(series.followed);
+                let (sender, time) = series.followed;
+                known.record_sample(sender, time);
             }
             None if has_capacity => {
                 self.bytes += series.memory_bytes();
@@ -147,11 +150,13 @@ impl UnselectedList {
     /// Removes the point's series, which is now selected. Returns the time up to which its samples may have
     /// been skipped.
     pub(crate) fn remove(&mut self, point: &BatchPoint<'_>, source: &str) -> Option<UnixMillis> {
-        let is_it =
+        let is_match =
             |_: &u64, series: &mut UnselectedSeries| series.matches(point.identity, point.sample.kind);
-        let only = point.fingerprint..=point.fingerprint;
-        let Some((_, series)) =
-            self.listed.get_mut(source).and_then(|listed| listed.extract_if(only, is_it).next())
+        let only_this_fingerprint = point.fingerprint..=point.fingerprint;
+        let Some((_, series)) = self
+            .listed
+            .get_mut(source)
+            .and_then(|listed| listed.extract_if(only_this_fingerprint, is_match).next())
         else {
             return self.unlisted_before;
         };

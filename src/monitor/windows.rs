@@ -170,7 +170,8 @@ impl PartitionWindows {
             window.by_source.remove(source);
             let taken = window.split(moved);
             if taken.held > 0 {
-                (self.held, own.held) = (self.held - taken.held, own.held + taken.held);
+                self.held -= taken.held;
+                own.held += taken.held;
                 own.open.insert(*index, taken);
             }
         }
@@ -179,13 +180,17 @@ impl PartitionWindows {
 
     /// Drops the samples of these series. Returns the windows that contained any.
     pub(crate) fn drop_series(&mut self, series: &[SeriesId]) -> Vec<WindowIndex> {
+        // `split` takes a map to new IDs. Here its result is discarded, so each ID maps to itself.
         let dropped = series.iter().map(|series| (*series, *series)).collect();
-        let windows = self.open.iter_mut().filter_map(|(index, window)| {
-            let held = window.split(&dropped).held;
-            self.held -= held;
-            (held > 0).then_some(*index)
-        });
-        windows.collect()
+        let mut windows = Vec::new();
+        for (index, window) in &mut self.open {
+            let freed = window.split(&dropped).held;
+            self.held -= freed;
+            if freed > 0 {
+                windows.push(*index);
+            }
+        }
+        windows
     }
 
     /// Adds a point's sample to its window. `per_stream` is the number of samples kept per stream or gauge.
@@ -193,12 +198,13 @@ impl PartitionWindows {
         &mut self,
         window: WindowIndex,
         series: SeriesId,
-        (point, context): (&BatchPoint<'_>, PointContext),
+        point: &BatchPoint<'_>,
+        context: PointContext,
         source: &str,
         per_stream: usize,
     ) -> Result<(), RefusalReason> {
-        let taken = self.usage_of(source, window);
-        if self.held + taken.samples >= self.limits.samples {
+        let usage = self.usage_of(source, window);
+        if self.held + usage.samples >= self.limits.samples {
             return Err(RefusalReason::TooManySamples);
         }
         let rules = self.rules;
@@ -206,21 +212,21 @@ impl PartitionWindows {
         let streams = window.stream_count(rules);
         let key = StreamKey::new(rules, series, context, point.sample);
         // More streams could not be stored, and each one costs CPU time when the window closes.
-        if streams + taken.streams >= self.limits.streams && window.needs_new_stream(rules, key, point.sample)
+        if streams + usage.streams >= self.limits.streams && window.needs_new_stream(rules, key, point.sample)
         {
             return Err(RefusalReason::TooManySamples);
         }
-        let gained = window.add(rules, key, (point.sample, context.role), per_stream)?;
+        let gained = window.add(rules, key, point.sample, context.role, per_stream)?;
         window.held = window.held.saturating_add_signed(gained);
         self.held = self.held.saturating_add_signed(gained);
         if self.is_shared {
             let added = window.stream_count(rules) - streams;
-            let taken = match window.by_source.get_mut(source) {
-                Some(taken) => taken,
+            let usage = match window.by_source.get_mut(source) {
+                Some(usage) => usage,
                 None => window.by_source.entry(point.series_key().source).or_default(),
             };
-            taken.streams += added;
-            taken.samples = taken.samples.saturating_add_signed(gained);
+            usage.streams += added;
+            usage.samples = usage.samples.saturating_add_signed(gained);
         }
         Ok(())
     }
@@ -228,11 +234,12 @@ impl PartitionWindows {
     /// Returns a source's usage of the shared capacity: its streams in this window and its samples in all
     /// open windows.
     fn usage_of(&self, source: &str, window: WindowIndex) -> WindowUsage {
-        let of = |window: &WindowSamples| window.by_source.get(source).copied().unwrap_or_default();
-        let streams = self.open.get(&window).map_or(0, |window| of(window).streams);
+        let usage_in = |window: &WindowSamples| window.by_source.get(source).copied().unwrap_or_default();
+        let streams = self.open.get(&window).map_or(0, |window| usage_in(window).streams);
         // While half of the capacity is free, no source can be using more than is free.
         let is_scarce = self.is_shared && self.held >= self.limits.samples / 2;
-        let samples = if is_scarce { self.open.values().map(|window| of(window).samples).sum() } else { 0 };
+        let samples =
+            if is_scarce { self.open.values().map(|window| usage_in(window).samples).sum() } else { 0 };
         WindowUsage { streams, samples }
     }
 
@@ -263,7 +270,8 @@ impl WindowSamples {
         &mut self,
         rules: Rules,
         key: StreamKey,
-        (sample, role): (&MetricSample, PointRole),
+        sample: &MetricSample,
+        role: PointRole,
         per_stream: usize,
     ) -> Result<isize, RefusalReason> {
         let time = sample.time;

@@ -93,8 +93,11 @@ impl SeriesExportState {
         end: UnixMillis,
     ) -> Option<PendingSeries> {
         let age = end.since(self.time);
-        let longest = self.gaps.into_iter().flatten().max();
-        if longest.map_or(age > limit, |longest| age.times(2) >= longest.times(3)) {
+        let has_stopped = match self.gaps.into_iter().flatten().max() {
+            Some(longest) => age.times(2) >= longest.times(3), // Silent for 1.5 intervals.
+            None => age > limit,
+        };
+        if has_stopped {
             return None;
         }
         if self.is_partial {
@@ -170,7 +173,9 @@ impl ExportTracker {
     /// writes later changes back to it.
     pub(crate) fn sync_with_origins(&mut self, origins: &mut Origins) {
         self.inherited.get_or_insert_with(|| origins.export_intervals().clone());
-        self.measured.take().into_iter().for_each(|measured| origins.record_intervals(measured));
+        if let Some(measured) = self.measured.take() {
+            origins.record_intervals(measured);
+        }
         let Some(selection) = &self.selection else {
             self.selection = origins.warmed_up_selectors().map(|saved| Arc::new(SeriesSelection::new(saved)));
             return;
@@ -191,9 +196,13 @@ impl ExportTracker {
         let start = window.start(length);
         self.added.retain(|(since, ..)| start.since(*since) < longest_interval(length));
         let before = self.selection.replace(Arc::clone(selection));
-        if let Some(before) = before.filter(|before| before.digest() != selection.digest()) {
-            let added =
-                selection.selectors().iter().filter(|it| before.selectors().binary_search(it).is_err());
+        if let Some(before) = before
+            && before.digest() != selection.digest()
+        {
+            let added = selection
+                .selectors()
+                .iter()
+                .filter(|selector| before.selectors().binary_search(selector).is_err());
             self.added.push((start, Arc::new(SeriesSelection::new(added)), before));
         }
     }
@@ -212,8 +221,14 @@ impl ExportTracker {
     }
 
     fn last_data_loss_time(&self, source: &SourceId, has_quota: bool) -> UnixMillis {
-        let losses = self.sources.get(source).into_iter().chain((!has_quota).then_some(&self.others));
-        losses.fold(self.all, |newest, lost| newest.max(*lost))
+        let mut newest = self.all;
+        if let Some(own) = self.sources.get(source) {
+            newest = newest.max(*own);
+        }
+        if !has_quota {
+            newest = newest.max(self.others);
+        }
+        newest
     }
 
     /// Returns the series that are still active but did not export in the window that has just closed.
@@ -226,18 +241,9 @@ impl ExportTracker {
         window: WindowIndex,
         length: Millis,
     ) -> SummariesByKind {
-        let (start, end) = (window.start(length), window.end_time(length));
-        let (mut metrics, mut awaited) =
-            (BTreeMap::<(&SourceId, &str), MetricSeries<'_>>::new(), SummariesByKind::new());
-        for (entry, cadence) in entries.filter_map(|entry| Some((entry, entry.cadence.as_deref()?))) {
-            let metric = metrics.entry((&entry.key.source, &entry.key.name)).or_default();
-            if cadence.time >= start {
-                metric.interval = metric.interval.max(cadence.shortest_interval());
-                metric.sampled.push(&entry.key);
-            } else {
-                metric.others.push((entry, cadence));
-            }
-        }
+        let end = window.end_time(length);
+        let metrics = group_by_metric(entries, window.start(length));
+        let mut awaited = SummariesByKind::new();
         if let Some(mut inherited) = self.inherited.take() {
             // A series needs two exports to show its interval.
             let needed = longest_interval(length).times(2);
@@ -251,23 +257,22 @@ impl ExportTracker {
             sampled.map(|((_, name), _)| *name).filter(|name| is_pooled(name)).collect();
         // A series that was already selected does not reveal the export interval of newly selected ones, in
         // any source.
-        let widened_by = |(_, added, before): &(_, Arc<SeriesSelection>, Arc<SeriesSelection>)| {
-            let known = metrics.values().flat_map(MetricSeries::keys);
-            known
-                .filter(|key| added.is_read_by_selector(key) && before.is_read_by_selector(key))
-                .map(|key| key.name.as_str())
-                .collect()
-        };
-        let widened: Vec<BTreeSet<&str>> = self.added.iter().map(widened_by).collect();
-        for ((source, name), metric) in
-            metrics.into_iter().filter(|((_, name), it)| !it.sampled.is_empty() || pooled.contains(name))
-        {
-            let (mut interval, lost) = (metric.interval, self.last_data_loss_time(source, has_quota(source)));
+        let widened: Vec<BTreeSet<&str>> = self
+            .added
+            .iter()
+            .map(|(_, added, before)| metrics_read_by_both(&metrics, added, before))
+            .collect();
+        for ((source, name), metric) in metrics {
+            if metric.sampled.is_empty() && !pooled.contains(name) {
+                continue;
+            }
+            let mut interval = metric.interval;
+            let lost = self.last_data_loss_time(source, has_quota(source));
             for (entry, cadence) in &metric.others {
                 // Overdue series count here too, because the lost data may have been their export.
                 let may_be_slow = cadence.time < lost;
-                interval = interval
-                    .max(cadence.shortest_interval().or(may_be_slow.then(|| longest_interval(length))));
+                let assumed = may_be_slow.then(|| longest_interval(length));
+                interval = interval.max(cadence.shortest_interval().or(assumed));
                 if let Some(state) =
                     cadence.pending_series_at(entry.kind, metric.interval, longest_interval(length), end)
                 {
@@ -299,6 +304,39 @@ impl ExportTracker {
     }
 }
 
+/// Groups series by source and metric name. `start` is the start of the window that has just closed.
+fn group_by_metric<'a>(
+    entries: impl Iterator<Item = &'a SeriesEntry>,
+    start: UnixMillis,
+) -> BTreeMap<(&'a SourceId, &'a str), MetricSeries<'a>> {
+    let mut metrics = BTreeMap::<(&SourceId, &str), MetricSeries<'_>>::new();
+    for entry in entries {
+        let Some(cadence) = entry.cadence.as_deref() else { continue };
+        let metric = metrics.entry((&entry.key.source, &entry.key.name)).or_default();
+        if cadence.time >= start {
+            metric.interval = metric.interval.max(cadence.shortest_interval());
+            metric.sampled.push(&entry.key);
+        } else {
+            metric.others.push((entry, cadence));
+        }
+    }
+    metrics
+}
+
+/// Returns the names of the metrics that have a series which both selections read.
+fn metrics_read_by_both<'a>(
+    metrics: &BTreeMap<(&SourceId, &str), MetricSeries<'a>>,
+    added: &SeriesSelection,
+    before: &SeriesSelection,
+) -> BTreeSet<&'a str> {
+    metrics
+        .values()
+        .flat_map(MetricSeries::keys)
+        .filter(|key| added.is_read_by_selector(key) && before.is_read_by_selector(key))
+        .map(|key| key.name.as_str())
+        .collect()
+}
+
 /// Returns the saved export intervals, each raised to the measured interval if that is longer.
 fn merge_export_intervals(
     mut intervals: ExportIntervals,
@@ -307,7 +345,10 @@ fn merge_export_intervals(
 ) -> ExportIntervals {
     let slow = metrics.iter().filter_map(|(key, metric)| {
         let others = metric.others.iter().filter_map(|(_, cadence)| cadence.shortest_interval());
-        others.chain(metric.interval).max().filter(|it| it.times(15) > window.times(16)).map(|it| (key, it))
+        let longest = others.chain(metric.interval).max()?;
+        // Allow 1/16 of the interval for jitter in the exporter's timer.
+        let exceeds_window = longest.times(15) > window.times(16);
+        exceeds_window.then_some((key, longest))
     });
     let space = MAX_SAVED_INTERVALS.saturating_sub(intervals.values().map(BTreeMap::len).sum());
     for ((source, name), interval) in slow.take(space) {
@@ -331,11 +372,13 @@ pub(crate) fn lower_bound_entry(key: SeriesKey) -> ((SeriesKey, MetricKind), Ser
 }
 
 fn unseen_metric_entry(source: &SourceId, name: &str) -> ((SeriesKey, MetricKind), SeriesSummary) {
-    let (attributes, resource) = (Attributes::new(), Attributes::new());
-    unseen_entry(
-        SeriesKey { source: source.clone(), name: name.to_owned(), attributes, resource },
-        PendingSeries::ANY_SERIES,
-    )
+    let key = SeriesKey {
+        source: source.clone(),
+        name: name.to_owned(),
+        attributes: Attributes::new(),
+        resource: Attributes::new(),
+    };
+    unseen_entry(key, PendingSeries::ANY_SERIES)
 }
 
 fn unseen_entry(mut key: SeriesKey, marker: &str) -> ((SeriesKey, MetricKind), SeriesSummary) {

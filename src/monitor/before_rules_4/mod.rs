@@ -56,7 +56,8 @@ pub(crate) fn summarize(
         *total = total.plus(&amount);
         *count += samples as u64;
     };
-    let (mut partial, mut without_baseline) = (BTreeSet::new(), Vec::new());
+    let mut partial = BTreeSet::new();
+    let mut without_baseline = Vec::new();
     for (stream, reported) in &window.cumulative {
         let (risen, is_whole) = streams.advance(*stream, reported, index);
         if !is_whole && rules.partial_values_are_bounds() {
@@ -90,13 +91,15 @@ fn newest_sample_times(window: &WindowSamples) -> Vec<(SeriesId, UnixNanos)> {
         series: SeriesId,
         samples: &SampleSet<V>,
     ) -> Option<(SeriesId, UnixNanos)> {
-        Some((series, samples.retained_samples().back()?.0))
+        let (time, _) = samples.retained_samples().back()?;
+        Some((series, *time))
     }
     let levels = window.levels.iter().filter_map(|(key, samples)| newest_time_of(key.series, samples));
     let cumulative =
         window.cumulative.iter().filter_map(|(key, stream)| newest_time_of(key.series, &stream.samples));
     let deltas = window.deltas.iter().filter_map(|(key, samples)| newest_time_of(key.series, samples));
     let mut newest: Vec<_> = levels.chain(cumulative).chain(deltas).collect();
+    // In descending order, each series' newest time comes first, and `dedup` keeps the first.
     newest.sort_by(|one, other| other.cmp(one));
     newest.dedup_by_key(|(series, _)| *series);
     newest

@@ -80,6 +80,7 @@ impl Streams {
         let mut samples = reported.samples.values_by_time().peekable();
         let mut position = match self.positions.get(&key) {
             Some(position) => position.clone(),
+            // Counting rule 2: only a stream that is known to be new counts from zero.
             None if start >= self.started_at && start > index.latest_evicted_start(series) => {
                 StreamPosition { last: Amount::default(), time: start }
             }
@@ -92,13 +93,14 @@ impl Streams {
         let mut risen = samples.peek().map(|_| Amount::default());
         while let Some((time, amount)) = samples.next() {
             let falls = reported.restarts && amount.value < position.last.value;
-            let fall = falls.then(|| {
-                let is_back = |(_, later): (_, &Amount)| later.value >= position.last.value;
-                if !self.rules.tolerates_small_counter_drops() {
-                    return CounterDrop::Reset;
-                }
-                CounterDrop::classify(position.last.value, amount.value, || samples.clone().any(is_back))
-            });
+            let fall = if !falls {
+                None
+            } else if self.rules.tolerates_small_counter_drops() {
+                let comes_back = || samples.clone().any(|(_, later)| later.value >= position.last.value);
+                Some(CounterDrop::classify(position.last.value, amount.value, comes_back))
+            } else {
+                Some(CounterDrop::Reset)
+            };
             let rise = match fall {
                 None => Some(amount.increase_since(&position.last)),
                 Some(CounterDrop::Reset) => Some(amount.clone()),

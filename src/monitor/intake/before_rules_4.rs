@@ -52,17 +52,21 @@ impl Monitor {
         awaited: &SummariesByKind,
         capacity: ReportCapacity,
     ) -> (WindowSummary, BTreeMap<SourceId, usize>) {
-        let share = |kinds| capacity.allocate(kinds, &self.priority_sources, self.parameters.rules);
+        let allocate = |kinds| capacity.allocate(kinds, &self.priority_sources, self.parameters.rules);
         let copy = (!awaited.is_empty()).then(|| named.clone());
-        let (summary, left_out) = share(named);
-        let Some(copy) = copy.filter(|_| !left_out.is_empty()) else { return (summary, left_out) };
+        let (summary, left_out) = allocate(named);
+        let Some(copy) = copy else { return (summary, left_out) };
+        if left_out.is_empty() {
+            return (summary, left_out);
+        }
         let mut all = SummariesByKind::from_iter(copy);
         let fitting = awaited
             .iter()
             .filter(|((key, _), _)| !left_out.contains_key(&key.source) && !summary.series.contains_key(key));
         all.extend(fitting.map(|(key, series)| (key.clone(), series.clone())));
-        let shared = share(all.into_iter().collect());
-        if shared.1.keys().eq(left_out.keys()) { shared } else { (summary, left_out) }
+        let (with_awaited, left_out_with_awaited) = allocate(all.into_iter().collect());
+        let cuts_same_sources = left_out_with_awaited.keys().eq(left_out.keys());
+        if cuts_same_sources { (with_awaited, left_out_with_awaited) } else { (summary, left_out) }
     }
 
     /// Adds the series that are active but did not export in this window, using the report's remaining
@@ -86,6 +90,8 @@ impl Monitor {
             (fitting, left_out) = fit(awaited);
         }
         summary.series.append(&mut fitting.series);
-        left_out.keys().for_each(|source| self.record_loss(source, LossCause::ReportFull, start, start));
+        for source in left_out.keys() {
+            self.record_loss(source, LossCause::ReportFull, start, start);
+        }
     }
 }

@@ -49,8 +49,8 @@ impl Monitor {
             awaited = self.awaited_series(window, selection, lower_bounds);
         }
         if self.selecting.take_cleanup_flag() {
-            for share in self.dedicated.values_mut().chain([&mut self.others]) {
-                share.drop_unselected_series(&mut self.selecting);
+            for partition in self.dedicated.values_mut().chain([&mut self.others]) {
+                partition.drop_unselected_series(&mut self.selecting);
             }
         }
         let (summary, left_out) = self.summarize(window, kinds, awaited, heartbeats, incomplete);
@@ -150,12 +150,8 @@ impl Monitor {
         }
         let reached = self.quotas.sources_over_quota();
         for (source, counts) in &mut self.tally.by_source {
-            counts.unselected = self
-                .dedicated
-                .get(source)
-                .unwrap_or(&self.others)
-                .unselected
-                .source_series_count(source.as_str());
+            let partition = self.dedicated.get(source).unwrap_or(&self.others);
+            counts.unselected = partition.unselected.source_series_count(source.as_str());
             counts.over_quota = reached.get(source).copied();
             counts.incomplete = self.coverage.recent_data_loss(source, window);
             counts.unheard = self.coverage.lacks_relay_confirmation(source, window);
@@ -184,8 +180,8 @@ impl Monitor {
         let partitions = self.dedicated.values_mut().chain([&mut self.others]);
         let failed_scrapes =
             &partitions.flat_map(|partition| partition.exports().failed_scrapes(window)).collect();
-        let dedicated = self.dedicated.values_mut().map(|share| (share, true));
-        for (share, has_quota) in dedicated.chain([(&mut self.others, false)]) {
+        let dedicated = self.dedicated.values_mut().map(|partition| (partition, true));
+        for (partition, has_quota) in dedicated.chain([(&mut self.others, false)]) {
             let closing = Closing {
                 window,
                 length,
@@ -195,21 +191,21 @@ impl Monitor {
                 sums: self.policy_reads.as_ref().map(|reads| &reads.sums),
                 has_quota,
             };
-            forgotten.extend(share.close(&closing, &mut kinds, &mut without_baseline));
+            forgotten.extend(partition.close(&closing, &mut kinds, &mut without_baseline));
         }
-        for source in forgotten.keys().filter(|_| self.parameters.rules.tracks_senders()) {
-            self.recent_losses.record(
-                source,
-                self.dedicated.contains_key(source),
-                LostPart::Source,
-                window.end_time(length),
-            );
+        if self.parameters.rules.tracks_senders() {
+            for source in forgotten.keys() {
+                let has_quota = self.dedicated.contains_key(source);
+                self.recent_losses.record(source, has_quota, LostPart::Source, window.end_time(length));
+            }
         }
         for source in &without_baseline {
             self.record_loss(source, LossCause::NoBaseline, window.start(length), window.start(length));
         }
         self.tally.record_evicted(&forgotten);
-        forgotten.iter().for_each(|(source, streams)| self.quotas.losses_mut(source).forgotten = *streams);
+        for (source, streams) in &forgotten {
+            self.quotas.losses_mut(source).forgotten = *streams;
+        }
         self.oldest_open = window.next();
         let own = &self.dedicated;
         let others = &self.others;
@@ -243,11 +239,18 @@ fn drop_replaced_series(kinds: &mut SortedSummaries) {
     kinds
         .retain(|((key, _), summary)| !summary.is_awaiting_sample() || key.source.as_str() != LINEAGE_SOURCE);
     kinds.dedup_by(|next, kept| {
-        let is_same = next.0.1 != kept.0.1 && next.0.0 == kept.0.0;
-        if is_same && kept.1.is_awaiting_sample() {
+        let ((next_key, next_kind), _) = &*next;
+        let ((kept_key, kept_kind), kept_summary) = &*kept;
+        let is_second_kind = next_kind != kept_kind && next_key == kept_key;
+        if !is_second_kind {
+            return false;
+        }
+        // `dedup_by` can remove only `next`, so the carried value must be there.
+        if kept_summary.is_awaiting_sample() {
             std::mem::swap(next, kept);
         }
-        is_same && next.1.is_awaiting_sample()
+        let (_, next_summary) = next;
+        next_summary.is_awaiting_sample()
     });
 }
 

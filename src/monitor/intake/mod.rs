@@ -183,10 +183,9 @@ impl Monitor {
     /// 1, they always include all series.
     pub fn set_selection(&mut self, selection: Arc<SeriesSelection>) {
         if self.parameters.rules.reports_carry_a_selection() && self.selecting.set_current(selection) {
-            self.dedicated
-                .values_mut()
-                .chain([&mut self.others])
-                .for_each(|share| share.unselected.invalidate());
+            for partition in self.dedicated.values_mut().chain([&mut self.others]) {
+                partition.unselected.invalidate();
+            }
         }
     }
 
@@ -217,8 +216,8 @@ impl Monitor {
     pub fn reserve_partition(&mut self, source: &SourceId) -> bool {
         let is_new = !self.dedicated.contains_key(source);
         if is_new {
-            let share = self.others.split(self.parameters.share, source);
-            self.dedicated.insert(source.clone(), share);
+            let partition = self.others.split(self.parameters.share, source);
+            self.dedicated.insert(source.clone(), partition);
             self.coverage.inherit_shared_losses(source);
             self.recent_losses.inherit_shared_losses(source);
         }
@@ -259,8 +258,8 @@ impl Monitor {
     pub fn record_process_running(&mut self, now: UnixMillis) {
         let MonitorParameters { rules, window, .. } = self.parameters;
         let before = self.running_at.replace(now).unwrap_or(now);
-        let is_stall = now.since(before)
-            > Millis::new(window.as_millis() / 2).clamp(MIN_STALL_THRESHOLD, EXPORT_TIMEOUT);
+        let threshold = Millis::new(window.as_millis() / 2).clamp(MIN_STALL_THRESHOLD, EXPORT_TIMEOUT);
+        let is_stall = now.since(before) > threshold;
         // Under rules 1, recording this loss would invalidate whole reports.
         if is_stall && rules.reports_name_missed_sources() {
             self.coverage.record(LossScope::All, LossCause::NotListening, before.minus(window), now);
@@ -356,7 +355,7 @@ impl Monitor {
 
     /// Returns the series received in the last hour that no policy or target selects.
     pub fn unselected_series(&self) -> impl Iterator<Item = &UnselectedSeries> {
-        self.partitions().flat_map(|share| share.unselected.iter())
+        self.partitions().flat_map(|partition| partition.unselected.iter())
     }
 
     #[must_use]

@@ -8,7 +8,7 @@ use crate::{
     },
     reason::RefusalReason,
     recent_losses::LostPart,
-    senders::{PointContext, PointRole, SCRAPE_TIMEOUT, is_failed_scrape},
+    senders::{PointContext, PointInContext, PointRole, SCRAPE_TIMEOUT, is_failed_scrape},
     windows::MAX_OPEN_WINDOWS,
 };
 use quorate_documents::observation::{SeriesKey, combined::QUANTILE_ATTRIBUTE, is_overflow};
@@ -39,11 +39,11 @@ impl Monitor {
                 self.count_accepted(source, std::mem::take(&mut accepted));
                 source = point.source();
             }
-            let mut taken = self.ingest_point((&point, context), source, now);
+            let mut result = self.ingest_point(&point, context, source, now);
             while let Some((part, context)) = points.next_if(|(next, _)| next.continues) {
-                taken = taken.and(self.ingest_point((&part, context), source, now));
+                result = result.and(self.ingest_point(&part, context, source, now));
             }
-            match taken {
+            match result {
                 Ok(()) => {
                     ingested.accepted += 1;
                     accepted += 1;
@@ -58,8 +58,8 @@ impl Monitor {
                     let SeriesKey { source, name, .. } = key;
                     self.count_refused(Some(&source), reason, 1);
                     ingested.examples.entry(reason).or_insert_with(|| {
-                        let off = describe_clock_offset(point.sample.time.to_millis(), reason, now);
-                        let text = reason.format_example(&name, source.as_str()) + &off;
+                        let clock_offset = describe_clock_offset(point.sample.time.to_millis(), reason, now);
+                        let text = reason.format_example(&name, source.as_str()) + &clock_offset;
                         RefusalExample { source: Some(source), text }
                     });
                 }
@@ -100,16 +100,8 @@ impl Monitor {
     fn record_refused_metrics(&mut self, batch: &Batch, now: UnixMillis) {
         let period = (now.minus(self.parameters.window), now);
         let tracks_senders = self.parameters.rules.tracks_senders();
-        for key in batch.not_finite_series().take_while(|_| tracks_senders) {
-            // An idle summary's quantiles are NaN, which takes nothing from its count or its mean.
-            let is_read = if key.attributes.contains_key(QUANTILE_ATTRIBUTE) {
-                self.selecting.is_read_by_attribute(&key, QUANTILE_ATTRIBUTE)
-            } else {
-                self.selecting.is_read_by_selector(&key)
-            };
-            if is_read {
-                self.record_lost_point(&key.source, LostPart::Value(&key), LossCause::InvalidPoint, period);
-            }
+        if tracks_senders {
+            self.record_not_finite_series(batch, period);
         }
         for (source, metrics) in &batch.lost {
             for (name, LostMetric { reason, is_listed }) in metrics {
@@ -123,10 +115,28 @@ impl Monitor {
                     );
                 }
                 let is_recorded = *is_listed && tracks_senders;
-                if let Some(loss) = LossCause::from_refusal(*reason).filter(|_| is_read && !is_recorded) {
+                if is_read
+                    && !is_recorded
+                    && let Some(loss) = LossCause::from_refusal(*reason)
+                {
                     let part = if name == ANY_METRIC { LostPart::Source } else { LostPart::Metric(name) };
                     self.record_lost_point(source, part, loss, period);
                 }
+            }
+        }
+    }
+
+    /// Records a lost value for each series that a policy reads and that had a value which is not finite.
+    fn record_not_finite_series(&mut self, batch: &Batch, period: (UnixMillis, UnixMillis)) {
+        for key in batch.not_finite_series() {
+            // An idle summary's quantiles are NaN, which takes nothing from its count or its mean.
+            let is_read = if key.attributes.contains_key(QUANTILE_ATTRIBUTE) {
+                self.selecting.is_read_by_attribute(&key, QUANTILE_ATTRIBUTE)
+            } else {
+                self.selecting.is_read_by_selector(&key)
+            };
+            if is_read {
+                self.record_lost_point(&key.source, LostPart::Value(&key), LossCause::InvalidPoint, period);
             }
         }
     }
@@ -148,7 +158,7 @@ impl Monitor {
             is_read && self.dedicated.contains_key(&key.source),
         );
 
-        if let Some(loss) = LossCause::from_refusal(reason).filter(|_| is_read) {
+        if is_read && let Some(loss) = LossCause::from_refusal(reason) {
             let is_open = !matches!(loss, LossCause::Late | LossCause::Future);
             let period = if is_open { (time, time) } else { (now.minus(self.parameters.window), now) };
             let part = if is_overflow(key) { LostPart::Metric(&key.name) } else { LostPart::Series(key) };
@@ -170,13 +180,9 @@ impl Monitor {
             return self.record_loss(source, loss, from, to);
         }
         let has_quota = self.dedicated.contains_key(source);
-        self.recent_losses.record(
-            source,
-            has_quota,
-            part,
-            WindowIndex::from_time(to, window).end_time(window),
-        );
-        self.coverage.record_part(source, has_quota, loss, period);
+        let window_end = WindowIndex::from_time(to, window).end_time(window);
+        self.recent_losses.record(source, has_quota, part, window_end);
+        self.coverage.record_part(source, has_quota, loss, from, to);
     }
 
     fn count_accepted(&mut self, source: &str, points: u64) {
@@ -206,7 +212,8 @@ impl Monitor {
 
     fn ingest_point(
         &mut self,
-        (point, context): (&BatchPoint<'_>, PointContext),
+        point: &BatchPoint<'_>,
+        context: PointContext,
         source: &str,
         now: UnixMillis,
     ) -> Result<(), RefusalReason> {
@@ -219,8 +226,8 @@ impl Monitor {
         // Prometheus dates an end marker back to the scrape that did not happen, and a timeout to its start.
         let is_backdated = || {
             is_end
-                || is_failed_scrape(point, context.role)
-                    && oldest_open.start(self.parameters.window).since(time) <= SCRAPE_TIMEOUT
+                || (is_failed_scrape(point, context.role)
+                    && oldest_open.start(self.parameters.window).since(time) <= SCRAPE_TIMEOUT)
         };
         let is_late = window < oldest_open && !(tracks_senders && is_backdated());
         let window = window.max(oldest_open);
@@ -230,40 +237,41 @@ impl Monitor {
         if window.index().saturating_sub(self.oldest_open.index()) >= MAX_OPEN_WINDOWS {
             return Err(RefusalReason::NotOpenYet);
         }
-        let (has_quota, share) =
-            self.dedicated.get_mut(source).map_or((false, &mut self.others), |own| (true, own));
+        let (has_quota, partition) = match self.dedicated.get_mut(source) {
+            Some(dedicated) => (true, dedicated),
+            None => (false, &mut self.others),
+        };
         if tracks_senders {
-            share.exports().record_missed_scrape(point, context, window);
+            partition.exports().record_missed_scrape(point, context, window);
         }
         if is_late {
             return Err(RefusalReason::Late);
         }
         if tracks_senders {
-            share.exports().record(point, context, self.parameters.window);
+            partition.exports().record(point, context, self.parameters.window);
         }
-        let catalog = |key: &SeriesKey, is_read: bool| {
+        let add_to_catalog = |key: &SeriesKey, is_read: bool| {
             self.catalog.add_series(&key.source, &key.name, point.sample.kind, is_read && has_quota);
-            if is_heartbeat(key)
-                || !matches!(point.sample.measure, SampleValue::Growth(Temporality::Delta, _))
-            {
+            let is_delta = matches!(point.sample.measure, SampleValue::Growth(Temporality::Delta, _));
+            if is_heartbeat(key) || !is_delta {
                 self.catalog.mark_periodic(&key.source, &key.name);
             }
         };
-        let taken = share.add_point(
-            (point, context),
+        let added = partition.add_point(
+            PointInContext { point, context },
             source,
             window,
             self.parameters.samples_per_stream,
             &mut self.selecting,
-            catalog,
+            add_to_catalog,
         );
         if matches!(context.role, PointRole::Bucket(bound) if bound.is_finite()) {
             self.catalog.mark_buckets(source, point.name());
         }
-        if taken.is_ok() && self.selecting.has_selection() {
+        if added.is_ok() && self.selecting.has_selection() {
             self.alive.record(window, source, || has_quota);
         }
-        taken
+        added
     }
 }
 

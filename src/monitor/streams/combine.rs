@@ -5,7 +5,7 @@ mod handover;
 
 use super::{
     Closing,
-    counter::{Counter, IncreasesByAge},
+    counter::{Counter, IncreasesByAge, Pace},
     histogram::PooledValues,
     stream::{Stream, StreamValue, StreamWindow, is_overdue},
     turnover::Lifetime,
@@ -71,12 +71,18 @@ impl<'a> SeriesCombiner<'a> {
         self.has_end_marker |= marker.is_some();
         self.may_continue |= stream.is_live(window.closing) || stream.is_unreachable;
         // A process with a second export is no task, even if an outage has hidden its interval.
-        self.has_regular_sender |= stream.gaps.interval(window.closing.lookback).is_some()
-            || (stream.has_total() || window.key.sender.is_one_process()) && stream.first < stream.newest;
-        self.recent_times.extend(stream.is_recent_counter(window.closing).then_some(stream.newest));
+        let has_second_export =
+            (stream.has_total() || window.key.sender.is_one_process()) && stream.first < stream.newest;
+        self.has_regular_sender |=
+            stream.gaps.interval(window.closing.lookback).is_some() || has_second_export;
+        if stream.is_recent_counter(window.closing) {
+            self.recent_times.push(stream.newest);
+        }
         let interval = stream.established_interval(window);
         self.longest_interval = self.longest_interval.max(interval);
-        self.reset_senders.extend(stream.was_reset_in(window.closing).then_some(window.key.sender));
+        if stream.was_reset_in(window.closing) {
+            self.reset_senders.push(window.key.sender);
+        }
         if stream.is_recent_counter(window.closing) && stream.is_unfinished(window) {
             // A counter that is older than this replica belongs to a process that runs for long.
             let assumed = stream.is_undated().then(|| longest_export_interval(window.closing.lookback));
@@ -124,8 +130,11 @@ impl<'a> SeriesCombiner<'a> {
         let deltas = take_if_next(&mut samples.deltas, window.key);
         let StreamValue::Counter(counter) = &stream.value else { return false };
         let is_left_out = totals.is_none() && deltas.is_none();
-        let export = counter.export_without_it(stream.newest, stream.gaps, window);
-        let export = export.filter(|_| is_left_out && !stream.has_ended);
+        let export = if is_left_out && !stream.has_ended {
+            counter.export_without_it(stream.newest, stream.gaps, window)
+        } else {
+            None
+        };
         if is_left_out && export.is_none() {
             return false;
         }
@@ -144,9 +153,8 @@ impl<'a> SeriesCombiner<'a> {
         } else if let Some(deltas) = deltas {
             counter.add_deltas(deltas, window.closing, &mut self.increases);
             // Processes that share an identity fill each other's gaps, but each delta states its own period.
-            let own = Some(counter.period)
-                .filter(|period| gap > Millis::ZERO && *period <= window.closing.lookback);
-            stream.gaps.push(gap.max(own.unwrap_or(Millis::ZERO)));
+            let counts_own_period = gap > Millis::ZERO && counter.period <= window.closing.lookback;
+            stream.gaps.push(if counts_own_period { gap.max(counter.period) } else { gap });
         } else {
             counter.mark_left_out();
             stream.gaps.push(if window.key.sender.is_one_process() { gap } else { Millis::ZERO });
@@ -234,10 +242,10 @@ impl<'a> SeriesCombiner<'a> {
     /// the newest is assumed to exist.
     fn gauge(&self) -> Option<CombinedLevel> {
         let (newest, last) = self.parts.iter().map(|part| (part.stream.newest, part.level().last)).max()?;
-        let appeared = self.parts.iter().map(|part| part.stream.first).max()?;
+        let latest_start = self.parts.iter().map(|part| part.stream.first).max()?;
         let is_on_time = |part: &Part<'_>| {
             part.freshness == Freshness::Sampled
-                || part.freshness == Freshness::Carried && part.stream.newest >= appeared
+                || (part.freshness == Freshness::Carried && part.stream.newest >= latest_start)
         };
         let assumed = (!self.parts.iter().any(is_on_time)).then_some(newest);
         let is_certain = |part: &&Part<'_>| is_on_time(part) || Some(part.stream.newest) == assumed;
@@ -277,15 +285,18 @@ impl<'a> SeriesCombiner<'a> {
         // short-lived. So each new stream takes away one of these.
         let is_on_time = |part: &Part<'_>| part.freshness > Freshness::Overdue;
         let is_untried = |part: &Part<'_>| !is_on_time(part) && part.stream.first == part.stream.newest;
-        let appeared = parts.clone().map(|part| part.stream.first).max();
-        let oldest = parts.clone().filter(|part| is_on_time(part)).map(|part| part.stream.newest).min();
-        let new = parts.clone().filter(|part| is_untried(part) || Some(part.stream.first) > oldest).count();
-        let is_candidate =
-            |part: &&Part<'_>| is_untried(part) || is_on_time(part) && Some(part.stream.newest) < appeared;
+        let latest_start = parts.clone().map(|part| part.stream.first).max();
+        let oldest_on_time =
+            parts.clone().filter(|part| is_on_time(part)).map(|part| part.stream.newest).min();
+        let new_streams =
+            parts.clone().filter(|part| is_untried(part) || Some(part.stream.first) > oldest_on_time).count();
+        let is_candidate = |part: &&Part<'_>| {
+            is_untried(part) || (is_on_time(part) && Some(part.stream.newest) < latest_start)
+        };
         let mut candidates = Vec::from_iter(parts.clone().filter(is_candidate).map(amount));
         candidates.sort_unstable_by(|one, other| other.cmp(one));
         let overdue = parts.filter(|part| !is_on_time(part) && !is_untried(part)).map(amount);
-        overdue.chain(candidates.into_iter().take(new)).fold(Quantity::ZERO, Quantity::plus)
+        overdue.chain(candidates.into_iter().take(new_streams)).fold(Quantity::ZERO, Quantity::plus)
     }
 
     /// Returns the longest gap between the newest samples of two senders. Tasks that export once each have no other pace.
@@ -315,39 +326,24 @@ impl<'a> SeriesCombiner<'a> {
                 || part.stream.gaps.interval(closing.lookback).is_some()
                 || !is_overdue(closing.end().since(part.stream.newest), counter.period);
             // Without a punctual sender, the series keeps the value of its newest window with samples.
-            let is_certain = part.freshness > Freshness::Overdue
-                || freshness == Freshness::Overdue
-                    && part.stream.newest >= newest_window
-                    && (may_continue || expects_next_task);
+            let keeps_last_value = freshness == Freshness::Overdue
+                && part.stream.newest >= newest_window
+                && (may_continue || expects_next_task);
+            let is_certain = part.freshness > Freshness::Overdue || keeps_last_value;
             if is_certain {
                 growth.newest = growth.newest.plus(counter.newest.value);
                 growth.doubtful = growth.doubtful.plus(counter.doubtful.value);
             } else if may_continue {
                 growth.doubtful = growth.doubtful.plus(counter.newest.value).plus(counter.doubtful.value);
             }
-            if let Some(values) = values.as_mut().filter(|_| is_certain || may_continue) {
+            if (is_certain || may_continue)
+                && let Some(values) = &mut values
+            {
                 values.add(counter, is_certain, part.period_of_values(counter, slowest).max(closing.length));
             }
             growth.lacks_rates |= counter.is_undated;
-            if duplicates.contains(&index) {
-                continue;
-            }
-            let (increase, elapsed) = counter.newest_pace();
-            let is_paced = elapsed > Millis::ZERO && (elapsed <= closing.lookback || counter.is_catching_up);
-            // A worker's first increase covers its export interval, and would be a burst if it counted in one window.
-            let is_worker = self.has_regular_sender || part.stream.has_periodic_sender;
-            // The deltas of processes that share an identity overlap.
-            let covered =
-                if counter.has_total() || part.is_one_process { counter.covered() } else { counter.period };
-            if !is_paced && is_worker && covered > closing.length {
-                if !is_overdue(closing.end().since(part.stream.newest), counter.period) {
-                    growth.add_rate(increase, covered);
-                }
-            } else if is_paced && part.freshness > Freshness::Overdue {
-                let (increase, period) = counter.pace();
-                growth.add_rate(increase, period);
-            } else if part.freshness == Freshness::Sampled {
-                growth.unpaced = growth.unpaced.plus(increase);
+            if !duplicates.contains(&index) {
+                self.add_rate(&mut growth, part, counter, closing);
             }
         }
         growth.increases.extend(self.increases.iter().map(|(age, increase)| (*age, *increase)));
@@ -357,16 +353,43 @@ impl<'a> SeriesCombiner<'a> {
         growth.values = values.map(PooledValues::finish);
         CombinedValue::Growth(Box::new(growth))
     }
+
+    /// Adds a counter's rate to its series' `growth`. A sampled increase without a usable period counts as unpaced.
+    fn add_rate(
+        &self,
+        growth: &mut CombinedGrowth,
+        part: &Part<'_>,
+        counter: &Counter,
+        closing: &Closing<'_>,
+    ) {
+        let Pace { increase, elapsed } = counter.newest_pace();
+        let is_paced = elapsed > Millis::ZERO && (elapsed <= closing.lookback || counter.is_catching_up);
+        // A worker's first increase covers its export interval, and would be a burst if it counted in one window.
+        let is_worker = self.has_regular_sender || part.stream.has_periodic_sender;
+        // The deltas of processes that share an identity overlap.
+        let covered =
+            if counter.has_total() || part.is_one_process { counter.covered() } else { counter.period };
+        if !is_paced && is_worker && covered > closing.length {
+            if !is_overdue(closing.end().since(part.stream.newest), counter.period) {
+                growth.add_rate(increase, covered);
+            }
+        } else if is_paced && part.freshness > Freshness::Overdue {
+            let pace = counter.pace();
+            growth.add_rate(pace.increase, pace.elapsed);
+        } else if part.freshness == Freshness::Sampled {
+            growth.unpaced = growth.unpaced.plus(increase);
+        }
+    }
 }
 
 impl Part<'_> {
     /// Returns the period that a histogram's newest values stand for. `slowest` is the longest interval in its series.
     fn period_of_values(&self, counter: &Counter, slowest: Option<Millis>) -> Millis {
-        let (_, elapsed) = counter.newest_pace();
+        let elapsed = counter.newest_pace().elapsed;
         if self.stream.first == self.stream.newest {
             // The period of a task's only export is its lifetime, which must not lower the share of long tasks.
             slowest.unwrap_or(Millis::ZERO)
-        } else if self.is_one_process && counter.covered() > Millis::ZERO || elapsed == Millis::ZERO {
+        } else if (self.is_one_process && counter.covered() > Millis::ZERO) || elapsed == Millis::ZERO {
             counter.covered()
         } else {
             // Processes that share an identity take turns, so one export stands for all of them. A delta without a

@@ -41,8 +41,8 @@ pub(super) struct Counter {
     pub(super) period: Millis,
     /// The time that all of those increases cover, in milliseconds.
     covered: u32,
-    /// The known increase in each of the last two windows with samples, and the time since the window before it.
-    paces: [(Quantity, Millis); 2],
+    /// The pace in each of the last two windows with samples, newest first.
+    paces: [Pace; 2],
     /// Whether the newest window's increase covers an outage.
     pub(super) is_catching_up: bool,
     /// Whether the newest window has an increase that is only known to be at most the running total.
@@ -51,6 +51,13 @@ pub(super) struct Counter {
     pub(super) was_reset: bool,
     /// Whether the newest export left the counter out.
     is_left_out: bool,
+}
+
+/// The known increase in a window with samples, and the time since the window with samples before it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Pace {
+    pub(super) increase: Quantity,
+    pub(super) elapsed: Millis,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -112,11 +119,12 @@ impl Counter {
 
     /// Starts a window with samples. `elapsed` is the time since the previous one's newest sample, or zero.
     pub(super) fn begin_window(&mut self, elapsed: Millis, gaps: Gaps, closing: &Closing<'_>) {
+        let [previous, _] = self.paces;
         // A normal period must not be averaged with the outage before it.
-        let follows_outage = self.is_catching_up || self.paces[0].1 > closing.lookback;
+        let follows_outage = self.is_catching_up || previous.elapsed > closing.lookback;
         let is_short = || elapsed.times(2) < gaps.usual(closing.lookback).unwrap_or(closing.length);
-        let earlier = Some(self.paces[0]).filter(|_| !follows_outage || is_short());
-        let paces = [(Quantity::ZERO, elapsed), earlier.unwrap_or_default()];
+        let earlier = if !follows_outage || is_short() { previous } else { Pace::default() };
+        let paces = [Pace { increase: Quantity::ZERO, elapsed }, earlier];
         *self = Self { total: self.total.take(), paces, ..Self::default() };
     }
 
@@ -136,6 +144,7 @@ impl Counter {
             let time = time.to_millis();
             let mut dip = None;
             let mut correction = None;
+            // The increase and the start of its period, unless the increase is unknown.
             let known = match &mut self.total {
                 None => None,
                 Some(last) if totals.restarts && total.value < last.amount.value => {
@@ -171,16 +180,8 @@ impl Counter {
                 self.add_undated(total, increases);
                 continue;
             };
-            let gap = time.since(since);
-            let follows_loss = Some(since) < window.lost_until;
-            let is_unusual = match gaps.usual(closing.lookback) {
-                // A pair's gaps are uneven, so one with a lost sample can look normal.
-                Some(_) if follows_loss && window.is_paired => true,
-                Some(usual) => is_overdue(gap, window.allow_for_pair(usual)),
-                None => gap > closing.lookback || follows_loss,
-            };
-            let covers_outage = is_unusual && since < closing.start() && gap.times(2) > closing.length;
-            self.add(&increase, (since, time), covers_outage, closing, increases);
+            let covers_outage = covers_outage(since, time, gaps, window);
+            self.add(&increase, since, time, covers_outage, closing, increases);
         }
     }
 
@@ -192,14 +193,15 @@ impl Counter {
     ) {
         for (time, (start, increase)) in deltas.retained_samples() {
             let since = if *start == UnixNanos::ZERO { time } else { start };
-            self.add(increase, (since.to_millis(), time.to_millis()), false, closing, increases);
+            self.add(increase, since.to_millis(), time.to_millis(), false, closing, increases);
         }
     }
 
     fn add(
         &mut self,
         increase: &Amount,
-        (since, until): (UnixMillis, UnixMillis),
+        since: UnixMillis,
+        until: UnixMillis,
         covers_outage: bool,
         closing: &Closing<'_>,
         increases: &mut IncreasesByAge,
@@ -213,7 +215,8 @@ impl Counter {
         self.period = self.period.max(until.since(since));
         self.covered =
             self.covered.saturating_add(u32::try_from(until.since(since).as_millis()).unwrap_or(u32::MAX));
-        self.paces[0].0 = self.paces[0].0.plus(increase.value);
+        let [newest_pace, _] = &mut self.paces;
+        newest_pace.increase = newest_pace.increase.plus(increase.value);
         let windows =
             closing.window.index().saturating_sub(WindowIndex::from_time(since, closing.length).index());
         add_increase(increases, IncreaseAge::from_windows(windows), increase.value);
@@ -238,9 +241,13 @@ impl Counter {
         window: &StreamWindow<'_>,
     ) -> Option<UnixMillis> {
         let closing = window.closing;
-        let export = window
-            .export
-            .filter(|export| !self.has_total() && *export > newest.plus(export_spread(closing.length)))?;
+        if self.has_total() {
+            return None;
+        }
+        let export = window.export?;
+        if export <= newest.plus(export_spread(closing.length)) {
+            return None; // It may be the export that had the newest sample.
+        }
         // If processes share an identity, the export may be another one's, so the counter must also be overdue.
         let interval = gaps.interval(closing.lookback).unwrap_or(self.period);
         let is_late = interval > Millis::ZERO && is_overdue(export.since(newest), interval);
@@ -257,18 +264,21 @@ impl Counter {
     }
 
     /// Returns the known increase in the newest window with samples, and the time since the one before.
-    pub(super) const fn newest_pace(&self) -> (Quantity, Millis) {
+    pub(super) const fn newest_pace(&self) -> Pace {
         self.paces[0]
     }
 
     /// Returns an increase and its period, from which the stream's rate follows. A very short period, such as that of
     /// a final export, is joined with the previous one.
-    pub(super) fn pace(&self) -> (Quantity, Millis) {
-        let [(increase, period), (earlier, earlier_period)] = self.paces;
-        if period.times(2) < earlier_period {
-            (increase.plus(earlier), period.plus(earlier_period))
+    pub(super) fn pace(&self) -> Pace {
+        let [newest, earlier] = self.paces;
+        if newest.elapsed.times(2) < earlier.elapsed {
+            Pace {
+                increase: newest.increase.plus(earlier.increase),
+                elapsed: newest.elapsed.plus(earlier.elapsed),
+            }
         } else {
-            (increase, period)
+            newest
         }
     }
 
@@ -283,6 +293,20 @@ impl Counter {
     pub(super) fn bucket_count(&self) -> usize {
         self.newest.bucket_count() + self.total.as_ref().map_or(0, |total| total.amount.bucket_count())
     }
+}
+
+/// Returns whether the period between two samples is an outage. `gaps` are the stream's gaps before this window.
+fn covers_outage(since: UnixMillis, until: UnixMillis, gaps: Gaps, window: &StreamWindow<'_>) -> bool {
+    let closing = window.closing;
+    let gap = until.since(since);
+    let follows_loss = window.lost_until.is_some_and(|lost_until| since < lost_until);
+    let is_unusual = match gaps.usual(closing.lookback) {
+        // A pair's gaps are uneven, so one with a lost sample can look normal.
+        Some(_) if follows_loss && window.is_paired => true,
+        Some(usual) => is_overdue(gap, window.allow_for_pair(usual)),
+        None => gap > closing.lookback || follows_loss,
+    };
+    is_unusual && since < closing.start() && gap.times(2) > closing.length
 }
 
 fn add_increase(increases: &mut IncreasesByAge, age: IncreaseAge, increase: Quantity) {

@@ -38,12 +38,15 @@ impl PooledValues {
                 .zip(earlier)
                 .map(|(own, earlier)| std::array::from_fn(|index| own[index].max(earlier[index])));
         }
-        for (count, sum) in
-            (!is_certain).then_some(&counter.newest).into_iter().chain([&counter.doubtful]).map(scaled)
-        {
+        let mut add_doubtful = |amount: &Amount| {
+            let (count, sum) = scaled(amount);
             values.doubtful_count = values.doubtful_count.saturating_add(count);
             values.doubtful_sum = values.doubtful_sum.plus(sum);
+        };
+        if !is_certain {
+            add_doubtful(&counter.newest);
         }
+        add_doubtful(&counter.doubtful);
     }
 
     pub(super) fn finish(self) -> NewestValues {

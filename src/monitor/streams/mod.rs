@@ -171,8 +171,10 @@ impl SenderStreams {
                 cut_off.extend(combiner.reset_senders.iter().map(|sender| (source, *sender)));
                 overdue.extend(combiner.newly_overdue(closing).map(|(sender, at)| (source, sender, at)));
             }
-            if combiner.has_ended() {
-                self.ended.extend(entry.map(|entry| SeriesKey::clone(&entry.key)));
+            if combiner.has_ended()
+                && let Some(entry) = entry
+            {
+                self.ended.push(SeriesKey::clone(&entry.key));
             }
             combiner.clear();
         }
@@ -248,16 +250,17 @@ impl SenderStreams {
                     // An exporter that reads its totals from a database states a new start time after each restart.
                     let old = old_totals.entry(key.series).or_insert_with(|| self.old_totals(key.series));
                     let may_replace = |sender| sender == key.sender || !self.exports.is_periodic(key.sender);
-                    if old
+                    let continues_old_total = old
                         .iter()
-                        .any(|(sender, continued)| continued.contains(&first.value) && may_replace(*sender))
-                    {
+                        .any(|(sender, continued)| continued.contains(&first.value) && may_replace(*sender));
+                    if continues_old_total {
                         let may_be_coincidence = first.value < UNMISTAKABLE_TOTAL;
-                        self.large_first_values
-                            .extend(may_be_coincidence.then(|| (SeriesKey::clone(&entry.key), first.value)));
+                        if may_be_coincidence {
+                            self.large_first_values.push((SeriesKey::clone(&entry.key), first.value));
+                        }
                         return None;
                     }
-                    self.time_of_zero(closing, (key, totals), exports.get(&key.sender), entry, index)
+                    self.time_of_zero(closing, key, totals, exports.get(&key.sender), entry, index)
                 });
                 self.streams.insert(*key, Stream::counter(zero_at, self.exports.is_periodic(key.sender)));
             }
@@ -281,7 +284,8 @@ impl SenderStreams {
     fn time_of_zero(
         &mut self,
         closing: &Closing<'_>,
-        (key, totals): (&StreamKey, &CumulativeSamples),
+        key: &StreamKey,
+        totals: &CumulativeSamples,
         export: Option<&Export>,
         entry: &SeriesEntry,
         index: &SeriesIndex,
@@ -294,21 +298,25 @@ impl SenderStreams {
         };
         let earlier =
             self.exports.earlier(key.sender).filter(|earlier| is_complete() || was_whole(&earlier.export));
-        let own = earlier.filter(|_| key.sender.is_one_process());
+        let own = if key.sender.is_one_process() { earlier } else { None };
         if key.start >= self.started_at && key.start > index.latest_evicted_start(key.series) {
-            // Whichever process has the counter, it would have exported it within the last lookback.
-            let absent_at =
-                own.map(|own| own.export.at).or(earlier.map(|_| closing.start().minus(closing.lookback)));
-            return Some(key.start.to_millis()).max(absent_at);
+            let start = key.start.to_millis();
+            return Some(match (own, earlier) {
+                (Some(own), _) => start.max(own.export.at),
+                // Whichever process has the counter, it would have exported it within the last lookback.
+                (None, Some(_)) => start.max(closing.start().minus(closing.lookback)),
+                (None, None) => start,
+            });
         }
         // Prometheus sends a metric's type later than its samples, so a counter may have arrived as a gauge.
         let may_be_old = || entry.forgotten > UnixNanos::ZERO || index.has_kind(entry, MetricKind::Gauge);
-        // A name with a colon is that of a recording rule, which can start to copy an old total at any time.
-        let is_same_target = |earlier: Export| {
-            earlier.labels == Some(SenderId::UNKNOWN)
-                || earlier.labels.is_some()
-                    && export.is_some_and(|export| export.labels == earlier.labels)
-                    && !entry.key.name.contains(':')
+        let is_same_target = |earlier: Export| match earlier.labels {
+            Some(SenderId::UNKNOWN) => true, // The sender is not scraped, so it has no target labels.
+            // A name with a colon is that of a recording rule, which can start to copy an old total at any time.
+            Some(_) => {
+                export.is_some_and(|export| export.labels == earlier.labels) && !entry.key.name.contains(':')
+            }
+            None => false,
         };
         let (time, first) = totals.samples.values_by_time().next()?;
         // A target that joins those that are already scraped has usually just started.
@@ -319,11 +327,14 @@ impl SenderStreams {
         if has_joined && first.value > Quantity::ZERO && is_complete() && !may_be_old() {
             self.large_first_values.push((SeriesKey::clone(&entry.key), first.value));
         }
-        let own =
-            own.filter(|own| !own.has_evicted_counter && !may_be_old() && is_same_target(own.export))?;
+        let own = own?;
+        if own.has_evicted_counter || may_be_old() || !is_same_target(own.export) {
+            return None;
+        }
         let period = time.to_millis().since(own.export.at).max(closing.length).max(MIN_FIRST_PERIOD);
-        let most = Quantity::from_u64(period.as_millis().div_ceil(1_000).saturating_mul(MAX_FIRST_RATE));
-        if first.value > most {
+        let largest_credible =
+            Quantity::from_u64(period.as_millis().div_ceil(1_000).saturating_mul(MAX_FIRST_RATE));
+        if first.value > largest_credible {
             self.large_first_values.push((SeriesKey::clone(&entry.key), first.value));
             return None;
         }
@@ -346,7 +357,7 @@ impl SenderStreams {
                 || stream.is_unreachable
                 || stream.may_be_slow_level(closing)
                 || stream.is_recent_counter(closing)
-                || is_kept && stream.newest >= idle_since;
+                || (is_kept && stream.newest >= idle_since);
             if is_needed {
                 buckets += stream.bucket_count();
             } else if stream.has_total() {
@@ -368,7 +379,7 @@ impl SenderStreams {
             .map(|(key, stream)| (*key, UnixNanos::from_millis(stream.newest), stream.bucket_count()));
         for key in quota::surplus(usage.collect(), index, self.limit) {
             let is_live = self.streams.remove(&key).is_some_and(|stream| stream.is_live(closing));
-            if let Some(entry) = index.entry(key.series).filter(|_| is_live) {
+            if is_live && let Some(entry) = index.entry(key.series) {
                 *lost.entry(entry.key.source.clone()).or_default() += 1;
             }
             if key.start != StreamKey::DELTA_START {
@@ -397,7 +408,9 @@ impl SenderStreams {
             .filter(|(_, stream)| stream.has_total())
             .map(|(key, _)| (key.sender, key.start))
             .collect();
-        totals.iter().for_each(|(sender, _)| self.exports.record_evicted_counter(*sender));
+        for (sender, _) in &totals {
+            self.exports.record_evicted_counter(*sender);
+        }
         totals.iter().map(|(_, start)| *start).max().unwrap_or_default()
     }
 

@@ -34,19 +34,22 @@ pub(crate) fn surplus(
         let by_time = (other_time, other.start).cmp(&(time, key.start));
         by_source.then(by_time).then_with(|| (name(other), other.sender).cmp(&(name(key), key.sender)))
     });
-    let mut line: Vec<(usize, StreamKey, usize)> = Vec::with_capacity(streams.len());
-    for of_source in streams.chunk_by(|one, next| source(&one.0) == source(&next.0)) {
-        let mut turn = 0;
+    let mut ranked: Vec<(usize, StreamKey, usize)> = Vec::with_capacity(streams.len());
+    for of_source in streams.chunk_by(|(key, ..), (next, ..)| source(key) == source(next)) {
+        let mut used_by_source = 0;
         for (key, _, buckets) in of_source {
-            turn += BUCKETS_PER_STREAM.max(*buckets);
-            line.push((turn, *key, *buckets));
+            used_by_source += BUCKETS_PER_STREAM.max(*buckets);
+            ranked.push((used_by_source, *key, *buckets));
         }
     }
-    line.sort_by_key(|(turn, ..)| *turn);
-    let mut buckets = 0;
-    let surplus = (1..).zip(line).filter(|(count, (_, _, held))| {
-        buckets += held;
-        !fits(*count, buckets, limit)
-    });
-    surplus.map(|(_, (_, key, _))| key).collect()
+    ranked.sort_by_key(|(used_by_source, ..)| *used_by_source);
+    let mut total_buckets = 0;
+    let mut surplus = Vec::new();
+    for (count, (_, key, buckets)) in (1..).zip(ranked) {
+        total_buckets += buckets;
+        if !fits(count, total_buckets, limit) {
+            surplus.push(key);
+        }
+    }
+    surplus
 }

@@ -91,8 +91,12 @@ impl Gaps {
     pub(super) fn usual(self, lookback: Millis) -> Option<Millis> {
         let mut sorted = self.0;
         sorted.sort_unstable();
-        let [_, third, second, _] = sorted.map(|gap| Millis::new(gap.into()));
-        if third > Millis::ZERO || second > lookback { Some(second) } else { self.interval(lookback) }
+        let [_, third_longest, second_longest, _] = sorted.map(|gap| Millis::new(gap.into()));
+        if third_longest > Millis::ZERO || second_longest > lookback {
+            Some(second_longest)
+        } else {
+            self.interval(lookback)
+        }
     }
 }
 
@@ -133,9 +137,12 @@ impl Stream {
             } else if time > self.newest {
                 let gap = time.since(self.newest);
                 longest = longest.max(gap);
-                let interval = self.gaps.iter().min().filter(|shortest| *shortest <= lookback);
-                let interval = interval.filter(|_| !self.gaps.may_be_lost_exports(gap));
-                self.is_early = interval.map(|interval| gap.times(20) < interval.times(19));
+                self.is_early = match self.gaps.iter().min() {
+                    Some(interval) if interval <= lookback && !self.gaps.may_be_lost_exports(gap) => {
+                        Some(gap.times(20) < interval.times(19)) // More than 5% before it was due.
+                    }
+                    Some(_) | None => None,
+                };
             }
             self.newest = self.newest.max(time);
             self.has_ended = false;
@@ -148,13 +155,14 @@ impl Stream {
     pub(super) fn apply_end_marker(&mut self, marker: Option<UnixMillis>, window: &StreamWindow<'_>) {
         let ends = !self.has_ended && marker >= Some(self.newest);
         self.has_ended |= ends;
-        self.is_unreachable = (ends || self.is_unreachable && self.has_ended)
-            && window.failed_scrape > Some(self.newest)
-            && window.closing.end().since(self.newest) <= SERIES_IDLE_TIMEOUT;
         let age = window.closing.end().since(self.newest);
-        self.is_unreachable |= !self.is_live(window.closing)
+        let may_be_scrape_failure = ends || (self.is_unreachable && self.has_ended);
+        let scrapes_fail =
+            may_be_scrape_failure && window.failed_scrape > Some(self.newest) && age <= SERIES_IDLE_TIMEOUT;
+        let is_merely_slow = !self.is_live(window.closing)
             && self.may_be_slow_level(window.closing)
             && self.gaps.iter().any(|gap| !is_overdue(age, gap));
+        self.is_unreachable = scrapes_fail || is_merely_slow;
     }
 
     /// Returns whether the stream is a level whose samples may be over a lookback apart.
@@ -185,10 +193,11 @@ impl Stream {
         let watched = self.newest.since(self.first.plus(outages));
         let has_lasted = self.first <= closing.oldest_live() && watched.times(2) >= closing.lookback;
         let is_established = self.gaps.iter().count() == RECENT_GAPS || has_lasted;
-        self.gaps
-            .interval(closing.lookback)
-            .filter(|_| is_established)
-            .map(|interval| window.allow_for_pair(interval))
+        if !is_established {
+            return None;
+        }
+        let interval = self.gaps.interval(closing.lookback)?;
+        Some(window.allow_for_pair(interval))
     }
 
     /// Returns whether the stream is a counter that should have a further sample, because its newest was no final export.
@@ -212,7 +221,10 @@ impl Stream {
     /// Returns the running total, if a start time tells the stream from that of a restarted sender.
     pub(super) fn totals(&self, key: &StreamKey) -> Option<Totals> {
         let StreamValue::Counter(counter) = &self.value else { return None };
-        Totals::of_stream(key.start.as_nanos(), counter.total()?).filter(|_| key.start > UnixNanos::ZERO)
+        if key.start == UnixNanos::ZERO {
+            return None;
+        }
+        Totals::of_stream(key.start.as_nanos(), counter.total()?)
     }
 
     /// Returns whether the stream is a counter whose newest sample may directly precede one that still has a value.

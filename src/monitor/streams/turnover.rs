@@ -38,7 +38,9 @@ pub(super) struct TurnoverFinder {
 impl TurnoverFinder {
     pub(super) fn add(&mut self, series: SeriesId, freshness: Freshness, lifetime: Lifetime) {
         if freshness > Freshness::Overdue {
-            self.new.extend(lifetime.began.map(|began| (series, began)));
+            if let Some(began) = lifetime.began {
+                self.new.push((series, began));
+            }
             self.certain.push((series, lifetime.newest));
         }
     }
@@ -63,7 +65,10 @@ impl TurnoverFinder {
             *latest = (*began).max(*latest);
         }
         let mut silent_since = BTreeMap::new();
-        for (series, newest) in self.certain.into_iter().take_while(|_| !last_began.is_empty()) {
+        for (series, newest) in self.certain {
+            if last_began.is_empty() {
+                break; // Without a new series, none can have been replaced.
+            }
             let newest = newest.plus(spread);
             if last_began.get(&metric_of(series)) > Some(&newest) {
                 set(series, Turnover::MayBeReplaced);
@@ -86,13 +91,15 @@ impl TurnoverFinder {
         let is_release = |name: &String| RELEASE_ATTRIBUTES.contains(&name.as_str());
         let mut groups = BTreeMap::<_, BTreeMap<_, _>>::new();
         for (series, _) in &self.certain {
-            let gauge = index.entry(*series).filter(|entry| entry.kind == MetricKind::Gauge);
-            if let Some(key) = gauge.map(|entry| &entry.key).filter(|key| key.resource.keys().any(is_release))
-            {
-                let place = Vec::from_iter(key.resource.iter().filter(|(name, _)| !is_release(name)));
-                let releases = groups.entry((&key.name, &key.attributes, &key.source, place)).or_default();
-                releases.insert(&key.resource, *series);
+            let Some(entry) = index.entry(*series) else { continue };
+            let key = &entry.key;
+            if entry.kind != MetricKind::Gauge || !key.resource.keys().any(is_release) {
+                continue;
             }
+            let other_attributes = Vec::from_iter(key.resource.iter().filter(|(name, _)| !is_release(name)));
+            let releases =
+                groups.entry((&key.name, &key.attributes, &key.source, other_attributes)).or_default();
+            releases.insert(&key.resource, *series);
         }
         let marks =
             [Turnover::MayBeReplaced, Turnover::New].into_iter().chain(repeat(Turnover::FurtherRelease));

@@ -68,7 +68,7 @@ impl Part<'_> {
     /// Returns a counter's events per millisecond.
     fn rate(&self) -> Option<Quantity> {
         let StreamValue::Counter(counter) = &self.stream.value else { return None };
-        let (increase, period) = counter.pace();
-        increase.divided_by(period.max(counter.period).as_millis())
+        let pace = counter.pace();
+        pace.increase.divided_by(pace.elapsed.max(counter.period).as_millis())
     }
 }
