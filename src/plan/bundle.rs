@@ -92,8 +92,11 @@ impl EvidenceBundle {
         let mut unread = bytes;
         let (rules, mut reader) = Rules::read(&mut unread).map_err(malformed)?;
         let inputs = BundleInputs::deserialize_reader(&mut reader).map_err(malformed)?;
-        let restraints = rules.observes_targets().then(|| PlanningBlockers::deserialize_reader(&mut reader));
-        let mut restraints = restraints.transpose().map_err(malformed)?.unwrap_or_default();
+        // Bundles of earlier rules versions lack these fields.
+        let mut restraints = PlanningBlockers::default();
+        if rules.observes_targets() {
+            restraints = PlanningBlockers::deserialize_reader(&mut reader).map_err(malformed)?;
+        }
         if rules.caps_pauses() {
             (restraints.pauses, restraints.minimums) =
                 BorshDeserialize::deserialize_reader(&mut reader).map_err(malformed)?;

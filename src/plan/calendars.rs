@@ -29,6 +29,12 @@ pub(crate) struct Calendars<'a> {
     next_changes: BTreeMap<&'a str, OnceCell<Option<UnixMillis>>>,
 }
 
+/// Whether a calendar covers the current time, and when that next changes within [`HORIZON`].
+struct CalendarState {
+    is_active: bool,
+    until: Option<UnixMillis>,
+}
+
 impl<'a> Calendars<'a> {
     pub(crate) fn new(governance: &'a Governance, now: UnixMillis) -> Self {
         let next_changes = governance.calendars.keys().map(|name| (name.as_str(), OnceCell::new())).collect();
@@ -49,27 +55,37 @@ impl<'a> Calendars<'a> {
         limits: &Limits,
         schedule: Option<&Schedule>,
     ) -> Result<Option<UnixMillis>, HoldReason> {
-        let mut earliest = None;
-        let freezes = self.governance.freezes_for(target).filter(|_| *limits != Limits::Notice {});
-        let freezes = freezes.map(|(name, _)| (name, None));
-        for (name, schedule) in freezes.chain(schedule.map(|it| (&it.calendar, Some(it)))) {
-            let unknown = || HoldReason::CalendarUnknown { calendar: name.clone() };
-            let calendar = self.governance.calendars.get(name).ok_or_else(unknown)?;
-            let is_in = calendar.contains(self.now).ok_or_else(unknown)?;
-            let until =
-                *self.next_changes[name.as_str()].get_or_init(|| calendar.next_change(self.now, HORIZON));
-            match schedule {
-                None if is_in => return Err(HoldReason::Frozen { calendar: name.clone(), until }),
-                Some(Schedule { is_during, .. }) if *is_during != is_in => {
-                    return Err(HoldReason::NotScheduled {
-                        calendar: name.clone(),
-                        during: *is_during,
-                        until,
-                    });
+        let mut earliest_change = None;
+        // A freeze does not block notifications.
+        let is_notification = *limits == Limits::Notice {};
+        if !is_notification {
+            for (name, _) in self.governance.freezes_for(target) {
+                let CalendarState { is_active, until } = self.calendar_state(name)?;
+                if is_active {
+                    return Err(HoldReason::Frozen { calendar: name.clone(), until });
                 }
-                None | Some(_) => earliest = earliest.into_iter().chain(until).min(),
+                earliest_change = earliest_change.into_iter().chain(until).min();
             }
         }
-        Ok(earliest)
+        if let Some(schedule) = schedule {
+            let CalendarState { is_active, until } = self.calendar_state(&schedule.calendar)?;
+            if is_active != schedule.is_during {
+                return Err(HoldReason::NotScheduled {
+                    calendar: schedule.calendar.clone(),
+                    during: schedule.is_during,
+                    until,
+                });
+            }
+            earliest_change = earliest_change.into_iter().chain(until).min();
+        }
+        Ok(earliest_change)
+    }
+
+    fn calendar_state(&self, name: &str) -> Result<CalendarState, HoldReason> {
+        let unknown = || HoldReason::CalendarUnknown { calendar: name.to_owned() };
+        let calendar = self.governance.calendars.get(name).ok_or_else(unknown)?;
+        let is_active = calendar.contains(self.now).ok_or_else(unknown)?;
+        let until = *self.next_changes[name].get_or_init(|| calendar.next_change(self.now, HORIZON));
+        Ok(CalendarState { is_active, until })
     }
 }

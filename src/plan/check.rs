@@ -91,6 +91,8 @@
 
 mod proposals;
 
+use proposals::calendars_allow;
+
 use serde::Serialize;
 use std::{collections::BTreeMap, sync::OnceLock};
 
@@ -256,7 +258,7 @@ pub struct CheckContext<'a> {
     group_counts: GroupCounts<'a>,
     /// The counts for each policy that a template created for one specific target: how many of the template's
     /// targets in that target's group have a change in progress, and how many there are in total.
-    template_counts: BTreeMap<&'a str, (u64, u64)>,
+    template_counts: BTreeMap<&'a str, TargetCounts>,
     /// The policies with a `changing_at_once`, by target. It is empty before rules 4.
     limiting: BTreeMap<&'a TargetId, Vec<&'a Policy>>,
 }
@@ -271,17 +273,9 @@ impl<'a> CheckContext<'a> {
                 findings.entry(policy).or_default().push(finding);
             }
         }
-        let mut limiting: BTreeMap<&TargetId, Vec<&Policy>> = BTreeMap::new();
-        for policy in policies().filter(|_| snapshot.genesis.rules.limits_belong_to_targets()) {
-            if let Some(action) =
-                policy.action.as_ref().filter(|action| action.controls.changing_milli.is_some())
-            {
-                limiting.entry(&action.target).or_default().push(policy);
-            }
-        }
         Self {
             snapshot,
-            limiting,
+            limiting: limiting_policies_by_target(snapshot),
             with_findings: policies()
                 .filter(|policy| findings.contains_key(policy.name.as_str()))
                 .map(|policy| (Digest::of_value(policy), policy))
@@ -295,9 +289,12 @@ impl<'a> CheckContext<'a> {
     }
 
     fn policy_with_digest(&self, digest: Digest) -> Option<&'a Policy> {
+        if let Some(policy) = self.with_findings.get(&digest) {
+            return Some(policy);
+        }
         let policies = &self.snapshot.genesis.policies;
-        let all = || self.by_digest.get_or_init(|| policies.iter().map(Digest::of_value).zip(0..).collect());
-        self.with_findings.get(&digest).copied().or_else(|| policies.get(*all().get(&digest)?))
+        let indexes = self.by_digest.get_or_init(|| policies.iter().map(Digest::of_value).zip(0..).collect());
+        policies.get(*indexes.get(&digest)?)
     }
 
     fn findings_for_policy(&self, policy: &str) -> impl Iterator<Item = &Finding> {
@@ -311,138 +308,131 @@ impl<'a> CheckContext<'a> {
 /// # Errors
 /// Returns all invariants that the plan violates, in order.
 #[expect(clippy::too_many_lines, reason = "one row for each invariant")]
-pub fn check_with_context(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), Vec<PlanViolation>> {
-    let snapshot = facts.snapshot;
+pub fn check_with_context(plan: &Plan, context: &CheckContext<'_>) -> Result<(), Vec<PlanViolation>> {
+    let snapshot = context.snapshot;
     let target = snapshot.genesis.target(&plan.target);
     let state = snapshot.targets.get(&plan.target);
     let (Some(target), Some(state)) = (target, state) else {
         return Err(vec![PlanViolation::UnknownTarget]);
     };
-    let named = facts.policy_with_digest(plan.policy);
+    let policy = context.policy_with_digest(plan.policy);
     // An unknown policy violates I15, and the other checks that depend on the policy are skipped.
-    let controls = named.and_then(|policy| policy.action.as_ref()).map(|action| &action.controls);
-    let takes_back = plan.reason == PlanReason::Rollback;
+    let controls = policy.and_then(|policy| policy.action.as_ref()).map(|action| &action.controls);
+    let is_rollback = plan.reason == PlanReason::Rollback;
     let proposal = snapshot.restraints.proposals.due.iter().find(|proposal| proposal.id == plan.policy);
-    let is_unknown = named.is_none() && proposal.is_none();
+    let has_unknown_author = policy.is_none() && proposal.is_none();
     let from_proposer = proposal.filter(|proposal| proposal.is_from_proposer);
-    let rows = [
-        (PlanViolation::Identity, identity_matches_snapshot(plan, snapshot)),
-        (
-            PlanViolation::Order,
-            plan.prev == state.newest_plan
-                && plan.seq > state.newest_seq
-                && (takes_back || proposal.is_some() || !displaces_valid_plan(plan, state, facts)),
-        ),
-        (PlanViolation::Unconfirmed, snapshot.finality == Finality::Confirmed),
-        (
-            PlanViolation::Kind,
-            states_in_plan(plan).iter().all(|state| state_matches_kind(state, &target.kind)),
-        ),
-        (
-            PlanViolation::Precondition,
-            plan.preconditions.state == state.state && plan.desired != plan.preconditions.state,
-        ),
-        (
-            PlanViolation::Bounds,
-            is_within_bounds(plan.desired, &target.kind)
-                && (is_within_bounds(plan.rollback, &target.kind)
-                    || takes_back && snapshot.genesis.rules.derives_modes())
-                && retry_period_is_allowed(plan, target),
-        ),
-        (PlanViolation::Step, step_is_allowed(plan, target)),
-        (PlanViolation::Rollback, plan.rollback == plan.preconditions.state),
-        (PlanViolation::Cooldown, takes_back || is_target_rested(target, state, named, snapshot)),
-        (
-            PlanViolation::PlansPerHour,
-            takes_back || count_plans_in_last_hour(state, None, snapshot) < u64::from(target.plans_per_hour),
-        ),
-        (PlanViolation::Expiry, has_valid_expiry(plan)),
-        (PlanViolation::Verification, plan.verify.by > plan.issued_at),
-        (PlanViolation::Limits, limits_match_target(plan, target)),
-        (
-            PlanViolation::Policy,
-            proposal.is_some()
-                || named.is_some_and(|policy| policy_permits_plan(plan, policy, state, snapshot)),
-        ),
-        (PlanViolation::Size, plan.to_bytes().len() <= MAX_DOCUMENT_BYTES),
-        (PlanViolation::Stopped, !snapshot.stopped.contains_key(&plan.target)),
-        (
-            PlanViolation::Shadow,
-            target.mode == PolicyMode::Act && named.is_none_or(|policy| may_leave_shadow_mode(policy, facts)),
-        ),
-        (PlanViolation::PolicyStep, controls.is_none_or(|controls| is_within_policy_step(plan, controls))),
-        (
-            PlanViolation::Direction,
-            takes_back || controls.is_none_or(|controls| is_direction_allowed(plan, controls)),
-        ),
-        (
-            PlanViolation::TakesBack,
-            !takes_back || controls.is_none_or(|controls| is_valid_rollback(plan, state, controls, snapshot)),
-        ),
-        (
-            PlanViolation::PolicyBudget,
-            takes_back || named.is_none_or(|policy| is_within_policy_plan_limits(policy, state, snapshot)),
-        ),
-        (
-            PlanViolation::PolicySlots,
-            takes_back || named.is_none_or(|policy| is_within_slot_limits(plan, policy, state, snapshot)),
-        ),
-        (
-            PlanViolation::Reversal,
-            takes_back
-                || controls.is_none_or(|controls| may_reverse_direction(plan, controls, state, snapshot)),
-        ),
-        (
-            PlanViolation::BlastRadius,
-            takes_back || is_unknown || is_within_blast_radius(plan, named, state, facts),
-        ),
-        (PlanViolation::FallsBack, named.is_none_or(|policy| may_fall_back(plan, policy, state, snapshot))),
-        (PlanViolation::Notice, named.is_none_or(|policy| is_new_notification(plan, policy, state))),
-        (PlanViolation::Contradicted, state.contradiction.is_none()),
-        (
-            PlanViolation::Witness,
-            takes_back || named.is_none_or(|policy| all_witnesses_have_findings(policy, facts)),
-        ),
-        (
-            PlanViolation::Approvals,
-            named.is_none_or(|policy| meets_approval_requirements(plan, policy, state, snapshot)),
-        ),
-        (
-            PlanViolation::Unfounded,
-            takes_back || named.is_none_or(|policy| has_supporting_finding(plan, policy, facts)),
-        ),
-        (
-            PlanViolation::Restrained,
-            takes_back
-                || is_unknown
-                || has_no_planning_blockers(plan, (named, from_proposer.is_some()), target, snapshot),
-        ),
-        (
-            PlanViolation::Proposal,
-            proposal.map_or(plan.reason != PlanReason::Proposal, |it| {
-                proposals::follows_proposal(plan, it, facts)
-            }),
-        ),
-        (
-            PlanViolation::ProposalApprovals,
-            takes_back || proposal.is_none_or(|it| proposals::is_approved(it, target, snapshot)),
-        ),
-        (
-            PlanViolation::Grant,
-            takes_back || from_proposer.is_none_or(|it| proposals::is_within_grant(plan, it, snapshot)),
-        ),
-        (PlanViolation::Held, proposals::is_not_held(plan, snapshot)),
-        (
-            PlanViolation::Calendar,
-            takes_back
-                || proposals::calendars_allow(plan, named, snapshot)
-                    && (named.is_none() || is_within_size_bounds(plan, snapshot)),
-        ),
-        (PlanViolation::NeededByLoad, named.is_none_or(|policy| leaves_needed_slots(plan, policy, snapshot))),
-    ];
-    let broken: Vec<PlanViolation> =
-        rows.into_iter().filter(|(_, holds)| !holds).map(|(violation, _)| violation).collect();
-    if broken.is_empty() { Ok(()) } else { Err(broken) }
+
+    let mut violations = Vec::new();
+    let mut require = |holds: bool, violation: PlanViolation| {
+        if !holds {
+            violations.push(violation);
+        }
+    };
+    require(identity_matches_snapshot(plan, snapshot), PlanViolation::Identity);
+    let follows_newest_plan = plan.prev == state.newest_plan && plan.seq > state.newest_seq;
+    let may_displace = is_rollback || proposal.is_some();
+    require(
+        follows_newest_plan && (may_displace || !displaces_valid_plan(plan, state, context)),
+        PlanViolation::Order,
+    );
+    require(snapshot.finality == Finality::Confirmed, PlanViolation::Unconfirmed);
+    require(all_states_match_kind(plan, target), PlanViolation::Kind);
+    require(changes_current_state(plan, state), PlanViolation::Precondition);
+    require(stays_within_bounds(plan, target, snapshot), PlanViolation::Bounds);
+    require(step_is_allowed(plan, target), PlanViolation::Step);
+    require(plan.rollback == plan.preconditions.state, PlanViolation::Rollback);
+    require(
+        is_rollback || target_cooldown_has_passed(target, state, policy, snapshot),
+        PlanViolation::Cooldown,
+    );
+    require(
+        is_rollback || count_plans_in_last_hour(state, None, snapshot) < u64::from(target.plans_per_hour),
+        PlanViolation::PlansPerHour,
+    );
+    require(has_valid_expiry(plan), PlanViolation::Expiry);
+    require(plan.verify.by > plan.issued_at, PlanViolation::Verification);
+    require(limits_match_target(plan, target), PlanViolation::Limits);
+    require(
+        proposal.is_some() || policy.is_some_and(|policy| policy_permits_plan(plan, policy, state, snapshot)),
+        PlanViolation::Policy,
+    );
+    require(plan.to_bytes().len() <= MAX_DOCUMENT_BYTES, PlanViolation::Size);
+    require(!snapshot.stopped.contains_key(&plan.target), PlanViolation::Stopped);
+    require(
+        target.mode == PolicyMode::Act && policy.is_none_or(|policy| may_leave_shadow_mode(policy, context)),
+        PlanViolation::Shadow,
+    );
+    require(controls.is_none_or(|controls| is_within_policy_step(plan, controls)), PlanViolation::PolicyStep);
+    require(
+        is_rollback || controls.is_none_or(|controls| is_direction_allowed(plan, controls)),
+        PlanViolation::Direction,
+    );
+    require(
+        !is_rollback || controls.is_none_or(|controls| is_valid_rollback(plan, state, controls, snapshot)),
+        PlanViolation::TakesBack,
+    );
+    require(
+        is_rollback || policy.is_none_or(|policy| is_within_policy_plan_limits(policy, state, snapshot)),
+        PlanViolation::PolicyBudget,
+    );
+    require(
+        is_rollback || policy.is_none_or(|policy| is_within_slot_limits(plan, policy, state, snapshot)),
+        PlanViolation::PolicySlots,
+    );
+    require(
+        is_rollback || controls.is_none_or(|controls| may_reverse_direction(plan, controls, state, snapshot)),
+        PlanViolation::Reversal,
+    );
+    require(
+        is_rollback || has_unknown_author || is_within_blast_radius(plan, policy, state, context),
+        PlanViolation::BlastRadius,
+    );
+    require(
+        policy.is_none_or(|policy| may_fall_back(plan, policy, state, snapshot)),
+        PlanViolation::FallsBack,
+    );
+    require(policy.is_none_or(|policy| is_new_notification(plan, policy, state)), PlanViolation::Notice);
+    require(state.contradiction.is_none(), PlanViolation::Contradicted);
+    require(
+        is_rollback || policy.is_none_or(|policy| all_witnesses_have_findings(policy, context)),
+        PlanViolation::Witness,
+    );
+    require(
+        policy.is_none_or(|policy| meets_approval_requirements(plan, policy, state, snapshot)),
+        PlanViolation::Approvals,
+    );
+    require(
+        is_rollback || policy.is_none_or(|policy| has_supporting_finding(plan, policy, context)),
+        PlanViolation::Unfounded,
+    );
+    require(
+        is_rollback
+            || has_unknown_author
+            || has_no_planning_blockers(plan, policy, from_proposer.is_some(), target, snapshot),
+        PlanViolation::Restrained,
+    );
+    let matches_proposal = match proposal {
+        Some(proposal) => proposals::follows_proposal(plan, proposal, context),
+        None => plan.reason != PlanReason::Proposal,
+    };
+    require(matches_proposal, PlanViolation::Proposal);
+    require(
+        is_rollback || proposal.is_none_or(|proposal| proposals::is_approved(proposal, target, snapshot)),
+        PlanViolation::ProposalApprovals,
+    );
+    require(
+        is_rollback
+            || from_proposer.is_none_or(|proposal| proposals::is_within_grant(plan, proposal, snapshot)),
+        PlanViolation::Grant,
+    );
+    require(proposals::is_not_held(plan, snapshot), PlanViolation::Held);
+    require(is_rollback || obeys_calendars(plan, policy, snapshot), PlanViolation::Calendar);
+    require(
+        policy.is_none_or(|policy| leaves_needed_slots(plan, policy, snapshot)),
+        PlanViolation::NeededByLoad,
+    );
+    if violations.is_empty() { Ok(()) } else { Err(violations) }
 }
 
 fn identity_matches_snapshot(plan: &Plan, snapshot: &Snapshot<'_>) -> bool {
@@ -453,8 +443,28 @@ fn identity_matches_snapshot(plan: &Plan, snapshot: &Snapshot<'_>) -> bool {
         && plan.issued_at == snapshot.now
 }
 
-const fn states_in_plan(plan: &Plan) -> [DesiredState; 3] {
-    [plan.desired, plan.preconditions.state, plan.rollback]
+fn all_states_match_kind(plan: &Plan, target: &Target) -> bool {
+    let states = [plan.desired, plan.preconditions.state, plan.rollback];
+    states.iter().all(|state| state_matches_kind(state, &target.kind))
+}
+
+fn changes_current_state(plan: &Plan, state: &TargetState) -> bool {
+    plan.preconditions.state == state.state && plan.desired != plan.preconditions.state
+}
+
+/// Returns whether the plan's states and retry period are within the target's bounds (I7).
+fn stays_within_bounds(plan: &Plan, target: &Target, snapshot: &Snapshot<'_>) -> bool {
+    // The `rollback` field equals the state from which the plan starts (I9).
+    let may_start_outside = plan.reason == PlanReason::Rollback && snapshot.genesis.rules.derives_modes();
+    is_within_bounds(plan.desired, &target.kind)
+        && (is_within_bounds(plan.rollback, &target.kind) || may_start_outside)
+        && retry_period_is_allowed(plan, target)
+}
+
+/// Returns whether the plan respects freezes, its policy's schedule, and the calendars' `min` and `max` (I37).
+fn obeys_calendars(plan: &Plan, policy: Option<&Policy>, snapshot: &Snapshot<'_>) -> bool {
+    // A calendar's `min` and `max` do not apply to proposals.
+    calendars_allow(plan, policy, snapshot) && (policy.is_none() || is_within_size_bounds(plan, snapshot))
 }
 
 const fn state_matches_kind(state: &DesiredState, kind: &TargetKind) -> bool {
@@ -492,6 +502,8 @@ fn retry_period_is_allowed(plan: &Plan, target: &Target) -> bool {
     after < until && until == plan.issued_at && until.since(after) <= *within
 }
 
+/// Returns whether an amount changes by at most the target's `max_step`, and a retry does not overlap the
+/// previous one (I8).
 fn step_is_allowed(plan: &Plan, target: &Target) -> bool {
     match (plan.preconditions.state, plan.desired, &target.kind) {
         (
@@ -518,15 +530,12 @@ fn step_is_allowed(plan: &Plan, target: &Target) -> bool {
 /// and has not been notified yet. Returns true for other kinds of plan.
 fn is_new_notification(plan: &Plan, named: &Policy, state: &TargetState) -> bool {
     let DesiredState::Told { policy, since } = plan.desired else { return true };
-    let last =
-        state.records.iter().find(|(name, _)| **name == named.name).and_then(|(_, record)| record.told);
-    Some(policy) == notification_name(&named.name)
-        && since <= plan.issued_at
-        && last.is_none_or(|last| last != since)
+    let last_notified = state.records.get(&named.name).and_then(|record| record.told);
+    Some(policy) == notification_name(&named.name) && since <= plan.issued_at && last_notified != Some(since)
 }
 
 /// Returns whether the target's cooldown has passed, or a calendar's policy follows the rollback of a proposal.
-fn is_target_rested(
+fn target_cooldown_has_passed(
     target: &Target,
     state: &TargetState,
     policy: Option<&Policy>,
@@ -549,42 +558,49 @@ fn cooldown_has_passed(
     snapshot: &Snapshot<'_>,
 ) -> bool {
     let hash = Digest::of_value(&(target.as_str(), state.newest_seq.number(), state.newest_plan));
-    let [parts, ..] = *hash.as_bytes();
-    let share = cooldown.times(u64::from(parts)).as_millis() / 1024;
-    let broken_window = share.checked_rem(snapshot.genesis.parameters.window.as_millis()).unwrap_or(share);
-    let rest = Millis::from_secs(3600).min(cooldown.plus(Millis::new(share - broken_window)));
+    let [first_byte, ..] = *hash.as_bytes();
+    let jitter_ms = cooldown.times(u64::from(first_byte)).as_millis() / 1024;
+    // I10: the jitter is rounded down to whole windows.
+    let window_ms = snapshot.genesis.parameters.window.as_millis();
+    let partial_window_ms = jitter_ms.checked_rem(window_ms).unwrap_or(jitter_ms);
+    let wait = Millis::from_secs(3600).min(cooldown.plus(Millis::new(jitter_ms - partial_window_ms)));
     for logged in &state.recent_plans {
         if policy.is_some_and(|name| name != logged.policy) {
             continue;
         }
-        if snapshot.now.since(logged.at) < rest {
+        if snapshot.now.since(logged.at) < wait {
             return false;
         }
     }
     true
 }
 
-fn displaces_valid_plan(plan: &Plan, state: &TargetState, facts: &CheckContext<'_>) -> bool {
+/// Returns whether the plan replaces a rollback that is still valid, or repeats a valid plan that needs no
+/// approval (I3).
+fn displaces_valid_plan(plan: &Plan, state: &TargetState, context: &CheckContext<'_>) -> bool {
     let Some(last) = state.recent_plans.last() else { return false };
-    let action = facts.by_name.get(last.policy.as_str()).and_then(|policy| policy.action.as_ref());
-    facts.snapshot.genesis.rules.budgets_count_changes()
-        && facts.snapshot.awaiting.contains_key(&plan.target)
-        && (last.reason == PlanReason::Rollback
-            || action.is_none_or(|action| action.controls.approvals.needed == 0)
-                && (last.from, last.to) == (plan.preconditions.state, plan.desired))
+    let snapshot = context.snapshot;
+    if !snapshot.genesis.rules.budgets_count_changes() || !snapshot.awaiting.contains_key(&plan.target) {
+        return false;
+    }
+    let action = context.by_name.get(last.policy.as_str()).and_then(|policy| policy.action.as_ref());
+    let needs_approval = action.is_some_and(|action| action.controls.approvals.needed > 0);
+    let is_repeat = last.from == plan.preconditions.state && last.to == plan.desired;
+    last.reason == PlanReason::Rollback || (is_repeat && !needs_approval)
 }
 
-/// Returns the target's recent plans that use a budget.
+/// Returns the target's recent plans that use a budget, newest first. Under rules 4, a plan that changed nothing
+/// uses none (I11).
 fn plans_that_count<'a>(state: &'a TargetState, snapshot: &Snapshot<'_>) -> Vec<&'a RecentPlan> {
     let mut counted = Vec::new();
-    let mut afterwards = state.state;
+    let mut state_after = state.state;
     for logged in state.recent_plans.iter().rev() {
         let is_retry = matches!(logged.to, DesiredState::Retried { .. });
-        let changed_nothing = !logged.applied && !is_retry && logged.from == afterwards;
+        let changed_nothing = !logged.applied && !is_retry && logged.from == state_after;
         if !(changed_nothing && snapshot.genesis.rules.budgets_count_changes()) {
             counted.push(logged);
         }
-        afterwards = logged.from;
+        state_after = logged.from;
     }
     counted
 }
@@ -615,8 +631,7 @@ fn limits_match_target(plan: &Plan, target: &Target) -> bool {
         TargetKind::Switch { .. } => plan.limits == Limits::Switch {},
         &TargetKind::Tasks { most, within } => plan.limits == Limits::Tasks { most, within },
         TargetKind::Number { unit, initial: _, min, max, max_step } => {
-            let (unit, min, max, max_step) = (unit.clone(), *min, *max, *max_step);
-            plan.limits == Limits::Number { unit, min, max, max_step }
+            plan.limits == Limits::Number { unit: unit.clone(), min: *min, max: *max, max_step: *max_step }
         }
         TargetKind::Choice { initial: _, values } => {
             matches!(&plan.limits, Limits::Choice { values: carried } if carried == values)
@@ -626,17 +641,19 @@ fn limits_match_target(plan: &Plan, target: &Target) -> bool {
     }
 }
 
+/// Returns whether the policy acts on the plan's target, has the plan's risk, and is not in cooldown (I15).
 fn policy_permits_plan(plan: &Plan, policy: &Policy, state: &TargetState, snapshot: &Snapshot<'_>) -> bool {
-    policy.action.as_ref().is_some_and(|action| {
-        let rest = cooldown_with_backoff(policy, action, state);
-        action.target == plan.target
-            && action.risk == plan.risk
-            && (plan.reason == PlanReason::Rollback
-                || cooldown_has_passed(&plan.target, state, rest, Some(&policy.name), snapshot))
-    })
+    let Some(action) = &policy.action else { return false };
+    if action.target != plan.target || action.risk != plan.risk {
+        return false;
+    }
+    let cooldown = cooldown_with_backoff(policy, action, state);
+    plan.reason == PlanReason::Rollback
+        || cooldown_has_passed(&plan.target, state, cooldown, Some(&policy.name), snapshot)
 }
 
-fn may_leave_shadow_mode(policy: &Policy, facts: &CheckContext<'_>) -> bool {
+/// Returns whether the policy is set to act and, above low risk, has an independent witness (I18).
+fn may_leave_shadow_mode(policy: &Policy, context: &CheckContext<'_>) -> bool {
     let Some(action) = &policy.action else { return true };
     if action.controls.mode == PolicyMode::Shadow {
         return false;
@@ -644,22 +661,26 @@ fn may_leave_shadow_mode(policy: &Policy, facts: &CheckContext<'_>) -> bool {
     if action.risk == Risk::Low {
         return true;
     }
-    let Some(own) = source_owners(policy, facts) else { return false };
-    action.witnesses.iter().filter_map(|name| facts.by_name.get(name.as_str())).any(|witness| {
-        source_owners(witness, facts).is_some_and(|others| others.iter().all(|other| !own.contains(other)))
+    let Some(policy_owners) = source_owners(policy, context) else { return false };
+    let mut witnesses = action.witnesses.iter().filter_map(|name| context.by_name.get(name.as_str()));
+    witnesses.any(|witness| {
+        let Some(witness_owners) = source_owners(witness, context) else { return false };
+        witness_owners.iter().all(|owner| !policy_owners.contains(owner))
     })
 }
 
 /// Returns the owners of all sources that a policy reads, directly or through the findings that its
 /// expression refers to. Returns `None` if any owner is unknown.
-fn source_owners<'a>(policy: &Policy, facts: &CheckContext<'a>) -> Option<Vec<&'a str>> {
-    let snapshot = facts.snapshot;
-    let (mut owners, mut received, mut unread) = (Vec::new(), Vec::new(), vec![policy]);
-    while let Some(next) = unread.pop() {
-        if received.contains(&next.name.as_str()) {
+fn source_owners<'a>(policy: &Policy, context: &CheckContext<'a>) -> Option<Vec<&'a str>> {
+    let snapshot = context.snapshot;
+    let mut owners = Vec::new();
+    let mut visited = Vec::new();
+    let mut to_visit = vec![policy];
+    while let Some(next) = to_visit.pop() {
+        if visited.contains(&next.name.as_str()) {
             continue;
         }
-        received.push(next.name.as_str());
+        visited.push(next.name.as_str());
         for selector in next.selectors() {
             let source = selector.source.as_ref()?;
             let index = snapshot.genesis.sources.binary_search_by(|bound| bound.id.cmp(source)).ok()?;
@@ -667,7 +688,7 @@ fn source_owners<'a>(policy: &Policy, facts: &CheckContext<'a>) -> Option<Vec<&'
         }
         if let Condition::Expression { expression, .. } = &next.condition {
             for (_, name) in expression.referenced_policies() {
-                unread.push(facts.by_name.get(name)?);
+                to_visit.push(context.by_name.get(name)?);
             }
         }
     }
@@ -697,29 +718,32 @@ const fn is_proven_symptom(symptom: Symptom) -> bool {
     }
 }
 
-fn has_supporting_finding(plan: &Plan, policy: &Policy, facts: &CheckContext<'_>) -> bool {
-    facts.findings_for_policy(&policy.name).any(|finding| {
-        let is_new = finding.window == facts.snapshot.window;
+/// Returns whether one of the policy's findings justifies the plan (I31).
+fn has_supporting_finding(plan: &Plan, policy: &Policy, context: &CheckContext<'_>) -> bool {
+    context.findings_for_policy(&policy.name).any(|finding| {
+        let is_current = finding.window == context.snapshot.window;
         match (plan.reason, plan.desired) {
-            (PlanReason::Fallback, _) => is_new && finding.symptom == Symptom::Blind,
+            (PlanReason::Fallback, _) => is_current && finding.symptom == Symptom::Blind,
+            // A retry or an unsent notification may rest on a finding from an earlier window (PLAN-10).
             (_, DesiredState::Retried { .. }) => is_proven_symptom(finding.symptom),
-            (_, DesiredState::Told { since, .. }) if !is_new => {
-                facts.snapshot.genesis.rules.remembers_notifications()
+            (_, DesiredState::Told { since, .. }) if !is_current => {
+                context.snapshot.genesis.rules.remembers_notifications()
                     && since == finding.since
                     && is_proven_symptom(finding.symptom)
             }
-            (_, _) => is_new && is_proven_symptom(finding.symptom),
+            (_, _) => is_current && is_proven_symptom(finding.symptom),
         }
     })
 }
 
-fn all_witnesses_have_findings(policy: &Policy, facts: &CheckContext<'_>) -> bool {
+fn all_witnesses_have_findings(policy: &Policy, context: &CheckContext<'_>) -> bool {
     let is_proof =
-        |finding: &Finding| is_proven_symptom(finding.symptom) && finding.window == facts.snapshot.window;
+        |finding: &Finding| is_proven_symptom(finding.symptom) && finding.window == context.snapshot.window;
     let mut witnesses = policy.action.iter().flat_map(|action| &action.witnesses);
-    witnesses.all(|witness| facts.findings_for_policy(witness).any(is_proof))
+    witnesses.all(|witness| context.findings_for_policy(witness).any(is_proof))
 }
 
+/// Returns whether the policy requires enough approvals for its risk, and the plan leaves time for them (I30).
 fn meets_approval_requirements(
     plan: &Plan,
     policy: &Policy,
@@ -727,25 +751,30 @@ fn meets_approval_requirements(
     snapshot: &Snapshot<'_>,
 ) -> bool {
     let Some(action) = &policy.action else { return true };
-    let fewest = match action.risk {
+    let min_approvals = match action.risk {
         Risk::Low => 0,
         Risk::Medium => 1,
         Risk::High => 2,
     };
-    let asked = action.controls.approvals;
+    let approvals = action.controls.approvals;
+    if approvals.needed < min_approvals {
+        return false;
+    }
+    if plan.reason == PlanReason::Rollback || approvals.needed == 0 {
+        return true;
+    }
     // A plan that may wait a long time for approval must not cancel the evaluation of the applied plan.
-    let others_wait = snapshot.awaiting.contains_key(&plan.target) || state.judging.is_some();
-    let is_cut_short = || {
-        !proposals::calendars_allow(
-            &Plan { expires_at: plan.expires_at.plus(Millis::new(1)), ..plan.clone() },
-            Some(policy),
-            snapshot,
-        )
-    };
-    let has_time = (plan.expires_at.since(plan.issued_at) > asked.within || is_cut_short())
-        && plan.verify.by.since(plan.issued_at) > asked.within;
-    asked.needed >= fewest
-        && (plan.reason == PlanReason::Rollback || asked.needed == 0 || (has_time && !others_wait))
+    let has_pending_plan = snapshot.awaiting.contains_key(&plan.target) || state.judging.is_some();
+    let expires_late_enough = plan.expires_at.since(plan.issued_at) > approvals.within
+        || is_cut_short_by_calendar(plan, policy, snapshot);
+    let is_evaluated_late_enough = plan.verify.by.since(plan.issued_at) > approvals.within;
+    expires_late_enough && is_evaluated_late_enough && !has_pending_plan
+}
+
+/// Returns whether a calendar would forbid the plan if it expired any later (I37).
+fn is_cut_short_by_calendar(plan: &Plan, policy: &Policy, snapshot: &Snapshot<'_>) -> bool {
+    let longer_plan = Plan { expires_at: plan.expires_at.plus(Millis::new(1)), ..plan.clone() };
+    !calendars_allow(&longer_plan, Some(policy), snapshot)
 }
 
 fn failures_in_a_row(policy: &Policy, state: &TargetState) -> u32 {
@@ -755,19 +784,20 @@ fn failures_in_a_row(policy: &Policy, state: &TargetState) -> u32 {
     }
 }
 
+/// Returns the policy's cooldown, doubled for each consecutive plan that made things worse, up to one hour (I15).
 fn cooldown_with_backoff(policy: &Policy, action: &PolicyAction, state: &TargetState) -> Millis {
-    let hour = Millis::from_secs(3600);
-    let mut rest = action.cooldown;
+    let mut cooldown = action.cooldown;
     for _ in 0..failures_in_a_row(policy, state).min(4) {
-        rest = rest.plus(rest);
+        cooldown = cooldown.plus(cooldown);
     }
-    if rest < hour { rest } else { hour }
+    cooldown.min(Millis::from_secs(3600))
 }
 
 /// Checks I32 for the plan of `policy`, or of a proposal if there is none.
 fn has_no_planning_blockers(
     plan: &Plan,
-    (policy, is_from_proposer): (Option<&Policy>, bool),
+    policy: Option<&Policy>,
+    is_from_proposer: bool,
     target: &Target,
     snapshot: &Snapshot<'_>,
 ) -> bool {
@@ -780,20 +810,29 @@ fn has_no_planning_blockers(
         }
     });
     let is_fallback = plan.reason == PlanReason::Fallback;
-    let overrules_people = policy.map_or(!is_from_proposer, |policy| {
-        !is_fallback && policy.action.as_ref().is_some_and(|it| it.change == ActionKind::ResumeManualPause)
-    });
-    let is_free = targets.get(&plan.target).is_none_or(|own| {
-        own.resets < 3
-            && own.backoff_until.is_none_or(|until| until <= snapshot.now)
-            && own
-                .changed_by_hand
-                .is_none_or(|at| at <= snapshot.now && snapshot.now.since(at) >= target.cooldown)
-            && (!own.is_paused_by_hand || overrules_people)
-    });
-    is_free && !is_halted && (is_fallback || policy.is_none_or(|policy| !answered.contains(&policy.name)))
+    let is_answered = !is_fallback && policy.is_some_and(|policy| answered.contains(&policy.name));
+    if is_halted || is_answered {
+        return false;
+    }
+    let Some(blockers) = targets.get(&plan.target) else { return true };
+    let may_undo_manual_pause = match policy {
+        Some(policy) => {
+            !is_fallback
+                && policy.action.as_ref().is_some_and(|action| action.change == ActionKind::ResumeManualPause)
+        }
+        // An operator's proposal may undo it, but a proposer's may not.
+        None => !is_from_proposer,
+    };
+    let is_contested = blockers.resets >= 3;
+    let is_in_backoff = blockers.backoff_until.is_some_and(|until| snapshot.now < until);
+    let is_in_manual_cooldown = blockers
+        .changed_by_hand
+        .is_some_and(|at| snapshot.now < at || snapshot.now.since(at) < target.cooldown);
+    let must_stay_paused = blockers.is_paused_by_hand && !may_undo_manual_pause;
+    !is_contested && !is_in_backoff && !is_in_manual_cooldown && !must_stay_paused
 }
 
+/// Returns whether the plan undoes exactly the target's failed plan, and the policy allows that (I21).
 fn is_valid_rollback(
     plan: &Plan,
     state: &TargetState,
@@ -801,25 +840,31 @@ fn is_valid_rollback(
     snapshot: &Snapshot<'_>,
 ) -> bool {
     let ends_pause = plan.desired == DesiredState::Running {} && snapshot.genesis.rules.protects_pauses();
-    state.failed.as_ref().is_some_and(|failed| {
-        failed.policy == plan.policy
-            && failed.made == plan.preconditions.state
-            && failed.back == plan.desired
-            && (controls.if_worse == IfWorse::Resume || controls.if_worse == IfWorse::Rollback && !ends_pause)
-            && !matches!(
-                plan.desired,
-                DesiredState::Retried { .. } | DesiredState::Untold {} | DesiredState::Told { .. }
-            )
-    })
+    let Some(failed) = &state.failed else { return false };
+    let undoes_failed_plan = failed.policy == plan.policy
+        && failed.made == plan.preconditions.state
+        && failed.back == plan.desired;
+    let policy_allows_it = match controls.if_worse {
+        IfWorse::Resume => true,
+        IfWorse::Rollback => !ends_pause,
+        IfWorse::Keep => false,
+    };
+    let is_irreversible = matches!(
+        plan.desired,
+        DesiredState::Retried { .. } | DesiredState::Untold {} | DesiredState::Told { .. }
+    );
+    undoes_failed_plan && policy_allows_it && !is_irreversible
 }
 
+/// Returns whether the policy is not suspended, awaits no evaluation, and is below its hourly plan limit (I22).
 fn is_within_policy_plan_limits(policy: &Policy, state: &TargetState, snapshot: &Snapshot<'_>) -> bool {
-    let Some(most) = policy.action.as_ref().map(|action| action.controls.plans_per_hour) else {
-        return true;
-    };
-    let so_far = count_plans_in_last_hour(state, Some(&policy.name), snapshot);
-    let waits = state.judging.as_ref().is_some_and(|judging| judging.policy == policy.name);
-    failures_in_a_row(policy, state) < 4 && !waits && most.is_none_or(|most| so_far < u64::from(most))
+    let Some(action) = &policy.action else { return true };
+    let is_suspended = failures_in_a_row(policy, state) >= 4;
+    let awaits_evaluation = state.judging.as_ref().is_some_and(|judging| judging.policy == policy.name);
+    let plans_in_last_hour = count_plans_in_last_hour(state, Some(&policy.name), snapshot);
+    let is_at_hourly_limit =
+        action.controls.plans_per_hour.is_some_and(|limit| plans_in_last_hour >= u64::from(limit));
+    !is_suspended && !awaits_evaluation && !is_at_hourly_limit
 }
 
 /// Returns the amounts added and removed by going from one state to another, for pools and numbers.
@@ -834,137 +879,237 @@ fn amounts_added_and_removed(from: DesiredState, to: DesiredState) -> (u64, u64)
     }
 }
 
+/// Returns whether the change reaches the policy's dead band, and fits its hourly budget in that direction (I23).
 fn is_within_slot_limits(plan: &Plan, policy: &Policy, state: &TargetState, snapshot: &Snapshot<'_>) -> bool {
     let Some(controls) = policy.action.as_ref().map(|action| &action.controls) else { return true };
-    let (mut added, mut taken) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
-    let band = |moved: u64, of: &DirectionLimits| moved > 0 && moved < u64::from(of.dead_band);
-    if band(added, &controls.up) || band(taken, &controls.down) {
+    let (mut added, mut removed) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
+    let is_in_dead_band =
+        |moved: u64, limits: &DirectionLimits| moved > 0 && moved < u64::from(limits.dead_band);
+    if is_in_dead_band(added, &controls.up) || is_in_dead_band(removed, &controls.down) {
         return false;
     }
     for logged in plans_that_count(state, snapshot) {
-        let counts = logged.policy == policy.name && snapshot.now.since(logged.at) < Millis::from_secs(3600);
-        let (more, fewer) = if counts { amounts_added_and_removed(logged.from, logged.to) } else { (0, 0) };
+        let uses_budget =
+            logged.policy == policy.name && snapshot.now.since(logged.at) < Millis::from_secs(3600);
+        if !uses_budget {
+            continue;
+        }
+        let (added_earlier, removed_earlier) = amounts_added_and_removed(logged.from, logged.to);
         // The budget used in the opposite direction does not affect this plan.
-        added += if added > 0 { more } else { 0 };
-        taken += if taken > 0 { fewer } else { 0 };
+        if added > 0 {
+            added += added_earlier;
+        }
+        if removed > 0 {
+            removed += removed_earlier;
+        }
     }
-    let fits = |sum: u64, most: Option<u32>| most.is_none_or(|most| sum <= u64::from(most));
-    fits(added, controls.up.slots_per_hour) && fits(taken, controls.down.slots_per_hour)
+    let fits = |total: u64, budget: Option<u32>| budget.is_none_or(|budget| total <= u64::from(budget));
+    fits(added, controls.up.slots_per_hour) && fits(removed, controls.down.slots_per_hour)
 }
 
+/// Returns whether the reversal delay has passed since every recent plan in the opposite direction (I24).
 fn may_reverse_direction(
     plan: &Plan,
     controls: &PolicyControls,
     state: &TargetState,
     snapshot: &Snapshot<'_>,
 ) -> bool {
-    let (added, taken) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
+    let (added, removed) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
     state.recent_plans.iter().all(|logged| {
-        let (more, fewer) = amounts_added_and_removed(logged.from, logged.to);
-        let ago = snapshot.now.since(logged.at);
-        let turns_up = added > 0 && fewer > 0 && ago < controls.up.after_reversal;
-        let turns_down = taken > 0 && more > 0 && ago < controls.down.after_reversal;
-        !turns_up && !turns_down
+        let (added_earlier, removed_earlier) = amounts_added_and_removed(logged.from, logged.to);
+        let age = snapshot.now.since(logged.at);
+        let turns_up_too_soon = added > 0 && removed_earlier > 0 && age < controls.up.after_reversal;
+        let turns_down_too_soon = removed > 0 && added_earlier > 0 && age < controls.down.after_reversal;
+        !turns_up_too_soon && !turns_down_too_soon
     })
 }
 
-type GroupCounts<'a> = BTreeMap<Option<&'a str>, (u64, u64)>;
+/// The size of a set of targets, and how many of them have a change in progress.
+#[derive(Clone, Copy, Debug, Default)]
+struct TargetCounts {
+    changing: u64,
+    total: u64,
+}
 
+/// The counts for the members of each pattern. Listed targets are counted under `None`.
+type GroupCounts<'a> = BTreeMap<Option<&'a str>, TargetCounts>;
+
+/// Returns the name of the pattern that the target is a member of, or `None` for a listed target.
 fn pattern_of<'a>(snapshot: &Snapshot<'a>, target: &TargetId) -> Option<&'a str> {
-    let genesis = Some(snapshot.genesis).filter(|genesis| !genesis.patterns().is_empty())?;
-    genesis.target(target)?.pattern()
+    if snapshot.genesis.patterns().is_empty() {
+        return None;
+    }
+    snapshot.genesis.target(target)?.pattern()
 }
 
 fn count_changing_targets<'a, 'b>(
     snapshot: &Snapshot<'a>,
     targets: impl Iterator<Item = &'b TargetId>,
 ) -> GroupCounts<'a> {
-    let mut counts = GroupCounts::new();
+    let mut groups = GroupCounts::new();
     for target in targets {
-        let (changing, all) = counts.entry(pattern_of(snapshot, target)).or_default();
-        *changing +=
-            u64::from(snapshot.targets.get(target).is_some_and(|state| state.changing_until.is_some()));
-        *all += 1;
+        let counts = groups.entry(pattern_of(snapshot, target)).or_default();
+        counts.total += 1;
+        if snapshot.targets.get(target).is_some_and(|state| state.changing_until.is_some()) {
+            counts.changing += 1;
+        }
     }
-    counts
+    groups
 }
 
-fn count_changing_targets_per_template<'a>(snapshot: &Snapshot<'a>) -> BTreeMap<&'a str, (u64, u64)> {
-    let mut sets = BTreeMap::new();
-    for template in
-        snapshot.genesis.templates().iter().filter(|template| template.policy.acts_on_each_target())
-    {
-        let instances = snapshot.genesis.policies[template.places.clone()].iter();
-        let instances =
-            instances.filter_map(|policy| Some((policy.name.as_str(), &policy.action.as_ref()?.target)));
-        let counts = count_changing_targets(snapshot, instances.clone().map(|(_, target)| target));
-        sets.extend(instances.map(|(name, target)| (name, counts[&pattern_of(snapshot, target)])));
+/// Returns the counts that limit each instance of a template, by the instance's name. They cover those of the
+/// template's targets that are in the same group as the instance's own target.
+fn count_changing_targets_per_template<'a>(snapshot: &Snapshot<'a>) -> BTreeMap<&'a str, TargetCounts> {
+    let genesis = snapshot.genesis;
+    let mut by_instance = BTreeMap::new();
+    for template in genesis.templates() {
+        if !template.policy.acts_on_each_target() {
+            continue;
+        }
+        let instances = &genesis.policies[template.places.clone()];
+        let actions = instances.iter().filter_map(|instance| instance.action.as_ref());
+        let groups = count_changing_targets(snapshot, actions.map(|action| &action.target));
+        for instance in instances {
+            let Some(action) = &instance.action else { continue };
+            let group = pattern_of(snapshot, &action.target);
+            by_instance.insert(instance.name.as_str(), groups[&group]);
+        }
     }
-    sets
+    by_instance
+}
+
+/// Returns the policies with a `changing_at_once`, by target. The result is empty before rules 4.
+fn limiting_policies_by_target<'a>(snapshot: &Snapshot<'a>) -> BTreeMap<&'a TargetId, Vec<&'a Policy>> {
+    let mut by_target: BTreeMap<&TargetId, Vec<&Policy>> = BTreeMap::new();
+    if !snapshot.genesis.rules.limits_belong_to_targets() {
+        return by_target;
+    }
+    for policy in snapshot.genesis.policies.iter() {
+        if let Some(action) = &policy.action
+            && action.controls.changing_milli.is_some()
+        {
+            by_target.entry(&action.target).or_default().push(policy);
+        }
+    }
+    by_target
 }
 
 /// Counts the targets in the plan's group that are not changing yet, and for which a plan of the same template waits.
 fn count_waiting_siblings(plan: &Plan, policy: &Policy, snapshot: &Snapshot<'_>) -> u64 {
-    let is_counted = snapshot.genesis.rules.limits_belong_to_targets()
-        && policy.action.as_ref().is_some_and(|action| action.controls.approvals.needed > 0);
-    let Some((template, _)) = policy.name.split_once('@').filter(|_| is_counted) else { return 0 };
+    let needs_approval = policy.action.as_ref().is_some_and(|action| action.controls.approvals.needed > 0);
+    if !needs_approval || !snapshot.genesis.rules.limits_belong_to_targets() {
+        return 0;
+    }
+    let Some((template, _)) = policy.name.split_once('@') else { return 0 };
     let mut count = 0;
     for target in snapshot.awaiting.keys().filter(|target| **target != plan.target) {
-        let state = snapshot.targets.get(target).filter(|state| state.changing_until.is_none());
-        let author = state.and_then(|state| state.recent_plans.last()?.policy.split_once('@'));
-        count += u64::from(
-            author.is_some_and(|(name, _)| name == template)
-                && pattern_of(snapshot, target) == pattern_of(snapshot, &plan.target),
-        );
+        let Some(state) = snapshot.targets.get(target) else { continue };
+        if state.changing_until.is_some() {
+            continue; // It is already counted as changing.
+        }
+        let Some(waiting_plan) = state.recent_plans.last() else { continue };
+        let is_same_template = waiting_plan.policy.split_once('@').is_some_and(|(name, _)| name == template);
+        if is_same_template && pattern_of(snapshot, target) == pattern_of(snapshot, &plan.target) {
+            count += 1;
+        }
     }
     count
 }
 
+/// Returns whether the plan keeps the number of changing targets within every limit that applies (I25). `policy` is
+/// `None` for a proposal's plan.
 fn is_within_blast_radius(
     plan: &Plan,
     policy: Option<&Policy>,
     state: &TargetState,
-    facts: &CheckContext<'_>,
+    context: &CheckContext<'_>,
 ) -> bool {
     if matches!(plan.desired, DesiredState::Told { .. }) {
-        return true;
+        return true; // A notification changes no target.
     }
-    let snapshot = facts.snapshot;
+    let snapshot = context.snapshot;
     let pattern = pattern_of(snapshot, &plan.target);
-    let all = facts.group_counts.get(&pattern).copied().unwrap_or_default();
-    let is_within_pattern = |changing: u64| {
-        pattern.and_then(|name| snapshot.genesis.pattern(name)).is_none_or(|pattern| {
-            changing + u64::from(state.changing_until.is_none()) <= u64::from(pattern.max_changing)
-        })
+    let group = TargetGroup {
+        counts: context.group_counts.get(&pattern).copied().unwrap_or_default(),
+        max_changing: pattern
+            .and_then(|name| snapshot.genesis.pattern(name))
+            .map(|pattern| pattern.max_changing),
+        added_by_plan: u64::from(state.changing_until.is_none()),
     };
-    let fits = |(changing, targets): (u64, u64), share: u32| {
-        let changing = changing + u64::from(state.changing_until.is_none());
-        changing == 1 || changing * 1000 <= u64::from(share) * targets
-    };
-    let mut others = facts.limiting.get(&plan.target).into_iter().flatten().copied().filter(|other| {
-        policy.is_none()
-            || other.action.as_ref().is_some_and(|action| action.controls.mode == PolicyMode::Act)
-    });
-    let is_within_limit_of = |policy: &Policy, waiting: u64| {
-        let counts = facts.template_counts.get(policy.name.as_str());
-        let counts = counts.map_or(all, |&(changing, targets)| (changing + waiting, targets));
-        let share = policy.action.as_ref().and_then(|action| action.controls.changing_milli);
-        is_within_pattern(counts.0) && share.is_none_or(|share| fits(counts, share))
-    };
-    let pauses = plan.desired == DesiredState::Paused {} && plan.reason != PlanReason::Fallback;
-    let quota =
-        policy.and_then(|policy| policy.name.split_once('@')).filter(|_| pauses).and_then(|(template, _)| {
-            let key = pattern.map_or_else(|| template.to_owned(), |pattern| format!("{template}@{pattern}"));
-            snapshot.restraints.pauses.get(&key)
-        });
-    is_within_pattern(all.0)
-        && quota.is_none_or(|quota| quota.held < quota.cap || quota.held >= quota.targets)
-        && fits(all, snapshot.genesis.parameters.changing_milli)
-        && policy
-            .is_none_or(|policy| is_within_limit_of(policy, count_waiting_siblings(plan, policy, snapshot)))
-        && others.all(|other| is_within_limit_of(other, 0))
+    if !group.allows(group.counts, Some(snapshot.genesis.parameters.changing_milli)) {
+        return false;
+    }
+    if let Some(policy) = policy {
+        let waiting = count_waiting_siblings(plan, policy, snapshot);
+        if exceeds_pause_cap(plan, policy, pattern, snapshot)
+            || !group.is_within_limit_of(policy, waiting, context)
+        {
+            return false;
+        }
+    }
+    let is_proposal = policy.is_none();
+    let Some(limiting_policies) = context.limiting.get(&plan.target) else { return true };
+    limiting_policies.iter().all(|other| {
+        // The limit of a policy in shadow mode applies only to proposals.
+        let is_acting = other.action.as_ref().is_some_and(|action| action.controls.mode == PolicyMode::Act);
+        let applies = is_proposal || is_acting;
+        !applies || group.is_within_limit_of(other, 0, context)
+    })
 }
 
+/// The group of a plan's target: the members of its pattern, or else all listed targets.
+struct TargetGroup {
+    counts: TargetCounts,
+    /// The pattern's `max_changing`, or `None` for listed targets.
+    max_changing: Option<u32>,
+    /// The number of changing targets that the plan adds: one, or zero if its target is already changing.
+    added_by_plan: u64,
+}
+
+impl TargetGroup {
+    /// Returns whether `counts` with the plan's target stays within the pattern's limit, and within `limit_milli`
+    /// thousandths of the counted targets.
+    fn allows(&self, counts: TargetCounts, limit_milli: Option<u32>) -> bool {
+        let changing = counts.changing + self.added_by_plan;
+        let fits_pattern = self.max_changing.is_none_or(|limit| changing <= u64::from(limit));
+        // No fraction forbids a single change.
+        let fits_fraction = changing == 1
+            || limit_milli.is_none_or(|milli| changing * 1000 <= u64::from(milli) * counts.total);
+        fits_pattern && fits_fraction
+    }
+
+    /// Returns whether the plan stays within a policy's `changing_at_once`. An instance of a template counts only
+    /// that template's targets, and treats `waiting` more of them as changing.
+    fn is_within_limit_of(&self, policy: &Policy, waiting: u64, context: &CheckContext<'_>) -> bool {
+        let counts = match context.template_counts.get(policy.name.as_str()) {
+            Some(counts) => TargetCounts { changing: counts.changing + waiting, total: counts.total },
+            None => self.counts,
+        };
+        let limit_milli = policy.action.as_ref().and_then(|action| action.controls.changing_milli);
+        self.allows(counts, limit_milli)
+    }
+}
+
+/// Returns whether the plan is a pause by a template that has reached its cap on paused targets.
+fn exceeds_pause_cap(plan: &Plan, policy: &Policy, pattern: Option<&str>, snapshot: &Snapshot<'_>) -> bool {
+    let is_capped_pause = plan.desired == DesiredState::Paused {} && plan.reason != PlanReason::Fallback;
+    if !is_capped_pause {
+        return false;
+    }
+    let Some((template, _)) = policy.name.split_once('@') else { return false };
+    let key = match pattern {
+        Some(pattern) => format!("{template}@{pattern}"),
+        None => template.to_owned(),
+    };
+    snapshot
+        .restraints
+        .pauses
+        .get(&key)
+        .is_some_and(|quota| quota.held >= quota.cap && quota.held < quota.targets)
+}
+
+/// Returns whether a fallback moves the target towards the fallback state, and no fallback of the policy has reached
+/// that state in the last hour (I26). Other plans always pass.
 fn may_fall_back(plan: &Plan, policy: &Policy, state: &TargetState, snapshot: &Snapshot<'_>) -> bool {
     if plan.reason != PlanReason::Fallback {
         return true;
@@ -972,64 +1117,70 @@ fn may_fall_back(plan: &Plan, policy: &Policy, state: &TargetState, snapshot: &S
     let Some(fallback) = policy.action.as_ref().and_then(|action| action.controls.fallback) else {
         return false;
     };
-    let is_there = |reached: DesiredState| match (fallback.change, reached) {
+    let is_fallback_state = |reached: DesiredState| match (fallback.change, reached) {
         (
-            ActionKind::SetSlots(whole),
+            ActionKind::SetSlots(goal),
             DesiredState::Slots { slots: amount } | DesiredState::Number { value: amount },
-        ) => amount == whole,
+        ) => amount == goal,
         (ActionKind::Choose(wanted), DesiredState::Chosen { choice }) => choice == wanted,
         (ActionKind::Pause, DesiredState::Paused {}) | (ActionKind::Resume, DesiredState::Running {}) => true,
         (_, _) => false,
     };
     let is_nearer = match (fallback.change, plan.preconditions.state, plan.desired) {
         (
-            ActionKind::SetSlots(whole),
+            ActionKind::SetSlots(goal),
             DesiredState::Slots { slots: from },
             DesiredState::Slots { slots: to },
         )
         | (
-            ActionKind::SetSlots(whole),
+            ActionKind::SetSlots(goal),
             DesiredState::Number { value: from },
             DesiredState::Number { value: to },
-        ) => (from < to && to <= whole) || (whole <= to && to < from),
-        (_, _, _) => is_there(plan.desired),
+        ) => (from < to && to <= goal) || (goal <= to && to < from),
+        (_, _, _) => is_fallback_state(plan.desired),
     };
-    let was_there = state.recent_plans.iter().any(|logged| {
+    let fell_back_recently = state.recent_plans.iter().any(|logged| {
         logged.policy == policy.name
             && logged.reason == PlanReason::Fallback
             && logged.applied
-            && is_there(logged.to)
+            && is_fallback_state(logged.to)
             && snapshot.now.since(logged.at) < Millis::from_secs(3600)
     });
-    is_nearer && !was_there
+    is_nearer && !fell_back_recently
 }
 
+/// Returns whether the plan removes none of the slots that the pool's load needs, or is exempt from that (I38).
 fn leaves_needed_slots(plan: &Plan, policy: &Policy, snapshot: &Snapshot<'_>) -> bool {
-    let (_, taken) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
-    let needed = snapshot.restraints.floors.get(&plan.target).map(|floor| floor.slots);
-    taken == 0
-        || matches!(plan.reason, PlanReason::Rollback | PlanReason::Fallback)
-        || policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Scale)
-        || snapshot.genesis.rules.calendars_set_bounds() && policy.calendar_bound().is_some()
-        || plan.desired.numeric_value() >= needed
+    let (_, removed) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
+    let scales_pool = policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Scale);
+    let enforces_calendar_bound =
+        snapshot.genesis.rules.calendars_set_bounds() && policy.calendar_bound().is_some();
+    let is_exempt = matches!(plan.reason, PlanReason::Rollback | PlanReason::Fallback)
+        || scales_pool
+        || enforces_calendar_bound;
+    if removed == 0 || is_exempt {
+        return true;
+    }
+    let Some(floor) = snapshot.restraints.floors.get(&plan.target) else { return true };
+    plan.desired.numeric_value().is_some_and(|slots| slots >= floor.slots)
 }
 
 fn is_within_size_bounds(plan: &Plan, snapshot: &Snapshot<'_>) -> bool {
-    let (added, taken) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
+    let (added, removed) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
     let bounds = snapshot.size_bounds(&plan.target);
     let amount = plan.desired.numeric_value();
-    (added == 0 || amount <= Some(bounds.max)) && (taken == 0 || amount >= Some(bounds.min))
+    (added == 0 || amount <= Some(bounds.max)) && (removed == 0 || amount >= Some(bounds.min))
 }
 
 fn is_within_policy_step(plan: &Plan, controls: &PolicyControls) -> bool {
-    let (added, taken) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
-    controls.max_step.is_none_or(|most| added.max(taken) <= u64::from(most))
+    let (added, removed) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
+    controls.max_step.is_none_or(|most| added.max(removed) <= u64::from(most))
 }
 
 fn is_direction_allowed(plan: &Plan, controls: &PolicyControls) -> bool {
-    let (added, taken) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
+    let (added, removed) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
     (added == 0 || controls.up.way == DirectionState::Open)
-        && (taken == 0 || controls.down.way == DirectionState::Open)
+        && (removed == 0 || controls.down.way == DirectionState::Open)
 }
 
 #[cfg(test)]

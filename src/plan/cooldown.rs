@@ -11,7 +11,7 @@ use quorate_documents::{
 };
 use quorate_knowledge::{
     proposal::Proposal,
-    windows::snapshot::{Snapshot, TargetState},
+    windows::snapshot::{RecentPlan, Snapshot, TargetState},
 };
 use quorate_types::{Millis, UnixMillis};
 
@@ -29,16 +29,18 @@ pub(crate) fn check_cooldowns(
     target: &Target,
     state: &TargetState,
 ) -> Result<(), HoldReason> {
-    let (now, window) = (snapshot.now, snapshot.genesis.parameters.window);
+    let now = snapshot.now;
+    let window = snapshot.genesis.parameters.window;
     // PLAN-14: back off after plans that made things worse.
     let failures = state.records.get(&policy.name).map_or(0, |record| record.failures_in_a_row);
     if failures >= MAX_CONSECUTIVE_FAILURES {
         return Err(HoldReason::KeepsFailing { times: failures });
     }
-    let of_policy =
-        || state.recent_plans.iter().filter(|plan| plan.policy == policy.name).map(|plan| plan.at);
+    let own_plans = state.recent_plans.iter().filter(|plan| plan.policy == policy.name);
     let cooldown = state.cooldown_with_jitter(action.cooldown.times(1 << failures), window, &target.id);
-    if let Some(until) = of_policy().max().map(|at| at.plus(cooldown)).filter(|until| now < *until) {
+    if let Some(until) = cooldown_end(own_plans, cooldown)
+        && now < until
+    {
         return Err(match failures {
             0 => HoldReason::PolicyCooldown { until },
             times => HoldReason::BackedOff { times, until },
@@ -49,16 +51,17 @@ pub(crate) fn check_cooldowns(
         return Err(HoldReason::Judging { by: judging.by });
     }
     // PLAN-4: the end of a hold must not leave the target in a state that a calendar rules out.
-    let takes_over = snapshot.genesis.rules.restores_every_hold()
+    let follows_end_of_hold = state
+        .recent_plans
+        .last()
+        .is_some_and(|plan| plan.reason == PlanReason::Rollback && Proposal::is_label(&plan.policy));
+    let skips_target_cooldown = snapshot.genesis.rules.restores_every_hold()
         && policy.calendar_condition().is_some()
-        && state
-            .recent_plans
-            .last()
-            .is_some_and(|plan| plan.reason == PlanReason::Rollback && Proposal::is_label(&plan.policy));
-    let of_any = || state.recent_plans.iter().map(|plan| plan.at);
+        && follows_end_of_hold;
     let cooldown = state.cooldown_with_jitter(target.cooldown, window, &target.id);
-    if let Some(until) =
-        of_any().max().map(|at| at.plus(cooldown)).filter(|until| now < *until && !takes_over)
+    if !skips_target_cooldown
+        && let Some(until) = cooldown_end(state.recent_plans.iter(), cooldown)
+        && now < until
     {
         return Err(HoldReason::TargetCooldown { until });
     }
@@ -69,6 +72,12 @@ pub(crate) fn check_cooldowns(
     let most = action.controls.plans_per_hour.unwrap_or(u32::MAX);
     let own = charged().filter(|plan| plan.policy == policy.name).map(|plan| plan.at);
     check_hourly_limit(now, own, most).map_err(|until| HoldReason::PolicyPlansPerHour { until })
+}
+
+/// Returns when the cooldown after the newest of `plans` ends.
+fn cooldown_end<'a>(plans: impl Iterator<Item = &'a RecentPlan>, cooldown: Millis) -> Option<UnixMillis> {
+    let newest = plans.map(|plan| plan.at).max()?;
+    Some(newest.plus(cooldown))
 }
 
 /// Checks that one more plan fits within the hourly limit. The error holds the time at which it will fit, or

@@ -41,21 +41,24 @@ pub(crate) struct ChangeContext<'a> {
 impl<'a> ChangeContext<'a> {
     pub(crate) fn new(
         snapshot: &'a Snapshot<'_>,
-        (policy, action): (&'a Policy, &PolicyAction),
+        policy: &'a Policy,
+        action: &PolicyAction,
         target: &'a TargetState,
-        (finding, reason): (&'a Finding, PlanReason),
+        finding: &'a Finding,
+        reason: PlanReason,
     ) -> Self {
         let rules = snapshot.genesis.rules;
         let mut bounds = snapshot.size_bounds(&action.target);
-        let own = policy.calendar_bound().filter(|_| rules.calendars_set_bounds());
+        let own_bound = if rules.calendars_set_bounds() { policy.calendar_bound() } else { None };
         // A bound asks for nothing once the target is inside it.
-        match own {
+        match own_bound {
             Some(CalendarBound::Min(_)) => bounds.min = u32::MAX,
             Some(CalendarBound::Max(_)) => bounds.max = 0,
             None => {}
         }
-        let is_exempt = action.change == ActionKind::Scale || reason == PlanReason::Fallback || own.is_some();
-        let floor = snapshot.restraints.floors.get(&action.target).filter(|_| !is_exempt);
+        let is_exempt =
+            action.change == ActionKind::Scale || reason == PlanReason::Fallback || own_bound.is_some();
+        let floor = if is_exempt { None } else { snapshot.restraints.floors.get(&action.target) };
         Self { now: snapshot.now, rules, policy: &policy.name, target, finding, floor, bounds }
     }
 }
@@ -65,9 +68,10 @@ impl<'a> ChangeContext<'a> {
 pub(crate) fn desired_state(
     action: &PolicyAction,
     kind: &TargetKind,
-    start: ChangeContext<'_>,
+    context: ChangeContext<'_>,
 ) -> Result<(DesiredState, Option<ChangeLimit>), HoldReason> {
-    let (now, present) = (start.now, start.target.state);
+    let now = context.now;
+    let present = context.target.state;
     match (kind, present, action.change) {
         (
             TargetKind::Pool { min, max, max_step, .. },
@@ -75,7 +79,7 @@ pub(crate) fn desired_state(
             ActionKind::AddSlots(_) | ActionKind::SetSlots(_) | ActionKind::Scale,
         ) => {
             let bounds = AmountLimits { min: *min, max: *max, max_step: *max_step };
-            let (slots, limited_by) = step_toward_requested(action, slots, bounds, start)?;
+            let (slots, limited_by) = step_toward_requested(action, slots, bounds, context)?;
             Ok((DesiredState::Slots { slots }, limited_by))
         }
         (
@@ -84,7 +88,7 @@ pub(crate) fn desired_state(
             ActionKind::AddSlots(_) | ActionKind::SetSlots(_),
         ) => {
             let bounds = AmountLimits { min: *min, max: *max, max_step: *max_step };
-            let (value, limited_by) = step_toward_requested(action, value, bounds, start)?;
+            let (value, limited_by) = step_toward_requested(action, value, bounds, context)?;
             Ok((DesiredState::Number { value }, limited_by))
         }
         (
@@ -113,11 +117,11 @@ pub(crate) fn desired_state(
             if values.contains(&before) {
                 reject_noop_change(present, DesiredState::Chosen { choice })
             } else {
-                Err(HoldReason::OutOfBounds) // PLAN-5
+                Err(HoldReason::OutOfBounds) // PLAN-5: the plan's rollback state would be out of bounds.
             }
         }
         (TargetKind::Notice, DesiredState::Untold {} | DesiredState::Told { .. }, ActionKind::Notify) => {
-            notification_state(start)
+            notification_state(context)
         }
         // Not expected: a valid genesis has no such action, and the fold rejects such a state.
         (_, _, _) => Err(HoldReason::WrongKind),
@@ -128,10 +132,10 @@ pub(crate) fn desired_state(
 pub(crate) fn fallback_state(
     action: &PolicyAction,
     kind: &TargetKind,
-    start: ChangeContext<'_>,
+    context: ChangeContext<'_>,
 ) -> Result<(DesiredState, Option<ChangeLimit>), HoldReason> {
     let fallback = action.controls.fallback.ok_or(HoldReason::WrongKind)?;
-    let whole = match (fallback.change, kind) {
+    let goal = match (fallback.change, kind) {
         (ActionKind::SetSlots(value), TargetKind::Number { .. }) => DesiredState::Number { value },
         (ActionKind::SetSlots(slots), _) => DesiredState::Slots { slots },
         (ActionKind::Choose(choice), _) => DesiredState::Chosen { choice },
@@ -148,25 +152,32 @@ pub(crate) fn fallback_state(
             return Err(HoldReason::WrongKind);
         }
     };
-    let got_there = |plan: &&RecentPlan| {
-        plan.policy == start.policy && plan.reason == PlanReason::Fallback && plan.to == whole && plan.applied
+    let reached_goal = |plan: &&RecentPlan| {
+        plan.policy == context.policy
+            && plan.reason == PlanReason::Fallback
+            && plan.to == goal
+            && plan.applied
     };
-    let times = start.target.recent_plans.iter().filter(got_there).map(|plan| plan.at.plus(HOUR));
-    if let Some(until) = times.max().filter(|until| start.now < *until) {
+    // PLAN-23: a change to the target within an hour of a fallback is assumed to be deliberate.
+    let blocked_until =
+        context.target.recent_plans.iter().filter(reached_goal).map(|plan| plan.at.plus(HOUR)).max();
+    if let Some(until) = blocked_until
+        && context.now < until
+    {
         return Err(HoldReason::FellBack { until });
     }
-    desired_state(&PolicyAction { change: fallback.change, ..action.clone() }, kind, start)
+    desired_state(&PolicyAction { change: fallback.change, ..action.clone() }, kind, context)
 }
 
 /// Returns the desired state that triggers a notification about the finding, unless one was already sent for
 /// its symptom (PLAN-24).
-fn notification_state(start: ChangeContext<'_>) -> Result<(DesiredState, Option<ChangeLimit>), HoldReason> {
-    let since = start.finding.since;
-    if start.target.records.get(start.policy).and_then(|record| record.told) == Some(since) {
+fn notification_state(context: ChangeContext<'_>) -> Result<(DesiredState, Option<ChangeLimit>), HoldReason> {
+    let since = context.finding.since;
+    if context.target.records.get(context.policy).and_then(|record| record.told) == Some(since) {
         return Err(HoldReason::Told);
     }
-    let policy = notification_name(start.policy).ok_or(HoldReason::WrongKind)?;
-    reject_noop_change(start.target.state, DesiredState::Told { policy, since })
+    let policy = notification_name(context.policy).ok_or(HoldReason::WrongKind)?;
+    reject_noop_change(context.target.state, DesiredState::Told { policy, since })
 }
 
 /// Returns `desired` unless it equals the current state (PLAN-6). Used for changes that have no size for a
@@ -187,8 +198,10 @@ fn requested_amount(change: ActionKind, amount: u32, observed: Option<Interval>)
         // PLAN-11: scale up to the interval's lower end or down to its upper end. Inside the interval,
         // nothing changes.
         ActionKind::Scale => observed.map_or(present, |asked| {
-            let whole = |slots: Quantity| slots.to_i64().unwrap_or(i64::MAX);
-            present.clamp(whole(asked.low), whole(asked.high).max(whole(asked.low)))
+            let to_slots = |slots: Quantity| slots.to_i64().unwrap_or(i64::MAX);
+            let low = to_slots(asked.low);
+            let high = to_slots(asked.high).max(low);
+            present.clamp(low, high)
         }),
         // These changes do not affect an amount.
         ActionKind::Pause
@@ -239,35 +252,33 @@ fn step_toward_requested(
     action: &PolicyAction,
     amount: u32,
     bounds: AmountLimits,
-    start: ChangeContext<'_>,
+    context: ChangeContext<'_>,
 ) -> Result<(u32, Option<ChangeLimit>), HoldReason> {
-    let (AmountLimits { min, max, max_step }, controls) = (bounds, &action.controls);
+    let AmountLimits { min, max, max_step } = bounds;
+    let controls = &action.controls;
     if !(min..=max).contains(&amount) {
-        return Err(HoldReason::OutOfBounds); // PLAN-5
+        return Err(HoldReason::OutOfBounds); // PLAN-5: the plan's rollback state would be out of bounds.
     }
-    let requested = requested_amount(action.change, amount, start.finding.observed);
-    let wanted = requested.max(start.floor.map_or(i64::MIN, |floor| floor.slots.min(amount).into()));
-    if let Some(CapacityFloor { policy, .. }) =
-        start.floor.filter(|_| requested < wanted && wanted == i64::from(amount))
-    {
-        return Err(HoldReason::NeededByLoad { by: policy.clone() }); // PLAN-41
-    }
-    // PLAN-46, PLAN-47
-    let min = min.max(start.bounds.min.min(amount));
-    let max = max.min(start.bounds.max.max(amount));
-    let is_confined = wanted < amount.into() && start.bounds.min >= amount.max(1)
-        || wanted > amount.into() && start.bounds.max <= amount;
-    if is_confined {
+    let current = i64::from(amount);
+    let requested = requested_amount(action.change, amount, context.finding.observed);
+    let wanted = apply_capacity_floor(requested, amount, context.floor)?;
+    // PLAN-46, PLAN-47: the amount may not leave the bounds of calendars and people, or move further from them.
+    let min = min.max(context.bounds.min.min(amount));
+    let max = max.min(context.bounds.max.max(amount));
+    let is_blocked_by_min = wanted < current && context.bounds.min >= amount.max(1);
+    let is_blocked_by_max = wanted > current && context.bounds.max <= amount;
+    if is_blocked_by_min || is_blocked_by_max {
         return Err(HoldReason::Noop);
     }
-    let (course, direction) = match wanted.cmp(&i64::from(amount)) {
+    let (direction, limits) = match wanted.cmp(&current) {
         std::cmp::Ordering::Greater => (ChangeDirection::Up, &controls.up),
         std::cmp::Ordering::Less => (ChangeDirection::Down, &controls.down),
         std::cmp::Ordering::Equal => return Err(HoldReason::Noop), // PLAN-6
     };
-    let own = controls.max_step.map_or(max_step, |own| own.min(max_step)); // PLAN-13
-    let left = remaining_hourly_slots(course, direction, start)?;
-    let step = own.min(left);
+    // PLAN-13: the policy's maximum step applies only if it is smaller than the target's.
+    let policy_step = controls.max_step.map_or(max_step, |step| step.min(max_step));
+    let hourly_budget = remaining_hourly_slots(direction, limits, context)?;
+    let step = policy_step.min(hourly_budget);
     // Both ranges contain the current amount, so their intersection is not empty.
     let lowest = amount.saturating_sub(step).max(min);
     let highest = amount.saturating_add(step).min(max);
@@ -276,17 +287,17 @@ fn step_toward_requested(
     if to == amount {
         return Err(HoldReason::Noop); // PLAN-6
     }
-    if to.abs_diff(amount) < direction.dead_band {
-        return Err(HoldReason::DeadBand { slots: direction.dead_band }); // PLAN-17
+    if to.abs_diff(amount) < limits.dead_band {
+        return Err(HoldReason::DeadBand { slots: limits.dead_band }); // PLAN-17
     }
-    check_direction(course, direction, start)?;
+    check_direction(direction, limits, context)?;
     let limit = if to == min || to == max {
         ChangeLimit::Bounds
     } else if reached == wanted {
         ChangeLimit::Load
-    } else if left < own {
+    } else if hourly_budget < policy_step {
         ChangeLimit::SlotsPerHour
-    } else if own < max_step {
+    } else if policy_step < max_step {
         ChangeLimit::PolicyStep
     } else {
         ChangeLimit::TargetStep
@@ -294,22 +305,37 @@ fn step_toward_requested(
     Ok((to, (reached != requested).then_some(limit)))
 }
 
+/// Raises the requested amount to the size that the load needs, but never above the current `amount` (PLAN-41).
+/// Fails if that leaves nothing of a requested decrease.
+fn apply_capacity_floor(
+    requested: i64,
+    amount: u32,
+    floor: Option<&CapacityFloor>,
+) -> Result<i64, HoldReason> {
+    let Some(floor) = floor else { return Ok(requested) };
+    let wanted = requested.max(i64::from(floor.slots.min(amount)));
+    if requested < wanted && wanted == i64::from(amount) {
+        return Err(HoldReason::NeededByLoad { by: floor.policy.clone() });
+    }
+    Ok(wanted)
+}
+
 /// Returns how many slots remain in the policy's hourly budget for this direction (PLAN-19).
 fn remaining_hourly_slots(
-    course: ChangeDirection,
-    direction: &DirectionLimits,
-    start: ChangeContext<'_>,
+    direction: ChangeDirection,
+    limits: &DirectionLimits,
+    context: ChangeContext<'_>,
 ) -> Result<u32, HoldReason> {
-    let Some(most) = direction.slots_per_hour else { return Ok(u32::MAX) };
+    let Some(most) = limits.slots_per_hour else { return Ok(u32::MAX) };
     let this_hour = || {
-        let plans = start.target.charged_plans(start.rules);
-        plans.filter(|plan| plan.policy == start.policy && start.now < plan.at.plus(HOUR))
+        let plans = context.target.charged_plans(context.rules);
+        plans.filter(|plan| plan.policy == context.policy && context.now < plan.at.plus(HOUR))
     };
-    let moved = this_hour().fold(0, |moved: u32, plan| moved.saturating_add(course.distance_moved(plan)));
+    let moved = this_hour().fold(0, |moved: u32, plan| moved.saturating_add(direction.distance_moved(plan)));
     match most.saturating_sub(moved) {
         0 => {
             let oldest = this_hour()
-                .filter(|plan| course.distance_moved(plan) > 0)
+                .filter(|plan| direction.distance_moved(plan) > 0)
                 .map(|plan| plan.at.plus(HOUR))
                 .min();
             Err(HoldReason::SlotsPerHour { until: oldest })
@@ -320,19 +346,18 @@ fn remaining_hourly_slots(
 
 /// Checks that the policy may move its target in this direction now (PLAN-13 and PLAN-20).
 fn check_direction(
-    course: ChangeDirection,
-    direction: &DirectionLimits,
-    start: ChangeContext<'_>,
+    direction: ChangeDirection,
+    limits: &DirectionLimits,
+    context: ChangeContext<'_>,
 ) -> Result<(), HoldReason> {
-    match (direction.way, course) {
+    match (limits.way, direction) {
         (DirectionState::Paused, ChangeDirection::Up) => return Err(HoldReason::UpPaused),
         (DirectionState::Paused, ChangeDirection::Down) => return Err(HoldReason::DownPaused),
         (DirectionState::Open, ChangeDirection::Up | ChangeDirection::Down) => {}
     }
-    let plans = start.target.recent_plans.iter();
-    let turned = plans.filter(|plan| course.opposite().distance_moved(plan) > 0).map(|plan| plan.at).max();
-    match turned.map(|at| at.plus(direction.after_reversal)).filter(|until| start.now < *until) {
-        Some(until) => Err(HoldReason::Reversal { until }),
-        None => Ok(()),
-    }
+    let plans = context.target.recent_plans.iter();
+    let opposite_plans = plans.filter(|plan| direction.opposite().distance_moved(plan) > 0);
+    let Some(last_opposite_at) = opposite_plans.map(|plan| plan.at).max() else { return Ok(()) };
+    let until = last_opposite_at.plus(limits.after_reversal);
+    if context.now < until { Err(HoldReason::Reversal { until }) } else { Ok(()) }
 }

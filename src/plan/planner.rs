@@ -105,14 +105,14 @@ pub fn plan_with_filter<'a>(
     let policies: LazyCell<BTreeMap<&str, &Policy>, _> = LazyCell::new(|| {
         snapshot.genesis.policies.iter().map(|policy| (policy.name.as_str(), policy)).collect()
     });
-    let counts = |finding: &&Finding| {
+    let is_relevant = |finding: &&Finding| {
         let policy = || policies.get(finding.policy.as_deref()?);
         finding.window == snapshot.window
             || policy().is_some_and(|policy| {
                 needs_retry(finding, policy, snapshot) || needs_notification(finding, policy, snapshot)
             })
     };
-    let findings: Vec<Finding> = findings.iter().filter(counts).cloned().collect();
+    let findings: Vec<Finding> = findings.iter().filter(is_relevant).cloned().collect();
     // The closure shortens the lifetime to that of the findings.
     let complete = || -> &Snapshot<'_> { complete() };
     let mut cycle = CyclePlanner::new(snapshot, &complete, &findings);
@@ -125,11 +125,7 @@ pub fn plan_with_filter<'a>(
             }
             Ok((PolicyOutput::Plan(plan), decision)) => {
                 cycle.mark_target_as_planned(&plan.target, policy);
-                if let Some(quota) =
-                    pause_quota_key(&plan, policy, snapshot).and_then(|key| cycle.pauses.get_mut(&key))
-                {
-                    quota.held += 1;
-                }
+                cycle.count_pause(&plan, policy);
                 planned.plans.push(plan);
                 decision
             }
@@ -143,9 +139,20 @@ pub fn plan_with_filter<'a>(
     }
     planned.report.policies = decisions.into_iter().flatten().collect();
     let names_evidence = !planned.plans.is_empty() || !planned.advice.is_empty();
-    let bundle = cycle.evidence.take().filter(|_| names_evidence).map(|(_, bundle)| bundle);
-    planned.bundle = bundle.filter(|bundle| bundle.len() <= MAX_BUNDLE_BYTES);
+    if names_evidence
+        && let Some((_, bundle)) = cycle.evidence.take()
+        && bundle.len() <= MAX_BUNDLE_BYTES
+    {
+        planned.bundle = Some(bundle);
+    }
     planned
+}
+
+/// A policy's rank in planning. Keys compare field by field, and the lowest is tried first (PLAN-16).
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PriorityKey {
+    has_no_rollback: bool,
+    failures_in_a_row: u32,
 }
 
 enum PolicyOutput {
@@ -163,7 +170,7 @@ struct CyclePlanner<'a> {
     /// The evidence bundle and its digest. Like the checker's index, it is computed lazily, because most
     /// cycles make no plans.
     evidence: OnceCell<(Digest, Vec<u8>)>,
-    facts: OnceCell<CheckContext<'a>>,
+    check_context: OnceCell<CheckContext<'a>>,
     /// The targets that have a change in progress, including those with a plan in this cycle (PLAN-22).
     changing: ChangingTargets,
     /// The groups of the templates that need approvals, by [`Target::halt_name`] (PLAN-44).
@@ -192,10 +199,10 @@ impl<'a> CyclePlanner<'a> {
         findings: &'a [Finding],
     ) -> Self {
         let mut by_policy: BTreeMap<&str, Vec<&Finding>> = BTreeMap::new();
-        for (policy, finding) in
-            findings.iter().filter_map(|finding| Some((finding.policy.as_ref()?, finding)))
-        {
-            by_policy.entry(policy).or_default().push(finding);
+        for finding in findings {
+            if let Some(policy) = &finding.policy {
+                by_policy.entry(policy).or_default().push(finding);
+            }
         }
         let changing = snapshot.targets.iter().filter(|(_, state)| state.changing_until.is_some());
         let with_failures = snapshot.targets.iter().filter(|(_, state)| state.has_failures());
@@ -206,7 +213,7 @@ impl<'a> CyclePlanner<'a> {
             findings,
             by_policy,
             evidence: OnceCell::new(),
-            facts: OnceCell::new(),
+            check_context: OnceCell::new(),
             approval_groups: OnceCell::new(),
             changing: ChangingTargets::new(
                 snapshot.genesis,
@@ -228,23 +235,33 @@ impl<'a> CyclePlanner<'a> {
             let bundle = EvidenceBundle::encode((self.complete)(), self.findings);
             (Digest::of(&bundle), bundle)
         };
-        self.evidence.get_or_init(encode).0
+        let (digest, _) = self.evidence.get_or_init(encode);
+        *digest
     }
 
     fn check(&self, plan: &Plan) -> Result<(), Vec<PlanViolation>> {
-        check_with_context(
-            plan,
-            self.facts.get_or_init(|| CheckContext::from_snapshot((self.complete)(), self.findings)),
-        )
+        let context =
+            self.check_context.get_or_init(|| CheckContext::from_snapshot((self.complete)(), self.findings));
+        check_with_context(plan, context)
     }
 
     /// Records that the target has its plan for this cycle (PLAN-1 and PLAN-22).
     fn mark_target_as_planned(&mut self, target: &TargetId, by: &'a Policy) {
         self.claimed_targets.insert(target.clone(), by);
-        let changed =
-            self.snapshot.targets.get_key_value(target).filter(|(_, state)| !is_notification_target(state));
-        if let Some(index) = changed.and_then(|(target, _)| self.snapshot.genesis.target_index(target)) {
+        if let Some(state) = self.snapshot.targets.get(target)
+            && !is_notification_target(state)
+            && let Some(index) = self.snapshot.genesis.target_index(target)
+        {
             self.changing.set_changing(self.snapshot.genesis, index, true);
+        }
+    }
+
+    /// Counts the plan towards its template's cap on paused targets, if it is such a pause (PLAN-45).
+    fn count_pause(&mut self, plan: &Plan, policy: &Policy) {
+        if let Some(key) = pause_quota_key(plan, policy, self.snapshot)
+            && let Some(quota) = self.pauses.get_mut(&key)
+        {
+            quota.held += 1;
         }
     }
 
@@ -252,32 +269,34 @@ impl<'a> CyclePlanner<'a> {
     /// and PLAN-16).
     fn policies_by_priority(&self) -> Vec<(usize, &'a Policy)> {
         let mut policies: Vec<(usize, &Policy)> = self.snapshot.genesis.policies.iter().enumerate().collect();
-        let unapplied = |policy: &Policy| {
-            policy
-                .action
-                .as_ref()
-                .map_or(0, |it| restraint::restraints_for_action(self.snapshot, it).unapplied)
+        let unapplied_plans = |policy: &Policy| match &policy.action {
+            Some(action) => restraint::restraints_for_action(self.snapshot, action).unapplied,
+            None => 0,
         };
-        policies.sort_by_cached_key(|(_, policy)| (unapplied(policy), self.priority_key(policy))); // PLAN-34
+        // PLAN-34: a target whose plans were not applied gets only the capacity that no other target needs.
+        policies.sort_by_cached_key(|(_, policy)| (unapplied_plans(policy), self.priority_key(policy)));
         policies
     }
 
     /// Returns the key that orders policies for planning, lowest first. Policies with a plan to roll back
     /// come first. Ties go to the policy with fewer consecutive plans that made things worse.
-    fn priority_key(&self, policy: &Policy) -> (bool, u32) {
+    fn priority_key(&self, policy: &Policy) -> PriorityKey {
         let state = policy.action.as_ref().and_then(|action| self.with_failures.get(&action.target));
         let record = state.and_then(|state| state.records.get(&policy.name));
-        (self.failed_plan(policy).is_none(), record.map_or(0, |record| record.failures_in_a_row))
+        PriorityKey {
+            has_no_rollback: self.failed_plan(policy).is_none(),
+            failures_in_a_row: record.map_or(0, |record| record.failures_in_a_row),
+        }
     }
 
     /// Checks that no other policy has already made a plan for the same target in this cycle (PLAN-1).
     fn check_target_has_no_plan(&self, policy: &Policy, plan: &Plan) -> Result<(), HoldReason> {
         let Some(first) = self.claimed_targets.get(&plan.target) else { return Ok(()) };
-        let ((first_is_idle, first_failed), (is_idle, failed)) =
-            (self.priority_key(first), self.priority_key(policy));
-        let because = if is_idle && !first_is_idle {
+        let winner = self.priority_key(first);
+        let loser = self.priority_key(policy);
+        let because = if loser.has_no_rollback && !winner.has_no_rollback {
             Precedence::TakesBack
-        } else if first_failed < failed {
+        } else if winner.failures_in_a_row < loser.failures_in_a_row {
             Precedence::FailedLess
         } else {
             Precedence::StandsFirst
@@ -299,9 +318,11 @@ impl<'a> CyclePlanner<'a> {
             IfWorse::Keep => return None,
         }
         let state = *self.with_failures.get(&action.target)?;
-        let failed = state.failed.as_ref().filter(|failed| failed.policy == Digest::of_value(policy))?;
-        (failed.back.is_persistent() && state.state == failed.made && failed.back != failed.made)
-            .then_some(failed)
+        let failed = state.failed.as_ref()?;
+        let is_own = failed.policy == Digest::of_value(policy);
+        let is_reversible = failed.back.is_persistent() && failed.back != failed.made;
+        let is_still_in_effect = state.state == failed.made;
+        (is_own && is_reversible && is_still_in_effect).then_some(failed)
     }
 
     /// Returns the policy's real or shadow-mode plan with its entry for the report, or the reason why there
@@ -346,23 +367,13 @@ impl<'a> CyclePlanner<'a> {
         policy: &Policy,
     ) -> Result<(PolicyOutput, PolicyDecision), Box<PolicyDecision>> {
         let (reason, finding) = self.actionable_finding(index, policy)?;
-        let action = policy.action.as_ref().ok_or(PolicyDecision::Found)?; // PLAN-3
+        let action = policy.action.as_ref().ok_or(PolicyDecision::Found)?; // PLAN-3: it only produces findings.
         self.check_witness_findings(action)?;
         let (target, state) = self.find_actionable_target(action)?;
-        // PLAN-29: a plan that needs approval waits for pending approvals and evaluations.
-        if let Some(until) = self.snapshot.awaiting.get(&target.id)
-            && action.controls.approvals.needed > 0
-        {
-            return Err(HoldReason::Awaiting { until: *until }.into());
-        }
-        if let Some(judging) = &state.judging
-            && action.controls.approvals.needed > 0
-        {
-            return Err(HoldReason::Judging { by: judging.by }.into());
-        }
+        self.check_nothing_is_pending(action, target, state)?;
         check_cooldowns(self.snapshot, policy, action, target, state)?;
         self.check_blast_radius(policy, action)?;
-        let start = ChangeContext::new(self.snapshot, (policy, action), state, (finding, reason));
+        let start = ChangeContext::new(self.snapshot, policy, action, state, finding, reason);
         let (desired, limited_by) = match reason {
             PlanReason::Fallback => fallback_state(action, &target.kind, start)?,
             PlanReason::Threshold
@@ -373,14 +384,11 @@ impl<'a> CyclePlanner<'a> {
             | PlanReason::Proposal
             | PlanReason::Rollback => desired_state(action, &target.kind, start)?,
         };
-        restraint::check_restraints(self.snapshot, (policy, action), target, (desired, reason))?;
+        restraint::check_restraints(self.snapshot, policy, action, target, desired, reason)?;
         self.check_is_no_repeat(target, state, desired)?;
         let mut plan = self.build_plan(policy, action, target, state, desired, reason)?;
         self.calendars.restrict(&mut plan, self.snapshot.genesis.governance.schedule_for(&policy.name))?;
-        let quota = pause_quota_key(&plan, policy, self.snapshot).and_then(|key| self.pauses.get(&key));
-        if let Some(quota) = quota.filter(|quota| quota.is_used_up()) {
-            return Err(HoldReason::PauseCap { most: quota.cap }.into()); // PLAN-45
-        }
+        self.check_pause_cap(&plan, policy)?;
         // PLAN-8: the checker must accept the plan.
         let mut violations = self.check(&plan).err().unwrap_or_default();
         let shadow = self.shadow_reason(policy, action);
@@ -392,7 +400,9 @@ impl<'a> CyclePlanner<'a> {
             return Err(HoldReason::Rejected { violations }.into());
         }
         self.check_target_has_no_plan(policy, &plan)?;
-        let (target, from, to) = (plan.target.clone(), plan.preconditions.state, plan.desired);
+        let target = plan.target.clone();
+        let from = plan.preconditions.state;
+        let to = plan.desired;
         match shadow {
             None => Ok((PolicyOutput::Plan(plan), PolicyDecision::Fired { target, from, to, limited_by })),
             // PLAN-12: issue advice only if it differs from the pending advice.
@@ -408,6 +418,36 @@ impl<'a> CyclePlanner<'a> {
         }
     }
 
+    /// Checks that a plan that needs approval would not interrupt a pending approval or evaluation (PLAN-29).
+    fn check_nothing_is_pending(
+        &self,
+        action: &PolicyAction,
+        target: &Target,
+        state: &TargetState,
+    ) -> Result<(), HoldReason> {
+        if action.controls.approvals.needed == 0 {
+            return Ok(());
+        }
+        if let Some(until) = self.snapshot.awaiting.get(&target.id) {
+            return Err(HoldReason::Awaiting { until: *until });
+        }
+        if let Some(judging) = &state.judging {
+            return Err(HoldReason::Judging { by: judging.by });
+        }
+        Ok(())
+    }
+
+    /// Checks that a template's pause stays within its cap on paused targets (PLAN-45).
+    fn check_pause_cap(&self, plan: &Plan, policy: &Policy) -> Result<(), HoldReason> {
+        if let Some(key) = pause_quota_key(plan, policy, self.snapshot)
+            && let Some(quota) = self.pauses.get(&key)
+            && quota.is_used_up()
+        {
+            return Err(HoldReason::PauseCap { most: quota.cap });
+        }
+        Ok(())
+    }
+
     /// Checks that the target has no valid rollback, and no valid plan for the same change (PLAN-42).
     fn check_is_no_repeat(
         &self,
@@ -416,8 +456,11 @@ impl<'a> CyclePlanner<'a> {
         desired: DesiredState,
     ) -> Result<(), HoldReason> {
         let genesis = self.snapshot.genesis;
-        let until = self.snapshot.awaiting.get(&target.id).filter(|_| genesis.rules.budgets_count_changes());
-        let Some((until, newest)) = until.zip(state.recent_plans.last()) else { return Ok(()) };
+        if !genesis.rules.budgets_count_changes() {
+            return Ok(());
+        }
+        let Some(until) = self.snapshot.awaiting.get(&target.id) else { return Ok(()) };
+        let Some(newest) = state.recent_plans.last() else { return Ok(()) };
         // PLAN-29: a plan that needs no approval does not wait for one that does.
         let action = genesis.policy(&newest.policy).and_then(|policy| policy.action.as_ref());
         let needs_approval = action.is_some_and(|action| action.controls.approvals.needed > 0);
@@ -448,12 +491,12 @@ impl<'a> CyclePlanner<'a> {
     /// Checks that every witness (another policy that must confirm the symptom) has a proven finding in this
     /// window (PLAN-27).
     fn check_witness_findings(&self, action: &PolicyAction) -> Result<(), HoldReason> {
-        let sees = |witness: &String| {
+        let has_proven_finding = |witness: &String| {
             self.findings_for_policy(witness).any(|finding| {
                 finding.window == self.snapshot.window && finding.symptom.certainty() == Certainty::Proven
             })
         };
-        match action.witnesses.iter().find(|witness| !sees(witness)) {
+        match action.witnesses.iter().find(|witness| !has_proven_finding(witness)) {
             Some(witness) => Err(HoldReason::Unwitnessed { by: witness.clone() }),
             None => Ok(()),
         }
@@ -466,8 +509,9 @@ impl<'a> CyclePlanner<'a> {
             return None;
         }
         let milli = action.controls.changing_milli;
-        let name =
-            genesis.target(&action.target)?.halt_name(&genesis.template_for_policy(policy)?.policy.name);
+        let target = genesis.target(&action.target)?;
+        let template = genesis.template_for_policy(policy)?;
+        let name = target.halt_name(&template.policy.name);
         let groups = self.approval_groups.get_or_init(|| ApprovalGroup::find_all((self.complete)()));
         groups.get(&name)?.exceeded_limit(milli, &action.target, self.claimed_targets.keys())
     }
@@ -482,7 +526,10 @@ impl<'a> CyclePlanner<'a> {
             .target_index(&action.target)
             .and_then(|index| self.changing.exceeded_concurrency_limit(genesis, policy, index))
             .or_else(|| self.exceeded_approval_limit(policy, action));
-        too_many.map_or(Ok(()), |(others, most)| Err(HoldReason::TooManyChanging { others, most }))
+        match too_many {
+            Some((others, most)) => Err(HoldReason::TooManyChanging { others, most }),
+            None => Ok(()),
+        }
     }
 
     /// Returns the finding that the policy is allowed to act on, with the reason to record in the plan. If
@@ -492,15 +539,15 @@ impl<'a> CyclePlanner<'a> {
         index: usize,
         policy: &Policy,
     ) -> Result<(PlanReason, &Finding), Box<PolicyDecision>> {
-        let (own, earlier): (Vec<&Finding>, Vec<&Finding>) = self
+        let (current, earlier): (Vec<&Finding>, Vec<&Finding>) = self
             .findings_for_policy(&policy.name)
             .partition(|finding| finding.window == self.snapshot.window);
         // An outstanding retry takes priority over an inconclusive finding in this window.
-        let chosen = own
+        let chosen = current
             .iter()
             .find(|finding| is_actionable_symptom(finding.symptom))
             .or_else(|| earlier.first())
-            .or_else(|| own.first())
+            .or_else(|| current.first())
             .copied();
         let Some(finding) = chosen else {
             return Err(PolicyDecision::Quiet { why: self.reason_for_no_finding(index, policy) }.into());
@@ -537,9 +584,10 @@ impl<'a> CyclePlanner<'a> {
             return self.expression_no_finding_reason(index, expression);
         }
         let needs_interval = policy.condition.watches_silence();
-        let read = self.snapshot.genesis.readings_for_policy(index, &self.snapshot.readings);
+        let readings = self.snapshot.genesis.readings_for_policy(index, &self.snapshot.readings);
         // A target that has never succeeded can still be failing.
-        let needed = if matches!(policy.condition, Condition::Failing(_)) { &read[..1] } else { &read };
+        let needed =
+            if matches!(policy.condition, Condition::Failing(_)) { &readings[..1] } else { &readings };
         if needed.iter().any(|reading| matches!(reading, IndicatorReading::NoSamples { since: None, .. })) {
             return QuietReason::NeverSeen;
         }
@@ -596,27 +644,23 @@ impl<'a> CyclePlanner<'a> {
         action: &PolicyAction,
     ) -> Result<(&'a Target, &'a TargetState), HoldReason> {
         let snapshot = self.snapshot;
-        let target = snapshot.genesis.target(&action.target);
-        let known = target.zip(snapshot.targets.get(&action.target)).ok_or(HoldReason::UnknownTarget)?;
+        let target = snapshot.genesis.target(&action.target).ok_or(HoldReason::UnknownTarget)?;
+        let state = snapshot.targets.get(&action.target).ok_or(HoldReason::UnknownTarget)?;
         if let Some(by) = snapshot.stopped.get(&action.target) {
             return Err(HoldReason::Stopped { by: by.clone() });
         }
-        let held = snapshot
-            .restraints
-            .proposals
-            .held
-            .get(&action.target)
-            .map(|(_, description)| description.clone());
-        if let Some(proposal) =
-            held.or_else(|| self.proposed_targets.get(&action.target).map(ToString::to_string))
-        {
-            return Err(HoldReason::Proposal { proposal }); // PLAN-39
+        // PLAN-39: policies leave a target alone while a proposal holds it or has a plan for it.
+        if let Some((_, description)) = snapshot.restraints.proposals.held.get(&action.target) {
+            return Err(HoldReason::Proposal { proposal: description.clone() });
         }
-        match known.1.contradiction {
+        if let Some(proposal) = self.proposed_targets.get(&action.target) {
+            return Err(HoldReason::Proposal { proposal: proposal.to_string() });
+        }
+        match state.contradiction {
             Some(Contradiction { seen, since, .. }) => {
-                Err(HoldReason::Contradicted { said: known.1.state, seen: seen.to_string(), since })
+                Err(HoldReason::Contradicted { said: state.state, seen: seen.to_string(), since })
             }
-            None => Ok(known),
+            None => Ok((target, state)),
         }
     }
 
@@ -630,7 +674,7 @@ impl<'a> CyclePlanner<'a> {
         reason: PlanReason,
     ) -> Result<Plan, Box<PolicyDecision>> {
         let snapshot = self.snapshot;
-        let waits = match reason {
+        let approval_period = match reason {
             PlanReason::Threshold
             | PlanReason::Absence
             | PlanReason::Capacity
@@ -658,7 +702,7 @@ impl<'a> CyclePlanner<'a> {
             verify: build_plan_verification(
                 policy,
                 reason,
-                snapshot.now.plus(waits).plus(action.verify_within),
+                snapshot.now.plus(approval_period).plus(action.verify_within),
             )?,
             on_stale: action.on_stale,
             evidence: self.evidence_digest(),
@@ -672,7 +716,10 @@ impl<'a> CyclePlanner<'a> {
 /// Returns the key of the quota that a plan would use, if it is a template's pause (PLAN-45).
 fn pause_quota_key(plan: &Plan, policy: &Policy, snapshot: &Snapshot<'_>) -> Option<String> {
     let is_pause = plan.desired == DesiredState::Paused {} && plan.reason != PlanReason::Fallback;
-    let (template, _) = split_instance_name(&policy.name).filter(|_| is_pause)?;
+    if !is_pause {
+        return None;
+    }
+    let (template, _) = split_instance_name(&policy.name)?;
     Some(snapshot.genesis.target(&plan.target)?.halt_name(template))
 }
 
@@ -698,20 +745,16 @@ fn is_actionable_symptom(symptom: Symptom) -> bool {
 fn needs_retry(finding: &Finding, policy: &Policy, snapshot: &Snapshot<'_>) -> bool {
     let genesis = snapshot.genesis;
     let Some(action) = &policy.action else { return false };
-    let target = genesis.target(&action.target);
-    let state = snapshot.targets.get(&action.target).map(|target| target.state);
-    let (
-        ActionKind::Retry,
-        Some(TargetKind::Tasks { within, .. }),
-        Some(DesiredState::Retried { until, .. }),
-    ) = (action.change, target.map(|target| &target.kind), state)
-    else {
+    if action.change != ActionKind::Retry {
         return false;
-    };
-    let close = finding.window.end_time(genesis.parameters.window);
-    let is_earlier = finding.window < snapshot.window;
-    let can_act = finding.symptom == Symptom::Threshold;
-    is_earlier && can_act && close > until && snapshot.now.since(close) < *within
+    }
+    let Some(target) = genesis.target(&action.target) else { return false };
+    let TargetKind::Tasks { within: retry_horizon, .. } = target.kind else { return false };
+    let Some(target_state) = snapshot.targets.get(&action.target) else { return false };
+    let DesiredState::Retried { until: retried_until, .. } = target_state.state else { return false };
+    let window_end = finding.window.end_time(genesis.parameters.window);
+    let is_earlier_failure = finding.window < snapshot.window && finding.symptom == Symptom::Threshold;
+    is_earlier_failure && window_end > retried_until && snapshot.now.since(window_end) < retry_horizon
 }
 
 /// Returns whether the finding reports a symptom of the last hour whose notification is still unsent (PLAN-10).

@@ -17,18 +17,23 @@ pub(crate) fn restraints_for_action(snapshot: &Snapshot<'_>, action: &PolicyActi
 /// or the backoff after unapplied plans. Rollbacks are exempt.
 pub(crate) fn check_restraints(
     snapshot: &Snapshot<'_>,
-    (policy, action): (&Policy, &PolicyAction),
+    policy: &Policy,
+    action: &PolicyAction,
     target: &Target,
-    (desired, reason): (DesiredState, PlanReason),
+    desired: DesiredState,
+    reason: PlanReason,
 ) -> Result<(), HoldReason> {
-    let (restraints, now) = (restraints_for_action(snapshot, action), snapshot.now);
+    let restraints = restraints_for_action(snapshot, action);
+    let now = snapshot.now;
     let halts = &snapshot.restraints.halts;
-    let template = (!halts.is_empty()).then(|| snapshot.genesis.template_for_policy(policy)).flatten();
-    if let Some(halt) = template.and_then(|template| halts.get(&target.halt_name(&template.policy.name))) {
+    if !halts.is_empty()
+        && let Some(template) = snapshot.genesis.template_for_policy(policy)
+        && let Some(halt) = halts.get(&target.halt_name(&template.policy.name))
+    {
         return Err(HoldReason::Halted { since: halt.since, targets: halt.targets.clone() }); // PLAN-30
     }
     if restraints.has_too_many_undone_plans() {
-        return Err(HoldReason::Contested { times: restraints.resets }); // PLAN-31
+        return Err(HoldReason::Contested { times: restraints.resets }); // PLAN-31: something keeps undoing plans.
     }
     let may_resume = action.change == ActionKind::ResumeManualPause && reason != PlanReason::Fallback;
     if restraints.is_paused_by_hand && desired == (DesiredState::Running {}) && !may_resume {
@@ -42,7 +47,8 @@ pub(crate) fn check_restraints(
         return Err(HoldReason::Unapplied { times: restraints.unapplied, until }); // PLAN-34
     }
     if reason != PlanReason::Fallback && snapshot.restraints.answered.contains(&policy.name) {
-        return Err(HoldReason::Answered); // PLAN-35
+        // PLAN-35: too few of the counted events are new.
+        return Err(HoldReason::Answered);
     }
     Ok(())
 }

@@ -56,50 +56,56 @@ pub fn check_witness_independence(
         Risk::Low => return Ok(()),
         Risk::Medium | Risk::High => {}
     }
-    let own = source_owners(policy, genesis)?;
+    let policy_owners = source_owners(policy, genesis)?;
     let witnesses = action.witnesses.iter().filter_map(|name| genesis.policy(name));
-    let mut missing = WitnessError::NoWitness;
+    let mut last_error = WitnessError::NoWitness;
     for witness in witnesses {
-        match source_owners(witness, genesis).map(|owners| owners.intersection(&own).next().copied()) {
-            Ok(None) => return Ok(()),
-            Ok(Some(owner)) => missing = WitnessError::SameOwner { owner: owner.to_owned() },
-            Err(unknown) => missing = unknown,
-        }
+        last_error = match source_owners(witness, genesis) {
+            Ok(witness_owners) => match witness_owners.intersection(&policy_owners).next() {
+                Some(&shared) => WitnessError::SameOwner { owner: shared.to_owned() },
+                None => return Ok(()),
+            },
+            Err(error) => error,
+        };
     }
-    Err(missing)
+    Err(last_error)
 }
 
 /// Returns the owners of the sources that a policy reads, directly or through the policies whose findings it
 /// refers to.
 fn source_owners<'a>(policy: &Policy, genesis: &'a Genesis) -> Result<BTreeSet<&'a str>, WitnessError> {
-    let owner = |policy: &Policy, id: Option<&SourceId>| {
-        let policy = || policy.name.clone();
-        let id = id.ok_or_else(|| WitnessError::AnySource { policy: policy() })?;
-        let bound = genesis.sources.iter().find(|source| source.id == *id);
-        let bound = bound.ok_or_else(|| WitnessError::Unbound { policy: policy(), source_id: id.clone() })?;
-        Ok(bound.owner.as_str())
-    };
-    let received = referenced_policies(policy, genesis);
-    let selectors =
-        received.iter().flat_map(|policy| policy.selectors().into_iter().map(move |it| (policy, it)));
-    selectors.map(|(policy, selector)| owner(policy, selector.source.as_ref())).collect()
+    let mut owners = BTreeSet::new();
+    for policy in referenced_policies(policy, genesis) {
+        for selector in policy.selectors() {
+            let Some(id) = &selector.source else {
+                return Err(WitnessError::AnySource { policy: policy.name.clone() });
+            };
+            let Some(source) = genesis.sources.iter().find(|source| source.id == *id) else {
+                return Err(WitnessError::Unbound { policy: policy.name.clone(), source_id: id.clone() });
+            };
+            owners.insert(source.owner.as_str());
+        }
+    }
+    Ok(owners)
 }
 
 /// Returns a policy and all policies whose findings its expression refers to, transitively and without
 /// duplicates.
 #[must_use]
 pub fn referenced_policies<'a>(policy: &'a Policy, genesis: &'a Genesis) -> Vec<&'a Policy> {
-    let mut received = vec![policy];
-    let mut read = 0;
-    while let Some(next) = received.get(read).copied() {
-        read += 1;
+    let mut found = vec![policy];
+    let mut visited = 0;
+    while let Some(next) = found.get(visited).copied() {
+        visited += 1;
         let Condition::Expression { expression, .. } = &next.condition else { continue };
         for (_, name) in expression.referenced_policies() {
-            let is_new = received.iter().all(|known| known.name != name);
-            received.extend(genesis.policy(name).filter(|_| is_new));
+            let is_new = found.iter().all(|known| known.name != name);
+            if is_new && let Some(referenced) = genesis.policy(name) {
+                found.push(referenced);
+            }
         }
     }
-    received
+    found
 }
 
 #[cfg(test)]

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use super::{CheckContext, amounts_added_and_removed, is_proven_symptom};
 use quorate_documents::{
-    governance::ChangeKind,
+    genesis::MAX_PLAN_LIFETIME,
+    governance::{Calendar, ChangeKind},
     plan::{DesiredState, Plan, PlanReason},
     policy::{Policy, PolicyMode, Target, instance_name, matches_glob},
 };
@@ -16,13 +17,14 @@ use quorate_knowledge::{
 use quorate_types::{Millis, UnixMillis};
 
 /// Returns whether the plan makes exactly the proposal's change, or restores the state from before it (I33).
-pub(super) fn follows_proposal(plan: &Plan, proposal: &Proposal, facts: &CheckContext<'_>) -> bool {
-    let (change, snapshot) = (&proposal.change, facts.snapshot);
+pub(super) fn follows_proposal(plan: &Plan, proposal: &Proposal, context: &CheckContext<'_>) -> bool {
+    let change = &proposal.change;
+    let snapshot = context.snapshot;
     let states = (plan.preconditions.state, plan.desired);
     let has_finding = |policy: &String| {
-        facts
+        context
             .findings_for_policy(policy)
-            .any(|it| it.window == snapshot.window && is_proven_symptom(it.symptom))
+            .any(|finding| finding.window == snapshot.window && is_proven_symptom(finding.symptom))
     };
     let is_restoring = plan.reason == PlanReason::Rollback
         && matches!(proposal.state, ProposalState::Restoring { due_ms: Some(due), .. } if due <= snapshot.now)
@@ -38,21 +40,20 @@ pub(super) fn follows_proposal(plan: &Plan, proposal: &Proposal, facts: &CheckCo
 
 /// Returns whether the proposal has the approvals that the configuration asks for (I34).
 pub(super) fn is_approved(proposal: &Proposal, target: &Target, snapshot: &Snapshot<'_>) -> bool {
-    let (governance, author) = (&snapshot.genesis.governance, &proposal.author);
-    let grant = governance.proposer_by_key(author.keyid).filter(|_| proposal.is_from_proposer);
+    let governance = &snapshot.genesis.governance;
+    let author = &proposal.author;
+    let grant = if proposal.is_from_proposer { governance.proposer_by_key(author.keyid) } else { None };
     let needed = grant.map_or(governance.proposals.approvals, |(_, grant)| grant.approvals) as usize;
-    let others = || proposal.approved_by.iter().filter(|party| party.keyid != author.keyid);
+    let approvers = || proposal.approved_by.iter().filter(|party| party.keyid != author.keyid);
     let given = if proposal.needs_other_owners {
-        others()
-            .map(|party| &party.owner)
-            .filter(|owner| **owner != author.owner)
-            .collect::<BTreeSet<_>>()
-            .len()
+        let other_owners = approvers().map(|party| &party.owner).filter(|owner| **owner != author.owner);
+        other_owners.collect::<BTreeSet<_>>().len()
     } else {
-        others().map(|party| party.keyid).collect::<BTreeSet<_>>().len()
+        approvers().map(|party| party.keyid).collect::<BTreeSet<_>>().len()
     };
-    let has_owner = others().chain([author]).any(|party| party.owner.as_ref() == Some(&target.owner));
-    given >= needed && (has_owner || grant.is_some() && needed == 0)
+    let owner_consents = approvers().chain([author]).any(|party| party.owner.as_ref() == Some(&target.owner));
+    let grant_waives_approval = grant.is_some() && needed == 0;
+    given >= needed && (owner_consents || grant_waives_approval)
 }
 
 /// Returns whether a plan of a proposer is within that proposer's grant (I35).
@@ -91,18 +92,23 @@ pub(super) fn is_not_held(plan: &Plan, snapshot: &Snapshot<'_>) -> bool {
 /// Returns whether the calendars allow the plan in every minute before it expires (I37).
 pub(super) fn calendars_allow(plan: &Plan, policy: Option<&Policy>, snapshot: &Snapshot<'_>) -> bool {
     let governance = &snapshot.genesis.governance;
-    let freezes =
-        governance.freezes_for(&plan.target).filter(|_| !matches!(plan.desired, DesiredState::Told { .. }));
-    let schedule = policy.and_then(|policy| governance.schedule_for(&policy.name));
-    let scheduled =
-        schedule.map(|schedule| (governance.calendars.get(&schedule.calendar), schedule.is_during));
-    let last = plan.expires_at.minus(Millis::new(1)).min(plan.issued_at.plus(super::MAX_PLAN_LIFETIME));
-    let minutes = plan.issued_at.as_millis() / 60_000..=last.as_millis() / 60_000;
-    freezes.map(|(_, calendar)| (Some(calendar), false)).chain(scheduled).all(|(calendar, must_be_in)| {
+    let last_valid_at = plan.expires_at.minus(Millis::new(1)).min(plan.issued_at.plus(MAX_PLAN_LIFETIME));
+    let minutes = plan.issued_at.as_millis() / 60_000..=last_valid_at.as_millis() / 60_000;
+    // A calendar that is missing, or whose time zone offsets have run out, allows nothing.
+    let holds_throughout = |calendar: Option<&Calendar>, must_be_in: bool| {
         minutes.clone().all(|minute| {
-            calendar.and_then(|it| it.contains(UnixMillis::new(minute * 60_000))) == Some(must_be_in)
+            let time = UnixMillis::new(minute * 60_000);
+            calendar.and_then(|calendar| calendar.contains(time)) == Some(must_be_in)
         })
-    })
+    };
+    let is_notification = matches!(plan.desired, DesiredState::Told { .. });
+    let avoids_freezes = is_notification
+        || governance.freezes_for(&plan.target).all(|(_, freeze)| holds_throughout(Some(freeze), false));
+    let schedule = policy.and_then(|policy| governance.schedule_for(&policy.name));
+    avoids_freezes
+        && schedule.is_none_or(|schedule| {
+            holds_throughout(governance.calendars.get(&schedule.calendar), schedule.is_during)
+        })
 }
 
 #[cfg(test)]

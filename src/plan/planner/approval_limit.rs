@@ -29,7 +29,7 @@ impl ApprovalGroup {
                 let target = &genesis.targets[*index];
                 let is_busy = snapshot.targets.get(&target.id).is_some_and(|state| {
                     let is_own = state.recent_plans.last().is_some_and(|plan| plan.policy == instance.name);
-                    state.changing_until.is_some() || is_own && snapshot.awaiting.contains_key(&target.id)
+                    state.changing_until.is_some() || (is_own && snapshot.awaiting.contains_key(&target.id))
                 });
                 let group = groups.entry(target.halt_name(&template.policy.name)).or_default();
                 let pattern = target.pattern().and_then(|name| genesis.pattern(name));
@@ -49,10 +49,12 @@ impl ApprovalGroup {
         target: &TargetId,
         planned: impl Iterator<Item = &'a TargetId>,
     ) -> Option<(usize, usize)> {
-        let share = milli.map(|milli| ((self.busy.len() + self.idle.len()) * milli as usize / 1000).max(1));
-        let most = share.into_iter().chain(self.max_changing).min()?;
-        let added = planned.filter(|other| *other != target && self.idle.contains(*other)).count();
-        let others = self.busy.len() - usize::from(self.busy.contains(target)) + added;
-        (others >= most).then_some((others, most))
+        let group_size = self.busy.len() + self.idle.len();
+        // No fraction forbids a single change.
+        let template_limit = milli.map(|milli| (group_size * milli as usize / 1000).max(1));
+        let limit = template_limit.into_iter().chain(self.max_changing).min()?;
+        let newly_busy = planned.filter(|other| *other != target && self.idle.contains(*other)).count();
+        let others = self.busy.len() - usize::from(self.busy.contains(target)) + newly_busy;
+        (others >= limit).then_some((others, limit))
     }
 }

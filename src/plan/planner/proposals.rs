@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{CyclePlanner, PlanFilter, PlanSource};
+use super::{CyclePlanner, PlanFilter, PlanSource, build_plan_verification};
 use quorate_documents::{
     finding::Certainty,
     plan::{
@@ -18,19 +18,23 @@ const PLAN_LIFETIME: Millis = Millis::from_secs(15 * 60);
 impl CyclePlanner<'_> {
     /// Returns the plans for the proposals that are due, oldest first, and reserves their targets.
     pub(super) fn plan_proposals(&mut self, keep: &mut PlanFilter<'_>) -> Vec<Plan> {
-        let (snapshot, mut plans) = (self.snapshot, Vec::new());
+        let snapshot = self.snapshot;
+        let mut plans = Vec::new();
         let due = &snapshot.restraints.proposals.due;
-        let failed = snapshot
-            .genesis
-            .policies
-            .iter()
-            .filter(|policy| !due.is_empty() && self.failed_plan(policy).is_some());
+        if due.is_empty() {
+            return plans;
+        }
+        // PLAN-38: a policy's rollback takes precedence over a proposal.
+        let failed_policies =
+            snapshot.genesis.policies.iter().filter(|policy| self.failed_plan(policy).is_some());
         let rolling_back: BTreeSet<_> =
-            failed.filter_map(|policy| Some(&policy.action.as_ref()?.target)).collect();
+            failed_policies.filter_map(|policy| Some(&policy.action.as_ref()?.target)).collect();
         for proposal in due {
             let target = &proposal.change.target;
-            let is_free = !rolling_back.contains(target) && !self.proposed_targets.contains_key(target);
-            let Some(index) = snapshot.genesis.target_index(target).filter(|_| is_free) else { continue };
+            if rolling_back.contains(target) || self.proposed_targets.contains_key(target) {
+                continue;
+            }
+            let Some(index) = snapshot.genesis.target_index(target) else { continue };
             if let Some(plan) = self.plan_proposal(proposal, index)
                 && self.check(&plan).is_ok()
                 && keep(PlanSource::Proposal(proposal), &plan)
@@ -43,9 +47,13 @@ impl CyclePlanner<'_> {
         plans
     }
 
+    /// Builds the plan that makes an open proposal's change, or else the one that restores the earlier state. `index`
+    /// is the target's index in the genesis.
     fn plan_proposal(&self, proposal: &Proposal, index: usize) -> Option<Plan> {
-        let (snapshot, change) = (self.snapshot, &proposal.change);
-        let (genesis, now) = (snapshot.genesis, snapshot.now);
+        let snapshot = self.snapshot;
+        let change = &proposal.change;
+        let genesis = snapshot.genesis;
+        let now = snapshot.now;
         let facts = TargetFacts {
             genesis,
             target: &genesis.targets[index],
@@ -56,26 +64,17 @@ impl CyclePlanner<'_> {
         };
         let (from, to, reason) = if proposal.is_open() {
             let has_finding = |policy: &str| {
-                self.findings_for_policy(policy)
-                    .any(|it| it.window == snapshot.window && it.symptom.certainty() == Certainty::Proven)
+                self.findings_for_policy(policy).any(|finding| {
+                    finding.window == snapshot.window && finding.symptom.certainty() == Certainty::Proven
+                })
             };
-            facts
-                .check_timing(change, has_finding, self.changing.exceeded_cluster_limit(genesis, index))
-                .ok()?;
+            let exceeded_limit = self.changing.exceeded_cluster_limit(genesis, index);
+            facts.check_timing(change, has_finding, exceeded_limit).ok()?;
             (change.from, change.to, PlanReason::Proposal)
         } else {
             (change.to, change.from, PlanReason::Rollback)
         };
-        let by = now.plus(genesis.governance.proposals.verify_within);
-        let named =
-            change.finding.as_ref().and_then(|name| genesis.policy(name)).filter(|_| proposal.is_open());
-        let unverified = || PlanVerification {
-            series: String::new(),
-            op: VerifyOp::Present,
-            value: DecimalValue { value: 0, scale: 0, unit: String::new() },
-            by,
-            otherwise: VerifyElse::Finding,
-        };
+
         let mut plan = Plan {
             v: 1,
             cluster: snapshot.cluster,
@@ -89,9 +88,7 @@ impl CyclePlanner<'_> {
             desired: to,
             preconditions: Preconditions { state: from },
             limits: facts.target.kind.limits(),
-            verify: named
-                .and_then(|policy| super::build_plan_verification(policy, reason, by).ok())
-                .unwrap_or_else(unverified),
+            verify: self.proposal_verification(proposal, reason),
             rollback: from,
             on_stale: OnStale::Hold,
             evidence: self.evidence_digest(),
@@ -103,5 +100,25 @@ impl CyclePlanner<'_> {
             self.calendars.restrict(&mut plan, None).ok()?;
         }
         Some(plan)
+    }
+
+    /// Returns the goal of the policy whose finding an open proposal names, or else a goal that names no series.
+    fn proposal_verification(&self, proposal: &Proposal, reason: PlanReason) -> PlanVerification {
+        let genesis = self.snapshot.genesis;
+        let by = self.snapshot.now.plus(genesis.governance.proposals.verify_within);
+        if proposal.is_open()
+            && let Some(name) = &proposal.change.finding
+            && let Some(policy) = genesis.policy(name)
+            && let Ok(verification) = build_plan_verification(policy, reason, by)
+        {
+            return verification;
+        }
+        PlanVerification {
+            series: String::new(),
+            op: VerifyOp::Present,
+            value: DecimalValue { value: 0, scale: 0, unit: String::new() },
+            by,
+            otherwise: VerifyElse::Finding,
+        }
     }
 }
