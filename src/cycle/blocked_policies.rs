@@ -69,8 +69,10 @@ pub fn list_blocked_policies(
     let unseen = policies_without_data(report)
         .map(|status| explain_missing_series(status, genesis, visibility.readings(), catalog));
     let at_maximum = report.policies.iter().enumerate().filter_map(|(index, line)| {
-        let is_held = line.decision == PolicyDecision::Held { why: HoldReason::Noop };
-        let (need, max) = is_held.then(|| cycle.required_size_above_max(index))??;
+        if line.decision != (PolicyDecision::Held { why: HoldReason::Noop }) {
+            return None;
+        }
+        let (need, max) = cycle.required_size_above_max(index)?;
         let detail = format!("the pool is at its `max` of {max}, but its load and backlog need {need} slots");
         Some(BlockedPolicy { policy: line.policy.clone(), by: REASON_AT_MAXIMUM, detail })
     });
@@ -92,10 +94,10 @@ pub fn policies_without_data(report: &PlanningReport) -> impl Iterator<Item = Bl
     }
     report.policies.chunk_by(|one, next| declared_name(one) == declared_name(next)).filter_map(|lines| {
         let (by, detail) = lines[0].decision.blocked_reason()?;
-        let none_sees = lines
+        let all_lack_data = lines
             .iter()
             .all(|line| line.decision == lines[0].decision || line.decision.blocked_reason().is_some());
-        none_sees.then(|| BlockedPolicy { policy: declared_name(&lines[0]).to_owned(), by, detail })
+        all_lack_data.then(|| BlockedPolicy { policy: declared_name(&lines[0]).to_owned(), by, detail })
     })
 }
 
@@ -109,9 +111,16 @@ pub fn policies_with_stopped_series(
         let watches_silence = declared.condition.watches_silence();
         let reads_level =
             matches!(declared.indicator.statistic, Statistic::Last | Statistic::Min | Statistic::Max);
-        let readings = readings.get(indices).filter(|_| reads_level && !watches_silence)?;
-        let has_stopped = readings.iter().all(|it| matches!(it, IndicatorReading::NoSamples { .. }))
-            && readings.iter().any(|it| matches!(it, IndicatorReading::NoSamples { since: Some(_), .. }));
+        if !reads_level || watches_silence {
+            return None;
+        }
+        let readings = readings.get(indices)?;
+        let has_no_samples =
+            readings.iter().all(|reading| matches!(reading, IndicatorReading::NoSamples { .. }));
+        let had_samples = readings
+            .iter()
+            .any(|reading| matches!(reading, IndicatorReading::NoSamples { since: Some(_), .. }));
+        let has_stopped = has_no_samples && had_samples;
         has_stopped.then(|| BlockedPolicy {
             policy: declared.name.clone(),
             by: "no_samples",
@@ -142,14 +151,15 @@ fn explain_missing_series(
     readings: &[IndicatorReading],
     catalog: &Catalog,
 ) -> BlockedPolicy {
-    let declaration = genesis
-        .declarations()
-        .find(|(declared, _)| status.by == REASON_METRIC_NEVER_SEEN && declared.name == status.policy);
-    let Some((index, policy)) =
-        declaration.and_then(|(_, indices)| Some((indices.start, genesis.policies[indices].first()?)))
+    if status.by != REASON_METRIC_NEVER_SEEN {
+        return status;
+    }
+    let Some((_, indices)) = genesis.declarations().find(|(declared, _)| declared.name == status.policy)
     else {
         return status;
     };
+    let index = indices.start;
+    let Some(policy) = genesis.policies[indices].first() else { return status };
     let indicators = std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators());
     let mut unseen = indicators.zip(genesis.readings_for_policy(index, readings));
     let Some((indicator, _)) =
@@ -167,7 +177,8 @@ fn explain_missing_series(
         }
         MissingValueDiagnosis::Pending(detail) => status.detail = detail,
         MissingValueDiagnosis::Unusable(detail) => {
-            (status.by, status.detail) = (REASON_UNUSABLE_SERIES, detail);
+            status.by = REASON_UNUSABLE_SERIES;
+            status.detail = detail;
         }
     }
     status
@@ -181,7 +192,7 @@ fn undecided_policies(
     catalog: &Catalog,
 ) -> Vec<BlockedPolicy> {
     let status = |policy: &str, by, detail| BlockedPolicy { policy: policy.to_owned(), by, detail };
-    let now = visibility.undecided_policies().map(|(policy, why)| {
+    let inconclusive = visibility.undecided_policies().map(|(policy, why)| {
         let detail = match why {
             UndecidedReason::Unknown => {
                 "its reading is unknown, because samples of its source may be missing or reach too few replicas"
@@ -192,10 +203,10 @@ fn undecided_policies(
         };
         status(policy, REASON_UNDECIDED, detail)
     });
-    let always = genesis.declarations().filter_map(|(declared, indices)| {
+    let inside_bucket = genesis.declarations().filter_map(|(declared, indices)| {
         let detail =
             catalog.explain_undecidable_threshold(genesis.policies[indices].first()?, genesis.rules)?;
         Some(status(&declared.name, REASON_THRESHOLD_INSIDE_BUCKET, detail))
     });
-    now.chain(always).collect()
+    inconclusive.chain(inside_bucket).collect()
 }

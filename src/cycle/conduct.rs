@@ -32,12 +32,12 @@ impl Cycle {
     pub fn submit_conduct_statement(&mut self, window: WindowIndex, observed: &ConductCounts) {
         let newest = self.signing_records.newest_conduct_counts();
         let has_peers = self.committee.size().replicas() > 1;
-        if self.state.conduct().is_none() || !has_peers || newest.is_some_and(|(newest, _)| window <= *newest)
-        {
+        let is_already_signed = newest.is_some_and(|(newest, _)| window <= *newest);
+        if self.state.conduct().is_none() || !has_peers || is_already_signed {
             return;
         }
-        let sealed = || newest.map(|(_, totals)| totals.clone()).unwrap_or_default();
-        let mut totals = self.counts.before_start.get_or_insert_with(sealed).clone();
+        let last_signed_totals = || newest.map(|(_, totals)| totals.clone()).unwrap_or_default();
+        let mut totals = self.counts.before_start.get_or_insert_with(last_signed_totals).clone();
         let is_peer = |peer| peer != self.me && self.committee.key(peer).is_some();
         totals.extend(
             observed.iter().chain(self.counts.endorsements.iter()).filter(|(peer, ..)| is_peer(*peer)),

@@ -134,7 +134,7 @@ impl CycleDriver {
     #[must_use]
     pub fn new(mut cycle: Cycle, start: DriverStart, now: UnixMillis) -> Self {
         for record in start.signing_records {
-            cycle.restore_signing_record(record); // DRIVER-1
+            cycle.restore_signing_record(record); // DRIVER-1: replay must not contradict a signature.
         }
         let mut gate = SafetyGate::new(cycle.committee.size().quorum(), start.store_lag_max_blocks);
         if !start.has_checkpoint && cycle.committee.origin().is_some() {
@@ -271,7 +271,7 @@ impl CycleDriver {
     /// Returns the next output in order, or `None` if there is none.
     pub fn poll_output(&mut self) -> Option<DriverOutput> {
         if let Some(now) = self.tick {
-            // DRIVER-2
+            // DRIVER-2: due windows are closed before the timers run.
             if let Some(window) = self.schedule.take_due_window(now.minus(self.closing_delay())) {
                 return Some(DriverOutput::CloseWindow(window));
             }
@@ -338,14 +338,20 @@ impl CycleDriver {
     /// Returns what the next epoch starts from, unless this replica's state differs from the certified one.
     #[must_use]
     pub fn final_state(&self, last: &StableCheckpoint) -> Option<FinalState> {
-        let snapshot = self.cycle.snapshot_in_chunks().ok();
-        let snapshot = snapshot.filter(|snapshot| snapshot.id() == last.checkpoint().state)?;
+        let snapshot = self.cycle.snapshot_in_chunks().ok()?;
+        if snapshot.id() != last.checkpoint().state {
+            return None;
+        }
         let record = CheckpointRecord { checkpoint: last.clone(), snapshot };
         Some(FinalState { record, signing_records: self.cycle.signing_records() })
     }
 
     fn closing_delay(&self) -> Millis {
-        self.ended.map_or(Millis::ZERO, |_| delay_at_epoch_end(&self.cycle.state.genesis().parameters))
+        if self.ended.is_some() {
+            delay_at_epoch_end(&self.cycle.state.genesis().parameters)
+        } else {
+            Millis::ZERO
+        }
     }
 
     /// Queues the cycle's outputs: its events, then one batch, then the certificates (DRIVER-4).
@@ -355,7 +361,8 @@ impl CycleDriver {
         while let Some(output) = self.cycle.poll_output() {
             match output {
                 CycleOutput::Seal(record) => batch.records.push(record),
-                CycleOutput::Endorse(_) | CycleOutput::Submit(_) if self.is_replaying => {} // DRIVER-1
+                // DRIVER-1: these were sent before the restart.
+                CycleOutput::Endorse(_) | CycleOutput::Submit(_) if self.is_replaying => {}
                 CycleOutput::Endorse(endorsement) => batch.endorsements.push(endorsement),
                 CycleOutput::Submit(command) => batch.commands.push(command),
                 CycleOutput::HeadCertified(head) => certificates.push(DriverOutput::ServeHead(head)),

@@ -123,6 +123,7 @@ impl EpochEndProof {
             Self::Certified { last, next } => verify_certified_end(root, last, next)?,
             Self::Lost { next } => VerifiedRoot::verify_successor(root.as_predecessor(), next)?,
         };
+        // A proof without a certificate needs a recovery root, and a certified end must not have one.
         if matches!(self, Self::Lost { .. }) != next.root().recovery.is_some() {
             return Err(EpochEndProofError::NotAnEnd);
         }

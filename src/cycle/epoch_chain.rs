@@ -78,9 +78,11 @@ impl EpochChain {
     /// Returns [`EpochEndProofError`] if the proof is rejected. The chain is then unchanged.
     pub fn advance_epoch(&mut self, bytes: &[u8], progress: EpochProgress) -> Result<(), EpochEndProofError> {
         let ending: EpochEndProof = borsh::from_slice(bytes).map_err(|_| EpochEndProofError::NotAnEnd)?;
-        let (epoch, next) = (self.epoch(), ending.verify(self.roots.newest_root())?);
-        if let Some(recovery) =
-            next.root().recovery.filter(|it| it.height < progress.height && !progress.is_closed)
+        let epoch = self.epoch();
+        let next = ending.verify(self.roots.newest_root())?;
+        if let Some(recovery) = next.root().recovery
+            && recovery.height < progress.height
+            && !progress.is_closed
         {
             return Err(EpochEndProofError::WouldRollBack {
                 epoch,
@@ -140,7 +142,7 @@ impl EpochChain {
     pub fn cycle_config(&self, epoch: Epoch, genesis: &Genesis, key: &SecretKey) -> Option<CycleConfig> {
         let root = self.roots.root_for_epoch(epoch)?;
         let me = root.committee().index_of(&key.public())?;
-        let before = |other: &&Arc<VerifiedRoot>| other.committee().epoch() < epoch;
+        let is_earlier = |other: &&Arc<VerifiedRoot>| other.committee().epoch() < epoch;
         let rules = root.root().rules.and_then(Rules::from_number).unwrap_or(genesis.rules);
         let roots = self.roots.iter().filter(|other| other.committee().epoch() <= epoch);
         let parameters = roots
@@ -156,7 +158,7 @@ impl EpochChain {
             genesis: Genesis { rules, ..genesis }.with_epoch_parameters(parameters),
             committee: Arc::new(root.committee().clone()),
             operators: root.operators().clone(),
-            former: self.roots.earlier_roots().iter().filter(before).cloned().collect(),
+            former: self.roots.earlier_roots().iter().filter(is_earlier).cloned().collect(),
             me,
             key: key.clone(),
         })

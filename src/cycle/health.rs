@@ -13,8 +13,10 @@ const WARM_UP_WINDOWS: u64 = 4;
 /// operator's, and the target must be read before it is resumed.
 #[must_use]
 pub fn needs_agent(state: &ReplicatedState, index: usize) -> bool {
-    state.operator_state().target(index).is_some_and(|permit| permit.stops().all(|(by, _)| by == KeyId::ZERO))
-        && state.genesis().targets.get(index).is_some_and(|target| target.mode == PolicyMode::Act)
+    let Some(permit) = state.operator_state().target(index) else { return false };
+    let is_stopped_by_operator = permit.stops().any(|(by, _)| by != KeyId::ZERO);
+    let may_act = state.genesis().targets.get(index).is_some_and(|target| target.mode == PolicyMode::Act);
+    may_act && !is_stopped_by_operator
 }
 
 /// A tracker of how promptly windows have closed, and whether they contained series, since the replica or its

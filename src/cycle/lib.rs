@@ -69,8 +69,8 @@ use quorate_knowledge::{
 use quorate_monitor::UnseenSources;
 use quorate_plan::PlanningReport;
 use quorate_types::{
-    Committee, ConductCounter, CycleNumber, Digest, Evidence, ReplicaIndex, SecretKey, SourceId, UnixMillis,
-    WindowIndex,
+    Committee, ConductCounter, CycleNumber, Digest, Envelope, Evidence, ReplicaIndex, SecretKey, SourceId,
+    UnixMillis, WindowIndex,
 };
 
 use conduct::LocalConductCounts;
@@ -329,7 +329,7 @@ impl Cycle {
             return;
         }
         let mut folded = FoldedBlock { block: Arc::clone(block), changes: Vec::new(), bundles: Vec::new() };
-        let before = self.outputs.len();
+        let first_new_output = self.outputs.len();
         let mut bodies = BTreeMap::new();
         for command in block.payload().commands() {
             let body = bodies
@@ -350,7 +350,7 @@ impl Cycle {
             self.drop_logged_submissions();
         }
         // Emit the state changes before the decisions that are based on them.
-        self.outputs.insert(before, CycleOutput::Folded(folded));
+        self.outputs.insert(first_new_output, CycleOutput::Folded(folded));
     }
 
     /// Handles an endorsement from a peer.
@@ -370,15 +370,10 @@ impl Cycle {
             SubjectKind::Advice => self.state.has_policy(of),
         };
         if !is_known {
-            return match kind {
-                // Policies and targets change, and a peer may be ahead or behind.
-                SubjectKind::Plan | SubjectKind::Head
-                    if !self.state.genesis().rules.reconfigures_within_an_epoch() =>
-                {
-                    Err(EndorsementError::UnknownSubject(from))
-                }
-                SubjectKind::Advice | SubjectKind::Plan | SubjectKind::Head => Ok(()),
-            };
+            // Policies and targets change, and a peer may be ahead or behind.
+            let may_have_changed =
+                *kind == SubjectKind::Advice || self.state.genesis().rules.reconfigures_within_an_epoch();
+            return if may_have_changed { Ok(()) } else { Err(EndorsementError::UnknownSubject(from)) };
         }
         let output = self.collector.receive(from, endorsement)?;
         self.handle_certifications(output);
@@ -415,6 +410,7 @@ impl Cycle {
         let Purpose::Backtest(summaries) = &mut self.purpose else {
             return borsh::to_vec(&summary).expect("writing to memory does not fail");
         };
+        // A backtest skips the encoding, so the body only has to identify the summary.
         let body = window.index().to_le_bytes().to_vec();
         summaries.insert(Digest::of(&body), Arc::new(summary));
         body
@@ -424,9 +420,9 @@ impl Cycle {
     /// FOLD-N2).
     pub fn resubmit_report_in_new_epoch(&mut self, before: &SigningRecord, now: UnixMillis) {
         let SigningRecord::Report { window, head, body } = before else { return };
-        if self.signing_records.newest_reported_window().is_some()
-            || self.state.newest_closed_window() >= Some(*window)
-        {
+        let has_reported = self.signing_records.newest_reported_window().is_some();
+        let is_closed = self.state.newest_closed_window().is_some_and(|closed| closed >= *window);
+        if has_reported || is_closed {
             return;
         }
         if let Ok(ControlCommand::Report { report, .. }) =
@@ -457,16 +453,17 @@ impl Cycle {
     /// is already logged. Call this after a restart, when it is unknown whether any peer received them.
     pub fn resubmit_after_restart(&mut self) {
         self.outputs.extend(self.signing_records.newest_report_command().map(CycleOutput::Submit));
-        let evidence = self.submitted_evidence.values().flat_map(BTreeMap::values);
-        let unknown =
-            evidence.filter(|evidence| self.state.check_evidence_admissible(&evidence.offence()).is_ok());
-        let commands = unknown.map(|evidence| self.evidence_command(evidence)).collect::<Vec<_>>();
-        self.outputs.extend(commands.into_iter().map(CycleOutput::Submit));
+        for evidence in self.submitted_evidence.values().flat_map(BTreeMap::values) {
+            if self.state.check_evidence_admissible(&evidence.offence()).is_ok() {
+                let command = self.evidence_command(evidence);
+                self.outputs.push_back(CycleOutput::Submit(command));
+            }
+        }
     }
 
     /// Runs the periodic work that is due at local time `now`. It submits this replica's signed clock reading
-    /// if the cluster's agreed time cannot advance without one, and confirms waiting requests. It also submits certified plans to consensus;
-    /// replicas take turns at this, to avoid duplicates.
+    /// if the cluster's agreed time cannot advance without one, and confirms waiting requests. It also submits
+    /// certified plans to consensus; replicas take turns at this, to avoid duplicates.
     pub fn run_periodic_work(&mut self, now: UnixMillis) {
         if self.state.should_submit_clock_reading(self.me, self.last_signed_time, now) {
             self.last_signed_time = now;
@@ -504,11 +501,12 @@ impl Cycle {
     /// Builds the command that submits evidence to consensus (rule FOLD-V5).
     fn evidence_command(&self, verified: &VerifiedEvidence) -> EncodedCommand {
         let evidence = verified.evidence().clone();
-        let index = first_invalid_signature(&evidence, &self.committee);
-        match index.filter(|_| self.state.genesis().rules.evidence_names_the_false_signature()) {
-            Some(index) => ControlCommand::EvidenceAt { evidence, place: index }.encode(),
-            None => ControlCommand::Evidence(evidence).encode(),
+        if self.state.genesis().rules.evidence_names_the_false_signature()
+            && let Some(index) = first_invalid_signature(&evidence, &self.committee)
+        {
+            return ControlCommand::EvidenceAt { evidence, place: index }.encode();
         }
+        ControlCommand::Evidence(evidence).encode()
     }
 
     /// Returns this replica's newest endorsements, to be resent to a peer that reconnects.
@@ -582,9 +580,10 @@ impl Cycle {
             self.submit_evidence(evidence);
         }
         let newest = applied.newest_closed_window().map(MergedWindow::without_series);
-        if newest.is_some()
-            && !folded.changes.iter().any(|change| matches!(change, FoldChange::WindowClosed(_)))
-        {
+        // The first control cycle of a block discards the vetoes of the previous block.
+        let is_first_cycle = newest.is_some()
+            && !folded.changes.iter().any(|change| matches!(change, FoldChange::WindowClosed(_)));
+        if is_first_cycle {
             self.vetoes.clear();
         }
         let mut findings = Vec::new();
@@ -606,19 +605,7 @@ impl Cycle {
         changes: &mut Vec<FoldChange>,
     ) -> Vec<Finding> {
         match change {
-            FoldChange::WindowClosed(closed) => {
-                let now = self.state.now().unwrap_or(closed.closed_at);
-                let state = &self.state;
-                let targets = |id: &_| Some(state.target(state.genesis().target_index(id)?)?.state);
-                let expects_values = |index| state.value_origin(index) != ValueOrigin::Events;
-                let (found, undecided) =
-                    self.analyzer.evaluate_window(closed, now, &targets, &expects_values);
-                self.undecided = undecided;
-                self.record_gains(changes);
-                let cycle = closed.cycle;
-                changes.extend(found.iter().cloned().map(|finding| FoldChange::Found { cycle, finding }));
-                found
-            }
+            FoldChange::WindowClosed(closed) => self.analyze_window(closed, changes),
             FoldChange::Gap { last, cycle, .. } => {
                 let now = self.state.now().unwrap_or_default();
                 let finding = self.analyzer.skip_unreported_windows(*last, now);
@@ -676,6 +663,25 @@ impl Cycle {
         }
     }
 
+    /// Evaluates the policies on a closed window, appends the results to `changes`, and returns the findings.
+    fn analyze_window(&mut self, closed: &MergedWindow, changes: &mut Vec<FoldChange>) -> Vec<Finding> {
+        let now = self.state.now().unwrap_or(closed.closed_at);
+        let state = &self.state;
+        let target_state = |id: &_| {
+            let index = state.genesis().target_index(id)?;
+            state.target(index).map(|target| target.state)
+        };
+        let expects_values = |index| state.value_origin(index) != ValueOrigin::Events;
+        let (found, undecided) = self.analyzer.evaluate_window(closed, now, &target_state, &expects_values);
+        self.undecided = undecided;
+        self.record_gains(changes);
+        let cycle = closed.cycle;
+        changes.extend(found.iter().cloned().map(|finding| FoldChange::Found { cycle, finding }));
+        found
+    }
+
+    /// Signs a document and collects signatures for it. If this replica may not sign it, it collects only those of
+    /// its peers.
     fn endorse(&mut self, subject: &EndorsementSubject, document_type: &str, body: Vec<u8>) {
         if matches!(self.purpose, Purpose::Storing) {
             return;
@@ -686,30 +692,31 @@ impl Cycle {
             WithheldEndorsements::Everything => true,
         };
         if is_withheld {
-            let output = self.collector.start_collecting(subject, document_type, body);
-            return self.handle_certifications(output);
+            return self.collect_without_signing(subject, document_type, body);
         }
         let derived = Digest::of(&body);
         match self.signing_records.signing_status(subject) {
             SigningStatus::Endorsed(endorsed) if endorsed != derived => {
                 let alarm = CycleAlarm::OwnContradiction { subject: subject.clone(), endorsed, derived };
                 self.outputs.push_back(CycleOutput::Alarm(alarm));
-                let output = self.collector.start_collecting(subject, document_type, body);
-                return self.handle_certifications(output);
+                return self.collect_without_signing(subject, document_type, body);
             }
             SigningStatus::Endorsed(_) => {}
             SigningStatus::New => {
                 self.record_signature(SigningRecord::Endorsed { subject: subject.clone(), digest: derived });
             }
-            SigningStatus::Forgotten => {
-                let output = self.collector.start_collecting(subject, document_type, body);
-                return self.handle_certifications(output);
-            }
+            // This replica may have signed a different document with this subject.
+            SigningStatus::Forgotten => return self.collect_without_signing(subject, document_type, body),
         }
         if let Some((endorsement, output)) = self.collector.endorse(subject, document_type, body, &self.key) {
             self.outputs.push_back(CycleOutput::Endorse(endorsement));
             self.handle_certifications(output);
         }
+    }
+
+    fn collect_without_signing(&mut self, subject: &EndorsementSubject, document_type: &str, body: Vec<u8>) {
+        let output = self.collector.start_collecting(subject, document_type, body);
+        self.handle_certifications(output);
     }
 
     fn drop_obsolete_signing_records(&mut self) {
@@ -728,38 +735,12 @@ impl Cycle {
         self.outputs.push_back(CycleOutput::Seal(seal));
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the collector has verified each signature")]
     fn handle_certifications(&mut self, output: Vec<CertificationEvent>) {
         for certification in output {
             match certification {
-                CertificationEvent::Certified { subject, envelope } => match subject.kind {
-                    SubjectKind::Plan => {
-                        let mut envelope_json = envelope.to_json();
-                        envelope_json.shrink_to_fit();
-                        // A peer that reconnects may resend its endorsement of a plan that was logged long
-                        // ago.
-                        if let Ok(certified) = assume_verified::<Plan>(envelope)
-                            && !self
-                                .state
-                                .is_plan_logged(&certified.document().target, certified.document().seq)
-                        {
-                            self.schedule_submission(subject, envelope_json, &certified);
-                            self.outputs.push_back(CycleOutput::PlanCertified(Box::new(certified)));
-                        }
-                    }
-                    SubjectKind::Head => {
-                        if let Ok(certified) = assume_verified(envelope) {
-                            self.outputs.push_back(CycleOutput::HeadCertified(Box::new(certified)));
-                        }
-                    }
-                    SubjectKind::Advice => {
-                        if let Ok(certified) = assume_verified(envelope) {
-                            let policy = subject.of;
-                            let advice = Box::new(certified);
-                            self.outputs.push_back(CycleOutput::AdviceCertified { policy, advice });
-                        }
-                    }
-                },
+                CertificationEvent::Certified { subject, envelope } => {
+                    self.handle_certificate(subject, envelope);
+                }
                 CertificationEvent::Proven(evidence) => self.submit_evidence(evidence),
                 CertificationEvent::Contradicted { subject, by, theirs, ours } => {
                     self.counts.endorsements.add(by, ConductCounter::OtherEndorsements, 1);
@@ -773,6 +754,34 @@ impl Cycle {
             }
         }
     }
+
+    #[expect(clippy::disallowed_methods, reason = "the collector has verified each signature")]
+    fn handle_certificate(&mut self, subject: EndorsementSubject, envelope: Envelope) {
+        match subject.kind {
+            SubjectKind::Plan => {
+                let mut envelope_json = envelope.to_json();
+                envelope_json.shrink_to_fit();
+                let Ok(certified) = assume_verified::<Plan>(envelope) else { return };
+                let plan = certified.document();
+                // A peer that reconnects may resend its endorsement of a plan that was logged long ago.
+                if !self.state.is_plan_logged(&plan.target, plan.seq) {
+                    self.schedule_submission(subject, envelope_json, &certified);
+                    self.outputs.push_back(CycleOutput::PlanCertified(Box::new(certified)));
+                }
+            }
+            SubjectKind::Head => {
+                if let Ok(certified) = assume_verified(envelope) {
+                    self.outputs.push_back(CycleOutput::HeadCertified(Box::new(certified)));
+                }
+            }
+            SubjectKind::Advice => {
+                if let Ok(certified) = assume_verified(envelope) {
+                    let advice = Box::new(certified);
+                    self.outputs.push_back(CycleOutput::AdviceCertified { policy: subject.of, advice });
+                }
+            }
+        }
+    }
 }
 
 /// Converts the list of sources whose samples this replica may have missed to the compact form that a report
@@ -782,14 +791,14 @@ fn encode_missed_samples(unseen: &UnseenSources, genesis: &Genesis) -> MissedSam
     let UnseenSources { anything, sources, others, unheard, unheard_others, selection: _ } = unseen;
     let rules = genesis.rules;
     let known = genesis.named_sources();
-    let named_of = |sources: &BTreeSet<SourceId>| -> BTreeSet<SourceId> {
+    let only_named = |sources: &BTreeSet<SourceId>| -> BTreeSet<SourceId> {
         sources.iter().filter(|source| known.contains(source)).cloned().collect()
     };
-    let unheard_of = |sources: &BTreeSet<SourceId>, others: bool| {
+    let to_unconfirmed = |sources: &BTreeSet<SourceId>, others: bool| {
         if sources.is_empty() && !others {
             UnconfirmedSources::Nobody
         } else {
-            UnconfirmedSources::from_sources(named_of(sources), &known, rules)
+            UnconfirmedSources::from_sources(only_named(sources), &known, rules)
         }
     };
     if rules.partial_values_are_bounds() {
@@ -797,7 +806,7 @@ fn encode_missed_samples(unseen: &UnseenSources, genesis: &Genesis) -> MissedSam
         let unheard = if *anything {
             UnconfirmedSources::Anybody
         } else {
-            unheard_of(&(sources | unheard), *others || *unheard_others)
+            to_unconfirmed(&(sources | unheard), *others || *unheard_others)
         };
         return MissedSamples::from_sources(MissedSources { unheard, ..MissedSources::default() });
     }
@@ -807,11 +816,12 @@ fn encode_missed_samples(unseen: &UnseenSources, genesis: &Genesis) -> MissedSam
     if !rules.reports_name_missed_sources() {
         return if sources.is_empty() && !others { MissedSamples::Nothing } else { MissedSamples::Anything };
     }
-    let named = named_of(sources);
-    let unnamed = (*others || named.len() < sources.len()).then(|| Digest::of_value(&known));
+    let named = only_named(sources);
+    let misses_unnamed_sources = *others || named.len() < sources.len();
+    let unnamed = misses_unnamed_sources.then(|| Digest::of_value(&known));
     MissedSamples::from_sources(MissedSources {
         named,
         unnamed,
-        unheard: unheard_of(unheard, *unheard_others),
+        unheard: to_unconfirmed(unheard, *unheard_others),
     })
 }

@@ -42,8 +42,13 @@ fn plans_to_skip<'a>(
 ) -> BTreeSet<&'a PlanIdentity> {
     let repeats = newest.intersection(previous);
     let count = repeats.clone().count() as u64;
-    let places = cycle.number() * limit..;
-    places.zip(repeats).filter(|(place, _)| place % count >= limit).map(|(_, plan)| plan).collect()
+    let mut skipped = BTreeSet::new();
+    for (turn, plan) in (cycle.number() * limit..).zip(repeats) {
+        if turn % count >= limit {
+            skipped.insert(plan);
+        }
+    }
+    skipped
 }
 
 fn subject_of(plan: &Plan) -> EndorsementSubject {
@@ -68,8 +73,9 @@ impl Cycle {
         let previous = std::mem::replace(&mut self.newest_plans, identities);
         let mut plans = Vec::with_capacity(planned.plans.len());
         let mut documents = Vec::with_capacity(planned.plans.len());
+        // DRIVER-6: an overloaded replica signs only some of the repeated plans, so that it can catch up.
         let skipped = match self.repeat_limit {
-            Some(limit) => plans_to_skip(&self.newest_plans, &previous, closed.cycle, limit), // DRIVER-6
+            Some(limit) => plans_to_skip(&self.newest_plans, &previous, closed.cycle, limit),
             None => BTreeSet::new(),
         };
         for plan in planned.plans {
@@ -119,8 +125,7 @@ impl Cycle {
             return;
         }
         for plan in plans {
-            let output = self.collector.start_collecting(&subject_of(plan), PLAN_TYPE, plan.to_bytes());
-            self.handle_certifications(output);
+            self.collect_without_signing(&subject_of(plan), PLAN_TYPE, plan.to_bytes());
         }
     }
 

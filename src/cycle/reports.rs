@@ -36,15 +36,17 @@ impl DoubleReportDetector {
         committee: &Committee,
     ) -> Option<Evidence> {
         let report = ControlCommand::decode_report_header(head)?;
-        let is_void = |change: &FoldChange| {
-            let bad = ReportRefusal::BadSignature;
-            matches!(change, FoldChange::Malformed)
-                || matches!(change, FoldChange::ReportRefused { why, .. } if *why == bad)
+        let is_unverified = |change: &FoldChange| {
+            matches!(
+                change,
+                FoldChange::Malformed | FoldChange::ReportRefused { why: ReportRefusal::BadSignature, .. }
+            )
         };
-        if changes.iter().any(is_void) {
+        if changes.iter().any(is_unverified) {
             return None;
         }
-        let (replica, window) = (report.header.replica, report.header.window);
+        let replica = report.header.replica;
+        let window = report.header.window;
         let received = self.by_replica.entry(replica).or_default();
         if let Some(first) = received.get(&window) {
             let signed = |report: &SignedReport| SignedStatement {
@@ -57,13 +59,16 @@ impl DoubleReportDetector {
         }
         received.insert(window, report);
         if received.len() > MAX_RETAINED_WINDOWS {
-            let past = closed.map_or(0, |closed| closed.index().saturating_sub(RETAINED_PAST_WINDOWS));
-            let is_past = received.first_key_value().is_some_and(|(oldest, _)| oldest.index() < past);
-            if is_past {
-                received.pop_first()
+            // Evict a window that is too old to matter, or else the one furthest in the future.
+            let first_retained =
+                closed.map_or(0, |closed| closed.index().saturating_sub(RETAINED_PAST_WINDOWS));
+            let oldest_has_expired =
+                received.first_key_value().is_some_and(|(oldest, _)| oldest.index() < first_retained);
+            if oldest_has_expired {
+                received.pop_first();
             } else {
-                received.pop_last()
-            };
+                received.pop_last();
+            }
         }
         None
     }

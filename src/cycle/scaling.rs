@@ -24,11 +24,13 @@ impl Cycle {
     pub fn required_size_above_max(&self, index: usize) -> Option<(u32, u32)> {
         let genesis = self.state.genesis();
         let need = self.analyzer.required_size(index, self.state.now()?)?;
-        let target = genesis.target(acting_target(genesis.policies.get(index)?, genesis)?)?;
+        let policy = genesis.policies.get(index)?;
+        let target = genesis.target(acting_target(policy, genesis)?)?;
         let TargetKind::Pool { max, .. } = target.kind else { return None };
         let max = max.min(self.state.size_bounds(&target.id).max);
         // A person may have enlarged the pool beyond its `max`.
-        let size = self.state.target(genesis.target_index(&target.id)?)?.state.numeric_value()?;
+        let target_index = genesis.target_index(&target.id)?;
+        let size = self.state.target(target_index)?.state.numeric_value()?;
         (need > max.max(size)).then_some((need, max))
     }
 
@@ -47,21 +49,21 @@ impl Cycle {
     pub(crate) fn capacity_floors(&self, now: UnixMillis) -> BTreeMap<TargetId, CapacityFloor> {
         let genesis = self.state.genesis();
         let actions = genesis.policies.iter().filter_map(|policy| policy.action.as_ref());
-        let shrunk: BTreeSet<&TargetId> = actions
-            .filter(|it| matches!(it.change, ActionKind::AddSlots(..0) | ActionKind::SetSlots(_)))
-            .map(|it| &it.target)
+        let shrinkable: BTreeSet<&TargetId> = actions
+            .filter(|action| matches!(action.change, ActionKind::AddSlots(..0) | ActionKind::SetSlots(_)))
+            .map(|action| &action.target)
             .collect();
         let is_scheduled = |policy: &Policy| {
             genesis.governance.schedule_for(&policy.name).is_none_or(|schedule| {
                 let calendar = genesis.governance.calendars.get(&schedule.calendar);
-                calendar.and_then(|it| it.contains(now)) == Some(schedule.is_during)
+                calendar.and_then(|calendar| calendar.contains(now)) == Some(schedule.is_during)
             })
         };
         let mut floors = BTreeMap::<TargetId, CapacityFloor>::new();
         for (index, policy) in genesis.policies.iter().enumerate() {
             if let Some(action) = &policy.action
                 && let Some(slots) = self.analyzer.capacity_floor(index, now)
-                && shrunk.contains(&action.target)
+                && shrinkable.contains(&action.target)
                 && acting_target(policy, genesis).is_some()
                 && is_scheduled(policy)
                 && floors.get(&action.target).is_none_or(|other| other.slots < slots)
@@ -76,7 +78,9 @@ impl Cycle {
 /// Returns a policy's target, unless the policy is in shadow mode for any reason (PLAN-12, PLAN-28).
 pub(crate) fn acting_target<'a>(policy: &'a Policy, genesis: &Genesis) -> Option<&'a TargetId> {
     let action = policy.action.as_ref()?;
-    let modes = [action.controls.mode, genesis.target(&action.target)?.mode];
-    (modes == [PolicyMode::Act; 2] && check_witness_independence(policy, action, genesis).is_ok())
-        .then_some(&action.target)
+    let target = genesis.target(&action.target)?;
+    let may_act = action.controls.mode == PolicyMode::Act
+        && target.mode == PolicyMode::Act
+        && check_witness_independence(policy, action, genesis).is_ok();
+    may_act.then_some(&action.target)
 }

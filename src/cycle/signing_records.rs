@@ -109,8 +109,8 @@ impl EndorsementHistory {
 }
 
 impl SigningRecords {
-    pub(crate) fn insert(&mut self, seal: SigningRecord) {
-        match seal {
+    pub(crate) fn insert(&mut self, record: SigningRecord) {
+        match record {
             SigningRecord::Report { window, head, body } => {
                 self.newest_report = Some((window, EncodedCommand { head, body }));
             }
@@ -123,16 +123,17 @@ impl SigningRecords {
                 self.endorsed.entry((kind, of)).or_default().insert(number, digest);
             }
             SigningRecord::Forgotten(EndorsementSubject { kind, number, of }) => {
-                let numbers = self.endorsed.entry((kind, of)).or_default();
-                numbers.forgotten = numbers.forgotten.max(Some(number));
+                let history = self.endorsed.entry((kind, of)).or_default();
+                history.forgotten = history.forgotten.max(Some(number));
             }
         }
     }
 
     pub(crate) fn signing_status(&self, subject: &EndorsementSubject) -> SigningStatus {
-        let of_name = self.endorsed.get(&(subject.kind, subject.of.clone()));
-        match of_name.map_or(SigningStatus::New, |numbers| numbers.status(subject.number)) {
+        let history = self.endorsed.get(&(subject.kind, subject.of.clone()));
+        match history.map_or(SigningStatus::New, |history| history.status(subject.number)) {
             SigningStatus::New => {
+                // The name may have been signed for earlier, and then removed.
                 let dropped = self.endorsed.get(&(subject.kind, REMOVED_SUBJECTS_KEY.to_owned()));
                 dropped.map_or(SigningStatus::New, |dropped| dropped.status(subject.number))
             }
@@ -148,34 +149,35 @@ impl SigningRecords {
         below: u64,
         is_removed: impl Fn(SubjectKind, &str) -> bool,
     ) {
-        let is_obsolete = |(kind, name): &(SubjectKind, String), numbers: &mut EndorsementHistory| {
-            name != REMOVED_SUBJECTS_KEY && numbers.newest_number() < Some(below) && is_removed(*kind, name)
+        let is_obsolete = |(kind, name): &(SubjectKind, String), history: &mut EndorsementHistory| {
+            name != REMOVED_SUBJECTS_KEY && history.newest_number() < Some(below) && is_removed(*kind, name)
         };
         let dropped: Vec<_> = self.endorsed.extract_if(.., is_obsolete).collect();
-        for ((kind, _), numbers) in dropped {
+        for ((kind, _), history) in dropped {
             let mark = self.endorsed.entry((kind, REMOVED_SUBJECTS_KEY.to_owned())).or_default();
-            mark.forgotten = mark.forgotten.max(numbers.newest_number());
+            mark.forgotten = mark.forgotten.max(history.newest_number());
         }
     }
 
     /// Returns all records that must survive a restart, in a valid order for restoring them.
     pub(crate) fn records_to_persist(&self) -> Vec<SigningRecord> {
-        let endorsed = self.endorsed.iter().flat_map(|((kind, of), numbers)| {
-            let subject = move |number| EndorsementSubject { kind: *kind, number, of: of.clone() };
-            let forgotten = numbers.forgotten.map(move |number| SigningRecord::Forgotten(subject(number)));
-            let kept = numbers.endorsed.iter();
-            let kept = kept.map(move |(number, digest)| SigningRecord::Endorsed {
-                subject: EndorsementSubject { kind: *kind, number: *number, of: of.clone() },
-                digest: *digest,
-            });
-            forgotten.into_iter().chain(kept)
-        });
-        let report = self.newest_report.iter().map(|(window, EncodedCommand { head, body })| {
-            SigningRecord::Report { window: *window, head: head.clone(), body: body.clone() }
-        });
-        let conduct =
-            self.newest_conduct.clone().map(|(window, totals)| SigningRecord::Conduct { window, totals });
-        report.chain(conduct).chain(endorsed).collect()
+        let mut records = Vec::new();
+        if let Some((window, EncodedCommand { head, body })) = &self.newest_report {
+            records.push(SigningRecord::Report { window: *window, head: head.clone(), body: body.clone() });
+        }
+        if let Some((window, totals)) = &self.newest_conduct {
+            records.push(SigningRecord::Conduct { window: *window, totals: totals.clone() });
+        }
+        for ((kind, name), history) in &self.endorsed {
+            let subject = |number| EndorsementSubject { kind: *kind, number, of: name.clone() };
+            if let Some(number) = history.forgotten {
+                records.push(SigningRecord::Forgotten(subject(number)));
+            }
+            for &(number, digest) in &history.endorsed {
+                records.push(SigningRecord::Endorsed { subject: subject(number), digest });
+            }
+        }
+        records
     }
 
     pub(crate) const fn newest_conduct_counts(&self) -> Option<&(WindowIndex, ConductCounts)> {

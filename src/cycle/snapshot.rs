@@ -56,7 +56,9 @@ impl Cycle {
     pub fn snapshot_in_chunks(&self) -> Result<StateSnapshot, SnapshotTooLarge> {
         let end = self.end_chunk_bytes();
         let mut writer = ChunkWriter::default();
-        writer.chunks.extend((!end.is_empty()).then(|| end.into()));
+        if !end.is_empty() {
+            writer.chunks.push(end.into());
+        }
         borsh::to_writer(&mut writer, &(&self.state, &self.analyzer))
             .expect("writing to memory does not fail");
         writer.finish_chunk();
@@ -101,10 +103,12 @@ impl Cycle {
         let mut rest = snapshot;
         let next = take_next_root(&mut rest)?;
         let end = &snapshot[..snapshot.len() - rest.len()];
-        let begins =
-            |origin| split_into_chunks(end, rest).is_ok_and(|it| it.id() == SnapshotId::from_origin(origin));
+        // An epoch starts from the final state of the previous one.
+        let is_initial_state = |origin| {
+            split_into_chunks(end, rest).is_ok_and(|chunks| chunks.id() == SnapshotId::from_origin(origin))
+        };
         let state = match (&self.previous_root, next) {
-            (Some(before), _) if self.committee.origin().is_some_and(begins) => {
+            (Some(before), _) if self.committee.origin().is_some_and(is_initial_state) => {
                 self.state.restore_from_previous_epoch_reusing(before, &mut rest, verified)?
             }
             (_, Some(next)) => self.restore_final_state(&next, &mut rest)?,
@@ -113,14 +117,16 @@ impl Cycle {
         let mut analyzer: Analyzer =
             borsh::from_slice(rest).map_err(|error| RestoreError::Malformed(error.to_string()))?;
         if analyzer.is_outdated(state.genesis()) {
-            analyzer = analyzer.renew(state.genesis()); // FOLD-N7, FOLD-N9
+            // FOLD-N7, FOLD-N9: a new rules version or window length resets the detectors.
+            analyzer = analyzer.renew(state.genesis());
         }
         if !analyzer.matches_genesis(state.genesis()) {
             return Err(RestoreError::Unsound(
                 "the snapshot's analyzer state does not match the current policies",
             ));
         }
-        (self.state, self.analyzer) = (state, analyzer);
+        self.state = state;
+        self.analyzer = analyzer;
         self.collector.set_documents_per_cycle(self.state.genesis().policies.len());
         self.collector.reset_to_cycle(self.state.cycle().number());
         self.newest_plans.clear();

@@ -62,14 +62,16 @@ impl Cycle {
     ) {
         let replicas = self.committee.size().replicas() as u64;
         let index = u64::from(self.me.as_u16());
+        // The replica that submits first rotates with the cycle number.
         let turn = (index + replicas - subject.number % replicas) % replicas;
         // Regardless of the number of plans, the extra delay for the last turn is at most half of the time
         // allowed for logging them.
-        let longest =
+        let max_extra_delay =
             Millis::new(self.state.genesis().parameters.activation_limit.as_millis() / (2 * replicas));
-        let longer =
-            SUBMISSION_DELAY_PER_PLAN.times(self.newest_plans.len().saturating_sub(1) as u64).min(longest);
-        let wait = BASE_SUBMISSION_DELAY.plus(longer).times(turn);
+        let extra_delay = SUBMISSION_DELAY_PER_PLAN
+            .times(self.newest_plans.len().saturating_sub(1) as u64)
+            .min(max_extra_delay);
+        let wait = BASE_SUBMISSION_DELAY.plus(extra_delay).times(turn);
         let Plan { target, seq, issued_at, .. } = certified.document();
         let submission = PlanSubmission {
             target: target.clone(),
@@ -95,16 +97,21 @@ impl Cycle {
         self.submissions.retain(|_, submission| agreed <= submission.issued_at.plus(limit));
         // While this replica is still certifying a cycle's plans, the replica whose turn it is may be just as
         // busy. Duplicate submissions would slow every replica down.
-        let ((cycle, last), now) = (self.last_certified, self.clock);
-        let is_gathering =
-            self.newest_plans.len() > MAX_UNBATCHED_PLANS && now.since(last) < BATCH_QUIET_PERIOD;
-        let due = self.submissions.values_mut().filter(|submission| {
-            let since = if submission.seq == cycle { last } else { submission.certified_at };
-            since.plus(submission.wait) <= now
-                && (!is_gathering || now.since(submission.certified_at) >= MAX_BATCH_DELAY)
-        });
-        for envelope in due.filter_map(|submission| submission.envelope.take()) {
-            self.outputs.push_back(CycleOutput::Submit(ControlCommand::Certified { envelope }.encode()));
+        let (last_cycle, last_certified_at) = self.last_certified;
+        let now = self.clock;
+        let is_gathering = self.newest_plans.len() > MAX_UNBATCHED_PLANS
+            && now.since(last_certified_at) < BATCH_QUIET_PERIOD;
+        for submission in self.submissions.values_mut() {
+            let wait_start =
+                if submission.seq == last_cycle { last_certified_at } else { submission.certified_at };
+            let is_own_turn = wait_start.plus(submission.wait) <= now;
+            let waits_for_batch = is_gathering && now.since(submission.certified_at) < MAX_BATCH_DELAY;
+            if is_own_turn
+                && !waits_for_batch
+                && let Some(envelope) = submission.envelope.take()
+            {
+                self.outputs.push_back(CycleOutput::Submit(ControlCommand::Certified { envelope }.encode()));
+            }
         }
     }
 }

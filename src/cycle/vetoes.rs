@@ -100,7 +100,7 @@ pub struct VetoedChange {
     pub is_advice: bool,
 }
 
-/// Tells the start of a veto from its repetition in later cycles.
+/// Distinguishes a new veto from its repetition in later cycles.
 #[derive(Debug, Default)]
 pub struct RecentVetoes {
     by_author: BTreeMap<String, (Discriminant<Veto>, CycleNumber)>,
@@ -111,7 +111,8 @@ impl RecentVetoes {
     /// Records a veto, and returns whether it is new.
     pub fn insert(&mut self, vetoed: &VetoedChange) -> bool {
         let VetoedChange { cycle, author, veto, .. } = vetoed;
-        if std::mem::replace(&mut self.pruned_in, *cycle) != *cycle {
+        if self.pruned_in != *cycle {
+            self.pruned_in = *cycle;
             self.by_author.retain(|_, (_, last)| last.number() + REPEAT_CYCLES >= cycle.number());
         }
         let earlier = self.by_author.insert(author.clone(), (discriminant(veto), *cycle));

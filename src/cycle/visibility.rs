@@ -49,36 +49,46 @@ pub struct TelemetryProblemTracker {
 
 impl TelemetryProblemTracker {
     pub fn record_window(&mut self, closed: &MergedWindow, genesis: &Genesis) {
-        let shown: BTreeSet<&UnevenTelemetry> = closed.uneven.iter().collect();
-        self.uneven.retain(|uneven, (_, last)| {
+        self.record_uneven_telemetry(closed, genesis);
+        self.record_undecided_policies(closed, genesis);
+        self.readings.clone_from(&closed.readings);
+    }
+
+    fn record_uneven_telemetry(&mut self, closed: &MergedWindow, genesis: &Genesis) {
+        let current: BTreeSet<&UnevenTelemetry> = closed.uneven.iter().collect();
+        self.uneven.retain(|uneven, (_, last_seen)| {
             let has_reported = closed.reporters.iter().any(|(replica, _)| *replica == uneven.replica);
             let has_recovered = uneven.difference == TelemetryDifference::Missing
                 && has_reported
                 && has_source(&closed.series, &uneven.source);
-            shown.contains(uneven)
-                || !has_recovered && closed.closed_at.since(*last) <= genesis.parameters.longest_hold
+            let is_recent = closed.closed_at.since(*last_seen) <= genesis.parameters.longest_hold;
+            current.contains(uneven) || (is_recent && !has_recovered)
         });
-        for uneven in shown {
+        for uneven in current {
             if self.uneven.len() < MAX_TRACKED_DIFFERENCES || self.uneven.contains_key(uneven) {
-                let (windows, last) = self.uneven.entry(uneven.clone()).or_default();
-                (*windows, *last) = (windows.saturating_add(1), closed.closed_at);
+                let (windows, last_seen) = self.uneven.entry(uneven.clone()).or_default();
+                *windows = windows.saturating_add(1);
+                *last_seen = closed.closed_at;
             }
         }
+    }
+
+    fn record_undecided_policies(&mut self, closed: &MergedWindow, genesis: &Genesis) {
         let undecided = genesis.declarations().filter_map(|(declared, mut indices)| {
             // A conservation check gets no new data between exports, so such a window neither ends nor
             // prolongs its problem.
-            if let (Condition::Conservation { .. }, Some(IndicatorReading::Held { .. })) =
-                (&declared.condition, closed.readings.get(indices.start))
-            {
-                return self.undecided.get(&declared.name).map(|before| (declared.name.clone(), *before));
+            let is_between_exports = matches!(declared.condition, Condition::Conservation { .. })
+                && matches!(closed.readings.get(indices.start), Some(IndicatorReading::Held { .. }));
+            if is_between_exports {
+                let unchanged = *self.undecided.get(&declared.name)?;
+                return Some((declared.name.clone(), unchanged));
             }
-            let why = indices
+            let reason = indices
                 .find_map(|index| undecided_reason(&genesis.policies[index], *closed.readings.get(index)?))?;
-            let before = self.undecided.get(&declared.name).map_or(0, |(windows, _)| *windows);
-            Some((declared.name.clone(), (before.saturating_add(1), why)))
+            let earlier_windows = self.undecided.get(&declared.name).map_or(0, |(windows, _)| *windows);
+            Some((declared.name.clone(), (earlier_windows.saturating_add(1), reason)))
         });
         self.undecided = undecided.collect();
-        self.readings.clone_from(&closed.readings);
     }
 
     /// Returns the readings of the newest closed window.
@@ -95,10 +105,10 @@ impl TelemetryProblemTracker {
         difference: TelemetryDifference,
     ) -> BTreeMap<ReplicaIndex, BTreeSet<SourceId>> {
         let mut replicas: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-        for (uneven, _) in self.uneven.iter().filter(|(it, (windows, _))| {
-            it.difference == difference && *windows >= MIN_WINDOWS_BEFORE_WARNING
-        }) {
-            replicas.entry(uneven.replica).or_default().insert(uneven.source.clone());
+        for (uneven, (windows, _)) in &self.uneven {
+            if uneven.difference == difference && *windows >= MIN_WINDOWS_BEFORE_WARNING {
+                replicas.entry(uneven.replica).or_default().insert(uneven.source.clone());
+            }
         }
         replicas
     }

@@ -68,8 +68,9 @@ impl SafetyGate {
         self.blockers.clock_off_ms =
             excessive_clock_offset(&polled.peer_clocks_ahead_ms, self.quorum, clock_tolerance)
                 .or(polled.clock_step_ms);
-        *self.has_compared_clocks.get_or_insert(false) |=
-            polled.peer_clocks_ahead_ms.len() + 1 >= self.quorum;
+        let known_clocks = polled.peer_clocks_ahead_ms.len() + 1; // Including this replica's.
+        let had_compared_clocks = self.has_compared_clocks == Some(true);
+        self.has_compared_clocks = Some(had_compared_clocks || known_clocks >= self.quorum);
         self.blockers.is_silent = polled.is_journal_refused || polled.is_key_in_use;
     }
 

@@ -115,7 +115,7 @@ impl<'a> VetoCheck<'a> {
 
     /// Counts a change that has passed [`Self::veto`] towards the limits.
     pub(super) fn accept(&mut self, change: Change<'_>) {
-        self.limits();
+        self.limits(); // Initializes the limits.
         if let Some(limits) = self.limits.get_mut()
             && let Some(index) = self.genesis.target_index(change.target)
         {
@@ -141,6 +141,7 @@ impl<'a> VetoCheck<'a> {
         current.get(policy.name.as_str()).copied()
     }
 
+    /// Returns the veto for a change whose gauge reading, or whose symptom, predates the target's last change.
     fn stale_evidence(&self, change: Change<'_>, policy: &Policy, index: usize) -> Option<Veto> {
         // A retry or a notification does not change what a gauge shows.
         if !is_threshold_on_gauge(policy) || !change.to.is_persistent() {
@@ -164,10 +165,12 @@ impl<'a> VetoCheck<'a> {
         (sampled_from < changed_at).then_some(Veto::StaleSample { changed_at })
     }
 
+    /// Returns the veto for a goal that would grow its pool only because its `completions` counter has stopped.
     fn missing_completions(&self, change: Change<'_>, policy: &Policy) -> Option<Veto> {
         // A pool without workers has nothing that could export the counter.
-        let grows =
-            change.from.numeric_value() > Some(0) && change.to.numeric_value() > change.from.numeric_value();
+        let from = change.from.numeric_value()?;
+        let to = change.to.numeric_value()?;
+        let grows = from > 0 && to > from;
         if !grows || !matches!(policy.condition, Condition::Goal(_)) {
             return None;
         }
@@ -185,6 +188,7 @@ impl<'a> VetoCheck<'a> {
         assumes_stall.then_some(Veto::MissingCompletions)
     }
 
+    /// Returns the veto for a policy's resume of a pause that only a person should end.
     fn doubtful_resume(&self, change: Change<'_>, policy: &Policy, index: usize) -> Option<Veto> {
         if change.to != RUNNING {
             return None;
@@ -199,11 +203,8 @@ impl<'a> VetoCheck<'a> {
         let may_undo_manual_pause = policy.action.as_ref()?.change == ActionKind::ResumeManualPause
             && change.purpose != Purpose::Fallback;
         // Only a recovery lets the cycle number leap this far (FOLD-N8).
-        let cycles_since_pause = self
-            .snapshot
-            .cycle
-            .number()
-            .saturating_sub(self.state.newest_plan(change.target)?.document().seq.number());
+        let paused_in = self.state.newest_plan(change.target)?.document().seq;
+        let cycles_since_pause = self.snapshot.cycle.number().saturating_sub(paused_in.number());
         (!may_undo_manual_pause && cycles_since_pause >= RECOVERY_SEQUENCE_OFFSET)
             .then_some(Veto::PauseFromBeforeRestore)
     }

@@ -35,7 +35,7 @@ struct Limit {
 }
 
 impl Limit {
-    fn has_no_room_for(&self, target: usize) -> bool {
+    fn is_full_for(&self, target: usize) -> bool {
         let others = self.counted.len() - usize::from(self.counted.contains(&target));
         self.group.contains(&target) && others >= self.most
     }
@@ -67,8 +67,7 @@ impl<'a> SharedLimits<'a> {
     }
 
     pub(super) fn veto(&self, change: Change<'_>, target: usize) -> Option<Veto> {
-        if let Some((pattern, limit)) = self.changing.iter().find(|(_, limit)| limit.has_no_room_for(target))
-        {
+        if let Some((pattern, limit)) = self.changing.iter().find(|(_, limit)| limit.is_full_for(target)) {
             return Some(Veto::TooManyChanging { pattern: (*pattern).to_owned(), most: limit.most });
         }
         if !is_capped_pause(change) {
@@ -77,7 +76,7 @@ impl<'a> SharedLimits<'a> {
         let (template, limit) = self
             .pauses
             .iter()
-            .find(|(template, limit)| limit.has_no_room_for(target) && self.binds(template, change.source))?;
+            .find(|(template, limit)| limit.is_full_for(target) && self.binds(template, change.source))?;
         Some(Veto::PauseCap { template: template.policy.name.clone(), most: limit.most })
     }
 
@@ -90,13 +89,11 @@ impl<'a> SharedLimits<'a> {
         since: UnixMillis,
     ) -> Option<Veto> {
         let was_full = |(template, limit): &&(&Template, Limit)| {
-            let ended = || limit.ended.iter().filter(|pause| pause.end >= since);
-            ended().map(|pause| pause.end).min().is_some_and(|first_resume| {
-                let at_once = ended().filter(|pause| pause.start <= first_resume).count();
-                limit.group.contains(&target)
-                    && self.binds(template, change.source)
-                    && limit.counted.len() + at_once >= limit.most
-            })
+            let ended_pauses = || limit.ended.iter().filter(|pause| pause.end >= since);
+            let Some(first_resume) = ended_pauses().map(|pause| pause.end).min() else { return false };
+            let paused_at_first_resume = ended_pauses().filter(|pause| pause.start <= first_resume).count();
+            let applies = limit.group.contains(&target) && self.binds(template, change.source);
+            applies && limit.counted.len() + paused_at_first_resume >= limit.most
         };
         let (template, _) = self.pauses.iter().find(was_full)?;
         is_capped_pause(change).then(|| Veto::ResumedAtCap { template: template.policy.name.clone() })
@@ -190,11 +187,16 @@ fn pause_caps(
 
 /// Returns the period of a running target's last capped pause, if a person has recently ended it.
 fn pause_ended_by_person(state: &ReplicatedState, index: usize) -> Option<Range<UnixMillis>> {
-    let (id, target) = (&state.genesis().targets[index].id, state.target(index)?);
+    let id = &state.genesis().targets[index].id;
+    let target = state.target(index)?;
     let plan = state.newest_plan(id)?.document();
     let period = if plan.desired == (DesiredState::Paused {}) {
-        state.policy_of_plan(plan).filter(|policy| is_capped_policy(policy))?;
-        last_applied_plan(target)?..state.target_view(index)?.restraints.changed_by_hand?
+        if !state.policy_of_plan(plan).is_some_and(is_capped_policy) {
+            return None;
+        }
+        let paused_at = last_applied_plan(target)?;
+        let resumed_at = state.target_view(index)?.restraints.changed_by_hand?;
+        paused_at..resumed_at
     } else {
         // The state no longer shows when the pause began.
         UnixMillis::ZERO..proposed_resume(state, id)?
