@@ -160,7 +160,8 @@ impl Feed {
     /// unknown, or if it is not newer than the target's newest plan.
     pub fn log_plan(&mut self, plan: Certified<Plan>) -> bool {
         let Plan { target, seq, .. } = plan.document();
-        let is_newer = |plans: &TargetPlans| plans.kept.back().is_none_or(|it| it.document().seq < *seq);
+        let is_newer =
+            |plans: &TargetPlans| plans.kept.back().is_none_or(|newest| newest.document().seq < *seq);
         let is_new = self.plans.get(target).is_some_and(is_newer);
         if is_new {
             self.insert_plan(Arc::new(plan));
@@ -184,7 +185,9 @@ impl Feed {
         self.bytes -= plans.superseded_plan_bytes();
         edit(plans);
         self.bytes += plans.superseded_plan_bytes();
-        self.evictable.extend(plans.eviction_cycle().map(|cycle| (cycle, target.clone())));
+        if let Some(cycle) = plans.eviction_cycle() {
+            self.evictable.insert((cycle, target.clone()));
+        }
     }
 
     /// Drops superseded plans and old evidence bundles until the stored documents fit into the memory budget,
@@ -208,24 +211,34 @@ impl Feed {
         for target in targets {
             self.edit_plans(&target, |plans| plans.kept.clear());
         }
-        newest.into_iter().for_each(|plan| self.insert_plan(plan));
+        for plan in newest {
+            self.insert_plan(plan);
+        }
     }
 
     /// Adds the plans and evidence bundles that the replica served before it restarted, oldest first. The
     /// newest plans, which were already restored from the replicated state, are kept.
     pub fn restore(&mut self, documents: RestoredDocuments) {
-        documents.bundles.into_iter().for_each(|bundle| self.insert_bundle(bundle));
-        documents.plans.into_iter().for_each(|plan| self.insert_plan(Arc::new(plan)));
+        for bundle in documents.bundles {
+            self.insert_bundle(bundle);
+        }
+        for plan in documents.plans {
+            self.insert_plan(Arc::new(plan));
+        }
     }
 
     /// Adds the plans and evidence bundles that the replica served in the previous epoch. Plans that are newer
     /// than this feed's are left out, because a recovery root has discarded them.
     pub fn inherit(&mut self, previous: &Self) {
-        previous.bundles.iter().for_each(|(_, bundle)| self.insert_bundle(Arc::clone(bundle)));
+        for (_, bundle) in &previous.bundles {
+            self.insert_bundle(Arc::clone(bundle));
+        }
         for (target, plans) in &previous.plans {
-            let newest = self.plans(target).and_then(VecDeque::back).map(|plan| plan.document().seq);
-            let older = plans.kept.iter().filter(|plan| Some(plan.document().seq) < newest);
-            older.for_each(|plan| self.insert_plan(Arc::clone(plan)));
+            let Some(newest) = self.plans(target).and_then(VecDeque::back) else { continue };
+            let newest_seq = newest.document().seq;
+            for plan in plans.kept.iter().filter(|plan| plan.document().seq < newest_seq) {
+                self.insert_plan(Arc::clone(plan));
+            }
         }
     }
 
@@ -243,7 +256,9 @@ impl Feed {
             }
         }
         self.bytes += estimate_bytes(&head);
-        self.bytes -= self.heads.insert(shard, Arc::new(head)).map_or(0, |old| estimate_bytes(&old));
+        if let Some(replaced) = self.heads.insert(shard, Arc::new(head)) {
+            self.bytes -= estimate_bytes(&replaced);
+        }
         self.evict();
         true
     }
@@ -263,7 +278,8 @@ impl Feed {
     /// Drops the shadow-mode plans of all policies that are not in `in_force`.
     pub fn retain_advice_for(&mut self, in_force: &[Policy]) {
         let in_force: BTreeSet<Digest> = in_force.iter().map(Digest::of_value).collect();
-        let outdated = self.advice.extract_if(.., |_, it| !in_force.contains(&it.document().plan().policy));
+        let outdated =
+            self.advice.extract_if(.., |_, advice| !in_force.contains(&advice.document().plan().policy));
         self.bytes -= outdated.map(|(_, advice)| estimate_bytes(&advice)).sum::<usize>();
     }
 
@@ -332,7 +348,7 @@ struct TargetPlans {
 
 impl TargetPlans {
     fn insert(&mut self, plan: Arc<Certified<Plan>>) {
-        if let Err(index) = self.kept.binary_search_by_key(&plan.document().seq, |it| it.document().seq) {
+        if let Err(index) = self.kept.binary_search_by_key(&plan.document().seq, |kept| kept.document().seq) {
             self.kept.insert(index, plan);
         }
         if self.kept.len() > PLANS_KEPT_PER_TARGET {

@@ -4,7 +4,7 @@
 //! These functions have no side effects and keep no state. Invariant: [`AgentStep::Apply`] is returned only
 //! after every rule has passed.
 
-use std::fmt;
+use std::{fmt, ops::RangeInclusive};
 
 use super::state::{AgentState, ApplyGoal, Equivocation, HeadHighWaterMark, PlanProgress};
 use quorate_documents::{
@@ -81,8 +81,10 @@ pub fn admit_head(
 pub fn verify_head(roots: &Roots, envelope: &[u8]) -> Result<Certified<Head>, HeadRefusal> {
     let committee = roots.newest_root().committee();
     Certified::<Head>::verify(envelope, committee).map_err(|error| {
-        let other = plausible_other_epoch(roots, envelope);
-        other.map_or(error.into(), |got| HeadRefusal::OtherEpoch { got, newest: committee.epoch() })
+        match plausible_other_epoch(roots, envelope) {
+            Some(got) => HeadRefusal::OtherEpoch { got, newest: committee.epoch() },
+            None => error.into(),
+        }
     })
 }
 
@@ -98,7 +100,8 @@ pub fn check_high_water_mark(
 ) -> Result<Certified<Head>, HeadRefusal> {
     let Some(newest) = newest else { return Ok(head) };
     let document = head.document();
-    let (got, known) = ((document.epoch, document.number), (newest.epoch, newest.number));
+    let got = (document.epoch, document.number);
+    let known = (newest.epoch, newest.number);
     if got < known {
         return Err(HeadRefusal::GoneBack { got: document.number, newest: newest.number });
     }
@@ -115,12 +118,12 @@ fn plausible_other_epoch(roots: &Roots, envelope: &[u8]) -> Option<Epoch> {
     let envelope = Envelope::from_json(envelope).ok()?;
     let Head { cluster, epoch, .. } = from_strict_json(envelope.unverified_body()).ok()?;
     let newest = roots.newest_root().committee();
-    let is_right = match roots.root_for_epoch(epoch) {
+    let is_plausible = match roots.root_for_epoch(epoch) {
         Some(root) => Certified::<Head>::verify_envelope(envelope, root.committee()).is_ok(),
         // The agent has no root for that epoch yet, so it cannot check the signatures.
         None => cluster == newest.cluster() && epoch > newest.epoch(),
     };
-    is_right.then_some(epoch)
+    is_plausible.then_some(epoch)
 }
 
 /// Returns the head with the highest (epoch, number) among verified heads from different replicas.
@@ -133,7 +136,8 @@ pub fn newest_head(heads: Vec<Certified<Head>>) -> Result<Option<Certified<Head>
     for head in heads {
         match &newest {
             Some(known) if rank(known) == rank(&head) && known.digest() != head.digest() => {
-                let (kept, other) = (known.envelope().clone(), head.envelope().clone());
+                let kept = known.envelope().clone();
+                let other = head.envelope().clone();
                 return Err(Box::new(Equivocation { kept, other }));
             }
             Some(known) if rank(known) >= rank(&head) => {}
@@ -146,7 +150,8 @@ pub fn newest_head(heads: Vec<Certified<Head>>) -> Result<Option<Certified<Head>
 /// Returns the target's entry in a head, if the head names the target exactly once.
 pub fn find_head_entry<'a>(head: &'a Head, target: &TargetId) -> Option<&'a HeadEntry> {
     let mut named = head.targets.iter().filter(|entry| entry.target == *target);
-    named.next().filter(|_| named.next().is_none())
+    let first = named.next()?;
+    if named.next().is_some() { None } else { Some(first) }
 }
 
 /// Tracks when the agent last received a head with a higher number, on the monotonic clock (AGENT-3).
@@ -393,10 +398,9 @@ pub fn decide_next_step(trust: &TrustConfig, state: &AgentState, now: &DecisionI
         return step_when_stale(trust, state, now);
     }
     let Some(head) = now.head else { return AgentStep::Wait(IdleReason::NoHead) };
-    match (
-        check_clock_and_root_expiry(trust, head.document(), now),
-        check_sequence_and_mode(trust, state, head),
-    ) {
+    let clock_problem = check_clock_and_root_expiry(trust, head.document(), now);
+    let entry = check_sequence_and_mode(trust, state, head);
+    match (clock_problem, entry) {
         // The interval between heads can exceed the clock tolerance. Keep observing the target, since a new
         // plan always comes with a new head.
         (Some(IdleReason::HeadOld { .. }), Err(AgentStep::Wait(idle)))
@@ -415,9 +419,12 @@ pub fn decide_next_step(trust: &TrustConfig, state: &AgentState, now: &DecisionI
 fn step_when_stale(trust: &TrustConfig, state: &AgentState, now: &DecisionInputs<'_>) -> AgentStep {
     let Some(mark) = state.plan() else { return AgentStep::Wait(IdleReason::Stale) };
     let document = mark.plan.document();
-    match (document.on_stale, mark.is_applied()) {
-        (OnStale::Hold, _) | (OnStale::Rollback, false) => return AgentStep::Wait(IdleReason::Stale),
-        (OnStale::Rollback, true) => {}
+    let must_roll_back = match document.on_stale {
+        OnStale::Hold => false,
+        OnStale::Rollback => mark.is_applied(),
+    };
+    if !must_roll_back {
+        return AgentStep::Wait(IdleReason::Stale);
     }
     // The stored head was verified when it was admitted, and it survives a restart.
     let head = state.head().and_then(HeadHighWaterMark::head);
@@ -435,16 +442,17 @@ fn step_when_stale(trust: &TrustConfig, state: &AgentState, now: &DecisionInputs
     if now.head.is_none() && head.as_ref().is_some_and(|head| now.wall.since(head.time) > longest_age) {
         return AgentStep::Wait(IdleReason::Stale);
     }
-    let respects_people = head.is_some_and(|head| head.roster.is_some());
+    // AGENT-3: under rules 3, whose heads name a roster, the agent undoes nothing that a person may have done.
+    let respects_manual_changes = head.is_some_and(|head| head.roster.is_some());
     let was_found_paused = mark.progress == (PlanProgress::Done { outcome: ReceiptOutcome::Noop {} })
         && document.desired == (DesiredState::Paused {});
-    if respects_people && was_found_paused {
+    if respects_manual_changes && was_found_paused {
         return AgentStep::Wait(IdleReason::Stale);
     }
     let plan = Box::new(mark.plan.clone());
     match now.observed {
         None => AgentStep::Read(plan),
-        Some(state) if state == document.rollback && !respects_people => {
+        Some(state) if state == document.rollback && !respects_manual_changes => {
             AgentStep::AlreadyBack { plan, state }
         }
         Some(before) if before == document.desired => {
@@ -462,17 +470,19 @@ fn check_clock_and_root_expiry(
     now: &DecisionInputs<'_>,
 ) -> Option<IdleReason> {
     let wall = now.wall;
-    let (ahead, behind) = (wall.since(head.time), head.time.since(wall));
+    let ahead = wall.since(head.time);
+    let behind = head.time.since(wall);
     if behind > trust.clock_tolerance {
         Some(IdleReason::ClockOff { by: behind, ahead: false })
     } else if ahead > trust.clock_tolerance {
         let waited = now.monotonic.as_millis().saturating_sub(now.freshness.advanced_at.as_millis());
         let arrived_late = ahead > trust.clock_tolerance.plus(Millis::new(waited));
-        Some(if now.freshness.advances > 1 && arrived_late {
-            IdleReason::ClockOff { by: ahead, ahead: true }
+        // The first head may have been old when it arrived, so only a later one shows that the clock is wrong.
+        if now.freshness.advances > 1 && arrived_late {
+            Some(IdleReason::ClockOff { by: ahead, ahead: true })
         } else {
-            IdleReason::HeadOld { age: ahead }
-        })
+            Some(IdleReason::HeadOld { age: ahead })
+        }
     } else if wall.max(head.time) > trust.roots.newest_root().root().not_after {
         Some(IdleReason::RootExpired)
     } else {
@@ -492,24 +502,25 @@ fn check_sequence_and_mode<'a>(
         return wait(IdleReason::Removed);
     };
     if let Some(mark) = state.plan() {
-        let taken = mark.plan.document().seq;
-        if entry.seq < taken && may_have_lost_plans(&trust.roots, mark.plan.document().epoch) {
+        let accepted_seq = mark.plan.document().seq;
+        if entry.seq < accepted_seq && may_have_lost_plans(&trust.roots, mark.plan.document().epoch) {
             return wait(IdleReason::PlanLost);
         }
         if entry.seq == CycleNumber::ZERO && head.document().roster.is_some() {
-            return wait(IdleReason::NoPlan); // AGENT-12
+            return wait(IdleReason::NoPlan); // AGENT-12: the target was removed and added again.
         }
-        if entry.seq < taken {
+        if entry.seq < accepted_seq {
             return Err(AgentStep::Discard(DocumentRefusal::SequenceGoneBack {
                 got: entry.seq,
-                newest: taken,
+                newest: accepted_seq,
             }));
         }
-        if entry.seq == taken && entry.plan != mark.plan.digest() {
-            let (kept, other) = (mark.plan.envelope().clone(), head.envelope().clone());
+        if entry.seq == accepted_seq && entry.plan != mark.plan.digest() {
+            let kept = mark.plan.envelope().clone();
+            let other = head.envelope().clone();
             return Err(AgentStep::Stop(Box::new(Equivocation { kept, other })));
         }
-        if entry.seq == taken && matches!(mark.progress, PlanProgress::Done { .. }) {
+        if entry.seq == accepted_seq && matches!(mark.progress, PlanProgress::Done { .. }) {
             return wait(IdleReason::UpToDate);
         }
     }
@@ -552,14 +563,13 @@ fn decide_step_for_plan(
         }
     };
     if plan.digest() != entry.plan {
-        let (got, expected) = (plan.digest(), entry.plan);
-        return AgentStep::Discard(DocumentRefusal::OtherPlan { got, expected });
+        return AgentStep::Discard(DocumentRefusal::OtherPlan { got: plan.digest(), expected: entry.plan });
     }
     let document = plan.document();
     if let Err(what) = check_plan_fields(document, entry) {
         return AgentStep::Discard(DocumentRefusal::Fields(what));
     }
-    let taken_back = mark.is_some_and(|mark| mark.progress == PlanProgress::RolledBack {});
+    let was_rolled_back = mark.is_some_and(|mark| mark.progress == PlanProgress::RolledBack {});
     let refuse = |why| AgentStep::Refuse { plan: Box::new(plan.clone()), why };
     if !is_within_limits(document) {
         return refuse(Refusal::Limits);
@@ -569,9 +579,13 @@ fn decide_step_for_plan(
     }
     if now.wall.max(head.document().time) > document.expires_at {
         // A plan that was applied and then rolled back already has a receipt.
-        return if taken_back { AgentStep::Wait(IdleReason::ExpiredSince) } else { refuse(Refusal::Expired) };
+        return if was_rolled_back {
+            AgentStep::Wait(IdleReason::ExpiredSince)
+        } else {
+            refuse(Refusal::Expired)
+        };
     }
-    let expected = if taken_back { document.rollback } else { document.preconditions.state };
+    let expected = if was_rolled_back { document.rollback } else { document.preconditions.state };
     match now.observed {
         None => AgentStep::Read(Box::new(plan)),
         Some(state) if state == document.desired => AgentStep::AlreadyThere { plan: Box::new(plan), state },
@@ -607,14 +621,16 @@ pub(crate) fn check_time_order(plan: &Plan) -> Result<(), &'static str> {
 /// Returns whether the plan's states are all of one kind and within the plan's limits. The rollback state may
 /// also equal the precondition state, even if that is outside the limits.
 pub(crate) fn is_within_limits(plan: &Plan) -> bool {
-    let (from, to, back) = (plan.preconditions.state, plan.desired, plan.rollback);
+    let from = plan.preconditions.state;
+    let to = plan.desired;
+    let back = plan.rollback;
     match &plan.limits {
         Limits::Slots { min, max, max_step } => {
             if let DesiredState::Slots { slots: from } = from
                 && let DesiredState::Slots { slots: to } = to
                 && let DesiredState::Slots { slots: back } = back
             {
-                is_step_within_limits([from, to, back], [*min, *max, *max_step])
+                is_step_within_limits(from, to, back, *min..=*max, *max_step)
             } else {
                 false
             }
@@ -624,7 +640,7 @@ pub(crate) fn is_within_limits(plan: &Plan) -> bool {
                 && let DesiredState::Number { value: to } = to
                 && let DesiredState::Number { value: back } = back
             {
-                is_step_within_limits([from, to, back], [*min, *max, *max_step])
+                is_step_within_limits(from, to, back, *min..=*max, *max_step)
             } else {
                 false
             }
@@ -653,9 +669,8 @@ pub(crate) fn is_within_limits(plan: &Plan) -> bool {
     }
 }
 
-fn is_step_within_limits([from, to, back]: [u32; 3], [min, max, max_step]: [u32; 3]) -> bool {
-    let inside = |amount| (min..=max).contains(&amount);
-    inside(to) && from.abs_diff(to) <= max_step && (back == from || inside(back))
+fn is_step_within_limits(from: u32, to: u32, back: u32, bounds: RangeInclusive<u32>, max_step: u32) -> bool {
+    bounds.contains(&to) && from.abs_diff(to) <= max_step && (back == from || bounds.contains(&back))
 }
 
 #[cfg(test)]

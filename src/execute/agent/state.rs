@@ -162,7 +162,8 @@ impl AcceptedPlan {
     /// such as a task retry or a notification, leave no lasting state and return `None`.
     #[must_use]
     pub fn expected_idle_state(&self) -> Option<DesiredState> {
-        Some(self.plan.document().desired).filter(|desired| desired.is_persistent() && self.is_applied())
+        let desired = self.plan.document().desired;
+        (desired.is_persistent() && self.is_applied()).then_some(desired)
     }
 }
 
@@ -308,20 +309,18 @@ impl AgentState {
         if record.cluster != roots.newest_root().committee().cluster() || record.target != *target {
             return Err(StateError::Foreign { target: record.target.into(), cluster: record.cluster });
         }
-        let verified = |plan: PlanRecord| {
-            let verified =
-                Certified::verify_with_any_committee(&plan.envelope.to_json(), roots.committees())?;
-            Ok::<_, StateError>(AcceptedPlan {
-                plan: verified,
-                progress: plan.progress,
-                attempt: plan.attempt,
-            })
+        let plan = match record.plan {
+            Some(PlanRecord { envelope, progress, attempt }) => {
+                let plan = Certified::verify_with_any_committee(&envelope.to_json(), roots.committees())?;
+                Some(AcceptedPlan { plan, progress, attempt })
+            }
+            None => None,
         };
         Ok(Self {
             cluster: record.cluster,
             target: record.target,
             head: record.head.map(Arc::new),
-            plan: record.plan.map(verified).transpose()?,
+            plan,
             receipts: record.receipts,
             lost_receipts: record.lost_receipts,
             refused_documents: record.refused_documents,
@@ -402,9 +401,10 @@ impl AgentState {
     /// instead of copying it.
     pub fn store_shared_head_if_newer(&mut self, mark: &Arc<HeadHighWaterMark>) -> bool {
         // AGENT-12: a target can be added again in another shard, whose heads are numbered independently.
-        if self.head().is_some_and(|own| {
-            own.shard == mark.shard && (own.epoch, own.number) >= (mark.epoch, mark.number)
-        }) {
+        if let Some(stored) = self.head()
+            && stored.shard == mark.shard
+            && (stored.epoch, stored.number) >= (mark.epoch, mark.number)
+        {
             return false;
         }
         self.head = Some(Arc::clone(mark));
@@ -467,7 +467,7 @@ impl AgentState {
         &mut self,
         plan: Certified<Plan>,
         progress: PlanProgress,
-        account: ReceiptDetails,
+        details: ReceiptDetails,
         key: &SecretKey,
     ) -> &Envelope {
         self.receipts = self.receipts.saturating_add(1);
@@ -481,10 +481,10 @@ impl AgentState {
             target: self.target.clone(),
             seq: plan.document().seq,
             plan: plan.digest(),
-            outcome: account.outcome,
-            before: account.before,
-            after: account.after,
-            at: account.at,
+            outcome: details.outcome,
+            before: details.before,
+            after: details.after,
+            at: details.at,
             counter: self.receipts,
             refused_documents: self.refused_documents,
             lost_receipts: self.lost_receipts,
