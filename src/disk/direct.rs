@@ -38,24 +38,28 @@ impl Appender {
 
     /// Appends `bytes` and returns how many of them bypassed the page cache.
     pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let head = bytes.as_ptr().addr().wrapping_neg() % DIRECT_IO_ALIGNMENT;
-        let (mut cached, mut written) = (bytes, 0);
+        // The number of bytes before the first aligned address in the buffer.
+        let head_len = bytes.as_ptr().addr().wrapping_neg() % DIRECT_IO_ALIGNMENT;
+        let mut unwritten = bytes;
+        let mut written_directly = 0;
         if let Some(direct) = &self.direct
             && bytes.len() >= MIN_DIRECT_WRITE_BYTES
-            && (self.file.metadata()?.len() + head as u64).is_multiple_of(DIRECT_IO_ALIGNMENT as u64)
+            && (self.file.metadata()?.len() + head_len as u64).is_multiple_of(DIRECT_IO_ALIGNMENT as u64)
         {
-            let (head, rest) = bytes.split_at(head);
+            let (head, aligned) = bytes.split_at(head_len);
             self.file.write_all(head)?;
-            match rustix::io::write(direct, &rest[..rest.len() - rest.len() % DIRECT_IO_ALIGNMENT]) {
-                Ok(count) => written = count,
+            let whole_sectors = &aligned[..aligned.len() - aligned.len() % DIRECT_IO_ALIGNMENT];
+            match rustix::io::write(direct, whole_sectors) {
+                Ok(count) => written_directly = count,
                 Err(Errno::INTR) => {}
                 // The disk's sectors are larger than `DIRECT_IO_ALIGNMENT`, so stop using direct I/O.
                 Err(Errno::INVAL) => self.direct = None,
                 Err(error) => return Err(error.into()),
             }
-            cached = &rest[written..];
+            unwritten = &aligned[written_directly..];
         }
-        self.file.write_all(cached).map(|()| written)
+        self.file.write_all(unwritten)?;
+        Ok(written_directly)
     }
 }
 

@@ -86,7 +86,8 @@ impl FileDisk {
             Some(kept) => kept,
             None => self.open_appender(&mut OpenOptions::new(), name)?,
         };
-        Ok(&mut self.appending.insert(appending).1)
+        let (_, appender) = self.appending.insert(appending);
+        Ok(appender)
     }
 
     fn open_appender(&self, options: &mut OpenOptions, name: &str) -> Result<(String, Appender), DiskError> {

@@ -99,16 +99,16 @@ fn crypto_provider() -> Arc<CryptoProvider> {
 
 fn build_certified_key(secret: &SecretKey) -> Arc<CertifiedKey> {
     let key = TlsSigningKey(secret.clone());
-    let shown = CertificateDer::from(encode_spki(&secret.public()));
-    Arc::new(CertifiedKey::new(vec![shown], Arc::new(key)))
+    let certificate = CertificateDer::from(encode_spki(&secret.public()));
+    Arc::new(CertifiedKey::new(vec![certificate], Arc::new(key)))
 }
 
 fn encode_spki(key: &PublicKey) -> Vec<u8> {
     [SPKI_PREFIX.as_slice(), &key.to_bytes()].concat()
 }
 
-fn parse_public_key(shown: &CertificateDer<'_>) -> Result<PublicKey, rustls::Error> {
-    shown
+fn parse_public_key(certificate: &CertificateDer<'_>) -> Result<PublicKey, rustls::Error> {
+    certificate
         .strip_prefix(&SPKI_PREFIX)
         .and_then(|key| PublicKey::from_bytes(key.try_into().ok()?).ok())
         .ok_or_else(|| CertificateError::BadEncoding.into())
@@ -149,8 +149,8 @@ impl Signer for TlsSigningKey {
 struct PinnedKeys(Option<Vec<PublicKey>>);
 
 impl PinnedKeys {
-    fn check_key(&self, shown: &CertificateDer<'_>) -> Result<(), rustls::Error> {
-        let key = parse_public_key(shown)?;
+    fn check_key(&self, certificate: &CertificateDer<'_>) -> Result<(), rustls::Error> {
+        let key = parse_public_key(certificate)?;
         if self.0.as_ref().is_none_or(|keys| keys.contains(&key)) {
             Ok(())
         } else {
@@ -163,17 +163,16 @@ impl PinnedKeys {
 
     fn check_signature(
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let signature = signed.signature().try_into().map(Signature::from_bytes);
-        match (signed.scheme, signature) {
-            (SignatureScheme::ED25519, Ok(signature)) => parse_public_key(shown)?
-                .verify(message, &signature)
-                .map(|()| HandshakeSignatureValid::assertion())
-                .map_err(|_| CertificateError::BadSignature.into()),
-            (_, Ok(_) | Err(_)) => Err(CertificateError::BadSignature.into()),
+        if signed.scheme != SignatureScheme::ED25519 {
+            return Err(CertificateError::BadSignature.into());
         }
+        let bytes = signed.signature().try_into().map_err(|_| CertificateError::BadSignature)?;
+        let key = parse_public_key(certificate)?;
+        key.verify(message, &Signature::from_bytes(bytes)).map_err(|_| CertificateError::BadSignature)?;
+        Ok(HandshakeSignatureValid::assertion())
     }
 }
 
@@ -184,13 +183,13 @@ fn tls12_unsupported_error() -> rustls::Error {
 impl ServerCertVerifier for PinnedKeys {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        certificate: &CertificateDer<'_>,
         _: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        self.check_key(shown).map(|()| ServerCertVerified::assertion())
+        self.check_key(certificate).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -205,10 +204,10 @@ impl ServerCertVerifier for PinnedKeys {
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Self::check_signature(message, shown, signed)
+        Self::check_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -227,11 +226,11 @@ impl ClientCertVerifier for PinnedKeys {
 
     fn verify_client_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        certificate: &CertificateDer<'_>,
         _: &[CertificateDer<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        self.check_key(shown).map(|()| ClientCertVerified::assertion())
+        self.check_key(certificate).map(|()| ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -246,10 +245,10 @@ impl ClientCertVerifier for PinnedKeys {
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Self::check_signature(message, shown, signed)
+        Self::check_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

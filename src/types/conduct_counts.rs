@@ -103,9 +103,12 @@ impl ConductCounts {
     /// Returns the increase of each count since `earlier`, or `None` if any count has decreased.
     #[must_use]
     pub fn increase_since(&self, earlier: &Self) -> Option<Self> {
-        let rise = |(peer, counter, count): (_, _, u64)| (peer, counter, count - earlier.get(peer, counter));
-        let has_risen = earlier.iter().all(|(peer, counter, count)| count <= self.get(peer, counter));
-        has_risen.then(|| self.iter().map(rise).collect())
+        if earlier.iter().any(|(peer, counter, count)| self.get(peer, counter) < count) {
+            return None;
+        }
+        let increases =
+            self.iter().map(|(peer, counter, count)| (peer, counter, count - earlier.get(peer, counter)));
+        Some(increases.collect())
     }
 }
 

@@ -136,8 +136,12 @@ impl std::str::FromStr for ReplicaIndex {
     type Err = InvalidReplicaName;
 
     fn from_str(name: &str) -> Result<Self, InvalidReplicaName> {
-        let index = name.strip_prefix('r').and_then(|index| index.parse().ok()).map(Self);
-        index.filter(|index| index.to_string() == name).ok_or_else(|| InvalidReplicaName(name.to_owned()))
+        let index = name.strip_prefix('r').and_then(|digits| digits.parse().ok()).map(Self);
+        match index {
+            // Reject other spellings of the number, such as `r02` and `r+2`.
+            Some(index) if index.to_string() == name => Ok(index),
+            Some(_) | None => Err(InvalidReplicaName(name.to_owned())),
+        }
     }
 }
 

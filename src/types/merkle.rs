@@ -89,23 +89,27 @@ impl InclusionProof {
         if index >= items {
             return false;
         }
-        let (mut index, mut last) = (index, items - 1);
+        // The indexes, within the current level, of the node on the path and of the last node.
+        let mut index = index;
+        let mut last = items - 1;
         let mut hash = leaf;
-        for beside in &self.0 {
+        for sibling in &self.0 {
             if last == 0 {
                 return false;
             }
             if index % 2 == 1 || index == last {
-                hash = node_hash(beside, &hash);
-                if index % 2 == 0 {
+                hash = node_hash(sibling, &hash);
+                if index.is_multiple_of(2) {
                     // This is the rightmost node, so skip the levels at which it has no sibling.
                     let skipped = index.trailing_zeros();
-                    (index, last) = (index >> skipped, last >> skipped);
+                    index >>= skipped;
+                    last >>= skipped;
                 }
             } else {
-                hash = node_hash(&hash, beside);
+                hash = node_hash(&hash, sibling);
             }
-            (index, last) = (index / 2, last / 2);
+            index /= 2;
+            last /= 2;
         }
         last == 0 && hash == root
     }
@@ -141,10 +145,15 @@ impl ProofTree {
     /// Returns the proof for the leaf at index `index`, or `None` if the index is out of range.
     #[must_use]
     pub fn proof(&self, index: usize) -> Option<InclusionProof> {
-        let mut index = Some(index).filter(|index| *index < self.levels[0].len())?;
+        if index >= self.levels[0].len() {
+            return None;
+        }
+        let mut index = index;
         let mut path = Vec::with_capacity(self.levels.len());
         for level in &self.levels {
-            path.extend(level.get(index ^ 1));
+            // The last node of a level may have no sibling.
+            let sibling = index ^ 1;
+            path.extend(level.get(sibling));
             index /= 2;
         }
         Some(InclusionProof(path))

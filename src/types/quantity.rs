@@ -91,9 +91,10 @@ impl Quantity {
     /// Returns the value as an `i64`, or `None` if it has a fractional part or does not fit.
     #[must_use]
     pub fn to_i64(self) -> Option<i64> {
-        (self.0 % Self::NANOS_PER_UNIT == 0)
-            .then(|| i64::try_from(self.0 / Self::NANOS_PER_UNIT).ok())
-            .flatten()
+        if self.0 % Self::NANOS_PER_UNIT != 0 {
+            return None;
+        }
+        i64::try_from(self.0 / Self::NANOS_PER_UNIT).ok()
     }
 
     /// Adds two quantities, saturating on overflow.
@@ -126,8 +127,9 @@ impl Quantity {
 
 impl fmt::Display for Quantity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (whole, fraction) =
-            (self.0 / Self::NANOS_PER_UNIT, (self.0 % Self::NANOS_PER_UNIT).unsigned_abs());
+        let whole = self.0 / Self::NANOS_PER_UNIT;
+        let fraction = (self.0 % Self::NANOS_PER_UNIT).unsigned_abs();
+        // Between -1 and 0, `whole` is zero and so does not carry the sign.
         let sign = if self.0 < 0 && whole == 0 { "-" } else { "" };
         if fraction == 0 {
             write!(f, "{whole}")

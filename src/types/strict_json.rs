@@ -24,10 +24,11 @@ pub struct StrictJsonError(String);
 /// an array instead of an object, and for trailing data.
 pub fn from_strict_json<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result<T, StrictJsonError> {
     let refused = |error: serde_json::Error| StrictJsonError(error.to_string());
-    let StrictJsonValue(read) = serde_json::from_slice(bytes).map_err(refused)?;
-    let value = T::deserialize(&read).map_err(refused)?;
-    let understood = serde_json::to_value(&value).map_err(refused)?;
-    if understood == read {
+    let StrictJsonValue(parsed) = serde_json::from_slice(bytes).map_err(refused)?;
+    let value = T::deserialize(&parsed).map_err(refused)?;
+    // Any input that the deserializer ignored is missing after a round trip.
+    let round_trip = serde_json::to_value(&value).map_err(refused)?;
+    if round_trip == parsed {
         Ok(value)
     } else {
         Err(StrictJsonError("the JSON has unknown fields or a non-canonical structure".to_owned()))

@@ -26,8 +26,9 @@ impl fmt::Display for Utc {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // jiff supports years up to 9999, but a document can contain any `u64`. Whole 400-year eras change
         // only the year.
-        let (eras, rest) =
-            (self.0.as_millis() / GREGORIAN_CYCLE_MILLIS, self.0.as_millis() % GREGORIAN_CYCLE_MILLIS);
+        let millis = self.0.as_millis();
+        let eras = millis / GREGORIAN_CYCLE_MILLIS;
+        let rest = millis % GREGORIAN_CYCLE_MILLIS;
         let rest = Timestamp::from_millisecond(rest.cast_signed()).expect("it is before the year 2370");
         let time = Offset::UTC.to_datetime(rest);
         let year = eras.cast_signed() * 400 + i64::from(time.year());

@@ -30,6 +30,7 @@ const ROUND_CONSTANTS: [u32; 64] = [
 /// Returns whether this beats hashing one message after another. Every element runs as long as the longest message needs.
 pub(super) fn is_faster(messages: &[&[u8]]) -> bool {
     let blocks = || messages.iter().map(|message| block_count(message));
+    // At least two thirds of the vector elements must do useful work.
     is_x86_feature_detected!("avx2")
         && !is_x86_feature_detected!("sha")
         && 3 * blocks().sum::<usize>() >= 2 * WIDTH * blocks().max().unwrap_or(1)
