@@ -112,7 +112,8 @@ impl Endorsement {
         committee: &Committee,
         signer: (ReplicaIndex, &SecretKey),
     ) -> Self {
-        Self::sign_with_digest(subject, document_type, body, Digest::of(body), committee, signer)
+        let (signer, key) = signer;
+        Self::sign_with_digest(subject, document_type, body, Digest::of(body), committee, signer, key)
     }
 
     fn sign_with_digest(
@@ -121,7 +122,8 @@ impl Endorsement {
         body: &[u8],
         digest: Digest,
         committee: &Committee,
-        (signer, key): (ReplicaIndex, &SecretKey),
+        signer: ReplicaIndex,
+        key: &SecretKey,
     ) -> Self {
         let signature = key.sign(&encode_pae(document_type, body));
         let pledge = key.sign(&endorsement_signing_bytes(committee, &subject, digest));
@@ -281,14 +283,14 @@ impl EndorsementCollector {
         if self.open.get(subject).is_some_and(|open| open.digest != digest) {
             return None;
         }
-        let me = self.me;
         let endorsement = Endorsement::sign_with_digest(
             subject.clone(),
             document_type,
             &body,
             digest,
             &self.committee,
-            (me, key),
+            self.me,
+            key,
         );
         self.open_subject(subject, document_type, body, digest).endorse(endorsement.clone());
         Some((endorsement, self.count_early_endorsements(subject)))
@@ -334,10 +336,13 @@ impl EndorsementCollector {
         let waiting: Vec<Endorsement> =
             self.early.values_mut().filter_map(|of_peer| of_peer.remove(subject)).collect();
         if subject.kind == SubjectKind::Head {
+            // CERT-3: this head supersedes the older heads of its shard.
             let is_older =
                 |early: &EndorsementSubject| early.of == subject.of && early.number < subject.number;
             let heads = self.early.iter_mut().filter(|((_, kind), _)| *kind == SubjectKind::Head);
-            heads.for_each(|(_, of_peer)| of_peer.retain(|early, _| !is_older(early)));
+            for (_, of_peer) in heads {
+                of_peer.retain(|early, _| !is_older(early));
+            }
         }
         let mut output = Vec::new();
         for early in waiting {
@@ -373,7 +378,7 @@ impl EndorsementCollector {
             && self.is_forgotten(&endorsement.subject)
             && !self.open.contains_key(&endorsement.subject)
         {
-            return Ok(Vec::new()); // CERT-6
+            return Ok(Vec::new()); // CERT-6: nothing is left to compare it with.
         }
         let pledged = endorsement.signed_digest_statement(&self.committee);
         let key = self.committee.key(from);
@@ -385,11 +390,11 @@ impl EndorsementCollector {
         {
             let evidence =
                 Evidence::from_contradiction(from, known.signed_digest_statement(&self.committee), pledged);
+            let mut output = Vec::new();
             let proven = self.proven.entry(from).or_default();
-            let is_new =
-                proven.len() < MAX_EQUIVOCATIONS_PER_PEER && proven.insert(endorsement.subject.clone());
-            let mut output: Vec<_> =
-                is_new.then_some(CertificationEvent::Proven(evidence)).into_iter().collect();
+            if proven.len() < MAX_EQUIVOCATIONS_PER_PEER && proven.insert(endorsement.subject.clone()) {
+                output.push(CertificationEvent::Proven(evidence));
+            }
             // The first endorsement is kept. The second is reported like any other that differs from the
             // local document.
             if self.open.contains_key(&endorsement.subject) {
@@ -404,7 +409,7 @@ impl EndorsementCollector {
             return Ok(output);
         }
         if self.is_forgotten(&endorsement.subject) {
-            return Ok(Vec::new()); // CERT-6
+            return Ok(Vec::new()); // CERT-6: nothing is left to compare it with.
         }
         if self.is_in_completed_cycle(&endorsement.subject) {
             return Ok(self.report_unmatched_endorsement(endorsement).into_iter().collect());
@@ -448,13 +453,14 @@ impl EndorsementCollector {
     /// of `cycle` (rule CERT-6).
     pub fn reset_to_cycle(&mut self, cycle: u64) {
         // Past heads are not derived again, and future ones are superseded within a slot.
-        let decided = |(subject, _): &(EndorsementSubject, PendingDocument)| subject.kind.is_per_cycle();
-        let open = std::mem::take(&mut self.open).into_iter().filter(decided);
+        let open =
+            std::mem::take(&mut self.open).into_iter().filter(|(subject, _)| subject.kind.is_per_cycle());
         let pledged = open.flat_map(|(_, open)| open.first_endorsements.into_values().map(|boxed| *boxed));
         let reported = std::mem::take(&mut self.reported_unmatched_endorsements)
             .into_values()
             .flat_map(BTreeMap::into_values);
-        (self.numbers, self.open_of_kind) = (BTreeMap::new(), [0; 3]);
+        self.numbers = BTreeMap::new();
+        self.open_of_kind = [0; 3];
         self.settled_cycle = cycle;
         self.forget_through_cycle(cycle);
         for endorsement in pledged.chain(reported) {
@@ -506,10 +512,11 @@ impl EndorsementCollector {
     /// would exceed a limit.
     fn evict_if_full(&mut self, subject: &EndorsementSubject) {
         let numbers = self.numbers.get(&(subject.kind, subject.of.clone()));
-        if let Some(&number) =
-            numbers.filter(|numbers| numbers.len() >= MAX_OPEN_DOCUMENTS_PER_NAME).and_then(BTreeSet::first)
+        if let Some(numbers) = numbers
+            && numbers.len() >= MAX_OPEN_DOCUMENTS_PER_NAME
+            && let Some(&oldest) = numbers.first()
         {
-            self.stop_collecting(EndorsementSubject { number, ..subject.clone() });
+            self.stop_collecting(EndorsementSubject { number: oldest, ..subject.clone() });
         } else if self.open_of_kind[subject.kind as usize] >= self.capacity
             && let Some((oldest, _)) = self.oldest_open_document(subject.kind)
         {
@@ -522,9 +529,12 @@ impl EndorsementCollector {
     fn evict_finished_documents(&mut self, kind: SubjectKind) {
         while self.open_of_kind[kind as usize] > MIN_COLLECTOR_CAPACITY
             && let Some((oldest, open)) = self.oldest_open_document(kind)
-            && self.settled_cycle.saturating_sub(oldest.number)
-                > if open.certified { 1 } else { MAX_OPEN_DOCUMENTS_PER_NAME as u64 }
         {
+            let age_in_cycles = self.settled_cycle.saturating_sub(oldest.number);
+            let max_age = if open.certified { 1 } else { MAX_OPEN_DOCUMENTS_PER_NAME as u64 };
+            if age_in_cycles <= max_age {
+                break;
+            }
             self.stop_collecting(oldest.clone());
         }
     }
@@ -594,21 +604,20 @@ impl EndorsementCollector {
     #[must_use]
     pub fn own_recent_endorsements(&self) -> Vec<Endorsement> {
         const RECENT_DOCUMENTS_PER_KIND: usize = 32;
-        let newest = |kind| {
-            let of_kind = self.open.iter().rev().filter(move |(subject, _)| subject.kind == kind);
-            let is_new = |subject: &EndorsementSubject| {
-                subject.kind.is_per_cycle() && subject.number == self.settled_cycle
-            };
-            let newest = of_kind
-                .enumerate()
-                .take_while(move |(nth, (subject, _))| *nth < RECENT_DOCUMENTS_PER_KIND || is_new(subject));
-            newest.map(|(_, open)| open)
-        };
-        newest(SubjectKind::Plan)
-            .chain(newest(SubjectKind::Head))
-            .chain(newest(SubjectKind::Advice))
-            .filter_map(|(_, open)| open.first_endorsements.get(&self.me).map(|own| Endorsement::clone(own)))
-            .collect()
+        let mut endorsements = Vec::new();
+        for kind in [SubjectKind::Plan, SubjectKind::Head, SubjectKind::Advice] {
+            let newest_first = self.open.iter().rev().filter(|(subject, _)| subject.kind == kind);
+            for (nth, (subject, open)) in newest_first.enumerate() {
+                let is_from_newest_cycle = kind.is_per_cycle() && subject.number == self.settled_cycle;
+                if nth >= RECENT_DOCUMENTS_PER_KIND && !is_from_newest_cycle {
+                    break;
+                }
+                if let Some(own) = open.first_endorsements.get(&self.me) {
+                    endorsements.push(Endorsement::clone(own));
+                }
+            }
+        }
+        endorsements
     }
 
     fn count_endorsement(
@@ -651,7 +660,8 @@ impl EndorsementCollector {
             return None;
         }
         open.certified = true;
-        // Only this replica's endorsement is needed again, for a peer that reconnects, and `pledged` has it.
+        // Only this replica's endorsement is needed again, for a peer that reconnects, and
+        // `first_endorsements` has it.
         let signatures: Vec<(KeyId, Signature)> = std::mem::take(&mut open.signatures)
             .into_iter()
             .filter_map(|(signer, signature)| self.committee.key(signer).map(|key| (key.id(), signature)))

@@ -4,10 +4,7 @@
 //! The replicas keep everything in memory and never restart. Use `quorate-sim` to test restarts. Invariant:
 //! the same seed and calls give the same results.
 
-use std::{
-    collections::{BTreeMap, btree_map::OccupiedEntry},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     Command, CommittedBlock, Config, Core, CoreRecovery, Input, InputRejection, Message, Output, PeerAnswer,
@@ -111,7 +108,8 @@ impl LocalCommittee {
         let committee = Committee::new(Digest::of_value(&seed), Epoch::new(1), members)?;
         let committee = Arc::new(committee.with_protocol(protocol));
         let core = |(me, key)| {
-            let (committee, times) = (Arc::clone(&committee), ViewTimeouts::default());
+            let committee = Arc::clone(&committee);
+            let times = ViewTimeouts::default();
             CoreRecovery::new(Config { committee, me, key, times, checkpoint_interval: 0 }).finish()
         };
         let indices = committee.replicas();
@@ -170,7 +168,8 @@ impl LocalCommittee {
     /// time.
     pub fn agree(&mut self, at: ReplicaIndex, command: &Command) -> Result<CommittedBlock, NotCommitted> {
         let until = self.now.plus(COMMIT_TIMEOUT);
-        (self.awaited, self.found) = (Some(command.digest()), BTreeMap::new());
+        self.awaited = Some(command.digest());
+        self.found = BTreeMap::new();
         // If the mempool is full, the command is not committed and the wait below fails.
         let _ = self.deliver_input(at, Input::Submit(command.clone()));
         let is_honest =
@@ -180,8 +179,10 @@ impl LocalCommittee {
             if self.now > until || !self.step() {
                 // The command may have been committed before this call.
                 for replica in &honest {
-                    let mut blocks = self.committed[replica.as_usize()].0.iter();
-                    let earlier = blocks.find(|it| it.block.payload().commands().contains(command));
+                    let (blocks, _) = &self.committed[replica.as_usize()];
+                    let earlier = blocks
+                        .iter()
+                        .find(|committed| committed.block.payload().commands().contains(command));
                     self.found.insert(*replica, earlier.ok_or(NotCommitted)?.clone());
                 }
             }
@@ -207,22 +208,24 @@ impl LocalCommittee {
         let Some((due, replica)) = next else { return false };
         self.now = self.now.max(due);
         let queue = &mut self.queues[replica.as_usize()];
-        let arrived =
-            queue.first_entry().filter(|first| first.key().0 <= self.now).map(OccupiedEntry::remove);
+        let has_arrived = queue.first_key_value().is_some_and(|((arrives_at, _), _)| *arrives_at <= self.now);
+        let arrived = if has_arrived { queue.pop_first() } else { None };
         let input = match arrived {
             // Drop a message that does not decode, as a real connection would.
-            Some(InFlightMessage { from, bytes }) => {
+            Some((_, InFlightMessage { from, bytes })) => {
                 borsh::from_slice(&bytes).ok().map(|message| Input::Message { from, message })
             }
             None => Some(Input::Timer),
         };
-        // A rejected message has no effect.
-        let _ = input.map(|input| self.deliver_input(replica, input));
+        if let Some(input) = input {
+            // A rejected message has no effect.
+            let _ = self.deliver_input(replica, input);
+        }
         true
     }
 
     fn deliver_input(&mut self, to: ReplicaIndex, input: Input) -> Result<(), InputRejection> {
-        let taken = self.cores[to.as_usize()].handle(self.now, input);
+        let result = self.cores[to.as_usize()].handle(self.now, input);
         while let Some(output) = self.cores[to.as_usize()].poll_output() {
             match output {
                 Output::Send { to: peer, message } => self.send(to, peer, &message),
@@ -235,14 +238,17 @@ impl LocalCommittee {
                     if commands.iter().any(|command| self.awaited == Some(command.digest())) {
                         self.found.insert(to, committed.clone());
                     }
-                    self.committed[to.as_usize()].0.push(committed);
+                    let (blocks, _) = &mut self.committed[to.as_usize()];
+                    blocks.push(committed);
                 }
                 Output::ServeFromJournal { to: peer, request } => {
-                    let above = self.committed[to.as_usize()].0.iter();
-                    let above = above.filter(|committed| committed.block.height() > request.above);
+                    let (blocks, _) = &self.committed[to.as_usize()];
+                    let above = blocks.iter().filter(|committed| committed.block.height() > request.above);
                     let blocks = above.take(MAX_FETCHED_BLOCKS).cloned().collect();
                     let answer = PeerAnswer::from_blocks(self.committee.protocol(), blocks).into_message();
-                    answer.into_iter().for_each(|answer| self.send(to, peer, &answer));
+                    if let Some(answer) = answer {
+                        self.send(to, peer, &answer);
+                    }
                 }
                 // There is no journal or application here, so nothing needs to be written or checkpointed.
                 Output::Persist(_)
@@ -254,7 +260,7 @@ impl LocalCommittee {
                 | Output::Install { .. } => {}
             }
         }
-        taken
+        result
     }
 
     fn send(&mut self, from: ReplicaIndex, to: ReplicaIndex, message: &Message) {
@@ -273,7 +279,8 @@ impl LocalCommittee {
             return;
         }
         if self.random_below("garbling", 1_000) < garbled {
-            let (index, bit) = (self.random_below("place", bytes.len() as u64), self.random_below("bit", 8));
+            let index = self.random_below("place", bytes.len() as u64);
+            let bit = self.random_below("bit", 8);
             bytes[usize::try_from(index).unwrap_or(0)] ^= 1 << bit;
         }
         let takes = Millis::new(1 + self.random_below("delay", delay.as_millis().max(1)));

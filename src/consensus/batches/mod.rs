@@ -140,7 +140,7 @@ impl BatchTracker {
     /// Records a message that the core sends to one peer or to all.
     pub fn record_sent(&mut self, now: Millis, message: &Message) {
         if let Message::Commands(commands) = message {
-            self.store.insert(now, self.me, commands); // BATCH-1
+            self.store.insert(now, self.me, commands); // BATCH-1: a proposal may refer to this batch.
         }
     }
 
@@ -153,12 +153,14 @@ impl BatchTracker {
         message: &Message,
     ) -> Option<BatchMessage> {
         let block = proposed_block(message)?;
-        let (slot, peer) = (slot_of(block), self.peers.entry(to).or_default());
+        let slot = slot_of(block);
+        let peer = self.peers.entry(to).or_default();
         if peer.newest >= Some(slot) {
-            return None;
+            return None; // A retransmitted proposal is sent in full.
         }
         peer.newest = Some(slot);
         let mut runs = self.store.find_runs(block.payload().commands());
+        // BATCH-5: the commands of a penalized submitter are sent inline.
         runs.retain(|(submitter, _)| {
             peer.penalties.get(submitter).is_none_or(|penalty| penalty.until <= now)
         });
@@ -184,7 +186,7 @@ impl BatchTracker {
             return self.enqueue(now, from, ProposalOutline { message, runs: Vec::new() });
         }
         if let Message::Commands(commands) = &message {
-            // BATCH-1
+            // BATCH-1: a batch above the size limit is rejected.
             if commands.iter().map(Command::size_bytes).sum::<usize>() > MAX_COMMAND_BYTES {
                 return self.outputs.push_back(BatchOutput::Refuse(from, InputRejection::BatchOutOfBounds));
             }
@@ -204,7 +206,7 @@ impl BatchTracker {
             BatchMessage::Outline(_) => {
                 self.outputs.push_back(BatchOutput::Refuse(from, InputRejection::BatchOutOfBounds));
             }
-            // BATCH-5
+            // BATCH-5: reply once with the full proposal, and penalize the submitters of the missing batches.
             BatchMessage::Missing { slot, batches } => {
                 let peer = self.peers.entry(from).or_default();
                 let Some((whole, submitters)) = peer.outlined.remove(&slot) else { return };
@@ -249,7 +251,7 @@ impl BatchTracker {
     }
 
     /// Delivers queued messages whose batches are available, and drops proposals that cannot wait any longer
-    /// for a missing batch (rules BATCH-3 and BATCH-4).
+    /// for a missing batch (rules BATCH-3 and BATCH-4). `timer` is the current time if deadlines should be checked.
     fn drain_queues(&mut self, timer: Option<Millis>) {
         for (from, PeerBatchState { held, .. }) in &mut self.peers {
             while let Some((deadline, outline)) = held.pop_front() {
@@ -260,14 +262,16 @@ impl BatchTracker {
                     });
                     continue;
                 }
-                let open = proposed_block(&outline.message).filter(|block| block.height() > self.committed);
-                let Some(slot) = open.map(slot_of) else { continue };
-                let bytes: usize = held
-                    .iter()
-                    .filter_map(|(_, it)| proposed_block(&it.message))
-                    .map(Block::size_bytes)
-                    .sum();
-                if timer < Some(deadline) && held.len() < MAX_QUEUED_MESSAGES && bytes < MAX_BLOCK_BYTES {
+                let Some(block) = proposed_block(&outline.message) else { continue };
+                if block.height() <= self.committed {
+                    continue; // The proposal is obsolete.
+                }
+                let slot = slot_of(block);
+                let queued_blocks = held.iter().filter_map(|(_, queued)| proposed_block(&queued.message));
+                let queued_bytes: usize = queued_blocks.map(Block::size_bytes).sum();
+                let has_expired = timer.is_some_and(|now| deadline <= now);
+                let is_queue_full = held.len() >= MAX_QUEUED_MESSAGES || queued_bytes >= MAX_BLOCK_BYTES;
+                if !has_expired && !is_queue_full {
                     held.push_front((deadline, outline));
                     break;
                 }

@@ -47,13 +47,15 @@ impl ProposalOutline {
     /// Builds a shortened proposal (an outline) from a full one, by removing the commands that `runs`
     /// references in stored batches.
     pub(super) fn from_proposal(whole: &Message, runs: Vec<CommandRun>) -> Self {
-        let (commands, mut carried, mut next) = (commands_of(whole), Vec::new(), 0);
+        let commands = commands_of(whole);
+        let mut inline = Vec::new();
+        let mut next = 0;
         for run in &runs {
-            carried.extend_from_slice(&commands[next..usize::from(run.at)]);
+            inline.extend_from_slice(&commands[next..usize::from(run.at)]);
             next = usize::from(run.at) + usize::from(run.count);
         }
-        carried.extend_from_slice(&commands[next..]);
-        Self { message: with_payload(whole.clone(), Payload::new(carried)), runs }
+        inline.extend_from_slice(&commands[next..]);
+        Self { message: with_payload(whole.clone(), Payload::new(inline)), runs }
     }
 
     pub(super) fn missing_batches(&self, store: &BatchStore) -> impl Iterator<Item = Digest> {
@@ -66,15 +68,18 @@ impl ProposalOutline {
         if self.runs.is_empty() {
             return Some(self.message);
         }
-        let mut carried = commands_of(&self.message);
-        let count = carried.len() + self.runs.iter().map(|run| usize::from(run.count)).sum::<usize>();
-        let mut commands = (count <= MAX_BLOCK_COMMANDS).then(|| Vec::with_capacity(count))?;
+        let mut inline = commands_of(&self.message);
+        let count = inline.len() + self.runs.iter().map(|run| usize::from(run.count)).sum::<usize>();
+        if count > MAX_BLOCK_COMMANDS {
+            return None;
+        }
+        let mut commands = Vec::with_capacity(count);
         for run in &self.runs {
-            let before = usize::from(run.at).checked_sub(commands.len())?;
-            commands.extend_from_slice(carried.split_off(..before)?);
+            let inline_before_run = usize::from(run.at).checked_sub(commands.len())?;
+            commands.extend_from_slice(inline.split_off(..inline_before_run)?);
             commands.extend_from_slice(store.get(&run.batch)?.get(run.range_in_batch())?);
         }
-        commands.extend_from_slice(carried);
+        commands.extend_from_slice(inline);
         let payload = Payload::new(commands);
         (payload.size_bytes() <= MAX_BLOCK_BYTES).then(|| with_payload(self.message, payload))
     }

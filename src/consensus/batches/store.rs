@@ -6,7 +6,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, VecDeque, btree_map::Entry},
     ops::Range,
 };
 
@@ -86,18 +86,27 @@ impl BatchStore {
     }
 
     pub(super) fn insert(&mut self, now: Millis, submitter: ReplicaIndex, commands: &[Command]) {
-        let bytes = commands.iter().map(Command::size_bytes).sum();
-        let digest = (bytes >= self.min_batch_bytes.max(1)).then(|| digest_of_commands(commands));
-        let Some(digest) = digest.filter(|digest| !self.batches.contains_key(digest)) else { return };
-        let (mut anchors, mut distance) = (Vec::new(), INDEX_INTERVAL_BYTES);
+        let bytes: usize = commands.iter().map(Command::size_bytes).sum();
+        if bytes < self.min_batch_bytes.max(1) {
+            return;
+        }
+        let digest = digest_of_commands(commands);
+        if self.batches.contains_key(&digest) {
+            return;
+        }
+        let mut anchors = Vec::new();
+        // The anchors are the first command, the last one, and one in each interval between them.
+        let mut bytes_since_anchor = INDEX_INTERVAL_BYTES;
         for (index, command) in commands.iter().enumerate() {
-            distance += command.size_bytes();
-            let is_due = distance >= INDEX_INTERVAL_BYTES || index + 1 == commands.len();
-            if is_due && *self.anchors.entry(command.digest()).or_insert((digest, index)) == (digest, index) {
-                anchors.push(command.digest());
+            bytes_since_anchor += command.size_bytes();
+            let is_last = index + 1 == commands.len();
+            if bytes_since_anchor < INDEX_INTERVAL_BYTES && !is_last {
+                continue;
             }
-            if is_due {
-                distance = 0;
+            bytes_since_anchor = 0;
+            if let Entry::Vacant(anchor) = self.anchors.entry(command.digest()) {
+                anchor.insert((digest, index));
+                anchors.push(command.digest());
             }
         }
         self.batches.insert(digest, StoredBatch { submitter, commands: commands.to_vec(), bytes, anchors });
@@ -112,9 +121,11 @@ impl BatchStore {
     /// the batch's submitter.
     pub(super) fn find_runs(&self, commands: &[Command]) -> Vec<(ReplicaIndex, CommandRun)> {
         let commands = &commands[..commands.len().min(u16::MAX.into())];
-        let short = |number| u16::try_from(number).expect("block and batch lengths fit in a u16");
+        let to_u16 = |number| u16::try_from(number).expect("block and batch lengths fit in a u16");
         let is_same = |(one, other): &(&Command, &Command)| one == other;
-        let (mut runs, mut covered, mut next) = (Vec::new(), 0, 0);
+        let mut runs = Vec::new();
+        let mut previous_run_end = 0;
+        let mut next = 0;
         while let Some(command) = commands.get(next) {
             let Some((digest, index)) = self.anchors.get(&command.digest()) else {
                 next += 1;
@@ -122,13 +133,19 @@ impl BatchStore {
             };
             let batch = &self.batches[digest];
             let (earlier, later) = batch.commands.split_at(*index);
-            let back =
-                commands[covered..next].iter().rev().zip(earlier.iter().rev()).take_while(is_same).count();
-            let forth = commands[next..].iter().zip(later).take_while(is_same).count();
-            let (at, first, count) = (short(next - back), short(index - back), short(back + forth));
-            runs.push((batch.submitter, CommandRun { at, batch: *digest, first, count }));
-            next += forth;
-            covered = next;
+            // Extend the run backwards and forwards from the anchor.
+            let backwards = commands[previous_run_end..next].iter().rev().zip(earlier.iter().rev());
+            let matching_before = backwards.take_while(is_same).count();
+            let matching_from_anchor = commands[next..].iter().zip(later).take_while(is_same).count();
+            let run = CommandRun {
+                at: to_u16(next - matching_before),
+                batch: *digest,
+                first: to_u16(index - matching_before),
+                count: to_u16(matching_before + matching_from_anchor),
+            };
+            runs.push((batch.submitter, run));
+            next += matching_from_anchor;
+            previous_run_end = next;
         }
         runs
     }
@@ -144,11 +161,12 @@ impl BatchStore {
     }
 
     fn evict_expired_and_excess(&mut self, now: Millis) {
-        let surplus = |account: &SubmitterUsage| {
+        let batch_to_evict = |account: &SubmitterUsage| {
             let is_full = account.commands > MAX_PENDING_COMMANDS || account.bytes > MAX_PENDING_BYTES;
-            account.batches.front().filter(|(ends, _)| is_full || *ends <= now).map(|(_, oldest)| *oldest)
+            let &(expires_at, oldest) = account.batches.front()?;
+            (is_full || expires_at <= now).then_some(oldest)
         };
-        while let Some(oldest) = self.accounts.values().find_map(surplus) {
+        while let Some(oldest) = self.accounts.values().find_map(batch_to_evict) {
             self.remove(&oldest);
         }
     }

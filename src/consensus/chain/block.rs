@@ -58,16 +58,21 @@ impl Payload {
 fn find_duplicate_bodies(commands: &[Command]) -> BTreeMap<usize, usize> {
     // Large blocks rarely contain duplicates. Sorting digest prefixes rules them out in a tenth of the time
     // that a map takes.
-    let mut words: Vec<_> =
+    let mut prefixes: Vec<_> =
         commands.iter().map(|command| command.body_digest().first_two_u64s()[0]).collect();
-    words.sort_unstable();
-    if words.windows(2).all(|pair| pair[0] != pair[1]) {
+    prefixes.sort_unstable();
+    if prefixes.windows(2).all(|pair| pair[0] != pair[1]) {
         return BTreeMap::new();
     }
     let mut firsts = BTreeMap::new();
-    let with_first =
-        |(index, command): (usize, &Command)| (index, *firsts.entry(command.body_digest()).or_insert(index));
-    commands.iter().enumerate().map(with_first).filter(|(index, first)| index != first).collect()
+    let mut repeats = BTreeMap::new();
+    for (index, command) in commands.iter().enumerate() {
+        let first = *firsts.entry(command.body_digest()).or_insert(index);
+        if first != index {
+            repeats.insert(index, first);
+        }
+    }
+    repeats
 }
 
 impl BorshSerialize for Payload {
@@ -76,7 +81,8 @@ impl BorshSerialize for Payload {
         let mut rows: Vec<(&[u8], u32)> = Vec::with_capacity(self.commands.len());
         for (index, command) in self.commands.iter().enumerate() {
             if let Some(first) = self.repeats.get(&index) {
-                rows.push((command.head(), rows[*first].1));
+                let (_, body_index) = rows[*first];
+                rows.push((command.head(), body_index));
             } else {
                 rows.push((command.head(), u32::try_from(bodies.len()).map_err(invalid_data_error)?));
                 bodies.push(command.body());
@@ -108,7 +114,9 @@ impl BorshDeserialize for Payload {
             if index > used {
                 return Err(invalid_data_error("command bodies are not in order of first use"));
             }
-            used += usize::from(index == used);
+            if index == used {
+                used += 1;
+            }
             if head.len() + body.len() > MAX_COMMAND_BYTES {
                 return Err(invalid_data_error(CommandError::TooLarge { got: head.len() + body.len() }));
             }

@@ -73,6 +73,7 @@ impl CommandDigests {
 
     /// Like [`Self::new`], for many commands at once.
     fn for_each<'a>(heads: impl Iterator<Item = &'a [u8]>, bodies: Vec<Digest>) -> Vec<Self> {
+        // Each command's digest covers its body's digest, followed by its head.
         let mut joined = Vec::new();
         let ranges = Vec::from_iter(bodies.iter().zip(heads).map(|(body, head)| {
             let start = joined.len();
@@ -99,7 +100,8 @@ pub enum CommandError {
 impl Command {
     /// Creates a command from a head and a body. Several commands may share the same body.
     pub fn new(head: impl Into<Arc<[u8]>>, body: impl Into<Arc<[u8]>>) -> Result<Self, CommandError> {
-        let (head, body) = (head.into(), body.into());
+        let head = head.into();
+        let body = body.into();
         check_size(head.len() + body.len())?;
         let body_digest = Digest::of(&body);
         Ok(Self::with_body_digest(head, body, body_digest))
@@ -213,28 +215,37 @@ pub(crate) fn digest_of_commands(commands: &[Command]) -> Digest {
 #[must_use]
 pub fn read_batch(bytes: Bytes) -> Option<Vec<Command>> {
     let number_at = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
-    let part_at = |at: usize| Some(at + LENGTH_BYTES..(at + LENGTH_BYTES).checked_add(number_at(at)?)?);
+    // Returns the range of the bytes that follow the length prefix at `at`.
+    let part_at = |at: usize| {
+        let start = at + LENGTH_BYTES;
+        let end = start.checked_add(number_at(at)?)?;
+        Some(start..end)
+    };
     let count = number_at(0).filter(|count| *count <= MAX_GOSSIP_COMMANDS)?;
-    let (mut ranges, mut end) = (Vec::with_capacity(count), LENGTH_BYTES);
+    let mut ranges = Vec::with_capacity(count);
+    let mut end = LENGTH_BYTES;
     for _ in 0..count {
         let head = part_at(end)?;
         let body = part_at(head.end)?;
         end = body.end;
         ranges.push((head, body));
     }
-    (end == bytes.len()).then(|| CommandPage::build_commands(bytes, ranges))?.ok()
+    if end != bytes.len() {
+        return None;
+    }
+    CommandPage::build_commands(bytes, ranges).ok()
 }
 
 /// Copies commands out of any shared buffer (page) of which they use less than half. Otherwise a peer could
 /// keep a whole page allocated with a one-byte command.
 pub(crate) fn compact(commands: &mut [Command]) {
-    let follows = |one: &Command, next: &Command| match (&one.0, &next.0) {
+    let is_later_in_same_page = |one: &Command, next: &Command| match (&one.0, &next.0) {
         (CommandStorage::InPage(page, row), CommandStorage::InPage(same, later)) => {
             Arc::ptr_eq(page, same) && row < later
         }
         (CommandStorage::Alone(_), _) | (_, CommandStorage::Alone(_)) => false,
     };
-    for neighbours in commands.chunk_by_mut(follows) {
+    for neighbours in commands.chunk_by_mut(is_later_in_same_page) {
         let CommandStorage::InPage(page, _) = &neighbours[0].0 else { continue };
         let used = page_memory_bytes(neighbours.iter().map(Command::size_bytes).sum(), neighbours.len());
         if 2 * used < page_memory_bytes(page.bytes.len(), page.rows.len()) {

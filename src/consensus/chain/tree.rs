@@ -126,7 +126,9 @@ impl BlockTree {
     /// Moves the tip to a committed block that is not stored locally, skipping all blocks up to it.
     pub(crate) fn skip_to_committed_block(&mut self, height: Height, view: View, id: BlockId) {
         assert!(height > self.committed_height, "the committed chain only grows");
-        (self.committed_height, self.committed_view, self.committed_id) = (height, view, id);
+        self.committed_height = height;
+        self.committed_view = view;
+        self.committed_id = id;
         self.recent.clear();
         self.recent_bytes = 0;
         self.uncommitted.retain(|_, block| block.height() > height);

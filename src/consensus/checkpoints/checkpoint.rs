@@ -26,8 +26,9 @@ impl Checkpoint {
     /// Returns whether `qc` certifies this checkpoint's block. In PBFT, a block may be decided in a later
     /// view than it was proposed in.
     pub(crate) fn matches_qc(&self, qc: &QuorumCertificate, committee: &Committee) -> bool {
-        let same_view = qc.view == self.view || committee.protocol() == Protocol::Pbft && qc.view > self.view;
-        same_view && (qc.height, qc.block) == (self.height, self.block)
+        let is_later_pbft_view = committee.protocol() == Protocol::Pbft && qc.view > self.view;
+        let view_matches = qc.view == self.view || is_later_pbft_view;
+        view_matches && qc.height == self.height && qc.block == self.block
     }
 }
 

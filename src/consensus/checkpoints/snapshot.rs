@@ -139,7 +139,8 @@ pub struct ProvenChunk {
 impl ProvenChunk {
     #[must_use]
     pub fn is_chunk_of(&self, snapshot: &SnapshotId, index: u32) -> bool {
-        let (index, chunks) = (u64::from(index), u64::from(snapshot.chunks));
+        let index = u64::from(index);
+        let chunks = u64::from(snapshot.chunks);
         self.proof.proves_inclusion(leaf_hash(&self.bytes), index, chunks, snapshot.root)
     }
 }

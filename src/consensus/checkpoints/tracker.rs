@@ -117,7 +117,8 @@ impl CheckpointTracker {
 
     /// Schedules a checkpoint at this block, for which the application will supply its state.
     pub(crate) fn schedule_checkpoint(&mut self, committed: &CommittedBlock) {
-        let (height, view) = (committed.block.height(), committed.block.view());
+        let height = committed.block.height();
+        let view = committed.block.view();
         if self.can_become_stable(height) {
             let qc = committed.certificate.clone();
             self.due.entry(height).or_insert_with(|| PendingCheckpoint {
@@ -168,13 +169,15 @@ impl CheckpointTracker {
     /// Returns whether a vote is new and therefore worth verifying.
     pub(crate) fn is_new_vote(&self, vote: &CheckpointVote) -> bool {
         let height = vote.checkpoint.height;
-        let kept = self.votes.get(&vote.voter);
-        let is_newer = kept.is_none_or(|kept| {
-            kept.len() < KEPT_CHECKPOINT_VOTES || kept.keys().next().is_some_and(|oldest| *oldest < height)
-        });
-        let known = kept.and_then(|kept| kept.get(&height));
-        self.can_become_stable(height)
-            && (known.is_some_and(|known| known.get() != vote) || known.is_none() && is_newer)
+        if !self.can_become_stable(height) {
+            return false;
+        }
+        let Some(kept) = self.votes.get(&vote.voter) else { return true };
+        if let Some(known) = kept.get(&height) {
+            return known.get() != vote;
+        }
+        // Only the newest votes of each replica are kept.
+        kept.len() < KEPT_CHECKPOINT_VOTES || kept.keys().next().is_some_and(|oldest| *oldest < height)
     }
 
     /// Counts a vote for which `is_new_vote` returned `true`.
@@ -253,11 +256,11 @@ impl CheckpointTracker {
         let due = now.plus(CHECKPOINT_RESEND_INTERVAL);
         match &mut self.resend {
             Some(resend) if resend.height == height => {
-                let resends = now >= resend.due && resend.sent < MAX_CHECKPOINT_RESENDS;
-                if resends {
+                let is_due = now >= resend.due && resend.sent < MAX_CHECKPOINT_RESENDS;
+                if is_due {
                     *resend = VoteRetransmission { height, sent: resend.sent + 1, due };
                 }
-                resends
+                is_due
             }
             Some(_) | None => {
                 self.resend = Some(VoteRetransmission { height, sent: 0, due });
@@ -275,14 +278,21 @@ impl CheckpointTracker {
     /// repeating its vote.
     pub(crate) fn peer_lacks_stable_checkpoint(&mut self, from: ReplicaIndex, height: Height) -> bool {
         let stable = self.stable_height();
-        height < stable || height == stable && stable > Height::ZERO && !self.stable_voters.insert(from)
+        if height != stable || stable == Height::ZERO {
+            return height < stable;
+        }
+        let is_first_vote = self.stable_voters.insert(from);
+        !is_first_vote
     }
 
     /// Compares the certified state with the local state, at the lowest checkpoint height for which both are
     /// known.
     pub(crate) fn compare_next_certificate(&mut self) -> Option<CheckpointOutcome> {
         let comparable = self.certified.iter().find_map(|(height, certificate)| {
-            let due = self.due.get(height).filter(|_| self.has_required_signers(certificate.get()))?;
+            let due = self.due.get(height)?;
+            if !self.has_required_signers(certificate.get()) {
+                return None;
+            }
             Some((*height, certificate.get().clone(), due.qc.clone(), due.state?))
         });
         let (height, certificate, qc, own) = comparable?;
@@ -305,13 +315,12 @@ impl CheckpointTracker {
             return;
         }
         self.stable = Some(stable);
-        let says = |kept: &BTreeMap<Height, _>| kept.contains_key(&height);
-        self.stable_voters =
-            self.votes.iter().filter(|(_, kept)| says(kept)).map(|(voter, _)| *voter).collect();
-        self.due.retain(|of, _| *of > height);
-        self.certified.retain(|of, _| *of > height);
+        let voters = self.votes.iter().filter(|(_, kept)| kept.contains_key(&height));
+        self.stable_voters = voters.map(|(voter, _)| *voter).collect();
+        self.due.retain(|kept_height, _| *kept_height > height);
+        self.certified.retain(|kept_height, _| *kept_height > height);
         for kept in self.votes.values_mut() {
-            kept.retain(|of, _| *of > height);
+            kept.retain(|kept_height, _| *kept_height > height);
         }
     }
 }

@@ -52,7 +52,9 @@ impl VoteAttendance {
 
     /// Records a peer's vote. A retransmitted old vote has no effect.
     pub(crate) fn record_vote(&mut self, peer: ReplicaIndex, slot: Slot) {
-        self.missed.get_mut(peer.as_usize()).and_then(|missed| missed.take_if(|missed| missed.first <= slot));
+        if let Some(missed) = self.missed.get_mut(peer.as_usize()) {
+            missed.take_if(|missed| missed.first <= slot);
+        }
     }
 
     pub(crate) fn record_view_failure(&mut self) {
@@ -62,15 +64,17 @@ impl VoteAttendance {
     /// Records that a peer has abandoned a view. This excuses one missed vote, because the proposal may not
     /// have reached the peer.
     pub(crate) fn record_peer_abandoned_view(&mut self, peer: ReplicaIndex) {
-        self.missed
-            .get_mut(peer.as_usize())
-            .and_then(|missed| missed.take_if(|missed| missed.second_at.is_none()));
+        if let Some(missed) = self.missed.get_mut(peer.as_usize()) {
+            missed.take_if(|missed| missed.second_at.is_none());
+        }
     }
 
     /// Clears the votes that a peer missed while its connection was down. The status has already shown that
     /// period as an outage.
     pub(crate) fn record_reconnect(&mut self, peer: ReplicaIndex) {
-        self.missed.get_mut(peer.as_usize()).and_then(Option::take);
+        if let Some(missed) = self.missed.get_mut(peer.as_usize()) {
+            *missed = None;
+        }
     }
 
     pub(crate) fn non_voting_peers(&self, now: Millis) -> Vec<ReplicaIndex> {

@@ -156,7 +156,7 @@ impl EquivocationDetector {
 
     /// Resets the limit on reported offences once a minute.
     pub(crate) fn reset_report_limit_if_due(&mut self, now: Millis) {
-        if self.reset_at.take_if(|renews| *renews <= now).is_some() {
+        if self.reset_at.take_if(|reset_at| *reset_at <= now).is_some() {
             self.reported.clear();
         } else if !self.reported.is_empty() {
             self.reset_at.get_or_insert(now.plus(REPORT_LIMIT_RESET_INTERVAL));
@@ -179,25 +179,27 @@ impl EquivocationDetector {
     pub(crate) fn record_statement(
         &mut self,
         current: Slot,
-        spoken: SlotStatement,
+        statement: SlotStatement,
         checked: SignatureVerified,
     ) -> Option<Evidence> {
-        if !is_in_retained_range(spoken.slot, current) {
+        if !is_in_retained_range(statement.slot, current) {
             return None;
         }
-        let (signer, slot) = (spoken.signer, spoken.slot);
-        let key = (signer, spoken.kind);
+        let signer = statement.signer;
+        let slot = statement.slot;
+        let key = (signer, statement.kind);
         let Some(known) = self.statements.get(&slot).and_then(|received| received.get(&key)) else {
             if checked == SignatureVerified::Yes {
-                self.statements.entry(slot).or_default().insert(key, spoken);
+                self.statements.entry(slot).or_default().insert(key, statement);
             }
             return None;
         };
-        let offence = ConsensusOffence::Contradiction(spoken.kind);
-        if known.body == spoken.body || self.is_report_suppressed(signer, offence, slot) {
+        let offence = ConsensusOffence::Contradiction(statement.kind);
+        if known.body == statement.body || self.is_report_suppressed(signer, offence, slot) {
             return None;
         }
-        let [first, second] = [known, &spoken].map(|spoken| spoken.to_signed_statement(&self.committee));
+        let [first, second] =
+            [known, &statement].map(|statement| statement.to_signed_statement(&self.committee));
         if checked == SignatureVerified::No
             && check_signature(&self.committee, signer, &second.bytes, &second.signature).is_err()
         {
@@ -210,8 +212,9 @@ impl EquivocationDetector {
     /// Returns evidence for a validly signed proposal whose certificates are invalid or do not entitle the
     /// signer to propose.
     pub(crate) fn invalid_certificate_evidence(&mut self, proposal: &Proposal) -> Option<Evidence> {
-        let spoken = SlotStatement::from_proposal(proposal);
-        let (offender, slot) = (spoken.signer, spoken.slot);
+        let statement = SlotStatement::from_proposal(proposal);
+        let offender = statement.signer;
+        let slot = statement.slot;
         if self.is_report_suppressed(offender, ConsensusOffence::InvalidCertificate, slot) {
             return None;
         }
@@ -222,7 +225,7 @@ impl EquivocationDetector {
             return None;
         }
         self.reported.entry((offender, ConsensusOffence::InvalidCertificate)).or_default().insert(slot);
-        let proposal = spoken.to_signed_statement(&self.committee);
+        let proposal = statement.to_signed_statement(&self.committee);
         Some(Evidence::InvalidCertificate { offender, proposal, certificates })
     }
 
@@ -253,7 +256,8 @@ impl EquivocationDetector {
 
 /// Returns whether `slot` is close enough to `current` for its statements to be kept.
 fn is_in_retained_range(slot: Slot, current: Slot) -> bool {
-    let (view, height) = (slot.view.number(), slot.height.number());
+    let view = slot.view.number();
+    let height = slot.height.number();
     slot.view <= current.view.next()
         && current.view.number() <= view.saturating_add(RETAINED_SLOTS)
         && (height == 0 || height.abs_diff(current.height.number()) <= RETAINED_SLOTS)

@@ -109,14 +109,13 @@ impl ObservedMessage {
 
 impl ConductObserver {
     pub(crate) fn new(me: ReplicaIndex, size: CommitteeSize, vote_timeout: Millis) -> Self {
-        let (counts, votes) = (ConductCounts::default(), vec![VecDeque::new(); size.replicas()]);
         Self {
             me,
             vote_timeout,
-            counts,
+            counts: ConductCounts::default(),
             turn: ProposalWait::Idle,
             rounds: VecDeque::new(),
-            votes,
+            votes: vec![VecDeque::new(); size.replicas()],
             attendance: VoteAttendance::new(size.replicas()),
         }
     }
@@ -128,7 +127,8 @@ impl ConductObserver {
     /// Counts a handled message from a peer (rule CONS-O1). `timer` is the current view timeout.
     pub(crate) fn record_message(
         &mut self,
-        (now, timer): (Millis, Millis),
+        now: Millis,
+        timer: Millis,
         from: ReplicaIndex,
         received: ObservedMessage,
         refused: Option<InputRejection>,
@@ -142,34 +142,41 @@ impl ConductObserver {
             ConductCounter::Messages
         };
         self.counts.add(from, counter, 1);
-        self.counts.extend(refused.map(|refused| (from, refused.conduct_counter(), 1)));
+        if let Some(refused) = refused {
+            self.counts.add(from, refused.conduct_counter(), 1);
+        }
         if matches!(received, ObservedMessage::GaveUp) {
             self.attendance.record_peer_abandoned_view(from);
         }
         if let ObservedMessage::Vote(ballot) = received
             && !refused.is_some_and(InputRejection::proves_faulty_sender)
         {
-            self.close_rounds(now);
-            self.remember_vote(from, ballot);
-            self.attendance.record_vote(from, ballot.1);
-            if let Some(round) = self.rounds.iter_mut().rfind(|round| round.ballot == ballot)
-                && let Some(index) = round.awaited.iter().position(|peer| *peer == from)
-            {
-                let delay = elapsed(round.since, now);
-                round.awaited.swap_remove(index);
-                self.counts.add(from, ConductCounter::VotesAwaited, 1);
-                self.counts.add(from, ConductCounter::VoteDelayMs, delay.as_millis());
-                self.counts.add(from, ConductCounter::VotesLate, is_late(delay, timer).into());
-            }
+            self.record_vote(now, timer, from, ballot);
         }
+    }
+
+    /// Records a peer's vote, and counts its delay if its round is being timed (rule CONS-O2).
+    fn record_vote(&mut self, now: Millis, timer: Millis, from: ReplicaIndex, ballot: VoteKey) {
+        let (_, slot) = ballot;
+        self.close_rounds(now);
+        self.remember_vote(from, ballot);
+        self.attendance.record_vote(from, slot);
+        let Some(round) = self.rounds.iter_mut().rfind(|round| round.ballot == ballot) else { return };
+        let Some(index) = round.awaited.iter().position(|peer| *peer == from) else { return };
+        let delay = elapsed(round.since, now);
+        round.awaited.swap_remove(index);
+        self.counts.add(from, ConductCounter::VotesAwaited, 1);
+        self.counts.add(from, ConductCounter::VoteDelayMs, delay.as_millis());
+        self.counts.add(from, ConductCounter::VotesLate, is_late(delay, timer).into());
     }
 
     /// Starts timing the peers' votes after this replica has voted (rule CONS-O2).
     pub(crate) fn start_timing_votes(&mut self, now: Millis, ballot: VoteKey) {
         self.close_rounds(now);
+        let (_, own_slot) = ballot;
         for (peer, votes) in (0..).map(ReplicaIndex::new).zip(&self.votes) {
-            if peer != self.me && votes.iter().all(|(_, slot)| *slot < ballot.1) {
-                self.attendance.expect_vote(peer, ballot.1, now);
+            if peer != self.me && votes.iter().all(|(_, slot)| *slot < own_slot) {
+                self.attendance.expect_vote(peer, own_slot, now);
             }
         }
         if self.rounds.len() < MAX_TIMED_VOTE_ROUNDS {
@@ -220,12 +227,7 @@ impl ConductObserver {
     }
 
     /// Records a valid new proposal (rule CONS-O3). `timer` is the current view timeout.
-    pub(crate) fn record_proposal(
-        &mut self,
-        (now, timer): (Millis, Millis),
-        view: View,
-        leader: ReplicaIndex,
-    ) {
+    pub(crate) fn record_proposal(&mut self, now: Millis, timer: Millis, view: View, leader: ReplicaIndex) {
         let waited = match self.turn {
             ProposalWait::Missed(missed) if missed == view => return,
             ProposalWait::Awaited(awaited, since) if awaited == view => elapsed(since, now),
@@ -246,8 +248,10 @@ impl ConductObserver {
 
     fn count_leader_turn(&mut self, leader: ReplicaIndex, fault: Option<ConductCounter>) {
         if leader != self.me {
-            let counters = fault.into_iter().chain([ConductCounter::ProposalsAwaited]);
-            self.counts.extend(counters.map(|counter| (leader, counter, 1)));
+            if let Some(fault) = fault {
+                self.counts.add(leader, fault, 1);
+            }
+            self.counts.add(leader, ConductCounter::ProposalsAwaited, 1);
         }
     }
 }
@@ -299,7 +303,7 @@ mod tests {
                 if *is_own {
                     observer.start_timing_votes(now, slot);
                 } else {
-                    observer.record_message((now, VIEW_TIMEOUT), PEER, ObservedMessage::Vote(slot), None);
+                    observer.record_message(now, VIEW_TIMEOUT, PEER, ObservedMessage::Vote(slot), None);
                 }
             }
             use ConductCounter::{VoteDelayMs, VotesAwaited, VotesLate, VotesWithheld};
@@ -324,7 +328,7 @@ mod tests {
                 observer.abandon_view(view, PEER);
                 observer.update_proposal_wait(began.plus(VIEW_TIMEOUT), view, true);
             }
-            observer.record_proposal((began.plus(Millis::new(waited)), VIEW_TIMEOUT), view, PEER);
+            observer.record_proposal(began.plus(Millis::new(waited)), VIEW_TIMEOUT, view, PEER);
             observer.abandon_view(view, PEER);
         }
         use ConductCounter::{ProposalsAwaited, ProposalsLate, ProposalsWithheld};
@@ -338,7 +342,8 @@ mod tests {
         let (mut observer, slot) = (observer(), (StatementKind::Vote, Slot::for_view(View::new(1))));
         observer.start_timing_votes(Millis::ZERO, slot);
         observer.record_message(
-            (Millis::ZERO, VIEW_TIMEOUT),
+            Millis::ZERO,
+            VIEW_TIMEOUT,
             PEER,
             ObservedMessage::Vote(slot),
             Some(InputRejection::SecondVote),

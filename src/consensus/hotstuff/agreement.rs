@@ -43,7 +43,8 @@ pub(crate) struct HotStuff {
 
 impl HotStuff {
     pub(crate) fn new(config: &Config) -> Self {
-        let (committee, size) = (&config.committee, config.committee.size());
+        let committee = &config.committee;
+        let size = committee.size();
         Self {
             safety: SafetyRecord::new(committee),
             pacemaker: Pacemaker::new(size, config.times, phase_count(committee.protocol())),
@@ -82,7 +83,7 @@ impl Agreement for Machine<HotStuff> {
         from: ReplicaIndex,
         message: Message,
     ) -> Result<(), InputRejection> {
-        self.protocol.pacemaker.record_peer_activity(now, from); // HS-P7
+        self.protocol.pacemaker.record_peer_activity(now, from); // HS-P7: the peer is not absent.
         match message {
             Message::Proposal(proposal) => self.handle_proposal(now, from, proposal),
             Message::Vote(vote) => self.handle_vote(now, from, vote),
@@ -122,9 +123,10 @@ impl Agreement for Machine<HotStuff> {
 
     fn advance(&mut self, now: Millis) {
         while self.try_vote() || self.try_certify() || self.try_join_timeout() || self.try_propose() {}
-        let is_owed = self.protocol.candidate.is_none()
+        // CONS-O3: a peer's command does not count, because it may not have reached the leader.
+        let awaits_proposal = self.protocol.candidate.is_none()
             && (self.pending.has_pending_from(self.me) || self.certificates_show_pending_work());
-        self.observer.update_proposal_wait(now, self.view(), is_owed); // CONS-O3
+        self.observer.update_proposal_wait(now, self.view(), awaits_proposal);
         if self.is_awake() {
             self.protocol.pacemaker.start_timer(now);
         } else {
@@ -140,8 +142,8 @@ impl Agreement for Machine<HotStuff> {
         self.protocol.pacemaker.base_timeout()
     }
 
-    fn set_timer_adjustment(&mut self, caution: TimerAdjustment) {
-        self.protocol.pacemaker.set_timer_adjustment(caution);
+    fn set_timer_adjustment(&mut self, adjustment: TimerAdjustment) {
+        self.protocol.pacemaker.set_timer_adjustment(adjustment);
     }
 
     fn own_statements(&self) -> Vec<Message> {

@@ -62,7 +62,7 @@ impl Machine<HotStuff> {
             None => {
                 // HS-P5: a new proposal for the current view.
                 self.protocol.pacemaker.mark_responsive(leader);
-                self.observer.record_proposal((now, self.base_view_timeout()), view, leader);
+                self.observer.record_proposal(now, self.base_view_timeout(), view, leader);
                 self.add_pending_commands_of(&block);
                 self.protocol.candidate = Some(CandidateProposal { block, justify, entry });
                 Ok(())
@@ -84,7 +84,10 @@ impl Machine<HotStuff> {
         let Proposal { block, entry, .. } = proposal.get();
         let justify = self.verify_qc(block.justify())?;
         self.apply_qc(&justify);
-        let entry = entry.as_ref().map(|tc| self.verify_tc(tc.clone())).transpose()?.flatten();
+        let entry = match entry {
+            Some(tc) => self.verify_tc(tc.clone())?,
+            None => None,
+        };
         if let Some(tc) = &entry {
             self.apply_tc(tc);
         }
@@ -121,8 +124,10 @@ impl Machine<HotStuff> {
         from: ReplicaIndex,
         vote: Vote,
     ) -> Result<(), InputRejection> {
-        let (view, current) = (vote.view, self.view());
+        let view = vote.view;
+        let current = self.view();
         if vote.voter == self.me && !self.protocol.safety.voted_at_or_after(view) {
+            // CONS-R2: this replica signed a vote that is missing from its journal.
             self.mark_journal_lost(vote.verify(&self.committee)?.get().view);
             return Ok(());
         }

@@ -129,7 +129,8 @@ impl Pacemaker {
         let rises = next > self.view;
         if rises {
             self.view = next;
-            (self.deadline, self.skips_leader) = (None, false);
+            self.deadline = None;
+            self.skips_leader = false;
             self.timeouts.retain(|_, timeout| timeout.get().view >= next);
         }
         rises
@@ -150,13 +151,11 @@ impl Pacemaker {
         if self.deadline.is_none() {
             self.record_view_duration(now);
             let silence = self.silent.get_mut(&self.size.leader(self.view));
-            let last_sign = silence.map_or(now, |silence| *silence.last_seen.get_or_insert(now));
-            self.skips_leader = self.is_leader_unresponsive() && last_sign.plus(self.times.base) <= now;
-            self.deadline = Some(now.plus(if self.skips_leader {
-                ABSENT_LEADER_TIMER
-            } else {
-                self.current_view_timeout()
-            }));
+            let last_seen = silence.map_or(now, |silence| *silence.last_seen.get_or_insert(now));
+            // HS-P7: a silent leader that sends no messages at all is presumed down.
+            self.skips_leader = self.is_leader_unresponsive() && last_seen.plus(self.times.base) <= now;
+            let timeout = if self.skips_leader { ABSENT_LEADER_TIMER } else { self.current_view_timeout() };
+            self.deadline = Some(now.plus(timeout));
         }
     }
 
@@ -177,16 +176,15 @@ impl Pacemaker {
 
     /// Records the duration of the previous view, if it succeeded, at the start of a new view.
     fn record_view_duration(&mut self, now: Millis) {
-        let began =
-            self.timer_started_at.replace(now).filter(|_| std::mem::take(&mut self.previous_view_succeeded));
-        let Some(took) =
-            began.map(|began| Millis::new(now.as_millis().saturating_sub(began.as_millis()).max(1)))
-        else {
+        let Some(started_at) = self.timer_started_at.replace(now) else { return };
+        if !std::mem::take(&mut self.previous_view_succeeded) {
             return;
-        };
+        }
+        let took = Millis::new(now.as_millis().saturating_sub(started_at.as_millis()).max(1));
         let round = self.view.number() / self.size.replicas() as u64;
         if round != self.round {
-            (self.slowest, self.round) = ([Millis::ZERO, self.slowest[0]], round);
+            self.slowest = [Millis::ZERO, self.slowest[0]];
+            self.round = round;
         }
         self.slowest[0] = took.max(self.slowest[0]);
     }
@@ -194,8 +192,8 @@ impl Pacemaker {
     /// Returns the view timeout right after a commit. It adapts to recent view durations, and never exceeds
     /// the initial timeout.
     pub(super) fn base_timeout(&self) -> Millis {
-        let (slowest, most) =
-            (self.slowest[0].max(self.slowest[1]), self.timer_adjustment.max_base_timeout(self.times));
+        let slowest = self.slowest[0].max(self.slowest[1]);
+        let most = self.timer_adjustment.max_base_timeout(self.times);
         if slowest == Millis::ZERO {
             return most;
         }
@@ -203,12 +201,14 @@ impl Pacemaker {
         slowest.times(SLOWEST_VIEW_MULTIPLIER).clamp(least, most)
     }
 
-    pub(super) fn set_timer_adjustment(&mut self, caution: TimerAdjustment) {
-        self.timer_adjustment = caution;
+    pub(super) fn set_timer_adjustment(&mut self, adjustment: TimerAdjustment) {
+        self.timer_adjustment = adjustment;
     }
 
     pub(super) const fn stop_timer(&mut self) {
-        (self.deadline, self.timer_started_at, self.previous_view_succeeded) = (None, None, false);
+        self.deadline = None;
+        self.timer_started_at = None;
+        self.previous_view_succeeded = false;
     }
 
     pub(super) const fn deadline(&self) -> Option<Millis> {
@@ -245,9 +245,9 @@ impl Pacemaker {
     /// as long as this view's, and a block was committed in the last [`MAX_VIEWS_WITH_SHORT_TURNS`] views.
     fn silent_leader_record(&self) -> Option<SilentLeader> {
         let silence = self.silent.get(&self.leader(self.view)).copied();
-        let has_hope =
+        let has_recent_commit =
             self.view.number() < self.last_commit_view.number().saturating_add(MAX_VIEWS_WITH_SHORT_TURNS);
-        silence.filter(|silence| has_hope && self.timeout_with_backoff() <= silence.longest_missed)
+        silence.filter(|silence| has_recent_commit && self.timeout_with_backoff() <= silence.longest_missed)
     }
 
     /// Returns whether the current view gets a full timeout although its leader missed its last turn.
@@ -256,7 +256,8 @@ impl Pacemaker {
     /// counted one more missed turn. They are spread over the leader rotations, so that no rotation waits for
     /// every dead leader.
     fn gets_full_timeout(&self, silence: SilentLeader) -> bool {
-        let (view, replicas) = (self.view.number(), self.size.replicas() as u64);
+        let view = self.view.number();
+        let replicas = self.size.replicas() as u64;
         let turns = TURNS_PER_FULL_TIMEOUT << silence.missed_full_timeouts.min(MAX_INTERVAL_DOUBLINGS);
         !self.skips_leader && (view / replicas + view % replicas).is_multiple_of(turns)
     }
@@ -266,16 +267,19 @@ impl Pacemaker {
     /// It grows by 50% for each view since the last commit, not counting the views that f dead leaders can
     /// cause to fail. Each dead leader can cause at most `pipeline` views to fail.
     fn timeout_with_backoff(&self) -> Millis {
-        let explained = self.pipeline * (self.size.max_faults() as u64 + 1);
-        let usual = self.last_commit_view.number().saturating_add(explained);
+        let tolerated_failures = self.pipeline * (self.size.max_faults() as u64 + 1);
+        let last_view_without_backoff = self.last_commit_view.number().saturating_add(tolerated_failures);
         let times = ViewTimeouts { base: self.base_timeout(), ..self.times };
-        let grown = times.timeout_after_failures(self.view.number().saturating_sub(usual));
-        self.timer_adjustment.timeout_for_leader(self.leader(self.view), grown) // CONS-O4
+        let grown =
+            times.timeout_after_failures(self.view.number().saturating_sub(last_view_without_backoff));
+        // CONS-O4: a distrusted leader gets less time.
+        self.timer_adjustment.timeout_for_leader(self.leader(self.view), grown)
     }
 
     /// Marks the current leader as silent, because it sent no proposal in its view.
     pub(super) fn mark_silent(&mut self) {
-        let (leader, given) = (self.leader(self.view), self.current_view_timeout());
+        let leader = self.leader(self.view);
+        let given = self.current_view_timeout();
         let had_whole_timer =
             self.silent_leader_record().is_some_and(|silence| self.gets_full_timeout(silence));
         let silence = self.silent.entry(leader).or_default();

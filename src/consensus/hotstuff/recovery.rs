@@ -35,7 +35,8 @@ impl Machine<HotStuff> {
             ConsensusRecord::Vote { vote, entry, high_qc } => {
                 self.check_own_signer(vote.voter)?;
                 let block = self.tree.get(vote.block).ok_or(RecoveryError::MissingBlock(vote.block))?;
-                let (justify, locks) = (block.justify().clone(), self.view_locked_by(block));
+                let justify = block.justify().clone();
+                let locks = self.view_locked_by(block);
                 self.signer.recover_signed_slot(StatementKind::Vote, Slot::for_view(vote.view));
                 self.protocol.safety.recover_vote(vote);
                 self.protocol.safety.raise_lock(self.committee.protocol(), locks);

@@ -31,15 +31,15 @@ impl Machine<HotStuff> {
     /// This is the case if the current view's proposal has commands, or if an uncommitted block on the
     /// highest QC's chain has commands or was proposed after a timeout certificate.
     pub(super) fn chain_needs_a_commit(&self) -> bool {
-        let proposed =
-            self.protocol.candidate.as_ref().is_some_and(|candidate| !candidate.block.payload().is_empty());
-        let awaited =
-            |block: &Arc<Block>| !block.payload().is_empty() || block.justify().view.next() != block.view();
-        proposed
-            || self
-                .tree
-                .path_from_tip(self.protocol.safety.high_qc().get().block)
-                .is_some_and(|path| path.iter().any(awaited))
+        if self.protocol.candidate.as_ref().is_some_and(|candidate| !candidate.block.payload().is_empty()) {
+            return true;
+        }
+        let highest = self.protocol.safety.high_qc().get().block;
+        let Some(uncommitted) = self.tree.path_from_tip(highest) else { return false };
+        uncommitted.iter().any(|block| {
+            let follows_timeout = block.justify().view.next() != block.view();
+            !block.payload().is_empty() || follows_timeout
+        })
     }
 
     /// Proposes when this replica leads the view and there is something to agree on (rules HS-B3, HS-I1).
@@ -63,9 +63,9 @@ impl Machine<HotStuff> {
             self.fetch.set_target(&justify);
             return false;
         };
-        let is_piling_up =
-            path.iter().map(|block| block.size_bytes()).sum::<usize>() >= MAX_UNCOMMITTED_BYTES;
-        // CONS-D3
+        // CONS-D3: while certified blocks pile up without a commit, the leader proposes empty ones.
+        let uncommitted_bytes: usize = path.iter().map(|block| block.size_bytes()).sum();
+        let is_piling_up = uncommitted_bytes >= MAX_UNCOMMITTED_BYTES;
         let payload = if is_piling_up { Payload::default() } else { self.select_payload_after(&path) };
         let entry_tc = entry.as_ref().map(|tc| tc.get().clone());
         let proposal = self.protocol.safety.propose(&mut self.signer, view, entry_tc, payload);
@@ -83,9 +83,10 @@ impl Machine<HotStuff> {
 
     /// Votes for the current view's proposal once its parent block is available (rules HS-V1, HS-V2, HS-V3).
     pub(super) fn try_vote(&mut self) -> bool {
-        let Some(candidate) = self.protocol.candidate.as_ref().filter(|_| !self.is_signing_disabled()) else {
+        if self.is_signing_disabled() {
             return false;
-        };
+        }
+        let Some(candidate) = &self.protocol.candidate else { return false };
         let block = Arc::clone(&candidate.block);
         if self.protocol.safety.voted_at_or_after(block.view())
             || self.protocol.safety.timed_out_at_or_after(block.view())
@@ -97,7 +98,8 @@ impl Machine<HotStuff> {
             self.fetch.set_target(&justify);
             return false;
         }
-        let (justify, entry) = (candidate.justify.clone(), candidate.entry.clone());
+        let justify = candidate.justify.clone();
+        let entry = candidate.entry.clone();
         let locks = self.view_locked_by(&block);
         let Ok(vote) = self.protocol.safety.vote(&mut self.signer, &block, &justify, locks) else {
             return false;
@@ -231,11 +233,11 @@ impl Machine<HotStuff> {
     /// Records signed statements, and emits evidence if they conflict with earlier ones (rule CONS-Y1).
     pub(super) fn record_statements(
         &mut self,
-        spoken: impl IntoIterator<Item = SlotStatement>,
+        statements: impl IntoIterator<Item = SlotStatement>,
         checked: SignatureVerified,
     ) {
         let current = self.view();
-        self.check_for_equivocation(Slot::for_view(current), spoken, checked);
+        self.check_for_equivocation(Slot::for_view(current), statements, checked);
     }
 
     pub(super) fn own_vote_in(&self, view: View) -> Option<&Vote> {

@@ -51,8 +51,8 @@ impl EntryLocation {
         (self.offset, self.payload_bytes)
     }
 
-    /// Returns the location of another entry, given the result of its [`Self::within_segment`].
-    pub(crate) const fn in_same_segment(self, (offset, payload_bytes): (u64, u32)) -> Self {
+    /// Returns the location of another entry in this segment, given the values of its [`Self::within_segment`].
+    pub(crate) const fn in_same_segment(self, offset: u64, payload_bytes: u32) -> Self {
         Self { segment: self.segment, offset, payload_bytes }
     }
 }

@@ -124,8 +124,8 @@ impl<D: Disk> Journal<D> {
             fast_hash_threshold: u32::MAX,
         };
         match (end.headerless_segment, &end.torn) {
-            (Some(unborn), _) => {
-                journal.disk.remove(&file_name(unborn))?;
+            (Some(headerless), _) => {
+                journal.disk.remove(&file_name(headerless))?;
                 journal.disk.sync_folder()?;
             }
             (None, Some(_)) => journal.disk.truncate(&journal.file, journal.offset)?,
@@ -135,7 +135,7 @@ impl<D: Disk> Journal<D> {
         if segment == 0 {
             journal.create_segment()?;
         } else {
-            // JOURNAL-7.
+            // JOURNAL-7: a killed process may have left entries that it never synced.
             journal.disk.sync(&journal.file)?;
             journal.disk.sync_folder()?;
         }
@@ -274,9 +274,9 @@ impl<D: Disk> Journal<D> {
     pub fn remove_before(&mut self, segment: u64) -> Result<(), JournalError> {
         self.sync()?;
         let is_empty = self.offset <= SEGMENT_HEADER_BYTES as u64;
-        let last = self.segment.saturating_sub(u64::from(is_empty));
+        let last_with_records = if is_empty { self.segment.saturating_sub(1) } else { self.segment };
         while let Some((oldest, _)) = self.salts.first_key_value()
-            && *oldest < segment.min(last)
+            && *oldest < segment.min(last_with_records)
         {
             let oldest = *oldest;
             if !self.oldest_is_deleted {
@@ -356,7 +356,9 @@ impl<D: Disk> Journal<D> {
         self.disk.sync_folder()?;
         self.salts.insert(segment, self.config.salt);
         self.salt = self.config.salt;
-        (self.segment, self.file, self.offset) = (segment, file, SEGMENT_HEADER_BYTES as u64);
+        self.segment = segment;
+        self.file = file;
+        self.offset = SEGMENT_HEADER_BYTES as u64;
         Ok(())
     }
 

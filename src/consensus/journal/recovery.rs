@@ -117,7 +117,8 @@ pub(super) fn read_all_segments<D: Disk>(
     };
     for (index, segment) in (0..).zip(segments) {
         // A file name may contain `u64::MAX`, so avoid overflow.
-        let (expected, file) = (first.saturating_add(index), file_name(segment));
+        let expected = first.saturating_add(index);
+        let file = file_name(segment);
         if segment != expected {
             let damage = JournalDamage::MissingSegment { segment: expected };
             return Err(JournalOpenError::Damaged { file: file_name(expected), offset: 0, damage });
@@ -149,11 +150,14 @@ pub(super) fn read_all_segments<D: Disk>(
         }
         if segment == first && segment > 1 {
             // JOURNAL-9: earlier records were removed with their segments.
-            (end.sequence, end.last_checksum) = (header.first_sequence.saturating_sub(1), header.previous);
+            end.sequence = header.first_sequence.saturating_sub(1);
+            end.last_checksum = header.previous;
         }
-        if (header.segment, header.first_sequence, header.previous)
-            != (segment, end.sequence + 1, end.last_checksum)
-        {
+        let next_sequence = end.sequence + 1;
+        let continues_journal = header.segment == segment
+            && header.first_sequence == next_sequence
+            && header.previous == end.last_checksum;
+        if !continues_journal {
             return Err(JournalOpenError::Damaged { file, offset: 0, damage: JournalDamage::Discontinuous });
         }
         end.salts.insert(segment, header.salt);
@@ -173,11 +177,12 @@ fn read_records(
 ) {
     let mut at = SEGMENT_HEADER_BYTES;
     while let Some(record) = JournalRecord::decode(&bytes[at..], salt) {
-        if (record.head.sequence, record.head.previous) != (end.sequence + 1, end.last_checksum) {
+        if record.head.sequence != end.sequence + 1 || record.head.previous != end.last_checksum {
             break;
         }
         let offset = at as u64;
-        (end.sequence, end.last_checksum) = (record.head.sequence, record.seal);
+        end.sequence = record.head.sequence;
+        end.last_checksum = record.seal;
         let location = EntryLocation { segment, offset, payload_bytes: record.head.payload_bytes };
         visit(JournalEntry { location, kind: record.head.kind, payload: record.payload });
         at += record.head.record_bytes();

@@ -86,9 +86,10 @@ where
     ) -> Result<Vec<CertifiedBlock>, InputRejection> {
         let chain = chain.inspect_err(|_| self.fetch.record_invalid_chain(from))?;
         let reached: Option<Height> = chain.last().map(|(block, _)| block.height());
-        match reached.filter(|_| chain.iter().any(|(block, _)| is_new(self, block))) {
-            Some(reached) => self.fetch.record_progress(from, reached),
-            None => self.fetch.record_no_new_blocks(from, reached),
+        let has_new_block = chain.iter().any(|(block, _)| is_new(self, block));
+        match reached {
+            Some(reached) if has_new_block => self.fetch.record_progress(from, reached),
+            Some(_) | None => self.fetch.record_no_new_blocks(from, reached),
         }
         Ok(chain)
     }
@@ -97,12 +98,15 @@ where
 /// Truncates `chain` to the blocks that fit in one fetch response.
 fn truncate_to_response_limit(mut chain: Vec<Arc<Block>>) -> Vec<Arc<Block>> {
     let mut bytes = 0;
-    let fit = chain.iter().take(MAX_FETCHED_BLOCKS).take_while(|block| {
-        let fits = bytes == 0 || bytes + block.size_bytes() <= MAX_FETCHED_BYTES;
+    let mut count = 0;
+    for block in chain.iter().take(MAX_FETCHED_BLOCKS) {
+        // The first block is always included.
+        if count > 0 && bytes + block.size_bytes() > MAX_FETCHED_BYTES {
+            break;
+        }
         bytes += block.size_bytes().max(1);
-        fits
-    });
-    let fit = fit.count();
-    chain.truncate(fit);
+        count += 1;
+    }
+    chain.truncate(count);
     chain
 }

@@ -32,9 +32,9 @@ where
     /// Installs the epoch's initial state (rule CONS-E3). Does nothing if `snapshot` does not match the
     /// initial state, or if the replica already has a stable checkpoint.
     pub(super) fn handle_initial_state(&mut self, snapshot: StateSnapshot) {
-        let genesis = StableCheckpoint::genesis(&self.committee);
-        let genesis = genesis.filter(|genesis| genesis.get().checkpoint().state == snapshot.id());
-        if let Some(genesis) = genesis.filter(|_| self.checkpoints.stable_checkpoint().is_none()) {
+        let Some(genesis) = StableCheckpoint::genesis(&self.committee) else { return };
+        let is_initial_state = genesis.get().checkpoint().state == snapshot.id();
+        if is_initial_state && self.checkpoints.stable_checkpoint().is_none() {
             self.install_checkpoint(genesis, snapshot);
         }
     }
@@ -48,9 +48,13 @@ where
             return None;
         }
         self.mark_journal_lost(CLOSED_EPOCH_VIEW);
-        let (height, view, block) =
-            (self.tree.committed_height(), self.tree.committed_view(), self.tree.committed_id());
-        let checkpoint = Checkpoint { height, view, block, state };
+        let block = self.tree.committed_id();
+        let checkpoint = Checkpoint {
+            height: self.tree.committed_height(),
+            view: self.tree.committed_view(),
+            block,
+            state,
+        };
         if let Some(vote) = self.signer.sign_checkpoint(checkpoint) {
             self.outputs.push_back(Output::Persist(ConsensusRecord::CheckpointVote(vote)));
         }
@@ -103,6 +107,7 @@ where
         vote: CheckpointVote,
     ) -> Result<(), InputRejection> {
         if vote.voter == self.me && vote.checkpoint.height > self.signer.checkpoint_height() {
+            // CONS-R2: this replica signed a vote that is missing from its journal.
             self.mark_journal_lost(vote.verify(&self.committee)?.get().checkpoint.view);
             return Ok(());
         }
@@ -116,11 +121,14 @@ where
         match self.checkpoints.count_vote(vote.clone()) {
             TallyOutcome::Added | TallyOutcome::Duplicate => {}
             TallyOutcome::Contradiction => {
-                let first = self.checkpoints.vote_of(vote.get().voter, vote.get().checkpoint.height);
-                let evidence =
-                    // CONS-Y1
-                    first.and_then(|first| self.equivocation_detector.conflicting_checkpoint_evidence(first, vote.get()));
-                self.outputs.extend(evidence.map(|evidence| Output::Evidence(Box::new(evidence))));
+                // CONS-Y1: two different checkpoint votes for one height are evidence.
+                let second = vote.get();
+                if let Some(first) = self.checkpoints.vote_of(second.voter, second.checkpoint.height)
+                    && let Some(evidence) =
+                        self.equivocation_detector.conflicting_checkpoint_evidence(first, second)
+                {
+                    self.outputs.push_back(Output::Evidence(Box::new(evidence)));
+                }
                 return Err(InputRejection::SecondCheckpoint);
             }
         }
@@ -186,7 +194,8 @@ where
     }
 
     fn handle_pruned_blocks(&mut self, from: ReplicaIndex, checkpoint: Verified<StableCheckpoint>) {
-        let (committed, one_honest) = (self.tree.committed_height(), self.committee.size().weak_quorum());
+        let committed = self.tree.committed_height();
+        let one_honest = self.committee.size().weak_quorum();
         if let Some(target) = self.fetch.record_pruned(from, checkpoint, committed, one_honest) {
             self.transfer.start_if_idle(target, false);
         }
@@ -236,8 +245,8 @@ where
         self.apply_qc(&Verified::new_unchecked(qc));
         self.checkpoints.set_stable(checkpoint.clone());
         self.checkpoints.record_install(height);
-        let (checkpoint, restated) = (checkpoint.into_inner(), self.state_for_checkpoint_record());
-        self.outputs.push_back(Output::Install { checkpoint, snapshot, restated });
+        let restated = self.state_for_checkpoint_record();
+        self.outputs.push_back(Output::Install { checkpoint: checkpoint.into_inner(), snapshot, restated });
         self.resume_after_checkpoint();
     }
 

@@ -40,10 +40,9 @@ where
 
     pub(super) fn handle_submissions(&mut self, commands: Vec<Command>) -> Result<(), InputRejection> {
         let BatchAdmission { new, is_full, .. } = self.pending.insert_batch(self.me, commands);
-        self.pending
-            .newest_commands(self.me, new)
-            .into_iter()
-            .for_each(|command| self.broadcast_command(command));
+        for command in self.pending.newest_commands(self.me, new) {
+            self.broadcast_command(command);
+        }
         if is_full { Err(InputRejection::PendingFull) } else { Ok(()) }
     }
 
@@ -51,12 +50,12 @@ where
     /// batch (rule CONS-D5).
     fn broadcast_command(&mut self, command: Command) {
         let bytes = command.size_bytes();
-        if let Some(Output::Broadcast(Message::Commands(leaving))) = self.outputs.back_mut()
-            && leaving.len() < MAX_GOSSIP_COMMANDS
+        if let Some(Output::Broadcast(Message::Commands(batch))) = self.outputs.back_mut()
+            && batch.len() < MAX_GOSSIP_COMMANDS
             && bytes <= self.batch_bytes_left
         {
             self.batch_bytes_left -= bytes;
-            leaving.push(command);
+            batch.push(command);
         } else {
             self.batch_bytes_left = BATCH_BYTES.saturating_sub(bytes);
             self.outputs.push_back(Output::Broadcast(Message::Commands(vec![command])));

@@ -62,7 +62,8 @@ impl ViewTimeouts {
     /// Returns the view timeout after `failed_views` failures since the last commit. It grows by 50% per
     /// failure, up to the maximum.
     pub(crate) fn timeout_after_failures(self, failed_views: u64) -> Millis {
-        let (mut millis, most) = (self.base.as_millis(), self.most.as_millis());
+        let mut millis = self.base.as_millis();
+        let most = self.most.as_millis();
         for _ in 0..failed_views {
             if millis >= most {
                 break;

@@ -89,7 +89,7 @@ pub(crate) trait Agreement {
     /// Returns the view timeout that applies right after a commit.
     fn base_view_timeout(&self) -> Millis;
     /// Applies the shorter leader timeouts that the application requests (rule CONS-O4).
-    fn set_timer_adjustment(&mut self, caution: TimerAdjustment);
+    fn set_timer_adjustment(&mut self, adjustment: TimerAdjustment);
     /// Returns this replica's signed messages for the current view and the proof of entering it, for a peer
     /// that may have missed them.
     fn own_statements(&self) -> Vec<Message>;
@@ -263,11 +263,11 @@ impl<P> Machine<P> {
     pub(crate) fn check_for_equivocation(
         &mut self,
         current: Slot,
-        spoken: impl IntoIterator<Item = SlotStatement>,
+        statements: impl IntoIterator<Item = SlotStatement>,
         checked: SignatureVerified,
     ) {
-        for spoken in spoken {
-            let evidence = self.equivocation_detector.record_statement(current, spoken, checked);
+        for statement in statements {
+            let evidence = self.equivocation_detector.record_statement(current, statement, checked);
             self.outputs.extend(evidence.map(|evidence| Output::Evidence(Box::new(evidence))));
         }
     }
@@ -296,11 +296,12 @@ where
             Input::Message { from, message } => {
                 let received = ObservedMessage::from_message(from, &message);
                 let result = self.handle_message(now, from, message);
-                self.observer.record_message((now, self.base_view_timeout()), from, received, result.err());
+                self.observer.record_message(now, self.base_view_timeout(), from, received, result.err());
                 result
             }
             Input::Submit(command) => self.handle_submission(CommandClass::Own, command),
             Input::SubmitFor(share, command) => self.handle_submission(share, command),
+            // Queued commands are acted on at the next input of another kind.
             Input::Queue(share, command) => return self.handle_submission(share, command),
             Input::QueueAll(commands) => return self.handle_submissions(commands),
             Input::Seal => Ok(()),
@@ -329,8 +330,8 @@ where
                 self.key_in_use = true;
                 Ok(())
             }
-            Input::Caution(caution) => {
-                self.set_timer_adjustment(caution);
+            Input::Caution(adjustment) => {
+                self.set_timer_adjustment(adjustment);
                 Ok(())
             }
             Input::Timer => {

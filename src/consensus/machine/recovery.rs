@@ -121,14 +121,15 @@ where
 
     /// Resumes from the end of the journal, and queues this replica's messages from that view for resending.
     pub(crate) fn finish_recovery(&mut self) {
-        let unrestated = std::mem::take(&mut self.blocks_to_rewrite);
+        let to_rewrite = std::mem::take(&mut self.blocks_to_rewrite);
         let unstored =
-            self.tree.uncommitted_blocks().into_iter().filter(|block| unrestated.contains(&block.id()));
+            self.tree.uncommitted_blocks().into_iter().filter(|block| to_rewrite.contains(&block.id()));
         self.outputs.extend(unstored.map(|block| Output::Persist(ConsensusRecord::Block(block))));
         if let Some(genesis) = StableCheckpoint::genesis(&self.committee)
             && self.checkpoints.stable_checkpoint().is_none()
         {
-            self.transfer.start_if_idle(genesis, true); // CONS-E3
+            // CONS-E3: this replica lacks the epoch's initial state, so it downloads it.
+            self.transfer.start_if_idle(genesis, true);
         }
         for (submitter, command) in self.tree.uncommitted_commands() {
             self.pending.insert(submitter, CommandClass::Own, command);

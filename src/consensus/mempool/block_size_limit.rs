@@ -52,17 +52,22 @@ impl BlockSizeLimit {
     /// submitter with a backlog of commands. `commits` is the number of commits since views last failed. It
     /// bounds the result because the leader's block size limit may have shrunk further than this replica's.
     pub(crate) fn fair_share_bytes(&self, submitters: usize, commits: Option<u64>) -> u64 {
-        let regrown =
-            commits.map_or(u64::MAX, |it| it.saturating_add(1).saturating_mul(MIN_BLOCK_SIZE_LIMIT as u64));
-        regrown.min(self.bytes.min(NO_COOLDOWN_BYTES) as u64) / (2 * submitters) as u64
+        let regrown_bytes = match commits {
+            Some(commits) => commits.saturating_add(1).saturating_mul(MIN_BLOCK_SIZE_LIMIT as u64),
+            None => u64::MAX,
+        };
+        let block_bytes = regrown_bytes.min(self.bytes.min(NO_COOLDOWN_BYTES) as u64);
+        // PBFT-V6: a fair share is half of an equal split.
+        block_bytes / (2 * submitters) as u64
     }
 
     /// Halves the block size limit. Call it when a view ends without a certificate despite the maximum
     /// timeout.
     pub(crate) fn record_view_failure(&mut self) {
         if !self.is_failing {
-            (self.is_failing, self.failed_bytes, self.cooldown_left) =
-                (true, self.bytes.max(NO_COOLDOWN_BYTES), self.next_cooldown);
+            self.is_failing = true;
+            self.failed_bytes = self.bytes.max(NO_COOLDOWN_BYTES);
+            self.cooldown_left = self.next_cooldown;
             self.next_cooldown = (self.next_cooldown * 2).min(MAX_COOLDOWN_COMMITS);
         }
         self.bytes = (self.bytes / 2).max(MIN_BLOCK_SIZE_LIMIT);

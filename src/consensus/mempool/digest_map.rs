@@ -58,18 +58,21 @@ impl<V> DigestMap<V> {
     }
 
     pub(crate) fn get(&self, digest: &Digest) -> Option<&V> {
-        let entry = |index: &u32| &self.entries[*index as usize];
-        self.indexes
-            .find(self.key.hash(digest), |index| entry(index).0 == *digest)
-            .map(|index| &entry(index).1)
+        let digest_at = |index: &u32| &self.entries[*index as usize].0;
+        let index = self.indexes.find(self.key.hash(digest), |index| digest_at(index) == digest)?;
+        let (_, value) = &self.entries[*index as usize];
+        Some(value)
     }
 
     /// Adds an entry unless the digest is already present.
     pub(crate) fn insert(&mut self, digest: Digest, value: V) {
         let Self { key, indexes, entries } = self;
-        let at = |index: &u32| &entries[*index as usize].0;
-        let entry =
-            indexes.entry(key.hash(&digest), |index| *at(index) == digest, |index| key.hash(at(index)));
+        let digest_at = |index: &u32| &entries[*index as usize].0;
+        let entry = indexes.entry(
+            key.hash(&digest),
+            |index| *digest_at(index) == digest,
+            |index| key.hash(digest_at(index)),
+        );
         if let Entry::Vacant(vacant) = entry {
             vacant.insert(
                 u32::try_from(entries.len()).expect("every table's size limit is far below u32::MAX"),

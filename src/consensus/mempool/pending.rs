@@ -203,9 +203,11 @@ impl Mempool {
     }
 
     fn push(&mut self, submitter: ReplicaIndex, class: CommandClass, command: Command) -> MempoolAdmission {
-        let (digest, bytes) = (command.digest(), command.size_bytes());
+        let digest = command.digest();
+        let bytes = command.size_bytes();
         let queue = self.queues.entry(submitter).or_default();
-        let (waiting, most) = (&mut queue.usage[class as usize], class.quota());
+        let waiting = &mut queue.usage[class as usize];
+        let most = class.quota();
         if waiting.commands >= most.commands || waiting.bytes + bytes > most.bytes {
             return MempoolAdmission::Full;
         }
@@ -216,18 +218,23 @@ impl Mempool {
 
     /// Queues commands until the submitter's quota for [`CommandClass::Own`] is full.
     pub(crate) fn insert_batch(&mut self, submitter: ReplicaIndex, commands: Vec<Command>) -> BatchAdmission {
-        let (count, mut admissions) = (commands.len(), BatchAdmission::default());
+        let count = commands.len();
+        let mut admissions = BatchAdmission::default();
         // Avoid cloning here. The atomic reference count would stall each command until the previous
         // command's table writes complete.
         for command in commands {
             if let Some(ticket) = self.recent.arrival_number(&command.digest()) {
-                admissions.committed.extend(self.position_of(ticket).is_none().then(|| command.digest()));
+                // A recent command that is in no queue is committed.
+                if self.position_of(ticket).is_none() {
+                    admissions.committed.push(command.digest());
+                }
             } else if !admissions.is_full {
                 admissions.is_full =
                     self.push(submitter, CommandClass::Own, command) == MempoolAdmission::Full;
                 admissions.new += usize::from(!admissions.is_full);
             }
         }
+        // If only a part of the batch was queued, it must not keep the whole batch's buffer allocated.
         if (1..count).contains(&admissions.new) {
             let mut new = self.newest_commands(submitter, admissions.new);
             compact(&mut new);
@@ -267,7 +274,7 @@ impl Mempool {
             self.queues[&position.submitter]
                 .entries
                 .get(position.index)
-                .is_some_and(|it| it.command == *command)
+                .is_some_and(|entry| entry.command == *command)
         };
         likely.filter(is_there).or_else(|| self.position_of(self.recent.arrival_number(&command.digest())?))
     }
@@ -276,13 +283,11 @@ impl Mempool {
         &'a self,
         payload: &'a Payload,
     ) -> impl Iterator<Item = (&'a Command, Option<QueuePosition>)> {
-        let mut before: Option<QueuePosition> = None;
+        let mut position: Option<QueuePosition> = None;
         payload.commands().iter().map(move |command| {
-            before = self.find(
-                command,
-                before.map(|position| QueuePosition { index: position.index + 1, ..position }),
-            );
-            (command, before)
+            let likely = position.map(|previous| QueuePosition { index: previous.index + 1, ..previous });
+            position = self.find(command, likely);
+            (command, position)
         })
     }
 
@@ -344,13 +349,14 @@ impl Mempool {
     /// first. Skips commands that are in the `earlier` blocks or are larger than `capacity`.
     pub(crate) fn next_payload(&mut self, earlier: &[&Payload], capacity: usize) -> Payload {
         let first = advance_round_robin(&mut self.turn);
-        let indices = earlier
+        let positions = earlier
             .iter()
             .flat_map(|payload| self.find_queue_positions(payload))
-            .filter_map(|(_, index)| index);
-        let mut ordered: Vec<_> =
-            indices.map(|index| self.queues[&index.submitter].entries[index.index].ticket).collect();
-        ordered.sort();
+            .filter_map(|(_, position)| position);
+        let mut already_proposed: Vec<_> = positions
+            .map(|position| self.queues[&position.submitter].entries[position.index].ticket)
+            .collect();
+        already_proposed.sort();
         let mut bodies = DigestMap::new(self.recent.key(), self.len().min(MAX_BLOCK_COMMANDS));
         let mut bytes = 0;
         let chosen = self.select_fairly(
@@ -358,7 +364,7 @@ impl Mempool {
             first,
             MAX_BLOCK_COMMANDS,
             |PendingCommand { ticket, command, .. }| {
-                if ordered.binary_search(ticket).is_ok() {
+                if already_proposed.binary_search(ticket).is_ok() {
                     return SelectionDecision::Pass;
                 }
                 // Identical bodies are sent once per block, so they count once.
@@ -408,9 +414,11 @@ impl Mempool {
         mut choose: impl FnMut(&PendingCommand) -> SelectionDecision,
     ) -> Vec<Command> {
         let queues = self.queues.iter().filter(|(whose, _)| submitter.is_none_or(|only| only == **whose));
+        // Each row holds a submitter's remaining commands and its selected ones.
         let mut rows: Vec<_> = queues.map(|(_, queue)| (queue.entries.iter(), Vec::new())).collect();
         let first = first % rows.len().max(1);
         rows.rotate_left(first);
+        // A min-heap of the rows, by the bytes selected from each.
         let mut turns: BinaryHeap<_> = (0..rows.len()).map(|row| Reverse((0, row))).collect();
         let mut count = 0;
         while count < most

@@ -58,7 +58,8 @@ impl RecentCommands {
             std::mem::swap(&mut self.young, &mut self.old);
             self.young.clear();
             waiting.for_each(|(digest, ticket)| self.young.insert(digest, ticket));
-            (self.blocks, self.commands) = (0, 0);
+            self.blocks = 0;
+            self.commands = 0;
         }
     }
 }

@@ -110,15 +110,16 @@ impl Machine<Pbft> {
     /// Records signed statements, and emits evidence if they conflict with earlier ones (rule CONS-Y1).
     pub(super) fn record_statements(
         &mut self,
-        spoken: impl IntoIterator<Item = SlotStatement>,
+        statements: impl IntoIterator<Item = SlotStatement>,
         checked: SignatureVerified,
     ) {
         let current = self.slot_at_height(self.tree.committed_height());
-        self.check_for_equivocation(current, spoken, checked);
+        self.check_for_equivocation(current, statements, checked);
     }
 
     pub(super) fn status_message(&self) -> Message {
-        let (view, decided) = (self.protocol.view, self.protocol.high_qc.get().clone());
+        let view = self.protocol.view;
+        let decided = self.protocol.high_qc.get().clone();
         Message::Pbft(PbftMessage::Status(PbftStatus { view, decided }))
     }
 }
@@ -155,14 +156,16 @@ impl Agreement for Machine<Pbft> {
             .pending
             .oldest_command_per_submitter()
             .filter(|(submitter, _)| !fairness.is_queued_behind_own_commands(*submitter));
-        if let Some(look) = self.protocol.timers.check_progress(now, view, oldest) {
-            if look.is_stuck {
+        if let Some(progress) = self.protocol.timers.check_progress(now, view, oldest) {
+            if progress.is_stuck {
                 self.resend_messages();
             }
-            if look.has_delayed_command {
+            if progress.has_delayed_command {
                 self.rebroadcast_oldest_commands();
             }
-            if look.has_censored_submitter || !look.is_stuck && self.check_fairness(now) {
+            let is_primary_unfair =
+                progress.has_censored_submitter || (!progress.is_stuck && self.check_fairness(now));
+            if is_primary_unfair {
                 self.reset_command_waits();
                 self.give_up_on_view(now);
             }
@@ -180,8 +183,9 @@ impl Agreement for Machine<Pbft> {
             || self.try_join_view_change()
             || self.try_start_view()
         {}
-        let is_owed = self.protocol.proposals.is_empty() && self.pending.has_pending_from(self.me);
-        self.observer.update_proposal_wait(now, self.view(), is_owed); // CONS-O3
+        // CONS-O3: a peer's command does not count, because it may not have reached the primary.
+        let awaits_proposal = self.protocol.proposals.is_empty() && self.pending.has_pending_from(self.me);
+        self.observer.update_proposal_wait(now, self.view(), awaits_proposal);
         if self.is_awake() {
             let view = self.protocol.target_view();
             self.protocol.timers.start(now, view);
@@ -199,8 +203,8 @@ impl Agreement for Machine<Pbft> {
         self.protocol.timers.base_timeout()
     }
 
-    fn set_timer_adjustment(&mut self, caution: TimerAdjustment) {
-        self.protocol.timers.set_timer_adjustment(caution);
+    fn set_timer_adjustment(&mut self, adjustment: TimerAdjustment) {
+        self.protocol.timers.set_timer_adjustment(adjustment);
     }
 
     fn own_statements(&self) -> Vec<Message> {

@@ -63,33 +63,38 @@ impl FairnessMonitor {
         share: u64,
         now: Millis,
     ) -> Option<Millis> {
-        let before = std::mem::take(&mut self.watches);
+        let previous_watches = std::mem::take(&mut self.watches);
         for (submitter, newest) in pending.newest_arrival_per_submitter() {
-            let waiting = |through| pending.charged_bytes_through(submitter, through);
-            let fresh = |through| BacklogWatch {
+            let pending_bytes = |through| pending.charged_bytes_through(submitter, through);
+            let start_watch = |through| BacklogWatch {
                 through,
                 height,
-                weight: waiting(through),
+                weight: pending_bytes(through),
                 is_underserved: false,
                 forwarded: None,
             };
-            let watch = match before.get(&submitter).map(|watch| (*watch, waiting(watch.through))) {
-                None | Some((_, 0)) => fresh(newest),
-                Some((mut watch, weight)) => {
-                    let blocks = height.number().saturating_sub(watch.height.number()).max(1);
-                    watch.forwarded.take_if(|forwarded| waiting(forwarded.through) == 0);
-                    if let Some(ForwardedCommands { behind, due_since, .. }) = &mut watch.forwarded
-                        && behind.is_none_or(|behind| pending.charged_bytes_through(me, behind) == 0)
-                    {
-                        due_since.get_or_insert(now);
-                    }
-                    let is_fair = watch.weight - weight >= blocks.saturating_mul(share);
-                    if is_fair {
-                        fresh(watch.through)
-                    } else {
-                        BacklogWatch { is_underserved: true, ..watch }
-                    }
-                }
+            let Some(mut watch) = previous_watches.get(&submitter).copied() else {
+                self.watches.insert(submitter, start_watch(newest));
+                continue;
+            };
+            let remaining_bytes = pending_bytes(watch.through);
+            if remaining_bytes == 0 {
+                // The monitored backlog has cleared, so monitor the commands that are pending now.
+                self.watches.insert(submitter, start_watch(newest));
+                continue;
+            }
+            watch.forwarded.take_if(|forwarded| pending_bytes(forwarded.through) == 0);
+            if let Some(ForwardedCommands { behind, due_since, .. }) = &mut watch.forwarded
+                && behind.is_none_or(|behind| pending.charged_bytes_through(me, behind) == 0)
+            {
+                due_since.get_or_insert(now);
+            }
+            let blocks = height.number().saturating_sub(watch.height.number()).max(1);
+            let is_fair = watch.weight - remaining_bytes >= blocks.saturating_mul(share);
+            let watch = if is_fair {
+                start_watch(watch.through)
+            } else {
+                BacklogWatch { is_underserved: true, ..watch }
             };
             self.watches.insert(submitter, watch);
         }
@@ -108,7 +113,9 @@ impl FairnessMonitor {
     /// forwarded least recently. A submitter is skipped if its commands were forwarded after the time
     /// `before`.
     pub(super) fn next_to_forward(&self, before: Option<Millis>) -> Option<ReplicaIndex> {
-        let is_due = |watch: &BacklogWatch| watch.is_underserved && watch.forwarded.map(|it| it.at) <= before;
+        let is_due = |watch: &BacklogWatch| {
+            watch.is_underserved && watch.forwarded.map(|forwarded| forwarded.at) <= before
+        };
         let due = self.watches.iter().filter(|(_, watch)| is_due(watch));
         due.map(|(submitter, _)| *submitter).min_by_key(|submitter| self.turns.get(submitter))
     }
@@ -131,7 +138,10 @@ impl FairnessMonitor {
     ) {
         if let Some(watch) = self.watches.get_mut(&submitter) {
             self.turns.insert(submitter, at);
-            watch.forwarded.get_or_insert(ForwardedCommands { at, through, behind, due_since: None }).at = at;
+            // A repeat updates only the time.
+            let forwarded =
+                watch.forwarded.get_or_insert(ForwardedCommands { at, through, behind, due_since: None });
+            forwarded.at = at;
         }
     }
 }

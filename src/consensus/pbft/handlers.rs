@@ -62,7 +62,8 @@ impl Machine<Pbft> {
         proposal: PrePrepare,
     ) -> Result<(), InputRejection> {
         let PrePrepare { block, prepare } = proposal;
-        let (view, height) = (prepare.view, block.height());
+        let view = prepare.view;
+        let height = block.height();
         let leader = self.primary(view);
         if prepare.voter != leader {
             return Err(InvalidProposal::NotTheLeader(prepare.voter).into());
@@ -98,7 +99,7 @@ impl Machine<Pbft> {
             Some(known) if known.id() == block.id() => Ok(()),
             Some(_) => Err(InputRejection::SecondProposal),
             None => {
-                self.observer.record_proposal((now, self.base_view_timeout()), view, leader);
+                self.observer.record_proposal(now, self.base_view_timeout(), view, leader);
                 self.add_pending_commands_of(&block);
                 self.protocol.proposals.insert(height, block);
                 Ok(())
@@ -164,10 +165,11 @@ impl Machine<Pbft> {
             let decided = self.verify_qc(&decided)?;
             self.apply_qc(&decided);
         } else if decided.height < newest || view != self.protocol.view {
-            let begun = self.protocol.new_view.clone().filter(|_| view < self.protocol.view);
-            let begun = begun.map(|begun| Message::Pbft(PbftMessage::NewView(begun)));
+            // A peer in an earlier view also needs the message that started the current one.
+            let new_view = if view < self.protocol.view { self.protocol.new_view.clone() } else { None };
+            let new_view = new_view.map(|new_view| Message::Pbft(PbftMessage::NewView(new_view)));
             let status = self.status_message();
-            self.reply_to_lagging_peer(now, from, [status].into_iter().chain(begun));
+            self.reply_to_lagging_peer(now, from, [status].into_iter().chain(new_view));
         }
         Ok(())
     }

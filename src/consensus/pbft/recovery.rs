@@ -81,16 +81,16 @@ impl Machine<Pbft> {
         let own = |votes: &VoteCollector, height: &Height| {
             votes.find_vote(self.slot_at_height(*height), self.me).cloned()
         };
-        let began = new_view.iter().cloned().map(PbftRecord::NewView);
+        let new_view = new_view.iter().cloned().map(PbftRecord::NewView);
         let suspected = self.protocol.suspicions.certificate.iter().cloned().map(PbftRecord::Suspected);
-        let asked = suspected.chain(last_view_change.iter().cloned().map(PbftRecord::ViewChange));
+        let view_change = suspected.chain(last_view_change.iter().cloned().map(PbftRecord::ViewChange));
         let prepares = proposals.keys().filter_map(|height| own(prepares, height)).map(PbftRecord::Prepare);
         let commit = prepared.clone().map(|prepared| match own(commits, &prepared.header.height) {
             Some(vote) => PbftRecord::Commit { vote, prepared },
             None => PbftRecord::Prepared(prepared),
         });
         PbftSafety {
-            records: began.chain(asked).chain(prepares).chain(commit).collect(),
+            records: new_view.chain(view_change).chain(prepares).chain(commit).collect(),
             signed: self.signer.export_signed_slots(),
             checkpoints: self.signer.checkpoint_votes().cloned().collect(),
             decided: self.protocol.high_qc.get().clone(),

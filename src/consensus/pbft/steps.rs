@@ -4,7 +4,7 @@
 //! Each step returns whether it made progress, and all are retried until none does. Invariant: the output
 //! that persists a signed message comes before the output that sends it.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
     agreement::Pbft,
@@ -113,10 +113,15 @@ impl Machine<Pbft> {
     /// Returns the lowest proposed block that still lacks this replica's vote of `kind` in this view. Returns
     /// `None` if that block does not extend the block at the height below.
     fn next_block_to_vote_for(&self, kind: StatementKind) -> Option<Arc<Block>> {
-        let (newest, decided) = (self.signer.last_signed_slot(kind), self.protocol.high_qc.get().height);
-        let is_open =
-            |block: &&Arc<Block>| newest < self.slot_at_height(block.height()) && block.height() > decided;
-        let block = self.protocol.proposals.values().find(is_open).filter(|_| self.may_vote())?;
+        if !self.may_vote() {
+            return None;
+        }
+        let last_voted = self.signer.last_signed_slot(kind);
+        let decided = self.protocol.high_qc.get().height;
+        let needs_vote = |block: &&Arc<Block>| {
+            last_voted < self.slot_at_height(block.height()) && block.height() > decided
+        };
+        let block = self.protocol.proposals.values().find(needs_vote)?;
         let link = self.parent_reference_at(block.height().previous()?)?;
         (block.justify() == &link).then(|| Arc::clone(block))
     }
@@ -187,11 +192,12 @@ impl Machine<Pbft> {
     /// Drops the blocks that no later view can need.
     pub(super) fn prune_unneeded_blocks(&mut self) {
         let Pbft { reproposal, proposals, prepared, decided, .. } = &self.protocol;
-        let open =
-            reproposal.iter().map(|(_, block)| *block).chain(proposals.values().map(|block| block.id()));
-        let open = open.chain(prepared.iter().map(|prepared| prepared.certificate.block));
-        let open = open.chain(decided.values().map(|decided| decided.get().block)).collect();
-        self.tree.retain_uncommitted(&open);
+        let mut needed = BTreeSet::new();
+        needed.extend(reproposal.map(|(_, block)| block));
+        needed.extend(proposals.values().map(|block| block.id()));
+        needed.extend(prepared.as_ref().map(|prepared| prepared.certificate.block));
+        needed.extend(decided.values().map(|decided| decided.get().block));
+        self.tree.retain_uncommitted(&needed);
     }
 
     /// Returns the messages that this replica has sent for a proposal in the current view.

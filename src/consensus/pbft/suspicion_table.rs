@@ -45,8 +45,10 @@ impl SuspicionTable {
 
     /// Returns the signatures of the unexpired suspicions (non-binding requests) for `view`.
     pub(super) fn signatures_for(&self, view: View, now: Millis) -> Vec<(ReplicaIndex, Signature)> {
-        let current =
-            self.newest.iter().filter(|(_, (it, at))| it.view == view && now < at.plus(self.lifetime));
+        let current = self
+            .newest
+            .iter()
+            .filter(|(_, (suspicion, at))| suspicion.view == view && now < at.plus(self.lifetime));
         current.map(|(signer, (suspicion, _))| (*signer, suspicion.signature)).collect()
     }
 

@@ -62,7 +62,8 @@ impl ProgressTimers {
         let times = ViewTimeouts { base: self.base_timeout(), ..self.times };
         let grown =
             times.timeout_after_failures(view.number().saturating_sub(self.last_commit.number().max(1)));
-        self.timer_adjustment.timeout_for_leader(self.size.leader(view), grown) // CONS-O4
+        // CONS-O4: a distrusted primary gets less time.
+        self.timer_adjustment.timeout_for_leader(self.size.leader(view), grown)
     }
 
     /// Returns the view timeout that applies right after a commit.
@@ -70,8 +71,8 @@ impl ProgressTimers {
         self.timer_adjustment.max_base_timeout(self.times)
     }
 
-    pub(super) fn set_timer_adjustment(&mut self, caution: TimerAdjustment) {
-        self.timer_adjustment = caution;
+    pub(super) fn set_timer_adjustment(&mut self, adjustment: TimerAdjustment) {
+        self.timer_adjustment = adjustment;
     }
 
     /// Returns how long a command may stay pending while other commands are committed, before the primary is
@@ -103,7 +104,8 @@ impl ProgressTimers {
     }
 
     pub(super) fn stop(&mut self) {
-        (self.view_deadline, self.next_check) = (None, None);
+        self.view_deadline = None;
+        self.next_check = None;
         self.oldest.clear();
     }
 
@@ -113,7 +115,7 @@ impl ProgressTimers {
 
     /// Returns whether the view timer has expired. If so, clears it, so that it can start again.
     pub(super) fn view_timer_expired(&mut self, now: Millis) -> bool {
-        let is_over = self.view_deadline.is_some_and(|gives_up| gives_up <= now);
+        let is_over = self.view_deadline.is_some_and(|deadline| deadline <= now);
         if is_over {
             self.view_deadline = None;
         }
@@ -127,19 +129,19 @@ impl ProgressTimers {
         view: View,
         oldest: impl Iterator<Item = (ReplicaIndex, Digest)>,
     ) -> Option<ProgressCheck> {
-        self.next_check.take_if(|looks| *looks <= now)?;
+        self.next_check.take_if(|due| *due <= now)?;
         let before = std::mem::take(&mut self.oldest);
         let most = self.max_command_wait(view);
-        let mut look =
+        let mut progress =
             ProgressCheck { is_stuck: !std::mem::take(&mut self.progressed), ..ProgressCheck::default() };
         for (submitter, command) in oldest {
             let since =
                 before.get(&submitter).filter(|(known, _)| *known == command).map(|(_, since)| *since);
-            look.has_delayed_command |= since.is_some();
-            look.has_censored_submitter |= since.is_some_and(|since| since.plus(most) <= now);
+            progress.has_delayed_command |= since.is_some();
+            progress.has_censored_submitter |= since.is_some_and(|since| since.plus(most) <= now);
             self.oldest.insert(submitter, (command, since.unwrap_or(now)));
         }
-        Some(look)
+        Some(progress)
     }
 
     /// Resets the wait time of all pending commands, so that a new primary is not blamed for the old one's

@@ -49,7 +49,8 @@ impl Machine<Pbft> {
     /// Forwards commands that the primary is holding back, and returns whether any forwarded commands are
     /// overdue (rule PBFT-V6).
     pub(super) fn check_fairness(&mut self, now: Millis) -> bool {
-        let (view, primary) = (self.protocol.view, self.primary(self.protocol.view));
+        let view = self.protocol.view;
+        let primary = self.primary(view);
         if primary == self.me || self.protocol.target_view() != view {
             return false;
         }
@@ -68,12 +69,14 @@ impl Machine<Pbft> {
         let timer_ago = now.as_millis().checked_sub(timers.base_timeout().as_millis()).map(Millis::new);
         if let Some(submitter) = fairness.next_to_forward(timer_ago) {
             let commands = self.pending.oldest_commands_to_gossip(Some(submitter));
-            let own = self
-                .pending
-                .newest_arrival_per_submitter()
-                .find(|(whose, _)| *whose == self.me && submitter != self.me);
+            // The primary queues forwarded commands behind this replica's own.
+            let own_newest = if submitter == self.me {
+                None
+            } else {
+                self.pending.newest_arrival_per_submitter().find(|(whose, _)| *whose == self.me)
+            };
             if let Some(through) = commands.last().and_then(|command| self.pending.arrival_number(command)) {
-                fairness.record_forwarded(submitter, through, own.map(|(_, ticket)| ticket), now);
+                fairness.record_forwarded(submitter, through, own_newest.map(|(_, ticket)| ticket), now);
             }
             self.outputs.push_back(Output::Send { to: primary, message: Message::Commands(commands) });
         }
@@ -96,15 +99,18 @@ impl Machine<Pbft> {
     /// Returns this replica's view change message for a view that has not started yet. If a quorum of
     /// non-binding view change requests triggered that message, their certificate comes first.
     pub(super) fn own_view_change(&self) -> Vec<Message> {
-        let Some(change) =
-            self.protocol.last_view_change.as_ref().filter(|change| change.view > self.protocol.view)
-        else {
-            return Vec::new();
-        };
-        let certificate = self.protocol.suspicions.certificate.iter().filter(|it| it.view == change.view);
-        let messages =
-            certificate.cloned().map(PbftMessage::Suspected).chain([PbftMessage::ViewChange(change.clone())]);
-        messages.map(Message::Pbft).collect()
+        let mut messages = Vec::new();
+        if let Some(change) = &self.protocol.last_view_change
+            && change.view > self.protocol.view
+        {
+            if let Some(certificate) = &self.protocol.suspicions.certificate
+                && certificate.view == change.view
+            {
+                messages.push(Message::Pbft(PbftMessage::Suspected(certificate.clone())));
+            }
+            messages.push(Message::Pbft(PbftMessage::ViewChange(change.clone())));
+        }
+        messages
     }
 
     /// Signs, persists and broadcasts a view change for `view` (rule PBFT-V2).
@@ -233,7 +239,8 @@ impl Machine<Pbft> {
         let leader = self.primary(view);
         let new_view = new_view.verify(&self.committee, leader, &self.protocol.view_changes)?.into_inner();
         if leader == self.me {
-            self.mark_journal_lost(view); // CONS-R2.
+            // CONS-R2: this replica signed the message, but its journal does not contain it.
+            self.mark_journal_lost(view);
             return Ok(());
         }
         let body = new_view_body(view, &new_view.changes);
@@ -263,7 +270,8 @@ impl Machine<Pbft> {
     pub(super) fn switch_view(&mut self, new_view: NewView) -> Option<Verified<QuorumCertificate>> {
         let NewViewSelection { decided, reproposal } =
             NewViewSelection::from_view_changes(&new_view.changes)?;
-        let (decided, view) = (decided.clone(), new_view.view);
+        let decided = decided.clone();
+        let view = new_view.view;
         self.protocol.reproposal =
             reproposal.map(|reproposal| (reproposal.header.height, reproposal.certificate.block));
         self.protocol.view = view;

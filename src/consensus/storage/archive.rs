@@ -19,7 +19,7 @@ use crate::{
     journal::{EntryLocation, Journal, JournalError},
     limits::{MAX_FETCHED_BLOCKS, MAX_FETCHED_BYTES, MAX_READ_BLOCKS, MAX_READ_BYTES},
     message::BlockRequest,
-    voting::certificate::BlockId,
+    voting::certificate::{BlockId, QuorumCertificate},
 };
 use quorate_disk::Disk;
 use quorate_types::Height;
@@ -74,11 +74,12 @@ impl Archive {
     }
 
     fn commit(&mut self, height: Height, block: BlockId, certificate: EntryLocation) {
-        let block = self.uncommitted.get(&block).map(|(_, location)| *location);
-        if let Some(block) = block.filter(|_| height == self.newest_height().next()) {
+        if height == self.newest_height().next()
+            && let Some(&(_, block)) = self.uncommitted.get(&block)
+        {
             self.committed.push_back(BlockLocation { block, certificate });
         }
-        self.uncommitted.retain(|_, (of, _)| *of > height);
+        self.uncommitted.retain(|_, (block_height, _)| *block_height > height);
     }
 
     fn newest_height(&self) -> Height {
@@ -122,7 +123,7 @@ impl Archive {
         if height > self.newest_height() {
             self.committed.clear();
             self.below = height;
-            self.uncommitted.retain(|_, (of, _)| *of > height);
+            self.uncommitted.retain(|_, (block_height, _)| *block_height > height);
         }
     }
 
@@ -178,7 +179,8 @@ impl Archive {
     ) -> Result<Vec<Arc<Block>>, ArchiveError> {
         self.check_not_pruned_above(above)?;
         let mut blocks = Vec::new();
-        let (mut bytes, mut heights) = (0, heights_above(above).take(MAX_READ_BLOCKS));
+        let mut bytes = 0;
+        let mut heights = heights_above(above).take(MAX_READ_BLOCKS);
         while bytes < MAX_READ_BYTES
             && let Some(height) = heights.next()
             && let Some(CommittedBlock { block, .. }) = self.read(journal, height)?
@@ -210,36 +212,65 @@ impl Archive {
     ) -> Result<Option<CommittedBlock>, ArchiveError> {
         let Some(index) = self.position_of(height) else { return Ok(None) };
         let BlockLocation { block, certificate } = self.committed[index];
-        let read = if block == certificate {
-            match borsh::from_slice(&journal.read(block)?.1) {
-                Ok(CheckpointRecordPart::Block { block, certificate }) => {
-                    certificate.map(|certificate| CommittedBlock { block, certificate })
-                }
-                Ok(_) | Err(_) => None,
-            }
+        let committed = if block == certificate {
+            read_block_from_checkpoint_record(journal, block)?
         } else {
-            let block = match journal.read(block)? {
-                (CHECKPOINT_ENTRY_KIND, piece) => match borsh::from_slice(&piece) {
-                    Ok(CheckpointRecordPart::Block { block, .. }) => Some(block),
-                    Ok(_) | Err(_) => None,
-                },
-                (OUTLINE_ENTRY_KIND, outline) => read_outline_at(journal, block, &outline)?,
-                (_, record) => match borsh::from_slice(&record) {
-                    Ok(ConsensusRecord::Block(block)) => Some(block),
-                    Ok(_) | Err(_) => None,
-                },
-            };
-            match borsh::from_slice(&journal.read(certificate)?.1) {
-                Ok(ConsensusRecord::Committed { certificate, .. }) => {
-                    block.map(|block| CommittedBlock { block, certificate })
-                }
-                Ok(_) | Err(_) => None,
-            }
+            let block = read_block(journal, block)?;
+            let certificate = read_commit_certificate(journal, certificate)?;
+            block.zip(certificate).map(|(block, certificate)| CommittedBlock { block, certificate })
         };
-        let is_here = |read: &CommittedBlock| {
-            (read.block.height(), read.block.id()) == (height, read.certificate.block)
+        let is_expected = |committed: &CommittedBlock| {
+            committed.block.height() == height && committed.block.id() == committed.certificate.block
         };
-        read.filter(is_here).map(Some).ok_or(ArchiveError::NotTheBlock(height))
+        match committed {
+            Some(committed) if is_expected(&committed) => Ok(Some(committed)),
+            Some(_) | None => Err(ArchiveError::NotTheBlock(height)),
+        }
+    }
+}
+
+/// Reads a block and its certificate from one entry of a checkpoint record. Returns `None` if either is missing.
+fn read_block_from_checkpoint_record<D: Disk>(
+    journal: &Journal<D>,
+    location: EntryLocation,
+) -> Result<Option<CommittedBlock>, JournalError> {
+    let (_, payload) = journal.read(location)?;
+    match borsh::from_slice(&payload) {
+        Ok(CheckpointRecordPart::Block { block, certificate: Some(certificate) }) => {
+            Ok(Some(CommittedBlock { block, certificate }))
+        }
+        Ok(_) | Err(_) => Ok(None),
+    }
+}
+
+/// Reads a block in any of the forms in which the journal stores it. Returns `None` if the entry holds no block.
+fn read_block<D: Disk>(
+    journal: &Journal<D>,
+    location: EntryLocation,
+) -> Result<Option<Arc<Block>>, JournalError> {
+    let (kind, payload) = journal.read(location)?;
+    match kind {
+        CHECKPOINT_ENTRY_KIND => match borsh::from_slice(&payload) {
+            Ok(CheckpointRecordPart::Block { block, .. }) => Ok(Some(block)),
+            Ok(_) | Err(_) => Ok(None),
+        },
+        OUTLINE_ENTRY_KIND => read_outline_at(journal, location, &payload),
+        _ => match borsh::from_slice(&payload) {
+            Ok(ConsensusRecord::Block(block)) => Ok(Some(block)),
+            Ok(_) | Err(_) => Ok(None),
+        },
+    }
+}
+
+/// Reads the certificate in a commit record. Returns `None` if the entry is not a commit record.
+fn read_commit_certificate<D: Disk>(
+    journal: &Journal<D>,
+    location: EntryLocation,
+) -> Result<Option<QuorumCertificate>, JournalError> {
+    let (_, payload) = journal.read(location)?;
+    match borsh::from_slice(&payload) {
+        Ok(ConsensusRecord::Committed { certificate, .. }) => Ok(Some(certificate)),
+        Ok(_) | Err(_) => Ok(None),
     }
 }
 

@@ -66,8 +66,10 @@ impl BlockOutline {
         let mut rest = self.rest.payload().commands();
         let mut commands = Vec::new();
         for run in &self.runs {
-            commands.extend_from_slice(rest.split_off(..run.at.checked_sub(commands.len())?)?);
-            commands.extend_from_slice(batches.get(&run.batch)?.get(run.first..)?.get(..run.count)?);
+            let inline_before_run = run.at.checked_sub(commands.len())?;
+            commands.extend_from_slice(rest.split_off(..inline_before_run)?);
+            let batch = batches.get(&run.batch)?;
+            commands.extend_from_slice(batch.get(run.first..)?.get(..run.count)?);
             if commands.len() > MAX_BLOCK_COMMANDS {
                 return None;
             }
@@ -110,12 +112,13 @@ struct WrittenBatch {
 
 impl BatchWriter {
     pub(super) fn queue(&mut self, commands: &[Command]) {
-        let is_suitable = |least| {
-            commands.len() <= MAX_GOSSIP_COMMANDS
-                && commands.iter().all(|command| command.body().len() <= MAX_BODY_BYTES)
-                && commands.iter().map(Command::size_bytes).sum::<usize>() >= least
-        };
-        if let Some(first) = commands.first().filter(|_| self.min_bytes.is_some_and(is_suitable)) {
+        let Some(min_bytes) = self.min_bytes else { return };
+        let Some(first) = commands.first() else { return };
+        // EARLY-1: small batches are skipped, as are those with large bodies, which a block stores only once.
+        let is_suitable = commands.len() <= MAX_GOSSIP_COMMANDS
+            && commands.iter().all(|command| command.body().len() <= MAX_BODY_BYTES)
+            && commands.iter().map(Command::size_bytes).sum::<usize>() >= min_bytes;
+        if is_suitable {
             self.queued.insert(first.digest(), commands.to_vec());
         }
     }
@@ -128,7 +131,8 @@ impl BatchWriter {
         self.follow_segment(journal);
         for (first, commands) in std::mem::take(&mut self.queued) {
             let weight = weight(&commands);
-            let is_allowed = (self.unused + weight) as u64 <= journal.segment_bytes() / 4; // EARLY-5
+            // EARLY-5: batches that are never proposed must not fill the journal.
+            let is_allowed = (self.unused + weight) as u64 <= journal.segment_bytes() / 4;
             if is_allowed && journal.fits_in_segment(weight) && !self.written.contains_key(&first) {
                 let location = journal.append_value(BATCH_ENTRY_KIND, &commands)?;
                 self.unused += weight;
@@ -156,7 +160,7 @@ impl BatchWriter {
         let used = weight(commands) - weight(&rest);
         let outline = BlockOutline { id: block.id(), rest: with_commands(block, rest), runs };
         if !journal.fits_in_segment(borsh::object_length(&outline).expect("counting bytes does not fail")) {
-            return Ok(None); // EARLY-3
+            return Ok(None); // EARLY-3: the outline must be in the segment of its batches.
         }
         self.unused -= used;
         journal.append_value(OUTLINE_ENTRY_KIND, &outline).map(Some)
@@ -176,7 +180,9 @@ impl BatchWriter {
         for (at, command) in commands.iter().enumerate() {
             if let Some(mut batch) = self.queued.remove(&command.digest()) {
                 batch.drain(..common_prefix(&batch, &commands[at..]));
-                self.queued.extend(batch.first().map(Command::digest).map(|first| (first, batch)));
+                if let Some(first) = batch.first() {
+                    self.queued.insert(first.digest(), batch);
+                }
             }
         }
     }
@@ -235,7 +241,7 @@ impl OutlineReader {
         self.unused = self.unused.checked_sub(used)?;
         for run in outline.runs {
             if self.batches.get(&run.batch).is_some_and(|batch| batch.len() == run.first + run.count) {
-                self.batches.remove(&run.batch); // EARLY-3
+                self.batches.remove(&run.batch); // EARLY-3: no command is referred to twice.
             }
         }
         Some(block)
@@ -264,7 +270,8 @@ pub(super) fn read_outline_at<D: Disk>(
     let mut batches = BTreeMap::new();
     for run in &outline.runs {
         if let Entry::Vacant(vacant) = batches.entry(run.batch) {
-            let (_, bytes) = journal.read(location.in_same_segment(run.batch))?;
+            let (offset, payload_bytes) = run.batch;
+            let (_, bytes) = journal.read(location.in_same_segment(offset, payload_bytes))?;
             vacant.insert(read_batch(bytes.into()).unwrap_or_default());
         }
     }

@@ -156,7 +156,8 @@ impl<D: Disk> ConsensusHistory<D> {
         }
         let HistoryReplay { recovery, archive, checkpoint_records, notes, outlines, .. } = reading;
         let core = recovery.finish();
-        let (is_complete, torn) = (read.first_segment == 1, read.torn);
+        let is_complete = read.first_segment == 1;
+        let torn = read.torn;
         let history = Self {
             protocol,
             journal,
@@ -170,9 +171,12 @@ impl<D: Disk> ConsensusHistory<D> {
             retained_for_peers: 0,
             failed_removals: None,
         };
-        let base =
-            history.checkpoint_records.back().map(|base| history.read_checkpoint_record(base)).transpose()?;
-        let above = base.as_ref().map_or(first, |base| base.checkpoint.height());
+        let base = history
+            .checkpoint_records
+            .back()
+            .map(|record| history.read_checkpoint_record(record))
+            .transpose()?;
+        let above = base.as_ref().map_or(first, |record| record.checkpoint.height());
         let blocks = history.read_all_blocks_above(above)?;
         let notes = history.notes.iter().map(|location| history.read_application_record(*location));
         let notes = notes.collect::<Result<_, _>>().map_err(ArchiveError::from)?;
@@ -187,7 +191,10 @@ impl<D: Disk> ConsensusHistory<D> {
         } else {
             None
         };
-        let location = outline.map_or_else(|| self.journal.append_value(CONSENSUS_ENTRY_KIND, record), Ok)?;
+        let location = match outline {
+            Some(location) => location,
+            None => self.journal.append_value(CONSENSUS_ENTRY_KIND, record)?,
+        };
         self.archive.index_record(record, location);
         Ok(())
     }
@@ -238,7 +245,7 @@ impl<D: Disk> ConsensusHistory<D> {
     /// Stages the application's snapshot at `height`: keeps it in memory until its checkpoint is certified.
     /// `notes` are the application's own journal records to store with the snapshot.
     pub fn stage_snapshot(&mut self, height: Height, snapshot: StateSnapshot, notes: Vec<Vec<u8>>) {
-        self.pending_snapshots.retain(|named| named.height != height);
+        self.pending_snapshots.retain(|staged| staged.height != height);
         self.pending_snapshots.push_back(PendingSnapshot {
             height,
             snapshot,
@@ -265,16 +272,14 @@ impl<D: Disk> ConsensusHistory<D> {
         restated: &SavedConsensusState,
     ) -> Result<bool, JournalError> {
         let height = checkpoint.height();
-        while self.pending_snapshots.front().is_some_and(|named| named.height < height) {
+        while self.pending_snapshots.front().is_some_and(|staged| staged.height < height) {
             self.pending_snapshots.pop_front();
         }
-        match self.pending_snapshots.front() {
-            Some(named) if named.height == height && named.snapshot.id() == checkpoint.checkpoint().state => {
-            }
-            Some(_) | None => return Ok(false),
-        }
-        match self.pending_snapshots.pop_front() {
-            Some(named) => self.write_checkpoint_record(checkpoint, &named, restated),
+        let is_certified = |staged: &mut PendingSnapshot| {
+            staged.height == height && staged.snapshot.id() == checkpoint.checkpoint().state
+        };
+        match self.pending_snapshots.pop_front_if(is_certified) {
+            Some(staged) => self.write_checkpoint_record(checkpoint, &staged, restated),
             None => Ok(false),
         }
     }
@@ -283,12 +288,11 @@ impl<D: Disk> ConsensusHistory<D> {
     /// discards all snapshots that are still waiting for a certificate. Returns `None` if there is no such
     /// record.
     pub fn reload(&mut self, height: Height) -> Result<Option<StateSnapshot>, ArchiveError> {
-        let base = self.checkpoint_records.iter().find(|base| base.checkpoint.height() == height);
-        let Some(base) = base.map(|base| self.read_checkpoint_record(base)).transpose()? else {
-            return Ok(None);
-        };
+        let stored = self.checkpoint_records.iter().find(|record| record.checkpoint.height() == height);
+        let Some(stored) = stored else { return Ok(None) };
+        let record = self.read_checkpoint_record(stored)?;
         self.pending_snapshots.clear();
-        Ok(Some(base.snapshot))
+        Ok(Some(record.snapshot))
     }
 
     /// Writes the checkpoint record for a snapshot received from peers. Works like
@@ -301,19 +305,19 @@ impl<D: Disk> ConsensusHistory<D> {
     ) -> Result<bool, JournalError> {
         self.pending_snapshots.clear();
         self.archive.resume_index_after(checkpoint.height());
-        let named = PendingSnapshot {
+        let staged = PendingSnapshot {
             height: checkpoint.height(),
             snapshot: snapshot.clone(),
             notes: Vec::new(),
             notes_before: 0,
         };
-        self.write_checkpoint_record(checkpoint, &named, restated)
+        self.write_checkpoint_record(checkpoint, &staged, restated)
     }
 
     fn write_checkpoint_record(
         &mut self,
         checkpoint: StableCheckpoint,
-        named: &PendingSnapshot,
+        staged: &PendingSnapshot,
         restated: &SavedConsensusState,
     ) -> Result<bool, JournalError> {
         let committed = match self.read_all_blocks_above(checkpoint.height()) {
@@ -323,13 +327,13 @@ impl<D: Disk> ConsensusHistory<D> {
         };
         let segment = self.journal.rotate()?;
         self.append_checkpoint_part(&CheckpointRecordPart::Begin(checkpoint.clone()))?;
-        let snapshot = &named.snapshot;
+        let snapshot = &staged.snapshot;
         let mut chunks = Vec::with_capacity(snapshot.chunks().len());
         for chunk in snapshot.chunks() {
             chunks.push(self.append_checkpoint_part(&CheckpointRecordPart::Chunk(Arc::clone(chunk)))?);
         }
         let proofs = ProofTree::from_leaves(snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect());
-        let notes = self.copy_application_records(named)?;
+        let notes = self.copy_application_records(staged)?;
         let committed = committed.into_iter().map(|committed| (committed.block, Some(committed.certificate)));
         let uncommitted = restated.uncommitted.iter().map(|block| (Arc::clone(block), None));
         for (block, certificate) in committed.chain(uncommitted) {
@@ -352,7 +356,7 @@ impl<D: Disk> ConsensusHistory<D> {
         });
         for waiting in &mut self.pending_snapshots {
             waiting.notes_before =
-                waiting.notes_before.saturating_sub(named.notes_before) + named.notes.len();
+                waiting.notes_before.saturating_sub(staged.notes_before) + staged.notes.len();
         }
         self.notes = notes;
         self.prune_old_segments()?;
@@ -366,13 +370,13 @@ impl<D: Disk> ConsensusHistory<D> {
     /// the older checkpoint record is pruned.
     fn copy_application_records(
         &mut self,
-        named: &PendingSnapshot,
+        staged: &PendingSnapshot,
     ) -> Result<Vec<EntryLocation>, JournalError> {
-        let mut locations = Vec::with_capacity(named.notes.len() + self.notes.len() - named.notes_before);
-        for note in &named.notes {
+        let mut locations = Vec::with_capacity(staged.notes.len() + self.notes.len() - staged.notes_before);
+        for note in &staged.notes {
             locations.push(self.append_checkpoint_part(&CheckpointRecordPart::Note(note.clone()))?);
         }
-        for index in named.notes_before..self.notes.len() {
+        for index in staged.notes_before..self.notes.len() {
             let note = self.read_application_record(self.notes[index])?;
             locations.push(self.append_checkpoint_part(&CheckpointRecordPart::Note(note))?);
         }
@@ -403,33 +407,41 @@ impl<D: Disk> ConsensusHistory<D> {
     fn prune_old_segments(&mut self) -> Result<(), JournalError> {
         self.retained_for_peers = 0;
         loop {
-            let beginnings = self.checkpoint_records.len() + usize::from(self.is_complete);
-            let second = self.checkpoint_records.get(usize::from(!self.is_complete));
-            let Some(second) = second.filter(|_| beginnings > 2) else { break };
-            let is_needed = self.keep_above.is_some_and(|above| above < second.checkpoint.height());
-            let is_sent =
-                !self.is_complete && self.checkpoint_records.front().is_some_and(|oldest| oldest.is_sent);
-            let oldest = if self.is_complete {
-                0
+            let restart_points = self.checkpoint_records.len() + usize::from(self.is_complete);
+            if restart_points <= 2 {
+                break;
+            }
+            // While the journal is complete, its oldest restart point is the first block, which is not a record.
+            let (oldest_record, second_oldest) = if self.is_complete {
+                (None, &self.checkpoint_records[0])
             } else {
-                self.checkpoint_records.front().map_or(0, |base| base.segment)
+                (self.checkpoint_records.front(), &self.checkpoint_records[1])
             };
-            let is_small = self.journal.max_bytes_from_segment(oldest) <= MAX_KEPT_BYTES;
-            if is_needed && is_small && beginnings <= MAX_KEPT_CHECKPOINTS {
+            let application_needs_oldest =
+                self.keep_above.is_some_and(|above| above < second_oldest.checkpoint.height());
+            let oldest_segment = oldest_record.map_or(0, |record| record.segment);
+            let is_within_size_limit = self.journal.max_bytes_from_segment(oldest_segment) <= MAX_KEPT_BYTES;
+            if application_needs_oldest && is_within_size_limit && restart_points <= MAX_KEPT_CHECKPOINTS {
                 break;
             }
-            if is_sent && beginnings <= MAX_CHECKPOINTS_DURING_TRANSFER {
-                self.retained_for_peers = beginnings - 2;
+            let peer_downloads_oldest = oldest_record.is_some_and(|record| record.is_sent);
+            if peer_downloads_oldest && restart_points <= MAX_CHECKPOINTS_DURING_TRANSFER {
+                self.retained_for_peers = restart_points - 2;
                 break;
             }
-            if !std::mem::take(&mut self.is_complete) {
+            if self.is_complete {
+                self.is_complete = false;
+            } else {
                 self.checkpoint_records.pop_front();
             }
         }
-        self.checkpoint_records.iter_mut().for_each(|base| base.is_sent = false);
-        let Some(oldest) = self.checkpoint_records.front().filter(|_| !self.is_complete) else {
+        for record in &mut self.checkpoint_records {
+            record.is_sent = false;
+        }
+        if self.is_complete {
             return Ok(());
-        };
+        }
+        let Some(oldest) = self.checkpoint_records.front() else { return Ok(()) };
         self.archive.forget_through(oldest.checkpoint.height());
         match self.journal.remove_before(oldest.segment) {
             // Leftover segments only waste disk space. The next checkpoint retries the removal.
@@ -462,7 +474,7 @@ impl<D: Disk> ConsensusHistory<D> {
                 let newest = self
                     .checkpoint_records
                     .back()
-                    .map(|base| PrunedResponse { asked, checkpoint: base.checkpoint.clone() });
+                    .map(|record| PrunedResponse { asked, checkpoint: record.checkpoint.clone() });
                 Ok(newest.map_or(PeerAnswer::Nothing, PeerAnswer::Gone))
             }
             Err(error) => Err(error),
@@ -477,26 +489,27 @@ impl<D: Disk> ConsensusHistory<D> {
     /// Returns [`ArchiveError`] on a local disk fault. The requesting peer is not at fault.
     pub fn answer_chunk_request(&mut self, request: &ChunkRequest) -> Result<PeerAnswer, ArchiveError> {
         let ChunkRequest { height, root, first } = *request;
-        let base = self.checkpoint_records.iter_mut().find(|base| {
-            base.checkpoint.height() == height && base.checkpoint.checkpoint().state.root() == root
+        let record = self.checkpoint_records.iter_mut().find(|record| {
+            record.checkpoint.height() == height && record.checkpoint.checkpoint().state.root() == root
         });
-        let Some(base) = base else {
+        let Some(record) = record else {
             let asked = CatchUpRequest::Chunks(*request);
             let newer = self.checkpoint_records.back().filter(|newest| newest.checkpoint.height() > height);
-            let gone = newer.map(|base| PrunedResponse { asked, checkpoint: base.checkpoint.clone() });
+            let gone = newer.map(|record| PrunedResponse { asked, checkpoint: record.checkpoint.clone() });
             return Ok(gone.map_or(PeerAnswer::Nothing, PeerAnswer::Gone));
         };
-        base.is_sent = true;
-        let base = &*base;
-        let (mut chunks, mut bytes) = (Vec::new(), 0);
+        record.is_sent = true;
+        let record = &*record;
+        let mut chunks = Vec::new();
+        let mut bytes = 0;
         let from = usize::try_from(first).unwrap_or(usize::MAX);
-        for (index, location) in base.chunks.iter().enumerate().skip(from).take(MAX_CHUNKS_PER_RESPONSE) {
+        for (index, location) in record.chunks.iter().enumerate().skip(from).take(MAX_CHUNKS_PER_RESPONSE) {
             let chunk = read_chunk(&self.journal, *location)?.ok_or(ArchiveError::NotTheSnapshot(height))?;
             bytes += chunk.len();
             if !chunks.is_empty() && bytes > MAX_SENT_CHUNKS_BYTES {
                 break;
             }
-            let Some(proof) = base.proofs.proof(index) else { break };
+            let Some(proof) = record.proofs.proof(index) else { break };
             chunks.push(ProvenChunk { bytes: chunk, proof });
         }
         if chunks.is_empty() {
@@ -525,26 +538,27 @@ impl<D: Disk> ConsensusHistory<D> {
     /// record, or `None` if the blocks can still be replayed from the first one.
     pub fn checkpoint_record_for(&self, height: Height) -> Result<Option<CheckpointRecord>, ArchiveError> {
         let lowest = self.archive.base_height();
-        let usable = || self.checkpoint_records.iter().filter(|base| base.checkpoint.height() >= lowest);
-        let below = usable().rfind(|base| base.checkpoint.height() <= height);
-        let oldest = usable().next().filter(|_| lowest > Height::ZERO);
-        below.or(oldest).map(|base| self.read_checkpoint_record(base)).transpose()
+        let usable = || self.checkpoint_records.iter().filter(|record| record.checkpoint.height() >= lowest);
+        let below = usable().rfind(|record| record.checkpoint.height() <= height);
+        let has_all_blocks = lowest == Height::ZERO;
+        let oldest = if has_all_blocks { None } else { usable().next() };
+        below.or(oldest).map(|record| self.read_checkpoint_record(record)).transpose()
     }
 
     fn read_checkpoint_record(
         &self,
-        base: &StoredCheckpointRecord,
+        record: &StoredCheckpointRecord,
     ) -> Result<CheckpointRecord, ArchiveError> {
-        let damaged = || ArchiveError::NotTheSnapshot(base.checkpoint.height());
-        let mut chunks = Vec::with_capacity(base.chunks.len());
-        for location in &base.chunks {
+        let damaged = || ArchiveError::NotTheSnapshot(record.checkpoint.height());
+        let mut chunks = Vec::with_capacity(record.chunks.len());
+        for location in &record.chunks {
             chunks.push(read_chunk(&self.journal, *location)?.ok_or_else(damaged)?);
         }
         let snapshot = StateSnapshot::from_chunks(chunks).map_err(|_| damaged())?;
-        if snapshot.id() != base.checkpoint.checkpoint().state {
+        if snapshot.id() != record.checkpoint.checkpoint().state {
             return Err(damaged());
         }
-        Ok(CheckpointRecord { checkpoint: base.checkpoint.clone(), snapshot })
+        Ok(CheckpointRecord { checkpoint: record.checkpoint.clone(), snapshot })
     }
 
     /// Returns how many blocks, checkpoint records, application records and segment files the journal

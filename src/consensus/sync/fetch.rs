@@ -121,19 +121,21 @@ impl BlockFetcher {
         let target = wanted.target.get();
         let signers: Vec<_> =
             target.signatures.iter().map(|(signer, _)| *signer).filter(|signer| *signer != me).collect();
-        let rounds =
+        let passes_over_peers =
             u32::try_from(wanted.requests_without_progress / signers.len().max(1)).unwrap_or(u32::MAX);
+        // The round-robin continues after the peer that was asked last.
         let (before, after): (Vec<_>, Vec<_>) =
             signers.into_iter().partition(|signer| Some(*signer) <= self.last_asked);
         let in_turn = || after.iter().chain(&before).copied();
-        let may_help = |peer: &ReplicaIndex| match self.misses.get_mut(peer) {
-            Some(FetchBackoff { turns_to_skip: lost @ 1.., .. }) => {
-                *lost -= 1;
+        // A peer in backoff uses up one of its skipped turns.
+        let takes_turn = |peer: &ReplicaIndex| match self.misses.get_mut(peer) {
+            Some(backoff) if backoff.turns_to_skip > 0 => {
+                backoff.turns_to_skip -= 1;
                 false
             }
             Some(_) | None => true,
         };
-        let peer = in_turn().find(may_help).or_else(|| {
+        let peer = in_turn().find(takes_turn).or_else(|| {
             // If every peer is in backoff, for example after a local outage, treat them all equally again.
             self.misses.clear();
             in_turn().next()
@@ -145,8 +147,8 @@ impl BlockFetcher {
         let reached = wanted.reached.filter(|reached| *reached < target.height);
         let above = reached.unwrap_or_default().max(committed);
         let request = BlockRequest { target: target.block, target_height: target.height, above };
-        let patience = FETCH_DEADLINE.times(1 << rounds.min(MAX_FETCH_DOUBLINGS));
-        wanted.awaited = Some(PendingBlockRequest { peer, answered: false, deadline: now.plus(patience) });
+        let timeout = FETCH_DEADLINE.times(1 << passes_over_peers.min(MAX_FETCH_DOUBLINGS));
+        wanted.awaited = Some(PendingBlockRequest { peer, answered: false, deadline: now.plus(timeout) });
         let answers = wanted.outstanding.get(&peer).map_or(0, |owed| owed.answers).saturating_add(1);
         wanted.outstanding.insert(peer, OutstandingBlockRequests { newest: request, answers });
         wanted.requests_without_progress += 1;
@@ -227,9 +229,9 @@ impl BlockFetcher {
         committed: Height,
         one_honest: usize,
     ) -> Option<Verified<StableCheckpoint>> {
-        let named = &mut self.wanted.as_mut()?.offers;
-        named.record_offer(from, checkpoint);
-        named.highest_trusted_checkpoint(committed, one_honest).cloned()
+        let offers = &mut self.wanted.as_mut()?.offers;
+        offers.record_offer(from, checkpoint);
+        offers.highest_trusted_checkpoint(committed, one_honest).cloned()
     }
 
     pub(crate) fn deadline(&self) -> Option<Millis> {

@@ -41,8 +41,8 @@ impl RateLimiter {
     /// the next chunk request follows each response immediately.
     pub(crate) fn allows_response(&self, now: Millis, to: ReplicaIndex, answer: ResponseKind) -> bool {
         let credit = if answer == ResponseKind::Chunks { CHUNK_BURST_ALLOWANCE } else { Millis::ZERO };
-        let paid = self.0.get(&to).and_then(|answers| answers.get(&answer));
-        paid.is_none_or(|paid| *paid <= now.plus(credit))
+        let allowed_at = self.0.get(&to).and_then(|answers| answers.get(&answer));
+        allowed_at.is_none_or(|allowed_at| *allowed_at <= now.plus(credit))
     }
 
     /// Counts a response with `bytes` bytes of blocks or snapshot chunks against a peer's rate limit.
@@ -53,15 +53,15 @@ impl RateLimiter {
         answer: ResponseKind,
         bytes: usize,
     ) {
-        let least = match answer {
+        let min_interval = match answer {
             ResponseKind::Certificates | ResponseKind::Committed | ResponseKind::Checkpoint => {
                 STALE_ANSWER_INTERVAL
             }
             ResponseKind::Blocks | ResponseKind::Chunks => FETCH_ANSWER_INTERVAL,
         };
-        let price = Millis::new(u64::try_from(bytes / FETCH_ANSWER_BYTES_PER_MS).unwrap_or(u64::MAX));
-        let paid = self.0.entry(to).or_default().entry(answer).or_default();
-        *paid = now.max(*paid).plus(price.max(least));
+        let transfer_time = Millis::new(u64::try_from(bytes / FETCH_ANSWER_BYTES_PER_MS).unwrap_or(u64::MAX));
+        let allowed_at = self.0.entry(to).or_default().entry(answer).or_default();
+        *allowed_at = now.max(*allowed_at).plus(transfer_time.max(min_interval));
     }
 
     /// Returns whether a peer may receive this kind of response now. If so, counts the response against the

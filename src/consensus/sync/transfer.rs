@@ -115,7 +115,8 @@ impl StateTransfer {
 
     /// Returns the next chunk request and the peer to send it to, if a request is due.
     pub(crate) fn next_request(&mut self, now: Millis) -> Option<(ReplicaIndex, ChunkRequest)> {
-        let (me, size) = (self.me, self.size);
+        let me = self.me;
+        let size = self.size;
         let target = self.target.as_mut()?;
         match target.awaited {
             Some(awaited) if awaited.deadline > now => return None,
@@ -156,7 +157,7 @@ impl StateTransfer {
         {
             return ChunkResponseOutcome::Unsolicited;
         }
-        let mut taken = ChunkResponseOutcome::Again;
+        let mut outcome = ChunkResponseOutcome::Again;
         for (offset, chunk) in (0..).zip(answer.chunks) {
             let Some(index) = answer.first.checked_add(offset) else { break };
             let slot = usize::try_from(index).ok().and_then(|index| target.chunks.get_mut(index));
@@ -166,14 +167,14 @@ impl StateTransfer {
                 return ChunkResponseOutcome::False;
             }
             *slot = Some(chunk.bytes);
-            taken = ChunkResponseOutcome::Yes;
+            outcome = ChunkResponseOutcome::Yes;
         }
-        if taken == ChunkResponseOutcome::Yes {
+        if outcome == ChunkResponseOutcome::Yes {
             target.awaited = None;
             target.open_requests.remove(&from);
             target.offers.withdraw_offer(from);
         }
-        taken
+        outcome
     }
 
     /// Records a response without chunks. Returns whether it matches the latest request to that peer, however

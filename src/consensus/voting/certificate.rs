@@ -229,7 +229,8 @@ pub(crate) fn check_signers(
     signers: impl Iterator<Item = ReplicaIndex>,
 ) -> Result<(), ConsensusVerifyError> {
     let signers: Vec<_> = signers.collect();
-    let (needed, most) = (committee.size().quorum(), committee.size().replicas());
+    let needed = committee.size().quorum();
+    let most = committee.size().replicas();
     if !(needed..=most).contains(&signers.len()) {
         return Err(ConsensusVerifyError::WrongCount { got: signers.len(), needed, most });
     }

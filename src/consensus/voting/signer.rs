@@ -73,7 +73,8 @@ impl ConsensusSigner {
     }
 
     pub(crate) fn vote(&mut self, kind: StatementKind, view: View, block: &Block) -> Vote {
-        let (height, id) = (block.height(), block.id());
+        let height = block.height();
+        let id = block.id();
         let slot = Slot::for_statement(kind, view, height);
         let signature = self.sign(kind, slot, &(view, height, id));
         Vote { view, height, block: id, voter: self.me, signature }
