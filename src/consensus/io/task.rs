@@ -232,12 +232,17 @@ impl<D: Disk> ConsensusTask<D> {
         self.backlog.is_full()
     }
 
-    fn receive(&mut self, InboundFrame { from, frame: bytes, batch }: InboundFrame) {
+    fn receive(&mut self, inbound: InboundFrame) {
+        let InboundFrame { from, frame: bytes, batch } = inbound;
         if self.faults.is_deaf && self.faults.cut.contains(&from) {
             return;
         }
-        let batch = batch.map(|commands| PeerPayload::Consensus(Message::Commands(commands)));
-        match batch.map_or_else(|| borsh::from_slice(&bytes), Ok) {
+        let payload = match batch {
+            // The task that received the batch has already decoded it.
+            Some(commands) => Ok(PeerPayload::Consensus(Message::Commands(commands))),
+            None => borsh::from_slice(&bytes),
+        };
+        match payload {
             Ok(PeerPayload::Consensus(message)) => self.batches.receive(self.now(), from, message),
             Ok(PeerPayload::Batch(message)) => self.batches.handle(self.now(), from, message),
             Ok(PeerPayload::Endorsement(endorsement)) => {
@@ -400,9 +405,11 @@ impl<D: Disk> ConsensusTask<D> {
             ConsensusRequest::Unsound(peer) => {
                 self.record_invalid_message(peer, ConductCounter::RefusedSignatures);
             }
-            ConsensusRequest::Heed(caution) => self.pass_input_to_core(None, Input::Caution(caution)),
-            ConsensusRequest::Hinder(obstacle) => {
-                for peer in std::mem::replace(&mut self.faults, obstacle).cut {
+            ConsensusRequest::Heed(adjustment) => self.pass_input_to_core(None, Input::Caution(adjustment)),
+            ConsensusRequest::Hinder(faults) => {
+                let previous = std::mem::replace(&mut self.faults, faults);
+                // The peers that were cut off have missed frames, as if their links had been down.
+                for peer in previous.cut {
                     self.handle_reconnect(peer);
                 }
             }
@@ -582,37 +589,27 @@ impl<D: Disk> ConsensusTask<D> {
         if self.faults.should_drop_message(&message) {
             return;
         }
-        let class = match &message {
-            Message::Pbft(message) if message.is_bulk() => SendPriority::Bulk,
-            Message::Proposal(_)
-            | Message::Vote(_)
-            | Message::Timeout(_)
-            | Message::Certificates(_)
-            | Message::BlockRequest(_)
-            | Message::ChunkRequest(_)
-            | Message::Pbft(_) => SendPriority::Urgent,
-            Message::Commands(_)
-            | Message::BlockResponse(_)
-            | Message::CheckpointVote(_)
-            | Message::Checkpoint(_)
-            | Message::Gone(_)
-            | Message::Chunks(_)
-            | Message::Committed(_) => SendPriority::Bulk,
-        };
+        let class = send_priority(&message);
         let now = self.now();
         self.batches.record_sent(now, &message);
-        let receivers = self.peers.iter().filter(|_| to.is_none());
-        let outlines: Vec<_> =
-            receivers.map(|peer| (*peer, self.batches.outline_proposal(now, *peer, &message))).collect();
-        if outlines.iter().all(|(_, outline)| outline.is_none()) {
+        if to.is_some() {
+            // Only a broadcast is shortened to an outline.
             return self.queue_frame(to, PeerPayload::Consensus(message), class);
         }
+        let outlines: Vec<_> = self
+            .peers
+            .iter()
+            .map(|peer| (*peer, self.batches.outline_proposal(now, *peer, &message)))
+            .collect();
+        if outlines.iter().all(|(_, outline)| outline.is_none()) {
+            return self.queue_frame(None, PeerPayload::Consensus(message), class);
+        }
         for (peer, outline) in outlines {
-            self.queue_frame(
-                Some(peer),
-                outline.map_or_else(|| PeerPayload::Consensus(message.clone()), PeerPayload::Batch),
-                class,
-            );
+            let frame = match outline {
+                Some(outline) => PeerPayload::Batch(outline),
+                None => PeerPayload::Consensus(message.clone()),
+            };
+            self.queue_frame(Some(peer), frame, class);
         }
     }
 
@@ -632,7 +629,8 @@ impl<D: Disk> ConsensusTask<D> {
             self.status.syncs += 1;
             self.status.sync_time += began.elapsed();
             let signed = self.core.signed_slot();
-            (self.status.signed, self.status.signed_height) = (signed.view, signed.height);
+            self.status.signed = signed.view;
+            self.status.signed_height = signed.height;
         }
         self.release_pending_outputs();
         self.history.write_queued_batches()
@@ -640,8 +638,8 @@ impl<D: Disk> ConsensusTask<D> {
 
     /// Releases all pending outputs in order: frames to the links, responses and events to the application.
     fn release_pending_outputs(&mut self) {
-        for leaving in std::mem::take(&mut self.pending_outputs) {
-            match leaving {
+        for output in std::mem::take(&mut self.pending_outputs) {
+            match output {
                 PendingOutput::Frame { to, frame, class } => self.transmit(to, &frame, class),
                 // Ignore the error if the requester has dropped its receiver.
                 PendingOutput::Answer(answer, result) => drop(answer.send(result)),
@@ -658,7 +656,7 @@ impl<D: Disk> ConsensusTask<D> {
     fn transmit(&mut self, to: Option<ReplicaIndex>, frame: &PeerPayload, class: SendPriority) {
         let mut bytes = Vec::with_capacity(borsh::object_length(frame).unwrap_or(0));
         frame.serialize(&mut bytes).expect("writing to memory does not fail");
-        let frame = (to, Bytes::from(bytes), class);
+        let frame = OutgoingFrame { to, bytes: Bytes::from(bytes), class };
         if self.faults.link_delay.is_zero() && self.delayed_frames.next_send_time().is_none() {
             self.send_to_links(frame);
         } else {
@@ -666,17 +664,19 @@ impl<D: Disk> ConsensusTask<D> {
         }
     }
 
-    fn send_to_links(&self, (to, bytes, class): OutgoingFrame) {
+    fn send_to_links(&self, frame: OutgoingFrame) {
+        let OutgoingFrame { to, bytes, class } = frame;
         let cut = &self.faults.cut;
         let sent = match to {
             Some(peer) if cut.contains(&peer) => Ok(()),
             Some(peer) => self.links.send(peer, bytes, class),
             None if cut.is_empty() => self.links.broadcast(&bytes, class),
             None => {
-                return self
-                    .peers
-                    .iter()
-                    .for_each(|peer| self.send_to_links((Some(*peer), bytes.clone(), class)));
+                // A broadcast would also reach the peers that a drill has cut off.
+                for peer in &self.peers {
+                    self.send_to_links(OutgoingFrame { to: Some(*peer), bytes: bytes.clone(), class });
+                }
+                return;
             }
         };
         if let Err(error) = sent {
@@ -757,6 +757,26 @@ impl<D: Disk> ConsensusTask<D> {
         if *status.borrow() != self.status {
             status.send_replace(self.status.clone());
         }
+    }
+}
+
+fn send_priority(message: &Message) -> SendPriority {
+    match message {
+        Message::Pbft(message) if message.is_bulk() => SendPriority::Bulk,
+        Message::Proposal(_)
+        | Message::Vote(_)
+        | Message::Timeout(_)
+        | Message::Certificates(_)
+        | Message::BlockRequest(_)
+        | Message::ChunkRequest(_)
+        | Message::Pbft(_) => SendPriority::Urgent,
+        Message::Commands(_)
+        | Message::BlockResponse(_)
+        | Message::CheckpointVote(_)
+        | Message::Checkpoint(_)
+        | Message::Gone(_)
+        | Message::Chunks(_)
+        | Message::Committed(_) => SendPriority::Bulk,
     }
 }
 

@@ -37,9 +37,7 @@ pub fn decode_batch(frame: &Bytes) -> Option<Vec<Command>> {
     let commands = frame.strip_prefix(&BATCH_PREFIX)?;
     // A small frame shares its connection's read buffer. Copy it, so that a command does not keep that buffer
     // alive.
-    read_batch(if frame.len() > BUFFER_BYTES {
-        frame.slice_ref(commands)
-    } else {
-        Bytes::copy_from_slice(commands)
-    })
+    let bytes =
+        if frame.len() > BUFFER_BYTES { frame.slice_ref(commands) } else { Bytes::copy_from_slice(commands) };
+    read_batch(bytes)
 }

@@ -42,8 +42,14 @@ impl InjectedFaults {
     }
 }
 
-/// An encoded frame with its destination (one peer, or `None` for all) and its priority class.
-pub(super) type OutgoingFrame = (Option<ReplicaIndex>, Bytes, SendPriority);
+/// An encoded frame with its destination and its priority class.
+#[derive(Debug)]
+pub(super) struct OutgoingFrame {
+    /// One peer, or `None` for all.
+    pub(super) to: Option<ReplicaIndex>,
+    pub(super) bytes: Bytes,
+    pub(super) class: SendPriority,
+}
 
 /// The outgoing frames held back by an injected link delay.
 #[derive(Debug, Default)]
@@ -54,8 +60,8 @@ pub(super) struct DelayedFrames {
 
 impl DelayedFrames {
     pub(super) fn push(&mut self, until: Instant, frame: OutgoingFrame) {
-        if self.bytes + frame.1.len() <= MAX_DELAYED_BYTES {
-            self.bytes += frame.1.len();
+        if self.bytes + frame.bytes.len() <= MAX_DELAYED_BYTES {
+            self.bytes += frame.bytes.len();
             self.frames.push_back((until, frame));
         }
     }
@@ -67,7 +73,7 @@ impl DelayedFrames {
 
     pub(super) fn pop_due(&mut self, now: Instant) -> Option<OutgoingFrame> {
         let (_, frame) = self.frames.pop_front_if(|(until, _)| *until <= now)?;
-        self.bytes -= frame.1.len();
+        self.bytes -= frame.bytes.len();
         Some(frame)
     }
 }

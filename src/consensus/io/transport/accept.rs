@@ -89,7 +89,8 @@ pub(super) async fn accept_all(
 fn eviction_index(from: impl Iterator<Item = IpAddr>) -> Option<usize> {
     let mut seen: BTreeMap<IpAddr, (usize, Reverse<usize>)> = BTreeMap::new();
     for (index, address) in from.enumerate() {
-        seen.entry(address).or_insert((0, Reverse(index))).0 += 1;
+        let (connections, _first_index) = seen.entry(address).or_insert((0, Reverse(index)));
+        *connections += 1;
     }
     seen.into_values().max().map(|(_, Reverse(first))| first)
 }
@@ -132,25 +133,31 @@ impl InboundConnection {
     ) -> Result<Option<(Self, Result<(), LinkError>)>, LinkError> {
         tcp.set_nodelay(true)?;
         let mut stream = acceptor.accept(tcp).await.map_err(LinkError::Handshake)?;
-        let key = tls::peer_key(stream.get_ref().1.peer_certificates()).ok_or(LinkError::Closed)?;
+        let (_, session) = stream.get_ref();
+        let key = tls::peer_key(session.peer_certificates()).ok_or(LinkError::Closed)?;
         // A key that is not in the committee belongs to a member of an earlier epoch.
         let from = shared.committee.index_of(&key);
         let mut reader = FrameReader::default();
         let greeted = match reader.read_greeting(&mut stream).await {
             Ok(theirs) => Ok(theirs),
-            Err(wrong @ LinkError::Frame(_)) => Err(wrong),
-            Err(gone) => return Err(gone),
+            Err(invalid @ LinkError::Frame(_)) => Err(invalid),
+            Err(disconnected) => return Err(disconnected),
         };
-        let process = greeted.as_ref().ok().filter(|theirs| theirs.hello == shared.hello);
-        let met = process.and_then(|theirs| shared.peer(from?)?.record_process(theirs.process));
+        let previous_process = match &greeted {
+            Ok(theirs) if theirs.hello == shared.hello => {
+                let peer = from.and_then(|from| shared.peer(from));
+                peer.and_then(|peer| peer.record_process(theirs.process))
+            }
+            Ok(_) | Err(_) => None,
+        };
         // Always reply, so that the remote side can see what differs.
-        stream.write_all(&encode_frame(&LinkFrame::Hello(shared.build_greeting(met)))).await?;
+        stream.write_all(&encode_frame(&LinkFrame::Hello(shared.build_greeting(previous_process)))).await?;
         stream.flush().await?;
         let is_probe = greeted.as_ref().is_ok_and(|theirs| theirs.process.is_probe());
         let greeted = match greeted {
             Ok(theirs) if theirs.hello == shared.hello => Ok(()),
             Ok(theirs) => Err(shared.handle_hello_mismatch(theirs.hello, &mut stream, &mut reader).await),
-            Err(wrong) => Err(wrong),
+            Err(invalid) => Err(invalid),
         };
         if is_probe {
             return Ok(None);

@@ -37,7 +37,7 @@ pub(super) const MAX_QUEUEING_OUTAGE: Duration = Duration::from_secs(30);
 const BATCH_BYTES: usize = 256 * 1024;
 
 pub(super) struct DialTarget {
-    pub(super) place: ReplicaIndex,
+    pub(super) index: ReplicaIndex,
     pub(super) address: String,
     pub(super) connector: TlsConnector,
 }
@@ -48,7 +48,7 @@ pub(super) async fn keep_connected(
     target: DialTarget,
     mut closing: watch::Receiver<bool>,
 ) {
-    let Some(peer) = shared.peer(target.place) else { return };
+    let Some(peer) = shared.peer(target.index) else { return };
     let mut delay = INITIAL_BACKOFF;
     let mut unreachable_since = Instant::now();
     loop {
@@ -59,9 +59,10 @@ pub(super) async fn keep_connected(
         };
         let error = match connected {
             Ok(mut connection) => {
-                let other =
-                    connection.previous_process.filter(|met| *met != shared.process && !met.is_probe());
-                peer.mark_connected((shared.now)(), other.is_some());
+                let met_another = connection
+                    .previous_process
+                    .is_some_and(|previous| previous != shared.process && !previous.is_probe());
+                peer.mark_connected((shared.now)(), met_another);
                 let began = Instant::now();
                 let ended = connection.serve(&shared, peer, &mut closing).await;
                 unreachable_since = Instant::now();
@@ -185,24 +186,19 @@ impl OutboundConnection {
     }
 
     fn handle_frame(&mut self, peer: &PeerLinkState, frame: &LinkFrame) -> Result<(), LinkError> {
-        match (frame, self.ping.take()) {
-            (LinkFrame::Pong { number, time }, Some(ping)) if *number == ping.number => {
-                self.pings.add(ping.sent, *time, ping.sent_at.elapsed());
-                if let Some((round_trip, clock_ahead_ms)) = self.pings.fastest_ping() {
-                    let mut status = lock(&peer.status);
-                    (status.round_trip, status.clock_ahead_ms) = (Some(round_trip), Some(clock_ahead_ms));
-                }
-                Ok(())
-            }
-            (
-                LinkFrame::Pong { .. }
-                | LinkFrame::Data(_)
-                | LinkFrame::Hello(_)
-                | LinkFrame::Ping { .. }
-                | LinkFrame::Ended(_),
-                _,
-            ) => Err(FrameError::Unexpected.into()),
+        let ping = self.ping.take();
+        // The only frame that a peer may send on this connection is the response to the outstanding ping.
+        let LinkFrame::Pong { number, time } = frame else { return Err(FrameError::Unexpected.into()) };
+        let Some(ping) = ping.filter(|ping| ping.number == *number) else {
+            return Err(FrameError::Unexpected.into());
+        };
+        self.pings.add(ping.sent, *time, ping.sent_at.elapsed());
+        if let Some((round_trip, clock_ahead_ms)) = self.pings.fastest_ping() {
+            let mut status = lock(&peer.status);
+            status.round_trip = Some(round_trip);
+            status.clock_ahead_ms = Some(clock_ahead_ms);
         }
+        Ok(())
     }
 
     async fn ping_or_time_out(&mut self, now: fn() -> UnixMillis) -> Result<(), LinkError> {

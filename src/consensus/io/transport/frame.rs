@@ -247,9 +247,8 @@ impl FrameReader {
         // Growing the buffer copies it, so grow rarely, and in proportion to the bytes received rather than
         // the declared length.
         if self.buffer.capacity() - self.buffer.len() < missing.min(BUFFER_BYTES) {
-            self.buffer.reserve(
-                missing.clamp(BUFFER_BYTES, (MAX_BUFFER_GROWTH_FACTOR * self.buffer.len()).max(BUFFER_BYTES)),
-            );
+            let max_growth = (MAX_BUFFER_GROWTH_FACTOR * self.buffer.len()).max(BUFFER_BYTES);
+            self.buffer.reserve(missing.clamp(BUFFER_BYTES, max_growth));
         }
         if stream.read_buf(&mut self.buffer).await? == 0 {
             return Err(LinkError::Closed);

@@ -86,18 +86,18 @@ impl LinkInbox {
     pub(super) fn new(size: CommitteeSize) -> (Self, Arc<InboxSender>) {
         let peers = (0..size.replicas()).map(|_| PeerInboxQueue::default()).collect();
         let capacity_freed = (0..size.replicas()).map(|_| Notify::new()).collect();
-        let (reader_is_gone, senders_are_gone) = (false, false);
+
         let queues = InboxState {
             peers,
             is_priority: |_| false,
             decode_batch: |_| None,
             next_peer: 0,
-            reader_is_gone,
-            senders_are_gone,
+            reader_is_gone: false,
+            senders_are_gone: false,
         };
-        let mailroom =
+        let sender =
             Arc::new(InboxSender { queues: Mutex::new(queues), arrived: Notify::new(), capacity_freed });
-        (Self(Arc::clone(&mailroom)), mailroom)
+        (Self(Arc::clone(&sender)), sender)
     }
 
     /// Receives the next frame, serving peers round-robin. Returns `None` once the links are shut down and
@@ -107,11 +107,11 @@ impl LinkInbox {
             if let Some(inbound) = self.try_recv() {
                 return Some(inbound);
             }
-            let (rest_ends, senders_are_gone) = {
+            let (pause_end, senders_are_gone) = {
                 let queues = self.0.lock();
                 (queues.next_pause_end(), queues.senders_are_gone)
             };
-            match rest_ends {
+            match pause_end {
                 // Retry when the cooldown ends or a frame arrives, whichever happens first.
                 Some(end) => drop(timeout_at(end, self.0.arrived.notified()).await),
                 None if senders_are_gone => return None,
@@ -122,13 +122,13 @@ impl LinkInbox {
 
     /// Sets the predicate that selects priority frames. They overtake other frames from the same peer, so
     /// that small frames need not wait while large ones are processed.
-    pub fn set_priority_filter(&mut self, passes: fn(&[u8]) -> bool) {
-        self.0.lock().is_priority = passes;
+    pub fn set_priority_filter(&mut self, is_priority: fn(&[u8]) -> bool) {
+        self.0.lock().is_priority = is_priority;
     }
 
     /// Sets the function that decodes the commands of each newly arriving frame into [`InboundFrame::batch`].
-    pub fn set_batch_decoder(&mut self, batch_in: fn(&Bytes) -> Option<Vec<Command>>) {
-        self.0.lock().decode_batch = batch_in;
+    pub fn set_batch_decoder(&mut self, decode_batch: fn(&Bytes) -> Option<Vec<Command>>) {
+        self.0.lock().decode_batch = decode_batch;
     }
 
     /// Stops dequeuing frames from a peer for the given duration.
@@ -154,16 +154,16 @@ impl Drop for LinkInbox {
 impl InboxSender {
     /// Queues a frame from a peer, waiting until that peer's queue has capacity.
     pub(super) async fn push(&self, from: ReplicaIndex, frame: Bytes) -> Result<(), InboxClosedError> {
-        let batch_in = self.lock().decode_batch;
-        let mut inbound = Some(InboundFrame { from, batch: batch_in(&frame), frame });
+        let decode_batch = self.lock().decode_batch;
+        let mut inbound = Some(InboundFrame { from, batch: decode_batch(&frame), frame });
         loop {
             {
                 let mut queues = self.lock();
                 if queues.reader_is_gone {
                     return Err(InboxClosedError);
                 }
-                let passes = queues.is_priority;
-                if queues.peers[from.as_usize()].try_enqueue(&mut inbound, passes) {
+                let is_priority = queues.is_priority;
+                if queues.peers[from.as_usize()].try_enqueue(&mut inbound, is_priority) {
                     break;
                 }
             }
@@ -217,15 +217,15 @@ impl InboxState {
 impl PeerInboxQueue {
     /// Moves the frame into the queue if it fits, and returns whether it did. An empty queue accepts a frame
     /// of any size.
-    fn try_enqueue(&mut self, inbound: &mut Option<InboundFrame>, passes: fn(&[u8]) -> bool) -> bool {
+    fn try_enqueue(&mut self, inbound: &mut Option<InboundFrame>, is_priority: fn(&[u8]) -> bool) -> bool {
         let bytes = inbound.as_ref().map_or(0, InboundFrame::memory_bytes);
         let full = self.len() >= MAX_INCOMING_FRAMES || self.bytes + bytes > MAX_INCOMING_BYTES;
         if full && self.len() > 0 {
             return false;
         }
         self.bytes += bytes;
-        let passes = inbound.as_ref().is_some_and(|inbound| passes(&inbound.frame));
-        let frames = if passes { &mut self.priority } else { &mut self.others };
+        let has_priority = inbound.as_ref().is_some_and(|inbound| is_priority(&inbound.frame));
+        let frames = if has_priority { &mut self.priority } else { &mut self.others };
         frames.extend(inbound.take());
         true
     }

@@ -135,7 +135,7 @@ impl PeerLinks {
         let mut dialling = JoinSet::new();
         for (index, key) in others {
             let target = dial::DialTarget {
-                place: index,
+                index,
                 address: addresses[index.as_usize()].clone(),
                 connector: tls::build_connector(&secret, key)?,
             };
@@ -235,7 +235,8 @@ impl LinkSender {
         let peers = self.0.peers.values().map(|peer| {
             let mut status = lock(&peer.status).clone();
             let outbox = lock(&peer.outbox);
-            (status.queued_frames, status.queued_bytes) = (outbox.frame_count(), outbox.queued_bytes());
+            status.queued_frames = outbox.frame_count();
+            status.queued_bytes = outbox.queued_bytes();
             status.waiting_frames = self.0.inbox_sender.queued_frame_count(status.peer);
             status
         });

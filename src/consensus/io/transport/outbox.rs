@@ -48,16 +48,16 @@ struct FrameQueue {
 impl Outbox {
     /// Queues a frame and returns the number of older frames dropped to make space for it.
     pub(super) fn push(&mut self, frame: Bytes, class: SendPriority) -> u64 {
-        let sender = match class {
+        let queue = match class {
             SendPriority::Expedited => &mut self.expedited,
             SendPriority::Urgent => &mut self.urgent,
             SendPriority::Bulk => &mut self.bulk,
         };
-        sender.bytes += frame.len();
-        sender.frames.push_back(frame);
+        queue.bytes += frame.len();
+        queue.frames.push_back(frame);
         let mut dropped = 0;
-        while sender.frames.len() > MAX_OUTGOING_FRAMES || sender.bytes > MAX_OUTGOING_BYTES {
-            sender.pop();
+        while queue.frames.len() > MAX_OUTGOING_FRAMES || queue.bytes > MAX_OUTGOING_BYTES {
+            queue.pop();
             dropped += 1;
         }
         dropped

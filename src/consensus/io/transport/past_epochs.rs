@@ -35,14 +35,14 @@ impl SharedLinkState {
         &self,
         theirs: Hello,
         stream: &mut S,
-        arriving: &mut FrameReader,
+        reader: &mut FrameReader,
     ) -> LinkError {
-        if let Some(ending) =
-            self.past.endings.get(&theirs.epoch()).filter(|_| theirs.is_earlier_epoch_of(&self.hello))
+        if theirs.is_earlier_epoch_of(&self.hello)
+            && let Some(ending) = self.past.endings.get(&theirs.epoch())
         {
-            send_epoch_end_proof(ending, stream, arriving).await;
+            send_epoch_end_proof(ending, stream, reader).await;
         } else if self.hello.is_earlier_epoch_of(&theirs)
-            && let Ok(LinkFrame::Ended(ending)) = arriving.next(stream).await
+            && let Ok(LinkFrame::Ended(ending)) = reader.next(stream).await
         {
             self.epoch_ending.send_replace(Some(ending));
         }
@@ -54,7 +54,7 @@ impl SharedLinkState {
 async fn send_epoch_end_proof<S: AsyncRead + AsyncWrite + Unpin>(
     ending: &Bytes,
     stream: &mut S,
-    arriving: &mut FrameReader,
+    reader: &mut FrameReader,
 ) {
     let reported = async {
         stream.write_all(&encode_frame(&LinkFrame::Ended(ending.clone()))).await?;
@@ -63,7 +63,7 @@ async fn send_epoch_end_proof<S: AsyncRead + AsyncWrite + Unpin>(
     if reported.await.is_ok() {
         // Closing a socket with unread data resets the connection, so wait for the remote side to close
         // first.
-        while arriving.next(stream).await.is_ok() {}
+        while reader.next(stream).await.is_ok() {}
     }
 }
 
@@ -79,7 +79,9 @@ pub async fn fetch_epoch_end_proof(
     secret: &SecretKey,
     peer: (PublicKey, &str),
 ) -> Result<Option<Bytes>, ProbeError> {
-    Ok(probe_with_timeout(Hello::in_epoch(cluster, epoch), secret, peer).await?.ending)
+    let (key, address) = peer;
+    let response = probe_with_timeout(Hello::in_epoch(cluster, epoch), secret, key, address).await?;
+    Ok(response.ending)
 }
 
 /// Asks a peer whether a replica with this key has connected to it in this epoch. The peer keeps this
@@ -90,8 +92,9 @@ pub async fn peer_has_seen_key(
     secret: &SecretKey,
     peer: (PublicKey, &str),
 ) -> Result<bool, ProbeError> {
-    let answer = probe_with_timeout(Hello::in_epoch(cluster, epoch), secret, peer).await?;
-    Ok(answer.previous_process.is_some_and(|process| !process.is_probe()))
+    let (key, address) = peer;
+    let response = probe_with_timeout(Hello::in_epoch(cluster, epoch), secret, key, address).await?;
+    Ok(response.previous_process.is_some_and(|process| !process.is_probe()))
 }
 
 struct ProbeResponse {
@@ -102,11 +105,12 @@ struct ProbeResponse {
 async fn probe_with_timeout(
     hello: Hello,
     secret: &SecretKey,
-    (peer, address): (PublicKey, &str),
+    peer: PublicKey,
+    address: &str,
 ) -> Result<ProbeResponse, ProbeError> {
-    let asked = timeout(HANDSHAKE_TIMEOUT, probe(hello, secret, peer, address)).await;
-    let asked = asked.unwrap_or(Err(LinkError::HandshakeTimeout));
-    asked.map_err(|error| ProbeError { address: address.to_owned(), error })
+    let result = timeout(HANDSHAKE_TIMEOUT, probe(hello, secret, peer, address)).await;
+    let result = result.unwrap_or(Err(LinkError::HandshakeTimeout));
+    result.map_err(|error| ProbeError { address: address.to_owned(), error })
 }
 
 async fn probe(
@@ -124,12 +128,12 @@ async fn probe(
     let process = ProcessId::random_probe().map_err(|error| LinkError::Io(std::io::Error::other(error)))?;
     stream.write_all(&encode_frame(&LinkFrame::Hello(Greeting { hello, process, met: None }))).await?;
     stream.flush().await?;
-    let mut arriving = FrameReader::default();
-    let Greeting { hello: theirs, met: previous_process, .. } = arriving.read_greeting(&mut stream).await?;
+    let mut reader = FrameReader::default();
+    let Greeting { hello: theirs, met: previous_process, .. } = reader.read_greeting(&mut stream).await?;
     if !hello.is_earlier_epoch_of(&theirs) {
         return Ok(ProbeResponse { previous_process, ending: None });
     }
-    match arriving.next(&mut stream).await? {
+    match reader.next(&mut stream).await? {
         LinkFrame::Ended(ending) => Ok(ProbeResponse { previous_process, ending: Some(ending) }),
         LinkFrame::Data(_) | LinkFrame::Hello(_) | LinkFrame::Ping { .. } | LinkFrame::Pong { .. } => {
             Err(super::FrameError::Unexpected.into())

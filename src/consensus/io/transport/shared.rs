@@ -80,8 +80,9 @@ impl SharedLinkState {
 
     pub(super) fn record_refusal(&self, error: &LinkError) {
         let mut refused = lock(&self.refused);
-        refused.0 += 1;
-        refused.1 = Some(error.to_string());
+        let (count, last_reason) = &mut *refused;
+        *count += 1;
+        *last_reason = Some(error.to_string());
     }
 }
 
@@ -112,23 +113,24 @@ impl PeerLinkState {
 
     /// Records that a process connected with the peer's key, and returns the previous one (TRANSPORT-3).
     pub(super) fn record_process(&self, process: ProcessId) -> Option<ProcessId> {
-        let (before, is_back) = {
-            let mut met = lock(&self.seen_processes);
-            let before = met.back().copied();
-            if process.is_probe() {
-                return before;
-            }
-            let place = met.iter().position(|known| *known == process);
-            let is_back = place.is_some() && before != Some(process);
-            place.map(|place| met.remove(place));
-            met.push_back(process);
-            if met.len() > MAX_SEEN_PROCESSES {
-                met.pop_front();
-            }
-            (before, is_back)
-        };
-        if is_back {
-            let (place, times) = {
+        let mut seen = lock(&self.seen_processes);
+        let previous = seen.back().copied();
+        if process.is_probe() {
+            return previous;
+        }
+        let position = seen.iter().position(|known| *known == process);
+        if let Some(position) = position {
+            seen.remove(position);
+        }
+        seen.push_back(process);
+        if seen.len() > MAX_SEEN_PROCESSES {
+            seen.pop_front();
+        }
+        drop(seen);
+        // A restarted process gets a new ID, so an ID that returns after another one shows two running processes.
+        let has_returned = position.is_some() && previous != Some(process);
+        if has_returned {
+            let (peer_index, times) = {
                 let mut status = lock(&self.status);
                 status.returned_processes += 1;
                 (status.peer, status.returned_processes)
@@ -136,31 +138,32 @@ impl PeerLinkState {
             if times == 1 {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    peer = %place, "link: two processes are alternately connecting with this peer's key"
+                    peer = %peer_index, "link: two processes are alternately connecting with this peer's key"
                 );
             }
         }
-        before
+        previous
     }
 
     /// Marks the outbound connection as established. `met_another` is true if the peer last saw a different
     /// process with this replica's key. This shows that two processes share the key only if this process has
     /// connected to the peer before.
     pub(super) fn mark_connected(&self, since: UnixMillis, met_another: bool) {
-        let place = {
+        let peer_index = {
             let mut status = lock(&self.status);
             status.says_key_in_use |= met_another && status.connects > 0;
-            (status.sending_since, status.connects) = (Some(since), status.connects + 1);
+            status.sending_since = Some(since);
+            status.connects += 1;
             status.peer
         };
         *lock(&self.last_logged_error) = None;
-        tracing::info!(target: LOG_TARGET, peer = %place, "link: connected");
+        tracing::info!(target: LOG_TARGET, peer = %peer_index, "link: connected");
     }
 
     /// Records why a connection ended. A repeated error is logged once, not on every retry.
     pub(super) fn record_error(&self, error: &LinkError) {
         let text = error.to_string();
-        let place = {
+        let peer_index = {
             let mut status = lock(&self.status);
             if matches!(error, LinkError::Frame(_)) {
                 status.bad_frames += 1;
@@ -168,12 +171,12 @@ impl PeerLinkState {
             status.last_error = Some(text.clone());
             status.peer
         };
-        let mut reported = lock(&self.last_logged_error);
-        let is_news =
-            reported.as_ref().is_none_or(|(old, when)| *old != text && when.elapsed() > LOG_INTERVAL);
-        if is_news {
-            tracing::warn!(target: LOG_TARGET, peer = %place, "link: {text}");
-            *reported = Some((text, Instant::now()));
+        let mut last_logged = lock(&self.last_logged_error);
+        let should_log =
+            last_logged.as_ref().is_none_or(|(old, when)| *old != text && when.elapsed() > LOG_INTERVAL);
+        if should_log {
+            tracing::warn!(target: LOG_TARGET, peer = %peer_index, "link: {text}");
+            *last_logged = Some((text, Instant::now()));
         }
     }
 }
