@@ -69,7 +69,13 @@ impl RetryCurve {
             Self::Exponential => 1 << steps,
             Self::Linear => failures.max(1).into(),
             Self::Fibonacci => {
-                let (factor, _) = (0..steps).fold((1, 2), |(current, next), _| (next, current + next));
+                let mut factor = 1;
+                let mut next = 2;
+                for _ in 0..steps {
+                    let sum = factor + next;
+                    factor = next;
+                    next = sum;
+                }
                 factor
             }
         }
@@ -190,7 +196,8 @@ impl CircuitBreaker {
                 self.since = Some(now);
             }
             self.failures = self.failures.saturating_add(1);
-            let backoff = self.limits.backoff_on(self.curve, self.failures, asked, random); // EDGE-4
+            // EDGE-4: the backoff is jittered, and honours the delay that the dependency requested.
+            let backoff = self.limits.backoff_on(self.curve, self.failures, asked, random);
             self.next_try = now.plus(backoff);
         }
     }

@@ -101,7 +101,9 @@ impl UnreadCall {
 
 impl Drop for UnreadCall {
     fn drop(&mut self) {
-        if let (Some((service, head)), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
+        if let Some((service, head)) = self.0.take()
+            && let Ok(runtime) = Handle::try_current()
+        {
             let failing = Body::new(Limited::new(Body::from("?"), 0));
             runtime.spawn(service.respond_within_limits(Request::from_parts(head, failing)));
         }
