@@ -33,7 +33,8 @@ const COMMAND_GROUPS: [(&str, &[&str]); 8] = [
 pub(crate) fn group_commands_in_help(command: Command, lists_all: bool) -> Command {
     let mut template = "{about}\n\n{usage-heading} {usage}\n\n".to_owned();
     let heading = *command.get_styles().get_header();
-    for (title, names) in COMMAND_GROUPS.into_iter().take(if lists_all { usize::MAX } else { FIRST_GROUPS }) {
+    let shown_groups = if lists_all { COMMAND_GROUPS.len() } else { FIRST_GROUPS };
+    for (title, names) in COMMAND_GROUPS.into_iter().take(shown_groups) {
         let _ = writeln!(template, "{heading}{title}:{heading:#}");
         for name in names {
             let about = command.find_subcommand(name).and_then(Command::get_about);

@@ -138,9 +138,13 @@ pub fn main() -> ExitCode {
         Err(failure) => return report_failure(&failure),
     };
     let mut words = Vec::from_iter(std::env::args_os());
-    let all = words.array_windows().position(|[command, flag]| command == "help" && flag == "--all");
-    words.truncate(all.map_or(words.len(), |help| help + 1));
-    let lists_all = all.is_some();
+    // Clap's `help` subcommand has no `--all` flag, so it is removed before parsing.
+    let help_all_position =
+        words.array_windows().position(|[command, flag]| command == "help" && flag == "--all");
+    if let Some(position) = help_all_position {
+        words.truncate(position + 1);
+    }
+    let lists_all = help_all_position.is_some();
     let matches = help::group_commands_in_help(command, lists_all).try_get_matches_from(words);
     let line = match matches.and_then(|matches| CommandLine::from_arg_matches(&matches)) {
         Ok(line) => line,

@@ -162,7 +162,8 @@ pub(crate) fn is_stdout(path: &Path) -> bool {
 pub(crate) fn terminal_width() -> Option<usize> {
     let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
     // Terminals with an unknown size report 0.
-    Some(usize::from(size.ws_col)).filter(|columns| *columns >= 20)
+    let columns = usize::from(size.ws_col);
+    (columns >= 20).then_some(columns)
 }
 
 /// Writes a human-readable message to standard error, regardless of the format.

@@ -104,8 +104,8 @@ fn parse_name_and_file(text: &str) -> Result<(String, PathBuf), &'static str> {
 /// # Errors
 /// Returns [`Failure`] if a key cannot be used or a file is invalid.
 pub fn run(arguments: &DraftArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let new = || Draft::new(wall_clock().plus(ROOT_LIFETIME));
-    let mut draft = Draft::read(&arguments.file).map_err(Failure::config_error)?.unwrap_or_else(new);
+    let existing = Draft::read(&arguments.file).map_err(Failure::config_error)?;
+    let mut draft = existing.unwrap_or_else(|| Draft::new(wall_clock().plus(ROOT_LIFETIME)));
     let party = arguments.party.as_deref().unwrap_or_default();
     let mut entries = draft.describe_entries();
     add_members(&mut draft, party, arguments, &mut entries)?;
@@ -113,11 +113,26 @@ pub fn run(arguments: &DraftArgs, output: CliOutput) -> Result<ExitCode, Failure
         let policies = PolicyFile::read(file).map_err(Failure::config_error)?;
         check_parameters(policies.parameters()).map_err(Failure::config_error)?;
         let agents = read_agent_keys(&arguments.agent, &policies, output)?;
-        let completion = GenesisDefaults { agents, owner: arguments.party.clone(), rules: Rules::NEWEST };
-        draft.set_policies(&policies, &completion).map_err(draft_failure)?;
+        let defaults = GenesisDefaults { agents, owner: arguments.party.clone(), rules: Rules::NEWEST };
+        draft.set_policies(&policies, &defaults).map_err(draft_failure)?;
     }
+    add_relays(&mut draft, party, &arguments.relay)?;
+    draft.write(&arguments.file).map_err(draft_failure)?;
+
+    warn_of_dropped_entries(&entries, &draft, output)?;
+    if let Ok(genesis) = draft.parse_genesis()
+        && let Some(warning) = uncarried_sources_warning(&genesis)
+    {
+        output.warn(warning)?;
+    }
+    output.event(&DraftWrittenEvent::from_draft(&arguments.file, &draft))?;
+    Ok(ExitCode::Done)
+}
+
+/// Adds the relays of the `--relay` flags, each given as a list of sources and a public key file.
+fn add_relays(draft: &mut Draft, party: &str, relays: &[(String, PathBuf)]) -> Result<(), Failure> {
     let mut sources_by_key: BTreeMap<Digest, BTreeSet<SourceId>> = BTreeMap::new();
-    for (sources, file) in &arguments.relay {
+    for (sources, file) in relays {
         if draft.is_for_next_root() {
             let error = anyhow::anyhow!("the relays of a running cluster are not part of its root");
             return Err(
@@ -133,19 +148,25 @@ pub fn run(arguments: &DraftArgs, output: CliOutput) -> Result<ExitCode, Failure
         let name = format!("{party:.55}-{:.8}", ed25519.to_string());
         draft.add_relay(party, RegisteredRelay { name, ed25519, sources }).map_err(draft_failure)?;
     }
-    draft.write(&arguments.file).map_err(draft_failure)?;
-    let dropped = Vec::from_iter(entries.difference(&draft.describe_entries()).cloned());
+    Ok(())
+}
+
+/// Warns about the `earlier` entries that the draft no longer has.
+fn warn_of_dropped_entries(
+    earlier: &BTreeSet<String>,
+    draft: &Draft,
+    output: CliOutput,
+) -> Result<(), Failure> {
+    let remaining = draft.describe_entries();
+    let dropped = Vec::from_iter(earlier.difference(&remaining));
     for entry in dropped.iter().take(MAX_LISTED) {
         output.warn(format_args!("the draft no longer has {entry}"))?;
     }
-    if let more @ 1.. = dropped.len().saturating_sub(MAX_LISTED) {
+    let more = dropped.len().saturating_sub(MAX_LISTED);
+    if more > 0 {
         output.warn(format_args!("it has lost {more} more such entries"))?;
     }
-    if let Some(warning) = draft.parse_genesis().ok().as_ref().and_then(uncarried_sources_warning) {
-        output.warn(warning)?;
-    }
-    output.event(&DraftWrittenEvent::from_draft(&arguments.file, &draft))?;
-    Ok(ExitCode::Done)
+    Ok(())
 }
 
 /// Also adds each member to `entries`, because a later flag may replace it.
@@ -172,22 +193,25 @@ fn add_members(
         entries.extend(draft.describe_entries());
         Ok::<_, Failure>(())
     };
-    owner.iter().try_for_each(|file| add(KeyRole::Owner, "", Signer::open(file)?, None))?;
-    for (index, (address, file)) in replica.iter().enumerate() {
-        add(
-            KeyRole::Replica,
-            address,
-            read_secret_key(file).map_err(Failure::refusal_error)?.into(),
-            api.get(index),
-        )?;
+    if let Some(file) = owner {
+        add(KeyRole::Owner, "", Signer::open(file)?, None)?;
     }
-    operator.iter().try_for_each(|(name, file)| add(KeyRole::Operator, name, Signer::open(file)?, None))
+    for (index, (address, file)) in replica.iter().enumerate() {
+        let key = read_secret_key(file).map_err(Failure::refusal_error)?;
+        add(KeyRole::Replica, address, key.into(), api.get(index))?;
+    }
+    for (name, file) in operator {
+        add(KeyRole::Operator, name, Signer::open(file)?, None)?;
+    }
+    Ok(())
 }
 
 /// Reads a public key. A secret key has the same form, and would be published in the draft.
 fn read_public_key_only(file: &Path) -> Result<PublicKey, Failure> {
-    let beside = read_public_key(Path::new(&format!("{}.pub", file.display()))).ok();
-    if beside.is_some() && read_secret_key(file).ok().map(|key| key.public()) == beside {
+    // A secret key is recognized by the matching public key in the `.pub` file beside it.
+    if let Ok(public) = read_public_key(Path::new(&format!("{}.pub", file.display())))
+        && read_secret_key(file).is_ok_and(|secret| secret.public() == public)
+    {
         let error = anyhow::anyhow!("{} is a secret key", file.display());
         return Err(
             Failure::refusal_error(error).with_hint("give the public key, the file that ends in .pub")
@@ -210,9 +234,9 @@ fn read_agent_keys(
     let lacking: Vec<&TargetId> = policies.targets_without_agent().collect();
     let mut agents = BTreeMap::new();
     for (name, file) in given {
-        let meant: Vec<&TargetId> =
+        let matching: Vec<&TargetId> =
             lacking.iter().copied().filter(|target| matches_glob(name, target)).collect();
-        if meant.is_empty() {
+        if matching.is_empty() {
             let near = suggestion_suffix(name, lacking.iter().map(|target| target.as_str()));
             let error = anyhow::anyhow!(
                 "--agent {name}: this name matches none of the policy file's targets that still need \
@@ -222,14 +246,14 @@ fn read_agent_keys(
         }
         let key = read_public_key_only(file)?;
         let replaced =
-            meant.iter().filter(|target| agents.get(**target).is_some_and(|earlier| *earlier != key));
+            matching.iter().filter(|target| agents.get(**target).is_some_and(|earlier| *earlier != key));
         let replaced = format_truncated_names(replaced);
         if !replaced.is_empty() {
             output.warn(format_args!(
                 "--agent {name} replaces the key that an earlier --agent gave to {replaced}"
             ))?;
         }
-        agents.extend(meant.into_iter().map(|target| (target.clone(), key)));
+        agents.extend(matching.into_iter().map(|target| (target.clone(), key)));
     }
     Ok(agents)
 }
@@ -287,10 +311,14 @@ struct DraftWrittenEvent {
 impl DraftWrittenEvent {
     fn from_draft(file: &Path, draft: &Draft) -> Self {
         let is_next = draft.is_for_next_root();
-        let missing = draft
-            .build_first_root()
-            .map_or_else(|error| Some(error.to_string()), |root| expiry_warning(&root))
-            .filter(|_| !is_next);
+        let missing = if is_next {
+            None // `quorate cluster propose` checks the draft of a later root.
+        } else {
+            match draft.build_first_root() {
+                Ok(root) => expiry_warning(&root),
+                Err(error) => Some(error.to_string()),
+            }
+        };
         Self { file: file.display().to_string(), replicas: draft.addresses().count(), is_next, missing }
     }
 }

@@ -188,13 +188,12 @@ fn read_draft_rules_version(file: &Path) -> Option<u32> {
 fn replica_key(replica: &str, root: &VerifiedRoot) -> Result<Digest, Failure> {
     let index = replica.strip_prefix('r').and_then(|number| number.parse::<usize>().ok());
     let replicas = &root.root().replicas;
-    let unknown = || {
-        Failure::usage_error(anyhow::anyhow!(
-            "unknown replica {replica}: the replicas are r0 to r{}",
-            replicas.len() - 1
-        ))
+    let Some(found) = index.and_then(|index| replicas.get(index)) else {
+        let last = replicas.len() - 1;
+        let error = anyhow::anyhow!("unknown replica {replica}: the replicas are r0 to r{last}");
+        return Err(Failure::usage_error(error));
     };
-    Ok(index.and_then(|index| replicas.get(index)).ok_or_else(unknown)?.ed25519)
+    Ok(found.ed25519)
 }
 
 fn parse_address_and_key(text: &str) -> Result<(String, PathBuf), &'static str> {
@@ -290,8 +289,7 @@ pub(crate) fn sign_next_root(
         return Err(invalid_file_failure(draft, why)
             .with_hint("change the draft, and run `quorate cluster propose` again"));
     }
-    let envelope =
-        add_signature_to_file(root, &next, fingerprint, (Some(before.as_predecessor()), owner_key))?;
+    let envelope = add_signature_to_file(root, &next, fingerprint, Some(before.as_predecessor()), owner_key)?;
     output.event(&RootSigningProgress::new(root, &before, &next, &envelope))?;
     Ok(ExitCode::Done)
 }

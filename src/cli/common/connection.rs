@@ -62,7 +62,10 @@ impl ClusterFlags {
         static CHECKED: Once = Once::new();
         // Some commands would retry for a minute without any output.
         CHECKED.call_once(|| {
-            if let Some(team) = self.access.team().filter(|team| self.replicas.is_empty() && team.is_down()) {
+            if let Some(team) = self.access.team()
+                && self.replicas.is_empty()
+                && team.is_down()
+            {
                 print_error(format_args!(
                     "note: `quorate up` is not running in {}, or is still starting",
                     team.path().display()

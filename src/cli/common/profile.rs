@@ -30,65 +30,27 @@ const WITHOUT_PROFILE: [&str; 6] = ["profile", "version", "completions", "man", 
 ///
 /// The profile `default` is ignored if the flags name another root or other replicas, so clusters are never mixed.
 pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {
-    let words: Vec<OsString> = env::args_os().skip(1).take_while(|word| word != "--").collect();
-    let given = |flag: &str, variable: &str| {
-        let joined =
-            words.iter().find_map(|word| Some(word.to_str()?.strip_prefix(flag)?.strip_prefix('=')?.into()));
-        let separate = || words.iter().skip_while(|word| *word != flag).nth(1).cloned();
-        joined.or_else(separate).or_else(|| env::var_os(variable).filter(|value| !value.is_empty()))
-    };
+    let arguments = RawArguments::of_process();
     // An unusable profile must not affect a command that does not need it.
-    let is_global = |word: &OsString| ["-o", "--output", "--profile"].iter().any(|flag| word == flag);
-    let names = words.iter().enumerate().filter(|(index, _)| !words[..*index].last().is_some_and(is_global));
-    let names: String = names
-        .filter_map(|(_, word)| word.to_str().filter(|word| !word.starts_with('-')))
-        .flat_map(|name| [name, " "])
-        .collect();
-    if TEAM_COMMANDS.iter().any(|name| names.starts_with(&format!("{name} "))) {
-        let error = anyhow::anyhow!("this command takes a directory as --dir, and no profile");
-        return if given("--profile", "").is_some() { Err(Failure::usage_error(error)) } else { Ok(command) };
-    }
-    if SERVICES.iter().chain(&WITHOUT_PROFILE).any(|name| names.starts_with(&format!("{name} "))) {
+    if arguments.is_any_of(&TEAM_COMMANDS) {
+        if arguments.flag("--profile").is_some() {
+            let error = anyhow::anyhow!("this command takes a directory as --dir, and no profile");
+            return Err(Failure::usage_error(error));
+        }
         return Ok(command);
     }
-    let mut team = None;
-    let (path, profile) = if let Some(name) = given("--profile", "QUORATE_PROFILE") {
-        let path = profile_path(Path::new(&name))?;
-        (path.clone(), Profile::read(&path)?)
-    } else {
-        let root = given("--root", "QUORATE_ROOT");
-        let replicas = given("--replica", "QUORATE_REPLICAS");
-        let applies = |path: &PathBuf| {
-            let lists_any = |urls: &OsString| {
-                Profile::read(path).is_ok_and(|profile| profile.lists_any(&urls.to_string_lossy()))
-            };
-            root.is_none() && path.exists() && replicas.as_ref().is_none_or(lists_any)
-        };
-        team = selects_team()
-            .filter(|team| TeamDirectory::named_by_environment().is_some() || team.profile().exists());
-        let path = team
-            .as_ref()
-            .map(TeamDirectory::profile)
-            .or_else(|| profile_path(Path::new(DEFAULT_PROFILE)).ok());
-        let uses_team = root.is_none()
-            && replicas.is_none()
-            && team.is_some()
-            && !names.is_empty()
-            && !names.starts_with("help ");
-        if let Some(error) = TeamDirectory::find(None).err().filter(|_| uses_team) {
-            print_error(format_args!("warning: {error}"));
+    if arguments.is_any_of(&SERVICES) || arguments.is_any_of(&WITHOUT_PROFILE) {
+        return Ok(command);
+    }
+
+    let selected = match arguments.flag_or_variable("--profile", "QUORATE_PROFILE") {
+        Some(name) => {
+            let path = profile_path(Path::new(&name))?;
+            Some(SelectedProfile { profile: Profile::read(&path)?, path, team: None })
         }
-        let path = path.filter(applies);
-        match path.map(|path| (Profile::read(&path), path)) {
-            Some((Ok(profile), path)) => (path, profile),
-            Some((Err(error), _)) => {
-                let failure = Failure::from(error);
-                print_error(format_args!("warning: the default profile is ignored: {failure}"));
-                return Ok(command);
-            }
-            None => return Ok(command),
-        }
+        None => read_default_profile(&arguments),
     };
+    let Some(SelectedProfile { path, profile, team }) = selected else { return Ok(command) };
     let beside = |file: Option<PathBuf>| file.map(|file| path.with_file_name("").join(file).into_os_string());
     let defaults = [
         ("QUORATE_ROOT", Some(path.clone().into_os_string())),
@@ -99,6 +61,98 @@ pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {
         ("QUORATE_TOKEN_FILE", beside(profile.token_file)),
     ];
     Ok(command.mut_subcommands(|subcommand| set_defaults(subcommand, &defaults)))
+}
+
+/// The command line before clap parses it. The profile is needed first, because it sets clap's defaults.
+struct RawArguments {
+    /// The arguments after the program's name, up to `--`.
+    words: Vec<OsString>,
+    /// The words that are neither flags nor values of global flags, each followed by a space: `"agent run "`.
+    subcommands: String,
+}
+
+impl RawArguments {
+    fn of_process() -> Self {
+        let words: Vec<OsString> = env::args_os().skip(1).take_while(|word| word != "--").collect();
+        let mut subcommands = String::new();
+        let mut follows_global_flag = false;
+        for word in &words {
+            if !follows_global_flag
+                && let Some(name) = word.to_str()
+                && !name.starts_with('-')
+            {
+                subcommands.push_str(name);
+                subcommands.push(' ');
+            }
+            follows_global_flag = ["-o", "--output", "--profile"].iter().any(|flag| word == flag);
+        }
+        Self { words, subcommands }
+    }
+
+    /// Returns whether the command line runs one of these commands.
+    fn is_any_of(&self, commands: &[&str]) -> bool {
+        commands.iter().any(|name| self.subcommands.starts_with(&format!("{name} ")))
+    }
+
+    /// Returns the value in `--flag=VALUE` or `--flag VALUE`.
+    fn flag(&self, flag: &str) -> Option<OsString> {
+        let joined = self.words.iter().find_map(|word| word.to_str()?.strip_prefix(flag)?.strip_prefix('='));
+        match joined {
+            Some(value) => Some(value.into()),
+            None => self.words.iter().skip_while(|word| *word != flag).nth(1).cloned(),
+        }
+    }
+
+    /// Returns the flag's value, or else that of the environment variable unless it is empty.
+    fn flag_or_variable(&self, flag: &str, variable: &str) -> Option<OsString> {
+        self.flag(flag).or_else(|| env::var_os(variable).filter(|value| !value.is_empty()))
+    }
+}
+
+/// The profile that provides the defaults.
+struct SelectedProfile {
+    path: PathBuf,
+    profile: Profile,
+    /// The team's directory, if the profile was found through it.
+    team: Option<TeamDirectory>,
+}
+
+/// Reads the team's profile, or else the profile `default`. Returns `None` if it is missing or unusable, or if
+/// the flags select another cluster.
+fn read_default_profile(arguments: &RawArguments) -> Option<SelectedProfile> {
+    let root = arguments.flag_or_variable("--root", "QUORATE_ROOT");
+    let replicas = arguments.flag_or_variable("--replica", "QUORATE_REPLICAS");
+    let team = selects_team()
+        .filter(|team| TeamDirectory::named_by_environment().is_some() || team.profile().exists());
+
+    let names_cluster = root.is_some() || replicas.is_some();
+    let only_prints_help = arguments.subcommands.is_empty() || arguments.is_any_of(&["help"]);
+    let uses_team = team.is_some() && !names_cluster && !only_prints_help;
+    if uses_team && let Err(error) = TeamDirectory::find(None) {
+        print_error(format_args!("warning: {error}"));
+    }
+
+    let path = match &team {
+        Some(team) => team.profile(),
+        None => profile_path(Path::new(DEFAULT_PROFILE)).ok()?,
+    };
+    if root.is_some() || !path.exists() {
+        return None;
+    }
+    let profile = Profile::read(&path);
+    if let Some(urls) = replicas
+        && !profile.as_ref().is_ok_and(|profile| profile.lists_any(&urls.to_string_lossy()))
+    {
+        return None;
+    }
+    match profile {
+        Ok(profile) => Some(SelectedProfile { path, profile, team }),
+        Err(error) => {
+            let failure = Failure::from(error);
+            print_error(format_args!("warning: the default profile is ignored: {failure}"));
+            None
+        }
+    }
 }
 
 /// Returns the team's directory that takes the place of the profile `default`, unless that profile exists and the environment

@@ -28,7 +28,9 @@ impl fmt::Display for ProposalEvent<'_> {
         )?;
         if let Some(policy) = &proposal.change.finding {
             write!(f, "\n  finding    {policy}")?;
-            proposal.effect.iter().try_for_each(|effect| write!(f, " (effect: {effect})"))?;
+            if let Some(effect) = &proposal.effect {
+                write!(f, " (effect: {effect})")?;
+            }
         }
         if !proposal.approved_by.is_empty() {
             write!(
@@ -37,11 +39,12 @@ impl fmt::Display for ProposalEvent<'_> {
                 Vec::from_iter(proposal.approved_by.iter().map(|party| party.name.as_str())).join(", ")
             )?;
         }
-        proposal
-            .plan
-            .iter()
-            .try_for_each(|(seq, digest)| write!(f, "\n  plan       {seq} ({:.12})", digest.to_string()))?;
-        delay.iter().try_for_each(|delay| write!(f, "\n  delayed    {delay}"))?;
+        if let Some((seq, digest)) = &proposal.plan {
+            write!(f, "\n  plan       {seq} ({:.12})", digest.to_string())?;
+        }
+        if let Some(delay) = delay {
+            write!(f, "\n  delayed    {delay}")?;
+        }
         let id = proposal.id.to_string();
         if proposal.state == ProposalState::Waiting {
             write!(f, "\n  next: an approver runs `quorate proposal approve {id:.12}`")?;

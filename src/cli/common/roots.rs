@@ -75,11 +75,12 @@ pub(crate) fn verify_in_any_epoch<T, E: fmt::Display>(
     path: &Path,
     verify: impl Fn(&Committee) -> Result<T, E>,
 ) -> Result<T, Failure> {
-    let earlier =
-        |error| roots.earlier_roots().iter().find_map(|root| verify(root.committee()).ok()).ok_or(error);
-    verify(roots.newest_root().committee())
-        .or_else(earlier)
-        .map_err(|error| invalid_file_failure(path, error).with_hint(missing_roots_hint(roots)))
+    let newest_error = match verify(roots.newest_root().committee()) {
+        Ok(verified) => return Ok(verified),
+        Err(error) => error,
+    };
+    let verified = roots.earlier_roots().iter().find_map(|root| verify(root.committee()).ok());
+    verified.ok_or_else(|| invalid_file_failure(path, newest_error).with_hint(missing_roots_hint(roots)))
 }
 
 /// Returns the hint to print if a document does not verify against any of these roots.
@@ -103,18 +104,17 @@ pub(crate) fn expiry_warning(root: &Root) -> Option<String> {
 /// Runs only the checks that need no network access.
 pub(crate) fn predict_rejection_reason(before: &VerifiedRoot, next: &Root) -> Option<String> {
     let (committee, _) = next.check_as_successor(before.as_predecessor()).ok()?;
-    match check_succession(before.committee(), &committee, next, Some(wall_clock())) {
-        Err(refusal) => Some(format!("the replicas would refuse this root: {refusal}")),
-        Ok(())
-            if next.recovery.is_some()
-                || before.root().replicas.len() == 1
-                || next.replicas.iter().all(|replica| replica.api.is_none()) =>
-        {
-            None
-        }
-        Ok(()) => stranded_clients_warning(before, next)
-            .map(|why| format!("{why}; make the change in several epochs")),
+    if let Err(refusal) = check_succession(before.committee(), &committee, next, Some(wall_clock())) {
+        return Some(format!("the replicas would refuse this root: {refusal}"));
     }
+    let may_strand_clients = next.recovery.is_some()
+        || before.root().replicas.len() == 1
+        || next.replicas.iter().all(|replica| replica.api.is_none());
+    if may_strand_clients {
+        return None; // `quorate cluster propose` only warns in these cases.
+    }
+    let why = stranded_clients_warning(before, next)?;
+    Some(format!("{why}; make the change in several epochs"))
 }
 
 /// Returns a warning if clients that follow the roots could not learn of the root `next`.

@@ -10,15 +10,16 @@ use quorate_documents::root::{PredecessorRoot, Root};
 use quorate_runtime::{durable::replace_file, text_file};
 use quorate_types::{Digest, Envelope};
 
-pub(crate) fn parse_fingerprint(text: &str) -> Result<String, String> {
+pub(crate) fn parse_fingerprint(text: &str) -> Result<String, InvalidFingerprint> {
     let digits: String = text.to_lowercase().chars().filter(|digit| !digit.is_whitespace()).collect();
-    let is_one = digits.len() == FINGERPRINT_DIGITS && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-    if is_one {
-        Ok(digits)
-    } else {
-        Err(format!("a fingerprint has {FINGERPRINT_DIGITS} hexadecimal digits"))
-    }
+    let is_valid =
+        digits.len() == FINGERPRINT_DIGITS && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    if is_valid { Ok(digits) } else { Err(InvalidFingerprint) }
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("a fingerprint has {FINGERPRINT_DIGITS} hexadecimal digits")]
+pub(crate) struct InvalidFingerprint;
 
 /// The number of hexadecimal digits in a fingerprint. At 128 bits, forging another root with the same
 /// fingerprint is infeasible.
@@ -30,7 +31,8 @@ pub(crate) fn add_signature_to_file(
     file: &Path,
     root: &Root,
     fingerprint: &str,
-    (before, owner_key): (Option<PredecessorRoot<'_>>, &Path),
+    before: Option<PredecessorRoot<'_>>,
+    owner_key: &Path,
 ) -> Result<Envelope, Failure> {
     let own = Digest::of(&root.to_bytes()).to_string();
     if !own.starts_with(fingerprint) {

@@ -74,15 +74,30 @@ pub(crate) fn parse_positive_duration(text: &str) -> Result<Millis, InvalidDurat
 }
 
 /// Returns the parser for a number of seconds in a range, which may also be written as a duration.
-pub(crate) fn seconds_in(range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, String> + Clone {
+pub(crate) fn seconds_in(range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, InvalidSeconds> + Clone {
     move |text| {
-        let seconds = text.parse().ok().or_else(|| Some(parse_duration(text)?.as_millis().div_ceil(1_000)));
-        match seconds.ok_or("give a number of seconds, or a duration such as 40s or 2m")? {
-            seconds if seconds < *range.start() => Err(format!("it must be at least {} s", range.start())),
-            seconds if seconds > *range.end() => Err(format!("it must be at most {} s", range.end())),
-            seconds => Ok(seconds),
+        let seconds: u64 = match text.parse() {
+            Ok(seconds) => seconds,
+            Err(_) => parse_duration(text).ok_or(InvalidSeconds::Malformed)?.as_millis().div_ceil(1_000),
+        };
+        if seconds < *range.start() {
+            Err(InvalidSeconds::TooShort { minimum: *range.start() })
+        } else if seconds > *range.end() {
+            Err(InvalidSeconds::TooLong { maximum: *range.end() })
+        } else {
+            Ok(seconds)
         }
     }
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum InvalidSeconds {
+    #[error("give a number of seconds, or a duration such as 40s or 2m")]
+    Malformed,
+    #[error("it must be at least {minimum} s")]
+    TooShort { minimum: u64 },
+    #[error("it must be at most {maximum} s")]
+    TooLong { maximum: u64 },
 }
 
 /// Parses a duration of at most 100 years, so that adding it to the current time cannot overflow.

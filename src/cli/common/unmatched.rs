@@ -14,7 +14,7 @@ use quorate_types::TargetId;
 const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// `known` says what `genesis` itself has.
+/// Finds the names in `genesis` that match no object. `known` is used unless a team's engine lists its objects.
 pub(crate) async fn find(
     genesis: &Genesis,
     known: KnownObjects<'_>,
@@ -22,9 +22,12 @@ pub(crate) async fn find(
 ) -> Vec<UnmatchedName> {
     let has_exceptions = genesis.patterns().iter().any(|pattern| !pattern.names.except.is_empty());
     let mut listed = None;
-    if let Some(team) = access.team().filter(|_| has_exceptions || matches!(known, KnownObjects::None)) {
+    let needs_list = has_exceptions || matches!(known, KnownObjects::None);
+    if needs_list && let Some(team) = access.team() {
         let list = tokio::time::timeout(LIST_TIMEOUT, Box::pin(list_objects(&team, genesis)));
-        listed = list.await.ok().and_then(Result::ok).flatten();
+        if let Ok(Ok(objects)) = list.await {
+            listed = objects;
+        }
     }
     find_unmatched_names(genesis, listed.as_ref().map_or(known, KnownObjects::Listed))
 }

@@ -66,7 +66,9 @@ async fn is_only_local_service(cluster: &ClusterFlags) -> bool {
     else {
         return false;
     };
-    if !serde_json::from_slice(&response.body).is_ok_and(|Liveness { service }| service == "watch") {
+    let is_watcher =
+        serde_json::from_slice::<Liveness>(&response.body).is_ok_and(|liveness| liveness.service == "watch");
+    if !is_watcher {
         return false;
     }
     for url in DEV_REPLICA_URLS {
@@ -126,8 +128,10 @@ impl WatcherClient {
             return serde_json::from_slice(&response.body)
                 .map_err(|_| Failure::operation_error(not_a_watcher()));
         }
-        let error = serde_json::from_slice(&response.body)
-            .map_or_else(|_| not_a_watcher(), |ErrorBody { error }| anyhow!("{}", escape_line(&error)));
+        let error = match serde_json::from_slice(&response.body) {
+            Ok(ErrorBody { error }) => anyhow!("{}", escape_line(&error)),
+            Err(_) => not_a_watcher(),
+        };
         Err(match response.status.as_u16() {
             401 | 403 => Failure::refusal_error(error).with_hint("pass the token with --token-file"),
             _ => Failure::operation_error(error),

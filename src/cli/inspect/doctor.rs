@@ -47,16 +47,25 @@ pub(crate) async fn run(
     DoctorArgs { dir, config, mut cluster }: DoctorArgs,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let team = || selects_team().filter(|team| cluster.access.root == Some(team.profile()));
-    let dir = dir.or_else(|| Some(team()?.path().to_owned())).unwrap_or_else(|| ".".into());
+    let dir = dir.unwrap_or_else(|| match selects_team() {
+        Some(team) if cluster.access.root == Some(team.profile()) => team.path().to_owned(),
+        Some(_) | None => ".".into(),
+    });
     let mut report = Report::default();
     files::check_secret_files(&dir, &mut report);
-    let config = config.or_else(|| Some(dir.join("replica.toml")).filter(|file| file.exists()));
-    if let Some(config) = config.and_then(|file| files::check_replica_file(&file, &mut report)) {
-        let used = cluster.access.root.get_or_insert_with(|| config.root_file.clone());
-        let [used, own] =
-            [used, &config.root_file].map(|file| read_root(file).ok().map(|root| root.committee().cluster()));
-        if used.zip(own).is_some_and(|(used, own)| used != own) {
+
+    let config_file = config.or_else(|| {
+        let default = dir.join("replica.toml");
+        default.exists().then_some(default)
+    });
+    if let Some(file) = config_file
+        && let Some(config) = files::check_replica_file(&file, &mut report)
+    {
+        let selected_root = cluster.access.root.get_or_insert_with(|| config.root_file.clone());
+        if let Ok(selected) = read_root(selected_root)
+            && let Ok(configured) = read_root(&config.root_file)
+            && selected.committee().cluster() != configured.committee().cluster()
+        {
             report.fail(
                 "config",
                 "the replica belongs to another cluster than the profile or --root",

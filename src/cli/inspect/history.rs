@@ -63,7 +63,7 @@ pub(crate) struct HistoryArgs {
 }
 
 pub(crate) async fn run(arguments: HistoryArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let mut incidents = fetch_incidents(&arguments, output).await?;
+    let incidents = fetch_incidents(&arguments, output).await?;
     let HistoryArgs { since, until, target, policy, limit, replicas, .. } = arguments;
     let target = target.as_deref().map(resolve_target_name);
     if let (Some(since), Some(until)) = (&since, &until)
@@ -72,7 +72,9 @@ pub(crate) async fn run(arguments: HistoryArgs, output: CliOutput) -> Result<Exi
         return Err(Failure::usage_error(anyhow::anyhow!("--since {since} is after --until {until}")));
     }
     for (word, time) in [("since", &since), ("until", &until)] {
-        time.iter().try_for_each(|time| output.human_line(format_args!("{word} {time}")))?;
+        if let Some(time) = time {
+            output.human_line(format_args!("{word} {time}"))?;
+        }
     }
     let millis = |time: Option<TypedTime>| time.map(|time| time.at.as_millis().to_string());
     let query =
@@ -89,33 +91,42 @@ pub(crate) async fn run(arguments: HistoryArgs, output: CliOutput) -> Result<Exi
     for missing in missing_parts(&pages, answers.needed) {
         output.warn(format_args!("the history lacks {missing}"))?;
     }
-    let mut times = Vec::from_iter(lines.iter().map(|line| line.entry.time_ms));
-    times.extend(incidents.iter().map(|incident| incident.time_ms));
-    times.sort_unstable();
-    let mut skipped = times.len().saturating_sub(limit as usize);
+    let total = lines.len() + incidents.len();
+    let skipped = total.saturating_sub(limit as usize);
     if has_more || skipped > 0 {
         output.warn("older entries are left out; raise --limit, or use --until")?;
     }
-    if times.is_empty() {
+    if total == 0 {
         output.human_line("no entries")?;
     }
+    print_in_time_order(&lines, incidents, skipped, output)?;
+    Ok(ExitCode::Done)
+}
+
+/// Merges two lists that are sorted oldest first, and prints all but the oldest `skipped` entries.
+fn print_in_time_order(
+    lines: &[HistoryLine<'_>],
+    mut incidents: VecDeque<IncidentEvent>,
+    skipped: usize,
+    output: CliOutput,
+) -> Result<(), Failure> {
+    let total = lines.len() + incidents.len();
     let mut lines = lines.iter().peekable();
-    for _ in times {
-        let is_shown = skipped == 0;
-        skipped = skipped.saturating_sub(1);
-        let is_earlier =
+    for position in 0..total {
+        let is_shown = position >= skipped;
+        let precedes_next_incident =
             |line: &&HistoryLine<'_>| incidents.front().is_none_or(|next| line.entry.time_ms <= next.time_ms);
-        match lines.next_if(is_earlier) {
-            Some(line) if is_shown => output.event(&Printed(line))?,
-            Some(_) => {}
-            None => {
-                if let Some(incident) = incidents.pop_front().filter(|_| is_shown) {
-                    output.event(&Printed(&incident))?;
-                }
+        if let Some(line) = lines.next_if(precedes_next_incident) {
+            if is_shown {
+                output.event(&Printed(line))?;
             }
+        } else if let Some(incident) = incidents.pop_front()
+            && is_shown
+        {
+            output.event(&Printed(&incident))?;
         }
     }
-    Ok(ExitCode::Done)
+    Ok(())
 }
 
 /// Returns the incidents of the team's watcher that the flags select, oldest first.
@@ -123,7 +134,8 @@ async fn fetch_incidents(
     arguments: &HistoryArgs,
     output: CliOutput,
 ) -> Result<VecDeque<IncidentEvent>, Failure> {
-    if arguments.policy.is_some() || output.format() == OutputFormat::Jsonl && !arguments.incidents {
+    let wants_incidents = arguments.incidents || output.format() != OutputFormat::Jsonl;
+    if arguments.policy.is_some() || !wants_incidents {
         return Ok(VecDeque::new());
     }
     let answer = WatcherClient::ask_team(&arguments.replicas.access, quorate_api::routes::HISTORY).await;
@@ -167,7 +179,9 @@ impl fmt::Display for Printed<'_, HistoryLine<'_>> {
             format_date(*time_ms)
         };
         write!(f, "{time}  {:<13}  {doubt}{who}: {what}", <&str>::from(kind).replace('_', " "))?;
-        why.iter().try_for_each(|why| write!(f, " ({why})"))?;
+        if let Some(why) = why {
+            write!(f, " ({why})")?;
+        }
         let mut lines = diff.iter().flat_map(|diff| diff.lines());
         lines.by_ref().take(MAX_DIFF_LINES).try_for_each(|line| write!(f, "\n    | {line}"))?;
         match lines.count() {

@@ -115,11 +115,11 @@ pub fn run(arguments: PlanArgs, output: CliOutput) -> Result<ExitCode, Failure> 
         PlanCommand::Evidence(SaveBundleArgs { source, write }) => {
             run_async(async { fetch_plan_and_bundle(&source).await?.write(&write, output) })
         }
-        PlanCommand::Approve(word) => {
-            run_async(approve::run(word.name, ApprovalDecision::Approve, word.operator, output))
+        PlanCommand::Approve(arguments) => {
+            run_async(approve::run(arguments.name, ApprovalDecision::Approve, arguments.operator, output))
         }
-        PlanCommand::Reject(word) => {
-            run_async(approve::run(word.name, ApprovalDecision::Reject, word.operator, output))
+        PlanCommand::Reject(arguments) => {
+            run_async(approve::run(arguments.name, ApprovalDecision::Reject, arguments.operator, output))
         }
     }
 }

@@ -96,12 +96,12 @@ pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode,
     let is_left_out = |status: &TargetStatus| {
         targets.len() > MAX_IDLE_TARGETS && status.seq == CycleNumber::ZERO && status.stopped_by.is_empty()
     };
-    if let left_out @ 1.. = targets.iter().filter(|status| is_left_out(status)).count() {
+    let left_out = targets.iter().filter(|status| is_left_out(status)).count();
+    if left_out > 0 {
         output.human_line(format_args!("targets without a plan: {left_out}; `-o jsonl` lists them"))?;
     }
     let mut shown = 0;
     for status in &targets {
-        let target = &status.target;
         let summary = TargetSummaryLine::new(status, &heads, roots.is_some());
         if is_left_out(status) {
             output.record(&summary)?;
@@ -113,33 +113,45 @@ pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode,
         if status.seq == CycleNumber::ZERO && targets.len() > 1 {
             continue;
         }
-        let PlanHistory { plans, unavailable } = replica.fetch_plans(target, arguments.limit.into()).await?;
-        if let Some(reason) = unavailable {
-            output.event(&UnavailableLine { target, reason })?;
-        }
-        // A plan has about four entries. A replica of an earlier release has none.
-        let query = vec![("target", Some(target.to_string())), ("plans", Some("true".to_owned()))];
-        let history = fetch_newest(replica.clone(), query, 8 * plans.len())
-            .await
-            .map(|page| page.entries)
-            .unwrap_or_default();
-        for envelope in plans {
-            let mut line = LoggedPlanLine::from_envelope(envelope, roots.as_ref())?;
-            line.results = PlanResults::from_history(&history, line.digest);
-            if line.plan.target != *target {
-                return Err(Failure::refusal_error(anyhow::anyhow!(
-                    "{url} returned a plan for {} when asked for the plans of {target}",
-                    line.plan.target
-                )));
-            }
-            output.event(&line)?;
-            shown += 1;
-        }
+        shown +=
+            print_plans(&replica, &status.target, arguments.limit.into(), roots.as_ref(), output).await?;
     }
     if shown == 0 {
         output.human_line("no plans yet")?;
     }
     Ok(ExitCode::Done)
+}
+
+/// Prints a target's newest plans with their results, and returns the number of plans.
+async fn print_plans(
+    replica: &ReplicaClient,
+    target: &TargetId,
+    limit: usize,
+    roots: Option<&Roots>,
+    output: CliOutput,
+) -> Result<usize, Failure> {
+    let url = replica.url();
+    let PlanHistory { plans, unavailable } = replica.fetch_plans(target, limit).await?;
+    if let Some(reason) = unavailable {
+        output.event(&UnavailableLine { target, reason })?;
+    }
+    let count = plans.len();
+    // A plan has about four entries. A replica of an earlier release has none.
+    let query = vec![("target", Some(target.to_string())), ("plans", Some("true".to_owned()))];
+    let page = fetch_newest(replica.clone(), query, 8 * count).await;
+    let history = page.map(|page| page.entries).unwrap_or_default();
+    for envelope in plans {
+        let mut line = LoggedPlanLine::from_envelope(envelope, roots)?;
+        line.results = PlanResults::from_history(&history, line.digest);
+        if line.plan.target != *target {
+            return Err(Failure::refusal_error(anyhow::anyhow!(
+                "{url} returned a plan for {} when asked for the plans of {target}",
+                line.plan.target
+            )));
+        }
+        output.event(&line)?;
+    }
+    Ok(count)
 }
 
 /// Parses the newest head of every shard, and verifies it if roots are given.
@@ -210,9 +222,10 @@ impl fmt::Display for TargetSummaryLine<'_> {
         if !stops.is_empty() {
             write!(f, ", stopped by {}", stops.join(" and by "))?;
         }
-        awaits.map_or(Ok(()), |awaits| {
-            write!(f, ", its newest plan waits for approvals: {}", ApprovalProgress(awaits))
-        })
+        if let Some(awaits) = awaits {
+            write!(f, ", its newest plan waits for approvals: {}", ApprovalProgress(awaits))?;
+        }
+        Ok(())
     }
 }
 
@@ -315,7 +328,9 @@ impl fmt::Display for LoggedPlanLine {
         let PlanResults { policy_name, outcome, effect } = &self.results;
         let mut why = describe_reason(plan.reason).to_owned();
         for (label, value) in [("policy", policy_name), ("outcome", outcome), ("effect", effect)] {
-            why.extend(value.iter().map(|value| format!(", {label} {value}")));
+            if let Some(value) = value {
+                why += &format!(", {label} {value}");
+            }
         }
         let issued: UnixMillis = plan.issued_at;
         write!(

@@ -44,8 +44,10 @@ It needs only a login that may read, and changes nothing. docs/scan.md explains 
 Exit codes: 0 nothing is wrong, 1 the engine could not be read, 2 usage error, 3 something is wrong or unknown, \
 4 the login was refused, 78 a file is invalid.";
 
-/// The shortest time between two lines of progress on a terminal, and in a log.
-const PROGRESS_INTERVALS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(10));
+/// The shortest time between two lines of progress on a terminal.
+const TERMINAL_PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// The shortest time between two lines of progress in a log.
+const LOG_PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// List the broken pipelines in an engine, from its own records
 #[derive(Debug, clap::Args)]
@@ -127,11 +129,13 @@ pub(crate) async fn print_engines(path: &Path, output: CliOutput) -> Result<(), 
 
 /// Returns whether the first engine of a watcher's file lists no pipeline, or does not let this login list them.
 pub(crate) async fn offers_no_pipelines(path: &Path) -> bool {
-    let file = WatchFile::read(path).ok();
-    let Some(connector) = file.and_then(|file| file.engines.first()?.source.open().ok()) else {
-        return false;
+    let Ok(file) = WatchFile::read(path) else { return false };
+    let Some(engine) = file.engines.first() else { return false };
+    let Ok(connector) = engine.source.open() else { return false };
+    let list = async {
+        let (reader, _) = connector.connect(Purpose::Scan).await?;
+        reader.list(wall_clock()).await
     };
-    let list = async { connector.connect(Purpose::Scan).await?.0.list(wall_clock()).await };
     match list.await {
         Ok(listing) => listing.pipelines.is_empty(),
         Err(error) => error.status().is_some_and(|status| matches!(status.as_u16(), 403 | 404)),
@@ -140,8 +144,7 @@ pub(crate) async fn offers_no_pipelines(path: &Path) -> bool {
 
 /// Returns a receiver that prints a line of progress now and then, to standard error.
 fn progress_printer(output: CliOutput) -> impl Fn(Progress) {
-    let (on_terminal, in_log) = PROGRESS_INTERVALS;
-    let interval = if stderr().is_terminal() { on_terminal } else { in_log };
+    let interval = if stderr().is_terminal() { TERMINAL_PROGRESS_INTERVAL } else { LOG_PROGRESS_INTERVAL };
     let printed_at = Cell::new(Instant::now());
     move |Progress { stage, done, total }| {
         if output.format() == OutputFormat::Human && printed_at.get().elapsed() >= interval {

@@ -33,7 +33,7 @@ use quorate_client::{
     },
 };
 use quorate_explain::problems::{MergedProblem, Problem};
-use quorate_runtime::clock::Stopwatch;
+use quorate_runtime::{clock::Stopwatch, http::client::HttpClient};
 use quorate_types::Millis;
 use quorate_watch::WatchStatus;
 
@@ -84,17 +84,14 @@ pub struct StatusArgs {
 }
 
 /// Queries all replicas and prints their status.
-pub async fn run(arguments: StatusArgs, reported: CliOutput) -> Result<ExitCode, Failure> {
-    // The other flags are about replicas.
-    if !arguments.dependencies
-        && arguments.wait_whole.is_none()
-        && let Some(watcher) = arguments.watcher.connect(&arguments.cluster).await?
-    {
-        return show_watcher(&watcher, reported).await;
-    }
+pub async fn run(arguments: StatusArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let is_about_replicas = arguments.dependencies || arguments.wait_whole.is_some();
-    let are_pipelines_well = is_about_replicas || show_pipelines(&arguments, reported).await?;
-    let code = show_replicas(arguments, reported).await?;
+    if !is_about_replicas && let Some(watcher) = arguments.watcher.connect(&arguments.cluster).await? {
+        return show_watcher(&watcher, output).await;
+    }
+    let are_pipelines_well =
+        if is_about_replicas { true } else { show_pipelines(&arguments, output).await? };
+    let code = show_replicas(arguments, output).await?;
     Ok(if code == ExitCode::Done && !are_pipelines_well { ExitCode::Degraded } else { code })
 }
 
@@ -120,59 +117,87 @@ async fn show_pipelines(arguments: &StatusArgs, output: CliOutput) -> Result<boo
     }
 }
 
-async fn show_replicas(arguments: StatusArgs, reported: CliOutput) -> Result<ExitCode, Failure> {
+async fn show_replicas(arguments: StatusArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let Connection { client, urls, .. } = arguments.cluster.to_access().connect().await?;
-    arguments.beside.iter().try_for_each(|url| client.check_address(url)).map_err(Failure::usage_error)?;
-    let mut lines = fetch_all_statuses(&client, &urls).await;
-    if let Some(seconds) = arguments.wait_whole {
-        let late = lines.iter().filter(|line| !line.is_fully_ready());
-        let late: Vec<&str> = late.map(|line| line.url.as_str()).collect();
-        if !late.is_empty() && reported.format() == OutputFormat::Human {
-            print_error(format_args!("waiting up to {seconds} s for {}", late.join(", ")));
-        }
-        let watch = Stopwatch::start();
-        while !lines.iter().all(ReplicaStatusResult::is_fully_ready)
-            && watch.elapsed() < Millis::from_secs(seconds)
-        {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            lines = fetch_all_statuses(&client, &urls).await;
-        }
+    for url in &arguments.beside {
+        client.check_address(url).map_err(Failure::usage_error)?;
     }
+    let lines = match arguments.wait_whole {
+        Some(seconds) => wait_until_ready(&client, &urls, seconds, output).await,
+        None => fetch_all_statuses(&client, &urls).await,
+    };
     let health = Health::assess(&lines);
     for line in &lines {
-        reported.record(&ReplicaStatusRecord::new(line, &health))?;
+        output.record(&ReplicaStatusRecord::new(line, &health))?;
     }
+
     if arguments.dependencies {
-        let mut neighbours = Vec::new();
-        for url in arguments.beside {
-            let text = fetch_service_dependencies(&client, &url).await;
-            reported.record(&ServiceStatusRecord {
-                url: &url,
-                error: text.as_ref().err().map(|error| &error.message),
-                status: text.as_ref().ok(),
-            })?;
-            neighbours.push((url, text));
-        }
-        reported.human_line(DependencyList(&escape_texts(&lines), &neighbours))?;
+        show_dependencies(&client, &lines, arguments.beside, output).await?;
     } else if arguments.details {
-        reported.human_line(StatusTable(&escape_texts(&lines)))?;
-    } else if reported.format() == OutputFormat::Human {
-        reported.human_line(StatusSummary::fetch(&escape_texts(&lines), &client).await)?;
+        output.human_line(StatusTable(&escape_texts(&lines)))?;
+    } else if output.format() == OutputFormat::Human {
+        output.human_line(StatusSummary::fetch(&escape_texts(&lines), &client).await)?;
         if lines.iter().any(|line| line.response.is_ok()) {
-            unmatched::print_for_cluster(&arguments.cluster, reported).await?;
+            unmatched::print_for_cluster(&arguments.cluster, output).await?;
         }
     }
-    let verdict = exit_code(&lines, &health, arguments.wait_whole.is_some());
-    let is_late = |line: &&ReplicaStatusResult| arguments.wait_whole.is_some() && !line.is_fully_ready();
-    if let Some(ReplicaStatusResult { url, .. }) =
-        lines.iter().find(is_late).filter(|_| verdict == ExitCode::Done)
+
+    let is_rollout = arguments.wait_whole.is_some();
+    let code = exit_code(&lines, &health, is_rollout);
+    if is_rollout
+        && code == ExitCode::Done
+        && let Some(ReplicaStatusResult { url, .. }) = lines.iter().find(|line| !line.is_fully_ready())
     {
-        reported.human_line(format_args!(
+        output.human_line(format_args!(
             "{url} has not reported a complete window yet: wait before you restart another replica"
         ))?;
         return Ok(ExitCode::Degraded);
     }
-    Ok(verdict)
+    Ok(code)
+}
+
+/// Polls the replicas until all are fully ready or `seconds` have passed, and returns their last statuses.
+async fn wait_until_ready(
+    client: &HttpClient,
+    urls: &[String],
+    seconds: u64,
+    output: CliOutput,
+) -> Vec<ReplicaStatusResult> {
+    let mut lines = fetch_all_statuses(client, urls).await;
+    let late = lines.iter().filter(|line| !line.is_fully_ready());
+    let late: Vec<&str> = late.map(|line| line.url.as_str()).collect();
+    if !late.is_empty() && output.format() == OutputFormat::Human {
+        print_error(format_args!("waiting up to {seconds} s for {}", late.join(", ")));
+    }
+    let stopwatch = Stopwatch::start();
+    while !lines.iter().all(ReplicaStatusResult::is_fully_ready)
+        && stopwatch.elapsed() < Millis::from_secs(seconds)
+    {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        lines = fetch_all_statuses(client, urls).await;
+    }
+    lines
+}
+
+/// Prints the dependencies of the replicas, and of the relays and agents at `service_urls`.
+async fn show_dependencies(
+    client: &HttpClient,
+    lines: &[ReplicaStatusResult],
+    service_urls: Vec<String>,
+    output: CliOutput,
+) -> Result<(), Failure> {
+    let mut services = Vec::new();
+    for url in service_urls {
+        let response = fetch_service_dependencies(client, &url).await;
+        output.record(&ServiceStatusRecord {
+            url: &url,
+            error: response.as_ref().err().map(|error| &error.message),
+            status: response.as_ref().ok(),
+        })?;
+        services.push((url, response));
+    }
+    output.human_line(DependencyList { replicas: &escape_texts(lines), services: &services })?;
+    Ok(())
 }
 
 async fn show_watcher(watcher: &WatcherClient, output: CliOutput) -> Result<ExitCode, Failure> {
@@ -184,10 +209,11 @@ async fn show_watcher(watcher: &WatcherClient, output: CliOutput) -> Result<Exit
 /// During a rollout, the state of policies, agents and sources must not keep the next replica from restarting.
 fn exit_code(lines: &[ReplicaStatusResult], health: &Health, is_rollout: bool) -> ExitCode {
     if lines.iter().all(|line| line.response.is_err()) {
-        ExitCode::Failed
-    } else if health.level == ServiceLevel::Full
-        || is_rollout && health.are_replicas_well() && lines.iter().all(ReplicaStatusResult::is_ready)
-    {
+        return ExitCode::Failed;
+    }
+    let may_continue_rollout =
+        is_rollout && health.are_replicas_well() && lines.iter().all(ReplicaStatusResult::is_ready);
+    if health.level == ServiceLevel::Full || may_continue_rollout {
         ExitCode::Done
     } else {
         ExitCode::Degraded
@@ -455,7 +481,7 @@ mod tests {
         let expected = "r0 -> r1: up\nr0 -> r2: up\nr0 -> r3: down\nr0 -> database: down since 1970-01-01 \
              00:00:01.000 UTC; 3 of 9 attempts failed, last error: the database does not answer; next \
              retry at 1970-01-01 00:00:06.000 UTC\nhttp://127.0.0.1:1: gone";
-        assert_eq!(DependencyList(&lines, &[]).to_string(), expected);
+        assert_eq!(DependencyList { replicas: &lines, services: &[] }.to_string(), expected);
         let neighbour = |status: &str| {
             (
                 "http://127.0.0.1:2".to_owned(),
@@ -470,7 +496,7 @@ mod tests {
         ];
         let expected = "\nagent of pool -> engine: up; 0 of 2 attempts failed\nrelay -> engine: up; 0 of 2 attempts failed\n\
             http://127.0.0.1:3: gone";
-        assert_eq!(DependencyList(&[], &asked).to_string(), expected);
+        assert_eq!(DependencyList { replicas: &[], services: &asked }.to_string(), expected);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use crate::{
     output::CliOutput,
 };
 use quorate_client::files::read_envelope;
-use quorate_documents::{head::Mode, plan::DesiredState};
+use quorate_documents::{head::Mode, plan::DesiredState, root::Roots};
 use quorate_execute::offline::{DocumentsRefusal, VerifiedDocuments, verify_by};
 use quorate_types::{CycleNumber, Digest, HeadNumber, KeyId, TargetId, UnixMillis, Utc};
 
@@ -47,20 +47,25 @@ pub fn run(arguments: &VerifyPlanArgs, output: CliOutput) -> Result<ExitCode, Fa
     let roots = arguments.roots.read()?;
     let plan = read_envelope(&arguments.plan)?;
     let head = arguments.head.as_deref().map(read_envelope).transpose()?;
-    let verified = verify_by(&roots, &plan, head.as_deref()).map_err(|error| {
-        let is_uncertified = matches!(error, DocumentsRefusal::Plan(_) | DocumentsRefusal::Head(_));
-        let failure = match claimed_epoch(&plan)
-            .filter(|epoch| is_uncertified && roots.root_for_epoch(*epoch).is_none())
-        {
-            Some(epoch) => Failure::refusal_error(anyhow::anyhow!(
-                "the plan names epoch {epoch}, whose root was not given: {error}"
-            )),
-            None => Failure::refusal_error(error),
-        };
-        if is_uncertified { failure.with_hint(missing_roots_hint(&roots)) } else { failure }
-    })?;
+    let verified =
+        verify_by(&roots, &plan, head.as_deref()).map_err(|error| explain_refusal(error, &plan, &roots))?;
     output.event(&VerifiedPlanReport::from_documents(&verified))?;
     Ok(ExitCode::Done)
+}
+
+/// Converts a refusal into a failure, with a hint if a missing root could be the cause.
+fn explain_refusal(error: DocumentsRefusal, plan: &[u8], roots: &Roots) -> Failure {
+    let is_uncertified = matches!(error, DocumentsRefusal::Plan(_) | DocumentsRefusal::Head(_));
+    if !is_uncertified {
+        return Failure::refusal_error(error);
+    }
+    let failure = match claimed_epoch(plan) {
+        Some(epoch) if roots.root_for_epoch(epoch).is_none() => Failure::refusal_error(anyhow::anyhow!(
+            "the plan names epoch {epoch}, whose root was not given: {error}"
+        )),
+        Some(_) | None => Failure::refusal_error(error),
+    };
+    failure.with_hint(missing_roots_hint(roots))
 }
 
 /// Returns the epoch that a document claims, without verifying the document.

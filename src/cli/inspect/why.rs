@@ -91,7 +91,11 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
     let path = format!("{}?name={}", quorate_api::routes::PIPELINES, percent_encode_value(name));
     let pipelines =
         WatcherClient::ask_team::<Vec<PipelineExplanation>>(&arguments.replicas.access, &path).await;
-    let pipelines = pipelines.and_then(Result::ok).filter(|_| at.is_none()).unwrap_or_default();
+    let pipelines = match pipelines {
+        // A watcher keeps no history, so its answer does not apply to an earlier time.
+        Some(Ok(pipelines)) if at.is_none() => pipelines,
+        Some(_) | None => Vec::new(),
+    };
     pipelines.iter().try_for_each(|pipeline| output.event(pipeline))?;
     let mut explained = explain_policies(&arguments.replicas, name, at, output).await;
     if explained.is_err() {
@@ -150,10 +154,10 @@ async fn show_target(replicas: &Replicas, target: &str, output: CliOutput) -> Re
     let Ok(answers) = replicas.ask_all(fetch, |_| false).await else { return Ok(()) };
     let pages: Vec<&ProposalsPage> = answers.by_url.iter().map(|(_, page)| page).collect();
     let overviews: Vec<&TargetOverview> = pages.iter().filter_map(|page| page.target.as_ref()).collect();
-    let is_confirmed = |overview: &&&TargetOverview| {
-        overviews.iter().filter(|other| other == overview).count() >= answers.needed
+    let is_confirmed = |overview: &TargetOverview| {
+        overviews.iter().filter(|other| **other == overview).count() >= answers.needed
     };
-    let Some(overview) = overviews.iter().find(is_confirmed) else { return Ok(()) };
+    let Some(overview) = overviews.iter().find(|overview| is_confirmed(overview)) else { return Ok(()) };
     output.event(&TargetEvent { overview })?;
     let is_current = |ProposalStatus { proposal, .. }: &&ProposalStatus| {
         let is_left_in_force =
@@ -200,7 +204,10 @@ impl fmt::Display for Printed<'_, WhyLine<'_>> {
         };
         write!(f, "{policy} {outcome}: {summary}")?;
         if let Some(until) = *until_ms {
-            let (now, when) = line.at_ms.map_or((wall_clock(), "from now"), |at| (at, "later"));
+            let (now, when) = match line.at_ms {
+                Some(at) => (at, "later"),
+                None => (wall_clock(), "from now"),
+            };
             write!(f, ", until {}", format_time(until))?;
             if until.since(now).as_millis() >= 1000 {
                 write!(f, " ({} {when})", format_elapsed(until.since(now)))?;

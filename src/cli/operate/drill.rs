@@ -146,11 +146,8 @@ pub(crate) async fn run(arguments: DrillArgs, status: CliOutput) -> Result<ExitC
         }
     };
     status.event(&report)?;
-    Ok(if report.end == Some(DrillEnd::Completed) && report.early_stop_reason().is_none() {
-        ExitCode::Done
-    } else {
-        ExitCode::Degraded
-    })
+    let ran_in_full = report.end == Some(DrillEnd::Completed) && report.early_stop_reason().is_none();
+    Ok(if ran_in_full { ExitCode::Done } else { ExitCode::Degraded })
 }
 
 /// Extra time to wait for a drill to end, on top of its duration and `--timeout`. It is needed because the
@@ -189,7 +186,7 @@ impl DrillSummary {
 
 impl fmt::Display for DrillSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let row = |(replica, DrillReport { before, during, .. }): (&String, &DrillReport)| {
+        let row = |replica: &String, DrillReport { before, during, .. }: &DrillReport| {
             let both = |figure: fn(&DrillMeasurements) -> Option<u64>| {
                 let [before, during] = [before, during]
                     .map(|pace| figure(pace).map_or("-".to_owned(), |value| value.to_string()));
@@ -217,10 +214,13 @@ impl fmt::Display for DrillSummary {
             "PLANS",
             "LOST",
         ];
-        write_table(f, &heading, self.measured.iter().map(row))?;
+        write_table(f, &heading, self.measured.iter().map(|(replica, report)| row(replica, report)))?;
         if let Some((replica, why)) = self.early_stop_reason() {
             writeln!(f, "{replica} stopped injecting the fault early, because {why}")?;
         }
-        self.end.as_ref().map_or(Ok(()), |end| write!(f, "drill ended: {end}"))
+        if let Some(end) = &self.end {
+            write!(f, "drill ended: {end}")?;
+        }
+        Ok(())
     }
 }

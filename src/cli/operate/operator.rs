@@ -142,7 +142,9 @@ fn sign_suspension(root: &VerifiedRoot, keyid: KeyId, signer: &Signer) -> Result
     let operators = root.operators();
     let by = signer.public().id();
     let owner = operators.find_by_key(keyid).map_or("", |operator| &operator.owner);
-    if by != keyid && operators.find_owner(by).is_none_or(|(name, _)| name != owner) {
+    let is_own_key = by == keyid;
+    let is_owner_key = operators.find_owner(by).is_some_and(|(name, _)| name == owner);
+    if !is_own_key && !is_owner_key {
         let error =
             anyhow::anyhow!("only that operator's own key, or the owner key of {owner}, can suspend it");
         return Err(Failure::refusal_error(error).with_hint("pass --owner-key"));

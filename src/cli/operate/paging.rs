@@ -109,10 +109,10 @@ struct ResultLine {
 
 impl fmt::Display for ResultLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let place = self
-            .destination
-            .as_ref()
-            .map_or_else(|| self.url.clone(), |name| format!("{name} (from {})", self.url));
+        let place = match &self.destination {
+            Some(name) => format!("{name} (from {})", self.url),
+            None => self.url.clone(),
+        };
         let line = match &self.error {
             Some(error) if self.skipped => format!("skipped  {place}: {error}"),
             Some(error) => format!("FAILED   {place}: {error}"),
@@ -184,7 +184,7 @@ async fn ask<T: DeserializeOwned + Send + 'static>(
     describe: impl Fn(T) -> Vec<ResultLine>,
 ) -> Result<Answers, Failure> {
     let mut teams_watcher = None;
-    let (client, urls) = if let Some(watcher) = senders.watcher.connect(&senders.cluster).await? {
+    let (client, mut urls) = if let Some(watcher) = senders.watcher.connect(&senders.cluster).await? {
         (watcher.client, vec![watcher.url])
     } else {
         teams_watcher = WatcherClient::of_team(&senders.cluster.access);
@@ -192,7 +192,7 @@ async fn ask<T: DeserializeOwned + Send + 'static>(
         (client, urls)
     };
     let mut responses = Vec::new();
-    let mut urls = urls;
+
     let mut lines = Vec::new();
     if let Some(Err(failure)) = &teams_watcher {
         // The replica pages for such a watcher, so it must still be asked.
@@ -214,14 +214,15 @@ async fn ask<T: DeserializeOwned + Send + 'static>(
     let are_all_refused =
         responses.iter().all(|response| matches!(response, Err(PagingRefusal::Forbidden(_))));
     for (url, response) in urls.iter().zip(responses) {
-        let described = response.map_or_else(
-            |refusal| {
-                let skipped = matches!(refusal, PagingRefusal::Forbidden(_))
-                    || is_accepted && matches!(refusal, PagingRefusal::Invalid(_));
+        let described = match response {
+            Ok(response) => describe(response),
+            Err(refusal) => {
+                let is_forbidden = matches!(refusal, PagingRefusal::Forbidden(_));
+                let is_for_another_sender = is_accepted && matches!(refusal, PagingRefusal::Invalid(_));
+                let skipped = is_forbidden || is_for_another_sender;
                 vec![ResultLine { error: Some(refusal.to_string()), skipped, ..ResultLine::default() }]
-            },
-            &describe,
-        );
+            }
+        };
         lines.extend(described.into_iter().map(|line| ResultLine { url: url.clone(), ..line }));
     }
     Ok(Answers { lines, are_all_refused })

@@ -119,9 +119,9 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
             let served = replicas.connect(output).await?.await_policies(|_| true).await?;
             output.document(if brief { without_defaults(&served.text) } else { served.text.clone() })?;
             if let Ok(file) = PolicyFile::parse("the policies in force", &served.text) {
-                warnings_under_rules(file.placeholder_genesis())
-                    .iter()
-                    .try_for_each(|warning| output.warn(warning))?;
+                for warning in warnings_under_rules(file.placeholder_genesis()) {
+                    output.warn(warning)?;
+                }
             }
             Ok(ExitCode::Done)
         }
@@ -131,7 +131,9 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
             let replicas = replicas.connect(output).await?;
             let wanted = PolicyChange::from_file(file, &replicas).await?;
             change::report_unmatched_names(&wanted, access, output).await?;
-            wanted.note_on_kept_relays().map_or(Ok(()), |note| output.human_line(note))?;
+            if let Some(note) = wanted.note_on_kept_relays() {
+                output.human_line(note)?;
+            }
             warn_of_ended_holds(&wanted, &replicas, output).await?;
             if let Some(warning) = wanted.warning_on_enabled_proposers(&replicas).await? {
                 output.warn(warning)?;
@@ -162,9 +164,10 @@ async fn enable(name: &str, arguments: ApplyArguments, output: CliOutput) -> Res
     let (session, wanted) = prepare_change(edited, &arguments, output).await?;
     // An outdated file would undo every change that was made from another copy, such as a freeze.
     let mut other_changes = wanted.diff.clone();
-    other_changes
-        .policies
-        .retain(|entry| !names.contains(&entry.name) || entry.keys.keys().ne(["then.mode"]));
+    other_changes.policies.retain(|entry| {
+        let is_requested = names.contains(&entry.name) && entry.keys.keys().eq(["then.mode"]);
+        !is_requested
+    });
     if !other_changes.is_empty() {
         output.human_line(&other_changes)?;
         let error = anyhow::anyhow!("nothing was signed, because {file} differs from the active policies");
@@ -201,14 +204,16 @@ async fn report_permissions(
     let globs = Vec::from_iter(policies.filter_map(|policy| Some(&policy.for_each.as_ref()?.target)));
     let patterns =
         genesis.patterns().iter().filter(|pattern| globs.iter().any(|glob| pattern.may_overlap(glob)));
-    match (arguments.operator.cluster().access.team(), Vec::from_iter(patterns)) {
-        (Some(team), patterns) if !patterns.is_empty() => {
-            crate::team::print_permissions(&team, patterns, output).await
-        }
-        (Some(_) | None, _) => Ok(output.human_line(
-            "note: the agent's login was not checked; run `quorate agent check` on the agent's machine",
-        )?),
+    let patterns = Vec::from_iter(patterns);
+    if let Some(team) = arguments.operator.cluster().access.team()
+        && !patterns.is_empty()
+    {
+        return crate::team::print_permissions(&team, patterns, output).await;
     }
+    output.human_line(
+        "note: the agent's login was not checked; run `quorate agent check` on the agent's machine",
+    )?;
+    Ok(())
 }
 
 impl fmt::Display for Printed<'_, PolicyProgress> {

@@ -106,32 +106,50 @@ struct NamedProposer {
 }
 
 pub(crate) async fn run(arguments: ProposalArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let (DecisionArgs { id, operator }, action): (_, fn(TargetId, Digest) -> ProposalAction) =
-        match arguments.command {
-            ProposalCommand::New(arguments) => return super::propose::run(*arguments, output).await,
-            ProposalCommand::Proposer(arguments) => return run_proposer(arguments, output).await,
-            ProposalCommand::List { target, replicas } => {
-                let mut all = replicas.connect(output).await?.fetch_proposals().await?.proposals;
-                all.retain(|status| {
-                    target.as_ref().is_none_or(|target| status.proposal.change.target == *target)
-                });
-                all.sort_by_key(|status| status.proposal.submitted_ms);
-                if all.is_empty() {
-                    output.human_line("there are no recent proposals")?;
-                }
-                all.iter().try_for_each(|status| output.event(&ProposalEvent { status }))?;
-                return Ok(ExitCode::Done);
-            }
-            ProposalCommand::Approve(arguments) => {
-                (arguments, |target, proposal| ProposalAction::Approve { target, proposal })
-            }
-            ProposalCommand::Reject(arguments) => {
-                (arguments, |target, proposal| ProposalAction::Reject { target, proposal })
-            }
-            ProposalCommand::Release(arguments) => {
-                (arguments, |target, proposal| ProposalAction::EndHold { target, proposal })
-            }
-        };
+    match arguments.command {
+        ProposalCommand::New(arguments) => super::propose::run(*arguments, output).await,
+        ProposalCommand::Proposer(arguments) => run_proposer(arguments, output).await,
+        ProposalCommand::List { target, replicas } => list(target, replicas, output).await,
+        ProposalCommand::Approve(arguments) => {
+            let approve = |target, proposal| ProposalAction::Approve { target, proposal };
+            find_and_decide(arguments, approve, output).await
+        }
+        ProposalCommand::Reject(arguments) => {
+            let reject = |target, proposal| ProposalAction::Reject { target, proposal };
+            find_and_decide(arguments, reject, output).await
+        }
+        ProposalCommand::Release(arguments) => {
+            let release = |target, proposal| ProposalAction::EndHold { target, proposal };
+            find_and_decide(arguments, release, output).await
+        }
+    }
+}
+
+async fn list(
+    target: Option<TargetId>,
+    replicas: ReplicaQueryArgs,
+    output: CliOutput,
+) -> Result<ExitCode, Failure> {
+    let mut proposals = replicas.connect(output).await?.fetch_proposals().await?.proposals;
+    if let Some(target) = target {
+        proposals.retain(|status| status.proposal.change.target == target);
+    }
+    proposals.sort_by_key(|status| status.proposal.submitted_ms);
+    if proposals.is_empty() {
+        output.human_line("there are no recent proposals")?;
+    }
+    for status in &proposals {
+        output.event(&ProposalEvent { status })?;
+    }
+    Ok(ExitCode::Done)
+}
+
+/// Finds the one proposal whose digest starts with `id`, and signs a decision on it.
+async fn find_and_decide(
+    DecisionArgs { id, operator }: DecisionArgs,
+    action: fn(TargetId, Digest) -> ProposalAction,
+    output: CliOutput,
+) -> Result<ExitCode, Failure> {
     if id.len() < MIN_ID_LENGTH {
         return Err(Failure::usage_error(anyhow!(
             "give at least {MIN_ID_LENGTH} characters of the proposal's digest"
@@ -184,19 +202,14 @@ pub(crate) async fn run_proposer(arguments: ProposerArgs, output: CliOutput) -> 
         ProposerCommand::Disable(NamedProposer { name, operator }) => {
             let session = operator.open_session(output).await?;
             let author = format!("proposer {name}");
-            let code = submit_and_report(
-                &session,
-                OperatorAction::Proposal { action: ProposalAction::Disable { proposer: name } },
-                output,
-            )
-            .await?;
+            let action = ProposalAction::Disable { proposer: name };
+            let code = submit_and_report(&session, OperatorAction::Proposal { action }, output).await?;
             // The proposer is disabled, whether or not its holds can be listed.
             let all = session.replicas.fetch_proposals().await.unwrap_or_default().proposals;
-            for status in all
-                .iter()
-                .filter(|status| status.proposal.author.name == author && status.proposal.holds_target())
-            {
-                output.event(&ProposalEvent { status })?;
+            for status in &all {
+                if status.proposal.author.name == author && status.proposal.holds_target() {
+                    output.event(&ProposalEvent { status })?;
+                }
             }
             Ok(code)
         }

@@ -88,31 +88,36 @@ struct WantedState {
 }
 
 impl WantedState {
-    /// Returns the wanted state, and the state of the same kind that `from` names.
-    fn states(&self, from: Option<&str>) -> Result<(DesiredState, Option<DesiredState>), Failure> {
-        let (to, parse): (_, fn(&str) -> Option<DesiredState>) = match *self {
-            Self { slots: Some(slots), .. } => (DesiredState::Slots { slots }, |text| {
-                Some(DesiredState::Slots { slots: text.parse().ok()? })
-            }),
-            Self { value: Some(value), .. } => (DesiredState::Number { value }, |text| {
-                Some(DesiredState::Number { value: text.parse().ok()? })
-            }),
-            Self { choose: Some(choice), .. } => (DesiredState::Chosen { choice }, |text| {
-                Some(DesiredState::Chosen { choice: ShortName::new(text).ok()? })
-            }),
-            Self { pause, .. } => {
-                (if pause { DesiredState::Paused {} } else { DesiredState::Running {} }, |_| None)
+    fn to_state(&self) -> DesiredState {
+        match *self {
+            Self { slots: Some(slots), .. } => DesiredState::Slots { slots },
+            Self { value: Some(value), .. } => DesiredState::Number { value },
+            Self { choose: Some(choice), .. } => DesiredState::Chosen { choice },
+            Self { pause: true, .. } => DesiredState::Paused {},
+            Self { pause: false, .. } => DesiredState::Running {},
+        }
+    }
+
+    /// Parses the value of `--from` as a state of the same kind as the wanted one.
+    fn parse_same_kind(&self, text: &str) -> Result<DesiredState, Failure> {
+        let state = match self {
+            Self { slots: Some(_), .. } => text.parse().ok().map(|slots| DesiredState::Slots { slots }),
+            Self { value: Some(_), .. } => text.parse().ok().map(|value| DesiredState::Number { value }),
+            Self { choose: Some(_), .. } => {
+                ShortName::new(text).ok().map(|choice| DesiredState::Chosen { choice })
             }
+            Self { .. } => None,
         };
-        let invalid =
-            || Failure::usage_error(anyhow!("--from must be a value of the same kind as the wanted one"));
-        Ok((to, from.map(|text| parse(text).ok_or_else(invalid)).transpose()?))
+        state.ok_or_else(|| {
+            Failure::usage_error(anyhow!("--from must be a value of the same kind as the wanted one"))
+        })
     }
 }
 
 pub(crate) async fn run(arguments: ProposeArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let ProposeArgs { target, wanted, reason, hold, from, finding, dry_run, wait, operator } = arguments;
-    let (to, from) = wanted.states(from.as_deref())?;
+    let to = wanted.to_state();
+    let from = from.map(|text| wanted.parse_same_kind(&text)).transpose()?;
     let session = operator.open_session_with_any_key(output).await?;
     let json = |state| serde_json::json!(state).to_string();
     let query = [
@@ -155,17 +160,18 @@ pub(crate) async fn run(arguments: ProposeArgs, output: CliOutput) -> Result<Exi
         }
         failure.with_hint("the proposal may still be committed within five minutes; check `quorate proposal list` before you propose it again")
     })?;
-    follow(&session, (&target, committed.outcome.digest), wait, output).await
+    follow(&session, &target, committed.outcome.digest, wait, output).await
 }
 
 /// Prints the proposal's progress until its outcome is known, or it waits for approval and `wait` is not set.
 async fn follow(
     session: &OperatorSession,
-    proposal: (&TargetId, Digest),
+    target: &TargetId,
+    id: Digest,
     wait: bool,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let mut status = session.replicas.await_proposal(proposal, |_| true).await?;
+    let mut status = session.replicas.await_proposal((target, id), |_| true).await?;
     loop {
         let code = match status.proposal.state {
             ProposalState::Waiting if wait => None,
@@ -191,7 +197,7 @@ async fn follow(
         };
         // A replica that is behind still has an earlier state.
         let is_newer = |newer: &ProposalStatus| *newer != status && progress(newer) >= progress(&status);
-        if let Ok(newer) = session.replicas.await_proposal(proposal, is_newer).await {
+        if let Ok(newer) = session.replicas.await_proposal((target, id), is_newer).await {
             status = newer;
             continue;
         }
@@ -203,8 +209,7 @@ async fn follow(
             "the proposal is still in progress after --timeout{delay}"
         ))
         .with_hint(format!(
-            "follow it with `quorate proposal list --target {}`; do not propose it again",
-            proposal.0
+            "follow it with `quorate proposal list --target {target}`; do not propose it again"
         )));
     }
 }

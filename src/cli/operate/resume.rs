@@ -60,7 +60,10 @@ pub async fn run(arguments: ResumeArgs, output: CliOutput) -> Result<ExitCode, F
         })?;
     }
     if arguments.recovery_only {
-        stops.stops.values_mut().for_each(|stops| stops.retain(|stop| stop.keyid == KeyId::ZERO)); // FOLD-N8
+        // FOLD-N8: a stop from a recovery has no operator's key.
+        for target_stops in stops.stops.values_mut() {
+            target_stops.retain(|stop| stop.keyid == KeyId::ZERO);
+        }
         // An empty request would clear halts and backoffs instead.
         if stops.stops.values().all(Vec::is_empty) {
             output.human_line("nothing to resume: no target has a stop from a recovery")?;

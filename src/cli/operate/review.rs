@@ -94,26 +94,15 @@ pub(crate) async fn run(
         plans: PlanDescriber::default(),
         output,
     };
-    let cluster = review.cluster();
-    let mut items = cluster.client.fetch_review_items(&cluster.root).await?;
-    items.retain(|item| review.me.as_ref().is_none_or(|me| !has_signed(item, &me.owner)));
-    let mut proposals = review.cluster().fetch_proposals().await?.proposals;
-    let me = review.me.as_ref().map(Party::from);
-    proposals.retain(|status| {
-        status.proposal.state == ProposalState::Waiting
-            && me.as_ref().is_none_or(|me| status.proposal.needs_approval_from(me))
-    });
-    let items: Vec<_> = items
-        .into_iter()
-        .map(Item::Listed)
-        .chain(proposals.into_iter().map(|status| Item::Proposal(Box::new(status))))
-        .collect();
+    let items = review.fetch_waiting_items().await?;
     let whom = review.me.as_ref().map_or("operators", |me| &me.name);
     output.human_line(format_args!("waiting for {whom}: {}", format_count(items.len(), "item")))?;
     let mut code = ExitCode::Done;
     let total = items.len();
     for (index, item) in items.into_iter().enumerate() {
-        if is_human && !review.is_asking && (is_interactive || index == MAX_LISTED) {
+        let has_quit = is_interactive && !review.is_asking;
+        let is_list_full = is_human && !is_interactive && index == MAX_LISTED;
+        if has_quit || is_list_full {
             output.human_line(format_args!(
                 "\nnot shown: {}; `-o jsonl` lists all",
                 format_count(total - index, "item")
@@ -141,6 +130,21 @@ pub(crate) async fn run(
 impl ReviewRun {
     fn cluster(&self) -> &ClusterConnection {
         self.reviewer.cluster()
+    }
+
+    /// Fetches the items that wait for this operator, or for any operator if there is no key.
+    async fn fetch_waiting_items(&self) -> Result<Vec<Item>, Failure> {
+        let cluster = self.cluster();
+        let mut listed = cluster.client.fetch_review_items(&cluster.root).await?;
+        let mut proposals = cluster.fetch_proposals().await?.proposals;
+        proposals.retain(|status| status.proposal.state == ProposalState::Waiting);
+        if let Some(me) = &self.me {
+            listed.retain(|item| !has_signed(item, &me.owner));
+            let party = Party::from(me);
+            proposals.retain(|status| status.proposal.needs_approval_from(&party));
+        }
+        let proposals = proposals.into_iter().map(|status| Item::Proposal(Box::new(status)));
+        Ok(listed.into_iter().map(Item::Listed).chain(proposals).collect())
     }
 
     fn restart_deadline(&mut self) {
@@ -176,7 +180,9 @@ impl ReviewRun {
                 output.event(&Printed(&change.progress(&self.cluster().root)))?;
                 let warning = change.warning_on_enabled_proposers(self.cluster()).await?;
                 let answer = if warning.is_some() { "enable" } else { "sign" };
-                warning.map_or(Ok(()), |warning| output.warn(warning))?;
+                if let Some(warning) = warning {
+                    output.warn(warning)?;
+                }
                 if self.me.as_ref().is_some_and(|me| !change.needs_owner(&me.owner)) {
                     output.human_line("this change needs no signature from your owner")?;
                 } else if let Some((_, session)) = self.ask(&[answer]).await? {

@@ -185,9 +185,10 @@ fn listing_failure(error: ListError, access: &EngineConnectionArgs) -> Failure {
             .with_hint("check the name; to remove the targets of a deleted namespace, omit --namespace");
     }
     let is_untrusted = matches!(error, ListError::Request(RequestError::Http(HttpError::Untrusted { .. })));
-    if matches!(error, ListError::Request(RequestError::Credentials(_) | RequestError::OldAirflow { .. }))
-        || (is_untrusted && access.login.engine_ca.is_some())
-    {
+    let needs_no_hint =
+        matches!(error, ListError::Request(RequestError::Credentials(_) | RequestError::OldAirflow { .. }));
+    let has_ca_flag = access.login.engine_ca.is_some();
+    if needs_no_hint || (is_untrusted && has_ca_flag) {
         return Failure::operation_error(error);
     }
     let hint = if is_untrusted {

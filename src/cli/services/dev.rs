@@ -200,13 +200,16 @@ async fn run_cluster(
     // Output errors no longer matter during shutdown.
     cluster.stop(&mut |shown| drop(screen.print_update(&shown))).await;
     written?;
-    broken.map_or(Ok(ExitCode::Done), |error| Err(Failure::from(error)))
+    match broken {
+        Some(error) => Err(error.into()),
+        None => Ok(ExitCode::Done),
+    }
 }
 
 /// Serves a console that signs as the first operator. The cluster runs on without one if that fails.
 async fn start_console(directory: &Path, info: &ReadyInfo, output: CliOutput) -> Option<RunningConsole> {
-    let operator_key =
-        Some(ClusterLayout::new(directory.to_owned()).operator_key_path(0)).filter(|key| key.exists());
+    let key_file = ClusterLayout::new(directory.to_owned()).operator_key_path(0);
+    let operator_key = key_file.exists().then_some(key_file);
     let access = ClusterAccess {
         replicas: info.replicas.clone(),
         root: Some(info.root.clone()),

@@ -111,17 +111,18 @@ const MAX_QUEUE_BYTES: u64 = 64 * 1024 * 1024 * 1024;
 /// The upper limit for `--max-age`: one week, far older than any sample that a replica accepts.
 const MAX_AGE_LIMIT_SECONDS: u64 = 7 * 24 * 3_600;
 
-fn parse_replica(text: &str) -> Result<RelayDestination, String> {
+fn parse_replica(text: &str) -> anyhow::Result<RelayDestination> {
     let is_name = |name: &str| {
         let allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
         !name.is_empty() && name.len() <= 64 && name.chars().all(allowed)
     };
-    if let Some((name, url)) = text.split_once('=').filter(|(name, _)| !name.contains("://")) {
+    if let Some((name, url)) = text.split_once('=')
+        && !name.contains("://")
+    {
         if !is_name(name) {
-            return Err(format!(
-                "{name:?} is not a valid replica name: use up to 64 letters, digits, dots, dashes or \
-                     underscores"
-            ));
+            anyhow::bail!(
+                "{name:?} is not a valid replica name: use up to 64 letters, digits, dots, dashes or underscores"
+            );
         }
         return Ok(RelayDestination { name: name.to_owned(), address: parse_ingest_url(url)? });
     }
@@ -288,7 +289,11 @@ mod tests {
 
     #[test]
     fn a_replica_name_defaults_to_its_host_and_port() {
-        let parsed = |text| parse_replica(text).map(|replica| (replica.name, replica.address));
+        let parsed = |text| {
+            parse_replica(text)
+                .map(|replica| (replica.name, replica.address))
+                .map_err(|error| error.to_string())
+        };
         let is = |name: &str, address: &str| Ok((name.to_owned(), address.to_owned()));
         for (text, name, address) in [
             ("http://127.0.0.1:8101", "127.0.0.1:8101", "http://127.0.0.1:8101/v1/metrics"),
@@ -305,7 +310,7 @@ mod tests {
             ("ftp://127.0.0.1", "expected an address"),
         ] {
             let refused = parse_replica(text).expect_err("the replica argument is invalid");
-            assert!(refused.contains(reported), "{text}: {refused}");
+            assert!(refused.to_string().contains(reported), "{text}: {refused}");
         }
     }
 }

@@ -146,12 +146,10 @@ fn log_config_changes(running: &ReplicaConfig, on_call: &OnCallSettings, flags: 
         Ok(keys)
     });
     match changed_keys {
-        Ok(keys) => match keys.as_slice() {
-            [] => {}
-            changed => tracing::warn!(
-                target: LOG_TARGET, "restart this replica to apply the changed settings: {}", changed.join(", ")
-            ),
-        },
+        Ok(keys) if keys.is_empty() => {}
+        Ok(keys) => tracing::warn!(
+            target: LOG_TARGET, "restart this replica to apply the changed settings: {}", keys.join(", ")
+        ),
         Err(error) => {
             tracing::error!(
                 target: LOG_TARGET, "the changed configuration would be refused at a restart: {error}"

@@ -73,7 +73,8 @@ struct ConfigExampleArgs {
 pub fn run(arguments: &ConfigArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match &arguments.action {
         ConfigSubcommand::Check { file, strict } => {
-            return exit_code(file, check_offline(file, output)? && *strict);
+            let has_warnings = check_offline(file, output)?;
+            return exit_code(file, has_warnings && *strict);
         }
         ConfigSubcommand::Example(ConfigExampleArgs { agent: true, .. }) => output.document(AGENT_EXAMPLE)?,
         ConfigSubcommand::Example(ConfigExampleArgs { watch: true, .. }) => output.document(WATCH_EXAMPLE)?,
@@ -100,7 +101,8 @@ pub(crate) struct CheckArgs {
 pub(crate) fn check(CheckArgs { policy, strict }: CheckArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let file = policy.file.clone();
     if WatchFile::is_watch_file(&file) {
-        return exit_code(&file, print_report(&check_watch_file(&file, true)?, output)? && strict);
+        let has_warnings = print_report(&check_watch_file(&file, true)?, output)?;
+        return exit_code(&file, has_warnings && strict);
     }
     let is_policy = !AgentFile::is_config_file(&file)
         && matches!(check_file(&file).map_err(Failure::config_error)?, ValidatedFile::Policy(_));
@@ -197,14 +199,16 @@ fn check_watch_file(path: &Path, asks_engines: bool) -> Result<ConfigCheckReport
         if asks_engines && logins.is_empty() {
             warnings.extend(check_names(&file).await);
         }
-        match file.prometheus.as_ref().map(|settings| (settings, settings.open())) {
-            Some((_, Err(error))) => warnings.push(refused(&error)),
-            Some((settings, Ok(client))) if asks_engines => {
-                let (results, failures) = check_queries(settings, &client).await;
-                notes.extend(results);
-                warnings.extend(failures);
+        if let Some(settings) = &file.prometheus {
+            match settings.open() {
+                Err(error) => warnings.push(refused(&error)),
+                Ok(client) if asks_engines => {
+                    let (results, failures) = check_queries(settings, &client).await;
+                    notes.extend(results);
+                    warnings.extend(failures);
+                }
+                Ok(_) => {}
             }
-            Some(_) | None => {}
         }
         Ok(())
     })?;
@@ -230,9 +234,11 @@ fn check_replica_config(path: &Path) -> ConfigCheckReport {
         ));
     }
     warnings.extend(quorate_replica::preflight(&config).iter().map(|error| refused(error)));
-    let collector = config.otlp_traces.as_deref();
-    warnings
-        .extend(collector.and_then(|url| telemetry::check_collector(url).err()).map(|error| refused(&error)));
+    if let Some(url) = &config.otlp_traces
+        && let Err(error) = telemetry::check_collector(url)
+    {
+        warnings.push(refused(&error));
+    }
     let opened = runtime::run_async(async {
         ApiListener::open(&config.entrance, config.http)
             .map(|_| ExitCode::Done)

@@ -61,19 +61,22 @@ pub struct InitArgs {
     team: team::init::TeamFlags,
 }
 
-fn parse_replica_addresses(text: &str) -> Result<(String, SocketAddr), String> {
-    let (peer, http) =
-        text.split_once('=').ok_or("expected PEER=HTTP, such as 10.0.0.1:7100=10.0.0.1:8100")?;
-    let is_mistyped_ip = |text: &str| {
-        let host = text.rsplit_once(':').unwrap_or_default().0;
-        let is_numeric = host.contains([':', '['])
-            || host.chars().all(|character| character.is_ascii_digit() || character == '.');
-        is_numeric && text.parse::<SocketAddr>().is_err()
+fn parse_replica_addresses(text: &str) -> anyhow::Result<(String, SocketAddr)> {
+    let Some((peer, http)) = text.split_once('=') else {
+        anyhow::bail!("expected PEER=HTTP, such as 10.0.0.1:7100=10.0.0.1:8100");
     };
-    match [peer, http].into_iter().find(|text| !is_address(text) || is_mistyped_ip(text)) {
-        Some(wrong) => Err(format!("{wrong:?} is not HOST:PORT")),
-        None => Ok((peer.to_owned(), bind_address(http))),
+    for address in [peer, http] {
+        anyhow::ensure!(is_address(address) && !is_mistyped_ip(address), "{address:?} is not HOST:PORT");
     }
+    Ok((peer.to_owned(), bind_address(http)))
+}
+
+/// Returns whether the host in `HOST:PORT` looks like an IP address, but is not a valid one.
+fn is_mistyped_ip(address: &str) -> bool {
+    let (host, _port) = address.rsplit_once(':').unwrap_or_default();
+    let is_numeric = host.contains([':', '['])
+        || host.chars().all(|character| character.is_ascii_digit() || character == '.');
+    is_numeric && address.parse::<SocketAddr>().is_err()
 }
 
 /// Returns the bind address for an advertised `HOST:PORT`. A DNS name other than `localhost` does not
@@ -93,12 +96,13 @@ pub fn run(arguments: &InitArgs, output: CliOutput) -> Result<ExitCode, Failure>
         return run_async(team::init::run(
             starter,
             &arguments.team,
-            (arguments.dir.as_deref(), arguments.base_port),
+            arguments.dir.as_deref(),
+            arguments.base_port,
             output,
         ));
     }
-    let (directory, policy) =
-        arguments.dir.clone().zip(arguments.policy.as_ref()).expect("the parser requires both");
+    let directory = arguments.dir.clone().expect("the parser requires both");
+    let policy = arguments.policy.as_ref().expect("the parser requires both");
     let policies = PolicyFile::read(policy).map_err(Failure::config_error)?;
     check_parameters(policies.parameters()).map_err(bootstrap_failure)?;
     let addresses = if arguments.replica.is_empty() {

@@ -82,7 +82,9 @@ pub fn run(arguments: &JoinArgs, output: CliOutput) -> Result<ExitCode, Failure>
             }
         };
     let appointed = next.as_ref().unwrap_or(&root);
-    expiry_warning(appointed.root()).map_or(Ok(()), |warning| output.warn(warning))?;
+    if let Some(warning) = expiry_warning(appointed.root()) {
+        output.warn(warning)?;
+    }
     let key_file = arguments.dir.join("replica.key");
     let key = read_secret_key(&key_file).map_err(Failure::refusal_error)?;
     let index = appointed.committee().index_of(&key.public()).ok_or_else(|| {
@@ -97,7 +99,8 @@ pub fn run(arguments: &JoinArgs, output: CliOutput) -> Result<ExitCode, Failure>
     // A replica that has moved cannot listen on its old address.
     let old_peers = existing.get("peers").and_then(Value::as_array);
     let has_moved = old_peers.is_some_and(|old| !old.contains(&Value::from(address.as_str())));
-    let listen = arguments.listen.or(configured("listen").filter(|_| !has_moved));
+    let old_listen = if has_moved { None } else { configured("listen") };
+    let listen = arguments.listen.or(old_listen);
     let http = arguments.http.or(configured("http"));
     if let Some(next) = &next {
         write_cluster_file(&arguments.dir.join("next-root.json"), &next.envelope().to_json())?;

@@ -55,7 +55,10 @@ enum KeySubcommand {
 pub fn run(arguments: &KeyArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match &arguments.what {
         KeySubcommand::New { files } => {
-            files.iter().try_fold(ExitCode::Done, |_, file| generate_key_pair(file, output))
+            for file in files {
+                generate_key_pair(file, output)?;
+            }
+            Ok(ExitCode::Done)
         }
         KeySubcommand::Show { file } => {
             let is_public = file.extension().is_some_and(|extension| extension == "pub");

@@ -63,7 +63,10 @@ pub(crate) fn run(arguments: ProfileArgs, output: CliOutput) -> Result<ExitCode,
                 output.human_line("no profiles; create one with `quorate profile new`")?;
             }
             for file in files {
-                describe(&file).map_or_else(|failure| output.warn(failure), |line| output.event(&line))?;
+                match describe(&file) {
+                    Ok(line) => output.event(&line)?,
+                    Err(failure) => output.warn(failure)?,
+                }
             }
         }
     }
@@ -83,20 +86,19 @@ fn create(
         let error = anyhow::anyhow!("{} exists, and is not a profile of this cluster", path.display());
         return Err(Failure::refusal_error(error).with_hint("choose another name, or delete that file"));
     }
-    match (
-        access.operator_key.as_deref().map(Signer::open).transpose()?,
-        replicas.is_empty() && has_api_addresses(&root),
-    ) {
-        (Some(key), _) if root.operators().find_by_key(key.public().id()).is_none() => {
+    let key = access.operator_key.as_deref().map(Signer::open).transpose()?;
+    let uses_root_addresses = replicas.is_empty() && has_api_addresses(&root);
+    match key {
+        Some(key) if root.operators().find_by_key(key.public().id()).is_none() => {
             output.warn(
                 "this root lists no operator with that key, so the key works only if a later root does; prefer the \
                  newest root, which also finds the replicas if the first ones are lost",
             )?;
         }
-        (None, true) => {
+        None if uses_root_addresses => {
             return Err(usage("the replicas in this root require key authentication; pass --operator-key"));
         }
-        (Some(_), _) | (None, false) => {}
+        Some(_) | None => {}
     }
     if replicas.is_empty() && !has_api_addresses(&root) {
         output.warn("the root has no API addresses and --replica is not given, so the profile uses those of `quorate dev`")?;

@@ -124,14 +124,12 @@ fn sign_root(
     let draft = read_draft(draft)?;
     let root = draft.build_first_root().map_err(draft_failure)?;
     let genesis = draft.parse_genesis().map_err(draft_failure)?;
-    let envelope = add_signature_to_file(file, &root, fingerprint, (None, owner_key))?;
+    let envelope = add_signature_to_file(file, &root, fingerprint, None, owner_key)?;
     let mut status = RootSignatureStatus::new(file, &root, &envelope);
-    for owner in genesis
-        .owners_of_relayed_sources()
-        .into_iter()
-        .filter(|owner| !status.signed_by.iter().any(|by| by == owner))
-        .collect::<Vec<_>>()
-    {
+    for owner in genesis.owners_of_relayed_sources() {
+        if status.signed_by.iter().any(|signer| signer == owner) {
+            continue;
+        }
         output.human_line(format_args!("{owner} must sign too, because a relay carries its source"))?;
         status.is_enough = false;
     }
@@ -143,7 +141,9 @@ fn sign_root(
 fn check_root_signatures(file: &Path, output: CliOutput) -> Result<ExitCode, Failure> {
     let (root, envelope) = read_unverified_root(file)?;
     let signed = RootSignatureStatus::new(file, &root, &envelope);
-    expiry_warning(&root).map_or(Ok(()), |warning| output.warn(warning))?;
+    if let Some(warning) = expiry_warning(&root) {
+        output.warn(warning)?;
+    }
     if !signed.is_enough {
         output.event(&signed)?;
         return Ok(ExitCode::Degraded);
@@ -234,7 +234,7 @@ impl RootSummary {
             .unwrap_or_else(|| root.replicas.iter().filter_map(|replica| replica.address.clone()).collect());
         let member =
             |name: &str, owner: &str| RootSummaryEntry { name: name.to_owned(), owner: owner.to_owned() };
-        let replica = |(index, owner): (usize, &str)| match addresses.get(index) {
+        let replica_entry = |index: usize, owner: &str| match addresses.get(index) {
             Some(address) => member(&format!("r{index} at {address}"), owner),
             None => member(&format!("r{index}"), owner),
         };
@@ -244,9 +244,8 @@ impl RootSummary {
             replicas: root
                 .replicas
                 .iter()
-                .map(|replica| replica.owner.as_str())
                 .enumerate()
-                .map(replica)
+                .map(|(index, replica)| replica_entry(index, &replica.owner))
                 .collect(),
             owners: root.owners.iter().map(|owner| owner.name.clone()).collect(),
             owners_needed: root.owner_threshold,
@@ -279,22 +278,20 @@ impl RootSummary {
 }
 
 fn describe_relays_and_proposers(genesis: &Genesis) -> impl Iterator<Item = String> {
-    genesis
-        .relays
-        .iter()
-        .map(|relay| {
-            let sources = relay
-                .sources
-                .iter()
-                .map(|source| format!("{source} ({})", genesis.source_owner(source).unwrap_or_default()));
-            format!(
-                "relay {}, key {:.8}, may carry: {}",
-                relay.name,
-                relay.ed25519.to_string(),
-                Vec::from_iter(sources).join(", ")
-            )
-        })
-        .chain(describe_proposers(genesis))
+    let relays = genesis.relays.iter().map(|relay| {
+        let sources: Vec<String> = relay
+            .sources
+            .iter()
+            .map(|source| format!("{source} ({})", genesis.source_owner(source).unwrap_or_default()))
+            .collect();
+        format!(
+            "relay {}, key {:.8}, may carry: {}",
+            relay.name,
+            relay.ed25519.to_string(),
+            sources.join(", ")
+        )
+    });
+    relays.chain(describe_proposers(genesis))
 }
 
 /// Describes who may propose changes without an operator's key, and warns about the calendars' time zones.

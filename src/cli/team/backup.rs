@@ -96,7 +96,7 @@ pub(crate) async fn run_backup(arguments: BackupArgs, output: CliOutput) -> Resu
         flags.database_url_file = database_url_file;
         flags.database_url = database_url;
     }
-    let archive = Some(&*file).filter(|file| !is_stdout(file));
+    let archive = if is_stdout(&file) { None } else { Some(file.as_path()) };
     if archive.is_none() && stdout().is_terminal() {
         return Err(Failure::usage_error(anyhow::anyhow!(
             "the archive holds secret keys, so it is not written to a terminal"
@@ -215,7 +215,9 @@ impl fmt::Display for ReplicaRestored {
         writeln!(f, "restored the backup of {} to {directory}", format_date(*backup_at_ms))?;
         writeln!(f, "It continues in epoch {epoch}, in which every target is stopped.")?;
         writeln!(f, "It cannot end the pages that began after the backup, so resolve those in your pager.")?;
-        if let Some(api) = api.as_ref().filter(|api| !api.starts_with("127.0.0.1:")) {
+        if let Some(api) = api
+            && !api.starts_with("127.0.0.1:")
+        {
             writeln!(f, "Clients connect to {api}. If that is not this machine, restore again with --host.")?;
         }
         let start = if *is_team { "up".to_owned() } else { format!("run --config {directory}/replica.toml") };

@@ -78,7 +78,8 @@ struct ConnectionFlags {
 pub(crate) async fn run(
     starter: Starter,
     flags: &TeamFlags,
-    (directory, base_port): (Option<&Path>, u16),
+    directory: Option<&Path>,
+    base_port: u16,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let last_port =
@@ -112,17 +113,12 @@ pub(crate) async fn run(
     // A team that only scales Deployments passes these flags for its agent, and must not be paged for an empty list.
     let may_be_for_agent = file.is_none() && flags.access.url.is_none() && flags.access.namespace.is_none();
     let has_policies = genesis.declarations().next().is_some();
-    if may_be_for_agent
-        && has_policies
-        && let Some(path) = directory.watch_config()
-        && scan::offers_no_pipelines(&path).await
-    {
-        std::fs::remove_file(path).map_err(Failure::operation_error)?;
-        output.human_line(
-            "  note: this login sees no pipelines, so there is no watcher; --namespace always adds one",
-        )?;
+    if may_be_for_agent && has_policies {
+        remove_watcher_without_pipelines(&directory, output).await?;
     }
-    if let Some(path) = directory.watch_config().filter(|_| output.format() == OutputFormat::Human) {
+    if output.format() == OutputFormat::Human
+        && let Some(path) = directory.watch_config()
+    {
         // The directory is complete, and the watcher pages for an engine that it cannot read.
         if let Err(failure) = scan::print_engines(&path, output).await {
             output.warn(format_args!("the watcher cannot read the engine yet: {failure}"))?;
@@ -131,7 +127,7 @@ pub(crate) async fn run(
     super::print_permissions(&directory, Vec::from_iter(genesis.patterns()), output).await?;
     warn_of_obstacles(&directory, &genesis, settings.ports, output).await?;
     let metrics_url = format!("http://127.0.0.1:{last_port}");
-    let needs_no_metrics = has_watcher && starter.has_remedies() || !has_policies;
+    let needs_no_metrics = (has_watcher && starter.has_remedies()) || !has_policies;
     if !has_policies {
         output.human_line(
             "  note: the starter's worker Deployments were not found, so there is only a watcher",
@@ -151,6 +147,19 @@ pub(crate) async fn run(
     })?;
     print_how_to_select(&directory, output)?;
     Ok(ExitCode::Done)
+}
+
+/// Deletes the watcher's file if its login sees no pipelines.
+async fn remove_watcher_without_pipelines(team: &TeamDirectory, output: CliOutput) -> Result<(), Failure> {
+    if let Some(path) = team.watch_config()
+        && scan::offers_no_pipelines(&path).await
+    {
+        std::fs::remove_file(path).map_err(Failure::operation_error)?;
+        output.human_line(
+            "  note: this login sees no pipelines, so there is no watcher; --namespace always adds one",
+        )?;
+    }
+    Ok(())
 }
 
 /// Warns of what would keep `quorate up` from starting, or from covering every object.
@@ -230,12 +239,14 @@ impl ConnectionFlags {
     const fn reaches_pipelines(&self, starter: Starter) -> bool {
         let names_cluster =
             self.kubeconfig.is_some() || self.kube_context.is_some() || self.namespace.is_some();
-        self.url.is_some() || names_cluster && matches!(starter, Starter::Kubernetes | Starter::Argo)
+        let is_in_cluster = matches!(starter, Starter::Kubernetes | Starter::Argo);
+        self.url.is_some() || (names_cluster && is_in_cluster)
     }
 
     fn engine_access(&self, starter: Starter) -> Result<EngineAccess, Failure> {
         let secret = self.login.secret_file().map(SecretSource::File);
-        let has_login = secret.is_some() || self.url.as_ref().is_some_and(|url| split_login(url).1.is_some());
+        let has_login = secret.is_some()
+            || self.url.as_ref().is_some_and(|url| matches!(split_login(url), (_, Some(_login))));
         let has_secret = has_login || self.header_file.is_some();
         let names_cluster =
             self.kubeconfig.is_some() || self.kube_context.is_some() || self.namespace.is_some();

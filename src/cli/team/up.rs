@@ -111,7 +111,13 @@ impl UpArgs {
             ("--ca", self.client.ca.clone().map(OsString::from)),
             ("--token-file", self.client.token_file.clone().map(OsString::from)),
         ];
-        flags.into_iter().filter_map(|(flag, value)| Some([flag.into(), value?])).flatten().collect()
+        let mut arguments = Vec::new();
+        for (flag, value) in flags {
+            if let Some(value) = value {
+                arguments.extend([flag.into(), value]);
+            }
+        }
+        arguments
     }
 }
 

@@ -113,15 +113,21 @@ pub fn run(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode, Failu
         }
     }
     let mut chart = arguments.report.as_ref().map(|path| (path, RecordingChart::default()));
-    let on_sample =
-        |sample, verdict: &_| chart.iter_mut().for_each(|(_, chart)| chart.record(sample, verdict));
+    let on_sample = |sample, verdict: &_| {
+        if let Some((_, chart)) = &mut chart {
+            chart.record(sample, verdict);
+        }
+    };
     let (table, done) =
         score_to_csv(arguments.detector, detector, input, on_sample).map_err(Failure::operation_error)?;
     if let Some((path, chart)) = chart {
         let summary = done.to_string().replacen(&input.display().to_string(), &file_name(input), 1);
         write_report(path, &format!("Findings in {}", file_name(input)), &chart.render(&summary))?;
     }
-    let Some(out) = &arguments.out else { return Ok(output.event(&done).map(|()| ExitCode::Done)?) };
+    let Some(out) = &arguments.out else {
+        output.event(&done)?;
+        return Ok(ExitCode::Done);
+    };
     if is_stdout(out) {
         output.document(&table)?;
         return Ok(ExitCode::Done);
@@ -229,14 +235,14 @@ fn suggest(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode, Failu
 fn build_suggestion(wanted: &AnalyzeArgs, samples: &[SeriesSample]) -> Result<DetectorSuggestion, Failure> {
     const SECONDS_PER_DAY: f64 = 86_400.0;
     let mut detector = build_detector(wanted)?;
-    let mut lasts = false;
+    let mut was_found = false;
     let mut alarms_at_ms = Vec::new();
     for sample in samples {
         let is_found = detector.observe(*sample).finding.is_some();
-        if is_found && !lasts {
+        if is_found && !was_found {
             alarms_at_ms.push(sample.at);
         }
-        lasts = is_found;
+        was_found = is_found;
     }
     let span =
         samples.first().zip(samples.last()).map_or(0, |(first, last)| last.at.since(first.at).as_millis());

@@ -164,15 +164,23 @@ struct JobTime {
 
 /// Parses a job time such as `0.5` or `ContextTokens=0.5`, in milliseconds with at most three decimal places.
 fn parse_job_time(text: &str) -> anyhow::Result<JobTime> {
-    let (column, number) = text.rsplit_once('=').map_or((None, text), |(name, number)| (Some(name), number));
+    let (column, number) = match text.rsplit_once('=') {
+        Some((column, number)) => (Some(column.to_owned()), number),
+        None => (None, text),
+    };
+    let micros = parse_millis_as_micros(number)
+        .with_context(|| format!("{number:?} is not a number of milliseconds, such as 30 or 0.5"))?;
+    Ok(JobTime { column, micros })
+}
+
+/// Parses a decimal number of milliseconds without rounding: `0.5` gives 500.
+fn parse_millis_as_micros(number: &str) -> Option<u64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let is_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
-    let micros = (is_digits(whole) && is_digits(fraction) && fraction.len() <= 3 && whole.len() <= 9)
-        .then(|| format!("{whole}{fraction:0<3}").parse().ok())
-        .flatten();
-    let micros =
-        micros.with_context(|| format!("{number:?} is not a number of milliseconds, such as 30 or 0.5"))?;
-    Ok(JobTime { column: column.map(str::to_owned), micros })
+    if !is_digits(whole) || !is_digits(fraction) || fraction.len() > 3 || whole.len() > 9 {
+        return None;
+    }
+    format!("{whole}{fraction:0<3}").parse().ok()
 }
 
 /// Runs `quorate backtest`.
@@ -209,7 +217,7 @@ pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Fail
             std::future::pending::<Result<(), Failure>>().await
         })
     });
-    run_and_print(arguments, &genesis, (arguments.start_time(None), settings), &mut plant, output)?;
+    run_and_print(arguments, &genesis, arguments.start_time(None), settings, &mut plant, output)?;
     Ok(ExitCode::Done)
 }
 
@@ -217,7 +225,8 @@ pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Fail
 fn run_and_print(
     arguments: &BacktestArgs,
     genesis: &Genesis,
-    (start, settings): (UnixMillis, BacktestSettings),
+    start: UnixMillis,
+    settings: BacktestSettings,
     plant: &mut impl quorate_backtest::BacktestPlant,
     output: CliOutput,
 ) -> Result<BacktestResult, Failure> {
@@ -247,7 +256,11 @@ fn run_and_print(
         BacktestDetail::Vetoed(after, vetoed) => {
             reported = output.event(&observer.record_veto(after, vetoed, genesis));
         }
-        BacktestDetail::Changed(change) => charts.iter_mut().for_each(|(_, charts)| charts.record(change)),
+        BacktestDetail::Changed(change) => {
+            if let Some((_, charts)) = &mut charts {
+                charts.record(change);
+            }
+        }
     };
     let finished = run_from(start, genesis, settings, plant, &mut watch)?;
     reported?;
@@ -282,7 +295,7 @@ fn run_queue(
     let queue = QueueSettings { start_up: flags.start_up, wait_bound: flags.wait_bound };
     let fresh = QueuePlant::new(queue, pool.target.clone(), Arc::clone(&jobs), pool.initial);
     let mut plant = fresh.clone().with_export_interval(flags.export_every.unwrap_or(Millis::ZERO));
-    let finished = run_and_print(arguments, genesis, (start, settings), &mut plant, output)?;
+    let finished = run_and_print(arguments, genesis, start, settings, &mut plant, output)?;
     if !flags.compare {
         return Ok(ExitCode::Done);
     }
@@ -337,16 +350,14 @@ impl QueuePoolTarget {
         };
         let is_meant = |target: &&Target| named.is_none_or(|named| *named == target.id);
         let mut pools: Vec<Self> = genesis.targets.iter().filter(is_meant).filter_map(pool).collect();
-        match (pools.pop(), pools.len()) {
-            (Some(pool), 0) => Ok(pool),
-            (Some(_), _) => Err(Failure::usage_error(anyhow!(
-                "the policy file has several pools; select the queue's pool with --target"
-            ))),
-            (None, _) => {
-                let named = named.map_or("pool".to_owned(), |named| format!("pool {named}"));
-                Err(Failure::usage_error(anyhow!("the policy file has no {named} for the queue's workers")))
-            }
+        if pools.len() > 1 {
+            let error = anyhow!("the policy file has several pools; select the queue's pool with --target");
+            return Err(Failure::usage_error(error));
         }
+        pools.pop().ok_or_else(|| {
+            let named = named.map_or("pool".to_owned(), |named| format!("pool {named}"));
+            Failure::usage_error(anyhow!("the policy file has no {named} for the queue's workers"))
+        })
     }
 }
 

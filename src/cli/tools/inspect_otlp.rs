@@ -94,33 +94,33 @@ impl<'a> InspectedSeries<'a> {
         rise: Option<&Quantity>,
         identity: bool,
     ) -> Self {
-        let (increase, sum_increase, p99, last) = match summary {
-            SeriesSummary::Level { last, .. } => {
-                let rise = rise.filter(|_| kind == MetricKind::Sum);
-                (rise.map(|rise| to_json_number(*rise)), None, None, Some(to_json_number(*last)))
-            }
-            SeriesSummary::Increase { increase, .. } => (Some(to_json_number(*increase)), None, None, None),
-            SeriesSummary::Distribution { count, sum, buckets, .. } => (
-                Some((*count).into()),
-                Some(to_json_number(*sum)),
-                buckets.quantile(990).map(to_json_number),
-                None,
-            ),
-            SeriesSummary::Awaited(_) | SeriesSummary::Combined(_) | SeriesSummary::Incomplete(_) => {
-                (None, None, None, None)
-            }
-        };
-        Self {
+        let mut series = Self {
             name: &key.name,
             attributes: json_attributes(&key.attributes),
             kind: type_name(kind),
-            increase,
-            sum_increase,
-            p99,
-            last,
+            increase: None,
+            sum_increase: None,
+            p99: None,
+            last: None,
             source: identity.then_some(&key.source),
             resource: identity.then(|| json_attributes(&key.resource)),
+        };
+        match summary {
+            SeriesSummary::Level { last, .. } => {
+                series.last = Some(to_json_number(*last));
+                if kind == MetricKind::Sum {
+                    series.increase = rise.copied().map(to_json_number);
+                }
+            }
+            SeriesSummary::Increase { increase, .. } => series.increase = Some(to_json_number(*increase)),
+            SeriesSummary::Distribution { count, sum, buckets, .. } => {
+                series.increase = Some((*count).into());
+                series.sum_increase = Some(to_json_number(*sum));
+                series.p99 = buckets.quantile(990).map(to_json_number);
+            }
+            SeriesSummary::Awaited(_) | SeriesSummary::Combined(_) | SeriesSummary::Incomplete(_) => {}
         }
+        series
     }
 }
 

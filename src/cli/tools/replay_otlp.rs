@@ -72,12 +72,12 @@ impl ReplaySpeedFactor {
         clippy::cast_sign_loss,
         reason = "the range is checked before"
     )]
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> Result<Self, &'static str> {
         match text.parse::<f64>() {
             Ok(factor) if (0.01..=10_000.0).contains(&factor) => {
                 Ok(Self { milli: (factor * 1e3).round() as u32 })
             }
-            Ok(_) | Err(_) => Err("a speed is a number from 0.01 to 10000".to_owned()),
+            Ok(_) | Err(_) => Err("a speed is a number from 0.01 to 10000"),
         }
     }
 
@@ -90,10 +90,10 @@ impl ReplaySpeedFactor {
     }
 }
 
-pub(crate) fn parse_ingest_url(text: &str) -> Result<String, String> {
-    let uri: axum::http::Uri = text.parse().map_err(|error| format!("{error}"))?;
+pub(crate) fn parse_ingest_url(text: &str) -> anyhow::Result<String> {
+    let uri: axum::http::Uri = text.parse()?;
     if !matches!(uri.scheme_str(), Some("http" | "https")) || uri.host().is_none() {
-        return Err("expected an address such as http://127.0.0.1:4318".to_owned());
+        anyhow::bail!("expected an address such as http://127.0.0.1:4318");
     }
     let base = text.trim_end_matches('/');
     Ok(if uri.path() == "/" { format!("{base}/v1/metrics") } else { text.to_owned() })
@@ -185,15 +185,18 @@ impl OtlpReplayer {
     ) -> Result<ReplaySummary, Failure> {
         let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
         let mut sending = JoinSet::new();
-        let (all, last) = (requests.len(), requests.last().map_or(0, |request| request.received_at_ms));
-        let mut next_mark = 10;
+        let total = requests.len();
+        let recorded_ms = requests.last().map_or(0, |request| request.received_at_ms);
+        let mut next_percent = 10;
         for (number, request) in requests.into_iter().enumerate() {
             let due = self.shift.speed.scale_duration(Millis::new(request.received_at_ms));
             let elapsed = Duration::from_millis(self.clock.elapsed().as_millis());
             tokio::time::sleep(due.saturating_sub(elapsed)).await;
             let received_at_ms = request.received_at_ms;
             let permit = Arc::clone(&permits).acquire_owned().await;
-            let (client, to, shift) = (self.client.clone(), self.to.clone(), self.shift);
+            let client = self.client.clone();
+            let to = self.to.clone();
+            let shift = self.shift;
             sending.spawn(async move {
                 let sent = send_recorded_request(&client, &to, &request, shift).await;
                 drop(permit);
@@ -202,11 +205,11 @@ impl OtlpReplayer {
             while let Some(sent) = sending.try_join_next() {
                 self.record_outcome(sent.map_err(Failure::operation_error)?)?;
             }
-            while last > 0 && received_at_ms * 100 / last >= next_mark {
+            while recorded_ms > 0 && received_at_ms * 100 / recorded_ms >= next_percent {
                 let progress =
-                    ReplayProgress { recorded_s: received_at_ms / 1_000, sent: number + 1, of: all };
+                    ReplayProgress { recorded_s: received_at_ms / 1_000, sent: number + 1, of: total };
                 output.event(&progress)?;
-                next_mark += 10;
+                next_percent += 10;
             }
         }
         while let Some(sent) = sending.join_next().await {

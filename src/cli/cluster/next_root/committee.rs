@@ -66,10 +66,11 @@ impl CommitteeSummary {
                 ("owner", &old.owner, &new.owner),
                 ("name", &old.name, &new.name),
             ];
-            let changed = parts.into_iter().filter(|(_, before, after)| before != after);
-            changes.extend(
-                changed.map(|(what, before, after)| format!("{what} of {}: {before} -> {after}", old.name)),
-            );
+            for (field, before, after) in parts {
+                if before != after {
+                    changes.push(format!("{field} of {}: {before} -> {after}", old.name));
+                }
+            }
         }
         let joining =
             next.replicas.iter().filter(|new| self.replicas.iter().all(|old| old.keyid != new.keyid));
@@ -78,7 +79,7 @@ impl CommitteeSummary {
     }
 
     pub(super) fn from_root(root: &Root, addresses: &[String]) -> Self {
-        let replica = |(index, replica): (usize, &RootReplica)| ReplicaListing {
+        let listing = |index: usize, replica: &RootReplica| ReplicaListing {
             name: format!("r{index}"),
             owner: replica.owner.clone(),
             address: match (&replica.address, addresses.get(index)) {
@@ -89,10 +90,18 @@ impl CommitteeSummary {
             keyid: replica.keyid.to_string(),
         };
         let size = CommitteeSize::new(root.replicas.len());
+        let owner_keys = root.owners.iter().map(|owner| (format!("owner {}", owner.name), owner.ed25519));
+        let operator_keys =
+            root.operators.iter().map(|operator| (format!("operator {}", operator.name), operator.ed25519));
         Self {
             epoch: root.epoch,
             rules: root.rules,
-            replicas: root.replicas.iter().enumerate().map(replica).collect(),
+            replicas: root
+                .replicas
+                .iter()
+                .enumerate()
+                .map(|(index, replica)| listing(index, replica))
+                .collect(),
             decide: size.map_or(0, CommitteeSize::quorum),
             may_fail: size.map_or(0, CommitteeSize::max_faults),
             owners: root.owners.iter().map(|owner| owner.name.clone()).collect(),
@@ -103,13 +112,7 @@ impl CommitteeSummary {
                 .map(|operator| format!("{} ({})", operator.name, operator.owner))
                 .collect(),
             access: describe_access(root),
-            keys: (root.owners.iter().map(|owner| (format!("owner {}", owner.name), owner.ed25519)))
-                .chain(
-                    root.operators
-                        .iter()
-                        .map(|operator| (format!("operator {}", operator.name), operator.ed25519)),
-                )
-                .collect(),
+            keys: owner_keys.chain(operator_keys).collect(),
             protocol: root.protocol,
             parameters: root.parameters,
             until: Utc(root.not_after).to_string(),

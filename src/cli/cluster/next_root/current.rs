@@ -65,11 +65,11 @@ async fn fetch_current_epoch(
         rules = rules_or_lower_bound(found, wanted, &root, output)?;
     }
     let needs_upgrade = |number| Rules::from_number(number).is_some_and(Rules::requires_upgraded_agents);
-    let outdated = match wanted.filter(|wanted| needs_upgrade(*wanted) && rules < Some(*wanted)) {
-        Some(wanted) => Some(
+    let outdated = match wanted {
+        Some(wanted) if needs_upgrade(wanted) && rules < Some(wanted) => Some(
             client.with_extended_deadline(RULES_FETCH_TIMEOUT).fetch_outdated_agents(&root, wanted).await,
         ),
-        None => None,
+        Some(_) | None => None,
     };
     Ok(CurrentEpoch { root, around, rules, outdated, policies })
 }
@@ -84,19 +84,11 @@ pub(super) fn load_current_epoch(
 ) -> Result<CurrentEpoch, Failure> {
     let Some(after) = after else { return run_async(fetch_current_epoch(wanted, replicas, output)) };
     let root = read_root(after)?;
-    let stated =
+    let addresses_in_root =
         || root.root().replicas.iter().map(|replica| replica.address.clone().unwrap_or_default()).collect();
-    let addresses = configured_addresses(after, &root).unwrap_or_else(stated);
-    // A first root does not record its rules version. It does contain the digest of the genesis, which `init`
-    // writes to the same directory.
-    let beside = || {
-        let genesis = PolicyFile::read(&after.with_file_name("genesis.toml"))
-            .ok()?
-            .genesis(&GenesisDefaults::default())
-            .ok()?;
-        (genesis.digest() == root.root().genesis).then(|| genesis.rules.number())
-    };
-    let rules = rules_or_lower_bound(root.root().rules.or_else(beside), wanted, &root, output)?;
+    let addresses = configured_addresses(after, &root).unwrap_or_else(addresses_in_root);
+    let found = root.root().rules.or_else(|| read_genesis_rules(after, &root));
+    let rules = rules_or_lower_bound(found, wanted, &root, output)?;
     Ok(CurrentEpoch {
         root,
         around: ClusterTopology { addresses, unheard: Vec::new() },
@@ -104,6 +96,15 @@ pub(super) fn load_current_epoch(
         outdated: None,
         policies: None,
     })
+}
+
+/// Reads the rules version from the `genesis.toml` that `init` wrote next to the root file.
+///
+/// A first root does not record its rules version, but it does contain the digest of the genesis.
+fn read_genesis_rules(root_file: &Path, root: &VerifiedRoot) -> Option<u32> {
+    let file = PolicyFile::read(&root_file.with_file_name("genesis.toml")).ok()?;
+    let genesis = file.genesis(&GenesisDefaults::default()).ok()?;
+    (genesis.digest() == root.root().genesis).then(|| genesis.rules.number())
 }
 
 /// Returns the rules version that was `found`, or else the oldest that the root allows. Warns if the draft would

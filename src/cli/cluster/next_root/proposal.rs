@@ -67,20 +67,21 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> 
     }
     let next = draft.build_next_root(&root).map_err(draft_failure)?;
     check_rules(next.rules.unwrap_or(default), rules).map_err(Failure::config_error)?;
+    let mut warnings = Vec::new();
+    if let Some(reason) = predict_rejection_reason(&root, &next) {
+        warnings.push(reason);
+    } else if let Some(why) = stranded_clients_warning(&root, &next) {
+        warnings.push(format!("{why}; restart them with the new root"));
+    }
+    warnings.extend(signature_threshold_warning(root.root(), &next));
+    warnings.extend(second_operator_warning(root.root(), &next));
+    warnings.extend(lost_replicas_warning(&draft.replicas_still_open(&root, &next), &next));
+    warnings.extend(policy_warnings(policies.as_ref(), rules, &next));
+
     output.event(&RootProposal {
         unheard,
         outdated_agents: outdated,
-        warnings: predict_rejection_reason(&root, &next)
-            .or_else(|| {
-                stranded_clients_warning(&root, &next)
-                    .map(|why| format!("{why}; restart them with the new root"))
-            })
-            .into_iter()
-            .chain(signature_threshold_warning(root.root(), &next))
-            .chain(second_operator_warning(root.root(), &next))
-            .chain(lost_replicas_warning(&draft.replicas_still_open(&root, &next), &next))
-            .chain(policy_warnings(policies.as_ref(), rules, &next))
-            .collect(),
+        warnings,
         ..RootProposal::new(file, root.root(), &addresses, rules, &next)
     })?;
     Ok(ExitCode::Done)
@@ -110,7 +111,9 @@ fn second_operator_warning(before: &Root, next: &Root) -> Option<String> {
 /// Returns a warning if a recovery root keeps replicas that have not closed the epoch, which are usually the
 /// lost ones.
 fn lost_replicas_warning(still_open: &[String], next: &Root) -> Option<String> {
-    next.recovery.filter(|_| !still_open.is_empty())?;
+    if next.recovery.is_none() || still_open.is_empty() {
+        return None;
+    }
     let others = next.replicas.len() - still_open.len();
     let quorum = CommitteeSize::new(next.replicas.len()).ok()?.quorum();
     let consequence = if others < quorum { "have no quorum" } else { "tolerate fewer faults" };
@@ -173,25 +176,29 @@ impl RootProposal {
         let fingerprint = format_fingerprint(&Digest::of(&next.to_bytes()).to_string());
         // A first root contains no addresses. If no replica has reported an address either, use the one in
         // the draft.
-        let address = |(index, old): (usize, &RootReplica)| {
+        let address = |index: usize, old: &RootReplica| {
             let drafted = || next.replicas.iter().find(|new| new.ed25519 == old.ed25519)?.address.clone();
             let known = known.get(index).filter(|address| !address.is_empty()).cloned();
             old.address.clone().or(known).or_else(drafted).unwrap_or_default()
         };
-        let addresses: Vec<String> = before.replicas.iter().enumerate().map(address).collect();
+        let addresses: Vec<String> =
+            before.replicas.iter().enumerate().map(|(index, old)| address(index, old)).collect();
         let before = CommitteeSummary::from_root(before, &addresses);
         let after = CommitteeSummary::from_root(next, &[]);
         let mut changes = describe_changes(&before, &after);
-        if let Some((old, new)) = rules_in_force.zip(next.rules).filter(|(old, new)| old != new) {
+        if let Some(old) = rules_in_force
+            && let Some(new) = next.rules
+            && old != new
+        {
             changes.insert(0, format!("rules: {old} -> {new}"));
         }
         let newest = Rules::NEWEST.number();
         let newer_rules = (!next.standby && next.rules < Some(newest)).then_some(newest);
-        changes.extend(next.standby.then(|| {
-            "standby root (signed in advance): takes effect only when the cluster-wide threat level \
-                 recommends the consensus protocol that this root specifies"
-                .to_owned()
-        }));
+        if next.standby {
+            let note = "standby root (signed in advance): takes effect only when the cluster-wide threat level \
+            recommends the consensus protocol that this root specifies";
+            changes.push(note.to_owned());
+        }
         let begins_at = next.recovery.map(|recovery| recovery.height);
         let file = file.display().to_string();
         let unheard = Vec::new();
@@ -236,15 +243,19 @@ fn describe_changes(before: &CommitteeSummary, after: &CommitteeSummary) -> Vec<
         changes.push(format!("consensus protocol: {before} -> {after}"));
     }
     let EpochParameters { window, series_limit, checkpoint_interval } = after.parameters;
-    if let Some(window) = window.filter(|window| before.parameters.window != Some(*window)) {
+    if let Some(window) = window
+        && before.parameters.window != Some(window)
+    {
         changes
             .push(format!("windows of {}, with the default timing for that length", format_duration(window)));
     }
-    if let Some(limit) = series_limit.filter(|limit| before.parameters.series_limit != Some(*limit)) {
+    if let Some(limit) = series_limit
+        && before.parameters.series_limit != Some(limit)
+    {
         changes.push(format!("reports of at most {limit} series"));
     }
-    if let Some(interval) =
-        checkpoint_interval.filter(|interval| before.parameters.checkpoint_interval != Some(*interval))
+    if let Some(interval) = checkpoint_interval
+        && before.parameters.checkpoint_interval != Some(interval)
     {
         changes.push(format!("a checkpoint every {interval} heights"));
     }
@@ -335,10 +346,13 @@ fn write_outdated_agent_warnings(
     let OutdatedAgents { targets, count, unnamed, complete } = outdated;
     let mut names: Vec<String> =
         targets.iter().take(MAX_TARGETS_IN_WARNING).map(ToString::to_string).collect();
-    if let more @ 1.. = count.saturating_sub(names.len()) {
+    let more = count.saturating_sub(names.len());
+    if more > 0 {
         names.push(format!("{more} more targets"));
     }
-    names.extend(unnamed.then(|| "an unnamed target (see `quorate cluster show`)".to_owned()));
+    if *unnamed {
+        names.push("an unnamed target (see `quorate cluster show`)".to_owned());
+    }
     if !names.is_empty() {
         writeln!(
             f,

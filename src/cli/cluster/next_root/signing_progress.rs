@@ -28,13 +28,13 @@ impl RootSigningProgress {
             });
             owners.map(|owner| owner.name.clone()).collect()
         };
-        let present = signed(before.root());
-        let coming = signed(next);
-        let missing =
-            |root: &Root, signed: &[String]| (root.owner_threshold as usize).saturating_sub(signed.len());
-        let missing_next = missing(next, &coming);
-        let missing = missing(before.root(), &present);
-        let signed_by: BTreeSet<String> = present.into_iter().chain(coming).collect();
+        let current_signers = signed(before.root());
+        let next_signers = signed(next);
+        let count_missing =
+            |root: &Root, signers: &[String]| (root.owner_threshold as usize).saturating_sub(signers.len());
+        let missing = count_missing(before.root(), &current_signers);
+        let missing_next = count_missing(next, &next_signers);
+        let signed_by: BTreeSet<String> = current_signers.into_iter().chain(next_signers).collect();
         Self {
             file: file.display().to_string(),
             signed_by: signed_by.into_iter().collect(),

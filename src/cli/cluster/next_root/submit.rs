@@ -18,13 +18,15 @@ pub(super) async fn submit(
 ) -> Result<ExitCode, Failure> {
     let bytes = read_envelope(file)?;
     let replicas = arguments.connect(output).await?;
-    if let Some(envelope) = Envelope::from_json(&bytes).ok().filter(|_| contains_standby_root(&bytes)) {
+    if let Ok(envelope) = Envelope::from_json(&bytes)
+        && contains_standby_root(&bytes)
+    {
         return submit_standby_root(&envelope, &replicas, output).await;
     }
     let ClusterConnection { client, root, .. } = replicas;
-    let next = if Envelope::from_json(&bytes)
-        .is_ok_and(|submitted| Digest::of(submitted.unverified_body()) == root.committee().root())
-    {
+    let is_already_current = Envelope::from_json(&bytes)
+        .is_ok_and(|submitted| Digest::of(submitted.unverified_body()) == root.committee().root());
+    let next = if is_already_current {
         root.clone()
     } else {
         VerifiedRoot::verify_successor(root.as_predecessor(), &bytes).map_err(|error| {

@@ -58,9 +58,14 @@ pub(super) async fn check(flags: &ClusterFlags, report: &mut Report) {
         Err(failure) => return report_failure("cluster", failure, report),
     };
     check_membership(&statuses, &root, report);
-    check_operators(&statuses, &connection, (&root, &genesis), report);
+    check_operators(&statuses, &connection, &root, &genesis, report);
     check_clock(&statuses, &health, &genesis, report);
     check_setup(&statuses, &genesis, report);
+    pass_areas_without_problems(&statuses, &health, report);
+}
+
+/// Reports as passed each area that the replicas can assess, and in which they list no problem.
+fn pass_areas_without_problems(statuses: &[&StatusSnapshot], health: &Health, report: &mut Report) {
     for area in [Area::Database, Area::Links, Area::Telemetry, Area::Agents, Area::Policies, Area::Expiry] {
         if health.level == ServiceLevel::Holding
             && matches!(area, Area::Telemetry | Area::Agents | Area::Policies)
@@ -97,11 +102,14 @@ fn report_problems(health: &Health, report: &mut Report) {
 fn check_membership(statuses: &[&StatusSnapshot], root: &VerifiedRoot, report: &mut Report) {
     let committee = root.committee();
     let differences = |status: &StatusSnapshot| {
-        let foreign =
-            (status.cluster != committee.cluster()).then(|| "it belongs to another cluster".to_owned());
-        let epoch = (status.epoch != committee.epoch())
-            .then(|| format!("it is in epoch {}, not {}", status.epoch, committee.epoch()));
-        foreign.into_iter().chain(epoch).collect()
+        let mut found = Vec::new();
+        if status.cluster != committee.cluster() {
+            found.push("it belongs to another cluster".to_owned());
+        }
+        if status.epoch != committee.epoch() {
+            found.push(format!("it is in epoch {}, not {}", status.epoch, committee.epoch()));
+        }
+        found
     };
     for (replicas, difference) in group(statuses, differences) {
         report.fail(
@@ -140,9 +148,10 @@ fn check_setup(statuses: &[&StatusSnapshot], genesis: &Genesis, report: &mut Rep
         report.fail("agents", format_args!("no agent has connected for {names} yet"), next);
     }
     let own = env!("CARGO_PKG_VERSION");
-    for (replicas, version) in
-        group(statuses, |status| Vec::from_iter((status.version != own).then(|| status.version.clone())))
-    {
+    let other_version = |status: &StatusSnapshot| {
+        if status.version == own { Vec::new() } else { vec![status.version.clone()] }
+    };
+    for (replicas, version) in group(statuses, other_version) {
         let detail = format_args!("{replicas}: version {version}, but this program is {own}");
         report.warn("versions", detail, "finish the upgrade (docs/upgrade.md)");
     }
@@ -165,11 +174,8 @@ async fn fetch_configuration(
         (Some(roots), _) => roots.clone(),
         (None, Some(path)) => client.fetch_root_chain(read_root(path)?).await,
         (None, None) => {
-            client
-                .fetch_root_chain(
-                    client.fetch_first_root(|_, _| {}).await.map_err(Failure::operation_error)?.root,
-                )
-                .await
+            let first = client.fetch_first_root(|_, _| {}).await.map_err(Failure::operation_error)?;
+            client.fetch_root_chain(first.root).await
         }
     };
     let root = VerifiedRoot::clone(roots.newest_root());
@@ -186,7 +192,9 @@ fn group(
 ) -> Vec<(String, String)> {
     let mut replicas: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for status in statuses {
-        texts(status).into_iter().for_each(|text| replicas.entry(text).or_default().push(&status.replica));
+        for text in texts(status) {
+            replicas.entry(text).or_default().push(&status.replica);
+        }
     }
     replicas.into_iter().map(|(text, replicas)| (format_truncated_names(replicas), text)).collect()
 }
@@ -194,7 +202,8 @@ fn group(
 fn check_operators(
     statuses: &[&StatusSnapshot],
     connection: &Connection,
-    (root, genesis): (&VerifiedRoot, &Genesis),
+    root: &VerifiedRoot,
+    genesis: &Genesis,
     report: &mut Report,
 ) {
     let operators = root.operators();
@@ -217,12 +226,14 @@ fn check_operators(
     let Some(key) = connection.signer.as_ref().map(|signer| signer.public().id()) else {
         return report.otherwise_pass("operators", "every target has an operator who can stop and resume it");
     };
-    match operators.find_by_key(key).filter(|_| !suspended.contains(&key)) {
-        Some(me) => report.otherwise_pass(
+    match operators.find_by_key(key) {
+        Some(me) if !suspended.contains(&key) => report.otherwise_pass(
             "operators",
             format_args!("you are {} of {}: {}", me.name, me.owner, operators.scope_of(key)),
         ),
-        None => report.fail("operators", "your key is suspended, or is not an operator's key", add_one),
+        Some(_) | None => {
+            report.fail("operators", "your key is suspended, or is not an operator's key", add_one);
+        }
     }
 }
 
@@ -235,13 +246,14 @@ fn check_clock(statuses: &[&StatusSnapshot], health: &Health, genesis: &Genesis,
         .map(|status| status.agreed_time_ms)
         .collect();
     times.sort_unstable();
-    let Some(agreed) = times.get(times.len() / 2).filter(|_| health.level != ServiceLevel::Holding) else {
+    if times.is_empty() || health.level == ServiceLevel::Holding {
         return report.warn(
             "clock",
             "not checked, because the replicas have no current agreed time",
             "run this again when they are ready",
         );
-    };
+    }
+    let agreed = times[times.len() / 2]; // The median.
     let now = wall_clock();
     let delay = genesis.parameters.window.plus(genesis.parameters.deadline);
     if agreed.since(now) > CLOCK_TOLERANCE {
@@ -250,10 +262,10 @@ fn check_clock(statuses: &[&StatusSnapshot], health: &Health, genesis: &Genesis,
             format_args!("this machine is {} behind the cluster", format_elapsed(agreed.since(now))),
             next,
         );
-    } else if now.since(*agreed) > delay.plus(CLOCK_TOLERANCE) {
+    } else if now.since(agreed) > delay.plus(CLOCK_TOLERANCE) {
         report.fail(
             "clock",
-            format_args!("this machine is {} ahead of the cluster", format_elapsed(now.since(*agreed))),
+            format_args!("this machine is {} ahead of the cluster", format_elapsed(now.since(agreed))),
             next,
         );
     }

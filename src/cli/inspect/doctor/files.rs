@@ -53,25 +53,28 @@ pub(super) fn check_replica_file(file: &Path, report: &mut Report) -> Option<Rep
     let next = "correct it; `quorate config example --replica` explains every key";
     let flags = ReplicaFlags { config: Some(file.to_owned()), ..ReplicaFlags::default() };
     let config = ReplicaConfig::resolve(flags).map_err(|error| report.fail("config", error, next)).ok()?;
-    quorate_replica::preflight(&config)
-        .iter()
-        .for_each(|error| report.fail("config", error_chain(error), next));
+    for error in &quorate_replica::preflight(&config) {
+        report.fail("config", error_chain(error), next);
+    }
     if let Err(error) = ApiListener::open(&config.entrance, config.http) {
         report.fail("config", error_chain(&error), next);
     }
-    config.warnings().iter().for_each(|warning| report.warn("config", warning, next));
+    for warning in config.warnings() {
+        report.warn("config", warning, next);
+    }
     report.otherwise_pass("config", format_args!("{} and the files that it names are valid", file.display()));
-    let root = read_root(&config.root_file).ok();
-    let beside = config.key_file.parent().filter(|parent| !parent.as_os_str().is_empty());
-    for key in list_secret_files(beside.unwrap_or(Path::new("."))).unwrap_or_default() {
-        if root
-            .as_ref()
-            .zip(read_secret_key(&key).ok())
-            .is_some_and(|(root, key)| root.operators().is_owner(key.public().id()))
-        {
-            let detail = format_args!("the owner key {} is on the replica's machine", key.display());
+    warn_of_owner_keys(&config, report);
+    Some(config)
+}
+
+/// Warns about each owner key in the directory of the replica's own key.
+fn warn_of_owner_keys(config: &ReplicaConfig, report: &mut Report) {
+    let Ok(root) = read_root(&config.root_file) else { return };
+    let directory = config.key_file.parent().filter(|parent| !parent.as_os_str().is_empty());
+    for file in list_secret_files(directory.unwrap_or(Path::new("."))).unwrap_or_default() {
+        if read_secret_key(&file).is_ok_and(|key| root.operators().is_owner(key.public().id())) {
+            let detail = format_args!("the owner key {} is on the replica's machine", file.display());
             report.warn("owner key", detail, "move it offline, or into a signer (docs/security.md)");
         }
     }
-    Some(config)
 }

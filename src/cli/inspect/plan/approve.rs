@@ -28,7 +28,7 @@ pub(super) enum ApprovalDecision {
 /// is unknown.
 pub(super) async fn run(
     name: PlanName,
-    word: ApprovalDecision,
+    decision: ApprovalDecision,
     arguments: OperatorArguments,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
@@ -44,15 +44,11 @@ pub(super) async fn run(
     session.replicas.client.restart_deadline(time_left);
     let target = awaiting.target.clone();
     let plan = awaiting.plan;
-    submit_and_report(
-        &session,
-        match word {
-            ApprovalDecision::Approve => OperatorAction::Approve { target, plan },
-            ApprovalDecision::Reject => OperatorAction::Reject { target, plan },
-        },
-        output,
-    )
-    .await
+    let action = match decision {
+        ApprovalDecision::Approve => OperatorAction::Approve { target, plan },
+        ApprovalDecision::Reject => OperatorAction::Reject { target, plan },
+    };
+    submit_and_report(&session, action, output).await
 }
 
 fn no_unique_match_error(name: &PlanName, named: &[AwaitingPlan], others: &[AwaitingPlan]) -> Failure {

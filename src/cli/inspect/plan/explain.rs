@@ -37,55 +37,86 @@ use quorate_plan::{
 use quorate_types::{CycleNumber, Digest, TargetId, UnixMillis, Utc, WindowIndex, from_strict_json};
 
 pub(super) fn run(
-    gathered: &LoadedBundle,
+    loaded: &LoadedBundle,
     targets: Option<&str>,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let snapshot = gathered.bundle.snapshot();
-    let findings = gathered.bundle.findings();
-    let planned = gathered.bundle.replay();
-    output.event(&CycleExplanation::new(&snapshot, findings, gathered.bundle.digest()))?;
+    let snapshot = loaded.bundle.snapshot();
+    let findings = loaded.bundle.findings();
+    let planned = loaded.bundle.replay();
+    output.event(&CycleExplanation::new(&snapshot, findings, loaded.bundle.digest()))?;
+
+    // A plan refers to its policy by digest.
     let policies = &snapshot.genesis.policies;
-    let certified = gathered.certified.as_deref();
-    let indices: BTreeMap<Digest, usize> = policies.iter().map(Digest::of_value).zip(0..).collect();
+    let index_by_digest: BTreeMap<Digest, usize> = policies.iter().map(Digest::of_value).zip(0..).collect();
+    let policy_index = |plan: &Plan| index_by_digest.get(&plan.policy).copied();
     let advised = planned.advice.values().map(|advice| ("advice", advice.plan()));
     let plans = planned.plans.iter().map(|plan| ("plan", plan)).chain(advised);
-    let meant = plans.clone().find(|(_, plan)| match &gathered.name {
-        Some(name @ PlanName::Digest(_)) => name.matches_plan(plan.seq, Digest::of(&plan.to_bytes())),
-        Some(PlanName::Cycle(_)) => false,
-        None => certified.is_some_and(|body| body == plan.to_bytes()),
-    });
-    let meant = meant.and_then(|(_, plan)| Some(&policies[*indices.get(&plan.policy)?]));
-    let (hidden, counted) = select_instances_to_omit(snapshot.genesis, &planned.report, targets, meant);
-    let mut found: BTreeMap<Option<&str>, Vec<Finding>> = BTreeMap::new();
-    findings
-        .iter()
-        .for_each(|finding| found.entry(finding.policy.as_deref()).or_default().push(finding.clone()));
-    for (index, policy) in policies.iter().enumerate().filter(|(index, _)| !hidden.contains(index)) {
-        let names: BTreeSet<&str> = policy.policy_dependencies().chain([policy.name.as_str()]).collect();
-        let findings: Vec<Finding> =
-            names.into_iter().filter_map(|name| found.get(&Some(name))).flatten().cloned().collect();
-        let decision = &planned.report.policies[index].decision;
-        output.event(&PolicyExplanation::new(index, policy, decision, &snapshot, &findings))?;
+
+    let selected_plan = plans.clone().map(|(_, plan)| plan).find(|plan| is_selected(plan, loaded));
+    let selected_policy = selected_plan.and_then(policy_index).map(|index| &policies[index]);
+    let (hidden, omitted_counts) =
+        select_instances_to_omit(snapshot.genesis, &planned.report, targets, selected_policy);
+    explain_policies(&snapshot, &planned.report, findings, &hidden, output)?;
+    for instances in &omitted_counts {
+        output.event(instances)?;
     }
-    counted.iter().try_for_each(|instances| output.event(instances))?;
-    let facts = CheckContext::from_snapshot(&snapshot, findings);
-    let mut passed_over = overridden_policies(&planned.report);
-    for (event, plan) in
-        plans.filter(|(_, plan)| indices.get(&plan.policy).is_none_or(|index| !hidden.contains(index)))
-    {
-        let over = indices
-            .get(&plan.policy)
-            .and_then(|index| passed_over.remove(&policies[*index].name))
-            .unwrap_or_default();
+
+    let context = CheckContext::from_snapshot(&snapshot, findings);
+    let certified = loaded.certified.as_deref();
+    let mut overridden_by = overridden_policies(&planned.report);
+    for (event, plan) in plans {
+        let overridden = match policy_index(plan) {
+            Some(index) if hidden.contains(&index) => continue,
+            Some(index) => overridden_by.remove(&policies[index].name).unwrap_or_default(),
+            None => Vec::new(),
+        };
         for proposal in snapshot.restraints.proposals.due.iter().filter(|due| due.id == plan.policy) {
-            output.event(&ProposalEvent {
-                status: &ProposalStatus { proposal: proposal.clone(), delay: None },
-            })?;
+            let status = ProposalStatus { proposal: proposal.clone(), delay: None };
+            output.event(&ProposalEvent { status: &status })?;
         }
-        output.event(&PlanExplanation::new(event, plan, (&snapshot, &facts), over, certified))?;
+        output.event(&PlanExplanation::new(event, plan, &snapshot, &context, overridden, certified))?;
     }
     Ok(ExitCode::Done)
+}
+
+/// Returns whether the user selected this one plan, by its digest or with `--plan`.
+fn is_selected(plan: &Plan, loaded: &LoadedBundle) -> bool {
+    match &loaded.name {
+        Some(name @ PlanName::Digest(_)) => name.matches_plan(plan.seq, Digest::of(&plan.to_bytes())),
+        Some(PlanName::Cycle(_)) => false,
+        None => loaded.certified.as_deref().is_some_and(|body| body == plan.to_bytes()),
+    }
+}
+
+/// Prints the decision of each policy whose index is not in `hidden`.
+fn explain_policies(
+    snapshot: &Snapshot<'_>,
+    report: &PlanningReport,
+    findings: &[Finding],
+    hidden: &BTreeSet<usize>,
+    output: CliOutput,
+) -> Result<(), Failure> {
+    let mut findings_by_policy: BTreeMap<Option<&str>, Vec<Finding>> = BTreeMap::new();
+    for finding in findings {
+        findings_by_policy.entry(finding.policy.as_deref()).or_default().push(finding.clone());
+    }
+    for (index, policy) in snapshot.genesis.policies.iter().enumerate() {
+        if hidden.contains(&index) {
+            continue;
+        }
+        // An expression can refer to the findings of other policies.
+        let names: BTreeSet<&str> = policy.policy_dependencies().chain([policy.name.as_str()]).collect();
+        let relevant: Vec<Finding> = names
+            .into_iter()
+            .filter_map(|name| findings_by_policy.get(&Some(name)))
+            .flatten()
+            .cloned()
+            .collect();
+        let decision = &report.policies[index].decision;
+        output.event(&PolicyExplanation::new(index, policy, decision, snapshot, &relevant))?;
+    }
+    Ok(())
 }
 
 /// A summary of one control cycle: its window, the replicas that reported that window, and the digest of its
@@ -113,11 +144,15 @@ struct CycleExplanation {
 
 impl CycleExplanation {
     fn new(snapshot: &Snapshot<'_>, findings: &[Finding], evidence: Digest) -> Self {
-        let of_kind = |partial: bool| {
-            let is_partial = |missed: &MissedSamples| *missed == MissedSamples::Anything;
-            let of_kind = snapshot.reporters.iter().filter(move |(_, missed)| is_partial(missed) == partial);
-            of_kind.map(|(index, _)| index.to_string()).collect()
-        };
+        let mut reporters = Vec::new();
+        let mut partial = Vec::new();
+        for (index, missed) in snapshot.reporters.iter() {
+            if *missed == MissedSamples::Anything {
+                partial.push(index.to_string());
+            } else {
+                reporters.push(index.to_string());
+            }
+        }
         let missed = snapshot.reporters.iter().filter_map(|(index, missed)| match missed {
             MissedSamples::Of(sources) => Some((index.to_string(), sources.names())),
             MissedSamples::Nothing | MissedSamples::Anything => None,
@@ -133,8 +168,8 @@ impl CycleExplanation {
                 .filter(|finding| finding.policy.is_none())
                 .map(|finding| describe_finding(finding, snapshot.window))
                 .collect(),
-            reporters: of_kind(false),
-            partial: of_kind(true),
+            reporters,
+            partial,
             missed: missed.collect(),
             evidence,
         }
@@ -189,12 +224,13 @@ impl PolicyExplanation {
     ) -> Self {
         let own = findings.iter().filter(|finding| finding.policy.as_deref() == Some(policy.name.as_str()));
         let readings = snapshot.genesis.readings_for_policy(index, &snapshot.readings);
+        let mut reads = describe_inputs(policy, |_, indicator| describe_indicator(indicator));
+        if let Some(period) = policy.summed_period() {
+            reads += &format!(", over the last {}", format_duration(period));
+        }
         Self {
             policy: policy.name.clone(),
-            reads: describe_inputs(policy, |_, indicator| describe_indicator(indicator))
-                + &policy
-                    .summed_period()
-                    .map_or_else(String::new, |over| format!(", over the last {}", format_duration(over))),
+            reads,
             condition: describe_condition(policy),
             saw: describe_inputs(policy, |input, _| {
                 readings.get(input).map_or_else(|| "nothing".to_owned(), describe_reading)
@@ -244,7 +280,8 @@ impl PlanExplanation {
     fn new(
         event: &'static str,
         plan: &Plan,
-        (snapshot, facts): (&Snapshot<'_>, &CheckContext<'_>),
+        snapshot: &Snapshot<'_>,
+        context: &CheckContext<'_>,
         over: Vec<String>,
         certified: Option<&[u8]>,
     ) -> Self {
@@ -256,7 +293,7 @@ impl PlanExplanation {
             named.is_ok_and(|named| (&named.target, named.policy) == (&plan.target, plan.policy))
         });
         let target = snapshot.genesis.target(&plan.target);
-        let rests = target.map_or(String::new(), |target| {
+        let rate_limits = target.map_or(String::new(), |target| {
             format!(
                 ", at most {} plans per hour, at least {} apart",
                 target.plans_per_hour,
@@ -270,9 +307,9 @@ impl PlanExplanation {
             over,
             digest: Digest::of(&body),
             equals_the_certified: certified.map(|certified| certified == body),
-            limits: describe_limits(&plan.limits) + &rests,
+            limits: describe_limits(&plan.limits) + &rate_limits,
             history: snapshot.targets.get(&plan.target).map_or(String::new(), describe_plan_history),
-            checker: match check_with_context(plan, facts) {
+            checker: match check_with_context(plan, context) {
                 Ok(()) => Vec::new(),
                 Err(violations) => violations.iter().map(ToString::to_string).collect(),
             },
@@ -299,9 +336,9 @@ impl fmt::Display for PlanExplanation {
     }
 }
 
-/// Formats each series that the policy reads, using the function `say`. If there are several, each is
+/// Formats each series that the policy reads, using `describe`. If there are several, each is
 /// prefixed with its input name.
-fn describe_inputs(policy: &Policy, say: impl Fn(usize, &Indicator) -> String) -> String {
+fn describe_inputs(policy: &Policy, describe: impl Fn(usize, &Indicator) -> String) -> String {
     let names: Vec<&str> = match &policy.condition {
         Condition::Expression { expression, .. } if expression.names().is_empty() => {
             return "the findings of other policies".to_owned();
@@ -322,21 +359,21 @@ fn describe_inputs(policy: &Policy, say: impl Fn(usize, &Indicator) -> String) -
             | DetectorSpec::Outlier
             | DetectorSpec::Frozen
             | DetectorSpec::Auto
-            | DetectorSpec::Tuned { .. } => return say(0, &policy.indicator),
+            | DetectorSpec::Tuned { .. } => return describe(0, &policy.indicator),
         },
         Condition::Threshold { .. }
         | Condition::Brake { .. }
         | Condition::Absence { .. }
         | Condition::Inactivity { .. }
         | Condition::Conservation { .. } => {
-            return say(0, &policy.indicator);
+            return describe(0, &policy.indicator);
         }
     };
     let further = policy.condition.additional_indicators();
     let indicators = std::iter::once(&policy.indicator).chain(further).enumerate();
     let named = names.into_iter().zip(indicators);
     let output: Vec<String> =
-        named.map(|(name, (input, indicator))| format!("{name} = {}", say(input, indicator))).collect();
+        named.map(|(name, (input, indicator))| format!("{name} = {}", describe(input, indicator))).collect();
     output.join("; ")
 }
 

@@ -26,38 +26,45 @@ pub(super) struct OmittedInstances {
 /// template.
 ///
 /// An instance is shown if its target matches `pattern`. Without a pattern, an instance is shown if it has
-/// the same target as the policy named by `meant`. If neither is given, the instances that have a finding are
+/// the same target as the `selected` policy. If neither is given, the instances that have a finding are
 /// shown.
 pub(super) fn select_instances_to_omit(
     genesis: &Genesis,
     report: &PlanningReport,
     pattern: Option<&str>,
-    meant: Option<&Policy>,
+    selected: Option<&Policy>,
 ) -> (BTreeSet<usize>, Vec<OmittedInstances>) {
-    let own = meant.and_then(|policy| Some(split_instance_name(&policy.name)?.1));
-    let pattern = pattern.or(own).or_else(|| Some(meant?.action.as_ref()?.target.as_str()));
-    let is_quiet = |index: &usize| matches!(report.policies[*index].decision, PolicyDecision::Quiet { .. });
-    let mut all = BTreeSet::new();
-    let mut reported = Vec::new();
+    let pattern = pattern.or_else(|| selected.and_then(target_of));
+    let is_quiet = |index: usize| matches!(report.policies[index].decision, PolicyDecision::Quiet { .. });
+    let mut omitted = BTreeSet::new();
+    let mut counts = Vec::new();
     for template in genesis.templates() {
-        let hidden = template.places.clone().zip(&template.targets).filter(|(index, target)| {
-            pattern.map_or_else(
-                || is_quiet(index),
-                |pattern| !matches_glob(pattern, &genesis.targets[**target].id),
-            )
-        });
-        let hidden: Vec<usize> = hidden.map(|(index, _)| index).collect();
-        if !hidden.is_empty() {
-            let quiet = hidden.iter().copied().filter(is_quiet).count();
-            reported.push(OmittedInstances {
-                policy: template.policy.name.clone(),
-                left_out: hidden.len(),
-                quiet,
-            });
+        let mut left_out = 0;
+        let mut quiet = 0;
+        for (index, target) in template.places.clone().zip(&template.targets) {
+            let is_shown = match pattern {
+                Some(pattern) => matches_glob(pattern, &genesis.targets[*target].id),
+                None => !is_quiet(index),
+            };
+            if !is_shown {
+                omitted.insert(index);
+                left_out += 1;
+                quiet += usize::from(is_quiet(index));
+            }
         }
-        all.extend(hidden);
+        if left_out > 0 {
+            counts.push(OmittedInstances { policy: template.policy.name.clone(), left_out, quiet });
+        }
     }
-    (all, reported)
+    (omitted, counts)
+}
+
+/// Returns the target in an instance's name, or else the target of the policy's action.
+fn target_of(policy: &Policy) -> Option<&str> {
+    match split_instance_name(&policy.name) {
+        Some((_, target)) => Some(target),
+        None => policy.action.as_ref().map(|action| action.target.as_str()),
+    }
 }
 
 impl fmt::Display for OmittedInstances {

@@ -16,12 +16,12 @@ use quorate_documents::{
 };
 use quorate_types::{CycleNumber, Digest, TargetId, from_strict_json};
 
-pub(super) fn run(gathered: &LoadedBundle, output: CliOutput) -> Result<ExitCode, Failure> {
-    let planned = gathered.bundle.replay();
+pub(super) fn run(loaded: &LoadedBundle, output: CliOutput) -> Result<ExitCode, Failure> {
+    let planned = loaded.bundle.replay();
     // The body of an advice is the plan that it proposes.
     let advised = planned.advice.values().map(Advice::plan);
     let plans = planned.plans.iter().chain(advised).map(|plan| (plan, plan.to_bytes()));
-    let chosen: Vec<(&Plan, Vec<u8>)> = match (&gathered.certified, &gathered.name) {
+    let chosen: Vec<(&Plan, Vec<u8>)> = match (&loaded.certified, &loaded.name) {
         (Some(certified), _) => {
             let certified = parse_plan(certified)?;
             // One target may have both a plan and advice from policies in shadow mode.
@@ -34,18 +34,18 @@ pub(super) fn run(gathered: &LoadedBundle, output: CliOutput) -> Result<ExitCode
         (None, None) => plans.collect(),
     };
     if chosen.is_empty() {
-        let evidence = gathered.bundle.digest();
+        let evidence = loaded.bundle.digest();
         return Err(Failure::refusal_error(anyhow::anyhow!(
             "replaying the evidence bundle {evidence} does not produce this plan"
         )));
     }
-    if let Some(certified) = &gathered.certified {
+    if let Some(certified) = &loaded.certified {
         // A policy has one action, so it produces at most one plan per cycle.
         for (_, body) in &chosen {
             check_plans_identical(body, certified)?;
         }
     }
-    let is_compared = gathered.certified.is_some();
+    let is_compared = loaded.certified.is_some();
     for (plan, body) in &chosen {
         output.event(&ReplayedPlan::from_plan(plan, body, is_compared))?;
     }

@@ -31,22 +31,28 @@ pub(super) enum PlanName {
     Cycle(CycleNumber),
 }
 
-impl FromStr for PlanName {
-    type Err = String;
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "expected at least the first {MIN_DIGEST_DIGITS} hexadecimal digits of the plan's digest, or a control \
+    cycle number with fewer digits"
+)]
+pub(super) struct InvalidPlanName;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for PlanName {
+    type Err = InvalidPlanName;
+
+    fn from_str(text: &str) -> Result<Self, InvalidPlanName> {
+        if text.len() < MIN_DIGEST_DIGITS
+            && let Ok(number) = text.parse()
+        {
+            return Ok(Self::Cycle(CycleNumber::new(number)));
+        }
         let digits = text.trim_end_matches("..");
-        let is_digest = digits.chars().all(|digit| matches!(digit, '0'..='9' | 'a'..='f'));
-        let number = text.parse().ok().filter(|_| text.len() < MIN_DIGEST_DIGITS);
-        match number {
-            Some(number) => Ok(Self::Cycle(CycleNumber::new(number))),
-            None if is_digest && (MIN_DIGEST_DIGITS..=64).contains(&digits.len()) => {
-                Ok(Self::Digest(digits.to_owned()))
-            }
-            None => Err(format!(
-                "expected at least the first {MIN_DIGEST_DIGITS} hexadecimal digits of the plan's \
-                 digest, or a control cycle number with fewer digits"
-            )),
+        let is_hexadecimal = digits.chars().all(|digit| matches!(digit, '0'..='9' | 'a'..='f'));
+        if is_hexadecimal && (MIN_DIGEST_DIGITS..=64).contains(&digits.len()) {
+            Ok(Self::Digest(digits.to_owned()))
+        } else {
+            Err(InvalidPlanName)
         }
     }
 }
@@ -98,12 +104,7 @@ impl BundleSource {
     /// Loads the evidence bundle from the `--bundle` file if one is given, and otherwise from a replica.
     pub(super) fn load_bundle(self, plan: Option<&Path>) -> Result<LoadedBundle, Failure> {
         let Some(path) = &self.bundle else {
-            let mut fetched = None;
-            run_async(async {
-                fetched = Some(fetch_plan_and_bundle(&self).await?);
-                Ok(ExitCode::Done)
-            })?;
-            return Ok(fetched.expect("the fetch succeeded, or its error was returned above"));
+            return run_async(fetch_plan_and_bundle(&self));
         };
         let bytes = read_document(path, MAX_BUNDLE_BYTES)?;
         let bundle = EvidenceBundle::from_bytes(&bytes)
@@ -149,7 +150,7 @@ pub(super) async fn fetch_plan_and_bundle(source: &BundleSource) -> Result<Loade
     let url = replica.url();
     let plans = plans::fetch_recent_plans(&replica).await?;
     let advice = replica.fetch_shadow_plans().await?;
-    let mut meant = Vec::new();
+    let mut matching = Vec::new();
     // The body of an advice is the plan that it proposes.
     for envelope in plans.into_iter().chain(advice) {
         let body = envelope.unverified_body();
@@ -157,13 +158,13 @@ pub(super) async fn fetch_plan_and_bundle(source: &BundleSource) -> Result<Loade
             Failure::operation_error(anyhow::anyhow!("{url} returned an invalid plan: {error}"))
         })?;
         if name.matches_plan(plan.seq, Digest::of(body)) {
-            meant.push((plan, body.to_vec()));
+            matching.push((plan, body.to_vec()));
         }
     }
-    let (plan, body) = match meant.as_slice() {
+    let (plan, body) = match matching.as_slice() {
         [one] => one,
         // All plans from one cycle share the same bundle.
-        [one, rest @ ..] if rest.iter().all(|(plan, _)| plan.evidence == one.0.evidence) => one,
+        [one @ (first, _), rest @ ..] if rest.iter().all(|(plan, _)| plan.evidence == first.evidence) => one,
         [] => {
             return Err(Failure::operation_error(anyhow::anyhow!("{url} serves no plan {name}")).with_hint(
                 "`quorate plan list` lists the plans, and `quorate why POLICY` shows why a policy made none",
@@ -172,7 +173,7 @@ pub(super) async fn fetch_plan_and_bundle(source: &BundleSource) -> Result<Loade
         [..] => {
             return Err(Failure::operation_error(anyhow::anyhow!(
                 "{url} serves {} plans {name}",
-                meant.len()
+                matching.len()
             ))
             .with_hint("give more digits of the digest"));
         }
@@ -185,7 +186,7 @@ pub(super) async fn fetch_plan_and_bundle(source: &BundleSource) -> Result<Loade
             .with_hint("query another replica, and investigate the replica that returned this bundle"));
     }
     let bundle = EvidenceBundle::from_bytes(&bytes).map_err(Failure::refusal_error)?;
-    let certified = (meant.len() == 1).then(|| body.clone());
+    let certified = (matching.len() == 1).then(|| body.clone());
     Ok(LoadedBundle { bundle, name: Some(name), certified, bytes })
 }
 
@@ -208,7 +209,10 @@ mod tests {
             assert_eq!(text.parse::<PlanName>(), expected, "{text}");
         }
         for wrong in ["", "abc", "DE52591A", "de52591g", "-3", &"a".repeat(65)] {
-            assert!(wrong.parse::<PlanName>().is_err_and(|error| error.contains("first 6")), "{wrong}");
+            assert!(
+                wrong.parse::<PlanName>().is_err_and(|error| error.to_string().contains("first 6")),
+                "{wrong}"
+            );
         }
     }
 }

@@ -10,14 +10,15 @@ use quorate_runtime::{circuit_breaker::DependencyState, dependencies::Dependency
 use quorate_types::Utc;
 
 /// Displays the dependencies of each queried replica, relay and agent.
-pub(super) struct DependencyList<'a>(
-    pub(super) &'a [ReplicaStatusResult],
-    pub(super) &'a [(String, Result<ServiceDependencies, quorate_client::NoAnswer>)],
-);
+pub(super) struct DependencyList<'a> {
+    pub(super) replicas: &'a [ReplicaStatusResult],
+    /// The URL and the response of each relay and agent.
+    pub(super) services: &'a [(String, Result<ServiceDependencies, quorate_client::NoAnswer>)],
+}
 
 impl fmt::Display for DependencyList<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, line) in self.0.iter().enumerate() {
+        for (index, line) in self.replicas.iter().enumerate() {
             if index > 0 {
                 writeln!(f)?;
             }
@@ -42,15 +43,16 @@ impl fmt::Display for DependencyList<'_> {
                 .map(|dependency| format!("{} -> {}", status.replica, DependencyLine(dependency)));
             f.write_str(&peers.chain(dependencies).collect::<Vec<_>>().join("\n"))?;
         }
-        for (url, status) in self.1 {
+        for (url, status) in self.services {
             match status {
                 Ok(ServiceDependencies { target, edges: dependencies }) => {
-                    let name = target
-                        .as_ref()
-                        .map_or_else(|| "relay".to_owned(), |target| format!("agent of {target}"));
-                    dependencies
-                        .iter()
-                        .try_for_each(|dependency| write!(f, "\n{name} -> {}", DependencyLine(dependency)))?;
+                    let name = match target {
+                        Some(target) => format!("agent of {target}"),
+                        None => "relay".to_owned(),
+                    };
+                    for dependency in dependencies {
+                        write!(f, "\n{name} -> {}", DependencyLine(dependency))?;
+                    }
                 }
                 Err(error) => write!(f, "\n{url}: {error}")?,
             }
@@ -75,6 +77,9 @@ impl fmt::Display for DependencyLine<'_> {
         if let Some(failure) = failure {
             write!(f, ", last error: {failure}")?;
         }
-        next_try_ms.map_or(Ok(()), |next| write!(f, "; next retry at {}", Utc(next)))
+        if let Some(next) = next_try_ms {
+            write!(f, "; next retry at {}", Utc(*next))?;
+        }
+        Ok(())
     }
 }

@@ -6,6 +6,9 @@ use quorate_client::health::Health;
 use quorate_explain::{problems::Severity, text::format_count};
 use quorate_types::UnixMillis;
 
+/// The output lines that every cause takes: its headline and its next step.
+const LINES_PER_CAUSE: usize = 2;
+
 /// Displays the overall health, and then the most urgent causes with their details and next steps.
 pub(super) struct ProblemList<'a> {
     pub(super) health: &'a Health,
@@ -22,16 +25,13 @@ impl fmt::Display for ProblemList<'_> {
         let causes = self.health.lines(self.now);
         let mut left = self.max_lines;
         for (index, cause) in causes.iter().enumerate() {
-            let Some(spare) = left.checked_sub(2) else {
+            let Some(spare) = left.checked_sub(LINES_PER_CAUSE) else {
                 let more = format_count(causes.len() - index, "more problem");
                 return writeln!(f, "{more}: run `quorate status -o jsonl` to list all of them");
             };
             // Details must not push out the causes that follow.
-            let details = cause
-                .details
-                .len()
-                .min(self.max_details)
-                .min(spare.saturating_sub(2 * (causes.len() - index - 1)));
+            let reserved = LINES_PER_CAUSE * (causes.len() - index - 1);
+            let details = cause.details.len().min(self.max_details).min(spare.saturating_sub(reserved));
             left = spare - details;
             let mark = match cause.severity {
                 Severity::Page => "PAGE",

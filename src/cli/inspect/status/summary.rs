@@ -39,12 +39,9 @@ impl<'a> StatusSummary<'a> {
         for policy in firing_policies(status).take(MAX_REASONS) {
             let page = fetch_page::<WhyPage>(&replica, "/v1/why", &[("name", Some(policy.to_owned()))]).await;
             let Ok(WhyPage { explanations, .. }) = page else { break };
-            summary.reasons.extend(
-                explanations
-                    .iter()
-                    .find(|explanation| explanation.policy == policy)
-                    .map(|explanation| format!("{policy}: {}", explanation.summary)),
-            );
+            if let Some(explanation) = explanations.iter().find(|explanation| explanation.policy == policy) {
+                summary.reasons.push(format!("{policy}: {}", explanation.summary));
+            }
         }
         summary
     }

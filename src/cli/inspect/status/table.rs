@@ -54,8 +54,7 @@ fn replica_row(status: &StatusSnapshot) -> [String; 10] {
 
 impl fmt::Display for StatusTable<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let rows: Vec<_> =
-            self.0.iter().filter_map(|line| line.response.as_ref().ok()).map(replica_row).collect();
+        let rows: Vec<_> = statuses(self.0).map(replica_row).collect();
         if !rows.is_empty() {
             let health = Health::assess(self.0);
             let list = ProblemList {
@@ -103,9 +102,8 @@ fn write_truncated(
 
 /// Writes the newest checkpoint of each replica, grouping replicas that have the same one.
 fn write_checkpoints(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
-    let statuses = || lines.iter().filter_map(|line| line.response.as_ref().ok());
     let mut checkpoints: BTreeMap<(u64, String), Vec<&str>> = BTreeMap::new();
-    for status in statuses() {
+    for status in statuses(lines) {
         if let Some(checkpoint) = status.checkpoint {
             let key = (checkpoint.height.number(), checkpoint.state.to_string());
             checkpoints.entry(key).or_default().push(&status.replica);
@@ -125,11 +123,12 @@ fn write_checkpoints(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) 
 /// Writes each distinct finding from the newest windows, with the replicas that report it.
 fn write_findings(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let mut findings: BTreeMap<_, (&FindingStatus, Vec<&str>)> = BTreeMap::new();
-    for status in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
+    for status in statuses(lines) {
         for finding in &status.findings {
             let about = finding.policy.as_deref().or(finding.claim.as_deref());
             let key = (about, finding.symptom.as_str(), finding.since_ms);
-            findings.entry(key).or_insert((finding, Vec::new())).1.push(&status.replica);
+            let (_, replicas) = findings.entry(key).or_insert((finding, Vec::new()));
+            replicas.push(&status.replica);
         }
     }
     for ((about, symptom, since), (finding, replicas)) in findings {
@@ -145,9 +144,10 @@ fn write_findings(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
 /// Writes each distinct piece of evidence, with the replicas that hold it.
 fn write_evidence(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let mut proofs: BTreeMap<Digest, (&EvidenceStatus, Vec<&str>)> = BTreeMap::new();
-    for status in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
+    for status in statuses(lines) {
         for proof in &status.evidence {
-            proofs.entry(proof.digest).or_insert((proof, Vec::new())).1.push(&status.replica);
+            let (_, replicas) = proofs.entry(proof.digest).or_insert((proof, Vec::new()));
+            replicas.push(&status.replica);
         }
     }
     for (digest, (proof, replicas)) in proofs {
@@ -162,20 +162,22 @@ fn write_evidence(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
 /// Writes how many more faults the cluster can tolerate, and a raised threat level.
 fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let mut reported_by: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for status in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
-        let mut facts = Vec::from_iter(status.margin.as_ref().map(|margin| format!("margin: {margin}")));
-        if let Some(conduct) = &status.conduct {
-            let level = conduct.threat.level;
-            facts.extend(
-                (level > ThreatLevel::Low)
-                    .then(|| format!("cluster-wide threat level {level}; see `quorate replica list`")),
-            );
+    for status in statuses(lines) {
+        if let Some(margin) = &status.margin {
+            reported_by.entry(format!("margin: {margin}")).or_default().push(&status.replica);
         }
-        facts.into_iter().for_each(|fact| reported_by.entry(fact).or_default().push(&status.replica));
+        if let Some(conduct) = &status.conduct
+            && conduct.threat.level > ThreatLevel::Low
+        {
+            let level = conduct.threat.level;
+            let fact = format!("cluster-wide threat level {level}; see `quorate replica list`");
+            reported_by.entry(fact).or_default().push(&status.replica);
+        }
     }
-    reported_by.iter().try_for_each(|(fact, replicas)| {
-        writeln!(f, "{fact}{}", format_replica_subset_suffix(replicas, lines))
-    })
+    for (fact, replicas) in &reported_by {
+        writeln!(f, "{fact}{}", format_replica_subset_suffix(replicas, lines))?;
+    }
+    Ok(())
 }
 
 /// The maximum number of lines in a section of the status output. If there are more targets than this, only
@@ -186,16 +188,18 @@ const MAX_SECTION_LINES: usize = 40;
 /// target mean that a replica is lagging.
 fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let mut targets: BTreeMap<(&str, u64, Mode), (&TargetStatus, Vec<&str>)> = BTreeMap::new();
-    for status in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
+    for status in statuses(lines) {
         for target in &status.targets {
             let key = (target.target.as_str(), target.seq.number(), target.mode);
-            targets.entry(key).or_insert((target, Vec::new())).1.push(&status.replica);
+            let (_, replicas) = targets.entry(key).or_insert((target, Vec::new()));
+            replicas.push(&status.replica);
         }
     }
     let all = targets.len();
     if all > MAX_SECTION_LINES {
         targets.retain(|(.., mode), (_, replicas)| {
-            *mode != Mode::Act || !format_replica_subset_suffix(replicas, lines).is_empty()
+            let all_replicas_agree = replicas.len() == statuses(lines).count();
+            *mode != Mode::Act || !all_replicas_agree
         });
         writeln!(
             f,
@@ -208,9 +212,9 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
     if targets.len() > MAX_SECTION_LINES {
         // A stop of the whole fleet must not hide the plans that wait for approval.
         targets.sort_by_key(|(_, (target, _))| target.awaits.is_none());
-        targets
-            .drain(MAX_SECTION_LINES..)
-            .for_each(|((.., mode), _)| *unlisted.entry(mode).or_default() += 1);
+        for ((_, _, mode), _) in targets.drain(MAX_SECTION_LINES..) {
+            *unlisted.entry(mode).or_default() += 1;
+        }
     }
     for ((name, seq, _), (target, replicas)) in targets {
         let only = format_replica_subset_suffix(&replicas, lines);
@@ -231,7 +235,7 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
 /// Writes the active policies and the signatures for pending changes, grouping replicas that report the same.
 fn write_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let mut reported: Vec<(&PoliciesStatus, Vec<&str>)> = Vec::new();
-    for status in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
+    for status in statuses(lines) {
         match reported.iter_mut().find(|(policies, _)| **policies == status.policies) {
             Some((_, replicas)) => replicas.push(&status.replica),
             None => reported.push((&status.policies, vec![&status.replica])),
@@ -261,15 +265,16 @@ fn write_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
 
 /// Writes the policies that cannot decide or act now, including those that are only learning.
 fn write_unready_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
-    let mut blocked = most_up_to_date_status(lines).into_iter().flat_map(|newest| &newest.hindered);
-    blocked.try_for_each(|BlockedPolicyStatus { policy, detail, by }| {
-        writeln!(f, "policy {policy} ({}): {detail}", by.replace('_', " "))
-    })
+    let Some(newest) = most_up_to_date_status(lines) else { return Ok(()) };
+    for BlockedPolicyStatus { policy, detail, by } in &newest.hindered {
+        writeln!(f, "policy {policy} ({}): {detail}", by.replace('_', " "))?;
+    }
+    Ok(())
 }
 
 /// Writes what each replica has rejected from each source, whether or not a policy reads it.
 fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
-    for reported in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
+    for reported in statuses(lines) {
         for (source, over) in
             reported.sources.iter().filter_map(|status| status.source.as_ref().zip(status.over_quota))
         {
@@ -285,6 +290,11 @@ fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
     Ok(())
 }
 
+/// Returns the statuses of the replicas that responded.
+fn statuses(lines: &[ReplicaStatusResult]) -> impl Iterator<Item = &StatusSnapshot> {
+    lines.iter().filter_map(|result| result.response.as_ref().ok())
+}
+
 /// Returns a suffix such as ` (only r0)` for a status line that only `replicas` report. Returns an empty
 /// string if `replicas` includes every replica that responded.
 fn format_replica_subset_suffix(replicas: &[&str], lines: &[ReplicaStatusResult]) -> String {
@@ -295,7 +305,7 @@ fn format_replica_subset_suffix(replicas: &[&str], lines: &[ReplicaStatusResult]
 /// Returns the status with the highest cycle number. All up-to-date replicas report the same policies and
 /// targets.
 fn most_up_to_date_status(lines: &[ReplicaStatusResult]) -> Option<&StatusSnapshot> {
-    lines.iter().filter_map(|line| line.response.as_ref().ok()).max_by_key(|status| status.cycle)
+    statuses(lines).max_by_key(|status| status.cycle)
 }
 
 /// Describes a target's mode and the operators who stopped it.
@@ -310,11 +320,15 @@ fn describe_target_mode(target: &TargetStatus) -> String {
         )
     };
     let stops: Vec<String> = target.stopped_by.iter().map(stop).collect();
-    match (&target.awaits, stops.is_empty(), target.mode) {
-        (_, false, _) => format!("{mode}, stopped by {}", stops.join(" and by ")),
-        (Some(awaits), true, _) => format!("{mode}, waits for approvals: {}", ApprovalProgress(awaits)),
-        (None, true, Mode::Act) => mode.to_owned(),
-        (None, true, Mode::Waiting | Mode::Hold | Mode::Revoked) => {
+    if !stops.is_empty() {
+        return format!("{mode}, stopped by {}", stops.join(" and by "));
+    }
+    if let Some(awaits) = &target.awaits {
+        return format!("{mode}, waits for approvals: {}", ApprovalProgress(awaits));
+    }
+    match target.mode {
+        Mode::Act => mode.to_owned(),
+        Mode::Waiting | Mode::Hold | Mode::Revoked => {
             format!("{mode} until the target gets a new plan")
         }
     }
@@ -350,7 +364,7 @@ fn write_plan_outcomes(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]
 }
 
 fn write_refused_documents(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
-    for status in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
+    for status in statuses(lines) {
         for RefusedStatus { document, stage, reason, count } in &status.refused {
             let document = document.replace('_', " ");
             let plural = if *count == 1 { "" } else { "s" };
@@ -362,7 +376,7 @@ fn write_refused_documents(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusRes
 }
 
 fn write_summary(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
-    let statuses: Vec<_> = lines.iter().filter_map(|line| line.response.as_ref().ok()).collect();
+    let statuses: Vec<_> = statuses(lines).collect();
     let ready = statuses.iter().filter(|status| status.is_ready()).count();
     match statuses.first() {
         Some(first) => write!(

@@ -50,22 +50,28 @@ pub(super) async fn apply(
     session: &OperatorSession,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    wanted.note_on_kept_relays().map_or(Ok(()), |note| output.human_line(note))?;
+    if let Some(note) = wanted.note_on_kept_relays() {
+        output.human_line(note)?;
+    }
     report_unmatched_names(&wanted, &arguments.operator.cluster().access, output).await?;
     if wanted.diff.is_empty() {
         output.event(&Printed(&wanted.progress(&session.replicas.root)))?;
         return Ok(ExitCode::Done);
     }
     output.human_line(&wanted.diff)?;
-    time_zone_warnings(&wanted.genesis.governance, wall_clock())
-        .iter()
-        .chain(&warnings_under_rules(&wanted.genesis))
-        .try_for_each(|warning| output.warn(warning))?;
+    for warning in time_zone_warnings(&wanted.genesis.governance, wall_clock()) {
+        output.warn(warning)?;
+    }
+    for warning in warnings_under_rules(&wanted.genesis) {
+        output.warn(warning)?;
+    }
     warn_of_ended_holds(&wanted, &session.replicas, output).await?;
     if let Some(coverage) = wanted.coverage_report() {
         output.human_line(coverage)?;
     }
-    if let Some(warning) = wanted.cut_off_warning().filter(|_| !arguments.force) {
+    if !arguments.force
+        && let Some(warning) = wanted.cut_off_warning()
+    {
         return Err(Failure::refusal_error(anyhow::anyhow!("nothing was signed, because {warning}"))
             .with_hint("keep the [[relay]], or add --force if the telemetry arrives in another way"));
     }
@@ -91,22 +97,16 @@ async fn confirm_removals(wanted: &PolicyChange, output: CliOutput) -> Result<()
     let is_empty = new.declarations().next().is_none()
         && new.present_targets().next().is_none()
         && new.patterns().is_empty();
-    if is_empty
-        && wanted
-            .diff
-            .policies
-            .iter()
-            .chain(&wanted.diff.beside)
-            .any(|entry| entry.kind == DifferenceKind::Removed)
-    {
+    let mut differences = wanted.diff.policies.iter().chain(&wanted.diff.beside);
+    if is_empty && differences.any(|entry| entry.kind == DifferenceKind::Removed) {
         return Err(refuse("the file has no policies and no targets")
             .with_hint("`quorate policy show` prints the active ones; to remove them all, add --force"));
     }
-    let is_large = |(removed, all): &(usize, usize)| *removed >= MANY || *removed > 1 && 2 * removed >= *all;
-    if !removals.iter().any(is_large) {
+    let is_large = |removed: usize, all: usize| removed >= MANY || (removed > 1 && 2 * removed >= all);
+    let [(policies, all_policies), (targets, all_targets)] = removals;
+    if !is_large(policies, all_policies) && !is_large(targets, all_targets) {
         return Ok(());
     }
-    let [(policies, all_policies), (targets, all_targets)] = removals;
     let summary =
         format!("this removes {policies} of {all_policies} policies and {targets} of {all_targets} targets");
     if !io::stdin().is_terminal() || output.format() != OutputFormat::Human {

@@ -72,35 +72,15 @@ pub(crate) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
     let mut warnings = Vec::new();
     let mut instances = Vec::new();
     let outline = file.placeholder_genesis();
-    let (in_force, list) =
-        fetch_series_and_policies(&arguments, needs_members(outline), &mut warnings).await?.unzip();
-    let in_force = in_force.flatten();
-    let genesis =
-        &in_force.as_ref().map_or_else(|| outline.clone(), |in_force| preview_members(outline, in_force));
+    let FetchedState { in_force, series: list } =
+        fetch_series_and_policies(&arguments, needs_members(outline), &mut warnings).await?;
+    let genesis = &match &in_force {
+        Some(in_force) => preview_members(outline, in_force),
+        None => outline.clone(),
+    };
     if let Some(list) = list {
-        // If the replica runs a rules version that this binary does not support, use the newest supported
-        // one.
-        let rules = Rules::from_number(list.rules).unwrap_or(Rules::NEWEST);
-        let posted: Vec<ReportedSeries> = list.series.into_iter().map(ReportedSeries::from).collect();
-        let known = ReportedSeriesIndex::new(rules, genesis.parameters.longest_hold, &posted);
-        warnings.extend(Genesis { rules, ..genesis.clone() }.check().err().map(|error| error.to_string()));
-        for (policy, indices) in
-            genesis.declarations().filter(|(policy, _)| policy.calendar_condition().is_none())
-        {
-            let policies = &genesis.policies[indices];
-            warnings.extend(policy_warnings(&policy.name, policies, &known));
-            warnings.extend(
-                policies
-                    .iter()
-                    .find_map(|instance| bucket_warning(&policy.name, instance, rules, &list.histograms)),
-            );
-            if policy.for_each.is_some() {
-                instances
-                    .extend(policies.iter().map(|instance| InstanceMatches::from_policy(instance, &known)));
-            }
-        }
-        warnings.extend(unmatched_state_selector_warnings(&file, &known));
-        series = Some(posted.len());
+        series = Some(list.series.len());
+        instances = check_against_series(&file, genesis, list, &mut warnings);
     }
     let mut coverage = CoverageReport::from_genesis(genesis, in_force.as_ref());
     let under_rules = warnings_under_rules(genesis);
@@ -110,7 +90,11 @@ pub(crate) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
     let known = if in_force.is_some() { KnownObjects::Members } else { KnownObjects::None };
     for name in unmatched::find(genesis, known, &arguments.access).await {
         notes.retain(|note| !name.text.starts_with(note));
-        if name.is_near { &mut warnings } else { &mut notes }.push(name.text);
+        if name.is_near {
+            warnings.push(name.text);
+        } else {
+            notes.push(name.text);
+        }
     }
     let report = PolicyCheckReport {
         file: arguments.file.display().to_string(),
@@ -139,6 +123,50 @@ pub(crate) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
     Ok(!report.warnings.is_empty())
 }
 
+/// Adds a warning for each policy and target that does not fit a replica's series, and returns the series that
+/// each instance of a template would read.
+fn check_against_series(
+    file: &PolicyFile,
+    genesis: &Genesis,
+    list: SeriesList,
+    warnings: &mut Vec<String>,
+) -> Vec<InstanceMatches> {
+    // If the replica runs a rules version that this binary does not support, use the newest supported one.
+    let rules = Rules::from_number(list.rules).unwrap_or(Rules::NEWEST);
+    let posted: Vec<ReportedSeries> = list.series.into_iter().map(ReportedSeries::from).collect();
+    let known = ReportedSeriesIndex::new(rules, genesis.parameters.longest_hold, &posted);
+    let under_replica_rules = Genesis { rules, ..genesis.clone() };
+    if let Err(error) = under_replica_rules.check() {
+        warnings.push(error.to_string());
+    }
+
+    let mut matches = Vec::new();
+    for (policy, indices) in genesis.declarations() {
+        if policy.calendar_condition().is_some() {
+            continue;
+        }
+        let instances = &genesis.policies[indices];
+        warnings.extend(policy_warnings(&policy.name, instances, &known));
+        warnings.extend(
+            instances
+                .iter()
+                .find_map(|instance| bucket_warning(&policy.name, instance, rules, &list.histograms)),
+        );
+        if policy.for_each.is_some() {
+            matches.extend(instances.iter().map(|instance| InstanceMatches::from_policy(instance, &known)));
+        }
+    }
+    warnings.extend(unmatched_state_selector_warnings(file, &known));
+    matches
+}
+
+/// The data from a replica. It is empty if no replica was queried, or none responded.
+#[derive(Default)]
+struct FetchedState {
+    in_force: Option<Genesis>,
+    series: Option<SeriesList>,
+}
+
 fn needs_members(outline: &Genesis) -> bool {
     !outline.templates().is_empty() || !outline.patterns().is_empty()
 }
@@ -149,36 +177,38 @@ async fn fetch_series_and_policies(
     arguments: &PolicyCheckArgs,
     needs_policies: bool,
     warnings: &mut Vec<String>,
-) -> Result<Option<(Option<Genesis>, SeriesList)>, Failure> {
-    let from = async |replica: Option<&str>| {
+) -> Result<FetchedState, Failure> {
+    let fetch_from = async |replica: Option<&str>| {
         let client = arguments.access.access_to(replica).connect_to_one().await?;
         let in_force = if needs_policies {
             Some(client.with_members(served_genesis(&client.fetch_policies().await?)?).await?)
         } else {
             None
         };
-        Ok::<_, Failure>(Some((in_force, client.fetch_series().await?)))
+        Ok::<_, Failure>(FetchedState { in_force, series: Some(client.fetch_series().await?) })
     };
     if let Some(replica) = &arguments.replica {
-        return from(Some(replica)).await;
+        return fetch_from(Some(replica)).await;
     }
     let mut last_failure = None;
-    let listed = arguments.listed.iter().filter(|url| !url.is_empty()).map(|url| Some(url.as_str()));
-    for replica in listed.chain(
-        (arguments.listed.is_empty()
-            && arguments.access.access_to(&arguments.listed).has_key_and_addresses())
-        .then_some(None),
-    ) {
-        match from(replica).await {
+    let mut candidates: Vec<Option<&str>> =
+        arguments.listed.iter().filter(|url| !url.is_empty()).map(|url| Some(url.as_str())).collect();
+    if arguments.listed.is_empty() && arguments.access.access_to(&arguments.listed).has_key_and_addresses() {
+        candidates.push(None); // Use the API addresses in the root.
+    }
+    for replica in candidates {
+        match fetch_from(replica).await {
             Ok(fetched) => return Ok(fetched),
             Err(failure) => last_failure = Some(failure.to_string()),
         }
     }
-    warnings.extend(last_failure.map(|why| {
-        let why = why.lines().next().unwrap_or_default();
-        format!("the series were not checked, because no replica in QUORATE_REPLICAS responded: {why}")
-    }));
-    Ok(None)
+    if let Some(failure) = last_failure {
+        let why = failure.lines().next().unwrap_or_default();
+        warnings.push(format!(
+            "the series were not checked, because no replica in QUORATE_REPLICAS responded: {why}"
+        ));
+    }
+    Ok(FetchedState::default())
 }
 
 /// Returns the warnings for a policy or for the instances of a template. A problem that affects many
@@ -244,9 +274,9 @@ fn unmatched_state_selector_warnings(file: &PolicyFile, known: &ReportedSeriesIn
         reported.extend(unmatched_selector_warnings(&format!("`seen` of target {target}"), selectors, known));
     }
     let more = format_truncated_names(targets.map(|(target, _)| target));
-    reported.extend(
-        (!more.is_empty()).then(|| format!("`seen` also matches no series for these targets: {more}")),
-    );
+    if !more.is_empty() {
+        reported.push(format!("`seen` also matches no series for these targets: {more}"));
+    }
     reported
 }
 
@@ -432,8 +462,8 @@ fn no_match_reason(selector: &Selector, known: &ReportedSeriesIndex<'_>) -> Stri
         };
         return format!("no series {} was reported recently{near}{refused}", selector.name);
     };
-    if let Some(source) =
-        selector.source.as_ref().filter(|source| named.iter().all(|key| key.source != **source))
+    if let Some(source) = &selector.source
+        && named.iter().all(|key| key.source != *source)
     {
         return format!(
             "{} was reported for {}, but not for {source}; if {source} sends it, see `quorate status` \

@@ -29,17 +29,12 @@ pub(super) struct ReplicaRanking {
 
 impl ReplicaRanking {
     pub(super) fn new(mut overview: ConductOverview, status: &[StatusSnapshot]) -> Self {
-        let row = |replica: ReplicaIndex| {
+        let disconnected_peers = |replica: ReplicaIndex| {
             let own = status.iter().find(|status| status.replica == replica.to_string())?;
-            Some(
-                own.peers
-                    .iter()
-                    .filter(|peer| !peer.connected)
-                    .filter_map(|peer| peer.replica.parse().ok())
-                    .collect(),
-            )
+            let disconnected = own.peers.iter().filter(|peer| !peer.connected);
+            Some(disconnected.filter_map(|peer| peer.replica.parse().ok()).collect())
         };
-        let links = Reachability(overview.reach.replicas().map(row).collect());
+        let links = Reachability(overview.reach.replicas().map(disconnected_peers).collect());
         overview.replicas.sort_by_key(|summary| summary.standing);
         Self { overview, links }
     }
@@ -97,11 +92,12 @@ impl fmt::Display for ReplicaRanking {
         }
         standby.iter().try_for_each(|root| writeln!(f, "{root}"))?;
         write_connectivity(f, reach)?;
-        self.links
-            .problems()
-            .iter()
-            .try_for_each(|failure| writeln!(f, "current connection problem: {failure}"))?;
-        if let Some(record) = drill.as_ref().filter(|record| record.end.is_none()) {
+        for failure in self.links.problems() {
+            writeln!(f, "current connection problem: {failure}")?;
+        }
+        if let Some(record) = drill
+            && record.end.is_none()
+        {
             writeln!(f, "drill in progress: {}", record.drill)?;
         }
         for OpenMotion { motion, signed_for, missing } in motions {
@@ -127,16 +123,12 @@ fn evaluation_time_text(at: UnixMillis) -> String {
 fn write_connectivity(f: &mut fmt::Formatter<'_>, reach: &Reachability) -> fmt::Result {
     let failures = reach.problems();
     if failures.is_empty() {
-        let is_known = reach.0.iter().all(Option::is_some);
-        return writeln!(
-            f,
-            "{}",
-            if is_known {
-                "all replicas can reach each other"
-            } else {
-                "some replicas have not reported their connectivity recently"
-            }
-        );
+        let Reachability(reports) = reach;
+        return if reports.iter().all(Option::is_some) {
+            writeln!(f, "all replicas can reach each other")
+        } else {
+            writeln!(f, "some replicas have not reported their connectivity recently")
+        };
     }
     let names: Vec<String> = reach.replicas().map(|replica| replica.to_string()).collect();
     let heading: Vec<&str> = ["RECEIVES FROM"].into_iter().chain(names.iter().map(String::as_str)).collect();

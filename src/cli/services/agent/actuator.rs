@@ -256,10 +256,10 @@ impl AirflowArguments {
         })?;
         let login = match (self.airflow_user, self.airflow_token_file) {
             (Some(user), _) => {
-                let password = self.airflow_password_file.map_or_else(
-                    || SecretSource::Environment(PASSWORD_VARIABLE.to_owned()),
-                    SecretSource::File,
-                );
+                let password = match self.airflow_password_file {
+                    Some(file) => SecretSource::File(file),
+                    None => SecretSource::Environment(PASSWORD_VARIABLE.to_owned()),
+                };
                 AirflowLogin::Password { user, password }
             }
             (None, Some(file)) => AirflowLogin::Token(SecretSource::File(file)),

@@ -44,8 +44,9 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
         if let AnyActuator::Airflow(airflow) = &actuator {
             results.extend(check_airflow(airflow).await);
         }
-        results
-            .extend(matches!(actuator, AnyActuator::Exec(_) | AnyActuator::Http(_)).then(untried_requests));
+        if matches!(actuator, AnyActuator::Exec(_) | AnyActuator::Http(_)) {
+            results.push(untried_requests());
+        }
         let scope = CheckScope::Target(target.clone(), arguments.shard.map(Shard::new));
         results
             .extend(check_agent(&settings, &scope, SingleTarget { target, actuator: Some(actuator) }).await);
@@ -65,7 +66,9 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
             };
             results.push(permission_result(subject, &lister.client().check_permission(objects, None).await));
         }
-        results.extend(targets.has_own_requests().then(untried_requests));
+        if targets.has_own_requests() {
+            results.push(untried_requests());
+        }
         // An Airflow is checked once for each kind of target.
         results.sort_by(|one, other| one.subject.cmp(&other.subject));
         results.dedup();
@@ -87,12 +90,15 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
 async fn check_airflow(airflow: &AirflowActuator) -> Vec<CheckResult> {
     let next = "check Airflow's URL and version, and the agent's login";
     let failed = |detail| CheckResult::failed(CheckKind::Engine, "Airflow", detail, next);
-    let warning = match airflow.find_version_warning().await {
-        Ok(warning) => warning.map(|detail| CheckResult { outcome: CheckOutcome::Warning, ..failed(detail) }),
+    let mut results = Vec::new();
+    match airflow.find_version_warning().await {
+        Ok(None) => {}
+        Ok(Some(detail)) => results.push(CheckResult { outcome: CheckOutcome::Warning, ..failed(detail) }),
         Err(error) => return vec![failed(error_chain(&error))],
-    };
+    }
     let (subject, permission) = airflow.find_permission().await;
-    warning.into_iter().chain([permission_result(subject, &permission)]).collect()
+    results.push(permission_result(subject, &permission));
+    results
 }
 
 fn untried_requests() -> CheckResult {
@@ -118,7 +124,8 @@ fn summarize(results: &[CheckResult]) -> Vec<String> {
     }
     let mut lines = Vec::new();
     for ((check, outcome, text), group) in groups {
-        let [kind, verdict] = [format!("{check:?}"), format!("{outcome:?}")].map(|name| name.to_lowercase());
+        let kind = format!("{check:?}").to_lowercase();
+        let verdict = format!("{outcome:?}").to_lowercase();
         let line = |subject: &str, detail: &str| format!("{verdict:<8} {kind:<8} {subject}: {detail}");
         let noun = if check == CheckKind::Replica { "replica" } else { "target" };
         if outcome < CheckOutcome::Warning && group.len() > 1 && check != CheckKind::Engine {
@@ -146,7 +153,10 @@ impl TargetProvider for SingleTarget {
     type Actuator = AnyActuator;
 
     fn actuator(&mut self, target: &TargetId) -> Option<Result<(AnyActuator, EngineLimiter), String>> {
-        let actuator = self.actuator.take_if(|_| *target == self.target)?;
+        if *target != self.target {
+            return None;
+        }
+        let actuator = self.actuator.take()?;
         Some(Ok((actuator, EngineLimiter::new("its actuator", NonZeroU16::MIN))))
     }
 

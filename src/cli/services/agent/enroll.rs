@@ -183,21 +183,28 @@ impl AgentKeyChange {
         let new = bind.map(|key| Digest::of(key.as_bytes()));
         anyhow::ensure!(new != unbind, "a key cannot replace itself: the old and the new key are the same");
         // A mistyped identifier must not look as if a stolen key had been unbound.
-        if let Some(keyid) = unbind.filter(|keyid| !bound.values().flatten().any(|key| key == keyid)) {
+        if let Some(keyid) = unbind
+            && !bound.values().flatten().any(|key| *key == keyid)
+        {
             anyhow::bail!("no key with keyid {keyid} is bound to any of these targets");
         }
         let mut single = BTreeMap::new();
         for (target, keys) in bound {
             let is_bound = |key: Option<KeyId>| key.is_some_and(|key| keys.contains(&key));
-            let left =
-                Self { bind: bind.filter(|_| !is_bound(new)), unbind: unbind.filter(|_| is_bound(unbind)) };
+            // Leave out the part of the change that this target already has.
+            let remaining = Self {
+                bind: if is_bound(new) { None } else { bind },
+                unbind: if is_bound(unbind) { unbind } else { None },
+            };
             let is_last = bind.is_none() && is_bound(unbind) && keys.len() == 1;
             anyhow::ensure!(
                 !is_last,
                 "cannot unbind the only agent key of {}; bind another key first, or replace this one",
                 display_name(&target)
             );
-            single.extend(left.into_request(target.clone()).map(|request| (target, request)));
+            if let Some(request) = remaining.into_request(target.clone()) {
+                single.insert(target, request);
+            }
         }
         if !rules.changes_agents_in_bulk() {
             return Ok(single.into_values().collect());

@@ -211,7 +211,11 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
 }
 
 /// The agent's HTTP listener, and the routes that it serves in addition to the status.
-type StatusServer = (ApiListener, TcpListener, Router);
+struct StatusServer {
+    api: ApiListener,
+    socket: TcpListener,
+    routes: Router,
+}
 
 impl AgentRunArgs {
     async fn listen(
@@ -228,7 +232,8 @@ impl AgentRunArgs {
         };
         let listener = ApiListener::open(&self.listener.config(), address).map_err(Failure::config_error)?;
         let routes = if uses_keda { KedaActuator::routes(&settings.state_folder) } else { Router::new() };
-        Ok(Some((listener, server::listen(address).await.map_err(Failure::operation_error)?, routes)))
+        let socket = server::listen(address).await.map_err(Failure::operation_error)?;
+        Ok(Some(StatusServer { api: listener, socket, routes }))
     }
 
     /// Resolves the agent's settings. Flags take precedence over the configuration file.
@@ -253,13 +258,14 @@ impl AgentRunArgs {
             AgentReplicaClient::new(reach.client(addresses)?, addresses, root.committee().size())
                 .map_err(Failure::usage_error)?
         };
-        let span = |flag: Option<u64>, key| flag.map(Millis::from_secs).or(key).unwrap_or(DEFAULT_TOLERANCE);
+        let duration =
+            |flag: Option<u64>, in_file| flag.map(Millis::from_secs).or(in_file).unwrap_or(DEFAULT_TOLERANCE);
         Ok(FleetSettings {
             replicas,
             key,
             root,
-            stale_after: span(self.stale_after, file.stale_after),
-            clock_tolerance: span(self.clock_tolerance, file.clock_tolerance),
+            stale_after: duration(self.stale_after, file.stale_after),
+            clock_tolerance: duration(self.clock_tolerance, file.clock_tolerance),
             state_folder: path(&self.state_dir, &file.state_dir, "--state-dir, or `state_dir`")?,
             envelopes_folder: self.envelopes.clone().or_else(|| file.envelopes_dir.clone()),
         })
@@ -288,15 +294,15 @@ fn single_target_settings(settings: FleetSettings, target: TargetId, shard: Shar
 
 /// Runs the agent and its event output, and serves its status endpoints until it stops.
 async fn run_with_status_server(
-    insight: AgentStatusHandle,
+    status: AgentStatusHandle,
     served: Option<StatusServer>,
     running: impl Future<Output = Result<(), AgentError>>,
     showing: impl Future<Output = Result<(), Failure>>,
 ) -> Result<ExitCode, Failure> {
     let (stop, stopped) = watch::channel(false);
-    let server = served.map(|(api, listener, routes)| {
-        let routes = insight.routes(api.metrics()).merge(routes);
-        tokio::spawn(api.serve(listener, routes, stopped))
+    let server = served.map(|StatusServer { api, socket, routes }| {
+        let routes = status.routes(api.metrics()).merge(routes);
+        tokio::spawn(api.serve(socket, routes, stopped))
     });
     notify_ready();
     // The event stream closes when the agent stops. If events can no longer be written, the agent detects the

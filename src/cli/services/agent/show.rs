@@ -39,8 +39,12 @@ pub(super) async fn print_agent_events(
         };
         let mut own = traces.remove(&reported.target).unwrap_or_else(|| trace.clone());
         own.record_event(&reported, wall_clock());
-        traces.extend(own.has_active_plan().then(|| (reported.target.clone(), own)));
-        if let (OutputFormat::Human, Some(target)) = (output.format(), &reported.target) {
+        if own.has_active_plan() {
+            traces.insert(reported.target.clone(), own);
+        }
+        if output.format() == OutputFormat::Human
+            && let Some(target) = &reported.target
+        {
             if idle.is_empty() {
                 gathered.reset();
             }

@@ -78,17 +78,21 @@ impl DevEventPrinter {
             // Events of the multi-target agent name a target. Print only the first of consecutive idle events
             // with the same reason.
             let event = serde_json::from_str(json).unwrap_or_else(|_| TargetEvent::from(event));
-            if let (Some(_), AgentEvent::Idle { why }) = (&event.target, &event.event)
-                && self.idle.replace(why.clone()).as_ref() == Some(why)
+            if event.target.is_some()
+                && let AgentEvent::Idle { why } = &event.event
             {
-                return Ok(());
+                let previous = self.idle.replace(why.clone());
+                if previous.as_ref() == Some(why) {
+                    return Ok(());
+                }
             }
             return self.print_wrapped(&format!("{} {name}: {event}", time_of_day()));
         }
         match serde_json::from_str::<ReplicaEvent>(json) {
-            Ok(event) => self
-                .format_event_line(&event)
-                .map_or(Ok(()), |line| self.print_wrapped(&format!("{} {line}", time_of_day()))),
+            Ok(event) => match self.format_event_line(&event) {
+                Some(line) => self.print_wrapped(&format!("{} {line}", time_of_day())),
+                None => Ok(()),
+            },
             // Output that is not an event is still printed as text.
             Err(_) if json.starts_with(name) => self.print_wrapped(json),
             Err(_) => self.print_wrapped(&format!("{name}: {json}")),
@@ -158,8 +162,10 @@ impl DevEventPrinter {
 /// Returns the startup summary: the cluster's addresses and paths, and the commands to try next.
 fn ready_text(info: &ReadyInfo) -> String {
     let first = info.replicas.first().map_or("nowhere", String::as_str);
-    let last = info.replicas.last().filter(|last| *last != first);
-    let replicas = last.map_or_else(|| first.to_owned(), |last| format!("{first} to {last}"));
+    let replicas = match info.replicas.last() {
+        Some(last) if last != first => format!("{first} to {last}"),
+        Some(_) | None => first.to_owned(),
+    };
     let export = if info.replicas == DEV_REPLICA_URLS {
         String::new()
     } else {

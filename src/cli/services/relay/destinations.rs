@@ -52,13 +52,17 @@ impl Destinations {
     /// Waits until a new root has changed the list of replicas. It never returns for a fixed list.
     pub(super) async fn wait_for_change(&mut self) {
         let Some(follower) = &mut self.follower else { return std::future::pending().await };
-        let mut is_refused = false;
+        let mut was_refused = false;
         loop {
             let followed = follower.follow().await;
-            if let (Err(why), false) = (&followed, std::mem::replace(&mut is_refused, followed.is_err())) {
+            if let Err(why) = &followed
+                && !was_refused
+            {
                 tracing::error!(target: LOG_TARGET, %why, "the replicas refuse this relay's key; its requests stay queued");
             }
-            if followed == Ok(true) {
+            was_refused = followed.is_err();
+            let has_new_root = followed == Ok(true);
+            if has_new_root {
                 if let Err(error) = follower.save() {
                     tracing::warn!(target: LOG_TARGET, %error, "cannot save the new root; it is fetched again after a restart");
                 }
@@ -76,15 +80,12 @@ impl Destinations {
 
 /// Names each replica by its key, so that its position in the queue survives renumbering and passes to no other.
 fn list_replicas(follower: &RootFollower) -> Vec<RelayDestination> {
-    let root = follower.roots().iter().find(|root| has_api_addresses(root));
-    let replicas = root.into_iter().flat_map(|root| &root.root().replicas).zip(follower.urls());
-    let destination = |(replica, url): (&quorate_documents::root::RootReplica, &String)| RelayDestination {
-        name: format!(
-            "{:.32}-{:.8}",
-            replica.owner.replace(|character: char| !character.is_ascii_alphanumeric(), "-"),
-            replica.keyid.to_string()
-        ),
-        address: format!("{url}/v1/metrics"),
-    };
-    replicas.map(destination).collect()
+    let Some(root) = follower.roots().iter().find(|root| has_api_addresses(root)) else { return Vec::new() };
+    let mut destinations = Vec::new();
+    for (replica, url) in root.root().replicas.iter().zip(follower.urls()) {
+        let owner = replica.owner.replace(|character: char| !character.is_ascii_alphanumeric(), "-");
+        let name = format!("{owner:.32}-{:.8}", replica.keyid.to_string());
+        destinations.push(RelayDestination { name, address: format!("{url}/v1/metrics") });
+    }
+    destinations
 }

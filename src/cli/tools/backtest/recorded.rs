@@ -107,20 +107,16 @@ pub(super) async fn run(
     report_path: Option<&Path>,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let team = path.is_none().then(|| TeamDirectory::find(None)).transpose();
-    let team = team.map_err(|error| Failure::from(error).with_hint("or name a policy file with --policy"))?;
-    let team = team.or_else(|| path.and_then(TeamDirectory::owning));
+    let team = find_team(path)?;
     let own = team.as_ref().map(TeamDirectory::policy).unwrap_or_default();
     let path = path.unwrap_or(&own);
     let requested = requested_period(flags, output)?;
     let file = PolicyFile::read(path).map_err(Failure::config_error)?;
     let other = flags.compare_with.as_deref().filter(|path| *path != Path::new(CLUSTER));
     let other_file = other.map(PolicyFile::read).transpose().map_err(Failure::config_error)?;
-    let in_force = if flags.history || (flags.compare_with.is_some() && other.is_none()) {
-        let query = ReplicaQueryArgs { cluster: flags.replicas.clone(), timeout: CLUSTER_TIMEOUT_S };
-        let cluster = query.connect(output).await?;
-        let signed = served_genesis(&cluster.await_policies(|_| true).await?)?;
-        Some(with_running_members(cluster.with_members(signed).await?))
+    let compares_with_cluster = flags.compare_with.is_some() && other.is_none();
+    let in_force = if flags.history || compares_with_cluster {
+        Some(fetch_policies_in_force(flags, output).await?)
     } else {
         None
     };
@@ -128,7 +124,9 @@ pub(super) async fn run(
     let baseline = baseline.or_else(|| in_force.clone());
     let mut file = build_genesis(&file, in_force.as_ref())?;
     let mut names = NameMapping { metrics: flags.map.clone(), labels: flags.map_label.clone() };
-    if let Some(team) = team.as_ref().filter(|_| !flags.history) {
+    if let Some(team) = &team
+        && !flags.history
+    {
         file = list_members(team, &file).await?;
         let is_mapped = |metric: &str| {
             flags.map.iter().any(|(own, _)| metric == own || metric.ends_with(&format!(":{own}")))
@@ -169,10 +167,27 @@ pub(super) async fn run(
     }
     let baseline = other.map_or("the policies in force".to_owned(), |path| path.display().to_string());
     report::print(&replays, outcomes, &input, &baseline, flags.limit, output)?;
-    team.map_or(Ok(()), |_| {
-        output.human_line("  next: `quorate up`, and then `quorate policy enable NAME`")
-    })?;
+    if team.is_some() {
+        output.human_line("  next: `quorate up`, and then `quorate policy enable NAME`")?;
+    }
     Ok(ExitCode::Done)
+}
+
+/// Returns the team that owns the policy file, if any. Without a policy file, a team's directory is required.
+fn find_team(policy_file: Option<&Path>) -> Result<Option<TeamDirectory>, Failure> {
+    if let Some(file) = policy_file {
+        return Ok(TeamDirectory::owning(file));
+    }
+    let team = TeamDirectory::find(None)
+        .map_err(|error| Failure::from(error).with_hint("or name a policy file with --policy"))?;
+    Ok(Some(team))
+}
+
+async fn fetch_policies_in_force(flags: &MetricsReplayFlags, output: CliOutput) -> Result<Genesis, Failure> {
+    let query = ReplicaQueryArgs { cluster: flags.replicas.clone(), timeout: CLUSTER_TIMEOUT_S };
+    let cluster = query.connect(output).await?;
+    let signed = served_genesis(&cluster.await_policies(|_| true).await?)?;
+    Ok(with_running_members(cluster.with_members(signed).await?))
 }
 
 /// Starts the patterns' switches as running. A member's initial state is the one in which it joined, and Airflow
@@ -259,7 +274,9 @@ fn history_failure(error: HistoryError) -> Failure {
 
 fn requested_period(flags: &MetricsReplayFlags, output: CliOutput) -> Result<Range<UnixMillis>, Failure> {
     for (word, time) in [("since", &flags.since), ("until", &flags.until)] {
-        time.iter().try_for_each(|time| output.human_line(format_args!("{word} {time}")))?;
+        if let Some(time) = time {
+            output.human_line(format_args!("{word} {time}"))?;
+        }
     }
     let now = wall_clock();
     let until = flags.until.as_ref().map_or(now, |until| until.at.min(now));

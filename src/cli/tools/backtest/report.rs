@@ -30,7 +30,9 @@ pub(super) fn print(
 ) -> Result<(), OutputError> {
     let compared_with = replays.baseline.as_ref().map(|_| baseline_name);
     let timeline = compare(file.events, baseline.events);
-    if let Some(baseline) = compared_with.filter(|_| !timeline.is_empty()) {
+    if let Some(baseline) = compared_with
+        && !timeline.is_empty()
+    {
         output.human_line(format_args!(
             "+ only with this file, - only with {baseline}, ~ in both, at different times"
         ))?;
@@ -172,14 +174,20 @@ impl fmt::Display for TotalsLine<'_> {
             }
         };
         write!(f, "{}: {}", self.policy, self.file.map_or("not in this file".to_owned(), describe))?;
-        match self.baseline.map(describe) {
-            _ if !self.is_compared => {}
-            None => f.write_str(" (new)")?,
-            before if before == self.file.map(describe) => f.write_str(" (as before)")?,
-            Some(before) => write!(f, " (before: {before})")?,
+        if self.is_compared {
+            match self.baseline.map(describe) {
+                None => f.write_str(" (new)")?,
+                before if before == self.file.map(describe) => f.write_str(" (as before)")?,
+                Some(before) => write!(f, " (before: {before})")?,
+            }
         }
-        let held = self.file.filter(|totals| totals.plans == 0).and_then(|totals| totals.last_held.as_ref());
-        held.map_or(Ok(()), |why| write!(f, "; last held back: {why}"))
+        if let Some(totals) = self.file
+            && totals.plans == 0
+            && let Some(why) = &totals.last_held
+        {
+            write!(f, "; last held back: {why}")?;
+        }
+        Ok(())
     }
 }
 
