@@ -8,9 +8,28 @@ use quorate_api::status::{BlockedPolicyStatus, StatusSnapshot, TargetStatus};
 use quorate_client::{health::median_status, most_frequent, status::ReplicaStatusResult};
 use quorate_types::{Digest, Epoch, TargetId, UnixMillis};
 
-/// The epoch, the policies in force, the time of the last change and the digest of the targets' names, which together
-/// identify a configuration.
-pub(crate) type ConfigurationKey = (Epoch, Digest, Option<UnixMillis>, Digest);
+/// The values that together identify a configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ConfigurationKey {
+    epoch: Epoch,
+    /// The digest of the policies in force.
+    pub(crate) policies: Digest,
+    /// The time of the last policy change.
+    pub(crate) since_ms: Option<UnixMillis>,
+    /// The digest of the targets' names.
+    target_names: Digest,
+}
+
+impl ConfigurationKey {
+    fn from_status(status: &StatusSnapshot) -> Self {
+        Self {
+            epoch: status.epoch,
+            policies: status.policies.in_force,
+            since_ms: status.policies.since_ms,
+            target_names: Digest::of_value(&Vec::from_iter(status.targets.iter().map(|row| &row.target))),
+        }
+    }
+}
 
 /// The cluster status, combined from the responses of several replicas.
 pub(crate) struct Agreement {
@@ -33,7 +52,8 @@ impl Agreement {
         let all = Vec::from_iter(lines.iter().filter_map(|line| line.response.as_ref().ok()));
         // With fewer answers, nothing can be confirmed, and the pages label their data as claims.
         let least = needed.min(all.len());
-        let mut status = median_status(lines)?.1.summary();
+        let (_url, median) = median_status(lines)?;
+        let mut status = median.summary();
         let mut rows = BTreeMap::new();
         for versions in group(&all, |status| &status.targets, |row| &row.target)
             .filter(|versions| versions.len() >= least)
@@ -62,20 +82,19 @@ impl Agreement {
         );
         let (with_policies, policies_shared_by) = most_frequent(&all, |status| &status.policies)?;
         status.policies = with_policies.policies.clone();
-        status.waiting_proposals =
-            most_frequent(&all, |status| status.waiting_proposals)?.0.waiting_proposals;
+        let (with_proposals, _) = most_frequent(&all, |status| status.waiting_proposals)?;
+        status.waiting_proposals = with_proposals.waiting_proposals;
         let (with_conduct, conduct_shared_by) = most_frequent(&all, |status| &status.conduct)?;
         let (with_margin, margin_shared_by) = most_frequent(&all, |status| &status.margin)?;
-        (status.conduct, status.margin) = (with_conduct.conduct.clone(), with_margin.margin.clone());
+        status.conduct = with_conduct.conduct.clone();
+        status.margin = with_margin.margin.clone();
         let mut times = Vec::from_iter(all.iter().map(|status| status.agreed_time_ms));
         times.sort_unstable();
-        status.agreed_time_ms = times[times.len() - least];
-        let key = |status: &&StatusSnapshot| {
-            let names = Digest::of_value(&Vec::from_iter(status.targets.iter().map(|row| &row.target)));
-            (status.epoch, status.policies.in_force, status.policies.since_ms, names)
+        status.agreed_time_ms = times[times.len() - least]; // The latest time that `least` replicas have reached.
+        let configuration = match most_frequent(&all, |status| ConfigurationKey::from_status(status)) {
+            Some((status, count)) if count >= needed => Some(ConfigurationKey::from_status(status)),
+            Some(_) | None => None,
         };
-        let configuration =
-            most_frequent(&all, key).filter(|(_, count)| *count >= needed).map(|(status, _)| key(status));
         Some(Self {
             status,
             rows,
@@ -126,8 +145,15 @@ fn confirmed<'a, T: Clone + PartialEq + 'a, K: Ord + Clone>(
     items: impl Fn(&'a StatusSnapshot) -> &'a Vec<T>,
     key: impl Fn(&'a T) -> K,
 ) -> Vec<T> {
-    let shared = group(all, items, key).filter(|versions| versions.len() >= least);
-    shared.filter_map(|versions| Some(T::clone(most_frequent(&versions, |version| *version)?.0))).collect()
+    let mut confirmed = Vec::new();
+    for versions in group(all, items, key) {
+        if versions.len() >= least
+            && let Some((item, _)) = most_frequent(&versions, |version| *version)
+        {
+            confirmed.push(T::clone(item));
+        }
+    }
+    confirmed
 }
 
 #[cfg(test)]

@@ -82,7 +82,7 @@ impl FromRequestParts<Arc<Console>> for Context {
 impl Context {
     /// Returns the operator as whom the console signs.
     pub(crate) fn operator(&self) -> Option<&Operator> {
-        self.link.operator().filter(|_| !self.console.is_read_only)
+        if self.console.is_read_only { None } else { self.link.operator() }
     }
 
     /// Returns how far something can be trusted that this many replicas report.
@@ -92,8 +92,10 @@ impl Context {
 
     /// Returns a link to the replicas that last sent their status, or to all if none did.
     pub(crate) fn responding(&self) -> Link {
-        let responding = self.view.as_ref().map(|view| view.responding());
-        responding.filter(|link| !link.replicas.urls.is_empty()).unwrap_or_else(|| Link::clone(&self.link))
+        match self.view.as_ref().map(|view| view.responding()) {
+            Some(link) if !link.replicas.urls.is_empty() => link,
+            Some(_) | None => Link::clone(&self.link),
+        }
     }
 
     /// Returns the view, or a placeholder page while it is still loading.
@@ -107,15 +109,20 @@ impl Context {
     /// Returns the view with its configuration, or a page that explains why it is unavailable.
     pub(crate) fn loaded(&self) -> Result<Loaded<'_>, Box<Page>> {
         let view = self.view()?;
-        let loaded = view.agreement.as_ref().zip(view.genesis());
-        loaded.map(|(agreement, genesis)| Loaded { view, agreement, genesis }).ok_or_else(|| {
-            let errors = view.statuses.iter().filter_map(|line| Some(format!("\n{}: {}", line.url, line.response.as_ref().err()?)));
-            let message = format!(
-                "Fewer than {} replicas give the same answer. The console keeps trying. Check their addresses, or run `quorate doctor`.\n{}",
-                self.link.replicas.needed,
-                String::from_iter(errors)
-            );
-            Box::new(Page::error(StatusCode::SERVICE_UNAVAILABLE, "The cluster cannot be reached", &message))
-        })
+        if let Some(agreement) = &view.agreement
+            && let Some(genesis) = view.genesis()
+        {
+            return Ok(Loaded { view, agreement, genesis });
+        }
+        let mut message = format!(
+            "Fewer than {} replicas give the same answer. The console keeps trying. Check their addresses, or run `quorate doctor`.\n",
+            self.link.replicas.needed
+        );
+        for line in &view.statuses {
+            if let Err(error) = &line.response {
+                message += &format!("\n{}: {error}", line.url);
+            }
+        }
+        Err(Box::new(Page::error(StatusCode::SERVICE_UNAVAILABLE, "The cluster cannot be reached", &message)))
     }
 }

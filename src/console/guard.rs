@@ -41,8 +41,10 @@ fn refusal(secret: Digest, request: &Request) -> Option<&'static str> {
     let text = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or_default());
     let host = text(header::HOST).unwrap_or_default();
     // Any port is allowed, because an SSH tunnel may change it.
-    let name =
-        host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(host, |(name, _)| name);
+    let name = match host.rsplit_once(':') {
+        Some((name, port)) if port.parse::<u16>().is_ok() => name,
+        Some(_) | None => host,
+    };
     let is_own_origin = match text(header::ORIGIN) {
         Some(origin) => origin.strip_prefix("http://") == Some(host),
         None => matches!(*request.method(), Method::GET | Method::HEAD),

@@ -63,10 +63,13 @@ impl History {
         let mut claims = 0;
         let mut confirmed = 0;
         let shown = self.entries.iter().rev().filter(|(_, trust)| {
-            let (count, most) =
-                if trust.is_claim() { (&mut claims, most_claims) } else { (&mut confirmed, limit) };
-            *count += 1;
-            *count <= most
+            if trust.is_claim() {
+                claims += 1;
+                claims <= most_claims
+            } else {
+                confirmed += 1;
+                confirmed <= limit
+            }
         });
         let rows = html! { @for (entry, trust) in shown { (history_row(entry, *trust)) } };
         html! {

@@ -111,13 +111,13 @@ impl Context {
 
     fn footer(&self) -> String {
         let committee = self.link.roots.newest_root().committee();
-        let updated = self.view.as_ref().map(|view| format!(" · updated {}", format_time(view.fetched_ms)));
-        let epoch = self.uses("committee").then(|| format!(" · epoch {}", committee.epoch()));
-        format!(
-            "Cluster {:.12}{}{}",
-            committee.cluster().to_string(),
-            epoch.unwrap_or_default(),
-            updated.unwrap_or_default()
-        )
+        let mut footer = format!("Cluster {:.12}", committee.cluster().to_string());
+        if self.uses("committee") {
+            footer += &format!(" · epoch {}", committee.epoch());
+        }
+        if let Some(view) = &self.view {
+            footer += &format!(" · updated {}", format_time(view.fetched_ms));
+        }
+        footer
     }
 }

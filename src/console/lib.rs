@@ -83,7 +83,8 @@ impl RunningConsole {
             let warning = "this key does not belong to any operator in the root, so the console is read-only";
             progress.report(ProgressLevel::Warning, warning);
         }
-        let operator = link.operator().filter(|_| !is_read_only).map(|operator| operator.name.clone());
+        let operator =
+            if is_read_only { None } else { link.operator().map(|operator| operator.name.clone()) };
         let listener = server::listen(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await?;
         let address = listener.local_addr()?;
         let secret = format!("{:.32}", Digest::of(&random_secret_key()?.to_seed()[..]).to_string());

@@ -140,9 +140,10 @@ impl Link {
         let cluster = self.roots.newest_root().committee().cluster();
         let ask = |replica: ReplicaClient| async move {
             let report = fetch_status(replica).await?;
-            (report.status.cluster == cluster)
-                .then_some(report)
-                .ok_or_else(|| NoAnswer::new("it belongs to another cluster than the pinned root"))
+            if report.status.cluster != cluster {
+                return Err(NoAnswer::new("it belongs to another cluster than the pinned root"));
+            }
+            Ok(report)
         };
         // The status of a large fleet takes longer than other answers.
         let patient = Replicas { straggler_wait: 2 * STRAGGLER_WAIT, ..self.replicas.clone() };
@@ -182,12 +183,10 @@ impl View {
         }
         let cluster = responding.cluster(QUERY_TIMEOUT);
         let key = view.agreement.as_ref().and_then(|agreement| agreement.configuration);
-        if let Some(key) = key.filter(|key| view.configuration.as_ref().is_none_or(|(known, _)| known != key))
-            && let Ok(served) = cluster
-                .await_policies(|served| (served.status.in_force, served.status.since_ms) == (key.1, key.2))
-                .await
-            && let Ok(signed) = served_genesis(&served)
-            && let Ok(genesis) = cluster.with_members(signed).await
+        let known_key = view.configuration.as_ref().map(|(key, _)| *key);
+        if let Some(key) = key
+            && Some(key) != known_key
+            && let Some(genesis) = fetch_genesis(&cluster, key).await
         {
             view.configuration = Some((key, Arc::new(genesis)));
         }
@@ -225,9 +224,21 @@ impl View {
         let mut epochs = self.statuses.iter().filter_map(|line| Some(line.response.as_ref().ok()?.epoch));
         let may_have_changed =
             epochs.clone().count() < self.link.replicas.needed || epochs.any(|other| other > epoch);
-        self.link.opened_at.elapsed()
-            >= if may_have_changed { MIN_RECONNECT_INTERVAL } else { RECONNECT_INTERVAL }
+        let interval = if may_have_changed { MIN_RECONNECT_INTERVAL } else { RECONNECT_INTERVAL };
+        self.link.opened_at.elapsed() >= interval
     }
+}
+
+/// Fetches the policies that `key` identifies, with the current members of their patterns.
+async fn fetch_genesis(cluster: &ClusterConnection, key: ConfigurationKey) -> Option<Genesis> {
+    let served = cluster
+        .await_policies(|served| {
+            served.status.in_force == key.policies && served.status.since_ms == key.since_ms
+        })
+        .await
+        .ok()?;
+    let signed = served_genesis(&served).ok()?;
+    cluster.with_members(signed).await.ok()
 }
 
 impl Link {
@@ -239,13 +250,13 @@ impl Link {
         while let Some(envelope) = envelopes.pop() {
             let is_known =
                 newest.values().any(|known| known.envelope().unverified_body() == envelope.unverified_body());
-            if !is_known
-                && let Ok(head) =
-                    Certified::<Head>::verify_envelope(envelope, self.roots.newest_root().committee())
-                && newest
-                    .get(&head.document().shard)
-                    .is_none_or(|known| known.document().number < head.document().number)
-            {
+            if is_known {
+                continue;
+            }
+            let committee = self.roots.newest_root().committee();
+            let Ok(head) = Certified::<Head>::verify_envelope(envelope, committee) else { continue };
+            let known = newest.get(&head.document().shard);
+            if known.is_none_or(|known| known.document().number < head.document().number) {
                 newest.insert(head.document().shard, head);
             }
         }
@@ -282,7 +293,9 @@ impl Source {
                 }
                 view = Some(Arc::new(fetched));
                 sender.send_replace((Arc::clone(&link), view.clone()));
-                drop(timeout((4 * started.elapsed()).clamp(MIN_PAUSE, MAX_PAUSE), actions.changed()).await);
+                // A committed request ends the pause early.
+                let pause = (4 * started.elapsed()).clamp(MIN_PAUSE, MAX_PAUSE);
+                drop(timeout(pause, actions.changed()).await);
             }
         });
         this
@@ -296,7 +309,7 @@ impl Source {
 
     /// Returns the link to sign with. The newest view may be from before an epoch change.
     pub(crate) async fn link_for_signing(&self) -> Arc<Link> {
-        let link = self.latest().0;
+        let (link, _) = self.latest();
         let cluster = link.cluster(EPOCH_CHECK_TIMEOUT);
         if cluster.client.fetch_root_chain(cluster.root.clone()).await.earlier_roots().is_empty() {
             return link;

@@ -97,14 +97,11 @@ pub(crate) fn items_to_review(loaded: Loaded<'_>, me: Option<&Operator>) -> Vec<
 pub(crate) fn all_items(Loaded { view, agreement, .. }: Loaded<'_>, me: Option<&Operator>) -> Vec<Waiting> {
     let link = |action: &str, target: Option<&str>, digest: Digest| {
         let digest = digest.to_string();
-        address(
-            "confirm",
-            &Vec::from_iter(
-                [("action", action), ("digest", &digest)]
-                    .into_iter()
-                    .chain(target.map(|target| ("target", target))),
-            ),
-        )
+        let mut query = vec![("action", action), ("digest", &digest)];
+        if let Some(target) = target {
+            query.push(("target", target));
+        }
+        address("confirm", &query)
     };
     let listed = |item: ReviewItem| {
         let needs_me = me.is_none_or(|me| !has_signed(&item, &me.owner));

@@ -100,24 +100,22 @@ async fn check_and_sign(
     entered: Result<Form<Confirmation>, FormRejection>,
 ) -> Result<Page, Box<Page>> {
     let refuse = |status, message: &str| Box::new(Page::error(status, "Nothing was signed", message));
-    let signer = context.link.signer.clone().filter(|_| context.operator().is_some());
-    let signer = signer.ok_or_else(|| refuse(StatusCode::FORBIDDEN, "This console is read-only."))?;
+    let signer = match &context.link.signer {
+        Some(signer) if context.operator().is_some() => signer.clone(),
+        Some(_) | None => return Err(refuse(StatusCode::FORBIDDEN, "This console is read-only.")),
+    };
     let Form(entered) = entered.map_err(|error| refuse(StatusCode::BAD_REQUEST, &error.body_text()))?;
     let offer = Offer::build(context, &parameters(subject)?).await.map_err(|error| cannot_show(&error))?;
     let again = |status, message: &str| {
         Box::new(Page { status, ..form(context, &offer, &entered, &notice(Tone::Warning, &prose(message))) })
     };
-    let choice = offer
-        .choices
-        .iter()
-        .find(|choice| choice.label == entered.choice)
-        .filter(|_| entered.shown == Some(offer.digest(context)));
-    let choice = choice.ok_or_else(|| {
-        again(
-            StatusCode::CONFLICT,
-            "Nothing was signed, because this has changed since it was shown. Read it again.",
-        )
-    })?;
+    let choice = match offer.choices.iter().find(|choice| choice.label == entered.choice) {
+        Some(choice) if entered.shown == Some(offer.digest(context)) => choice,
+        Some(_) | None => {
+            let message = "Nothing was signed, because this has changed since it was shown. Read it again.";
+            return Err(again(StatusCode::CONFLICT, message));
+        }
+    };
     let request = with_stop_details(choice.request.clone(), &entered)
         .map_err(|why| again(StatusCode::BAD_REQUEST, &format!("Nothing was signed: {why}")))?;
     let session = OperatorSession::new(context.link.cluster(SIGNING_TIMEOUT), signer);
@@ -171,10 +169,18 @@ fn with_stop_details(
 ) -> Result<OperatorAction, InvalidInput> {
     let OperatorAction::Stop { targets, .. } = request else { return Ok(request) };
     let mode = if entered.revoke { StopMode::Revoked } else { StopMode::Hold };
-    let reason = Some(entered.reason.trim()).filter(|reason| !reason.is_empty());
-    reason.map(check_reason).transpose().map_err(InvalidInput::Reason)?;
-    let lasts = Some(entered.lasts.trim()).filter(|lasts| !lasts.is_empty());
-    Ok(stop_request(targets, mode, reason.map(str::to_owned), lasts.map(parse_hold_duration).transpose()?))
+    let reason = match entered.reason.trim() {
+        "" => None,
+        text => {
+            check_reason(text).map_err(InvalidInput::Reason)?;
+            Some(text.to_owned())
+        }
+    };
+    let lasts = match entered.lasts.trim() {
+        "" => None,
+        text => Some(parse_hold_duration(text)?),
+    };
+    Ok(stop_request(targets, mode, reason, lasts))
 }
 
 fn form(context: &Context, offer: &Offer, entered: &Confirmation, problem: &Markup) -> Page {

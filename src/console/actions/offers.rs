@@ -109,7 +109,9 @@ impl Offer {
             (Kind::Motion, None, Some(digest)) => motion(context, &cluster, digest).await?,
             _ => return Err(ConsoleError::InvalidAddress),
         };
-        offer.choices.retain(|_| context.operator().is_some());
+        if context.operator().is_none() {
+            offer.choices.clear(); // The console is read-only.
+        }
         Ok(offer)
     }
 
@@ -117,7 +119,8 @@ impl Offer {
     pub(super) fn digest(&self, context: &Context) -> Digest {
         let requests = Vec::from_iter(self.choices.iter().map(|choice| (choice.label, &choice.request)));
         let requests = serde_json::to_string(&requests).expect("a request has a JSON form");
-        Digest::of_value(&(&self.title, &self.content.0, requests, context.operator().map(|me| &me.name)))
+        let maud::PreEscaped(content) = &self.content;
+        Digest::of_value(&(&self.title, content, requests, context.operator().map(|me| &me.name)))
     }
 }
 
@@ -155,18 +158,16 @@ async fn resume(
     let (targets, name, back) = selection(target);
     let active = cluster.client.fetch_active_stops(&targets, &cluster.root, |_, _| {}).await?;
     let mut stops: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for (target, stop) in
-        active.stops.iter().flat_map(|(target, stops)| stops.iter().map(move |stop| (target, stop)))
-    {
-        let since = stop
-            .since_ms
-            .map(|since| format!(" since {}", quorate_explain::text::format_date(since)))
-            .unwrap_or_default();
-        let details = describe_stop_details(stop.until_ms, stop.reason.as_deref());
-        stops
-            .entry(format!("{} by {}{since}{details}", mode_name(stop.mode), stop.operator))
-            .or_default()
-            .push(target.as_str());
+    for (target, target_stops) in &active.stops {
+        for stop in target_stops {
+            let since = match stop.since_ms {
+                Some(since) => format!(" since {}", quorate_explain::text::format_date(since)),
+                None => String::new(),
+            };
+            let details = describe_stop_details(stop.until_ms, stop.reason.as_deref());
+            let description = format!("{} by {}{since}{details}", mode_name(stop.mode), stop.operator);
+            stops.entry(description).or_default().push(target.as_str());
+        }
     }
     let list = html! {
         @if stops.is_empty() { (empty("Nothing is stopped. Resuming only clears a backoff, a conflict or a halt.")) }
@@ -223,11 +224,11 @@ async fn plan(
         OperatorAction::Approve { target: target.clone(), plan: digest },
         OperatorAction::Reject { target, plan: digest },
     );
-    if context
-        .operator()
-        .is_some_and(|me| awaiting.awaits.approved_by.iter().any(|approval| approval.owner == me.owner))
+    let approvals = &awaiting.awaits.approved_by;
+    if let Some(me) = context.operator()
+        && approvals.iter().any(|approval| approval.owner == me.owner)
     {
-        choices.remove(0);
+        choices.remove(0); // Only "Reject" remains, because this owner has already approved.
     }
     Ok(Offer { title, content, choices, back })
 }
@@ -260,7 +261,7 @@ async fn proposal(
         request(ProposalAction::Reject { target: target.clone(), proposal: id }),
     );
     if context.operator().is_some_and(|me| !proposal.needs_approval_from(&Party::from(me))) {
-        choices.remove(0);
+        choices.remove(0); // Only "Reject" remains.
     }
     let content = card("The proposal", &confirmed(), &facts);
     Ok(Offer { title: format!("Proposal for {target}"), content, choices, back: "review".to_owned() })
@@ -277,11 +278,11 @@ async fn policy_change(
     };
     let signatures = find_item(cluster, find).await?.ok_or(ConsoleError::Gone("policy change"))?;
     let change = PolicyChange::fetch_pending(cluster, digest).await?;
-    let class = |line: &str| {
-        [("+", "good"), ("-", "bad"), ("~", "warning")]
-            .into_iter()
-            .find(|(sign, _)| line.starts_with(sign))
-            .map(|pair| pair.1)
+    let class = |line: &str| match line.chars().next() {
+        Some('+') => Some("good"),
+        Some('-') => Some("bad"),
+        Some('~') => Some("warning"),
+        Some(_) | None => None,
     };
     let coverage = change.coverage_report().map(|report| format!("\n\n{report}"));
     let text = format!("{}{}", change.diff, coverage.unwrap_or_default());
@@ -332,8 +333,11 @@ async fn motion(
         dt { "Signed for" } dd { (comma_separated(&open.signed_for)) }
         dt { "Needs" } dd { (format_count(open.missing, "more owner")) }
     } };
-    let choices =
-        Vec::from_iter((!is_signed).then(|| Choice::sign(OperatorAction::Conduct { motion: open.motion })));
+    let choices = if is_signed {
+        Vec::new()
+    } else {
+        vec![Choice::sign(OperatorAction::Conduct { motion: open.motion })]
+    };
     Ok(Offer {
         title: "Motion".to_owned(),
         content: card("The motion", &confirmed(), &facts),

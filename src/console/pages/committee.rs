@@ -35,11 +35,16 @@ pub(crate) async fn show(context: Context) -> Response {
 fn members(context: &Context, agreement: Option<&Agreement>) -> Markup {
     let root = context.link.roots.newest_root();
     let conduct = agreement.and_then(|agreement| agreement.status.conduct.as_ref());
+    let conduct_of = |index| {
+        let conduct = conduct?;
+        let summary = conduct.replicas.iter().find(|summary| summary.replica == index)?;
+        Some((summary, conduct.settings.respond))
+    };
     let rows = html! { @for (index, replica) in root.committee().size().indices().zip(&root.root().replicas) { tr {
         td { strong { (index) } }
         td.fit { (replica.owner) }
         td.fit { code { (format!("{:.12}", replica.keyid.to_string())) } }
-        @match conduct.and_then(|conduct| Some((conduct.replicas.iter().find(|summary| summary.replica == index)?, conduct.settings.respond))) {
+        @match conduct_of(index) {
             Some((summary, respond)) => {
                 td.number { (summary.standing) }
                 td.wide {

@@ -66,7 +66,7 @@ async fn build_target(context: &Context, query: Parameters) -> Result<Page, Box<
     let content = html! {
         div.heading { h1 { (target.id) } (badge(tone, &state)) (target_trust(context, loaded, row)) (buttons(context, row)) }
         (restrictions(loaded, row))
-        (sections(context, ("target", &query), &policies, Some(row), &target_facts(loaded, target, row)).await)
+        (sections(context, "target", &query, &policies, Some(row), &target_facts(loaded, target, row)).await)
     };
     Ok(Page::new(&query.name, content))
 }
@@ -75,18 +75,7 @@ async fn build_policy(context: &Context, query: Parameters) -> Result<Page, Box<
     let query = parameters(query)?;
     let loaded = context.loaded()?;
     let Some(policy) = loaded.genesis.policy(&query.name) else {
-        if loaded.genesis.declarations().all(|(declared, _)| declared.name != query.name) {
-            return Err(missing(&format!("No policy is named {:?}. It may have been removed.", query.name)));
-        }
-        let instances = address("policies", &[("q", &format!("{}@", query.name))]);
-        let subject = Subject::Policy(query.name.clone());
-        let problems = loaded.view.health.iter().filter(|problem| problem.subject == subject);
-        let problems = html! { @for problem in problems {
-            p { (badge(tone_of(problem.severity), problem.severity.into())) " " (problem.headline(None)) }
-            @for detail in &problem.details { p { (detail) } }
-        } };
-        let content = html! { h1 { (query.name) } (problems) p { "This policy has " a href=(instances) { "one instance for each of its targets" } "." } };
-        return Ok(Page::new(&query.name, content));
+        return build_template(loaded, &query.name);
     };
     let row =
         policy.action.as_ref().and_then(|action| loaded.agreement.target(&action.target)).map(|(row, _)| row);
@@ -108,15 +97,34 @@ async fn build_policy(context: &Context, query: Parameters) -> Result<Page, Box<
     let content = html! {
         div.heading { h1 { (policy.name) } (badge(tone, &state)) @if let Some(row) = row { (buttons(context, row)) } }
         @if let Some(row) = row { (restrictions(loaded, row)) }
-        (sections(context, ("policy", &query), &[policy], row, &facts).await)
+        (sections(context, "policy", &query, &[policy], row, &facts).await)
     };
     Ok(Page::new(&query.name, content))
+}
+
+/// Builds the page of a policy with `for_each`, which shows its problems and links to its instances.
+fn build_template(loaded: Loaded<'_>, name: &str) -> Result<Page, Box<Page>> {
+    if loaded.genesis.declarations().all(|(declared, _)| declared.name != name) {
+        return Err(missing(&format!("No policy is named {name:?}. It may have been removed.")));
+    }
+    let instances = address("policies", &[("q", &format!("{name}@"))]);
+    let subject = Subject::Policy(name.to_owned());
+    let content = html! {
+        h1 { (name) }
+        @for problem in loaded.view.health.iter().filter(|problem| problem.subject == subject) {
+            p { (badge(tone_of(problem.severity), problem.severity.into())) " " (problem.headline(None)) }
+            @for detail in &problem.details { p { (detail) } }
+        }
+        p { "This policy has " a href=(instances) { "one instance for each of its targets" } "." }
+    };
+    Ok(Page::new(name, content))
 }
 
 /// Returns the sections that both pages have. `kind` is `target` or `policy`.
 async fn sections(
     context: &Context,
-    (kind, DetailQuery { name, span }): (&'static str, &DetailQuery),
+    kind: &'static str,
+    DetailQuery { name, span }: &DetailQuery,
     policies: &[&Policy],
     row: Option<&TargetStatus>,
     facts: &Markup,

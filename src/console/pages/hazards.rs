@@ -24,15 +24,7 @@ pub(crate) async fn show(context: Context) -> Response {
     };
     let answers = context.responding().replicas.ask_all(ask, |page| page.hazards.is_empty()).await;
     let list = answers.as_ref().map(|answers| {
-        let pages = Vec::from_iter(answers.by_url.iter().map(|(_, page)| &page.hazards[..page.hazards.len().min(MAX_HAZARDS)]));
-        let mut hazards: Vec<(&Hazard, usize)> = Vec::new();
-        for hazard in pages.iter().copied().flatten().filter(|hazard| hazard.timeline.len() <= MAX_TIMELINE_ENTRIES) {
-            if hazards.iter().all(|(known, _)| *known != hazard) {
-                hazards.push((hazard, pages.iter().filter(|page| page.contains(hazard)).count()));
-            }
-        }
-        // Claims come last, so that one replica cannot push confirmed hazards out of view.
-        hazards.sort_by_key(|(hazard, count)| (*count < answers.needed, std::cmp::Reverse(hazard.timeline.last().map(|last| last.at_ms))));
+        let hazards = merge_hazards(answers.by_url.iter().map(|(_, page)| page), answers.needed);
         html! {
             @if hazards.is_empty() { section.card {
                 (empty("No races or deadlocks since the replicas started. They are found in OpenLineage events, which docs/hazards.md shows how to send."))
@@ -41,4 +33,27 @@ pub(crate) async fn show(context: Context) -> Response {
         }
     });
     context.respond("hazards", Ok(Page::new("Hazards", html! { h1 { "Hazards" } (or_failure(list)) })))
+}
+
+/// Returns each distinct hazard with the number of replicas that report it, newest first.
+fn merge_hazards<'a>(
+    pages: impl Iterator<Item = &'a HazardsPage>,
+    needed: usize,
+) -> Vec<(&'a Hazard, usize)> {
+    let lists = Vec::from_iter(pages.map(|page| &page.hazards[..page.hazards.len().min(MAX_HAZARDS)]));
+    let mut hazards: Vec<(&Hazard, usize)> = Vec::new();
+    for hazard in lists.iter().copied().flatten() {
+        if hazard.timeline.len() > MAX_TIMELINE_ENTRIES || hazards.iter().any(|(known, _)| *known == hazard) {
+            continue;
+        }
+        let reported_by = lists.iter().filter(|list| list.contains(hazard)).count();
+        hazards.push((hazard, reported_by));
+    }
+    // Claims come last, so that one replica cannot push confirmed hazards out of view.
+    hazards.sort_by_key(|(hazard, reported_by)| {
+        let is_claim = *reported_by < needed;
+        let ended_at = hazard.timeline.last().map(|last| last.at_ms);
+        (is_claim, std::cmp::Reverse(ended_at))
+    });
+    hazards
 }

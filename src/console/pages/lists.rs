@@ -52,16 +52,18 @@ pub(crate) struct ListQuery {
 impl ListQuery {
     /// Returns whether every word of the search is part of one of the texts.
     fn matches(&self, texts: &[&str]) -> bool {
-        self.q.is_empty() || {
-            let all = texts.join(" ").to_lowercase();
-            self.q.to_lowercase().split_whitespace().all(|word| all.contains(word))
+        if self.q.is_empty() {
+            return true;
         }
+        let all = texts.join(" ").to_lowercase();
+        self.q.to_lowercase().split_whitespace().all(|word| all.contains(word))
     }
 
     /// Returns a list's page. `row` is called only for the rows that are shown.
     fn page<T>(
         &self,
-        (title, filters): (&str, Filters),
+        title: &str,
+        filters: Filters,
         headings: &[&str],
         rows: &[T],
         row: impl Fn(&T) -> Markup,
@@ -106,7 +108,10 @@ pub(crate) async fn targets(context: Context, query: Result<Query<ListQuery>, Qu
         by_target.values_mut().for_each(Vec::dedup);
         let is_shown = |row: &&TargetStatus| {
             let passes = match query.show.as_str() {
-                "attention" => states.of_target(row).0 <= Tone::Warning,
+                "attention" => {
+                    let (tone, _) = states.of_target(row);
+                    tone <= Tone::Warning
+                }
                 "stopped" => !row.stopped_by.is_empty(),
                 "waiting" => row.awaits.is_some(),
                 _ => true,
@@ -114,7 +119,10 @@ pub(crate) async fn targets(context: Context, query: Result<Query<ListQuery>, Qu
             passes && query.matches(&[row.target.as_str(), &row.owner])
         };
         let mut rows = Vec::from_iter(loaded.agreement.status.targets.iter().filter(is_shown));
-        rows.sort_by_cached_key(|row| states.of_target(row).0.min(Tone::Good));
+        rows.sort_by_cached_key(|row| {
+            let (tone, _) = states.of_target(row);
+            tone.min(Tone::Good)
+        });
         let row = |row: &&TargetStatus| {
             let (tone, state) = states.of_target(row);
             html! { tr {
@@ -128,7 +136,8 @@ pub(crate) async fn targets(context: Context, query: Result<Query<ListQuery>, Qu
             } }
         };
         let mut page = query.page(
-            ("Targets", TARGET_FILTERS),
+            "Targets",
+            TARGET_FILTERS,
             &["Target", "Status", "State", "Readings", "Newest plan", "Owner", "Source"],
             &rows,
             row,
@@ -188,7 +197,8 @@ impl<'a> States<'a> {
         let pages =
             problems.iter().filter(|problem| problem.severity == Severity::Page).filter_map(|problem| {
                 let Subject::Policy(name) = &problem.subject else { return None };
-                Some((&genesis.policies[genesis.policy_index(name)?].action.as_ref()?.target, *problem))
+                let policy = &genesis.policies[genesis.policy_index(name)?];
+                Some((&policy.action.as_ref()?.target, *problem))
             });
         Self {
             loaded,
@@ -200,9 +210,11 @@ impl<'a> States<'a> {
     }
 
     pub(super) fn of_target(&self, row: &TargetStatus) -> (Tone, String) {
+        if !row.stopped_by.is_empty() {
+            return (Tone::Bad, "stopped".to_owned());
+        }
         let own = self.problems.get(&Subject::Target(row.target.to_string()));
         let (tone, state) = match self.pages.get(&row.target).or(own) {
-            _ if !row.stopped_by.is_empty() => (Tone::Bad, "stopped"),
             Some(problem) => return describe_problem(problem),
             None if row.awaits.is_some() => (Tone::Active, "awaiting approval"),
             None if row.mode != Mode::Act => (Tone::Quiet, "awaiting its next plan"),
@@ -260,7 +272,9 @@ pub(crate) async fn policies(context: Context, query: Result<Query<ListQuery>, Q
         };
         let mut rows = Vec::from_iter(loaded.genesis.policies.iter().filter(is_shown));
         rows.sort_by_cached_key(|policy| {
-            (!states.firing.contains(policy.name.as_str()), states.of_policy(policy).0.min(Tone::Good))
+            let is_firing = states.firing.contains(policy.name.as_str());
+            let (tone, _) = states.of_policy(policy);
+            (!is_firing, tone.min(Tone::Good))
         });
         let row = |policy: &&Policy| {
             let (tone, state) = states.of_policy(policy);
@@ -274,7 +288,8 @@ pub(crate) async fn policies(context: Context, query: Result<Query<ListQuery>, Q
             } }
         };
         Ok(query.page(
-            ("Policies", POLICY_FILTERS),
+            "Policies",
+            POLICY_FILTERS,
             &["Policy", "Status", "Now", "Reads", "Target", "Mode"],
             &rows,
             row,

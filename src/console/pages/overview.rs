@@ -36,7 +36,11 @@ pub(crate) async fn show(context: Context) -> Response {
 
 async fn build(context: &Context) -> Result<Page, Box<Page>> {
     let loaded @ Loaded { view, agreement, .. } = context.loaded()?;
-    let stale = stale_head(loaded).filter(|_| view.health.level != ServiceLevel::Holding);
+    let stale = if view.health.level == ServiceLevel::Holding {
+        None // The replicas already report that nothing is certified.
+    } else {
+        stale_head(loaded)
+    };
     let (tone, headline) = match (view.health.level, view.health.severity()) {
         _ if stale.is_some() => (Tone::Bad, "nothing has been certified recently, so agents apply nothing"),
         (ServiceLevel::Holding | ServiceLevel::Blind, _) => (Tone::Bad, view.health.headline()),
@@ -97,8 +101,8 @@ fn stale_head(Loaded { view, genesis, .. }: Loaded<'_>) -> Option<Problem> {
 
 fn problem_list(context: &Context, health: &Health, lines: &[ProblemLine<'_>]) -> Markup {
     let reported_by = |cause: &Problem| {
-        let merged = health.problems.iter().find(|merged| std::ptr::eq(&merged.problem, cause));
-        merged.map(|merged| merged.reported_by).filter(|count| *count > 0 && !cause.kind.is_local())
+        let merged = health.problems.iter().find(|merged| std::ptr::eq(&merged.problem, cause))?;
+        (merged.reported_by > 0 && !cause.kind.is_local()).then_some(merged.reported_by)
     };
     html! {
         @if lines.is_empty() { (empty("No problems.")) }

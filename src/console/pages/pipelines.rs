@@ -131,7 +131,10 @@ async fn store(
     let duration_ms = parse_duration(entered.lasts.trim())
         .ok_or_else(|| again(StatusCode::BAD_REQUEST, "Give a duration, such as 30m or 2h."))?;
     let request = SilenceRequest { name: name.clone(), duration_ms, reason: entered.reason.clone() };
-    watcher.silence(&request).await.map_or(Ok(()), |refusal| Err(again(StatusCode::BAD_REQUEST, &refusal)))
+    match watcher.silence(&request).await {
+        Some(refusal) => Err(again(StatusCode::BAD_REQUEST, &refusal)),
+        None => Ok(()),
+    }
 }
 
 fn form(name: &str, entered: &Entered, problem: Option<&str>) -> Page {

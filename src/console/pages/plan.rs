@@ -80,17 +80,20 @@ async fn fetch_plan(context: &Context, target: &TargetId, seq: u64) -> Option<Ce
             }
         }
     };
-    let bodies =
-        context.responding().replicas.gather(ask).await.into_iter().filter_map(|(_, body)| body.ok());
-    let envelopes = bodies
-        .filter_map(|body| serde_json::from_slice::<Plans>(&body).ok())
-        .flat_map(|history| history.plans.into_iter().take(MAX_ENTRIES));
-    envelopes
-        .filter_map(|envelope| {
-            Certified::<Plan>::verify_with_any_committee(&envelope.to_json(), context.link.roots.committees())
-                .ok()
-        })
-        .find(|plan| (&plan.document().target, plan.document().seq) == (target, CycleNumber::new(seq)))
+    for (_url, response) in context.responding().replicas.gather(ask).await {
+        let Ok(body) = response else { continue };
+        let Ok(served) = serde_json::from_slice::<Plans>(&body) else { continue };
+        for envelope in served.plans.into_iter().take(MAX_ENTRIES) {
+            let committees = context.link.roots.committees();
+            if let Ok(plan) = Certified::<Plan>::verify_with_any_committee(&envelope.to_json(), committees)
+                && plan.document().target == *target
+                && plan.document().seq == CycleNumber::new(seq)
+            {
+                return Some(plan);
+            }
+        }
+    }
+    None
 }
 
 /// Fetches the entries about a plan. Replicas of earlier releases cannot select them.

@@ -56,11 +56,21 @@ impl Span {
     pub(super) const ALL: [Self; 4] = [Self::Minutes, Self::Hour, Self::Hours, Self::Day];
 
     pub(super) const fn name(self) -> &'static str {
-        ["15m", "1h", "6h", "24h"][self as usize]
+        match self {
+            Self::Minutes => "15m",
+            Self::Hour => "1h",
+            Self::Hours => "6h",
+            Self::Day => "24h",
+        }
     }
 
     const fn length(self) -> Millis {
-        Millis::from_secs([900, 3600, 21_600, 86_400][self as usize])
+        Millis::from_secs(match self {
+            Self::Minutes => 15 * 60,
+            Self::Hour => 3600,
+            Self::Hours => 6 * 3600,
+            Self::Day => 24 * 3600,
+        })
     }
 }
 
@@ -77,10 +87,10 @@ pub(super) async fn timeline(
     let end = loaded.view.fetched_ms.max(quorate_runtime::clock::wall_clock());
     // Whole steps give the same points in every request.
     let period = UnixMillis::new(end.minus(span.length()).as_millis() / step * step)..end;
-    let subject = row.map_or_else(
-        || ("policy", policies.first().map(|policy| policy.name.clone()).unwrap_or_default()),
-        |row| ("target", row.target.to_string()),
-    );
+    let subject = match row {
+        Some(row) => ("target", row.target.to_string()),
+        None => ("policy", policies.first().map(|policy| policy.name.clone()).unwrap_or_default()),
+    };
     let filter = [subject, ("since", period.start.as_millis().to_string())];
     let readings = async {
         let mut panels = Vec::new();
@@ -160,7 +170,7 @@ async fn reading_panel(
         median: reading.median,
         high: reading.high.unwrap_or(f64::INFINITY),
     };
-    let threshold = |(period, limits): (Range<UnixMillis>, &ThresholdPeriod)| {
+    let threshold = |period: Range<UnixMillis>, limits: &ThresholdPeriod| {
         Some(Threshold { period, starts_at: limits.starts_at?, ends_at: limits.ends_at? })
     };
     let indicator = PolicyThresholds::from_policy(policy).indicator;
@@ -171,7 +181,7 @@ async fn reading_panel(
     };
     let plot = Plot::Readings(
         points.into_iter().map(point).collect(),
-        thresholds.into_iter().filter_map(threshold).collect(),
+        thresholds.into_iter().filter_map(|(period, limits)| threshold(period, limits)).collect(),
     );
     Ok(Panel { caption, plot })
 }
@@ -202,21 +212,21 @@ fn agreed_thresholds<'a>(
     let times =
         pages.iter().flat_map(periods).flat_map(|limits| [limits.since_ms, limits.until_ms.unwrap_or(end)]);
     let mut agreed: Vec<(Range<UnixMillis>, &ThresholdPeriod)> = Vec::new();
-    for pair in Vec::from_iter(BTreeSet::from_iter(times.map(|at| at.min(end)))).windows(2) {
+    // No replica's condition changes between two consecutive boundaries.
+    let boundaries = Vec::from_iter(BTreeSet::from_iter(times.map(|at| at.min(end))));
+    for &[from, until] in boundaries.array_windows() {
         let covers =
-            |limits: &&ThresholdPeriod| (limits.since_ms..limits.until_ms.unwrap_or(end)).contains(&pair[0]);
+            |limits: &&ThresholdPeriod| (limits.since_ms..limits.until_ms.unwrap_or(end)).contains(&from);
         let versions = Vec::from_iter(pages.iter().filter_map(|page| periods(page).find(covers)));
-        let Some((chosen, _)) =
-            most_frequent(&versions, |version| content(version)).filter(|(_, count)| *count >= least)
-        else {
+        let Some((chosen, count)) = most_frequent(&versions, |version| content(version)) else { continue };
+        if count < least {
             continue;
-        };
-        match agreed
-            .last_mut()
-            .filter(|(period, last)| period.end == pair[0] && content(last) == content(chosen))
-        {
-            Some((period, _)) => period.end = pair[1],
-            None => agreed.push((pair[0]..pair[1], chosen)),
+        }
+        match agreed.last_mut() {
+            Some((period, last)) if period.end == from && content(last) == content(chosen) => {
+                period.end = until;
+            }
+            Some(_) | None => agreed.push((from..until, chosen)),
         }
     }
     agreed
@@ -235,14 +245,27 @@ fn states(
             && (entry.states.is_some() || entry.outcome.as_deref() != Some("refused"))
     };
     let changes = Vec::from_iter(entries.iter().filter(may_change));
-    let first = changes.first().map_or(row.state, |entry| entry.states.map(|(before, _)| before));
-    let later = changes.iter().filter_map(|entry| Some((entry.time_ms, entry.states?.1)));
-    known_from
-        .zip(first)
-        .into_iter()
-        .chain(later)
-        .chain(row.state.filter(|_| changes.is_empty()).map(|state| (end, state)))
-        .collect()
+    let initial = match changes.first() {
+        Some(entry) => entry.states.map(|(before, _)| before),
+        None => row.state,
+    };
+    let mut states = Vec::new();
+    if let Some(start) = known_from
+        && let Some(state) = initial
+    {
+        states.push((start, state));
+    }
+    for entry in &changes {
+        if let Some((_, after)) = entry.states {
+            states.push((entry.time_ms, after));
+        }
+    }
+    if changes.is_empty()
+        && let Some(state) = row.state
+    {
+        states.push((end, state));
+    }
+    states
 }
 
 fn mark(entry: &HistoryEntry) -> Option<Mark> {
