@@ -230,10 +230,10 @@ impl AirflowApi {
         let anonymous =
             Connection::new(self.connection.transport().clone(), credentials(Login::Anonymous, None));
         let version = anonymous.call::<AirflowVersion>(&Request::get("/api/v1/version")).await;
-        version
-            .ok()
-            .and_then(|version| version.require((3, 0), "this needs Airflow 3").err())
-            .unwrap_or(error)
+        match version {
+            Ok(version) => version.require((3, 0), "this needs Airflow 3").err().unwrap_or(error),
+            Err(_) => error,
+        }
     }
 }
 
@@ -251,7 +251,9 @@ impl AirflowVersion {
     /// Returns whether this is known to be older than the given major and minor version.
     fn is_before(&self, oldest: (u32, u32)) -> bool {
         let mut numbers = self.version.split('.').map(str::parse::<u32>);
-        matches!((numbers.next(), numbers.next()), (Some(Ok(major)), Some(Ok(minor))) if (major, minor) < oldest)
+        let Some(Ok(major)) = numbers.next() else { return false };
+        let Some(Ok(minor)) = numbers.next() else { return false };
+        (major, minor) < oldest
     }
 
     fn require(&self, oldest: (u32, u32), requirement: &'static str) -> Result<(), RequestError> {

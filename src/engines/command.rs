@@ -47,13 +47,15 @@ pub async fn run_command(
         let complaint = String::from_utf8_lossy(&complaint).trim().to_owned();
         return Err(ActuatorError::Failed { command: name.to_owned(), status, complaint });
     }
-    match max_output.filter(|most| output.len() as u64 > *most) {
-        None => Ok(output),
-        Some(most) => Err(ActuatorError::WrongAnswer {
+    if let Some(most) = max_output
+        && output.len() as u64 > most
+    {
+        return Err(ActuatorError::WrongAnswer {
             doing: format!("use the output of {name}"),
             problem: format!("it printed more than {most} bytes; print anything else to standard error"),
-        }),
+        });
     }
+    Ok(output)
 }
 
 /// Writes the input and reads both outputs, until the pipes close, the process exits or `timeout` passes. These run

@@ -74,7 +74,10 @@ impl Connection {
             attempts += 1;
             match self.send(request).await.and_then(Reply::into_success) {
                 Ok(reply) => return Ok(reply),
-                Err(error) => tokio::time::sleep(wait_before_retry(&error, attempts).ok_or(error)?).await,
+                Err(error) => match wait_before_retry(&error, attempts) {
+                    Some(wait) => tokio::time::sleep(wait).await,
+                    None => return Err(error),
+                },
             }
         }
     }

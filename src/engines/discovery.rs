@@ -320,15 +320,15 @@ pub(crate) fn without_graphql_errors(reply: Reply) -> Result<Reply, RequestError
 /// Returns the state of an Airflow DAG, or `None` if its file no longer exists.
 fn dag_state(dag: &ListedDag) -> Option<DiscoveredState> {
     // Airflow calls a DAG stale when its file is gone, but also while that file has an error.
-    Some(match [dag.is_stale, dag.has_import_errors, dag.is_paused] {
-        [Some(true), Some(false), _] => return None,
-        [Some(true), Some(true), _] => {
-            DiscoveredState::Unfit("not added, because Airflow cannot import the DAG's file")
+    match dag {
+        ListedDag { is_stale: Some(true), has_import_errors: Some(false), .. } => None,
+        ListedDag { is_stale: Some(true), has_import_errors: Some(true), .. } => {
+            Some(DiscoveredState::Unfit("not added, because Airflow cannot import the DAG's file"))
         }
-        [Some(false), _, Some(true)] => DiscoveredState::Paused,
-        [Some(false), _, Some(false)] => DiscoveredState::Running,
-        _ => DiscoveredState::Unfit("not added, because Airflow does not report its state"),
-    })
+        ListedDag { is_stale: Some(false), is_paused: Some(true), .. } => Some(DiscoveredState::Paused),
+        ListedDag { is_stale: Some(false), is_paused: Some(false), .. } => Some(DiscoveredState::Running),
+        _ => Some(DiscoveredState::Unfit("not added, because Airflow does not report its state")),
+    }
 }
 
 fn deserialize_field<T: DeserializeOwned>(value: &Value, pointer: &str) -> Result<T, ListError> {

@@ -36,16 +36,18 @@ impl PrefectCredentials {
         transport: &Transport,
         rejection: Option<Rejection<'_>>,
     ) -> Result<Arc<Session>, RequestError> {
-        let lacks_token = rejection.filter(|rejection| asks_for_token(rejection.reply));
-        let login =
-            self.login.session(transport, if lacks_token.is_some() { None } else { rejection }).await?;
+        let (csrf_rejection, login_rejection) = match rejection {
+            Some(rejection) if asks_for_token(rejection.reply) => (Some(rejection), None),
+            other => (None, other),
+        };
+        let login = self.login.session(transport, login_rejection).await?;
         if rejection.is_some_and(|rejection| Arc::ptr_eq(rejection.session, &login)) {
             return Ok(login);
         }
         let mut csrf_headers = self.csrf_headers.lock().await;
         // Another request may have renewed the token since this one was sent.
-        if lacks_token
-            .is_some_and(|used| used.session.headers.get(TOKEN_HEADER) == csrf_headers.get(TOKEN_HEADER))
+        if let Some(rejected) = csrf_rejection
+            && rejected.session.headers.get(TOKEN_HEADER) == csrf_headers.get(TOKEN_HEADER)
         {
             *csrf_headers = request_token(transport, &login).await?;
         }

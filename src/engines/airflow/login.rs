@@ -157,8 +157,9 @@ async fn submit_form(transport: &Transport, user: &str, password: Secret) -> Res
     let mut visitor = cookie_session(&[&form])?;
     visitor.secrets.push(password);
     // Over HTTPS, the protection against CSRF also requires a referrer on the same host.
-    let referrer = format!("{}{FORM_PATH}", transport.url()).parse();
-    visitor.headers.extend(referrer.ok().map(|referrer| (header::REFERER, referrer)));
+    if let Ok(referrer) = format!("{}{FORM_PATH}", transport.url()).parse() {
+        visitor.headers.append(header::REFERER, referrer);
+    }
     let request = Request::new(Method::POST, FORM_PATH)
         .accepting("text/html")
         .with_body("application/x-www-form-urlencoded", body);
@@ -194,5 +195,6 @@ fn find_input<'a>(html: &'a str, name: &str) -> Option<&'a str> {
 }
 
 fn attribute<'a>(element: &'a str, name: &str) -> Option<&'a str> {
-    element.split_once(&format!(" {name}=\""))?.1.split('"').next()
+    let (_, rest) = element.split_once(&format!(" {name}=\""))?;
+    rest.split('"').next()
 }

@@ -138,13 +138,8 @@ impl AirflowReader {
     /// Returns whether any DAG has a task that matches `filter`.
     async fn has_tasks(&self, filter: &str) -> Result<bool, RequestError> {
         let request = Request::get(format!("{}?{filter}&limit=1", self.all_tasks_path()));
-        Ok(!self
-            .api
-            .with_timeout(SIDE_QUERY_TIMEOUT)
-            .read::<Page<IgnoredAny>>(&request)
-            .await?
-            .entries
-            .is_empty())
+        let page: Page<IgnoredAny> = self.api.with_timeout(SIDE_QUERY_TIMEOUT).read(&request).await?;
+        Ok(!page.entries.is_empty())
     }
 
     fn all_tasks_path(&self) -> String {

@@ -37,7 +37,8 @@ impl Login {
     /// Returns the login in a URL, unless this is one already.
     #[must_use]
     pub fn or_from_url(self, url: &str) -> Self {
-        match (self, split_login(url).1) {
+        let (_, url_login) = split_login(url);
+        match (self, url_login) {
             (Self::Anonymous, Some((user, password))) => {
                 Self::Password { user, password: Secret::from_network(password).into() }
             }

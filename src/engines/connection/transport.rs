@@ -70,14 +70,16 @@ impl Endpoint {
     /// Creates an endpoint without extra headers.
     #[must_use]
     pub fn new(client: HttpClient, url: &str) -> Self {
-        Self { client, url: split_login(url).0.trim_end_matches('/').to_owned(), header_file: None }
+        let (public_url, _login) = split_login(url);
+        Self { client, url: public_url.trim_end_matches('/').to_owned(), header_file: None }
     }
 
     fn extra_headers(&self) -> Result<Session, RequestError> {
         let mut session = Session::default();
-        for (name, value) in self.header_file.as_ref().map(HeaderFile::read).transpose()?.unwrap_or_default()
-        {
-            session.add_header(&name, "", &value)?;
+        if let Some(file) = &self.header_file {
+            for (name, value) in file.read()? {
+                session.add_header(&name, "", &value)?;
+            }
         }
         Ok(session)
     }
@@ -136,7 +138,9 @@ impl Transport {
         let client = session.client.as_ref().unwrap_or(&self.endpoint.client);
         let sent = client.exchange(request.method.clone(), &address, headers, body, self.limits).await;
         let (response, headers) = sent.map_err(|error| error.with_address(&shown))?;
-        if let (StatusCode::TOO_MANY_REQUESTS, Some(wait)) = (response.status, response.retry_after) {
+        if response.status == StatusCode::TOO_MANY_REQUESTS
+            && let Some(wait) = response.retry_after
+        {
             self.throttle.pause_for(wait);
         }
         Ok(Reply { address: shown, response, headers, secrets })

@@ -92,11 +92,12 @@ impl ClusterCredentials {
             None => (Ok(PluginCredentials::default()), FILE_LIFETIME),
         };
         let result = issued.and_then(|issued| self.connect(issued)).map(Arc::new);
-        if let (Err(error), Some(Login { result: Ok(used), at, lifetime })) = (&result, &mut *latest)
+        if let Err(KubeconfigError(error)) = &result
+            && let Some(Login { result: Ok(used), at, lifetime }) = &mut *latest
             && is_usable(used)
         {
             // Credentials are renewed early, so the old ones are used until the server rejects them.
-            tracing::warn!(target: LOG_TARGET, error = error.0, "cannot renew the Kubernetes credentials; using the previous ones");
+            tracing::warn!(target: LOG_TARGET, error, "cannot renew the Kubernetes credentials; using the previous ones");
             *at = Instant::now();
             *lifetime = FILE_LIFETIME;
             return Ok(Arc::clone(used));
@@ -107,16 +108,15 @@ impl ClusterCredentials {
     /// Builds a client from a plugin's credentials, or else from those in the kubeconfig.
     fn connect(&self, issued: PluginCredentials) -> Result<Session, KubeconfigError> {
         let ClusterAccess { authority, certificate, key, token, .. } = &self.access;
-        let secret = |issued: Option<String>, configured: &Option<Credential>| {
-            let issued = issued.filter(|text| !text.is_empty()).map(Secret::from_network);
-            issued.map(Ok).or_else(|| configured.as_ref().map(Credential::read_secret)).transpose()
+        let secret = |issued: Option<String>, configured: &Option<Credential>| match issued {
+            Some(text) if !text.is_empty() => Ok(Some(Secret::from_network(text))),
+            Some(_) | None => configured.as_ref().map(Credential::read_secret).transpose(),
         };
         let authority = authority.as_ref().map(Credential::read_public).transpose()?;
-        let issued_certificate = issued.client_certificate_data.filter(|text| !text.is_empty());
-        let certificate = issued_certificate
-            .map(Ok)
-            .or_else(|| certificate.as_ref().map(Credential::read_public))
-            .transpose()?;
+        let certificate = match issued.client_certificate_data {
+            Some(text) if !text.is_empty() => Some(text),
+            Some(_) | None => certificate.as_ref().map(Credential::read_public).transpose()?,
+        };
         let key = secret(issued.client_key_data, key)?;
         if certificate.is_some() != key.is_some() {
             let problem = "the kubeconfig's user needs both a client certificate and its key";
@@ -143,7 +143,7 @@ impl Credentials for ClusterCredentials {
                 return Ok(Arc::clone(session));
             }
             let rejected = rejection.map(|rejection| rejection.session);
-            self.current(rejected).await.map_err(|error| RequestError::Credentials(error.0))
+            self.current(rejected).await.map_err(|KubeconfigError(text)| RequestError::Credentials(text))
         })
     }
 }

@@ -138,7 +138,9 @@ impl ClusterAccess {
             vec![path.to_owned()]
         } else if let Some(list) = variable("KUBECONFIG") {
             env::split_paths(&list).filter(|path| path.exists()).collect()
-        } else if let (Some(host), None) = (variable("KUBERNETES_SERVICE_HOST"), context) {
+        } else if let Some(host) = variable("KUBERNETES_SERVICE_HOST")
+            && context.is_none()
+        {
             let port = variable("KUBERNETES_SERVICE_PORT");
             return Ok(Self::in_cluster(&host, port.as_deref().unwrap_or("443")));
         } else {

@@ -28,11 +28,8 @@ impl YamlNode {
             Self::Mapping(Entries(entries)) => {
                 let mut mapping = Map::new();
                 for (key, value) in entries {
-                    set(
-                        &mut mapping,
-                        key.as_str().map_or_else(|| key.to_string(), str::to_owned),
-                        value.into_merged(),
-                    );
+                    let key = key.as_str().map_or_else(|| key.to_string(), str::to_owned);
+                    set(&mut mapping, key, value.into_merged());
                 }
                 Value::Object(mapping)
             }

@@ -161,7 +161,7 @@ pub(super) fn to_definitions(
 
 fn to_definition(cron: &CronWorkflow, workflows: &[&Workflow], now: UnixMillis) -> Definition {
     let Object { metadata, spec, status } = cron;
-    let last_scheduled = status.last_scheduled_time.unwrap_or(metadata.creation_timestamp).0;
+    let Time(last_scheduled) = status.last_scheduled_time.unwrap_or(metadata.creation_timestamp);
     let schedules = Vec::from_iter(
         spec.schedules.iter().chain([&spec.schedule]).map(String::as_str).filter(|text| !text.is_empty()),
     );
@@ -295,7 +295,7 @@ fn find_start_of_debt(
 
 fn to_run(workflow: &Workflow, cron: &str) -> Run {
     let Object { metadata, status, .. } = workflow;
-    let created = metadata.creation_timestamp.0;
+    let Time(created) = metadata.creation_timestamp;
     // `argo retry` sets the start again.
     let queued = status.started_at.map_or(created, |time| time.0);
     let ended = status.finished_at.map_or(queued, |time| time.0);
@@ -318,6 +318,8 @@ fn to_cause(workflow: &Workflow) -> Option<(String, Cause)> {
     let WorkflowStatus { phase, message, .. } = &workflow.status;
     let name = &workflow.metadata.name;
     let summary = format!("the Workflow {} is in the phase {}", bounded_text(name), bounded_text(phase));
-    (!message.is_empty())
-        .then(|| (name.clone(), Cause::Reported { summary, error: Some(bounded_text(message)) }))
+    if message.is_empty() {
+        return None;
+    }
+    Some((name.clone(), Cause::Reported { summary, error: Some(bounded_text(message)) }))
 }

@@ -215,8 +215,12 @@ impl Metadata {
         let settings = self.annotations.iter().filter(|(key, _)| key.starts_with("quorate/"));
         // A later tag takes precedence.
         let tags = bounded_labels(self.labels.iter().chain(settings).map(|(key, value)| to_tag(key, value)));
-        let since_success = listed.runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
-        let is_failing = since_success.filter_map(Run::failed_at).next().is_some();
+        let is_failing = listed
+            .runs
+            .automatic()
+            .rev()
+            .take_while(|run| run.succeeded_at().is_none())
+            .any(|run| run.failed_at().is_some());
         Definition {
             labels: Labels { name: bounded_text(&id), owners: vec![bounded_text(&self.namespace)], tags },
             id,
@@ -245,7 +249,10 @@ pub(super) fn to_timetable(schedule: &str, zone: Option<&str>, anchor: UnixMilli
     let schedule = schedule.trim();
     let prefixed =
         ["CRON_TZ=", "TZ="].iter().find_map(|prefix| schedule.strip_prefix(prefix)?.split_once(' '));
-    let (zone, expression) = prefixed.map_or((zone, schedule), |(zone, rest)| (Some(zone), rest));
+    let (zone, expression) = match prefixed {
+        Some((zone, rest)) => (Some(zone), rest),
+        None => (zone, schedule),
+    };
     let Some(interval) = expression.trim().strip_prefix("@every ") else {
         return Timetable::cron(expression, zone, RepeatedHour::RunsTwice);
     };

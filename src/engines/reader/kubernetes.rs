@@ -153,7 +153,7 @@ pub(super) fn to_definitions(cron_jobs: &[CronJob], jobs: &[Job]) -> Vec<Definit
 
 fn to_definition(cron_job: &CronJob, jobs: &[&Job]) -> Definition {
     let Object { metadata, spec, status } = cron_job;
-    let anchor = status.last_schedule_time.unwrap_or(metadata.creation_timestamp).0;
+    let Time(anchor) = status.last_schedule_time.unwrap_or(metadata.creation_timestamp);
     let timetables = Vec::from_iter(to_timetable(&spec.schedule, spec.time_zone.as_deref(), anchor));
     let mut runs = Runs::from_iter(jobs.iter().map(|job| to_run(job)));
     if let Some(success) = find_deleted_success(status, &runs, &timetables) {
@@ -188,7 +188,7 @@ fn to_definition(cron_job: &CronJob, jobs: &[&Job]) -> Definition {
 
 /// Rebuilds the newest success if its Job is gone. Nothing shows whether that Job was manual.
 fn find_deleted_success(status: &CronJobStatus, runs: &Runs, timetables: &[Timetable]) -> Option<Run> {
-    let ended = status.last_successful_time?.0;
+    let Time(ended) = status.last_successful_time?;
     if runs.iter().any(|run| run.succeeded_at() >= Some(ended)) {
         return None;
     }
@@ -207,7 +207,7 @@ fn find_deleted_success(status: &CronJobStatus, runs: &Runs, timetables: &[Timet
 
 fn to_run(job: &Job) -> Run {
     let Object { metadata, status, .. } = job;
-    let queued = metadata.creation_timestamp.0;
+    let Time(queued) = metadata.creation_timestamp;
     let ended = |kind| Some(find_condition(job, kind)?.last_transition_time.map_or(queued, |time| time.0));
     let state = match (ended("Complete"), ended("Failed")) {
         (Some(ended), _) => {
@@ -234,7 +234,7 @@ fn find_due_time(job: &Job) -> Option<UnixMillis> {
     let minutes: u64 = job.metadata.name.rsplit('-').next()?.parse().ok()?;
     let due = UnixMillis::new(minutes.checked_mul(60_000)?);
     // A person's Job can have any number in its name.
-    let created = job.metadata.creation_timestamp.0;
+    let Time(created) = job.metadata.creation_timestamp;
     (created.minus(MAX_START_DELAY)..=created.plus(MAX_CLOCK_SKEW)).contains(&due).then_some(due)
 }
 

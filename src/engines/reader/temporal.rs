@@ -127,7 +127,10 @@ impl Reader for TemporalReader {
     }
 
     fn link(&self, schedule: &Definition, run: Option<&str>) -> Option<String> {
-        let (kind, id) = run.map_or(("schedules", schedule.id.as_str()), |run| ("workflows", run));
+        let (kind, id) = match run {
+            Some(run) => ("workflows", run),
+            None => ("schedules", schedule.id.as_str()),
+        };
         Some(format!("{}{}/{kind}/{}", self.connection.url(), self.within, percent_encode_value(id)))
     }
 }
@@ -252,8 +255,9 @@ fn complete_runs(schedule: &Definition, info: &ScheduleInfo, retained: &Runs) ->
         }
     }
     // An earlier Schedule with this ID started its runs before the creation, and a deploy must not excuse them.
-    let is_backfill =
-        |run: &Run| info.create_time.is_some_and(|created| run.due < created.0 && run.queued >= created.0);
+    let is_backfill = |run: &Run| {
+        info.create_time.is_some_and(|super::Time(created)| run.due < created && run.queued >= created)
+    };
     let mark = |run: Run| if is_backfill(&run) { Run { trigger: Trigger::Manual, ..run } } else { run };
     expired.into_iter().chain(retained.iter().cloned()).map(mark).collect()
 }

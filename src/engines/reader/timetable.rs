@@ -107,10 +107,11 @@ pub(crate) fn parse_cron(schedule: &str) -> Option<Cron> {
             Some(_) | None => item.to_owned(),
         }
     };
-    let rewrite = |(index, field): (usize, &&str)| {
+    let rewrite = |index: usize, field: &str| {
         Vec::from_iter(field.split(',').map(|item| unwrap_range(index, item))).join(",")
     };
-    parser.parse(&Vec::from_iter(fields.iter().enumerate().map(rewrite)).join(" ")).ok()
+    let rewritten = Vec::from_iter(fields.iter().enumerate().map(|(index, field)| rewrite(index, field)));
+    parser.parse(&rewritten.join(" ")).ok()
 }
 
 /// Searches one offset from UTC at a time, as a clock on the wall passes through them.

@@ -77,7 +77,9 @@ impl AirflowReader {
             return Ok(None);
         };
         let state = task.state.as_deref().unwrap_or_default();
-        if let ("scheduled", Some(pool)) = (state, &task.pool) {
+        if state == "scheduled"
+            && let Some(pool) = &task.pool
+        {
             let request = Request::get(format!("{}/pools/{}", self.base(), percent_encode_value(pool)));
             let task = task_name(task);
             let pool = bounded_text(pool);

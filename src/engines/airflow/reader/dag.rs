@@ -55,9 +55,9 @@ fn find_last_parses(dags: &[ListedDag]) -> BTreeMap<Option<String>, Time> {
         Vec::from_iter(dags.iter().filter_map(|dag| Some((dag.last_parsed_time?, &dag.fileloc))));
     parsed.sort_unstable();
     let mut starts: BTreeMap<Option<String>, Time> = BTreeMap::new();
-    for (time, file) in parsed.into_iter().rev() {
-        let start = starts.entry(file.clone()).or_insert(time);
-        if start.0.since(time.0) <= SAME_PARSE {
+    for (Time(time), file) in parsed.into_iter().rev() {
+        let Time(start) = starts.entry(file.clone()).or_insert(Time(time));
+        if start.since(time) <= SAME_PARSE {
             *start = time;
         }
     }

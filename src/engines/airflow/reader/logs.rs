@@ -69,7 +69,10 @@ pub(super) fn last_error_line(log: &str) -> Option<&str> {
     // The next entry starts with its time in brackets.
     let own_entry = log.rsplit_once(TASK_FAILURE).and_then(|(_, rest)| rest.split("\n[").next());
     let exception = own_entry.and_then(last_exception).or_else(|| last_exception(log));
-    exception.or_else(|| log.lines().rev().find_map(|line| Some(line.split_once(" ERROR - ")?.1)))
+    exception.or_else(|| {
+        let (_, message) = log.lines().rev().find_map(|line| line.split_once(" ERROR - "))?;
+        Some(message)
+    })
 }
 
 /// Returns the line that names the exception of the last Python traceback in `text`.

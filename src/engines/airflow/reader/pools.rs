@@ -94,9 +94,8 @@ impl AirflowReader {
         let waiting = runnable.clone().count() as u64;
         if waiting == 0 {
             // The tasks of paused DAGs may have crowded out the others.
-            return Ok(
-                (unpaused.count() > 0 || page.entries.len() >= page.total_entries).then(Backlog::default)
-            );
+            let is_known_empty = unpaused.count() > 0 || page.entries.len() >= page.total_entries;
+            return Ok(is_known_empty.then(Backlog::default));
         }
         let oldest_wait = runnable.filter_map(|task| Some(task.scheduled_when?.0)).min();
         let since = query_time(Backlog::moving_since(oldest_wait, now));

@@ -175,7 +175,7 @@ impl Health {
             ("DAG processor", self.dag_processor),
             (TRIGGERER, self.triggerer),
         ];
-        let to_component = |(name, health): (&'static str, Option<ComponentHealth>)| {
+        let to_component = |name: &'static str, health: Option<ComponentHealth>| {
             let ComponentHealth { status, heartbeat } = health?;
             Some(Component {
                 name,
@@ -185,6 +185,6 @@ impl Health {
                 last_heartbeat: heartbeat.map(|time| time.0),
             })
         };
-        reported.into_iter().filter_map(to_component).collect()
+        reported.into_iter().filter_map(|(name, health)| to_component(name, health)).collect()
     }
 }

@@ -162,7 +162,10 @@ impl History<'_> {
 
     /// Returns whether the count of the run's own partition has restarted since it failed.
     async fn is_partition_repaired(&mut self, job: &DagsterJob, failed: &Run) -> Result<bool, ListError> {
-        let Some(name) = failed.partition().filter(|_| job.partition().is_none()) else { return Ok(false) };
+        if job.partition().is_some() {
+            return Ok(false);
+        }
+        let Some(name) = failed.partition() else { return Ok(false) };
         let own = job.with_partition(name);
         // The run may have written this asset itself, and failed for another.
         if let Subject::Asset(path) = &own.subject
@@ -324,10 +327,10 @@ impl History<'_> {
 
 /// Returns whether a run belongs to no other job than `job`, and was not started by automation.
 fn is_manual_repair(run: &Value, job: &str) -> bool {
-    run["jobName"].as_str().is_some_and(|name| name == job || name.starts_with("__ASSET_JOB"))
-        && !items(&run["tags"])
-            .filter_map(|tag| tag["key"].as_str())
-            .any(|key| AUTOMATION_TAGS.contains(&key))
+    let is_same_job =
+        run["jobName"].as_str().is_some_and(|name| name == job || name.starts_with("__ASSET_JOB"));
+    let mut tag_keys = items(&run["tags"]).filter_map(|tag| tag["key"].as_str());
+    is_same_job && !tag_keys.any(|key| AUTOMATION_TAGS.contains(&key))
 }
 
 #[cfg(test)]

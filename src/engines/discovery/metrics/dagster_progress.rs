@@ -75,7 +75,8 @@ impl RunProgress {
     ) -> Result<u64, ListError> {
         self.track_runs(data, now)?;
         let Some((since, quietest)) = self.longest_stall(data, now)? else { return Ok(0) };
-        let Some((id, position)) = quietest.and_then(|id| self.logs.get_mut(id).map(|log| (id, log))) else {
+        let Some(id) = quietest else { return Ok(seconds_since(since, now)) };
+        let Some(position) = self.logs.get_mut(id) else {
             return Ok(seconds_since(since, now));
         };
         let request = json!({ "query": EVENTS_QUERY, "variables": { "id": id, "after": position.cursor } });
@@ -102,16 +103,17 @@ impl RunProgress {
         for (name, limit) in read_limits(data, &queued) {
             let oldest =
                 limit.waits.iter().copied().reduce(f64::min).map(|time| time.max(seconds(self.polled_at)));
-            let clock = known.get(&name).copied().filter(|_| oldest.is_some() || is_truncated);
+            let may_have_waiting_work = oldest.is_some() || is_truncated;
+            let clock = if may_have_waiting_work { known.get(&name).copied() } else { None };
             let Some(since) = clock.or(oldest).map(|time| time.max(limit.last_start)) else { continue };
             self.clocks.insert(name, since);
             let logs = limit.holders.into_iter().filter_map(|id| self.logs.get(id).map(|log| (log.time, id)));
-            let quietest = logs.min_by(|left, right| left.0.total_cmp(&right.0));
+            let quietest = logs.min_by(|(left, _), (right, _)| left.total_cmp(right));
             let active_at = quietest.map_or(seconds(self.busy_at), |(time, _)| time);
             stalls.push((since.max(active_at), quietest.map(|(_, id)| id)));
         }
         self.polled_at = now;
-        Ok(stalls.into_iter().min_by(|left, right| left.0.total_cmp(&right.0)))
+        Ok(stalls.into_iter().min_by(|(left, _), (right, _)| left.total_cmp(right)))
     }
 
     fn track_runs(&mut self, data: &Value, now: UnixMillis) -> Result<(), ListError> {

@@ -52,7 +52,8 @@ impl FailingTriggers {
             self.count =
                 finished.await.ok().map(|read| read.map(|triggers| self.count_failing(&triggers, now)));
         }
-        if self.reading.is_none() && !(self.started_at..self.started_at.plus(READ_INTERVAL)).contains(&now) {
+        let has_started_recently = (self.started_at..self.started_at.plus(READ_INTERVAL)).contains(&now);
+        if self.reading.is_none() && !has_started_recently {
             self.started_at = now;
             self.reading = Some(tokio::spawn(read_triggers(api.clone())));
         }
@@ -78,7 +79,9 @@ impl FailingTriggers {
                 .copied()
                 .filter(|due| Some(*due) > newest)
                 .or_else(|| next_tick(trigger, now));
-            self.due.extend(due.map(|due| (key, due)));
+            if let Some(due) = due {
+                self.due.insert(key, due);
+            }
             let is_overdue = due.is_some_and(|due| seconds_since(due, now) >= OVERDUE_SECONDS);
             count += usize::from(is_overdue || is_failing(&trigger["state"]));
         }

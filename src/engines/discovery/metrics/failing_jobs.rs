@@ -48,7 +48,8 @@ impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
         self.is_truncated = is_truncated;
         let mut newest = BTreeMap::new();
         for (job, run) in failed {
-            newest.entry(job).or_insert((run, 0)).1 += 1;
+            let (_, failed_runs) = newest.entry(job).or_insert((run, 0));
+            *failed_runs += 1;
         }
         self.jobs.retain(|job, state| {
             newest.contains_key(job) || (is_truncated && state.noticed_at.plus(FAILURE_AGE) > now)
@@ -56,8 +57,8 @@ impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
         for (job, (run, failed_runs)) in newest {
             let known = self.jobs.get(&job);
             if known.is_none_or(|state| state.newest_failed_run != run || state.failed_runs != failed_runs) {
-                let (failures, read_at) =
-                    known.map(|state| (state.failures, state.read_at)).unwrap_or_default();
+                let failures = known.map_or(0, |state| state.failures);
+                let read_at = known.map(|state| state.read_at).unwrap_or_default();
                 let state = JobState {
                     newest_failed_run: run,
                     has_unread_failure: true,

@@ -75,8 +75,8 @@ impl MetricsPoller {
         }
         let mut reads = Vec::new();
         for (name, pool) in pools.clone() {
-            let period = (self.counted_until(&name), now);
-            reads.push(async move { (read_pool(api, &name, &pool, period).await, name) });
+            let since = self.counted_until(&name);
+            reads.push(async move { (read_pool(api, &name, &pool, since, now).await, name) });
         }
         let mut reads = stream::iter(reads).buffered(CONCURRENT_POOLS);
         let mut unanswered = 0;
@@ -105,23 +105,7 @@ impl MetricsPoller {
         selectors: &[Selector],
         now: UnixMillis,
     ) -> Result<Vec<Value>, ListError> {
-        let mut failed = Vec::new();
-        let mut is_truncated = false;
-        // A run that crashes before it starts may have no end time, and one may fail long after it was due.
-        for (time, sort) in
-            [("end_time", "END_TIME_DESC"), ("expected_start_time", "EXPECTED_START_TIME_DESC")]
-        {
-            let recent = json!({
-                "state": { "type": { "any_": FAILED } },
-                time: { "after_": format_time(now.minus(FAILURE_AGE)) },
-                "deployment_id": { "is_null_": false },
-            });
-            let runs = list_runs(api, &json!({}), &recent, sort, RUNS_PER_PAGE).await?;
-            is_truncated |= runs.len() >= RUNS_PER_PAGE;
-            failed.extend(runs);
-        }
-        let ids = |run| Ok((deserialize_field(run, "/deployment_id")?, deserialize_field(run, "/id")?));
-        let mut failed: Vec<(String, String)> = failed.iter().map(ids).collect::<Result<_, ListError>>()?;
+        let (mut failed, is_truncated) = list_recent_failures(api, now).await?;
         // The lists can be truncated, so a deployment that a policy selects is read as if it had one.
         let selected = sparse::selected_labels(selectors, FAILURES_METRIC, &["deployment"]);
         let named = find_selected_deployments(api, &selected).await?;
@@ -165,6 +149,31 @@ impl MetricsPoller {
     }
 }
 
+/// Returns the deployment's ID and the run's ID for each recent failure, and whether the list is truncated.
+async fn list_recent_failures(
+    api: &EngineClient,
+    now: UnixMillis,
+) -> Result<(Vec<(String, String)>, bool), ListError> {
+    let mut failed = Vec::new();
+    let mut is_truncated = false;
+    // A run that crashes before it starts may have no end time, and one may fail long after it was due.
+    for (time, sort) in [("end_time", "END_TIME_DESC"), ("expected_start_time", "EXPECTED_START_TIME_DESC")] {
+        let recent = json!({
+            "state": { "type": { "any_": FAILED } },
+            time: { "after_": format_time(now.minus(FAILURE_AGE)) },
+            "deployment_id": { "is_null_": false },
+        });
+        let runs = list_runs(api, &json!({}), &recent, sort, RUNS_PER_PAGE).await?;
+        is_truncated |= runs.len() >= RUNS_PER_PAGE;
+        failed.extend(runs);
+    }
+    let mut ids = Vec::new();
+    for run in &failed {
+        ids.push((deserialize_field(run, "/deployment_id")?, deserialize_field(run, "/id")?));
+    }
+    Ok((ids, is_truncated))
+}
+
 /// Returns the deployments whose names are in the labels `selected`. Several flows can have a deployment of one name.
 async fn find_selected_deployments(api: &EngineClient, selected: &[Value]) -> Result<Vec<Value>, ListError> {
     let names = Vec::from_iter(selected.iter().map(|labels| &labels["deployment"]));
@@ -205,8 +214,11 @@ fn paused_at(deployment: &Value) -> Option<UnixMillis> {
         return parse_time(&deployment["updated"]);
     }
     let schedules = deployment["schedules"].as_array()?;
-    let updated = schedules.iter().filter_map(|schedule| parse_time(&schedule["updated"])).max();
-    updated.filter(|_| schedules.iter().all(|schedule| schedule["active"] == false))
+    let are_all_inactive = schedules.iter().all(|schedule| schedule["active"] == false);
+    if !are_all_inactive {
+        return None;
+    }
+    schedules.iter().filter_map(|schedule| parse_time(&schedule["updated"])).max()
 }
 
 async fn find_deployments(api: &EngineClient, ids: &[&String]) -> Result<Vec<Value>, ListError> {
@@ -239,7 +251,8 @@ async fn read_pool(
     api: &EngineClient,
     name: &str,
     pool: &Value,
-    (since, now): (UnixMillis, UnixMillis),
+    since: UnixMillis,
+    now: UnixMillis,
 ) -> Result<Vec<Value>, ListError> {
     let labels = json!({ "work_pool": name });
     let ended = json!({ "after_": format_time(since), "before_": format_time(now) });

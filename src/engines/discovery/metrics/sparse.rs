@@ -47,13 +47,13 @@ pub(super) fn samples(
         }
     }
     for wanted in selected {
-        let series = match found.iter().find(|(labels, _)| has_labels(labels, wanted)) {
+        let (labels, value) = match found.iter().find(|(labels, _)| has_labels(labels, wanted)) {
             Some((labels, value)) => (labels, *value),
             None if is_healthy(wanted) => (wanted, 0),
             None => continue,
         };
-        if sent.iter().all(|(labels, _)| *labels != series.0) {
-            sent.push(series);
+        if sent.iter().all(|(other, _)| *other != labels) {
+            sent.push((labels, value));
         }
     }
     sent.into_iter().map(|(labels, value)| gauge(metric, value, labels)).collect()

@@ -76,14 +76,8 @@ impl DagsterReader {
                 last_heartbeat,
             })
         };
-        Ok(data
-            .instance
-            .health
-            .daemons
-            .iter()
-            .filter(|daemon| daemon.required)
-            .filter_map(to_component)
-            .collect())
+        let required = data.instance.health.daemons.iter().filter(|daemon| daemon.required);
+        Ok(required.filter_map(to_component).collect())
     }
 
     /// By default, Dagster never frees the slots of a run that was killed.
@@ -95,13 +89,13 @@ impl DagsterReader {
             BTreeMap::from_iter(pools.iter().flat_map(|pool| pool.runs.iter().map(|run| (run, &pool.name))));
         let attempts = self.find_attempts(&Vec::from_iter(holders.keys().copied())).await?;
         // A run that has been deleted is dead too.
-        for alive in attempts
-            .iter()
-            .filter(|attempt| attempt.ended().is_none_or(|ended| now.since(ended) < RELEASE_TIME))
-        {
-            holders.remove(&alive.run_id);
+        for attempt in &attempts {
+            let may_hold_slots = attempt.ended().is_none_or(|ended| now.since(ended) < RELEASE_TIME);
+            if may_hold_slots {
+                holders.remove(&attempt.run_id);
+            }
         }
-        let to_blocker = |(run, pool): (&String, &String)| {
+        let to_blocker = |run: &str, pool: &str| {
             let mutation = format!(
                 "mutation {{ freeConcurrencySlotsForRun(runId: \"{}\") }}",
                 percent_encode_value(run)
@@ -111,6 +105,6 @@ impl DagsterReader {
                 format!("curl -H 'Content-Type: application/json' -d '{body}' {}", self.connection.url());
             Blocker::HeldSlot { run: bounded_text(run), pool: Some(bounded_text(pool)), command }
         };
-        Ok(holders.into_iter().map(to_blocker).collect())
+        Ok(holders.into_iter().map(|(run, pool)| to_blocker(run, pool)).collect())
     }
 }

@@ -101,25 +101,24 @@ impl DagsterReader {
         let mut periods = Vec::new();
         for (search, good) in searches.into_iter().zip(last_good) {
             let id = search.names.id();
-            match earlier.get(&id).filter(|start| start.is_searched).map(|start| start.at) {
-                Some(start)
-                    if good.unwrap_or(search.after) < start
-                        || (good.is_none() && search.after == oldest_tick_time(now)) =>
-                {
-                    starts.insert(id, start);
-                }
-                Some(_) | None => {
-                    periods.push(Search { statuses: FAILED, after: good.unwrap_or(search.after), ..search });
-                }
+            let failing_after = good.unwrap_or(search.after);
+            let has_no_good_tick = good.is_none() && search.after == oldest_tick_time(now);
+            if let Some(start) = earlier.get(&id)
+                && start.is_searched
+                && (failing_after < start.at || has_no_good_tick)
+            {
+                starts.insert(id, start.at);
+            } else {
+                periods.push(Search { statuses: FAILED, after: failing_after, ..search });
             }
         }
+        // Bisect all periods together, to find the first failed tick in each.
         while !periods.is_empty() {
-            let to_first_half = |period: &Search<'_>| {
+            let midpoint = |period: &Search<'_>| {
                 period.after.plus(Millis::new(period.before.since(period.after).as_millis() / 2))
             };
-            let halves = Vec::from_iter(
-                periods.iter().map(|period| Search { before: to_first_half(period), ..*period }),
-            );
+            let halves =
+                Vec::from_iter(periods.iter().map(|period| Search { before: midpoint(period), ..*period }));
             for ((period, half), found) in periods.iter_mut().zip(&halves).zip(self.search(&halves).await?) {
                 match found {
                     Some(failed) => period.before = failed.min(half.before),

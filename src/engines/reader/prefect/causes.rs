@@ -91,12 +91,16 @@ impl PrefectReader {
         let queue: Queue = self.connection.read(&request).await?;
         let is_full =
             queue.concurrency_limit.zip(queue.active_slots).is_some_and(|(limit, used)| used >= limit);
-        let condition = match queue.status.as_deref() {
-            _ if queue.is_paused => Some("is paused"),
-            Some("NOT_READY") => Some("has no worker online"),
-            Some(_) | None => is_full.then_some("is full"),
+        let condition = if queue.is_paused {
+            "is paused"
+        } else if queue.status.as_deref() == Some("NOT_READY") {
+            "has no worker online"
+        } else if is_full {
+            "is full"
+        } else {
+            return Ok(None);
         };
-        Ok(condition.map(|condition| format!("{} {condition}", bounded_text(&queue.name))))
+        Ok(Some(format!("{} {condition}", bounded_text(&queue.name))))
     }
 
     /// Returns the runs that Prefect shows as running, although their heartbeats have stopped.

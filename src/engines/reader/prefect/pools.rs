@@ -148,7 +148,10 @@ impl PrefectReader {
         now: UnixMillis,
     ) -> Result<Backlog, RequestError> {
         // The runs of other pools may have crowded out this one's.
-        let alone = if late.is_empty() { self.list_late_runs(&[pool]).await?.0 } else { Vec::new() };
+        let mut alone = Vec::new();
+        if late.is_empty() {
+            (alone, _) = self.list_late_runs(&[pool]).await?;
+        }
         let mut late = Vec::from_iter(late.into_iter().chain(&alone));
         let path = format!("/work_pools/{}/queues/filter", percent_encode_value(&pool.name));
         let (queues, _) = self.read_page::<Queue>(&path, &json!({}), 0).await?;

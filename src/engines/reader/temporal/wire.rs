@@ -160,21 +160,27 @@ impl Schedule {
 impl Spec {
     fn describe(&self) -> Option<String> {
         let mut parts = Vec::from_iter(self.interval.iter().map(|spec| format!("every {}", spec.interval)));
-        parts.extend(self.structured_calendar.first().map(|_| "by calendar".to_owned()));
+        if !self.structured_calendar.is_empty() {
+            parts.push("by calendar".to_owned());
+        }
         (!parts.is_empty()).then(|| bounded_text(&parts.join(" and ")))
     }
 
     /// Returns the seconds of a minute at which it can be due.
     fn due_seconds(&self) -> BTreeSet<u8> {
         let parse = |text: &String| text.trim_end_matches('s').parse::<u64>().unwrap_or(1) % 60;
-        let of_intervals = self.interval.iter().flat_map(|spec| {
-            (0..60)
-                .map(move |count| (spec.phase.as_ref().map_or(0, parse) + count * parse(&spec.interval)) % 60)
-        });
-        let ranges = self.structured_calendar.iter().flat_map(|calendar| &calendar.second);
-        let of_calendars = ranges
-            .flat_map(|range| (range.start..=range.end.max(range.start)).step_by(range.step.max(1).into()));
-        of_intervals.filter_map(|second| second.try_into().ok()).chain(of_calendars).collect()
+        let mut seconds = BTreeSet::new();
+        for spec in &self.interval {
+            let phase = spec.phase.as_ref().map_or(0, parse);
+            let interval = parse(&spec.interval);
+            // The second of the minute repeats after at most 60 intervals.
+            seconds.extend((0..60).filter_map(|count| u8::try_from((phase + count * interval) % 60).ok()));
+        }
+        for range in self.structured_calendar.iter().flat_map(|calendar| &calendar.second) {
+            let end = range.end.max(range.start);
+            seconds.extend((range.start..=end).step_by(range.step.max(1).into()));
+        }
+        seconds
     }
 }
 

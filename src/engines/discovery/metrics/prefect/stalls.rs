@@ -74,7 +74,7 @@ pub(super) async fn read_stalls(
     let overdue = list_overdue(api, now).await?;
     let mut reads = Vec::new();
     for (wait, since) in find_waits(&overdue, now)? {
-        reads.push(read_stall(api, pools, wait, (since, now)));
+        reads.push(read_stall(api, pools, wait, since, now));
     }
     let mut reads = stream::iter(reads).buffered(CONCURRENT_POOLS);
     let mut by_pool: BTreeMap<String, u64> = BTreeMap::new();
@@ -177,11 +177,12 @@ async fn read_stall(
     api: &EngineClient,
     pools: &BTreeMap<String, Value>,
     wait: Wait,
-    (since, now): (UnixMillis, UnixMillis),
+    since: UnixMillis,
+    now: UnixMillis,
 ) -> Result<Stall, ListError> {
     let source = api.call(&wait.path, None).await?;
     let is_queue = wait.path.starts_with("/work_queues/");
-    let pool = source["work_pool_name"].as_str().filter(|_| is_queue);
+    let pool = if is_queue { source["work_pool_name"].as_str() } else { None };
     let key = if pool.is_some() { "work_pool_queues" } else { "deployments" };
     let own = json!({ key: { "id": { "any_": [source["id"]] } } });
     let is_held =
