@@ -106,7 +106,7 @@ impl WatchFile {
         let Ok(text) = text_file::read(path) else { return false };
         let has_line = |name: &str| text.lines().any(|line| line.replace([' ', '\t'], "").starts_with(name));
         let has_destination = has_line("[[destination]]") || has_line("webhook_url_file=");
-        if has_line("metrics_to=") || has_line("[[query]]") || has_line("state_dir=") && has_destination {
+        if has_line("metrics_to=") || has_line("[[query]]") || (has_line("state_dir=") && has_destination) {
             return true;
         }
         if !has_line("[[engine]]") && !has_line("[[pipeline]]") {
@@ -206,11 +206,13 @@ impl WatchFile {
 }
 
 fn read_override(table: &Spanned<RawOverride>, source: ConfigText<'_>) -> Result<Override, ConfigError> {
-    let duration = |text: &Option<Spanned<DurationText>>| match text {
-        Some(text) if text.get_ref().0 < Settings::MIN_DURATION => {
-            Err(source.error(text.span(), "the duration must be at least 1s"))
+    let duration = |text: &Option<Spanned<DurationText>>| {
+        let Some(text) = text else { return Ok(None) };
+        let DurationText(duration) = *text.get_ref();
+        if duration < Settings::MIN_DURATION {
+            return Err(source.error(text.span(), "the duration must be at least 1s"));
         }
-        Some(_) | None => Ok(text.as_ref().map(|text| text.get_ref().0)),
+        Ok(Some(duration))
     };
     let RawOverride { name, tag, owner, deadline, every, ignore, min_allowance, min_period } =
         table.get_ref();

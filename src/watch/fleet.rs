@@ -130,7 +130,9 @@ impl Fleet {
         }
         let unread = fleet.entries.values().filter(|entry| entry.needs_history());
         let mut ids = Vec::from_iter(unread.map(|entry| entry.definition.id.clone()));
-        if let (Purpose::Watch, Some(quota)) = (purpose, fleet.reader.quota()) {
+        if purpose == Purpose::Watch
+            && let Some(quota) = fleet.reader.quota()
+        {
             // Later polls read the others, so that the first read ends in time however many there are.
             ids = fleet.read_within_quota(ids, quota.get().into()).await;
         }
@@ -227,7 +229,9 @@ impl Fleet {
         let mut awaited_before = usize::MAX;
         loop {
             ids.retain(|id| {
-                self.entries[id].status() < earlier[id] && self.entries[id].may_await_scheduler()
+                let entry = &self.entries[id];
+                let has_worsened = entry.status() < earlier[id];
+                has_worsened && entry.may_await_scheduler()
             });
             let awaiting = ids.iter().map(|id| &self.entries[id]);
             let Some(read_at) = awaiting.clone().map(|entry| entry.read_at).max() else { return };

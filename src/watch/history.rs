@@ -64,11 +64,11 @@ pub(crate) fn list_changes(before: &[Incident], after: &[Incident], now: UnixMil
     let mut events = Vec::new();
     for incident in after {
         if before.remove(&incident.key).is_none_or(|earlier| earlier.urgency != incident.urgency) {
-            let is_page = incident.urgency == Urgency::Page;
-            events.push(to_event(
-                incident,
-                if is_page { IncidentChange::Page } else { IncidentChange::Warning },
-            ));
+            let change = match incident.urgency {
+                Urgency::Page => IncidentChange::Page,
+                Urgency::Warning => IncidentChange::Warning,
+            };
+            events.push(to_event(incident, change));
         }
     }
     events.extend(before.into_values().map(|incident| to_event(incident, IncidentChange::Ended)));

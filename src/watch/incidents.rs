@@ -130,7 +130,7 @@ impl Incidents {
             FaultKind::Replica => self.replica.observe(fault, MIN_PAGING_UNKNOWN, now),
             FaultKind::FailedQueries => self.failed_queries.observe(fault, MIN_PAGING_UNKNOWN, now),
         };
-        Endings::from_iter(has_ended.then(|| (kind.key(name), Ending::Recovered)))
+        if has_ended { Endings::from([(kind.key(name), Ending::Recovered)]) } else { Endings::new() }
     }
 
     pub(crate) const fn component_fault(&self) -> Option<&Message> {
@@ -163,7 +163,9 @@ impl Incidents {
                 None if is_unknown(key) => None,
                 None => tracked.observe_absence(now),
             };
-            endings.extend(ending.map(|ending| (key.clone(), ending)));
+            if let Some(ending) = ending {
+                endings.insert(key.clone(), ending);
+            }
         }
         self.subjects.retain(|_, tracked| !tracked.is_spent(now));
         endings
@@ -202,11 +204,11 @@ impl Incidents {
             (FaultKind::FailedQueries, &self.failed_queries),
             (FaultKind::Replica, &self.replica),
         ];
-        let to_incident = |(kind, fault): (FaultKind, &EngineFault)| {
+        let to_incident = |kind: FaultKind, fault: &EngineFault| {
             let urgency = if fault.health.is_paging() { Urgency::Page } else { Urgency::Warning };
             Some(incident(kind.key(name), urgency, Labels::named(name.to_string()), fault.message.clone()?))
         };
-        faults.into_iter().filter_map(to_incident).collect()
+        faults.into_iter().filter_map(|(kind, fault)| to_incident(kind, fault)).collect()
     }
 }
 
@@ -230,11 +232,13 @@ impl EngineFault {
             Some(message) => Input::Bad { age: now.since(message.since), page_after: Some(page_after) },
             None => Input::Good { lasts: LASTING_GOOD },
         };
-        self.health = self.health.without_time(measure_unobserved(&mut self.seen_at, now)).after(input, now);
+        let unobserved = measure_unobserved(&mut self.seen_at, now);
+        self.health = self.health.without_time(unobserved).after(input, now);
         let earlier = self.message.take();
         let since = earlier.as_ref().map(|message| message.since).or(self.health.since());
         if self.health != Health::Healthy
-            && let Some((since, message)) = since.zip(fault.or(earlier))
+            && let Some(since) = since
+            && let Some(message) = fault.or(earlier)
         {
             self.message = Some(Message { since, ..message });
         }

@@ -47,6 +47,8 @@ fn describe(table: &str, [name, tag, owner]: [&Option<String>; 3], known: &[Subj
     add("name", name, |subject| &subject.names);
     add("tag", tag, |subject| &subject.tags);
     add("owner", owner, |subject| &subject.owners);
-    (!selectors.is_empty())
-        .then(|| format!("no pipeline matches the [[{table}]] table with {}", selectors.join(", ")))
+    if selectors.is_empty() {
+        return None;
+    }
+    Some(format!("no pipeline matches the [[{table}]] table with {}", selectors.join(", ")))
 }

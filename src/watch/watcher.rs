@@ -106,7 +106,10 @@ impl Watcher {
             let connector = source.open().map_err(failure)?;
             connected.push((name, connector));
         }
-        let prometheus = prometheus.as_ref().map(PrometheusSettings::open).transpose()?.zip(prometheus);
+        let prometheus = match prometheus {
+            Some(settings) => Some((settings.open()?, settings)),
+            None => None,
+        };
         let api = ApiListener::open(&listener, http)?;
         let lock = state::lock(&state_dir)?;
         let socket = listen(http).await?;
@@ -145,7 +148,9 @@ impl Watcher {
         let reading =
             readers.into_iter().enumerate().map(|(index, reader)| follow(reader, index, &shared, &cluster));
         let querying = async {
-            if let Some(((client, settings), target)) = prometheus.as_ref().zip(cluster.metrics_to.as_ref()) {
+            if let Some((client, settings)) = &prometheus
+                && let Some(target) = &cluster.metrics_to
+            {
                 queries::keep_posting(settings, client, target, &shared).await;
             }
         };

@@ -172,7 +172,8 @@ impl RawEngine {
         if self.user.is_some() != (self.password_file.is_some() || self.password_env.is_some()) {
             return Err("set `user` together with `password_file` or `password_env`");
         }
-        if (!secrets.is_empty() || self.header_file.is_some()) && !self.allow_http && !is_confidential(url) {
+        let has_credentials = !secrets.is_empty() || self.header_file.is_some();
+        if has_credentials && !self.allow_http && !is_confidential(url) {
             return Err(
                 "the credentials would be sent unencrypted; use https://, or set `allow_http = true` if you trust the network",
             );

@@ -76,10 +76,13 @@ pub(super) fn read_queries(
         );
     }
     let interval = match &server.interval {
-        Some(text) if !INTERVALS.contains(&text.get_ref().0) => {
-            return Err(source.error(text.span(), "the interval must be between 1s and 1m"));
+        Some(text) => {
+            let DurationText(interval) = *text.get_ref();
+            if !INTERVALS.contains(&interval) {
+                return Err(source.error(text.span(), "the interval must be between 1s and 1m"));
+            }
+            interval
         }
-        Some(text) => text.get_ref().0,
         None => DEFAULT_INTERVAL,
     };
     let mut queries = Vec::<GaugeQuery>::new();

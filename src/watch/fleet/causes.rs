@@ -48,7 +48,10 @@ impl Fleet {
         let mut wanted = Vec::new();
         for (id, entry) in &mut self.entries {
             let symptom = Symptom::of(entry);
-            if entry.cause_read.take_if(|(read_for, _)| Some(*read_for) != symptom).is_some() {
+            if let Some((read_for, _)) = entry.cause_read
+                && Some(read_for) != symptom
+            {
+                entry.cause_read = None;
                 entry.cause = Ok(None);
             }
             let read_at = entry.cause_read.map(|(_, at)| at);

@@ -195,8 +195,10 @@ impl Entry {
 
     /// Judges the records again after hints have changed them. Returns `false` if the history must be read first.
     pub(super) fn rejudge(&mut self, outages: &[Interval], now: UnixMillis) -> bool {
+        if self.settings.ignore {
+            return self.accept_if_well(true, outages, now);
+        }
         let earlier = match &self.knowledge {
-            _ if self.settings.ignore => return self.accept_if_well(true, outages, now),
             Knowledge::Read(earlier) => earlier,
             Knowledge::Screened(_) => return self.accept_if_well(false, outages, now),
             Knowledge::Unread | Knowledge::Unreadable { .. } => return false,
@@ -204,8 +206,8 @@ impl Entry {
         let records = self.described(now);
         let verdict = judge(&records, &self.settings, outages, now);
         let is_known = |reason| earlier.problems.iter().any(|problem| problem.reason == reason);
-        if verdict.status < earlier.status || !verdict.problems.iter().all(|problem| is_known(problem.reason))
-        {
+        let has_worsened = verdict.status < earlier.status;
+        if has_worsened || verdict.problems.iter().any(|problem| !is_known(problem.reason)) {
             return false;
         }
         self.records = records;
@@ -267,7 +269,8 @@ impl Entry {
     /// Returns a key by which the pipelines that may page come first, and then those that have waited longest.
     pub(super) fn rank_for_reading(&self, outages: &[Interval], now: UnixMillis) -> (Status, UnixMillis) {
         let hinted = judge(&self.described(now), &self.settings, outages, now).status;
-        (if hinted < self.status() { hinted } else { self.status().max(Status::Warning) }, self.read_at)
+        let urgency = if hinted < self.status() { hinted } else { self.status().max(Status::Warning) };
+        (urgency, self.read_at)
     }
 
     pub(super) fn mark_unreadable(&mut self, error: String, now: UnixMillis) {
@@ -332,7 +335,11 @@ fn date_resume(records: &mut Pipeline, seen_paused: UnixMillis) {
     });
     let first = started.map(|run| run.queued.max(run.due)).filter(|queued| *queued > seen_paused).min();
     for pause in records.pauses.iter_mut().filter(|pause| pause.during.start <= seen_paused) {
-        pause.during.end = pause.during.end.map(|end| first.map_or(end, |first| end.min(first)));
+        if let Some(end) = &mut pause.during.end
+            && let Some(first) = first
+        {
+            *end = first.min(*end);
+        }
     }
 }
 

@@ -121,26 +121,19 @@ impl Fleet {
         let now = self.listed_at;
         // An engine that starts can list a code location for a while before it reports that it does not load.
         self.memory.pipelines.retain(|id, known| {
-            may_return(id)
-                || (known.definition.is_some()
-                    && now.since(*known.absent_since.get_or_insert(now)) < MIN_ABSENCE)
+            if may_return(id) {
+                return true;
+            }
+            if known.definition.is_none() {
+                return false;
+            }
+            let absent_since = *known.absent_since.get_or_insert(now);
+            now.since(absent_since) < MIN_ABSENCE
         });
         for (id, entry) in &mut self.entries {
             if let Some(verdict) = entry.verdict() {
                 let lacks_creation_time = verdict.status == Status::Unknown;
-                let runs = &entry.records.runs;
-                let newest = runs.iter().rfind(|run| run.succeeded_at().is_some());
-                // Without the first repair, each further manual success would count as one.
-                let repaired_at = verdict.repaired_at();
-                let repair =
-                    runs.iter().find(|run| repaired_at.is_some() && run.succeeded_at() == repaired_at);
-                let repair = repair.or(newest).filter(|run| !run.is_automatic());
-                let automatic = runs.automatic_successes().rev().take(REMEMBERED_SUCCESSES);
-                entry.remembered_successes = automatic.chain(repair).cloned().collect();
-                let owed = runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
-                let failure =
-                    owed.filter(|run| run.failed_at().is_some() && Definition::can_show(&run.id)).last();
-                entry.remembered_failure = failure.map(|run| (run.clone(), entry.definition.retention));
+                remember_runs(entry, verdict.repaired_at());
                 // The pipeline has existed at least since now.
                 if lacks_creation_time {
                     entry.records.created = Some(now);
@@ -156,9 +149,24 @@ impl Fleet {
                 failure: entry.remembered_failure.clone(),
                 definition: is_needed_later.then(|| entry.definition.clone()),
                 absent_since: None,
-                reruns_after: Some(entry.reruns_after).filter(|time| *time > UnixMillis::ZERO),
+                reruns_after: (entry.reruns_after > UnixMillis::ZERO).then_some(entry.reruns_after),
             };
             self.memory.pipelines.insert(id.clone(), known);
         }
     }
+}
+
+/// Saves the runs that must outlast their deletion: the newest successes, and the oldest failure that is owed.
+fn remember_runs(entry: &mut Entry, repaired_at: Option<UnixMillis>) {
+    let runs = &entry.records.runs;
+    let newest = runs.iter().rfind(|run| run.succeeded_at().is_some());
+    // Without the first repair, each further manual success would count as one.
+    let repair = runs.iter().find(|run| repaired_at.is_some() && run.succeeded_at() == repaired_at);
+    let manual = repair.or(newest).filter(|run| !run.is_automatic());
+    let automatic = runs.automatic_successes().rev().take(REMEMBERED_SUCCESSES);
+    entry.remembered_successes = automatic.chain(manual).cloned().collect();
+
+    let owed = runs.automatic().rev().take_while(|run| run.succeeded_at().is_none());
+    let failure = owed.filter(|run| run.failed_at().is_some() && Definition::can_show(&run.id)).last();
+    entry.remembered_failure = failure.map(|run| (run.clone(), entry.definition.retention));
 }

@@ -74,8 +74,11 @@ impl Fleet {
         let mut ids = Vec::new();
         let mut current = Vec::new();
         for (id, entry) in &mut self.entries {
-            if (!entry.is_stale || entry.settings.ignore) && entry.rejudge(&self.memory.outages, now) {
-                current.extend((!entry.settings.ignore).then_some((entry.read_at, id)));
+            let can_rejudge = !entry.is_stale || entry.settings.ignore;
+            if can_rejudge && entry.rejudge(&self.memory.outages, now) {
+                if !entry.settings.ignore {
+                    current.push((entry.read_at, id));
+                }
             } else if entry.next_attempt_at() <= now {
                 entry.is_stale = true;
                 ids.push(id.clone());

@@ -23,7 +23,8 @@ impl Fleet {
                 own.iter().filter_map(|remedy| remedy.reruns_after).max().unwrap_or(UnixMillis::ZERO);
             entry.remedy = own.iter().find_map(|remedy| describe(remedy));
             let pause = entry.records.pauses.iter_mut().find(|pause| pause.during.end.is_none());
-            if let Some(pause) = pause.filter(|pause| !pause.is_by_quorate)
+            if let Some(pause) = pause
+                && !pause.is_by_quorate
                 && own.iter().any(|remedy| remedy.has_paused)
             {
                 pause.is_by_quorate = true;
@@ -35,7 +36,6 @@ impl Fleet {
 }
 
 fn describe(Remedy { policy, progress, .. }: &Remedy) -> Option<String> {
-    Some(
-        escape_line(&format!("The policy {policy} has found this too: {}.", progress.as_ref()?)).into_owned(),
-    )
+    let progress = progress.as_ref()?;
+    Some(escape_line(&format!("The policy {policy} has found this too: {progress}.")).into_owned())
 }

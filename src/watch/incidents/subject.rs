@@ -103,7 +103,10 @@ impl Tracked {
             self.set_open(Urgency::Page, announcement, observation);
         }
         // Otherwise a person has cleared the failed run. The page stays as it is until a run succeeds.
-        (had_page && !self.has_page()).then_some(match verdict.status {
+        if !had_page || self.has_page() {
+            return None;
+        }
+        Some(match verdict.status {
             Status::Manual | Status::Ignored => Ending::Removed,
             _ if verdict.is_paused => Ending::Paused,
             _ if was_paused => Ending::Resumed,
@@ -179,7 +182,9 @@ impl Tracked {
     fn set_open(&mut self, urgency: Urgency, announcement: Announcement, observation: Observation<'_>) {
         let Observation { subject, mut message, .. } = observation;
         // Some problems have no time in the records, and clearing a run moves that of others forward.
-        if let Some(open) = self.open.as_ref().filter(|open| open.urgency == urgency) {
+        if let Some(open) = &self.open
+            && open.urgency == urgency
+        {
             message.since = message.since.min(open.message.since);
         }
         self.open = Some(Open { urgency, announcement, subject, message });

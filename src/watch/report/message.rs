@@ -92,9 +92,9 @@ impl EngineMessages<'_> {
     /// Returns whether the subject with this key can be missing from the observations only because a query has failed.
     pub(crate) fn is_unknown(&self, fleet: &Fleet, key: &str) -> bool {
         let is_about = |kind: &str| key.starts_with(&format!("warning/{}/{kind}/", self.name));
-        fleet.load_errors.is_err() && is_about("file")
-            || fleet.blockers.is_err() && is_about("blocker")
-            || !fleet.knows_components() && is_about("component")
+        (fleet.load_errors.is_err() && is_about("file"))
+            || (fleet.blockers.is_err() && is_about("blocker"))
+            || (!fleet.knows_components() && is_about("component"))
     }
 
     /// Returns whether it is unknown if the component that messages call `thing` is down and needed.
@@ -388,8 +388,10 @@ fn state_of(entry: &Entry) -> &'static str {
 fn next_step(entry: &Entry, engine: EngineType) -> String {
     let noun = engine.pipeline();
     let log = if engine == EngineType::Airflow { "the failed task's log" } else { "its error" };
+    if entry.definition.load_error.is_some() {
+        return format!("Fix its {}.", engine.code());
+    }
     match entry.run_to_inspect() {
-        _ if entry.definition.load_error.is_some() => format!("Fix its {}.", engine.code()),
         Some(run) if !Definition::is_recorded(&run.id) => {
             "Read the error of its schedule or sensor.".to_owned()
         }

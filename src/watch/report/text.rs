@@ -54,8 +54,10 @@ impl Summary {
 /// Returns the first few names, or `None` if there are none.
 fn list_names<'a>(mut names: impl Iterator<Item = &'a String>) -> Option<String> {
     let first = Vec::from_iter(names.by_ref().take(MAX_NAMED).map(String::as_str));
+    if first.is_empty() {
+        return None;
+    }
     match names.count() {
-        _ if first.is_empty() => None,
         0 => Some(first.join(", ")),
         more => Some(format!("{} and {more} more", first.join(", "))),
     }

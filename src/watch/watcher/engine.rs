@@ -78,7 +78,9 @@ impl EngineReader {
     }
 
     async fn read_pipelines(&mut self) -> Result<(), RequestError> {
-        if let Some(fleet) = self.current.fleet.as_mut().filter(|fleet| !fleet.is_far_behind()) {
+        if let Some(fleet) = &mut self.current.fleet
+            && !fleet.is_far_behind()
+        {
             return fleet.poll(Fleet::REFRESH_INTERVAL).await;
         }
         self.current.fleet = None;

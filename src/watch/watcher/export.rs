@@ -62,7 +62,8 @@ impl MetricsTarget {
             let has_rejected = answer["rejected"].as_object().is_some_and(|reasons| !reasons.is_empty());
             if has_rejected || !response.status.is_success() {
                 let excerpt = response_excerpt(&response, []);
-                let url = split_login(&url).0.into_owned();
+                let (public_url, _login) = split_login(&url);
+                let url = public_url.into_owned();
                 return Err(ExportError::Refused { url, status: response.status, excerpt });
             }
         }

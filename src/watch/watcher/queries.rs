@@ -79,10 +79,11 @@ impl RunningQuery {
             Ok(values) => values,
             Err(error) => return Some(format!("{}: {}", self.query.name, error_chain(&error))),
         };
-        let to_sample = |(labels, value): (Labels, f64)| -> Value {
+        let to_sample = |labels: Labels, value: f64| -> Value {
             json!({ "name": self.query.name, "kind": "gauge", "value": value, "at_ms": at, "attributes": labels })
         };
-        let posted = target.post_samples(&Vec::from_iter(values.into_iter().map(to_sample))).await;
+        let samples = Vec::from_iter(values.into_iter().map(|(labels, value)| to_sample(labels, value)));
+        let posted = target.post_samples(&samples).await;
         posted.err().map(|error| format!("{}: cannot post it: {}", self.query.name, error_chain(&error)))
     }
 }

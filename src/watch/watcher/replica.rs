@@ -34,10 +34,10 @@ impl ReplicaAddress {
         let response = self.client.get(&url, LIMITS).await?;
         match serde_json::from_slice(&response.body) {
             Ok(ServedRemedies { remedies }) => Ok(remedies),
-            Err(_) => Err(RemedyError::Unexpected {
-                url: split_login(&url).0.into_owned(),
-                status: response.status,
-            }),
+            Err(_) => {
+                let (public_url, _login) = split_login(&url);
+                Err(RemedyError::Unexpected { url: public_url.into_owned(), status: response.status })
+            }
         }
     }
 }

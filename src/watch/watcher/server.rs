@@ -88,17 +88,12 @@ async fn serve_pipelines(
         return Ok(Json(explanations));
     }
     let engines = shared.engines();
-    Err(
-        match shared.subjects().map(|_| Vec::from_iter(engines.iter().flat_map(|engine| engine.subjects()))) {
-            Some(subjects) => {
-                Refusal(StatusCode::NOT_FOUND, describe_unknown_name("no pipeline", &name, &subjects))
-            }
-            None => Refusal(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "the watcher has not read every engine yet; `quorate status` shows why".to_owned(),
-            ),
-        },
-    )
+    if shared.subjects().is_none() {
+        let error = "the watcher has not read every engine yet; `quorate status` shows why";
+        return Err(Refusal(StatusCode::SERVICE_UNAVAILABLE, error.to_owned()));
+    }
+    let subjects = Vec::from_iter(engines.iter().flat_map(|engine| engine.subjects()));
+    Err(Refusal(StatusCode::NOT_FOUND, describe_unknown_name("no pipeline", &name, &subjects)))
 }
 
 async fn serve_metrics(State(registry): State<Arc<Registry>>) -> Result<Response, Refusal> {
@@ -163,6 +158,7 @@ impl Refusal {
 
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
-        (self.0, Json(json!({"error": self.1}))).into_response()
+        let Self(status, error) = self;
+        (status, Json(json!({"error": error}))).into_response()
     }
 }

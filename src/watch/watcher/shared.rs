@@ -120,7 +120,9 @@ impl SharedState {
             (Some(_), None) => tracing::info!(target: LOG_TARGET, "it can {task} again"),
             (None, None) | (Some(_), Some(_)) => {}
         }
-        errors.extend(error.map(|error| (task, error)));
+        if let Some(error) = error {
+            errors.insert(task, error);
+        }
     }
 
     pub(super) fn history(&self) -> Vec<IncidentEvent> {
