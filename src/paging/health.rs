@@ -46,21 +46,22 @@ impl Health {
                 (Some(since.min(now)), good_since.map(|time| time.min(now)))
             }
         };
-        let (since, good_since, page_after) = match (input, since) {
-            (Input::Gone, _) | (Input::Good { .. } | Input::Unknown { page_after: None }, None) => {
-                return Self::Healthy;
-            }
-            (Input::Good { lasts }, Some(since)) => {
+        let (since, good_since, page_after) = match input {
+            Input::Gone => return Self::Healthy,
+            Input::Good { lasts } => {
+                let Some(since) = since else { return Self::Healthy };
                 let good_since = good_since.unwrap_or(now);
                 if now.since(good_since) >= lasts {
                     return Self::Healthy;
                 }
                 (since, Some(good_since), None)
             }
-            (Input::Bad { age, page_after }, _) => (since.unwrap_or(now.minus(age)), None, page_after),
-            (Input::Unknown { page_after }, _) => (since.unwrap_or(now), good_since, page_after),
+            Input::Bad { age, page_after } => (since.unwrap_or(now.minus(age)), None, page_after),
+            Input::Unknown { page_after: None } if since.is_none() => return Self::Healthy,
+            Input::Unknown { page_after } => (since.unwrap_or(now), good_since, page_after),
         };
-        if self.is_paging() || page_after.is_some_and(|delay| now.since(since) >= delay) {
+        let is_page_due = page_after.is_some_and(|delay| now.since(since) >= delay);
+        if self.is_paging() || is_page_due {
             Self::Paging { since, good_since }
         } else {
             Self::Unwell { since, good_since }

@@ -97,7 +97,8 @@ impl Outbox {
     pub(crate) fn update_warnings(&mut self, open: &BTreeMap<&str, &Incident>, now: UnixMillis) {
         for warning in open.values() {
             if let Audience::FirstStart(key) = &warning.audience
-                && let Some(page) = self.pages.get_mut(key).filter(|page| page.awaits_counted_arrival())
+                && let Some(page) = self.pages.get_mut(key)
+                && page.awaits_counted_arrival()
                 && self.chat.mark_as_posted(&warning.key, now)
             {
                 page.warnings.push(warning.message.clone());
@@ -109,10 +110,9 @@ impl Outbox {
     /// A page counts from its arrival, so that the end of the destination's outage causes no flood either.
     fn admit(&mut self, incident: &Incident, now: UnixMillis) {
         // An open summary must not keep saying that this incident has ended.
-        self.pages
-            .values_mut()
-            .filter(|page| page.ended.is_none())
-            .for_each(|page| drop(page.members.remove(&incident.key)));
+        for page in self.pages.values_mut().filter(|page| page.ended.is_none()) {
+            page.members.remove(&incident.key);
+        }
         let waiting = self.pages.values().filter(|page| page.awaits_counted_arrival()).count();
         let mut key = &incident.key;
         if let Audience::FirstStart(shared_key) = &incident.audience {
@@ -163,9 +163,9 @@ impl Outbox {
             Outcome::Delivered => self.failure = None,
             Outcome::Failed(error) | Outcome::Rejected(error) => {
                 let since = self.failure.as_ref().map_or(now, |failure| failure.since);
-                let is_lasting = now.since(since) >= FAILURE_DELAY || self.has_rejected_page(now);
+                let was_lasting = self.failure.as_ref().is_some_and(|failure| failure.is_lasting);
                 let is_lasting =
-                    is_lasting || self.failure.as_ref().is_some_and(|failure| failure.is_lasting);
+                    now.since(since) >= FAILURE_DELAY || self.has_rejected_page(now) || was_lasting;
                 self.failure = Some(Failure { since, error, is_lasting });
             }
         }

@@ -73,7 +73,8 @@ impl ChatQueue {
     pub(crate) fn push(&mut self, event: Event) {
         self.events.push(event);
         if self.events.len() > MAX_EVENTS {
-            self.events.remove(self.events.iter().position(|event| event.is_routine).unwrap_or(0));
+            let oldest_routine = self.events.iter().position(|event| event.is_routine);
+            self.events.remove(oldest_routine.unwrap_or(0));
             self.unlisted_events += 1;
         }
     }

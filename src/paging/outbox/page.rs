@@ -154,7 +154,9 @@ impl Page {
     }
 
     pub(crate) fn skip_update_wait(&mut self) {
-        if let Some(delivery) = self.delivery.as_mut().filter(|delivery| delivery.revision != self.revision) {
+        if let Some(delivery) = &mut self.delivery
+            && delivery.revision != self.revision
+        {
             delivery.last = UnixMillis::ZERO;
         }
     }
@@ -194,7 +196,7 @@ impl Page {
             // A chat has its own messages about plans.
             let is_news = incident.message.title != member.message.title
                 || incident.message.related.len() > member.message.related.len()
-                || channel != Channel::Chat && incident.message.action != member.message.action;
+                || (channel != Channel::Chat && incident.message.action != member.message.action);
             self.revision += u64::from(is_news);
             has_changed |= is_news || member.is_confirmed != incident.is_confirmed;
             member.is_confirmed = incident.is_confirmed;
@@ -213,16 +215,19 @@ impl Page {
 
     pub(super) fn is_due(&self, channel: Channel, now: UnixMillis) -> bool {
         let is_confirmed = self.members.values().any(|member| member.ending.is_none() && member.is_confirmed);
-        if self.is_rejected(now) || self.ended.is_none() && !is_confirmed {
+        let awaits_confirmation = self.ended.is_none() && !is_confirmed;
+        if self.is_rejected(now) || awaits_confirmation {
             return false;
         }
         let Some(delivery) = self.delivery else { return true };
         let is_outdated = delivery.revision != self.revision;
+        if is_outdated && self.ended.is_some() {
+            return true; // The end of a page does not wait for the interval.
+        }
         let is_repeated = self.repeats > 0 || channel == Channel::Alertmanager;
         let interval =
             if is_outdated && channel != Channel::Chat { PAGER_UPDATE_INTERVAL } else { UPDATE_INTERVAL };
-        is_outdated && self.ended.is_some()
-            || (is_outdated || is_repeated) && now.since(delivery.last) >= interval
+        (is_outdated || is_repeated) && now.since(delivery.last) >= interval
     }
 
     /// Orders the pages so that one which always fails cannot starve the others, and new ones come before ends.
