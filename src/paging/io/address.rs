@@ -57,7 +57,9 @@ impl Address {
         secret: Option<&str>,
     ) -> Response {
         let mut headers = HeaderMap::new();
-        headers.extend(self.authorization.clone().map(|login| (header::AUTHORIZATION, login)));
+        if let Some(login) = &self.authorization {
+            headers.insert(header::AUTHORIZATION, login.clone());
+        }
         let method = if body.is_some() {
             headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
             Method::POST

@@ -221,7 +221,7 @@ impl Pager {
         };
         self.wait_for(REQUEST_TIMEOUT + FLUSH_WAIT, are_all_known).await;
         let shared = lock(&self.shared);
-        let result = |(name, _): &(String, _)| {
+        let result = |name: &String| {
             let error =
                 shared.dispatcher.failure(name).map_or("it has not responded yet", |failure| &failure.error);
             TestResult {
@@ -229,7 +229,7 @@ impl Pager {
                 error: (!has_arrived(&shared, name)).then(|| error.to_owned()),
             }
         };
-        self.breakers.iter().map(result).collect()
+        self.breakers.iter().map(|(name, _)| result(name)).collect()
     }
 
     /// Pages for an error that ends the process, and stops. A supervisor may never start it again.
@@ -250,7 +250,7 @@ impl Pager {
     }
 
     async fn wait_for(&self, limit: Duration, is_done: impl Fn(&Shared) -> bool) -> bool {
-        self.stop.send_modify(|_| {});
+        self.stop.send_modify(|_| {}); // Wakes the task.
         let deadline = Instant::now() + limit;
         while !is_done(&lock(&self.shared)) {
             if Instant::now() >= deadline {

@@ -232,41 +232,48 @@ impl DestinationText {
     fn problem(&self) -> Option<&'static str> {
         let is_name_character =
             |character: char| character.is_ascii_alphanumeric() || "-_.".contains(character);
-        let address = self.url.as_deref().map(Address::parse);
+        let name = self.name();
         let is_pagerduty = self.service == Service::PagerDuty;
-        Some(match (self.service, address, self.secret_url()) {
-            _ if !(1..=64).contains(&self.name().len()) || !self.name().chars().all(is_name_character) => {
-                "name: use up to 64 letters, digits, `-`, `_` and `.`"
-            }
-            _ if self.name() == "database" => {
-                "name: the status uses `database` for Postgres, so choose another"
-            }
-            _ if self.url_file.is_some() && self.url_env.is_some() => {
-                "set either `url_file` or `url_env`, not both"
-            }
-            _ if self.key_file.is_some() && self.key_env.is_some() => {
-                "set either `key_file` or `key_env`, not both"
-            }
-            _ if is_pagerduty && self.key().is_none() => {
-                "set `key_file` to a file with the integration key of the Events API v2"
-            }
-            _ if !is_pagerduty && self.key().is_some() => "only PagerDuty has a `key_file`",
-            (Service::Slack | Service::Teams, Some(_), _) | (Service::Slack | Service::Teams, _, None) => {
-                "a webhook's URL is a secret: save it in a file, and set only `url_file`"
-            }
-            (_, Some(_), Some(_)) => "set either `url` or `url_file`, not both",
-            (Service::Alertmanager, None, None) => "set `url`, such as \"http://alertmanager:9093\"",
-            (_, Some(None), _) => "url: it must start with https:// or http://",
-            (_, Some(Some(address)), _) if address.authorization.is_some() => {
-                "url: it has a password, so save it in a file, and set `url_file`"
-            }
-            (Service::PagerDuty, Some(Some(address)), _) if !is_confidential(&address.url) => {
-                "url: it must start with https://, because each request has the integration key"
-            }
-            (Service::Slack | Service::Teams | Service::PagerDuty | Service::Alertmanager, ..) => {
-                return None;
-            }
-        })
+        if !(1..=64).contains(&name.len()) || !name.chars().all(is_name_character) {
+            Some("name: use up to 64 letters, digits, `-`, `_` and `.`")
+        } else if name == "database" {
+            Some("name: the status uses `database` for Postgres, so choose another")
+        } else if self.url_file.is_some() && self.url_env.is_some() {
+            Some("set either `url_file` or `url_env`, not both")
+        } else if self.key_file.is_some() && self.key_env.is_some() {
+            Some("set either `key_file` or `key_env`, not both")
+        } else if is_pagerduty && self.key().is_none() {
+            Some("set `key_file` to a file with the integration key of the Events API v2")
+        } else if !is_pagerduty && self.key().is_some() {
+            Some("only PagerDuty has a `key_file`")
+        } else {
+            self.url_problem()
+        }
+    }
+
+    fn url_problem(&self) -> Option<&'static str> {
+        let has_secret_url = self.secret_url().is_some();
+        let is_webhook = matches!(self.service, Service::Slack | Service::Teams);
+        if is_webhook && (self.url.is_some() || !has_secret_url) {
+            return Some("a webhook's URL is a secret: save it in a file, and set only `url_file`");
+        }
+        let Some(url) = &self.url else {
+            let needs_url = self.service == Service::Alertmanager && !has_secret_url;
+            return needs_url.then_some("set `url`, such as \"http://alertmanager:9093\"");
+        };
+        if has_secret_url {
+            return Some("set either `url` or `url_file`, not both");
+        }
+        let Some(address) = Address::parse(url) else {
+            return Some("url: it must start with https:// or http://");
+        };
+        if address.authorization.is_some() {
+            return Some("url: it has a password, so save it in a file, and set `url_file`");
+        }
+        if self.service == Service::PagerDuty && !is_confidential(&address.url) {
+            return Some("url: it must start with https://, because each request has the integration key");
+        }
+        None
     }
 
     fn read(&self, directory: &Path) -> Result<Receiver, ConfigError> {

@@ -128,7 +128,9 @@ fn escape_markup(text: &str) -> String {
     for character in text.chars() {
         let starts_a_word = !escaped.ends_with(|last: char| last.is_ascii_alphanumeric());
         escaped.push(character);
-        escaped.extend((character == '@' && starts_a_word).then_some('\u{200b}'));
+        if character == '@' && starts_a_word {
+            escaped.push('\u{200b}');
+        }
     }
     escaped
 }

@@ -105,8 +105,10 @@ impl Text {
         }
         self.push_rest(message.related.len(), MAX_DETAILS);
         self.push("", &message.action, "");
-        for error in message.errors.iter().take(if omits_error_text { 0 } else { MAX_DETAILS }) {
-            self.push("", &format!("Details: {error}"), "");
+        if !omits_error_text {
+            for error in message.errors.iter().take(MAX_DETAILS) {
+                self.push("", &format!("Details: {error}"), "");
+            }
         }
         if !message.next.is_empty() {
             self.push("Next", ": ", &message.next);
@@ -155,7 +157,9 @@ impl Text {
             let things = list_things(members.iter().map(|member| &member.message));
             self.headline = clip(&format!("{things}: their page has ended"));
             self.push("", &format!("The last of them ended at {}.", format_date(ended)), "");
-        } else if let ([only], true) = (&members[..], page.is_first_start()) {
+        } else if page.is_first_start()
+            && let [only] = members[..]
+        {
             self.describe_page(page, &only.message, omits_error_text, now);
             members.clear();
         } else if page.is_first_start() {
@@ -167,7 +171,8 @@ impl Text {
         } else if let Some(Member { message: newest, .. }) = members.first() {
             self.describe_page(page, newest, omits_error_text, now);
             members.remove(0);
-            if let others @ 1.. = members.iter().filter(|member| member.ending.is_none()).count() {
+            let others = members.iter().filter(|member| member.ending.is_none()).count();
+            if others > 0 {
                 self.headline += &format!(" (and {})", format_count(others, "more problem"));
             }
             let why = "Three other pages came within 15 minutes, so further problems share this one.";
@@ -261,9 +266,15 @@ impl Text {
 
 impl std::fmt::Display for Text {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let headline = Some(self.headline.clone()).filter(|headline| !headline.is_empty());
-        let mut lines = headline.into_iter().chain(self.plain_lines()).chain(self.link.clone());
-        lines.try_for_each(|line| writeln!(f, "{line}"))?;
+        if !self.headline.is_empty() {
+            writeln!(f, "{}", self.headline)?;
+        }
+        for line in self.plain_lines() {
+            writeln!(f, "{line}")?;
+        }
+        if let Some(link) = &self.link {
+            writeln!(f, "{link}")?;
+        }
         f.write_str(&self.footer)
     }
 }

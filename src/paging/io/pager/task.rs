@@ -39,11 +39,18 @@ pub(super) struct DeliveryTask {
     file: StateFile,
     shared: Arc<Mutex<Shared>>,
     client: HttpClient,
-    /// Each destination's circuit breaker, and the earliest time of its next request.
-    links: Vec<(SharedCircuitBreaker, Instant)>,
+    /// One for each destination, in the order of the settings.
+    links: Vec<Link>,
     requests: JoinSet<Finished>,
     heartbeats: JoinSet<()>,
     next_heartbeat: Instant,
+}
+
+/// The state that decides when a destination may get a request.
+struct Link {
+    breaker: SharedCircuitBreaker,
+    /// The earliest time of the next request.
+    not_before: Instant,
 }
 
 struct Finished {
@@ -67,7 +74,7 @@ impl DeliveryTask {
             file,
             shared,
             client: HttpClient::new(),
-            links: breakers.map(|breaker| (breaker, Instant::now())).collect(),
+            links: breakers.map(|breaker| Link { breaker, not_before: Instant::now() }).collect(),
             requests: JoinSet::new(),
             heartbeats: JoinSet::new(),
             next_heartbeat: Instant::now(),
@@ -82,7 +89,7 @@ impl DeliveryTask {
                 lock(&self.shared).dispatcher.hurry();
             }
             self.start_requests();
-            let must_wait = self.links.iter().any(|(_, not_before)| Instant::now() < *not_before);
+            let must_wait = self.links.iter().any(|link| Instant::now() < link.not_before);
             if is_stopping && self.requests.is_empty() && !must_wait {
                 return;
             }
@@ -124,7 +131,10 @@ impl DeliveryTask {
                 .chain(&*test)
                 .chain(&*exit)
                 .chain(&*unsaved);
-            *changes += u64::from(dispatcher.update(open, ending, now) || assessment.state.is_some());
+            let has_delivery_changed = dispatcher.update(open, ending, now);
+            if has_delivery_changed || assessment.state.is_some() {
+                *changes += 1;
+            }
             if changes == stored_changes {
                 return;
             }
@@ -149,13 +159,11 @@ impl DeliveryTask {
 
     fn start_requests(&mut self) {
         let now = steady_clock();
-        for (index, (receiver, (breaker, not_before))) in
-            self.settings.receivers.iter().zip(&self.links).enumerate()
-        {
-            if Instant::now() < *not_before {
+        for (index, (receiver, link)) in self.settings.receivers.iter().zip(&self.links).enumerate() {
+            if Instant::now() < link.not_before {
                 continue;
             }
-            let Some(attempt) = breaker.try_start() else { continue };
+            let Some(attempt) = link.breaker.try_start() else { continue };
             let Some(sent) = lock(&self.shared).dispatcher.next(&receiver.destination, now) else { continue };
             let text = Text::new(&sent, &self.sender, self.settings.omits_error_text, now);
             let body = wire::body(receiver, &sent, &text, &self.sender, now).to_string();
@@ -179,13 +187,13 @@ impl DeliveryTask {
                 }
             }
             Outcome::Failed(error) | Outcome::Rejected(error) => {
-                if !self.links[index].0.is_down() {
+                if !self.links[index].breaker.is_down() {
                     tracing::warn!(target: LOG_TARGET, destination = destination.name, error, "cannot deliver; retrying");
                 }
                 attempt.record_failure(error, response.retry_after);
             }
         }
-        self.links[index].1 = Instant::now() + INTERVAL;
+        self.links[index].not_before = Instant::now() + INTERVAL;
         shared.dispatcher.finish(destination, sent, response.outcome, steady_clock());
         shared.changes += 1;
     }
