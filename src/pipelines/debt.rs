@@ -87,9 +87,13 @@ impl<'a> Ledger<'a> {
     }
 
     pub(crate) fn debt(&self) -> Option<Debt> {
-        let recorded = self.owed.first().map(|run| (run.due, (run.state != RunState::Missed).then_some(run)));
-        let uncreated = self.first_uncreated_run().filter(|due| *due <= self.now).map(|due| (due, None));
-        let (oldest_due, oldest_run) = recorded.into_iter().chain(uncreated).min_by_key(|(due, _)| *due)?;
+        let uncreated_due = self.first_uncreated_run().filter(|due| *due <= self.now);
+        let (oldest_due, oldest_run) = match self.owed.first() {
+            Some(run) if uncreated_due.is_none_or(|due| run.due <= due) => {
+                (run.due, (run.state != RunState::Missed).then_some(run))
+            }
+            Some(_) | None => (uncreated_due?, None),
+        };
         let created = self.owed.iter().filter(|run| run.state != RunState::Missed);
         // The due time of a run that exists does not count, because a catch-up creates runs long after they were due.
         let missed_since = oldest_run.is_none().then_some(oldest_due);

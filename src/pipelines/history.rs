@@ -62,7 +62,8 @@ impl Pipeline {
         let oldest_open = since_success.filter(|run| run.state == RunState::Open).map(|run| run.due).min();
         self.runs.retain(|run| {
             let can_repair = run.succeeded_at().is_some() && oldest_open.is_some_and(|due| due <= run.due);
-            let is_recent = Some(run.due) >= if run.is_automatic() { automatic_from } else { manual_from };
+            let keep_from = if run.is_automatic() { automatic_from } else { manual_from };
+            let is_recent = Some(run.due) >= keep_from;
             let is_notable =
                 run.succeeded_at().is_some_and(|end| [repair, latest_success].contains(&Some(end)));
             // Without a success or an automatic run, time is counted from the oldest run.

@@ -51,7 +51,9 @@ pub fn replay(
             past.has_load_error = pipeline.has_load_error && time == now;
             let verdict = judge(&past, settings, &[], time);
             let reason = verdict.problems.first().map(|problem| problem.reason);
-            sent.extend(alerts.update(&verdict, time).map(|notice| SentNotice { at: time, notice, reason }));
+            if let Some(notice) = alerts.update(&verdict, time) {
+                sent.push(SentNotice { at: time, notice, reason });
+            }
             // After an unknown verdict, any record can end the page.
             awaits_recovery = alerts.is_paging() && verdict.status != Status::Unknown;
             changes_at = verdict.changes_at;
