@@ -46,7 +46,8 @@ impl AbsenceDetector {
                     return None;
                 }
             }
-            IndicatorReading::Fresh(_) | IndicatorReading::Held { .. } => self.active = None, // ANA-A4
+            // ANA-A4: any value ends an absence immediately.
+            IndicatorReading::Fresh(_) | IndicatorReading::Held { .. } => self.active = None,
             // An unknown reading does not count as silence.
             IndicatorReading::Unknown => return None,
         }
@@ -64,14 +65,14 @@ impl AbsenceDetector {
 
     /// Returns an absence if the series has been silent for longer than allowed (ANA-A1 to ANA-A3).
     fn check_silence(&self, moment: WindowContext, reading: IndicatorReading) -> Option<DetectedSymptom> {
-        let close = moment.window_end();
-        let (since, allowed_us) = reading.detect_absence(close, self.after_milli_intervals)?;
-        let against = i128::try_from(allowed_us).unwrap_or(i128::MAX).saturating_mul(1000);
+        let window_end = moment.window_end();
+        let (since, allowed_us) = reading.detect_absence(window_end, self.after_milli_intervals)?;
+        let allowed_ns = i128::try_from(allowed_us).unwrap_or(i128::MAX).saturating_mul(1000);
         Some(DetectedSymptom {
             symptom: Symptom::Absence,
             since,
             observed: None,
-            against: Quantity::from_nanos(against),
+            against: Quantity::from_nanos(allowed_ns),
         })
     }
 }

@@ -34,13 +34,13 @@ impl ActiveSymptom {
         hold: Millis,
         measured: UnixMillis,
     ) -> Self {
-        let mut lasting =
+        let mut symptom =
             before.unwrap_or(Self { since: moment.now, start_window: moment.window, is_past_hold: false });
-        // ANA-T2.
-        let started = lasting.started_at(moment);
+        // ANA-T2: the hold time is measured in event time, so a window that closes late does not change it.
+        let started = symptom.started_at(moment);
         let is_measured = measured >= started || !moment.rules.completes_holds_with_samples();
-        lasting.is_past_hold |= is_measured && measured.since(started) >= hold;
-        lasting
+        symptom.is_past_hold |= is_measured && measured.since(started) >= hold;
+        symptom
     }
 
     /// Returns how far the symptom has come towards its hold time `hold`, with windows of length `window`.

@@ -12,7 +12,7 @@ use crate::{
     active_symptom::{ActiveSymptom, SymptomProgress},
     blindness::MissingDataTimer,
     budget::{FindingBudget, FindingBudgets},
-    capacity::{CapacityDetector, WorkloadReadings as CapacitySide},
+    capacity::{CapacityDetector, WorkloadReadings},
     conservation::{BalanceSettings, ConservationDetector},
     detection::AnomalyDetector,
     detector_io::{DetectedSymptom, DetectorInput, TargetStates, WindowContext},
@@ -242,8 +242,10 @@ impl Analyzer {
     #[must_use]
     pub fn renew(mut self, genesis: &Genesis) -> Self {
         let mut renewed = Self::new(genesis);
-        let pairs = renewed.policies.iter_mut().zip(&mut self.policies);
-        for (new, old) in pairs.filter(|_| genesis.rules.keeps_symptoms_across_epochs()) {
+        if !genesis.rules.keeps_symptoms_across_epochs() {
+            return renewed;
+        }
+        for (new, old) in renewed.policies.iter_mut().zip(&mut self.policies) {
             if let Some((new, old)) = new.detector.symptom_mut().zip(old.detector.symptom_mut()) {
                 let firing = old.filter(|symptom| symptom.is_past_hold);
                 *new = firing.map(|symptom| symptom.with_window_length(self.window, renewed.window));
@@ -255,31 +257,34 @@ impl Analyzer {
     /// Replaces the policies in `before` with those of `genesis`, keeping the state of unchanged detectors
     /// (ANA-W7, FOLD-F2).
     pub fn change_policies(&mut self, before: &[Policy], genesis: &Genesis) {
-        let looks_alike = |old: &Policy, new: &Policy| {
-            (&old.indicator, old.over) == (&new.indicator, new.over)
-                && can_keep_state(genesis.rules, &old.condition, &new.condition)
-        };
-        let indices: BTreeMap<&String, usize> = before.iter().map(|old| &old.name).zip(0..).collect();
-        let watch = |policy: &Policy| {
+        let old_indexes: BTreeMap<&String, usize> = before.iter().map(|old| &old.name).zip(0..).collect();
+        let analyzer_for = |policy: &Policy| {
             let new = PolicyAnalyzer::new(genesis.rules, policy);
-            let index =
-                indices.get(&policy.name).copied().filter(|index| looks_alike(&before[*index], policy));
-            let Some((old, index)) = index.and_then(|index| Some((self.policies.get(index)?, index))) else {
+            let Some(&index) = old_indexes.get(&policy.name) else { return new };
+            let old_policy = &before[index];
+            let is_compatible = old_policy.indicator == policy.indicator
+                && old_policy.over == policy.over
+                && can_keep_state(genesis.rules, &old_policy.condition, &policy.condition);
+            if !is_compatible {
                 return new;
-            };
-            let same_fallback = fallback_of_policy(&before[index]) == fallback_of_policy(policy);
+            }
+            let Some(old) = self.policies.get(index) else { return new };
+            let same_fallback = fallback_of_policy(old_policy) == fallback_of_policy(policy);
             let blindness = if same_fallback { old.blindness.clone() } else { new.blindness };
             PolicyAnalyzer { blindness, detector: new.detector.with_state_of(&old.detector), ..old.clone() }
         };
-        self.policies = genesis.policies.iter().map(watch).collect();
-        let kept = |policy: &Policy| {
-            let is_unchanged = indices.get(&policy.name).is_some_and(|index| before[*index] == *policy);
-            (
-                policy.name.clone(),
-                self.notifying.get(&policy.name).filter(|_| is_unchanged).cloned().flatten(),
-            )
-        };
-        self.notifying = notifying_policies(genesis).map(kept).collect();
+        self.policies = genesis.policies.iter().map(analyzer_for).collect();
+
+        let mut notifying = BTreeMap::new();
+        for policy in notifying_policies(genesis) {
+            let is_unchanged = old_indexes.get(&policy.name).is_some_and(|index| before[*index] == *policy);
+            let newest = match self.notifying.get(&policy.name) {
+                Some(newest) if is_unchanged => newest.clone(),
+                Some(_) | None => None,
+            };
+            notifying.insert(policy.name.clone(), newest);
+        }
+        self.notifying = notifying;
         self.budgets.change_policies(genesis.rules, &genesis.policies);
     }
 
@@ -297,21 +302,24 @@ impl Analyzer {
 
     /// Returns the newest finding of each policy that counts events or notifies, in policy order (ANA-W6).
     pub fn remembered_findings(&self) -> impl Iterator<Item = &Finding> {
-        self.policies.iter().filter_map(|watch| {
-            self.notifying.get(&watch.policy).map_or_else(|| watch.remembered_finding(), Option::as_ref)
+        self.policies.iter().filter_map(|analyzer| match self.notifying.get(&analyzer.policy) {
+            Some(newest) => newest.as_ref(),
+            None => analyzer.remembered_finding(),
         })
     }
 
     /// Returns the policies whose detectors cannot produce findings yet, each with the reason.
     pub fn unready_detectors(&self) -> impl Iterator<Item = (&str, DetectorNotReady)> {
-        self.policies.iter().filter_map(|watch| match &watch.detector {
+        self.policies.iter().filter_map(|analyzer| match &analyzer.detector {
             ConditionDetector::Detection(detection) => {
-                Some((watch.policy.as_str(), detection.not_ready_reason()?))
+                Some((analyzer.policy.as_str(), detection.not_ready_reason()?))
             }
             ConditionDetector::Capacity(capacity) => {
-                Some((watch.policy.as_str(), capacity.not_ready_reason()?))
+                Some((analyzer.policy.as_str(), capacity.not_ready_reason()?))
             }
-            ConditionDetector::Scaling(scaler) => Some((watch.policy.as_str(), scaler.not_ready_reason()?)),
+            ConditionDetector::Scaling(scaler) => {
+                Some((analyzer.policy.as_str(), scaler.not_ready_reason()?))
+            }
             ConditionDetector::Threshold(_)
             | ConditionDetector::Brake { .. }
             | ConditionDetector::Absence(_)
@@ -337,9 +345,10 @@ impl Analyzer {
 
     /// Returns the policies whose symptom has been reported and has not ended.
     pub fn policies_with_symptom(&self) -> impl Iterator<Item = &str> {
-        let is_reported =
-            |it: &&PolicyAnalyzer| it.detector.progress(self.window).is_some_and(|it| it.is_reported);
-        self.policies.iter().filter(is_reported).map(|it| it.policy.as_str())
+        let is_reported = |analyzer: &&PolicyAnalyzer| {
+            analyzer.detector.progress(self.window).is_some_and(|progress| progress.is_reported)
+        };
+        self.policies.iter().filter(is_reported).map(|analyzer| analyzer.policy.as_str())
     }
 
     /// Returns what the policy at `index` has learned about its pool, if it sizes one.
@@ -370,7 +379,10 @@ impl Analyzer {
 
     /// Returns the verdicts on added workers that the newest window produced (ANA-L3).
     pub fn gain_verdicts(&self) -> impl Iterator<Item = GainVerdict> {
-        self.policies.iter().enumerate().filter_map(|(index, it)| it.detector.scaler()?.verdict(index))
+        self.policies
+            .iter()
+            .enumerate()
+            .filter_map(|(index, analyzer)| analyzer.detector.scaler()?.verdict(index))
     }
 
     /// Discards what has been learned about the workers of these pools (ANA-L6).
@@ -400,7 +412,8 @@ impl Analyzer {
         now: UnixMillis,
         targets: TargetStates<'_>,
     ) -> Vec<Finding> {
-        self.evaluate_window(closed, now, targets, &|_| false).0
+        let (findings, _undecided) = self.evaluate_window(closed, now, targets, &|_| false);
+        findings
     }
 
     /// Like [`Self::advance_with_targets`], and also returns the policies that have no finding but may have their symptom.
@@ -414,11 +427,14 @@ impl Analyzer {
         expects_values: &dyn Fn(usize) -> bool,
     ) -> (Vec<Finding>, BTreeSet<String>) {
         let moment = WindowContext { rules: self.rules, window: closed.window, length: self.window, now };
-        let (mut found, mut undecided, mut brake) = (BTreeMap::new(), BTreeSet::new(), None);
-        for (index, further) in self.evaluation_order() {
-            let sight = DetectorInput {
-                own: closed.readings.get(index).copied().unwrap_or(IndicatorReading::Unknown), // ANA-W4
-                extra: closed.readings.get(further).unwrap_or_default(),
+        let mut found = BTreeMap::new();
+        let mut undecided = BTreeSet::new();
+        let mut brake = None;
+        for (index, extra_range) in self.evaluation_order() {
+            let input = DetectorInput {
+                // ANA-W4: a missing reading is unknown.
+                own: closed.readings.get(index).copied().unwrap_or(IndicatorReading::Unknown),
+                extra: closed.readings.get(extra_range).unwrap_or_default(),
                 merged: &closed.series,
                 by_report: closed.by_report.get(&index),
                 findings: &found,
@@ -426,38 +442,42 @@ impl Analyzer {
                 targets,
                 brake,
             };
-            let watch = &mut self.policies[index];
+            let analyzer = &mut self.policies[index];
+            let budget = self.budgets.policy_budget_mut(index);
             let finding = match closed.finality {
-                Finality::Confirmed => watch.observe(moment, sight, self.budgets.policy_budget_mut(index)),
-                Finality::Unconfirmed => {
-                    watch.observe_unconfirmed(moment, sight, self.budgets.policy_budget_mut(index).clone())
-                } // ANA-W3
+                Finality::Confirmed => analyzer.observe(moment, input, budget),
+                // ANA-W3: an unconfirmed window must not use up the budget, so it gets a copy.
+                Finality::Unconfirmed => analyzer.observe_unconfirmed(moment, input, budget.clone()),
             };
-            let tests_a_value =
-                matches!(watch.detector, ConditionDetector::Threshold(_) | ConditionDetector::Detection(_));
-            let lacks_value = sight.own.value().is_none()
-                && (watch.events == LastEventFinding::Gauge || tests_a_value && expects_values(index));
-            if finding.is_none() && (lacks_value || !watch.detector.is_conclusive(moment, sight)) {
-                undecided.insert(watch.policy.clone());
+            let tests_a_value = matches!(
+                analyzer.detector,
+                ConditionDetector::Threshold(_) | ConditionDetector::Detection(_)
+            );
+            let lacks_value = input.own.value().is_none()
+                && (analyzer.events == LastEventFinding::Gauge || tests_a_value && expects_values(index));
+            if finding.is_none() && (lacks_value || !analyzer.detector.is_conclusive(moment, input)) {
+                undecided.insert(analyzer.policy.clone());
             }
-            if let Some(scaler) = watch.detector.scaler() {
-                brake = scaler
-                    .brake_change()
-                    .filter(|_| finding.as_ref().is_some_and(|it| it.symptom == Symptom::Capacity));
+            if let Some(scaler) = analyzer.detector.scaler() {
+                let recommends_size =
+                    finding.as_ref().is_some_and(|finding| finding.symptom == Symptom::Capacity);
+                brake = if recommends_size { scaler.brake_change() } else { None };
             }
             if finding.as_ref().is_some_and(|finding| finding.symptom.certainty() == Certainty::Proven)
-                && let Some(newest) = self.notifying.get_mut(&watch.policy)
+                && let Some(newest) = self.notifying.get_mut(&analyzer.policy)
             {
                 newest.clone_from(&finding);
             }
-            found.extend(finding.map(|finding| (watch.policy.clone(), finding)));
+            if let Some(finding) = finding {
+                found.insert(analyzer.policy.clone(), finding);
+            }
         }
-        let about_the_loop = match closed.finality {
+        let loop_finding = match closed.finality {
             Finality::Confirmed => None,
             Finality::Unconfirmed => Some(control_loop_finding(Symptom::Unconfirmed, moment)), // ANA-W3
         };
-        let of_policies = self.policies.iter().filter_map(|watch| found.remove(&watch.policy));
-        (about_the_loop.into_iter().chain(of_policies).collect(), undecided)
+        let policy_findings = self.policies.iter().filter_map(|analyzer| found.remove(&analyzer.policy));
+        (loop_finding.into_iter().chain(policy_findings).collect(), undecided)
     }
 
     /// Returns the indexes of the policies in evaluation order, in which policies with an expression
@@ -468,23 +488,23 @@ impl Analyzer {
     /// policy order.
     fn evaluation_order(&self) -> Vec<(usize, Range<usize>)> {
         let mut end = self.policies.len();
-        let mut turns: Vec<(usize, Range<usize>)> = Vec::with_capacity(end);
-        for (index, watch) in self.policies.iter().enumerate() {
-            let begin = end;
-            end += usize::from(watch.extra_readings);
-            turns.push((index, begin..end));
+        let mut order: Vec<(usize, Range<usize>)> = Vec::with_capacity(end);
+        for (index, analyzer) in self.policies.iter().enumerate() {
+            let start = end;
+            end += usize::from(analyzer.extra_readings);
+            order.push((index, start..end));
         }
-        turns.sort_by_key(|(index, _)| self.policies[*index].detector.reads_other_findings());
-        turns
+        order.sort_by_key(|(index, _)| self.policies[*index].detector.reads_other_findings());
+        order
     }
 
     /// Skips a run of windows that no replica reported, ending with `last`, at agreed time `now`. Returns the
     /// finding for the gap.
     #[must_use = "the returned finding reports the skipped windows"]
     pub fn skip_unreported_windows(&mut self, last: WindowIndex, now: UnixMillis) -> Finding {
-        // ANA-W5.
-        for watch in &mut self.policies {
-            watch.detector.handle_gap();
+        // ANA-W5: a hold time must be observed in full, so one that is still running starts over.
+        for analyzer in &mut self.policies {
+            analyzer.detector.handle_gap();
         }
         control_loop_finding(
             Symptom::Gap,
@@ -509,7 +529,8 @@ fn fallback_of_policy(policy: &Policy) -> Option<Fallback> {
 }
 
 fn control_loop_finding(symptom: Symptom, moment: WindowContext) -> Finding {
-    let (window, since) = (moment.window, moment.now);
+    let window = moment.window;
+    let since = moment.now;
     Finding { policy: None, claim: None, symptom, window, since, observed: None, against: None }
 }
 
@@ -554,8 +575,8 @@ impl PolicyAnalyzer {
             )),
         };
         let events = LastEventFinding::new(rules, policy);
-        let further = policy.condition.additional_indicators().len();
-        let extra_readings = u8::try_from(further).expect("no condition reads more than eight series");
+        let extra_readings = u8::try_from(policy.condition.additional_indicators().len())
+            .expect("no condition reads more than eight series");
         let blindness = fallback_of_policy(policy).map(|fallback| MissingDataTimer::new(fallback.after));
         Self { policy: policy.name.clone(), detector, extra_readings, events, blindness }
     }
@@ -590,11 +611,11 @@ impl PolicyAnalyzer {
     fn observe(
         &mut self,
         moment: WindowContext,
-        sight: DetectorInput<'_>,
+        input: DetectorInput<'_>,
         budget: &mut FindingBudget,
     ) -> Option<Finding> {
-        let finding = self.run_detector(moment, sight, budget);
-        self.check_missing_readings(moment, sight, finding.as_ref()).or(finding)
+        let finding = self.run_detector(moment, input, budget);
+        self.check_missing_readings(moment, input, finding.as_ref()).or(finding)
     }
 
     /// Updates how long the policy has had no usable readings, and returns a `Blind` finding once that is too
@@ -602,7 +623,7 @@ impl PolicyAnalyzer {
     fn check_missing_readings(
         &mut self,
         moment: WindowContext,
-        sight: DetectorInput<'_>,
+        input: DetectorInput<'_>,
         finding: Option<&Finding>,
     ) -> Option<Finding> {
         let is_blind = match finding.map(|finding| finding.symptom.certainty()) {
@@ -611,7 +632,7 @@ impl PolicyAnalyzer {
             // Having no samples is normal for an event count.
             None => {
                 !matches!(self.events, LastEventFinding::Counted { .. })
-                    && self.detector.lacks_samples(moment, sight, usize::from(self.extra_readings))
+                    && self.detector.lacks_samples(moment, input, usize::from(self.extra_readings))
             }
         };
         let (since, after) = self.blindness.as_mut()?.observe(moment, is_blind)?;
@@ -627,21 +648,21 @@ impl PolicyAnalyzer {
     fn run_detector(
         &mut self,
         moment: WindowContext,
-        sight: DetectorInput<'_>,
+        input: DetectorInput<'_>,
         budget: &mut FindingBudget,
     ) -> Option<Finding> {
-        let reading = sight.own;
+        let reading = input.own;
         // An expression may be decidable without the policy's own reading.
         if reading == IndicatorReading::Unknown && !self.detector.reads_other_findings() {
-            // ANA-W4, ANA-W5.
+            // ANA-W4, ANA-W5: too few replicas reported this reading, so the detector cannot learn from it.
             self.detector.handle_gap();
             return Some(Finding {
                 policy: Some(self.policy.clone()),
                 ..control_loop_finding(Symptom::Unconfirmed, moment)
             });
         }
-        let sighting = self.detector.observe(moment, sight, budget);
-        let finding = sighting.map(|sighting| self.build_finding(moment, sighting));
+        let detected = self.detector.observe(moment, input, budget);
+        let finding = detected.map(|detected| self.build_finding(moment, detected));
         // ANA-W6. A held value only repeats events that were already reported.
         if let (LastEventFinding::Counted { newest }, IndicatorReading::Fresh(_), Some(found)) =
             (&mut self.events, reading, &finding)
@@ -657,29 +678,31 @@ impl PolicyAnalyzer {
     fn observe_unconfirmed(
         &mut self,
         moment: WindowContext,
-        sight: DetectorInput<'_>,
+        input: DetectorInput<'_>,
         mut budget: FindingBudget,
     ) -> Option<Finding> {
-        let sighting = self.detector.clone().observe(moment, sight, &mut budget);
-        // ANA-W5.
+        let detected = self.detector.clone().observe(moment, input, &mut budget);
+        // ANA-W5: a hold time that is still running starts over.
         self.detector.handle_gap();
-        // ANA-F1.
-        let _ = self.blindness.as_mut().and_then(|blindness| blindness.observe(moment, true));
-        sighting.map(|sighting| {
-            self.build_finding(moment, DetectedSymptom { symptom: Symptom::Unconfirmed, ..sighting })
+        // ANA-F1: every policy is blind in an unconfirmed window.
+        if let Some(blindness) = &mut self.blindness {
+            blindness.observe(moment, true);
+        }
+        detected.map(|detected| {
+            self.build_finding(moment, DetectedSymptom { symptom: Symptom::Unconfirmed, ..detected })
         })
     }
 
-    fn build_finding(&self, moment: WindowContext, sighting: DetectedSymptom) -> Finding {
+    fn build_finding(&self, moment: WindowContext, detected: DetectedSymptom) -> Finding {
         Finding {
             policy: Some(self.policy.clone()),
             claim: None,
-            symptom: sighting.symptom,
+            symptom: detected.symptom,
             window: moment.window,
-            since: sighting.since,
-            observed: sighting.observed,
+            since: detected.since,
+            observed: detected.observed,
             // An expression has no single reference value.
-            against: (!self.detector.reads_other_findings()).then_some(sighting.against),
+            against: (!self.detector.reads_other_findings()).then_some(detected.against),
         }
     }
 }
@@ -688,45 +711,50 @@ impl ConditionDetector {
     fn observe(
         &mut self,
         moment: WindowContext,
-        sight: DetectorInput<'_>,
+        input: DetectorInput<'_>,
         budget: &mut FindingBudget,
     ) -> Option<DetectedSymptom> {
         match self {
-            Self::Threshold(threshold) => threshold.observe(moment, sight.own),
-            Self::Absence(absence) => absence.observe(moment, sight.own),
-            Self::Conservation(conservation) => conservation.observe(moment, sight.merged),
+            Self::Threshold(threshold) => threshold.observe(moment, input.own),
+            Self::Absence(absence) => absence.observe(moment, input.own),
+            Self::Conservation(conservation) => conservation.observe(moment, input.merged),
             Self::Capacity(capacity) => {
-                let [work, completions, backlog] = [1, 2, 3].map(|index| sight.reading(index));
-                capacity.observe(moment, sight.own, CapacitySide { work, completions, backlog })
+                let [work, completions, backlog] = [1, 2, 3].map(|index| input.reading(index));
+                capacity.observe(moment, input.own, WorkloadReadings { work, completions, backlog })
             }
-            Self::Scaling(scaler) => scaler.observe(moment, sight),
+            Self::Scaling(scaler) => scaler.observe(moment, input),
             Self::Brake { engages } => {
-                sight.brake.filter(|it| it.engages == *engages).map(|it| DetectedSymptom {
+                let change = input.brake?;
+                if change.engages != *engages {
+                    return None;
+                }
+                let (expected_wait, allowed_wait) = change.waits;
+                Some(DetectedSymptom {
                     symptom: Symptom::Capacity,
                     since: moment.now,
-                    observed: Some(Interval::point(it.waits.0)),
-                    against: it.waits.1,
+                    observed: Some(Interval::point(expected_wait)),
+                    against: allowed_wait,
                 })
             }
-            Self::Detection(detection) => detection.observe(moment, sight.own, sight.reading(1), budget),
-            Self::Expression(expression) => expression.observe(moment, sight),
+            Self::Detection(detection) => detection.observe(moment, input.own, input.reading(1), budget),
+            Self::Expression(expression) => expression.observe(moment, input),
         }
     }
 
     /// Returns whether a series that the detector depends on had samples before but has none now (ANA-F1).
-    /// `further` is the number of series that the detector reads besides the policy's main series.
-    fn lacks_samples(&self, moment: WindowContext, sight: DetectorInput<'_>, further: usize) -> bool {
+    /// `extra_readings` is the number of series that the detector reads besides the policy's main series.
+    fn lacks_samples(&self, moment: WindowContext, input: DetectorInput<'_>, extra_readings: usize) -> bool {
         let is_missing =
-            |index: usize| matches!(sight.reading(index), IndicatorReading::NoSamples { since: Some(_), .. });
+            |index: usize| matches!(input.reading(index), IndicatorReading::NoSamples { since: Some(_), .. });
         match self {
             // A count of failures needs no samples of successes.
             Self::Threshold(_) => is_missing(0),
-            Self::Capacity(_) | Self::Scaling(_) | Self::Brake { .. } => (0..=further).any(is_missing),
+            Self::Capacity(_) | Self::Scaling(_) | Self::Brake { .. } => (0..=extra_readings).any(is_missing),
             // Having no samples is normal for the event count, so check only the other series.
-            Self::Detection(detection) if detection.counts_events() => (1..=further).any(is_missing),
-            Self::Detection(_) => (0..=further).any(is_missing),
+            Self::Detection(detection) if detection.counts_events() => (1..=extra_readings).any(is_missing),
+            Self::Detection(_) => (0..=extra_readings).any(is_missing),
             Self::Expression(expression) => {
-                expression.missing_input_index(moment, sight).is_some_and(is_missing)
+                expression.missing_input_index(moment, input).is_some_and(is_missing)
             }
             // Missing samples are what this detector reports.
             Self::Absence(_) => false,
@@ -737,15 +765,15 @@ impl ConditionDetector {
 
     /// Returns whether the detector could determine if its condition holds in this window. If not, the lack
     /// of a finding does not mean that the symptom is absent (ANA-X1).
-    fn is_conclusive(&self, moment: WindowContext, sight: DetectorInput<'_>) -> bool {
-        let value = sight.own.value().filter(|_| moment.rules.symptoms_follow_the_whole_interval());
+    fn is_conclusive(&self, moment: WindowContext, input: DetectorInput<'_>) -> bool {
+        let value = if moment.rules.symptoms_follow_the_whole_interval() { input.own.value() } else { None };
         match self {
             Self::Threshold(threshold) => {
                 !value.is_some_and(|value| threshold.straddles_enter_threshold(value))
             }
             Self::Detection(_) => !value.is_some_and(Interval::is_unbounded),
-            Self::Expression(expression) => expression.is_conclusive(moment, sight),
-            Self::Absence(absence) => absence.is_conclusive(moment, sight.own),
+            Self::Expression(expression) => expression.is_conclusive(moment, input),
+            Self::Absence(absence) => absence.is_conclusive(moment, input.own),
             Self::Conservation(_) | Self::Capacity(_) | Self::Scaling(_) | Self::Brake { .. } => true,
         }
     }

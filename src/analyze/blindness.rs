@@ -26,11 +26,17 @@ impl MissingDataTimer {
         moment: WindowContext,
         is_blind: bool,
     ) -> Option<(UnixMillis, Quantity)> {
-        self.active = is_blind
-            .then(|| ActiveSymptom::start_or_extend(self.active, moment, self.after, moment.window_end()));
-        let lasting = self.active.filter(|lasting| lasting.is_past_hold)?;
+        if !is_blind {
+            self.active = None;
+            return None;
+        }
+        let blindness = ActiveSymptom::start_or_extend(self.active, moment, self.after, moment.window_end());
+        self.active = Some(blindness);
+        if !blindness.is_past_hold {
+            return None;
+        }
         let seconds = Quantity::from_nanos(i128::from(self.after.as_millis()) * 1_000_000);
-        Some((lasting.since, seconds))
+        Some((blindness.since, seconds))
     }
 
     /// Resets the timer to its initial state.

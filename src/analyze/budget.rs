@@ -26,17 +26,17 @@ impl FindingBudget {
     /// Counts a new finding of this kind and returns true. Returns false instead if the hourly limit for such
     /// findings has been reached.
     pub(crate) fn try_spend(&mut self, kind: Symptom, now: UnixMillis) -> bool {
-        let begun = self.0.entry(kind).or_default();
-        begun.retain(|at| now.since(*at) < BUDGET_PERIOD);
-        let has_capacity = begun.len() < MAX_FINDINGS_PER_PERIOD;
+        let start_times = self.0.entry(kind).or_default();
+        start_times.retain(|at| now.since(*at) < BUDGET_PERIOD);
+        let has_capacity = start_times.len() < MAX_FINDINGS_PER_PERIOD;
         if has_capacity {
-            begun.push(now);
+            start_times.push(now);
         }
         has_capacity
     }
 
     fn is_valid(&self) -> bool {
-        self.0.values().all(|begun| begun.len() <= MAX_FINDINGS_PER_PERIOD)
+        self.0.values().all(|start_times| start_times.len() <= MAX_FINDINGS_PER_PERIOD)
     }
 }
 
@@ -57,18 +57,18 @@ impl FindingBudgets {
 
     /// Returns the hourly finding budget that applies to the policy with this index.
     pub(crate) fn policy_budget_mut(&mut self, policy: usize) -> &mut FindingBudget {
-        let payer = self.keys.get(policy).unwrap_or(&None);
-        if !self.spent.contains_key(payer) {
-            self.spent.insert(payer.clone(), FindingBudget::default());
+        let key = self.keys.get(policy).unwrap_or(&None);
+        if !self.spent.contains_key(key) {
+            self.spent.insert(key.clone(), FindingBudget::default());
         }
-        self.spent.get_mut(payer).expect("the budget was just added")
+        self.spent.get_mut(key).expect("the budget was just added")
     }
 
     /// Switches to a new list of policies. Budgets that are still in use keep their counts.
     pub(crate) fn change_policies(&mut self, rules: Rules, policies: &[Policy]) {
         self.keys = budget_keys(rules, policies);
-        let payers: BTreeSet<_> = self.keys.iter().collect();
-        self.spent.retain(|payer, _| payer.is_none() || payers.contains(payer));
+        let keys_in_use: BTreeSet<_> = self.keys.iter().collect();
+        self.spent.retain(|key, _| key.is_none() || keys_in_use.contains(key));
     }
 
     pub(crate) fn reset(&mut self) {
@@ -77,9 +77,9 @@ impl FindingBudgets {
 
     /// Returns whether every budget belongs to a policy and is within its limit.
     pub(crate) fn is_valid(&self) -> bool {
-        let payers: BTreeSet<_> = self.keys.iter().collect();
-        let has_payer = |payer: &Option<String>| payer.is_none() || payers.contains(payer);
-        self.spent.iter().all(|(payer, budget)| has_payer(payer) && budget.is_valid())
+        let keys_in_use: BTreeSet<_> = self.keys.iter().collect();
+        let is_in_use = |key: &Option<String>| key.is_none() || keys_in_use.contains(key);
+        self.spent.iter().all(|(key, budget)| is_in_use(key) && budget.is_valid())
     }
 
     pub(crate) fn write<W: io::Write>(&self, rules: Rules, writer: &mut W) -> io::Result<()> {
@@ -103,15 +103,19 @@ impl FindingBudgets {
 
 fn budget_keys(rules: Rules, policies: &[Policy]) -> Vec<Option<String>> {
     // Only series detectors use a budget.
-    let has_its_own = |policy: &Policy| {
+    let has_own_budget = |policy: &Policy| {
         matches!(policy.condition, Condition::Detection { .. }) && split_instance_name(&policy.name).is_some()
     };
-    let source = |policy: &Policy| match rules.budgets_findings_per_source() {
-        false => None,
-        true if has_its_own(policy) => Some(policy.name.clone()),
-        true => policy.indicator.selector.source.clone().map(String::from),
+    let budget_key = |policy: &Policy| {
+        if !rules.budgets_findings_per_source() {
+            None
+        } else if has_own_budget(policy) {
+            Some(policy.name.clone())
+        } else {
+            policy.indicator.selector.source.clone().map(String::from)
+        }
     };
-    policies.iter().map(source).collect()
+    policies.iter().map(budget_key).collect()
 }
 
 #[cfg(test)]

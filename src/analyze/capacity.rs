@@ -51,6 +51,11 @@ const IDLE_PERIODS_UNTIL_ZERO_RATE: i128 = 2;
 /// The lower bound, median and upper bound of a value.
 type LowMedianHigh = [i128; 3];
 
+/// The indexes into a [`LowMedianHigh`].
+const LOW: usize = 0;
+const MEDIAN: usize = 1;
+const HIGH: usize = 2;
+
 /// The capacity model's settings and learned state.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct CapacityDetector {
@@ -132,7 +137,7 @@ impl CapacityDetector {
     /// Returns why the capacity model cannot recommend a slot count yet, if it has measured job arrivals but
     /// has not seen a job finish (ANA-C1).
     pub(crate) fn not_ready_reason(&self) -> Option<DetectorNotReady> {
-        (self.state.rate.is_some() && self.job_duration(1).is_none())
+        (self.state.rate.is_some() && self.job_duration(MEDIAN).is_none())
             .then_some(DetectorNotReady::NoFinishedJob)
     }
 
@@ -157,12 +162,12 @@ impl CapacityDetector {
         &mut self,
         moment: WindowContext,
         arrivals: IndicatorReading,
-        side: WorkloadReadings,
+        workload: WorkloadReadings,
     ) -> Option<DetectedSymptom> {
         // ANA-C10. A counter may be silent because nothing arrives. A gauge is silent only while its exporter
         // is down.
         let is_down = matches!(
-            (arrivals, side.backlog),
+            (arrivals, workload.backlog),
             (
                 IndicatorReading::NoSamples { .. },
                 IndicatorReading::NoSamples { learned_interval_ms: 1.., .. }
@@ -172,8 +177,8 @@ impl CapacityDetector {
             self.handle_gap();
         }
         let wanted = self
-            .update_model(moment, arrivals, side)
-            .or_else(|| initial_recommendation(moment, arrivals, side))?;
+            .update_model(moment, arrivals, workload)
+            .or_else(|| initial_recommendation(moment, arrivals, workload))?;
         let [low, median, high] = wanted.map(|slots| Quantity::from_nanos(slots * Quantity::ONE.as_nanos()));
         Some(DetectedSymptom {
             symptom: Symptom::Capacity,
@@ -189,45 +194,55 @@ impl CapacityDetector {
         &mut self,
         moment: WindowContext,
         arrivals: IndicatorReading,
-        side: WorkloadReadings,
+        workload: WorkloadReadings,
     ) -> Option<LowMedianHigh> {
-        let readings = [arrivals, side.work, side.completions, side.backlog];
-        // ANA-C10.
+        let readings = [arrivals, workload.work, workload.completions, workload.backlog];
+        // ANA-C10: the load may be higher than the readings show, so the recommendation gets no upper bound.
+        let follows_gap = self.state.last_samples == LastSampledWindow::Unknown;
         let is_partial = moment.rules.partial_values_are_bounds()
-            && (self.state.last_samples == LastSampledWindow::Unknown
+            && (follows_gap
                 || self.is_first_rate_after_long_silence(moment)
                 || readings.iter().filter_map(IndicatorReading::value).any(Interval::is_unbounded));
-        let ends = |reading| new_sample_bounds(moment.rules, reading);
-        let arrivals = ends(arrivals)?;
-        // The ratio of two lower bounds is neither a lower nor an upper bound.
-        let exact = |reading: IndicatorReading| {
-            ends(reading).filter(|_| !is_partial || !reading.value().is_some_and(Interval::is_unbounded))
+        let arrivals = new_sample_bounds(moment.rules, arrivals)?;
+        let exact_bounds = |reading: IndicatorReading| {
+            if is_partial && reading.value().is_some_and(Interval::is_unbounded) {
+                return None; // The ratio of two lower bounds is neither a lower nor an upper bound.
+            }
+            new_sample_bounds(moment.rules, reading)
         };
-        if let (Some(work), Some(completions)) = (exact(side.work), exact(side.completions)) {
+        if let (Some(work), Some(completions)) =
+            (exact_bounds(workload.work), exact_bounds(workload.completions))
+        {
             self.update_job_duration(work, completions);
         }
         let has_rate = self.state.rate.is_some();
         // A rate from before a gap must not add slots to an engine that is idle.
-        let is_idle = arrivals[0] == 0 && side.backlog.value().is_some_and(|it| it.low <= Quantity::ZERO);
-        if is_partial && is_idle && self.state.last_samples == LastSampledWindow::Unknown {
+        let is_idle = arrivals[LOW] == 0
+            && workload.backlog.value().is_some_and(|backlog| backlog.low <= Quantity::ZERO);
+        if is_partial && is_idle && follows_gap {
             self.state.rate = self.state.rate.map(|[_, median, high]| [0, median, high]);
         }
         self.record_arrivals(moment, arrivals);
-        let wanted = side
+        let wanted = workload
             .backlog
             .value()
-            .and_then(|it| self.slots_needed(moment.rules, interval_bounds(moment.rules, it)));
+            .and_then(|backlog| self.slots_needed(moment.rules, interval_bounds(moment.rules, backlog)));
         // A partial count affects the rate even if this window produces no recommendation.
-        let is_open = is_partial && (has_rate || wanted.is_some());
-        let upper = if is_open { MAX_SLOTS } else { wanted?[2] };
-        let (recommended, now) = (&mut self.state.recommended, moment.window_end());
-        recommended.push_back((now, upper));
-        // ANA-C6.
+        let is_unbounded = is_partial && (has_rate || wanted.is_some());
+        let upper_bound = if is_unbounded { MAX_SLOTS } else { wanted?[HIGH] };
+        let highest = self.record_upper_bound(moment.window_end(), upper_bound);
+        wanted.map(|[low, median, _]| [low, median, highest])
+    }
+
+    /// Records the upper bound of a recommendation, and returns the highest one within the last `keep`. Slots
+    /// are thus removed only after fewer were needed for that whole period (ANA-C6).
+    fn record_upper_bound(&mut self, now: UnixMillis, upper_bound: i128) -> i128 {
+        let recommended = &mut self.state.recommended;
+        recommended.push_back((now, upper_bound));
         while recommended.front().is_some_and(|(at, _)| at.plus(self.keep) <= now) {
             recommended.pop_front();
         }
-        let highest = recommended.iter().map(|(_, slots)| *slots).max().unwrap_or(upper);
-        wanted.map(|[low, median, _]| [low, median, highest])
+        recommended.iter().map(|(_, slots)| *slots).max().unwrap_or(upper_bound)
     }
 
     /// Returns whether the model has no arrival rate yet and the last arrival samples are older than the
@@ -241,11 +256,12 @@ impl CapacityDetector {
 
     /// Updates the job duration estimate (ANA-C1).
     fn update_job_duration(&mut self, work: LowMedianHigh, completions: LowMedianHigh) {
-        let has_finished = completions[2] > 0;
+        let has_finished = completions[HIGH] > 0;
+        let (numerator, denominator) = DURATION_DECAY;
         let aged = |old: i128, new: i128| {
-            if has_finished { old * DURATION_DECAY.0 / DURATION_DECAY.1 + new } else { old + new }
+            if has_finished { old * numerator / denominator + new } else { old + new }
         };
-        for end in 0..3 {
+        for end in [LOW, MEDIAN, HIGH] {
             self.state.work[end] = aged(self.state.work[end], work[end]);
             self.state.completions[end] = aged(self.state.completions[end], completions[end]);
         }
@@ -254,20 +270,24 @@ impl CapacityDetector {
     /// Updates the arrival rate, and sets it to zero after a long time without arrivals (ANA-C2, ANA-C9).
     fn record_arrivals(&mut self, moment: WindowContext, arrivals: LowMedianHigh) {
         let now = moment.window_end();
-        let last = self.state.last_samples.advance(moment.rules, now, arrivals[2] > 0);
-        match (std::mem::replace(&mut self.state.last_samples, last).closed_at(), self.state.rate) {
+        let last = self.state.last_samples.advance(moment.rules, now, arrivals[HIGH] > 0);
+        let previous = std::mem::replace(&mut self.state.last_samples, last);
+        match (previous.closed_at(), self.state.rate) {
             (Some(since), _) => self.update_smoothed_rate(arrivals, now.since(since)),
+            // Rules 1 assume that the very first jobs arrived within one window.
             (None, None) if !moment.rules.tracks_last_arrival() => {
                 self.update_smoothed_rate(arrivals, moment.length);
             }
             // The period over which these jobs arrived is unknown.
             (None, _) => {}
         }
-        let believed_ms = i128::from(self.smooth.as_millis()).max(self.job_duration(2).unwrap_or(0) / 1000);
+        let smoothing_ms =
+            i128::from(self.smooth.as_millis()).max(self.job_duration(HIGH).unwrap_or(0) / 1000);
         if let LastSampledWindow::Arrived { arrival, .. } = last
-            && i128::from(now.since(arrival).as_millis()) > IDLE_PERIODS_UNTIL_ZERO_RATE * believed_ms
+            && i128::from(now.since(arrival).as_millis()) > IDLE_PERIODS_UNTIL_ZERO_RATE * smoothing_ms
         {
-            (self.state.rate, self.state.trend) = (self.state.rate.map(|_| [0; 3]), 0);
+            self.state.rate = self.state.rate.map(|_| [0; 3]);
+            self.state.trend = 0;
         }
     }
 
@@ -280,20 +300,22 @@ impl CapacityDetector {
             return;
         };
         // Jobs that are shorter than the elapsed time need no extra smoothing.
-        let longer_ms = self.job_duration(1).unwrap_or(0) / 1000 - passed_ms;
+        let longer_ms = self.job_duration(MEDIAN).unwrap_or(0) / 1000 - passed_ms;
         let smooth_ms = i128::from(self.smooth.as_millis()).max(longer_ms);
         // Round down, so that the rate can reach zero.
-        let moved = |old: i128, new: i128| old + ((new - old) * passed_ms).div_euclid(passed_ms + smooth_ms);
-        let rate = [moved(old[0], new[0]), moved(old[1], new[1]), moved(old[2], new[2])];
-        let risen = (rate[1] - old[1]) * 1000 * TREND_SCALE / passed_ms;
-        self.state.trend += (risen - self.state.trend) / (longer_ms / passed_ms).max(TREND_DIVISOR);
+        let smoothed =
+            |old: i128, new: i128| old + ((new - old) * passed_ms).div_euclid(passed_ms + smooth_ms);
+        let rate = [LOW, MEDIAN, HIGH].map(|end| smoothed(old[end], new[end]));
+        let observed_trend = (rate[MEDIAN] - old[MEDIAN]) * 1000 * TREND_SCALE / passed_ms;
+        self.state.trend += (observed_trend - self.state.trend) / (longer_ms / passed_ms).max(TREND_DIVISOR);
         self.state.rate = Some(rate);
     }
 
-    /// Returns the job duration in microseconds, or `None` if it is not known yet. `end` selects the lower
-    /// bound (0), the median (1) or the upper bound (2).
+    /// Returns the job duration in microseconds, or `None` if it is not known yet. `end` is [`LOW`],
+    /// [`MEDIAN`] or [`HIGH`].
     fn job_duration(&self, end: usize) -> Option<i128> {
-        let completions = self.state.completions[2 - end];
+        // ANA-C6: a quotient takes its divisor from the opposite bound.
+        let completions = self.state.completions[HIGH - end];
         (completions > 0).then(|| (self.state.work[end] * VALUE_SCALE / completions).min(MAX_SCALED_VALUE))
     }
 
@@ -301,21 +323,44 @@ impl CapacityDetector {
     /// bound, median and upper bound (ANA-C3 to ANA-C5).
     fn slots_needed(&self, rules: Rules, backlog: LowMedianHigh) -> Option<LowMedianHigh> {
         let rate = self.state.rate?;
-        let lead_ms = i128::from(self.lead.as_millis());
-        let rise = self.state.trend.clamp(0, MAX_RATE * TREND_SCALE) * lead_ms / 1000 / TREND_SCALE;
-        let mut wanted = [0; 3];
-        for end in 0..3 {
-            let job = self.job_duration(end)?;
-            let rise = if rules.caps_forecast_rise() { rise.min(rate[end]) } else { rise }; // ANA-C3
-            let least = i128::from(rules.keeps_a_slot_for_backlog() && backlog[end] > 0); // ANA-C8
-            let working = ((rate[end] + rise).min(MAX_RATE) * job / RATE_SCALE).min(MAX_SCALED_VALUE);
-            let load = working * 1000 / i128::from(self.utilization_milli.max(1)); // ANA-C4
-            let drain_ms = i128::from(self.drain.as_millis().max(1));
-            // ANA-C5
-            let waiting = (multiply_fixed_point(backlog[end], job) * 1000 / drain_ms).min(backlog[end]);
-            wanted[end] = ((load + waiting + VALUE_SCALE - 1) / VALUE_SCALE).clamp(least, MAX_SLOTS);
+        let mut needed = [0; 3];
+        for end in [LOW, MEDIAN, HIGH] {
+            let job_duration = self.job_duration(end)?;
+            let for_arrivals = self.slots_for_arrivals(self.forecast_rate(rules, rate[end]), job_duration);
+            let for_backlog = self.slots_for_backlog(backlog[end], job_duration);
+            let whole_slots = round_up_to_whole(for_arrivals + for_backlog);
+            // ANA-C8: without a slot, no waiting job could ever finish.
+            let min_slots = if rules.keeps_a_slot_for_backlog() && backlog[end] > 0 { 1 } else { 0 };
+            needed[end] = whole_slots.clamp(min_slots, MAX_SLOTS);
         }
-        Some(wanted)
+        Some(needed)
+    }
+
+    /// Returns the arrival rate that is expected after `lead`, given the current `rate` (ANA-C3).
+    fn forecast_rate(&self, rules: Rules, rate: i128) -> i128 {
+        // A falling trend is ignored, so the forecast is never below the current rate.
+        let rising_trend = self.state.trend.clamp(0, MAX_RATE * TREND_SCALE);
+        let lead_ms = i128::from(self.lead.as_millis());
+        let mut rise = rising_trend * lead_ms / 1000 / TREND_SCALE;
+        if rules.caps_forecast_rise() {
+            rise = rise.min(rate); // The forecast is at most twice the current rate.
+        }
+        (rate + rise).min(MAX_RATE)
+    }
+
+    /// Returns the slots, in millionths, that serve jobs arriving at `rate` at the target utilization
+    /// (ANA-C4).
+    fn slots_for_arrivals(&self, rate: i128, job_duration: i128) -> i128 {
+        let busy_slots = (rate * job_duration / RATE_SCALE).min(MAX_SCALED_VALUE);
+        busy_slots * 1000 / i128::from(self.utilization_milli.max(1))
+    }
+
+    /// Returns the slots, in millionths, that clear `backlog` within `drain` (ANA-C5).
+    fn slots_for_backlog(&self, backlog: i128, job_duration: i128) -> i128 {
+        let work_seconds = multiply_fixed_point(backlog, job_duration);
+        let drain_ms = i128::from(self.drain.as_millis().max(1));
+        let slots = work_seconds * 1000 / drain_ms;
+        slots.min(backlog) // A waiting job can use at most one slot.
     }
 }
 
@@ -324,7 +369,7 @@ impl CapacityDetector {
 fn initial_recommendation(
     moment: WindowContext,
     arrivals: IndicatorReading,
-    side: WorkloadReadings,
+    workload: WorkloadReadings,
 ) -> Option<LowMedianHigh> {
     let may_be_first = match arrivals {
         IndicatorReading::Fresh(_) | IndicatorReading::NoSamples { since: None, .. } => {
@@ -334,8 +379,13 @@ fn initial_recommendation(
             false
         }
     };
-    let waits = side.backlog.value().is_some_and(|backlog| backlog.low > Quantity::ZERO);
-    (may_be_first && waits).then_some([1, 1, MAX_SLOTS])
+    let has_waiting_jobs = workload.backlog.value().is_some_and(|backlog| backlog.low > Quantity::ZERO);
+    (may_be_first && has_waiting_jobs).then_some([1, 1, MAX_SLOTS])
+}
+
+/// Rounds a non-negative value in millionths up to a whole number.
+const fn round_up_to_whole(millionths: i128) -> i128 {
+    (millionths + VALUE_SCALE - 1) / VALUE_SCALE
 }
 
 /// Multiplies two values in millionths, capping the result at 10^12.

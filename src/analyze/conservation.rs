@@ -65,15 +65,17 @@ impl ConservationDetector {
         let stock = sum_selected_series(moment.rules, stock, Statistic::Last, merged);
         let ([Some(inflow), Some(outflow)], Some(stock)) = (flows, stock) else {
             if flows.iter().chain([&stock]).any(Option::is_some) {
-                self.reset(); // ANA-B3
+                self.reset(); // ANA-B3: only some terms have series, so a flow may have been missed.
             }
-            let age = moment.window_end().since(self.windows.last()?.window.end_time(moment.length));
+            // ANA-B2: the window is skipped. Under rules 4, the finding stays for up to `over`.
+            let newest = self.windows.last()?;
+            let age = moment.window_end().since(newest.window.end_time(moment.length));
             let is_current = moment.rules.tracks_senders() && age < self.settings.over;
-            return if is_current { self.check_balance(moment) } else { None }; // ANA-B2
+            return if is_current { self.check_balance(moment) } else { None };
         };
         let series = [inflow.series, outflow.series, stock.series];
         if self.windows.last().is_some_and(|last| last.series != series) {
-            self.reset(); // ANA-B3
+            self.reset(); // ANA-B3: the number of series changed, so a flow may have been missed.
         }
         let net = subtract(inflow.sum, outflow.sum);
         self.windows.push(WindowBalance { window: moment.window, net, stock: stock.sum, series });
@@ -103,20 +105,20 @@ impl ConservationDetector {
     fn check_balance(&mut self, moment: WindowContext) -> Option<DetectedSymptom> {
         let (first, rest) = self.windows.split_first()?;
         let last = rest.last()?;
-        let flowed = rest.iter().fold(ZERO_INTERVAL, |sum, point| sum.plus(point.net));
-        let missing = subtract(flowed, subtract(last.stock, first.stock));
+        let net_flow = rest.iter().fold(ZERO_INTERVAL, |sum, window| sum.plus(window.net));
+        let shortfall = subtract(net_flow, subtract(last.stock, first.stock));
         let tolerance = self.settings.tolerance;
-        let below = Quantity::ZERO.minus(tolerance);
-        let symptom = if missing.low > tolerance || missing.high < below {
+        let negative_tolerance = Quantity::ZERO.minus(tolerance);
+        let symptom = if shortfall.low > tolerance || shortfall.high < negative_tolerance {
             Symptom::Threshold
-        } else if missing.high > tolerance || missing.low < below {
+        } else if shortfall.high > tolerance || shortfall.low < negative_tolerance {
             Symptom::Disputed
         } else {
             self.since = None;
             return None;
         };
         let since = *self.since.get_or_insert(moment.now);
-        Some(DetectedSymptom { symptom, since, observed: Some(missing), against: tolerance })
+        Some(DetectedSymptom { symptom, since, observed: Some(shortfall), against: tolerance })
     }
 }
 

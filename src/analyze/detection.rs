@@ -17,7 +17,7 @@ use crate::{
 };
 use quorate_documents::{
     finding::{Interval, Symptom},
-    policy::{DetectorSpec as Wanted, TunableDetector},
+    policy::{DetectorSpec, TunableDetector},
     reading::IndicatorReading,
     rules::Rules,
 };
@@ -55,7 +55,7 @@ struct DetectorTestPoint {
 }
 
 impl AnomalyDetector {
-    pub(crate) fn new(rules: Rules, wanted: &Wanted, hold: Millis) -> Self {
+    pub(crate) fn new(rules: Rules, spec: &DetectorSpec, hold: Millis) -> Self {
         let tuned = |unusual, sensitivity| match unusual {
             TunableDetector::Novelty => {
                 SeriesDetector::Incidents(Box::new(IncidentDetector::new(sensitivity)))
@@ -63,54 +63,60 @@ impl AnomalyDetector {
             TunableDetector::Outlier => SeriesDetector::Outlier(Box::new(Outlier::new(sensitivity))),
             TunableDetector::Auto => SeriesDetector::Auto(Box::new(AutoDetector::new(sensitivity))),
         };
-        let detector = match wanted {
-            Wanted::Novelty if !rules.has_tunable_detectors() => SeriesDetector::Novelty(Box::default()),
-            Wanted::Holt if !rules.has_tunable_detectors() => SeriesDetector::Holt(Holt::new()),
-            Wanted::Range if !rules.has_tunable_detectors() => SeriesDetector::Range(RangeDetector::new()),
-            Wanted::Novelty => tuned(TunableDetector::Novelty, Sensitivity::Normal),
-            Wanted::Outlier | Wanted::Holt | Wanted::Range => {
+        let detector = match spec {
+            DetectorSpec::Novelty if !rules.has_tunable_detectors() => {
+                SeriesDetector::Novelty(Box::default())
+            }
+            DetectorSpec::Holt if !rules.has_tunable_detectors() => SeriesDetector::Holt(Holt::new()),
+            DetectorSpec::Range if !rules.has_tunable_detectors() => {
+                SeriesDetector::Range(RangeDetector::new())
+            }
+            DetectorSpec::Novelty => tuned(TunableDetector::Novelty, Sensitivity::Normal),
+            DetectorSpec::Outlier | DetectorSpec::Holt | DetectorSpec::Range => {
                 tuned(TunableDetector::Outlier, Sensitivity::Normal)
             }
-            Wanted::Auto => tuned(TunableDetector::Auto, Sensitivity::Normal),
-            Wanted::Tuned { unusual, sensitivity } => tuned(*unusual, *sensitivity),
-            Wanted::LevelShift => SeriesDetector::LevelShift(LevelShift::new()),
-            Wanted::BurnRate { objective, .. } => SeriesDetector::BurnRate(
+            DetectorSpec::Auto => tuned(TunableDetector::Auto, Sensitivity::Normal),
+            DetectorSpec::Tuned { unusual, sensitivity } => tuned(*unusual, *sensitivity),
+            DetectorSpec::LevelShift => SeriesDetector::LevelShift(LevelShift::new()),
+            DetectorSpec::BurnRate { objective, .. } => SeriesDetector::BurnRate(
                 BurnRate::new(*objective).expect("genesis validation rejects invalid objectives"),
             ),
-            Wanted::Limit { limit, within } => SeriesDetector::Limit(LimitForecast::new(*limit, *within)),
-            Wanted::Stall { .. } => SeriesDetector::Stall(Stall::new()),
-            Wanted::Frozen => SeriesDetector::Frozen(Stall::new()),
+            DetectorSpec::Limit { limit, within } => {
+                SeriesDetector::Limit(LimitForecast::new(*limit, *within))
+            }
+            DetectorSpec::Stall { .. } => SeriesDetector::Stall(Stall::new()),
+            DetectorSpec::Frozen => SeriesDetector::Frozen(Stall::new()),
         };
         Self { hold, detector, current: None, pending_errors: None }
     }
 
-    /// Processes the readings of one window. `own` is the reading of the policy's main series. `beside` is
+    /// Processes the readings of one window. `own` is the reading of the policy's main series. `second` is
     /// the reading of the second series, for a detector that needs two.
     pub(crate) fn observe(
         &mut self,
         moment: WindowContext,
         own: IndicatorReading,
-        beside: IndicatorReading,
+        second: IndicatorReading,
         budget: &mut FindingBudget,
     ) -> Option<DetectedSymptom> {
-        if moment.rules.partial_values_are_bounds() && self.has_unbounded_input(own, beside) {
+        if moment.rules.partial_values_are_bounds() && self.has_unbounded_input(own, second) {
             self.observe_lower_bound(moment, own);
             return self.symptom_to_report(moment, moment.last_measured_at(own), budget);
         }
-        if self.defer_errors(own, beside) {
-            let measured = if moment.rules.learns_from_quiet_periods() { beside } else { own };
+        if self.defer_errors(own, second) {
+            let measured = if moment.rules.learns_from_quiet_periods() { second } else { own };
             return self.symptom_to_report(moment, moment.last_measured_at(measured), budget);
         }
-        let own = self.effective_event_count(moment.rules, own, beside);
+        let own = self.effective_event_count(moment.rules, own, second);
         match own {
-            IndicatorReading::Fresh(value) => match self.pick_test_points(value, beside) {
+            IndicatorReading::Fresh(value) => match self.pick_test_points(value, second) {
                 Some(choices) => self.evaluate(moment, value, choices),
                 None => self.handle_gap(),
             },
-            // ANA-U3.
+            // ANA-U3: a finding stays active while its value is held.
             IndicatorReading::Held { .. } => {}
             IndicatorReading::NoSamples { .. } => self.current = None,
-            // ANA-U5.
+            // ANA-U5: the anomaly may have ended unobserved.
             IndicatorReading::Unknown => self.handle_gap(),
         }
         self.symptom_to_report(moment, moment.last_measured_at(own), budget)
@@ -122,23 +128,25 @@ impl AnomalyDetector {
     }
 
     /// Returns whether a reading that the detector would learn from lacks a lower or an upper bound. The
-    /// second series `beside` is checked only for the burn rate detector, because the stall detector needs
+    /// second series `second` is checked only for the burn rate detector, because the stall detector needs
     /// just a lower bound of the backlog.
-    fn has_unbounded_input(&self, own: IndicatorReading, beside: IndicatorReading) -> bool {
-        let is_open = |reading: IndicatorReading| reading.value().is_some_and(Interval::is_unbounded);
-        is_open(own) || matches!(self.detector, SeriesDetector::BurnRate(_)) && is_open(beside)
+    fn has_unbounded_input(&self, own: IndicatorReading, second: IndicatorReading) -> bool {
+        let is_unbounded_reading =
+            |reading: IndicatorReading| reading.value().is_some_and(Interval::is_unbounded);
+        is_unbounded_reading(own)
+            || matches!(self.detector, SeriesDetector::BurnRate(_)) && is_unbounded_reading(second)
     }
 
     /// Checks a reading that has only a lower bound for an anomaly, without updating what the detector has
     /// learned (ANA-U9).
     fn observe_lower_bound(&mut self, moment: WindowContext, own: IndicatorReading) {
-        let is_of_one_value = matches!(
+        let scores_single_values = matches!(
             self.detector,
             SeriesDetector::Incidents(_) | SeriesDetector::Outlier(_) | SeriesDetector::Auto(_)
         );
         let value = match own {
-            IndicatorReading::Fresh(value) if is_of_one_value && !value.is_unbounded_below() => value,
-            IndicatorReading::Held { .. } if is_of_one_value => return,
+            IndicatorReading::Fresh(value) if scores_single_values && !value.is_unbounded_below() => value,
+            IndicatorReading::Held { .. } if scores_single_values => return,
             IndicatorReading::Fresh(_)
             | IndicatorReading::Held { .. }
             | IndicatorReading::NoSamples { .. }
@@ -151,25 +159,29 @@ impl AnomalyDetector {
             moment.window_end(),
             DetectorTestPoint { primary: value.low, secondary: Quantity::ZERO },
         );
-        let found =
-            found.map(|explanation| (explanation.since, to_quantity(explanation.seen.reference_value())));
+        let previous = self.current.take();
+        let Some(explanation) = found else { return };
+        let usual = to_quantity(explanation.seen.reference_value());
+        if usual >= value.low {
+            return; // A lower bound can only show that a value is too high.
+        }
         // The detector's state does not advance here, so keep the start time from the previous finding.
-        let began = self.current.map(|shown| shown.symptom.since);
-        self.current = found.filter(|(_, usual)| *usual < value.low).map(|(since, against)| CurrentAnomaly {
+        let since = previous.map_or(explanation.since, |anomaly| anomaly.symptom.since);
+        self.current = Some(CurrentAnomaly {
             symptom: DetectedSymptom {
                 symptom: self.symptom(),
-                since: began.unwrap_or(since),
+                since,
                 observed: Some(value),
-                against,
+                against: usual,
             },
-            raised: self.current.is_some_and(|shown| shown.raised),
+            raised: previous.is_some_and(|anomaly| anomaly.raised),
         });
     }
 
     /// For a burn rate detector, saves a new error count until the total event count has a new value too,
     /// because the two series may be sent at different times (ANA-U8). Returns whether the errors were saved.
-    fn defer_errors(&mut self, own: IndicatorReading, beside: IndicatorReading) -> bool {
-        match (&self.detector, own, beside) {
+    fn defer_errors(&mut self, own: IndicatorReading, second: IndicatorReading) -> bool {
+        match (&self.detector, own, second) {
             (SeriesDetector::BurnRate(_), IndicatorReading::Fresh(errors), IndicatorReading::Held { .. }) => {
                 self.pending_errors = Some(self.pending_errors.map_or(errors, |before| before.plus(errors)));
                 true
@@ -187,16 +199,16 @@ impl AnomalyDetector {
     /// Returns the number of errors or completions to feed to the detector for this window (ANA-U8). It
     /// includes errors that were deferred from earlier windows.
     ///
-    /// If the counter `own` has stopped sending while the second series `beside` has a new value, the count
+    /// If the counter `own` has stopped sending while the second series `second` has a new value, the count
     /// is zero. An engine may send an error counter only when there is an error, and may send completions
     /// less often than the backlog.
     fn effective_event_count(
         &mut self,
         rules: Rules,
         own: IndicatorReading,
-        beside: IndicatorReading,
+        second: IndicatorReading,
     ) -> IndicatorReading {
-        match (&self.detector, own, beside) {
+        match (&self.detector, own, second) {
             (SeriesDetector::BurnRate(_), IndicatorReading::Fresh(errors), IndicatorReading::Fresh(_)) => {
                 IndicatorReading::Fresh(
                     self.pending_errors.take().map_or(errors, |before| before.plus(errors)),
@@ -236,7 +248,8 @@ impl AnomalyDetector {
 
     /// Clears the current finding after windows whose data is missing or unreliable (ANA-U5).
     pub(crate) const fn handle_gap(&mut self) {
-        (self.current, self.pending_errors) = (None, None);
+        self.current = None;
+        self.pending_errors = None;
         self.detector.handle_gap();
     }
 
@@ -246,7 +259,8 @@ impl AnomalyDetector {
     }
 
     pub(crate) fn reset(&mut self) {
-        (self.current, self.pending_errors) = (None, None);
+        self.current = None;
+        self.pending_errors = None;
         self.detector.reset();
     }
 
@@ -260,11 +274,11 @@ impl AnomalyDetector {
     /// intervals: one extreme, the medians, and the other extreme. If the detector reads two series, the sets
     /// are ordered from least to most likely to produce a finding. Returns `None` if the second series lacks
     /// a usable value.
-    fn pick_test_points(&self, own: Interval, beside: IndicatorReading) -> Option<[DetectorTestPoint; 3]> {
-        let choices = |own: [Quantity; 3], beside: [Quantity; 3]| {
-            [0, 1, 2].map(|end| DetectorTestPoint { primary: own[end], secondary: beside[end] })
+    fn pick_test_points(&self, own: Interval, second: IndicatorReading) -> Option<[DetectorTestPoint; 3]> {
+        let choices = |own: [Quantity; 3], second: [Quantity; 3]| {
+            [0, 1, 2].map(|end| DetectorTestPoint { primary: own[end], secondary: second[end] })
         };
-        match (&self.detector, beside) {
+        match (&self.detector, second) {
             (
                 SeriesDetector::Novelty(_)
                 | SeriesDetector::Holt(_)
@@ -309,13 +323,12 @@ impl AnomalyDetector {
         let at_median = self.learn(moment, middle);
         let found = match before {
             None => [at_median; 3],
-            Some(before) => [
-                run_detector(&mut before.clone(), at, least),
-                at_median,
-                run_detector(&mut { before }, at, most),
-            ],
+            Some(mut before) => {
+                [run_detector(&mut before.clone(), at, least), at_median, run_detector(&mut before, at, most)]
+            }
         };
-        let explanation = found[1].or(found[0]).or(found[2]);
+        let [at_least, _, at_most] = found;
+        let explanation = at_median.or(at_least).or(at_most);
         self.current = explanation.map(|explanation| CurrentAnomaly {
             symptom: DetectedSymptom {
                 symptom: if is_entire_interval_anomalous(choices, found) {
@@ -328,31 +341,33 @@ impl AnomalyDetector {
                 against: to_quantity(explanation.seen.reference_value()),
             },
             // ANA-U7: a finding that was raised stays raised.
-            raised: self.current.is_some_and(|shown| shown.raised),
+            raised: self.current.is_some_and(|anomaly| anomaly.raised),
         });
     }
 
     /// Updates the detector with the medians, and returns its finding for them.
     fn learn(&mut self, moment: WindowContext, medians: DetectorTestPoint) -> Option<Explanation> {
         let at = moment.window_end();
-        let (SeriesDetector::Stall(stall) | SeriesDetector::Frozen(stall), true) =
-            (&self.detector, moment.rules.learns_from_quiet_periods())
-        else {
+        let (SeriesDetector::Stall(stall) | SeriesDetector::Frozen(stall)) = &self.detector else {
             return run_detector(&mut self.detector, at, medians);
         };
+        if !moment.rules.learns_from_quiet_periods() {
+            return run_detector(&mut self.detector, at, medians);
+        }
         let earlier = stall.clone();
         let found = if let SeriesDetector::Stall(stall) = &mut self.detector
             && medians.primary > Quantity::ZERO
         {
+            // STALL-5: a completion counts even without a backlog.
             stall.learn_completion(at, backlog_state(medians.secondary));
             None
         } else {
             run_detector(&mut self.detector, at, medians)
         };
         if let SeriesDetector::Stall(stall) | SeriesDetector::Frozen(stall) = &mut self.detector
-            && self.current.is_some_and(|shown| shown.raised)
+            && self.current.is_some_and(|anomaly| anomaly.raised)
         {
-            stall.limit_usual_interval(&earlier);
+            stall.limit_usual_interval(&earlier); // STALL-6: one outage must not hide the next.
         }
         found
     }
@@ -367,15 +382,22 @@ impl AnomalyDetector {
     ) -> Option<DetectedSymptom> {
         // `measured` can move back when a silent counter gives way to an older value of the second series.
         let stays_raised = moment.rules.learns_from_quiet_periods() && self.counts_events();
-        let shown = self.current.as_mut().filter(|shown| {
-            (stays_raised && shown.raised) || measured.since(shown.symptom.since) >= self.hold
-        })?;
-        let sighting = shown.symptom;
-        if sighting.symptom == Symptom::Disputed {
-            return Some(sighting);
+        let anomaly = self.current.as_mut()?;
+        let is_past_hold =
+            (stays_raised && anomaly.raised) || measured.since(anomaly.symptom.since) >= self.hold;
+        if !is_past_hold {
+            return None;
         }
-        shown.raised = shown.raised || budget.try_spend(sighting.symptom, moment.window_end());
-        Some(if shown.raised { sighting } else { DetectedSymptom { symptom: Symptom::Withheld, ..sighting } })
+        let detected = anomaly.symptom;
+        if detected.symptom == Symptom::Disputed {
+            return Some(detected);
+        }
+        anomaly.raised = anomaly.raised || budget.try_spend(detected.symptom, moment.window_end());
+        Some(if anomaly.raised {
+            detected
+        } else {
+            DetectedSymptom { symptom: Symptom::Withheld, ..detected }
+        })
     }
 
     const fn symptom(&self) -> Symptom {
@@ -435,7 +457,8 @@ fn is_entire_interval_anomalous(choices: [DetectorTestPoint; 3], found: [Option<
     const ROUNDING_MARGIN: f64 = 1.0 - 1e-9;
     let [Some(low), Some(middle), Some(high)] = found else { return false };
     let near = |one: usize, other: usize, apart: f64| {
-        let (one, other) = (choices[one].primary, choices[other].primary);
+        let one = choices[one].primary;
+        let other = choices[other].primary;
         one == other || other.minus(one).to_f64().abs() < ROUNDING_MARGIN * apart
     };
     near(0, 1, low.seen.distance_from_normal() + middle.seen.distance_from_normal())

@@ -57,9 +57,11 @@ impl DetectorInput<'_> {
     /// Returns the reading of the policy's main series for index 0, and one of its additional readings for a
     /// higher index.
     pub(crate) fn reading(&self, index: usize) -> IndicatorReading {
-        let further = |index: usize| self.extra.get(index).copied();
+        if index == 0 {
+            return self.own;
+        }
         // ANA-W4: a missing reading is unknown.
-        index.checked_sub(1).map_or(Some(self.own), further).unwrap_or(IndicatorReading::Unknown)
+        self.extra.get(index - 1).copied().unwrap_or(IndicatorReading::Unknown)
     }
 
     /// Returns whether the predicate `holds` is true for so many replicas' reports that at least one of them
@@ -67,17 +69,21 @@ impl DetectorInput<'_> {
     /// report. For any other series, it receives the value merged from all reports.
     pub(crate) fn matches_an_honest_report(&self, holds: impl Fn(&[Option<Values>]) -> bool) -> bool {
         let Some(PerReportValues { reports, one_honest }) = self.by_report else { return true };
-        let own = |(index, values): (usize, &Option<Quantity>)| match self.reading(index) {
-            IndicatorReading::Fresh(_) => values.map(Values::from_exact_value),
+        let input_range = |index: usize, reported: Option<Quantity>| match self.reading(index) {
+            IndicatorReading::Fresh(_) => reported.map(Values::from_exact_value),
             held @ (IndicatorReading::Held { .. }
             | IndicatorReading::NoSamples { .. }
             | IndicatorReading::Unknown) => held.value().map(Values::from),
         };
-        let holds =
-            |values: &[Option<Quantity>]| holds(&values.iter().enumerate().map(own).collect::<Vec<_>>());
-        let seen: usize =
-            reports.iter().filter(|(values, _)| holds(values)).map(|(_, reports)| reports).sum();
-        seen >= *one_honest
+        let mut matching_reports = 0;
+        for (values, report_count) in reports {
+            let inputs: Vec<_> =
+                values.iter().enumerate().map(|(index, value)| input_range(index, *value)).collect();
+            if holds(&inputs) {
+                matching_reports += report_count;
+            }
+        }
+        matching_reports >= *one_honest
     }
 
     /// Returns whether it is unknown if this policy's condition holds, for example because its expression

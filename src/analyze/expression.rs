@@ -36,10 +36,10 @@ impl ExpressionDetector {
     pub(crate) fn observe(
         &mut self,
         moment: WindowContext,
-        sight: DetectorInput<'_>,
+        input: DetectorInput<'_>,
     ) -> Option<DetectedSymptom> {
-        // ANA-X1.
-        let readings = self.readings(sight);
+        // ANA-X1: a series evaluates to its reading, or to the held value.
+        let readings = self.readings(input);
         let values: Vec<_> = readings.iter().map(IndicatorReading::value).collect();
         let medians: Vec<_> = values
             .iter()
@@ -47,45 +47,47 @@ impl ExpressionDetector {
             .collect();
         let ranges: Vec<_> = values.iter().map(|value| value.map(ValueRange::from)).collect();
         let value = |inputs: &[Option<ValueRange>]| {
-            self.expression.evaluate_final_value(inputs, |policy| self.symptom_truth(policy, moment, sight))
+            self.expression.evaluate_final_value(inputs, |policy| self.symptom_truth(policy, moment, input))
         };
-        let lasting = ActiveSymptom::start_or_extend(
+        let active = ActiveSymptom::start_or_extend(
             self.active,
             moment,
             self.hold,
             self.observation_end_time(moment, &readings),
         );
-        let (in_the_middle, everywhere) = (value(&medians), value(&ranges));
+        let at_medians = value(&medians);
+        let over_ranges = value(&ranges);
         let holds = |inputs: &[Option<ValueRange>]| value(inputs) == StepValue::Condition(Truth::Every);
-        // ANA-X6.
-        let is_seen =
-            everywhere == StepValue::Condition(Truth::Every) && sight.matches_an_honest_report(holds);
-        if everywhere == StepValue::Condition(Truth::Some) && self.awaits_samples(moment, &readings, sight) {
-            return None; // ANA-T7
+        // ANA-X6: one wrong report can produce a combination of values that no honest replica observed.
+        let is_proven =
+            over_ranges == StepValue::Condition(Truth::Every) && input.matches_an_honest_report(holds);
+        if over_ranges == StepValue::Condition(Truth::Some) && self.awaits_samples(moment, &readings, input) {
+            return None; // ANA-T7: the next sample decides, so the hold time keeps running.
         }
-        // ANA-X3.
-        let is_whole = moment.rules.symptoms_follow_the_whole_interval();
-        match if is_whole { everywhere } else { in_the_middle } {
-            StepValue::Condition(Truth::Some) if is_whole => self.handle_gap(),
+        // ANA-X3: the state follows the medians, or from rules 3 on, the whole intervals.
+        let follows_whole_interval = moment.rules.symptoms_follow_the_whole_interval();
+        let deciding_value = if follows_whole_interval { over_ranges } else { at_medians };
+        match deciding_value {
+            StepValue::Condition(Truth::Some) if follows_whole_interval => self.handle_gap(),
             // Other policies' findings may be disputed even at the medians.
-            StepValue::Condition(Truth::Every | Truth::Some) => self.active = Some(lasting),
+            StepValue::Condition(Truth::Every | Truth::Some) => self.active = Some(active),
             StepValue::Condition(Truth::None) => self.active = None,
             StepValue::Number(_) => {}
             StepValue::Unknown(_) => self.handle_gap(),
         }
-        // ANA-X4.
-        let symptom = match everywhere {
-            StepValue::Condition(Truth::Every) if is_seen => Symptom::Expression,
+        // ANA-X4: the symptom is proven only if it holds for every choice of points.
+        let symptom = match over_ranges {
+            StepValue::Condition(Truth::Every) if is_proven => Symptom::Expression,
             StepValue::Condition(Truth::Every | Truth::Some) => Symptom::Disputed,
             StepValue::Condition(Truth::None) | StepValue::Number(_) => return None,
-            // ANA-X5.
+            // ANA-X5: missing reports are a finding, but missing samples are not.
             StepValue::Unknown(step) => {
-                return self.lacks_reports(step, &readings, sight).then(|| unconfirmed_symptom(moment));
+                return self.lacks_reports(step, &readings, input).then(|| unconfirmed_symptom(moment));
             }
         };
-        lasting.is_past_hold.then_some(DetectedSymptom {
+        active.is_past_hold.then_some(DetectedSymptom {
             symptom,
-            since: lasting.since,
+            since: active.since,
             observed: None,
             against: Quantity::ZERO,
         })
@@ -96,9 +98,12 @@ impl ExpressionDetector {
         &self,
         moment: WindowContext,
         readings: &[IndicatorReading],
-        sight: DetectorInput<'_>,
+        input: DetectorInput<'_>,
     ) -> bool {
-        let is_disputed = |step: &ExpressionStep| matches!(step, ExpressionStep::Found(policy) if sight.symptom_truth(policy) == Some(Truth::Some));
+        let is_disputed = |step: &ExpressionStep| {
+            let ExpressionStep::Found(policy) = step else { return false };
+            input.symptom_truth(policy) == Some(Truth::Some)
+        };
         let is_range =
             |reading: &&IndicatorReading| reading.value().is_some_and(|value| value.low < value.high);
         let mut ranges = readings.iter().filter(is_range).peekable();
@@ -113,12 +118,19 @@ impl ExpressionDetector {
     /// the symptom started, it is that start time instead, because that single measurement may have caused
     /// the symptom. Under rules 4, it is never later than the newest measurement.
     fn observation_end_time(&self, moment: WindowContext, readings: &[IndicatorReading]) -> UnixMillis {
-        let began = self.active.map(|lasting| lasting.started_at(moment));
-        let measured = readings.iter().map(|reading| moment.last_measured_at(*reading));
-        let newest = measured.max().filter(|_| moment.rules.completes_holds_with_samples());
-        let is_new =
-            |began: &UnixMillis| readings.iter().any(|reading| moment.last_measured_at(*reading) == *began);
-        began.filter(is_new).or(newest).unwrap_or(moment.window_end())
+        let measured_times = readings.iter().map(|reading| moment.last_measured_at(*reading));
+        if let Some(active) = self.active {
+            let started = active.started_at(moment);
+            if measured_times.clone().any(|measured| measured == started) {
+                return started;
+            }
+        }
+        if moment.rules.completes_holds_with_samples()
+            && let Some(newest) = measured_times.max()
+        {
+            return newest;
+        }
+        moment.window_end()
     }
 
     /// Returns the index of the series whose missing value prevents the expression from being evaluated, if
@@ -126,33 +138,33 @@ impl ExpressionDetector {
     pub(crate) fn missing_input_index(
         &self,
         moment: WindowContext,
-        sight: DetectorInput<'_>,
+        input: DetectorInput<'_>,
     ) -> Option<usize> {
-        match self.expression.steps().get(self.unknown_step_index(moment, sight)?) {
-            Some(ExpressionStep::Input(input)) => Some(usize::from(*input)),
+        match self.expression.steps().get(self.unknown_step_index(moment, input)?) {
+            Some(ExpressionStep::Input(index)) => Some(usize::from(*index)),
             Some(_) | None => None,
         }
     }
 
     /// Returns whether the lack of a finding means that the symptom is absent.
-    pub(crate) fn is_conclusive(&self, moment: WindowContext, sight: DetectorInput<'_>) -> bool {
-        match self.evaluate(moment, sight) {
+    pub(crate) fn is_conclusive(&self, moment: WindowContext, input: DetectorInput<'_>) -> bool {
+        match self.evaluate(moment, input) {
             StepValue::Unknown(_) => false,
             StepValue::Condition(Truth::Some) => !moment.rules.symptoms_follow_the_whole_interval(),
             StepValue::Condition(Truth::Every | Truth::None) | StepValue::Number(_) => true,
         }
     }
 
-    fn evaluate(&self, moment: WindowContext, sight: DetectorInput<'_>) -> StepValue {
-        let readings = self.readings(sight);
+    fn evaluate(&self, moment: WindowContext, input: DetectorInput<'_>) -> StepValue {
+        let readings = self.readings(input);
         let ranges: Vec<_> = readings.iter().map(|reading| reading.value().map(ValueRange::from)).collect();
-        self.expression.evaluate_final_value(&ranges, |policy| self.symptom_truth(policy, moment, sight))
+        self.expression.evaluate_final_value(&ranges, |policy| self.symptom_truth(policy, moment, input))
     }
 
     /// Returns the index of the expression's evaluation step whose missing value leaves the expression
     /// undecided, if any.
-    fn unknown_step_index(&self, moment: WindowContext, sight: DetectorInput<'_>) -> Option<usize> {
-        match self.evaluate(moment, sight) {
+    fn unknown_step_index(&self, moment: WindowContext, input: DetectorInput<'_>) -> Option<usize> {
+        match self.evaluate(moment, input) {
             StepValue::Unknown(step) => Some(step),
             StepValue::Condition(_) | StepValue::Number(_) => None,
         }
@@ -160,29 +172,29 @@ impl ExpressionDetector {
 
     /// Returns whether the named policy currently has a symptom (ANA-X1). If that is the policy that this
     /// expression belongs to, returns whether its symptom was already active before this window.
-    fn symptom_truth(&self, policy: &str, moment: WindowContext, sight: DetectorInput<'_>) -> Option<Truth> {
+    fn symptom_truth(&self, policy: &str, moment: WindowContext, input: DetectorInput<'_>) -> Option<Truth> {
         if policy == self.policy {
-            // ANA-X7.
+            // ANA-X7: from rules 4 on, a symptom counts only once it has lasted for the hold time.
             let is_found = self
                 .active
                 .is_some_and(|symptom| symptom.is_past_hold || !moment.rules.finds_only_observed_symptoms());
             return Some(if is_found { Truth::Every } else { Truth::None });
         }
-        sight.symptom_truth(policy)
+        input.symptom_truth(policy)
     }
 
-    fn readings(&self, sight: DetectorInput<'_>) -> Vec<IndicatorReading> {
-        (0..self.expression.names().len()).map(|input| sight.reading(input)).collect()
+    fn readings(&self, input: DetectorInput<'_>) -> Vec<IndicatorReading> {
+        (0..self.expression.names().len()).map(|index| input.reading(index)).collect()
     }
 
     /// Returns whether the value of this evaluation step of the expression is unknown because replica reports
     /// are missing. Missing samples or a failed computation do not indicate a problem with the control loop.
-    fn lacks_reports(&self, step: usize, readings: &[IndicatorReading], sight: DetectorInput<'_>) -> bool {
+    fn lacks_reports(&self, step: usize, readings: &[IndicatorReading], input: DetectorInput<'_>) -> bool {
         match self.expression.steps().get(step) {
-            Some(ExpressionStep::Input(input)) => {
-                readings.get(usize::from(*input)) == Some(&IndicatorReading::Unknown)
+            Some(ExpressionStep::Input(index)) => {
+                readings.get(usize::from(*index)) == Some(&IndicatorReading::Unknown)
             }
-            Some(ExpressionStep::Found(policy)) => !sight.is_undecided(policy),
+            Some(ExpressionStep::Found(policy)) => !input.is_undecided(policy),
             Some(_) | None => false,
         }
     }
@@ -195,7 +207,7 @@ impl ExpressionDetector {
     /// Discards a symptom that has not yet lasted long enough to be reported. Called after windows whose data
     /// is missing or unreliable (ANA-W5).
     pub(crate) fn handle_gap(&mut self) {
-        self.active = self.active.filter(|lasting| lasting.is_past_hold);
+        self.active = self.active.filter(|active| active.is_past_hold);
     }
 }
 

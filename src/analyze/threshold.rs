@@ -42,7 +42,7 @@ impl ThresholdDetector {
                 self.observe_value(moment, value, reading)
             }
             IndicatorReading::NoSamples { .. } => {
-                // ANA-T4.
+                // ANA-T4: no value shows the symptom. Detecting the silence is left to another policy.
                 self.active = None;
                 None
             }
@@ -71,21 +71,22 @@ impl ThresholdDetector {
         reading: IndicatorReading,
     ) -> Option<DetectedSymptom> {
         let before = self.active;
-        // ANA-T6.
+        // ANA-T6: from rules 4 on, the `leave` bound applies only after the hold time.
         let has_started =
             before.is_some_and(|symptom| symptom.is_past_hold || !moment.rules.holds_at_the_threshold());
         let shows = |point| self.shows_symptom(has_started, point);
         let points = [value.low, value.median, value.high].map(shows);
-        if moment.rules.symptoms_follow_the_whole_interval() && points[0] != points[2] {
+        let [low_shows, median_shows, high_shows] = points;
+        if moment.rules.symptoms_follow_the_whole_interval() && low_shows != high_shows {
             if before.is_some_and(|symptom| !symptom.is_past_hold) && moment.awaits_sample(reading) {
-                return None; // ANA-T7
+                return None; // ANA-T7: the next sample decides, so the hold time keeps running.
             }
             return self.observe_undecided(moment, value);
         }
         let measured = moment.last_measured_at(reading);
         let lasting = ActiveSymptom::start_or_extend(before, moment, self.hold, measured); // ANA-T2
-        // ANA-T1.
-        self.active = shows(value.median).then_some(lasting);
+        // ANA-T1: the state follows the median, which a faulty replica cannot move out of the honest range.
+        self.active = median_shows.then_some(lasting);
         // ANA-T3. The test is monotonic, so the result for the interval's bounds applies to the whole
         // interval.
         let symptom = match points {
@@ -107,8 +108,9 @@ impl ThresholdDetector {
     fn observe_undecided(&mut self, moment: WindowContext, value: Interval) -> Option<DetectedSymptom> {
         self.handle_gap();
         // An unbounded interval crosses every threshold, so that alone is no evidence of the symptom.
-        let is_notable = self.shows_symptom(false, value.median)
-            || !value.is_unbounded() && self.hold == Millis::ZERO && self.straddles_enter_threshold(value);
+        let may_start_at_once =
+            !value.is_unbounded() && self.hold == Millis::ZERO && self.straddles_enter_threshold(value);
+        let is_notable = self.shows_symptom(false, value.median) || may_start_at_once;
         (self.active.is_some() || is_notable).then(|| DetectedSymptom {
             symptom: Symptom::Disputed,
             since: self.active.map_or(moment.now, |lasting| lasting.since),
@@ -123,10 +125,10 @@ impl ThresholdDetector {
         value.low < self.enter && self.enter < value.high
     }
 
-    fn shows_symptom(&self, lasting: bool, point: Quantity) -> bool {
+    fn shows_symptom(&self, has_started: bool, point: Quantity) -> bool {
         match self.side {
-            ThresholdSide::Above => point >= self.enter || (lasting && point > self.leave),
-            ThresholdSide::Below => point <= self.enter || (lasting && point < self.leave),
+            ThresholdSide::Above => point >= self.enter || (has_started && point > self.leave),
+            ThresholdSide::Below => point <= self.enter || (has_started && point < self.leave),
         }
     }
 }

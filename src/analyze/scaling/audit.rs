@@ -107,8 +107,9 @@ impl Audit {
         };
         totals.add(samples, capacity);
         let seconds = samples.now - totals.since;
-        if seconds >= MAX_SECONDS || seconds >= MIN_SECONDS && totals.arrived.max(totals.finished) >= MIN_JOBS
-        {
+        let has_enough_jobs = totals.arrived.max(totals.finished) >= MIN_JOBS;
+        let is_complete = seconds >= MAX_SECONDS || (seconds >= MIN_SECONDS && has_enough_jobs);
+        if is_complete {
             self.results = [totals.contradiction(seconds, samples.backlog), self.results[0]];
             *totals = Totals::new(samples, capacity);
         }
@@ -128,8 +129,11 @@ impl Audit {
         if samples.finished.is_some() {
             let lacks_work = !samples.has_running_work && self.without_work.exceeds_capacity();
             let lacks_jobs = lacks_work || self.has_backlog_grown || self.without_arrivals.exceeds_capacity();
-            self.doubted_at =
-                (finished > 0.0).then_some(samples.now).or(self.doubted_at).filter(|_| lacks_jobs);
+            if !lacks_jobs {
+                self.doubted_at = None;
+            } else if finished > 0.0 {
+                self.doubted_at = Some(samples.now);
+            }
         }
     }
 
@@ -144,7 +148,9 @@ impl Audit {
     }
 
     pub(super) fn contradiction(&self) -> Option<Contradiction> {
-        self.results[1].and(self.results[0])
+        // One period alone may differ only because the series are exported at different times.
+        let [newest, previous] = self.results;
+        previous.and(newest)
     }
 }
 

@@ -56,7 +56,7 @@ impl Balance {
             let [work, completions] = exported.unwrap_or([NEVER_SEEN, completions]);
             return [jobs.arrivals.unwrap_or(NEVER_SEEN), work, completions, jobs.backlog];
         };
-        let [arrivals, work, finished] = self.derive(now, speed, completions, [jobs.backlog, running]);
+        let [arrivals, work, finished] = self.derive(now, speed, completions, jobs.backlog, running);
         // Neither gauge is of use without the other.
         let backlog = if running.value().is_some() { jobs.backlog } else { running };
         let arrivals = jobs.arrivals.unwrap_or(arrivals);
@@ -89,7 +89,8 @@ impl Balance {
         now: f64,
         speed: f64,
         completions: IndicatorReading,
-        [backlog, running]: [IndicatorReading; 2],
+        backlog: IndicatorReading,
+        running: IndicatorReading,
     ) -> [IndicatorReading; 3] {
         if has_lost_samples(completions) {
             self.interrupt();
@@ -97,11 +98,15 @@ impl Balance {
         }
         self.period.add(completions);
         self.period.has_gauges |= matches!(backlog, IndicatorReading::Fresh(_));
-        let gauges = backlog.value().zip(running.value()).filter(|_| self.period.has_gauges);
-        let Some(((waiting, running), finished)) = gauges.zip(self.period.finished) else {
-            let value = count(0.0, self.was_partial);
-            return [IndicatorReading::Held { value, since: UnixMillis::ZERO }; 3];
-        };
+        let was_partial = self.was_partial;
+        let held = || [IndicatorReading::Held { value: count(0.0, was_partial), since: UnixMillis::ZERO }; 3];
+        // The period ends only once both the gauges and the counter have had a new sample.
+        if !self.period.has_gauges {
+            return held();
+        }
+        let Some(finished) = self.period.finished else { return held() };
+        let Some(waiting) = backlog.value() else { return held() };
+        let Some(running) = running.value() else { return held() };
         let census = Census { at: now, waiting: to_float(waiting.median), running: to_float(running.median) };
         let is_partial = std::mem::take(&mut self.period).is_partial;
         let finished = if std::mem::take(&mut self.follows_gap) { 0.0 } else { finished };

@@ -10,6 +10,7 @@ use super::{
     progress::{Pace, Progress},
     readings::{has_lost_samples, is_never_seen, to_float},
 };
+use crate::capacity::WorkloadReadings;
 use quorate_documents::{policy::JobSeries, reading::IndicatorReading};
 use quorate_types::Quantity;
 
@@ -49,7 +50,9 @@ impl Checks {
         self.balance.interrupt();
         self.progress.interrupt();
         self.audit.interrupt();
-        self.late_since.take_if(|_| !self.keeps_missing);
+        if !self.keeps_missing {
+            self.late_since = None;
+        }
     }
 
     /// Adds a window, and returns whether the count of finished jobs has stopped. Exported work rises only when jobs end.
@@ -76,16 +79,17 @@ impl Checks {
     pub(super) fn observe(
         &mut self,
         samples: Samples,
-        [work, completions, backlog]: [IndicatorReading; 3],
+        workload: WorkloadReadings,
         demand: &mut Demand,
         setting: Setting<'_>,
     ) -> Pace {
+        let WorkloadReadings { work, completions, backlog } = workload;
         let now = samples.now;
         // The counter may be exported less often than the gauges.
         let is_overdue = now - *self.first_sampled.get_or_insert(now) > FIRST_INTERVAL;
-        let is_missing = is_never_seen(completions) && is_overdue || has_lost_samples(completions);
+        let is_missing = (is_never_seen(completions) && is_overdue) || has_lost_samples(completions);
         self.lacks_completions =
-            !self.series.contains(&JobSeries::Completions) || samples.running.is_some() && is_missing;
+            !self.series.contains(&JobSeries::Completions) || (samples.running.is_some() && is_missing);
         // Work in mixed units has no usable value, which the audit must notice like work that stays at zero.
         let without_work = match (work, completions) {
             (IndicatorReading::Fresh(seconds), IndicatorReading::Fresh(jobs))
@@ -99,32 +103,14 @@ impl Checks {
             Samples { finished: samples.finished.or(without_work), ..samples },
             setting.pool.size * setting.concurrency,
         );
-        let unfinished = self.progress.count_unfinished(samples).filter(|_| samples.running.is_none());
-        if let Some(jobs) = unfinished {
+        let unfinished = self.progress.count_unfinished(samples);
+        if let Some(jobs) = unfinished
+            && samples.running.is_none()
+        {
             demand.running =
                 (jobs - samples.backlog).min(setting.pool.ready() * setting.concurrency).max(0.0);
         }
-        let has_new_backlog = matches!(backlog, IndicatorReading::Fresh(_));
-        let has_work = work.value().is_some_and(|seconds| seconds.low > Quantity::ZERO);
-        match completions {
-            _ if self.is_count_frozen() => self.progress.interrupt(),
-            // Rising work shows that jobs finish, whatever the count is.
-            _ if !samples.has_running_work && has_work && !has_risen(completions) => {}
-            IndicatorReading::Held { .. } => {}
-            IndicatorReading::Fresh(jobs) if !jobs.is_unbounded() => {
-                self.progress.observe(now, to_float(jobs.median), demand);
-            }
-            // Many engines export a counter only while it rises.
-            IndicatorReading::NoSamples { since: Some(_), .. } => {
-                self.progress.lacks_export = has_lost_samples(completions);
-                if has_new_backlog {
-                    self.progress.observe_silence(samples, demand, setting.pool.size * setting.concurrency);
-                }
-            }
-            IndicatorReading::Fresh(_) | IndicatorReading::NoSamples { .. } | IndicatorReading::Unknown => {
-                self.progress.interrupt();
-            }
-        }
+        self.update_progress(samples, workload, demand, setting);
         if let IndicatorReading::Fresh(waiting) = backlog {
             self.watch_wait(to_float(waiting.low), demand, setting);
         }
@@ -141,6 +127,38 @@ impl Checks {
             demand.running = demand.running.min(estimate.max(2.0 * demand.fast_rate * demand.duration()));
         }
         pace
+    }
+
+    /// Passes the window's count of finished jobs to `progress`, unless the count cannot be trusted (ANA-G9).
+    fn update_progress(
+        &mut self,
+        samples: Samples,
+        workload: WorkloadReadings,
+        demand: &Demand,
+        setting: Setting<'_>,
+    ) {
+        let WorkloadReadings { work, completions, backlog } = workload;
+        let has_new_backlog = matches!(backlog, IndicatorReading::Fresh(_));
+        let has_work = work.value().is_some_and(|seconds| seconds.low > Quantity::ZERO);
+        match completions {
+            _ if self.is_count_frozen() => self.progress.interrupt(),
+            // Rising work shows that jobs finish, whatever the count is.
+            _ if !samples.has_running_work && has_work && !has_risen(completions) => {}
+            IndicatorReading::Held { .. } => {}
+            IndicatorReading::Fresh(jobs) if !jobs.is_unbounded() => {
+                self.progress.observe(samples.now, to_float(jobs.median), demand);
+            }
+            // Many engines export a counter only while it rises.
+            IndicatorReading::NoSamples { since: Some(_), .. } => {
+                self.progress.lacks_export = has_lost_samples(completions);
+                if has_new_backlog {
+                    self.progress.observe_silence(samples, demand, setting.pool.size * setting.concurrency);
+                }
+            }
+            IndicatorReading::Fresh(_) | IndicatorReading::NoSamples { .. } | IndicatorReading::Unknown => {
+                self.progress.interrupt();
+            }
+        }
     }
 
     /// Returns the jobs that have left the backlog and not finished.

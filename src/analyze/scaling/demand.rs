@@ -60,9 +60,10 @@ struct MeanDuration {
 }
 
 impl MeanDuration {
-    fn add(&mut self, passed: f64, (jobs, work): (f64, f64)) {
+    fn add(&mut self, passed: f64, jobs: f64, work: f64) {
         let decay = 1.0 + (passed / DURATION_MEMORY).min(jobs / DURATION_JOBS);
-        (self.work, self.jobs) = (self.work / decay + work, self.jobs / decay + jobs);
+        self.work = self.work / decay + work;
+        self.jobs = self.jobs / decay + jobs;
     }
 
     fn get(self) -> Option<f64> {
@@ -125,7 +126,10 @@ impl Demand {
 
     /// Returns the duration of a job with the brake as it is now, as a fraction of that at full quality.
     pub(super) fn cost_share(&self) -> f64 {
-        match self.braked_share.filter(|_| self.is_braked) {
+        if !self.is_braked {
+            return 1.0;
+        }
+        match self.braked_share {
             // A wrong fraction could keep the brake on forever, and only a release can correct it.
             Some((share, age)) if age > SHARE_LIFETIME => share.max(DOUBTED_SHARE),
             Some((share, _)) => share,
@@ -136,16 +140,27 @@ impl Demand {
     pub(super) fn set_braked(&mut self, is_braked: bool) {
         if self.is_braked != is_braked {
             self.earlier_duration = self.has_duration().then(|| self.duration());
-            (self.mean_duration, self.is_braked, self.is_mixed) = (MeanDuration::default(), is_braked, true);
+            self.mean_duration = MeanDuration::default();
+            self.is_braked = is_braked;
+            self.is_mixed = true;
         }
     }
 
-    fn add_finished(&mut self, finished: (f64, f64)) {
-        self.mean_duration.add(self.interval, finished);
-        self.braked_share.iter_mut().for_each(|(_, age)| *age += self.interval);
-        let is_known = self.mean_duration.jobs >= DURATION_JOBS / 2.0;
-        if let Some((full, current)) =
-            self.earlier_duration.take_if(|_| is_known).zip(self.mean_duration.get())
+    fn add_finished(&mut self, jobs: f64, work: f64) {
+        self.mean_duration.add(self.interval, jobs, work);
+        if let Some((_, age)) = &mut self.braked_share {
+            *age += self.interval;
+        }
+        if self.mean_duration.jobs >= DURATION_JOBS / 2.0 {
+            self.retire_earlier_duration();
+        }
+    }
+
+    /// Drops the duration from before the brake last changed. With the brake on, first derives from it the
+    /// fraction of a job's duration that remains.
+    fn retire_earlier_duration(&mut self) {
+        if let Some(full) = self.earlier_duration.take()
+            && let Some(current) = self.mean_duration.get()
             && self.is_braked
         {
             self.braked_share = Some(((current / full).clamp(MIN_BRAKED_SHARE, 1.0), 0.0));
@@ -170,21 +185,32 @@ impl Demand {
     /// Learns from a window. `ready` is the number of jobs that the ready workers can run at once.
     pub(super) fn observe(&mut self, samples: Samples, wait: f64, ready: f64) {
         let Samples { now, arrivals, is_partial, finished, backlog, .. } = samples;
-        let passed = arrivals.and_then(|_| self.sampled_at.replace(now)).map(|before| now - before);
-        self.interval = passed.filter(|it| *it > 0.0).unwrap_or(self.interval).min(MAX_INTERVAL);
-        if let Some(finished) = finished
-            && !(std::mem::take(&mut self.is_mixed) && self.has_duration())
-        {
-            self.add_finished(finished);
+        let previous_sample = if arrivals.is_some() { self.sampled_at.replace(now) } else { None };
+        let passed = previous_sample.map(|before| now - before);
+        self.interval = passed.filter(|seconds| *seconds > 0.0).unwrap_or(self.interval).min(MAX_INTERVAL);
+        if let Some((jobs, work)) = finished {
+            // Just after the brake has changed, the finished jobs are of both kinds and would distort the
+            // mean.
+            let is_mixed = std::mem::take(&mut self.is_mixed);
+            if !is_mixed || !self.has_duration() {
+                self.add_finished(jobs, work);
+            }
         }
         if !self.has_duration() && self.running > 0.0 && finished.is_some() {
             self.unfinished_for += passed.unwrap_or(0.0);
         }
-        if let Some((jobs, passed)) = arrivals.zip(passed).filter(|(_, passed)| *passed > 0.0) {
+        if let Some(jobs) = arrivals
+            && let Some(passed) = passed
+            && passed > 0.0
+        {
             let jobs = if is_partial { jobs.max(self.slow_rate * passed) } else { jobs };
             self.add_arrivals(Cohort { from: now - passed, until: now, jobs }, wait);
-        } else if let Some(jobs) = arrivals.filter(|_| self.measured == 0.0 && backlog > 0.0) {
-            (self.slow_rate, self.fast_rate) = (jobs / FIRST_INTERVAL, jobs / FIRST_INTERVAL);
+        } else if let Some(jobs) = arrivals
+            && self.measured == 0.0
+            && backlog > 0.0
+        {
+            self.slow_rate = jobs / FIRST_INTERVAL;
+            self.fast_rate = jobs / FIRST_INTERVAL;
         }
         let started = arrivals.unwrap_or(0.0) - (backlog - self.backlog);
         let earlier = self.decay_running(self.running, passed.unwrap_or(0.0), wait);
@@ -196,7 +222,9 @@ impl Demand {
 
     /// Corrects the first guess of the rate, if its arrivals may cover a `period` with an outage.
     pub(super) fn limit_first_rate(&mut self, samples: Samples, period: f64) {
-        if let Some(jobs) = samples.arrivals.filter(|_| period > FIRST_INTERVAL) {
+        if let Some(jobs) = samples.arrivals
+            && period > FIRST_INTERVAL
+        {
             self.slow_rate = self.slow_rate.min(jobs / period);
             self.fast_rate = self.slow_rate;
         }
@@ -208,21 +236,28 @@ impl Demand {
     }
 
     fn add_arrivals(&mut self, new: Cohort, wait: f64) {
-        let (passed, duration, before) = (new.until - new.from, self.duration(), self.measured);
-        if before > 0.0 {
+        let passed = new.until - new.from;
+        let duration = self.duration();
+        let measured_before = self.measured;
+        if measured_before > 0.0 {
             let error = new.jobs - self.slow_rate * passed;
-            let weight = (passed / before.min(VARIANCE_MEMORY)).min(1.0);
+            let weight = (passed / measured_before.min(VARIANCE_MEMORY)).min(1.0);
             self.variance += (error * error / passed - self.variance) * weight;
         }
         for (rate, waits) in [(&mut self.slow_rate, SLOW_RATE_WAITS), (&mut self.fast_rate, FAST_RATE_WAITS)]
         {
-            *rate += (new.jobs / passed - *rate) * passed / (passed + before.min(waits * wait + duration));
+            let time_constant = measured_before.min(waits * wait + duration);
+            *rate += (new.jobs / passed - *rate) * passed / (passed + time_constant);
         }
         self.measured += passed;
-        match self.cohorts.back_mut().filter(|last| (new.until - last.from) * COHORTS_PER_WAIT <= wait) {
-            Some(last) => (last.until, last.jobs) = (new.until, last.jobs + new.jobs),
-            None => self.cohorts.push_back(new),
+        if let Some(last) = self.cohorts.back_mut()
+            && (new.until - last.from) * COHORTS_PER_WAIT <= wait
+        {
+            last.until = new.until;
+            last.jobs += new.jobs;
+        } else {
+            self.cohorts.push_back(new);
         }
-        self.cohorts.retain(|it| it.until + wait >= new.until);
+        self.cohorts.retain(|cohort| cohort.until + wait >= new.until);
     }
 }

@@ -114,55 +114,63 @@ impl Forecast<'_> {
     /// Returns the size at which each waiting job, and each job that arrives at `rate` within the horizon,
     /// starts within `share` of the allowed wait (ANA-G3).
     fn workers_for(&self, share: f64, horizon: f64, rate: f64, margin: f64) -> f64 {
-        let (Setting { now, wait, startup, .. }, demand) = (self.setting, self.demand);
+        let Setting { now, wait, startup, .. } = self.setting;
+        let demand = self.demand;
         let doubt = CAUTIOUS_START * self.reaction_time() / demand.measured.max(1.0);
-        let (allowed, soonest) = (
-            wait * share / (1.0 + (doubt * doubt).min(MAX_DOUBT)),
-            PLAN_DELAY + startup + CATCH_UP * startup.max(demand.interval),
-        );
+        let allowed = wait * share / (1.0 + (doubt * doubt).min(MAX_DOUBT));
+        let soonest = PLAN_DELAY + startup + CATCH_UP * startup.max(demand.interval);
         // With the brake on, the waiting jobs are cheaper than those at full quality.
         let discount = demand.cost_share();
-        let (mut ahead, mut workers) = (self.backlog, 0.0_f64);
+        let mut jobs_ahead = self.backlog;
+        let mut workers = 0.0_f64;
+        // Jobs start in the order of their arrival, so each cohort waits for all older jobs (ANA-G1).
         for cohort in demand.cohorts.iter().rev() {
             let deadline = cohort.from.midpoint(cohort.until) + allowed - now;
-            workers = workers.max(self.workers_to_start(ahead * discount, deadline.max(soonest)));
-            ahead = (ahead - cohort.jobs).max(0.0);
+            workers = workers.max(self.workers_to_start(jobs_ahead * discount, deadline.max(soonest)));
+            jobs_ahead = (jobs_ahead - cohort.jobs).max(0.0);
         }
-        let last = (horizon * (self.reaction_time() + wait)).max(soonest).max(allowed);
-        let deviation = (demand.variance * (last - allowed).min(self.reaction_time())).sqrt();
-        let jobs = self.backlog * discount + rate * (last - allowed) + margin * deviation;
-        workers.max(self.workers_to_start(ahead * discount, soonest)).max(self.workers_to_start(jobs, last))
+        let horizon_end = (horizon * (self.reaction_time() + wait)).max(soonest).max(allowed);
+        let deviation = (demand.variance * (horizon_end - allowed).min(self.reaction_time())).sqrt();
+        let jobs = self.backlog * discount + rate * (horizon_end - allowed) + margin * deviation;
+        let for_late_jobs = self.workers_to_start(jobs_ahead * discount, soonest);
+        let for_horizon = self.workers_to_start(jobs, horizon_end);
+        workers.max(for_late_jobs).max(for_horizon)
     }
 
     /// Returns the size at which this many jobs start within the given time. A busy worker starts a job whenever
     /// it finishes one, and any other worker starts one as soon as it is ready.
     fn workers_to_start(&self, jobs: f64, within: f64) -> f64 {
-        let (Setting { now, startup, concurrency, pool, .. }, duration) =
-            (self.setting, self.demand.duration());
+        let Setting { now, startup, concurrency, pool, .. } = self.setting;
+        let duration = self.demand.duration();
         let busy = (self.demand.running / concurrency).min(pool.ready());
         let busy_duration = self.setting.pace.map_or(duration, |pace| duration.max(pace.busy_duration));
         let finishing = busy * concurrency * within / busy_duration;
         // Fewer jobs than expected may finish, by about the square root of their number.
-        let mut left = jobs + finishing.sqrt().min(finishing).min(jobs);
-        let starting =
-            pool.starting.iter().map(|it| (it.workers, within - (it.at + startup - now) + duration));
+        let mut jobs_left = jobs + finishing.sqrt().min(finishing).min(jobs);
+        // Each group is a number of workers, and the time in which each of them can start jobs.
+        let starting = pool
+            .starting
+            .iter()
+            .map(|increase| (increase.workers, within - (increase.at + startup - now) + duration));
         let ready = [(busy, within * (duration / busy_duration)), (pool.ready() - busy, within + duration)];
         let groups = ready.into_iter().chain(starting);
-        let starts = |time: f64| (concurrency * time / duration).max(1e-9);
+        let starts_per_worker = |time: f64| (concurrency * time / duration).max(1e-9);
         let mut workers = 0.0;
         for (count, time) in groups {
-            if left <= count * starts(time) {
-                return workers + left / starts(time);
+            if jobs_left <= count * starts_per_worker(time) {
+                return workers + jobs_left / starts_per_worker(time);
             }
-            (left, workers) = (left - count * starts(time), workers + count);
+            jobs_left -= count * starts_per_worker(time);
+            workers += count;
         }
-        workers + left / starts(within - PLAN_DELAY - startup + duration)
+        workers + jobs_left / starts_per_worker(within - PLAN_DELAY - startup + duration)
     }
 
     /// Returns the size that covers the jobs which cannot wait for new workers, and spare workers for
     /// them (ANA-G4).
     fn with_spare_workers(&self) -> f64 {
-        let (Setting { wait, is_braked, .. }, demand) = (self.setting, self.demand);
+        let Setting { wait, is_braked, .. } = self.setting;
+        let demand = self.demand;
         let load =
             self.load(demand.slow_rate.max(demand.fast_rate)) * (1.0 - wait / self.reaction_time()).max(0.0);
         let for_long_jobs = SPARE_FOR_LONG_JOBS * (demand.duration() / wait).min(1.0);
@@ -176,7 +184,8 @@ impl Forecast<'_> {
 
     /// Returns the wait of a job that arrives just before the next decision takes effect.
     pub(super) fn expected_wait(&self) -> f64 {
-        let (ready, time) = (self.setting.pool.ready().max(1e-3), self.demand.interval + PLAN_DELAY);
+        let ready = self.setting.pool.ready().max(1e-3);
+        let time = self.demand.interval + PLAN_DELAY;
         let work = self.load(self.backlog) + (self.load(self.demand.fast_rate) - ready).max(0.0) * time;
         work / ready
     }

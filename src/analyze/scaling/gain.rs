@@ -122,7 +122,8 @@ pub(super) struct ScaleUpEvaluator {
 impl ScaleUpEvaluator {
     /// Drops all measurements, because later ones cannot be compared with them.
     pub(super) fn start_over(&mut self) {
-        (self.reference, self.larger_since) = (None, None);
+        self.reference = None;
+        self.larger_since = None;
         if self.is_checking() {
             self.check = Check::None;
         }
@@ -153,9 +154,11 @@ impl ScaleUpEvaluator {
 
     /// Returns the calm measurement, if the pool has grown far beyond it and yet clearly finishes fewer jobs.
     fn collapsed_from(&self, period: Period) -> Option<Period> {
-        let calm =
-            self.calm.filter(|it| it.is_reliable() && period.workers >= COLLAPSE_GROWTH * it.workers)?;
-        (calm.deviation(period, 1.0) <= -SIGNIFICANCE).then_some(calm)
+        let calm = self.calm?;
+        let has_grown_far = period.workers >= COLLAPSE_GROWTH * calm.workers;
+        let has_collapsed =
+            calm.is_reliable() && has_grown_far && calm.deviation(period, 1.0) <= -SIGNIFICANCE;
+        has_collapsed.then_some(calm)
     }
 
     /// Returns whether the size is limited until a second comparison.
@@ -170,7 +173,7 @@ impl ScaleUpEvaluator {
 
     /// Returns whether jobs that finished since this time may have run on workers that a limit has removed.
     pub(super) fn is_draining(&self, since: f64, pool: &Pool) -> bool {
-        self.bottleneck.is_some_and(|it| since < it.drained_at)
+        self.bottleneck.is_some_and(|bottleneck| since < bottleneck.drained_at)
             || matches!(self.check, Check::Trial(trial) if since < trial.drained_at(pool))
     }
 
@@ -179,28 +182,37 @@ impl ScaleUpEvaluator {
     pub(super) fn limit(&mut self, now: f64, wanted: f64, pool: &Pool, startup: f64) -> Option<f64> {
         self.was_enough = wanted <= pool.size;
         match self.check {
-            Check::Pause(it) if now >= it.expires_at => self.check = Check::None,
+            Check::Pause(suspicion) if now >= suspicion.expires_at => self.check = Check::None,
             Check::Trial(trial) if now >= trial.suspicion.expires_at => self.end_trial(trial, now),
             // The pool keeps up with its longer jobs, so it can measure a new calm period.
-            Check::Cooldown(_) if self.was_enough => (self.check, self.calm) = (Check::None, None),
+            Check::Cooldown(_) if self.was_enough => {
+                self.check = Check::None;
+                self.calm = None;
+            }
             Check::None | Check::Pause(_) | Check::Trial(_) | Check::Cooldown(_) => {}
         }
-        let is_due = self.larger_since.is_none() && self.bottleneck.is_some_and(|it| now >= it.probe_at);
+        let is_probe_due = self.larger_since.is_none()
+            && self.bottleneck.is_some_and(|bottleneck| now >= bottleneck.probe_at);
         // A limit that the load does not need, or that the pool cannot reach, is no evidence of a current
         // bottleneck.
-        self.bottleneck.take_if(|it| is_due && (wanted <= it.limit || pool.size < it.limit));
-        if let Some(it) = self.bottleneck.as_mut().filter(|_| is_due) {
-            let growth = if it.successes >= 2 { FAST_PROBE_GROWTH } else { PROBE_GROWTH };
+        self.bottleneck.take_if(|bottleneck| {
+            is_probe_due && (wanted <= bottleneck.limit || pool.size < bottleneck.limit)
+        });
+        if let Some(bottleneck) = &mut self.bottleneck
+            && is_probe_due
+        {
+            let growth = if bottleneck.successes >= 2 { FAST_PROBE_GROWTH } else { PROBE_GROWTH };
             // A pool that may not shrink is tried from the size that it has.
-            let from = if pool.changed_at < it.rejected_at { pool.size } else { it.limit };
-            (it.limit, it.probe_at) = ((from * growth).ceil(), now + probe_interval(startup));
+            let from = if pool.changed_at < bottleneck.rejected_at { pool.size } else { bottleneck.limit };
+            bottleneck.limit = (from * growth).ceil();
+            bottleneck.probe_at = now + probe_interval(startup);
             self.larger_since = Some(now);
         }
         let limit = self
             .bottleneck
             .map(|bottleneck| bottleneck.limit)
             .or(self.check.suspicion().map(|suspicion| suspicion.size));
-        limit.filter(|it| wanted > *it)
+        limit.filter(|limit| wanted > *limit)
     }
 
     /// Compares a measurement with the reference. One that is not `saturated` can only show that workers helped.
@@ -209,22 +221,27 @@ impl ScaleUpEvaluator {
             return if saturated { self.conclude(trial, period, context) } else { Judgement::Done(None) };
         }
         let pool = context.pool;
+        // If the finished jobs explain little of the workers' time, the rest may be in long jobs.
+        let may_run_long_jobs = context.expects_long_jobs
+            && COLLAPSE_GROWTH * period.busy() < period.workers * context.concurrency;
         // The pool may have reached its largest size before any measurement was complete.
         let is_stuck = saturated
             && !self.was_enough
             && self.bottleneck.is_none()
             && period.workers * JUDGED_GROWTH >= pool.size
-            // If the finished jobs explain little of the workers' time, the rest may be in long jobs.
-            && !(context.expects_long_jobs && COLLAPSE_GROWTH * period.busy() < period.workers * context.concurrency);
-        if let Some(calm) = self.collapsed_from(period).filter(|_| is_stuck) {
+            && !may_run_long_jobs;
+        if is_stuck && let Some(calm) = self.collapsed_from(period) {
             return Judgement::Done(self.step_back(calm, period, COLLAPSE_GROWTH, context));
         }
-        let has_not_stepped_back = self.bottleneck.is_some_and(|it| pool.size >= JUDGED_GROWTH * it.limit);
-        let Some(reference) = self.reference.filter(|_| !has_not_stepped_back) else {
-            self.reference = Some(period).filter(|it| saturated && it.is_reliable());
-            return Judgement::Done(None);
-        };
-        self.compare(reference, period, saturated, context)
+        let has_not_stepped_back =
+            self.bottleneck.is_some_and(|bottleneck| pool.size >= JUDGED_GROWTH * bottleneck.limit);
+        if let Some(reference) = self.reference
+            && !has_not_stepped_back
+        {
+            return self.compare(reference, period, saturated, context);
+        }
+        self.reference = (saturated && period.is_reliable()).then_some(period);
+        Judgement::Done(None)
     }
 
     /// Compares a measurement at the trial's size with the one that led to the trial.
@@ -239,7 +256,9 @@ impl ScaleUpEvaluator {
                 let before = trial.suspicion.before;
                 let verdict = self.reject(before, trial.crowded, Some(COLLAPSE_GROWTH), context);
                 // The jobs may have become shorter during the trial. The throughput then falls from the trial's.
-                self.bottleneck.iter_mut().for_each(|bottleneck| bottleneck.crowded = Some(period));
+                if let Some(bottleneck) = &mut self.bottleneck {
+                    bottleneck.crowded = Some(period);
+                }
                 Judgement::Done(Some(verdict))
             }
             None => Judgement::Undecided,
@@ -269,6 +288,7 @@ impl ScaleUpEvaluator {
         }
     }
 
+    /// Decides whether the workers that were added since `reference` raised the throughput (ANA-L3).
     fn compare(
         &mut self,
         reference: Period,
@@ -277,49 +297,38 @@ impl ScaleUpEvaluator {
         context: Context<'_>,
     ) -> Judgement {
         let Context { now, pool, startup, concurrency, .. } = context;
-        let (requested, growth) = (pool.size / reference.workers.max(1.0), reference.growth(period));
-        self.larger_since = (requested >= JUDGED_GROWTH).then(|| self.larger_since.unwrap_or(now));
-        let has_arrived = growth >= JUDGED_GROWTH && self.larger_since.is_some();
+        let requested_growth = pool.size / reference.workers.max(1.0);
+        let growth = reference.growth(period);
+        self.larger_since = (requested_growth >= JUDGED_GROWTH).then(|| self.larger_since.unwrap_or(now));
+        let are_new_workers_busy = growth >= JUDGED_GROWTH && self.larger_since.is_some();
         // Probes that seem to help by chance would raise the limit further and further.
         let is_long_probe = self.bottleneck.is_some() && period.jobs >= MAX_PROBE_JOBS * reference.jobs;
-        if has_arrived && reference.gain(period, growth) >= MIN_GAIN {
-            if saturated
+        if are_new_workers_busy && reference.gain(period, growth) >= MIN_GAIN {
+            let may_be_chance = saturated
                 && self.bottleneck.is_some()
                 && !is_long_probe
-                && reference.deviation(period, 1.0) < NOISE
-            {
+                && reference.deviation(period, 1.0) < NOISE;
+            if may_be_chance {
                 return Judgement::Undecided;
             }
             return Judgement::Done(self.accept(reference, period, growth, context));
-        } else if !saturated {
-            return Judgement::Done(None);
-        } else if let Check::Pause(Suspicion { before, .. }) = self.check {
-            if period.workers * JUDGED_GROWTH < pool.size {
-                // The previous measurement may include jobs from before they became longer.
-                self.reference = Some(if period.is_reliable() { period } else { reference });
-                return Judgement::Done(None);
-            }
-            if self.was_enough {
-                // The pool keeps up with its load, so a step back could only do harm.
-                self.start_over();
-                return Judgement::Done(None);
-            }
-            let growth = before.growth(period).max(JUDGED_GROWTH);
-            return Judgement::Done(if before.gain(period, growth) >= MIN_GAIN {
-                self.accept(before, period, growth, context)
-            } else {
-                self.step_back(before, period, growth, context)
-            });
+        }
+        if !saturated {
+            return Judgement::Done(None); // Without waiting jobs, the throughput only measures the arrivals.
+        }
+        if let Check::Pause(Suspicion { before, .. }) = self.check {
+            return Judgement::Done(self.compare_again(before, reference, period, context));
         }
         let patience = patience(startup) * f64::from(1_u32 << self.doublings.min(3));
-        let is_overdue = !has_arrived && self.larger_since.is_some_and(|since| now - since >= patience);
+        let is_overdue =
+            !are_new_workers_busy && self.larger_since.is_some_and(|since| now - since >= patience);
         if is_overdue && JUDGED_GROWTH * period.busy() > pool.size * concurrency {
             // The workers are all busy, so the reference already included the added ones.
             self.start_over();
             return Judgement::Done(None);
         } else if is_overdue {
             return Judgement::Done(Some(self.reject(reference, period, None, context)));
-        } else if !has_arrived {
+        } else if !are_new_workers_busy {
             if period.is_reliable() {
                 self.follow(now, period, reference);
             }
@@ -338,6 +347,34 @@ impl ScaleUpEvaluator {
         }
     }
 
+    /// Makes the second comparison, after a first one showed no gain. `before` is the measurement from before
+    /// the workers were added.
+    fn compare_again(
+        &mut self,
+        before: Period,
+        reference: Period,
+        period: Period,
+        context: Context<'_>,
+    ) -> Option<Verdict> {
+        let are_workers_starting = period.workers * JUDGED_GROWTH < context.pool.size;
+        if are_workers_starting {
+            // The previous measurement may include jobs from before they became longer.
+            self.reference = Some(if period.is_reliable() { period } else { reference });
+            return None;
+        }
+        if self.was_enough {
+            // The pool keeps up with its load, so a step back could only do harm.
+            self.start_over();
+            return None;
+        }
+        let growth = before.growth(period).max(JUDGED_GROWTH);
+        if before.gain(period, growth) >= MIN_GAIN {
+            self.accept(before, period, growth, context)
+        } else {
+            self.step_back(before, period, growth, context)
+        }
+    }
+
     /// Records that added workers helped. Returns no verdict if the newest ones were not part of the measurement.
     fn accept(
         &mut self,
@@ -346,21 +383,26 @@ impl ScaleUpEvaluator {
         growth: f64,
         context: Context<'_>,
     ) -> Option<Verdict> {
-        let (now, pool, workers) = (context.now, context.pool, before.workers.max(1.0));
+        let now = context.now;
+        let pool = context.pool;
+        let workers = before.workers.max(1.0);
         self.start_over();
         self.gain = Some(before.gain_per_worker(period));
         // Just after workers start, the finished work understates their number, because short jobs finish first.
         let workers = (workers * growth.max(period.throughput() / before.throughput())).min(pool.size);
-        self.reference = Some(Period { workers, ..period }).filter(|it| it.is_reliable());
-        if let Some(it) = &mut self.bottleneck {
-            it.failures = 0;
+        let reference = Period { workers, ..period };
+        self.reference = reference.is_reliable().then_some(reference);
+        if let Some(bottleneck) = &mut self.bottleneck {
+            bottleneck.failures = 0;
             // A partial gain shows that the pool is near its next bottleneck.
             let gain = before.gain(period, growth.max(period.busy() / before.busy()));
-            (it.probe_at, it.successes) = if gain >= FULL_GAIN {
-                (now, it.successes.saturating_add(1))
+            if gain >= FULL_GAIN {
+                bottleneck.probe_at = now;
+                bottleneck.successes = bottleneck.successes.saturating_add(1);
             } else {
-                (now + probe_interval(context.startup), 0)
-            };
+                bottleneck.probe_at = now + probe_interval(context.startup);
+                bottleneck.successes = 0;
+            }
         }
         pool.starting.is_empty().then_some(Verdict::Helped)
     }
@@ -394,7 +436,7 @@ impl ScaleUpEvaluator {
         // The reference may already have been crowded. A calm size that did better is the better one to return to.
         let before = self
             .collapsed_from(period)
-            .filter(|it| self.bottleneck.is_none() && it.workers < before.workers)
+            .filter(|calm| self.bottleneck.is_none() && calm.workers < before.workers)
             .unwrap_or(before);
         (before, (before.workers.max(1.0) * throughput_ratio(before, period)).round())
     }
@@ -413,24 +455,25 @@ impl ScaleUpEvaluator {
         self.check = Check::None;
         self.gain = Some(growth.map_or(0.0, |_| before.gain_per_worker(period)));
         self.doublings = if growth.is_none() { self.doublings.saturating_add(1) } else { 0 };
-        let failures = self.bottleneck.map_or(0, |it| it.failures.saturating_add(1));
+        let failures = self.bottleneck.map_or(0, |bottleneck| bottleneck.failures.saturating_add(1));
         let drained_at = now + PLAN_DELAY + (DRAIN_DURATIONS * period.duration()).min(MAX_DRAIN);
         // A probe must be compared with a new measurement at the limit, so it leaves the time for one.
         let measured_at = drained_at + (1.5 * period.seconds_to_measure(limit)).min(patience(startup));
+        let backoff = probe_interval(startup) * f64::from(failures.clamp(1, MAX_PROBE_BACKOFF));
+        let was_crowded = growth.is_some() && self.bottleneck.is_none();
         self.bottleneck = Some(Bottleneck {
             best: limit,
             limit,
-            probe_at: measured_at
-                .max(now + probe_interval(startup) * f64::from(failures.clamp(1, MAX_PROBE_BACKOFF))),
+            probe_at: measured_at.max(now + backoff),
             have_started: growth.is_some(),
             rejected_at: now,
             drained_at,
-            crowded: Some(period).filter(|_| growth.is_some() && self.bottleneck.is_none()),
+            crowded: was_crowded.then_some(period),
             failures,
             successes: 0,
         });
-        self.reference = Some(Period { workers: limit, ..before })
-            .filter(|_| throughput_ratio(before, period) < JUDGED_GROWTH);
+        let is_comparable = throughput_ratio(before, period) < JUDGED_GROWTH;
+        self.reference = is_comparable.then_some(Period { workers: limit, ..before });
         Verdict::DidNotHelp
     }
 
@@ -446,7 +489,8 @@ impl ScaleUpEvaluator {
         if period.workers <= 1.05 * reference.workers || period.busy() <= 1.05 * reference.busy() {
             self.reference = Some(Period { workers, ..period.with_earlier(reference, weight) });
         }
-        let (Some(bottleneck), Some(present)) = (&mut self.bottleneck, self.reference) else { return };
+        let Some(bottleneck) = &mut self.bottleneck else { return };
+        let Some(present) = self.reference else { return };
         let did_help = |crowded: Period| {
             let growth = present.growth(crowded);
             growth >= JUDGED_GROWTH
@@ -455,7 +499,8 @@ impl ScaleUpEvaluator {
         };
         if bottleneck.crowded.is_some_and(did_help) {
             // The throughput fell with the step back, so the jobs had become longer for another reason.
-            (self.bottleneck, self.calm) = (None, None);
+            self.bottleneck = None;
+            self.calm = None;
         } else if deviation >= RISE_SIGNIFICANCE {
             bottleneck.probe_at = now;
         }

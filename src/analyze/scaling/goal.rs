@@ -43,33 +43,14 @@ impl GoalController {
     /// Decides for a backlog between two bounds. Workers are added for the lower one and removed for the upper
     /// one, and none are removed if there is no upper one.
     pub(super) fn decide(&mut self, setting: Setting<'_>, least: f64, most: Option<f64>) -> Decision {
-        let (demand, size) = (&self.demand, setting.pool.size);
+        let demand = &self.demand;
+        let size = setting.pool.size;
         let low = Forecast { demand, setting, backlog: least };
         let high = Forecast { backlog: most.unwrap_or(least), ..low };
-        // Without a job for a long time, the margin for the variance would keep a worker for hours.
-        let is_unused = high.load(demand.fast_rate) < 1e-6 && high.backlog == 0.0 && demand.running < 0.5;
-        let mut sufficient = if is_unused { 0.0 } else { high.sufficient_size(high.lasting_rate()) };
-        if demand.duration() > high.reaction_time() {
-            // Removing a worker with a long job would save nothing, or would kill the job.
-            sufficient = sufficient.max((demand.running / setting.concurrency).ceil());
-        }
-        let for_jobs = |jobs: f64| ((demand.running.round() + jobs) / setting.concurrency).ceil();
         let is_stalled = least > 0.0 && setting.pace.is_some_and(|pace| pace.is_stalled);
-        if is_stalled {
-            sufficient = sufficient.max(for_jobs(high.backlog));
-        }
-        if least > 0.0 && setting.pace.is_some() && demand.running < 0.5 {
-            // The forecast expects these jobs to start at once. As none does, it cannot show that fewer workers suffice.
-            sufficient = sufficient.max(for_jobs(high.backlog).min(size));
-        }
-        let is_idle = demand.fast_rate == 0.0 && high.backlog == 0.0;
-        if most.is_none() || demand.measured < setting.startup || !demand.has_duration() && !is_idle {
-            sufficient = sufficient.max(size);
-        }
-        let (brakes, expected_wait) = (
-            if setting.is_braked { most.is_none() || !high.may_release() } else { low.must_brake() },
-            low.expected_wait(),
-        );
+        let sufficient = size_to_keep(high, least, most, is_stalled);
+        let brakes = if setting.is_braked { most.is_none() || !high.may_release() } else { low.must_brake() };
+        let expected_wait = low.expected_wait();
         let is_short = low.smallest_safe_size() > size;
         // A pool that changes often keeps its workers for long, so adding some would be costly.
         let must_drain = low.has_standing_backlog()
@@ -77,7 +58,7 @@ impl GoalController {
             && setting.pool.recent_changes < CHANGES_THAT_DOUBLE_KEEP
             && low.sufficient_size(low.lasting_rate()) > size;
         let grown = low.sufficient_size(demand.slow_rate + low.lasting_rise());
-        let needed = if is_stalled { for_jobs(least) } else { 0.0 };
+        let needed = if is_stalled { workers_for_all_jobs(low) } else { 0.0 };
         let running = setting.pace.map_or(0.0, |pace| pace.known_running);
         let with_free_slot =
             if running >= 0.5 { ((running.round() + 1.0) / setting.concurrency).ceil() } else { 0.0 };
@@ -109,16 +90,52 @@ impl GoalController {
     }
 
     /// Records a sufficient size, and returns the largest one that is recent enough to count (ANA-G5).
-    fn keep(&mut self, Setting { now, startup, pool, .. }: Setting<'_>, size: f64) -> f64 {
+    fn keep(&mut self, setting: Setting<'_>, size: f64) -> f64 {
+        let Setting { now, startup, pool, .. } = setting;
         let churn = pool.recent_changes / CHANGES_THAT_DOUBLE_KEEP;
         let period =
             (KEEP * startup.max(self.demand.interval) * (1.0 + churn * churn * churn * churn)).min(MAX_KEEP);
         self.sufficient.retain(|(at, earlier)| *earlier > size && at + period >= now);
         let is_full = self.sufficient.len() >= MAX_KEPT_SIZES;
-        match self.sufficient.back_mut().filter(|_| is_full) {
-            Some((at, _)) => *at = now,
-            None => self.sufficient.push_back((now, size)),
+        if is_full && let Some((newest_at, _)) = self.sufficient.back_mut() {
+            *newest_at = now;
+        } else {
+            self.sufficient.push_back((now, size));
         }
         self.sufficient.front().map_or(size, |(_, largest)| *largest)
     }
+}
+
+/// Returns the size below which the pool must not shrink in this window. `least` and `most` are the bounds of
+/// the backlog, and `high` is the forecast for the larger one.
+fn size_to_keep(high: Forecast<'_>, least: f64, most: Option<f64>, is_stalled: bool) -> f64 {
+    let Forecast { demand, setting, .. } = high;
+    let size = setting.pool.size;
+    // Without a job for a long time, the margin for the variance would keep a worker for hours.
+    let is_unused = high.load(demand.fast_rate) < 1e-6 && high.backlog == 0.0 && demand.running < 0.5;
+    let mut sufficient = if is_unused { 0.0 } else { high.sufficient_size(high.lasting_rate()) };
+    if demand.duration() > high.reaction_time() {
+        // Removing a worker with a long job would save nothing, or would kill the job.
+        sufficient = sufficient.max((demand.running / setting.concurrency).ceil());
+    }
+    if is_stalled {
+        sufficient = sufficient.max(workers_for_all_jobs(high));
+    }
+    if least > 0.0 && setting.pace.is_some() && demand.running < 0.5 {
+        // The forecast expects these jobs to start at once. As none does, it cannot show that fewer workers suffice.
+        sufficient = sufficient.max(workers_for_all_jobs(high).min(size));
+    }
+    let is_idle = demand.fast_rate == 0.0 && high.backlog == 0.0;
+    let is_load_unknown =
+        most.is_none() || demand.measured < setting.startup || (!demand.has_duration() && !is_idle);
+    if is_load_unknown {
+        sufficient = sufficient.max(size);
+    }
+    sufficient
+}
+
+/// Returns the size that gives a slot to every running and waiting job (ANA-G9).
+fn workers_for_all_jobs(forecast: Forecast<'_>) -> f64 {
+    let jobs = forecast.demand.running.round() + forecast.backlog;
+    (jobs / forecast.setting.concurrency).ceil()
 }

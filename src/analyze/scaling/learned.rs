@@ -64,7 +64,8 @@ pub struct LearnedScaling {
 
 impl Scaler {
     pub(crate) fn verdict(&self, policy: usize) -> Option<GainVerdict> {
-        let limit = if self.state.verdict? { None } else { Some(self.limit_size()?) };
+        let workers_helped = self.state.verdict?;
+        let limit = if workers_helped { None } else { Some(self.limit_size()?) };
         Some(GainVerdict { policy, limit })
     }
 
@@ -83,16 +84,19 @@ impl Scaler {
     }
 
     pub(crate) fn learned(&self, window: Millis) -> LearnedScaling {
-        let (time, learner) = (ModelTime::new(window), &self.state.learner);
+        let time = ModelTime::new(window);
+        let learner = &self.state.learner;
         let assumed = self.model.assumed(time);
         let startup = learner.startup(assumed);
         let whole_seconds = |seconds: f64| time.millis(seconds.round());
         let (job_duration, slow_reaction) = match &self.model {
             Model::Goal(GoalModel { controller, wait, .. })
-            | Model::CheckedGoal(GoalModel { controller, wait, .. }, _) => (
-                controller.demand.has_duration().then(|| time.millis(controller.demand.duration())),
-                Some(whole_seconds(controller.demand.reaction_time(startup))).filter(|it| it > wait),
-            ),
+            | Model::CheckedGoal(GoalModel { controller, wait, .. }, _) => {
+                let demand = &controller.demand;
+                let job_duration = demand.has_duration().then(|| time.millis(demand.duration()));
+                let reaction_time = whole_seconds(demand.reaction_time(startup));
+                (job_duration, (reaction_time > *wait).then_some(reaction_time))
+            }
             Model::Capacity { .. } => (None, None),
         };
         let checks = self.model.checks();
@@ -103,13 +107,13 @@ impl Scaler {
             gain_per_minute: learner.judge.gain.map(|gain| 60.0 * gain * time.speed()),
             unexpected_concurrency: learner
                 .concurrency
-                .filter(|it| !(1.0 / 1.5..1.5).contains(&(it / assumed.concurrency))),
+                .filter(|measured| !(1.0 / 1.5..1.5).contains(&(measured / assumed.concurrency))),
             is_checking: learner.judge.is_checking(),
-            limit: self.active_bottleneck().map(|it| ScalingLimit {
-                size: to_size(it.limit),
-                best: to_size(it.best),
-                have_started: it.have_started,
-                probe_at: UnixMillis::ZERO.plus(time.millis(it.probe_at)),
+            limit: self.active_bottleneck().map(|bottleneck| ScalingLimit {
+                size: to_size(bottleneck.limit),
+                best: to_size(bottleneck.best),
+                have_started: bottleneck.have_started,
+                probe_at: UnixMillis::ZERO.plus(time.millis(bottleneck.probe_at)),
             }),
             slow_reaction,
             lacks_completions: checks.is_some_and(|checks| checks.lacks_completions),
@@ -121,7 +125,7 @@ impl Scaler {
 }
 
 fn to_size(workers: f64) -> u32 {
-    to_quantity(workers).to_i64().and_then(|it| u32::try_from(it).ok()).unwrap_or(u32::MAX)
+    to_quantity(workers).to_i64().and_then(|size| u32::try_from(size).ok()).unwrap_or(u32::MAX)
 }
 
 impl fmt::Display for LearnedScaling {
@@ -164,12 +168,13 @@ impl fmt::Display for LearnedScaling {
         if self.is_checking {
             f.write_str("; the size is limited until a second measurement shows whether more workers help")?;
         }
-        self.slow_reaction.iter().try_for_each(|time| {
+        if let Some(time) = self.slow_reaction {
             write!(
                 f,
                 "; new workers help only after {}, so a sudden burst can miss the goal",
-                format_duration(*time)
-            )
-        })
+                format_duration(time)
+            )?;
+        }
+        Ok(())
     }
 }

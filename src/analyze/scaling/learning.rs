@@ -57,13 +57,15 @@ impl Learner {
 
     pub(super) fn concurrency(&self, assumed: Assumed) -> f64 {
         self.concurrency
-            .filter(|it| (it / assumed.concurrency - 1.0).abs() > CONCURRENCY_TOLERANCE)
+            .filter(|measured| (measured / assumed.concurrency - 1.0).abs() > CONCURRENCY_TOLERANCE)
             .unwrap_or(assumed.concurrency)
     }
 
     /// Drops the measurements in progress, because samples are missing from them.
     pub(super) fn interrupt(&mut self) {
-        (self.sampled, self.period, self.growth) = (None, Period::default(), None);
+        self.sampled = None;
+        self.period = Period::default();
+        self.growth = None;
     }
 
     /// Drops all measurements, because later ones cannot be compared with them.
@@ -105,8 +107,10 @@ impl Learner {
     pub(super) fn observe(&mut self, samples: Samples, pool: &Pool, assumed: Assumed) -> Option<Verdict> {
         let Samples { now, finished, backlog, .. } = samples;
         let (jobs, work) = finished?;
-        let (since, earlier_backlog, ready) =
-            self.sampled.replace((now, backlog, pool.ready())).filter(|(since, ..)| *since < now)?;
+        let (since, earlier_backlog, ready) = self.sampled.replace((now, backlog, pool.ready()))?;
+        if since >= now {
+            return None;
+        }
         let last = Period { seconds: now - since, jobs, work, workers: ready.midpoint(pool.ready()) };
         let context = Context {
             now,
@@ -123,24 +127,25 @@ impl Learner {
             self.sampled = Some((now, backlog, pool.ready()));
             return if let Judgement::Done(verdict) = judgement { verdict } else { None };
         }
-        self.measure_startup((since, now), (jobs, work), samples.has_running_work, assumed);
+        self.measure_startup(now, last, samples.has_running_work, assumed);
         if self.judge.is_draining(since, pool) {
             return None;
         }
         self.period = last.with_earlier(self.period, 1.0);
-        let (period, usual) = (self.period, self.judge.reference_throughput());
+        let period = self.period;
+        let usual = self.judge.reference_throughput();
         // A pool that has stalled never finishes enough jobs, but can still be compared with the reference. Long jobs
         // look the same until they end.
         let is_stalled = !assumed.expects_long_jobs && usual * period.seconds >= 10.0 * MIN_JOBS;
-        if !(period.is_reliable() || is_stalled && period.jobs < MIN_JOBS || self.judge.ends_trial(period)) {
+        let can_be_judged =
+            period.is_reliable() || (is_stalled && period.jobs < MIN_JOBS) || self.judge.ends_trial(period);
+        if !can_be_judged {
             return None;
         }
-        if pool.changed_at + 2.0 * (context.startup + period.duration()) <= now - period.seconds
-            && pool.size > 0.0
-            && self.growth.is_none()
-            && self.judge.larger_since.is_none()
-            && period.is_reliable()
-        {
+        let settled_at = pool.changed_at + 2.0 * (context.startup + period.duration());
+        let is_steady =
+            settled_at <= now - period.seconds && self.growth.is_none() && self.judge.larger_since.is_none();
+        if is_steady && pool.size > 0.0 && period.is_reliable() {
             let known = self.concurrency.unwrap_or(assumed.concurrency);
             self.concurrency =
                 Some((known + (period.busy() / pool.size - known) / 8.0).max(assumed.concurrency / 4.0));
@@ -151,29 +156,28 @@ impl Learner {
     }
 
     /// Derives the start-up time from the work that the added workers have finished so far (ANA-L1).
-    fn measure_startup(
-        &mut self,
-        (since, now): (f64, f64),
-        (jobs, work): (f64, f64),
-        has_running_work: bool,
-        assumed: Assumed,
-    ) {
+    fn measure_startup(&mut self, now: f64, last: Period, has_running_work: bool, assumed: Assumed) {
         let concurrency = self.concurrency(assumed);
         let Some(growth) = &mut self.growth else { return };
-        growth.extra_work += work / concurrency - growth.earlier_size * (now - since);
-        let (duration, added) = (work / jobs.max(1.0), growth.increases[0].workers);
+        let Period { seconds, jobs, work, .. } = last;
+        growth.extra_work += work / concurrency - growth.earlier_size * seconds;
+        let duration = work / jobs.max(1.0);
+        let added = growth.increases[0].workers;
         // The earlier workers' unfinished jobs vary by about this much, in worker-seconds.
         let noise = duration * growth.earlier_size.sqrt()
             + 0.02 * growth.earlier_size * (now - growth.increases[0].at);
         if growth.extra_work < (added * MIN_SECONDS / 2.0).max(6.0 * noise) || jobs < 1.0 {
-            self.growth.take_if(|it| now - it.increases[0].at > MAX_STARTUP);
+            self.growth.take_if(|growth| now - growth.increases[0].at > MAX_STARTUP);
             return;
         }
         // Find the time until which the increases account for the extra work, if they had started at once.
-        let (mut workers, mut weighted, mut until) = (0.0, 0.0, now);
+        let mut workers = 0.0;
+        let mut weighted = 0.0;
+        let mut until = now;
         for Increase { at, workers: more } in growth.increases.iter().copied() {
             if workers == 0.0 || at < until {
-                (workers, weighted) = (workers + more, weighted + more * at);
+                workers += more;
+                weighted += more * at;
                 until = (growth.extra_work + weighted) / workers;
             }
         }

@@ -151,7 +151,7 @@ impl Scaler {
     /// Forgets what the pool's workers have achieved, but not the load (ANA-L6).
     pub(crate) fn relearn(&mut self) {
         self.state.learner.relearn();
-        self.state.newest.take_if(|it| it.unlimited.is_some());
+        self.state.newest.take_if(|newest| newest.unlimited.is_some());
     }
 
     /// Takes over the state of a scaler that reads the same series (ANA-W7). A new target or a new assumption
@@ -192,7 +192,10 @@ impl Scaler {
             Model::Capacity { detector, .. } => detector.handle_gap(),
             Model::Goal(goal) | Model::CheckedGoal(goal, _) => {
                 goal.controller.demand.interrupt();
-                self.state.newest.iter_mut().for_each(|it| (it.keeps_size, it.brake) = (true, None));
+                if let Some(newest) = &mut self.state.newest {
+                    newest.keeps_size = true;
+                    newest.brake = None;
+                }
             }
         }
     }
@@ -213,7 +216,7 @@ impl Scaler {
 
     /// Returns the size below which no other policy may take the pool (ANA-C11).
     pub(crate) fn floor(&self, now: UnixMillis) -> Option<u32> {
-        let newest = self.state.newest.filter(|it| now.since(it.at) <= RECOMMENDATION_LIFETIME)?;
+        let newest = self.state.newest.filter(|newest| now.since(newest.at) <= RECOMMENDATION_LIFETIME)?;
         if newest.unlimited.is_some() {
             self.limit_size()
         } else {
@@ -232,37 +235,38 @@ impl Scaler {
 
     /// Returns how the goal wants to change its brake, if it has not changed that way yet.
     pub(crate) fn brake_change(&self) -> Option<BrakeChange> {
-        self.state.newest?.brake.filter(|it| it.engages != self.state.is_braked)
+        self.state.newest?.brake.filter(|change| change.engages != self.state.is_braked)
     }
 
     pub(crate) fn observe(
         &mut self,
         moment: WindowContext,
-        sight: DetectorInput<'_>,
+        input: DetectorInput<'_>,
     ) -> Option<DetectedSymptom> {
         let time = ModelTime::new(moment.length);
         let now = time.at(moment.window_end());
         let assumed = self.model.assumed(time);
-        self.observe_targets(now, assumed, sight.targets)?;
+        self.observe_targets(now, assumed, input.targets)?;
         let jobs = JobReadings::new(
             self.model.checks().map_or(&JobSeries::OF_RULES_3, |checks| &checks.series),
-            &sight,
+            &input,
         );
         let readings = match &mut self.model {
             Model::CheckedGoal(_, checks) => checks.balance.complete(now, time.speed(), jobs),
-            Model::Capacity { .. } | Model::Goal(_) => [0, 1, 2, 3].map(|index| sight.reading(index)),
+            Model::Capacity { .. } | Model::Goal(_) => [0, 1, 2, 3].map(|index| input.reading(index)),
         };
         let samples = read_samples(now, readings, jobs, time);
         let ScalerState { pool: Some(pool), learner, verdict, .. } = &mut self.state else { return None };
-        *verdict = samples.and_then(|it| learner.observe(it, pool, assumed)).map(|it| it == Verdict::Helped);
-        if readings[1..]
-            .iter()
-            .any(|it| has_lost_samples(*it) || it.value().is_some_and(Interval::is_unbounded))
-        {
+        let new_verdict = samples.and_then(|samples| learner.observe(samples, pool, assumed));
+        *verdict = new_verdict.map(|verdict| verdict == Verdict::Helped);
+        let [arrivals, work, completions, backlog] = readings;
+        let is_incomplete = |reading: IndicatorReading| {
+            has_lost_samples(reading) || reading.value().is_some_and(Interval::is_unbounded)
+        };
+        if [work, completions, backlog].into_iter().any(is_incomplete) {
             learner.interrupt();
         }
         let new = if let Model::Capacity { detector, .. } = &mut self.model {
-            let [arrivals, work, completions, backlog] = readings;
             let size = detector
                 .observe(moment, arrivals, WorkloadReadings { work, completions, backlog })?
                 .observed?;
@@ -272,7 +276,8 @@ impl Scaler {
         };
         let limit = self.size_limit(now, new.size.low.to_f64(), assumed);
         // A pause for a second measurement is not reported as a bottleneck.
-        let unlimited = limit.and(self.state.learner.judge.bottleneck).map(|_| new.size.low);
+        let has_bottleneck = limit.is_some() && self.state.learner.judge.bottleneck.is_some();
+        let unlimited = has_bottleneck.then_some(new.size.low);
         self.state.newest = Some(Recommendation { unlimited, ..new });
         let size = limit.map_or(new.size, Interval::point);
         Some(DetectedSymptom {
@@ -307,9 +312,9 @@ impl Scaler {
             learner.record_change(pool, change);
         }
         if let Some((GoalModel { controller, brake, .. }, _)) = self.model.goal_mut() {
-            let is_on = brake
-                .as_ref()
-                .is_some_and(|it| states(&it.target) == Some(DesiredState::Chosen { choice: it.on }));
+            let is_on = brake.as_ref().is_some_and(|brake| {
+                states(&brake.target) == Some(DesiredState::Chosen { choice: brake.on })
+            });
             if std::mem::replace(is_braked, is_on) != is_on {
                 learner.start_over();
             }
@@ -327,21 +332,17 @@ impl Scaler {
         running: Option<Interval>,
     ) -> Option<Recommendation> {
         let [arrivals, work, completions, backlog] = readings;
-        let (time, Some((samples, waiting))) = (ModelTime::new(moment.length), samples.zip(backlog.value()))
-        else {
+        let time = ModelTime::new(moment.length);
+        let (Some(samples), Some(waiting)) = (samples, backlog.value()) else {
             if has_lost_samples(backlog) || [work, completions].contains(&IndicatorReading::Unknown) {
                 self.handle_gap();
             }
             return None;
         };
         let assumed = self.model.assumed(time);
-        let (
-            Some((GoalModel { controller, wait, brake, .. }, mut checks)),
-            ScalerState { pool: Some(pool), learner, is_braked, newest, .. },
-        ) = (self.model.goal_mut(), &self.state)
-        else {
-            return None;
-        };
+        let (GoalModel { controller, wait, brake, .. }, mut checks) = self.model.goal_mut()?;
+        let ScalerState { pool, learner, is_braked, newest, .. } = &self.state;
+        let pool = pool.as_ref()?;
         let mut setting = Setting {
             now: samples.now,
             wait: time.seconds(*wait),
@@ -353,22 +354,20 @@ impl Scaler {
         };
         // The first samples after a gap measure no rate, so the rates are still those from before the gap.
         let has_old_rates = moment.rules.tracks_senders() && controller.demand.is_interrupted();
-        learn_demand(
-            moment,
-            &mut controller.demand,
-            checks.as_deref_mut(),
-            (samples, readings),
-            &mut setting,
-        );
+        learn_demand(moment, &mut controller.demand, checks.as_deref_mut(), samples, readings, &mut setting);
         let current = Interval::point(to_quantity(pool.size));
         if !matches!(backlog, IndicatorReading::Fresh(_)) {
-            return newest.map(|it| if it.keeps_size { Recommendation { size: current, ..it } } else { it });
+            let previous = (*newest)?;
+            let size = if previous.keeps_size { current } else { previous.size };
+            return Some(Recommendation { size, ..previous });
         }
         let is_doubtful = waiting.is_unbounded()
             || running.is_some_and(Interval::is_unbounded)
             || checks.as_ref().is_some_and(|checks| checks.audit.has_doubts(samples.now));
         let lacks_completions = checks.is_some_and(|checks| checks.lacks_completions);
-        let decision = if let Some(running) = running.filter(|_| lacks_completions) {
+        let decision = if let Some(running) = running
+            && lacks_completions
+        {
             let jobs = running.plus(waiting);
             let most = (!is_doubtful).then(|| to_float(jobs.high));
             controller.decide_without_counts(setting, to_float(jobs.low), most)
@@ -377,12 +376,12 @@ impl Scaler {
                 !is_doubtful && !samples.is_partial && !is_never_seen(arrivals) && !has_old_rates;
             controller.decide(setting, to_float(waiting.low), is_complete.then(|| to_float(waiting.high)))
         };
-        let seconds = |it: f64| to_quantity((it / time.speed() * 10.0).round() / 10.0);
+        let seconds = |model_seconds: f64| to_quantity((model_seconds / time.speed() * 10.0).round() / 10.0);
         // The first samples of cumulative counters are only baselines, and the next ones may come too late (ANA-G7).
-        let are_baselines =
-            [arrivals, work, completions].iter().all(|it| it.value().is_some_and(Interval::is_unbounded))
-                && !controller.demand.has_duration()
-                && pool.recent_changes == 0.0;
+        let is_unbounded = |counter: &IndicatorReading| counter.value().is_some_and(Interval::is_unbounded);
+        let are_baselines = [arrivals, work, completions].iter().all(is_unbounded)
+            && !controller.demand.has_duration()
+            && pool.recent_changes == 0.0;
         let blind = (to_float(waiting.low) / setting.concurrency).floor().min(BLIND_GROWTH * pool.size);
         let size = decision.size.max(if are_baselines { blind } else { 0.0 });
         let size = Interval::point(to_quantity(size.min(MAX_WORKERS)));
@@ -401,12 +400,15 @@ impl Scaler {
 
 /// Learns from a window's readings of arrivals, work, completions and backlog, and sets the pace in `setting`.
 fn learn_demand(
-    WindowContext { rules, length, .. }: WindowContext,
+    moment: WindowContext,
     demand: &mut Demand,
     mut checks: Option<&mut Checks>,
-    (mut samples, [arrivals, work, completions, backlog]): (Samples, [IndicatorReading; 4]),
+    mut samples: Samples,
+    readings: [IndicatorReading; 4],
     setting: &mut Setting<'_>,
 ) {
+    let WindowContext { rules, length, .. } = moment;
+    let [arrivals, work, completions, backlog] = readings;
     if let IndicatorReading::NoSamples { since: Some(since), .. } = arrivals
         && rules.checks_goals()
         && demand.awaits_first_export(samples.now - ModelTime::new(length).at(since))
@@ -415,7 +417,7 @@ fn learn_demand(
     }
     let is_count_frozen = checks.as_deref_mut().is_some_and(|checks| checks.watch_count(work, completions));
     // The work of jobs that are not counted would only inflate the duration.
-    let finished = samples.finished.filter(|_| !is_count_frozen);
+    let finished = if is_count_frozen { None } else { samples.finished };
     // A backlog that may be empty does not show that the workers are busy.
     let may_be_empty =
         rules.checks_goals() && backlog.value().is_some_and(|waiting| waiting.low <= Quantity::ZERO);
@@ -425,11 +427,13 @@ fn learn_demand(
         setting.wait,
         setting.pool.ready() * setting.concurrency,
     );
-    if let Some(checks) = checks.as_deref().filter(|_| demand.measured == 0.0) {
+    if let Some(checks) = checks.as_deref()
+        && demand.measured == 0.0
+    {
         demand.limit_first_rate(samples, checks.watched_for(samples.now));
     }
-    setting.pace =
-        checks.map(|checks| checks.observe(samples, [work, completions, backlog], demand, *setting));
+    let workload = WorkloadReadings { work, completions, backlog };
+    setting.pace = checks.map(|checks| checks.observe(samples, workload, demand, *setting));
     // A lower bound gives no duration, but it shows that the running jobs are not the first ones (ANA-G2).
     let have_jobs_finished =
         completions.value().is_some_and(|count| count.is_unbounded() && count.low > Quantity::ZERO);

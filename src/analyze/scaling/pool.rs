@@ -35,9 +35,10 @@ impl Pool {
 
     /// Records the size at the end of a window, and returns by how much it has changed.
     pub(super) fn observe(&mut self, now: f64, size: f64, startup: f64) -> f64 {
-        let (change, passed) = (size - self.size, (now - self.seen_at).max(0.0));
+        let change = size - self.size;
+        let passed = (now - self.seen_at).max(0.0);
         self.recent_changes /= 1.0 + passed / CHANGE_MEMORY;
-        self.starting.retain(|it| it.at + startup > now);
+        self.starting.retain(|increase| increase.at + startup > now);
         if change != 0.0 {
             self.changed_at = now.min(self.seen_at + PLAN_DELAY).max(now - PLAN_DELAY);
             self.recent_changes += 1.0;
@@ -50,14 +51,16 @@ impl Pool {
         let mut removed = (-change).max(0.0);
         for increase in self.starting.iter_mut().rev() {
             let workers = removed.min(increase.workers);
-            (increase.workers, removed) = (increase.workers - workers, removed - workers);
+            increase.workers -= workers;
+            removed -= workers;
         }
-        self.starting.retain(|it| it.workers > 0.0);
-        (self.size, self.seen_at) = (size, now);
+        self.starting.retain(|increase| increase.workers > 0.0);
+        self.size = size;
+        self.seen_at = now;
         change
     }
 
     pub(super) fn ready(&self) -> f64 {
-        self.starting.iter().fold(self.size, |ready, it| ready - it.workers)
+        self.starting.iter().fold(self.size, |ready, increase| ready - increase.workers)
     }
 }

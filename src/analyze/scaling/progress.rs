@@ -74,7 +74,9 @@ impl Progress {
         // Jobs may have started at any time in between, so only the smaller number is certain.
         let work = earlier.min(demand.running) * seconds;
         self.periods = [CountedPeriod { seconds, work, finished }, self.periods[0]];
-        if let Some(duration) = self.expected_duration.filter(|_| finished <= 0.0) {
+        if let Some(duration) = self.expected_duration
+            && finished <= 0.0
+        {
             self.overdue += work / duration;
         }
         if self.is_stalled() && demand.backlog > 0.0 {

@@ -76,7 +76,10 @@ pub(super) fn read_samples(
     time: ModelTime,
 ) -> Option<Samples> {
     let [arrivals, work, completions, backlog] = readings;
-    let waiting = backlog.value().filter(|_| !readings.contains(&IndicatorReading::Unknown))?;
+    if readings.contains(&IndicatorReading::Unknown) {
+        return None;
+    }
+    let waiting = backlog.value()?;
     let fresh = |reading| if let IndicatorReading::Fresh(value) = reading { Some(value) } else { None };
     let exact =
         |reading| fresh(reading).filter(|value| !value.is_unbounded()).map(|value| to_float(value.median));
@@ -88,7 +91,7 @@ pub(super) fn read_samples(
     Some(Samples {
         now,
         arrivals: fresh(arrivals).map(|jobs| to_float(jobs.median)).or(is_idle.then_some(0.0)),
-        is_partial: arrivals.value().is_some_and(Interval::is_unbounded) || is_silent && !is_idle,
+        is_partial: arrivals.value().is_some_and(Interval::is_unbounded) || (is_silent && !is_idle),
         finished: exact(completions).zip(exact(work).map(|seconds| seconds * time.speed())),
         backlog: to_float(waiting.median),
         running: jobs.running.and_then(|running| running.value()).map(|running| to_float(running.median)),

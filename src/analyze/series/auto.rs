@@ -90,21 +90,27 @@ impl AutoDetector {
     }
 
     pub(super) const fn handle_gap(&mut self) {
-        (self.jumps.previous, self.jumps.trend, self.jumps.jump) = (None, 0.0, None);
+        self.jumps.previous = None;
+        self.jumps.trend = 0.0;
+        self.jumps.jump = None;
     }
 
     pub(super) fn is_valid(&self) -> bool {
         let JumpDetector {
             previous, trend, samples, mean_error, peaks, block_peak, scale, jump, steps, ..
         } = &self.jumps;
-        let values = [previous.map(|(_, value)| value), Some(*trend), jump.map(|it| it.expected)];
+        let values = [previous.map(|(_, value)| value), Some(*trend), jump.map(|jump| jump.expected)];
         self.outlier.is_valid()
             && *samples < MAX_COUNT
-            && jump
-                .is_none_or(|it| it.samples <= MAX_RECOVERY_SAMPLES && (it.remaining / it.size).is_finite())
+            && jump.is_none_or(|jump| {
+                jump.samples <= MAX_RECOVERY_SAMPLES && (jump.remaining / jump.size).is_finite()
+            })
             && is_plausible_non_negative(self.jumps.outage_share)
             && steps.len() <= MAX_STEPS
-            && steps.iter().chain(jump.iter().filter_map(|it| it.step.as_ref())).all(|it| it.size.is_finite())
+            && steps
+                .iter()
+                .chain(jump.iter().filter_map(|jump| jump.step.as_ref()))
+                .all(|step| step.size.is_finite())
             && values.into_iter().flatten().all(has_plausible_magnitude)
             && peaks.iter().chain([mean_error, block_peak, scale]).copied().all(is_plausible_non_negative)
     }
@@ -154,7 +160,8 @@ struct Step {
 impl Step {
     /// Returns whether this step has about the size and the time of day of one from an earlier day.
     fn repeats(self, earlier: Self) -> bool {
-        let (age, tolerance) = (self.at.since(earlier.at), SCHEDULE_TOLERANCE.as_millis());
+        let age = self.at.since(earlier.at);
+        let tolerance = SCHEDULE_TOLERANCE.as_millis();
         let is_on_time = (age.as_millis() + tolerance) % DAY.as_millis() <= 2 * tolerance;
         is_on_time
             && age > SCHEDULE_TOLERANCE
@@ -172,8 +179,9 @@ impl JumpDetector {
         let interval = sample.at.since(at);
         let earlier = std::mem::replace(&mut self.interval, interval);
         if earlier > Millis::ZERO && interval > earlier.times(GAP_INTERVALS) {
-            (self.trend, self.jump) = (0.0, None);
-            return DetectorVerdict::QUIET; // AUTO-5
+            self.trend = 0.0;
+            self.jump = None;
+            return DetectorVerdict::QUIET; // AUTO-5: a sample after a gap has no forecast.
         }
         self.samples += 1;
         let forecast = previous + self.trend; // AUTO-1
@@ -181,19 +189,16 @@ impl JumpDetector {
         let verdict = if self.samples >= WARM_UP_SAMPLES && self.scale > 1e-9 * (value.abs() + 1.0) {
             let spikiness = (self.scale / (SPIKY_RATIO * self.mean_error).max(1e-12)).max(1.0);
             let scale = self.scale * spikiness;
-            let scale = if scale < 1.0 && outlier.counts_rare_events() { 1.0 } else { scale }; // AUTO-7
+            // AUTO-7: in a count of rare events, the scale is at least one event.
+            let scale = if scale < 1.0 && outlier.counts_rare_events() { 1.0 } else { scale };
             let threshold = threshold_factor(outlier.sensitivity()) * THRESHOLD * scale;
-            // AUTO-8.
+            // AUTO-8: the fall of a smooth series to almost zero is a jump, however often it recurs.
             let is_outage = value.abs() <= OUTAGE_FRACTION * forecast
                 && forecast > SMOOTH_RATIO * self.mean_error
                 && outlier.level() > SMOOTH_RATIO * self.mean_error
                 && self.outage_share < MAX_OUTAGE_SHARE;
-            self.judge(
-                sample.at,
-                value,
-                forecast,
-                if is_outage { threshold.min(0.8 * forecast) } else { threshold },
-            )
+            let threshold = if is_outage { threshold.min(0.8 * forecast) } else { threshold };
+            self.judge(sample.at, value, forecast, threshold)
         } else {
             DetectorVerdict::QUIET
         };
@@ -204,29 +209,37 @@ impl JumpDetector {
         verdict
     }
 
-    /// Applies AUTO-3, AUTO-4 and AUTO-6.
+    /// Returns the verdict on `value`, which may continue the last jump, undo it or start a new one (AUTO-3,
+    /// AUTO-4, AUTO-6).
     fn judge(&mut self, at: UnixMillis, value: f64, forecast: f64, threshold: f64) -> DetectorVerdict {
         let usual = self.mean_error;
         let verdict = |predicted: f64, least: f64, since| {
             let seen = Anomaly::Surprise { value, predicted, usual };
             DetectorVerdict::new((value - predicted).abs() / least, Explanation { seen, since })
         };
-        if let Some(mut jump @ Jump { expected, since, samples, size, is_scheduled, .. }) = self.jump.take() {
+        if let Some(mut jump) = self.jump.take() {
+            let Jump { expected, since, samples, size, is_scheduled, .. } = jump;
             let lasting = verdict(expected, threshold / 2.0, since);
             // On a wave, the series recovers to another level than the one from before the jump.
             jump.remaining += value - forecast;
             let has_recovered = jump.remaining / size < RECOVERED_FRACTION;
             if lasting.finding.is_some() && !has_recovered {
-                if let Some(step) = jump.step.take_if(|_| at.since(since) >= MIN_STEP_DURATION) {
+                if at.since(since) >= MIN_STEP_DURATION
+                    && let Some(step) = jump.step.take()
+                {
                     self.remember(step);
                 }
                 jump.samples = MAX_RECOVERY_SAMPLES.min(samples + 1);
-                self.jump = Some(jump).filter(|it| samples < MAX_RECOVERY_SAMPLES || it.step.is_some());
+                if samples < MAX_RECOVERY_SAMPLES || jump.step.is_some() {
+                    self.jump = Some(jump);
+                }
             }
             if samples < MAX_FINDING_SAMPLES && !is_scheduled && !has_recovered {
                 return lasting;
-            } else if (value - forecast) / size < 0.0 && jump.remaining / size > -1.0 {
-                return DetectorVerdict::QUIET;
+            }
+            let is_jump_back = (value - forecast) / size < 0.0 && jump.remaining / size > -1.0;
+            if is_jump_back {
+                return DetectorVerdict::QUIET; // AUTO-4: a recovery is not reported.
             }
         }
         let new = verdict(forecast, threshold, at);
@@ -234,9 +247,10 @@ impl JumpDetector {
             return new;
         }
         let step = Step { at, size: value - forecast, days: 1 };
-        let days = self.steps.iter().filter(|it| step.repeats(**it)).map(|it| it.days).max().unwrap_or(0);
-        let (is_scheduled, step) =
-            (days >= STEPS_UNTIL_SCHEDULED, Step { days: days.saturating_add(1), ..step });
+        let similar_steps = self.steps.iter().filter(|earlier| step.repeats(**earlier));
+        let days = similar_steps.map(|earlier| earlier.days).max().unwrap_or(0);
+        let is_scheduled = days >= STEPS_UNTIL_SCHEDULED;
+        let step = Step { days: days.saturating_add(1), ..step };
         self.jump = Some(Jump {
             expected: forecast,
             since: at,
@@ -250,7 +264,7 @@ impl JumpDetector {
     }
 
     fn remember(&mut self, step: Step) {
-        self.steps.retain(|it| !step.repeats(*it) && step.at.since(it.at) < STEP_MEMORY);
+        self.steps.retain(|earlier| !step.repeats(*earlier) && step.at.since(earlier.at) < STEP_MEMORY);
         if self.steps.len() == MAX_STEPS {
             self.steps.pop_front();
         }

@@ -111,16 +111,18 @@ impl BurnRate {
         for ((long, short), (allowed, ..)) in self.windows.iter_mut().zip(ALERT_CONDITIONS) {
             long.push(at, errors, events);
             short.push(at, errors, events);
-            // BURN-3.
+            // BURN-3: a window is used only once samples cover all of it.
             if seen_for < long.length {
                 continue;
             }
-            // BURN-1, BURN-2.
-            let (slow, fast) = (long.error_ratio() / self.budget, short.error_ratio() / self.budget);
-            let strength = slow.min(fast) / allowed;
+            // BURN-1, BURN-2: both windows must exceed the allowed rate, so the smaller rate counts.
+            let long_rate = long.error_ratio() / self.budget;
+            let short_rate = short.error_ratio() / self.budget;
+            let strength = long_rate.min(short_rate) / allowed;
             if worst.is_none_or(|(before, _)| strength > before) {
                 let hours = duration_to_seconds(long.length) / 3600.0;
-                worst = Some((strength, Anomaly::Burning { long: slow, short: fast, allowed, hours }));
+                worst =
+                    Some((strength, Anomaly::Burning { long: long_rate, short: short_rate, allowed, hours }));
             }
         }
         let Some((strength, seen)) = worst else {
@@ -128,7 +130,7 @@ impl BurnRate {
         };
         let since = self.found_since.unwrap_or(at);
         let verdict = DetectorVerdict::new(strength, Explanation { seen, since });
-        // BURN-5.
+        // BURN-5: consecutive findings keep the time of the first one.
         self.found_since = (verdict.score >= FINDING_THRESHOLD).then_some(since);
         verdict
     }
@@ -156,7 +158,7 @@ impl BurnWindow {
 
     fn push(&mut self, at: UnixMillis, errors: f64, events: f64) {
         let slot_count = self.slots.len() as u64;
-        // BURN-4.
+        // BURN-4: clear the slots that time has moved into, because they still hold older counts.
         let slot = (at.as_millis() / (self.length.as_millis() / BUCKETS_PER_WINDOW)).max(self.newest);
         for passed in (self.newest + 1..=slot).rev().take(self.slots.len()) {
             self.slots[buffer_index(passed, slot_count)] = BurnRateBucket::default();

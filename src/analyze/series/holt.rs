@@ -70,16 +70,16 @@ impl Holt {
         // HOLT-1.
         let predicted = self.level + self.trend;
         let error = value - predicted;
-        // HOLT-3.
+        // HOLT-3: the usual error is at least a millionth of the value.
         let floor = 1e-6 * (predicted.abs() + 1e-3);
         let usual = self.usual_error.max(floor);
-        let known = self.samples > WARM_UP_SAMPLES;
-        // HOLT-4.
-        let reach = if known { MAX_ERROR_RATIO * usual } else { f64::MAX };
-        self.update(predicted, error.clamp(-reach, reach));
+        let is_warmed_up = self.samples > WARM_UP_SAMPLES;
+        // HOLT-4: cap the error, so that one spike has little lasting effect.
+        let max_error = if is_warmed_up { MAX_ERROR_RATIO * usual } else { f64::MAX };
+        self.update(predicted, error.clamp(-max_error, max_error));
         let largest = self.largest_error * PEAK_DECAY;
         self.largest_error = largest.max(error.abs());
-        if !known {
+        if !is_warmed_up {
             return DetectorVerdict::QUIET;
         }
         let strength = error.abs() / (ERROR_THRESHOLD_FACTOR * usual).max(PEAK_THRESHOLD_FACTOR * largest);

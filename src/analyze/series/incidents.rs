@@ -85,16 +85,17 @@ impl IncidentDetector {
 
     /// Scores the next sample and learns from it.
     pub fn observe(&mut self, sample: SeriesSample) -> DetectorVerdict {
-        let (value, mean) = (sample.value.to_f64(), self.novelty.long_mean());
+        let value = sample.value.to_f64();
+        let mean = self.novelty.long_mean();
         let novel = self.novelty.score_and_learn(sample);
         let Some(mean) = mean else { return DetectorVerdict::QUIET };
         let distance = (value - mean).abs();
-        let (is_known, is_back) = self.match_incidents(value);
+        let (is_known, is_recurrence) = self.match_incidents(value);
         if !is_known && novel.is_some_and(|(strength, _)| strength >= INCIDENT_STRENGTH) {
             if self.incidents.len() == MAX_INCIDENTS {
                 self.incidents.pop_front();
             }
-            // INCIDENTS-1.
+            // INCIDENTS-1: remember a strong finding, so that it is reported again when it recurs.
             let tolerance = MATCH_TOLERANCE * distance;
             self.incidents.push_back(RememberedIncident {
                 value,
@@ -109,7 +110,7 @@ impl IncidentDetector {
         let verdict = novel.map_or(DetectorVerdict::QUIET, |(strength, explanation)| {
             DetectorVerdict::new(strength / threshold_factor(self.sensitivity), explanation)
         });
-        if is_back && verdict.finding.is_none() {
+        if is_recurrence && verdict.finding.is_none() {
             let seen = Anomaly::Surprise { value, predicted: mean, usual };
             return DetectorVerdict::new(RECURRENCE_STRENGTH, Explanation { seen, since: sample.at });
         }
@@ -127,7 +128,8 @@ impl IncidentDetector {
     /// Updates the remembered incidents. Returns whether the value matches one, and whether that match is a
     /// recurrence.
     fn match_incidents(&mut self, value: f64) -> (bool, bool) {
-        let (mut is_known, mut is_back) = (false, false);
+        let mut is_known = false;
+        let mut is_recurrence = false;
         for incident in &mut self.incidents {
             incident.recurrences *= RECURRENCE_DECAY;
             if (value - incident.value).abs() > incident.tolerance {
@@ -135,18 +137,20 @@ impl IncidentDetector {
                 continue;
             }
             is_known = true;
-            // INCIDENTS-2.
+            // INCIDENTS-2: a match after a long enough gap is a recurrence.
             if incident.samples_since_match >= MIN_RECURRENCE_GAP {
-                is_back = true;
-                (incident.matching_samples, incident.recurrences) = (0, incident.recurrences + 1.0);
+                is_recurrence = true;
+                incident.matching_samples = 0;
+                incident.recurrences += 1.0;
             }
-            (incident.samples_since_match, incident.matching_samples) = (0, incident.matching_samples + 1);
+            incident.samples_since_match = 0;
+            incident.matching_samples += 1;
         }
-        // INCIDENTS-3.
+        // INCIDENTS-3: a lasting or frequent value becomes normal.
         self.incidents.retain(|incident| {
             incident.matching_samples < MAX_INCIDENT_SAMPLES && incident.recurrences < MAX_RECURRENCES
         });
-        (is_known, is_back)
+        (is_known, is_recurrence)
     }
 }
 

@@ -115,7 +115,7 @@ impl LevelShift {
         self.line.push(value);
         let deviation = value - level;
         if self.samples <= WARM_UP_SAMPLES {
-            // SHIFT-1.
+            // SHIFT-1: use plain means during the warm-up.
             let weight = 1.0 / count_to_f64(self.samples);
             self.level = level + weight * deviation;
             self.usual_deviation += weight * (deviation.abs() - self.usual_deviation);
@@ -123,7 +123,7 @@ impl LevelShift {
         }
         let usual_deviation = self.usual_deviation.max(1e-6 * (level.abs() + 1e-3));
         let scaled = (deviation / usual_deviation).clamp(-MAX_DEVIATION_RATIO, MAX_DEVIATION_RATIO);
-        // SHIFT-2.
+        // SHIFT-2: one cumulative sum tracks upward shifts, and the other downward ones.
         self.up.push(scaled, sample.at, value);
         self.down.push(-scaled, sample.at, value);
         let side = if self.up.sum >= self.down.sum { self.up } else { self.down };
@@ -134,24 +134,24 @@ impl LevelShift {
             Explanation { seen: Anomaly::Shift { from: level, to }, since },
         );
         if verdict.score >= FINDING_THRESHOLD {
-            // SHIFT-4.
-            let times = self
+            // SHIFT-4: a level that the series has had several times is a daily cycle, not an incident.
+            let earlier_visits = self
                 .past_levels
                 .iter()
-                .filter(|past_levels| (to - **past_levels).abs() <= MATCH_TOLERANCE * usual_deviation)
+                .filter(|past_level| (to - **past_level).abs() <= MATCH_TOLERANCE * usual_deviation)
                 .count();
             let mut past_levels = std::mem::take(&mut self.past_levels);
             past_levels.push_back(level);
             if past_levels.len() > MAX_PAST_LEVELS {
                 past_levels.pop_front();
             }
-            // SHIFT-3.
+            // SHIFT-3: start over at the new level.
             *self = Self { level: to, usual_deviation, samples: 1, past_levels, ..Self::new() };
-            if times >= VISITS_UNTIL_LEVEL_IS_NORMAL {
+            if earlier_visits >= VISITS_UNTIL_LEVEL_IS_NORMAL {
                 return DetectorVerdict::QUIET;
             }
         } else {
-            // SHIFT-1.
+            // SHIFT-1: the moving averages learn only from clipped deviations.
             self.level = level + scaled * usual_deviation / MOVING_AVERAGE_SAMPLES;
             self.usual_deviation +=
                 (scaled.abs() * usual_deviation - self.usual_deviation) / MOVING_AVERAGE_SAMPLES;

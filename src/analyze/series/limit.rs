@@ -83,31 +83,31 @@ impl LimitForecast {
     /// Scores the next sample and learns from it.
     pub fn observe(&mut self, sample: SeriesSample) -> DetectorVerdict {
         let value = sample.value.to_f64();
-        let span =
+        let elapsed_hours =
             self.last_sample_at.map_or(0.0, |last| duration_to_seconds(sample.at.since(last)) / 3600.0);
         self.last_sample_at = Some(sample.at);
         self.samples = self.samples.saturating_add(1);
-        self.sums.advance_time(span);
+        self.sums.advance_time(elapsed_hours);
         self.sums.add(value - self.limit);
-        // LIMIT-4.
+        // LIMIT-4: the first samples only train the detector.
         if self.samples <= WARM_UP_SAMPLES {
             return DetectorVerdict::QUIET;
         }
-        let Some((below, hours)) = self.time_to_limit(value) else {
+        let Some((relative_level, hours)) = self.time_to_limit(value) else {
             self.found_since = None;
             return DetectorVerdict::QUIET;
         };
         let since = self.found_since.unwrap_or(sample.at);
-        // LIMIT-3.
+        // LIMIT-3: a level past the limit has the maximum strength.
         let strength = if hours > 0.0 { (self.within_hours / hours).min(1e12) } else { 1e12 };
         let seen = Anomaly::Near {
-            level: self.limit + below,
+            level: self.limit + relative_level,
             limit: self.limit,
             hours,
             within_hours: self.within_hours,
         };
         let verdict = DetectorVerdict::new(strength, Explanation { seen, since });
-        // LIMIT-5.
+        // LIMIT-5: consecutive findings keep the time of the first one.
         self.found_since = (verdict.score >= FINDING_THRESHOLD).then_some(since);
         verdict
     }
@@ -145,15 +145,15 @@ struct RisingTrend {
 }
 
 impl RegressionSums {
-    /// Moves the time origin forward by `span` hours and decays the weights (LIMIT-1).
-    fn advance_time(&mut self, span: f64) {
+    /// Moves the time origin forward by `elapsed_hours` hours and decays the weights (LIMIT-1).
+    fn advance_time(&mut self, elapsed_hours: f64) {
         let Self { w, t, v, tt, tv, vv } = *self;
         *self = Self {
             w: WEIGHT_DECAY * w,
-            t: WEIGHT_DECAY * (t - span * w),
+            t: WEIGHT_DECAY * (t - elapsed_hours * w),
             v: WEIGHT_DECAY * v,
-            tt: WEIGHT_DECAY * (tt - 2.0 * span * t + span * span * w),
-            tv: WEIGHT_DECAY * (tv - span * v),
+            tt: WEIGHT_DECAY * (tt - 2.0 * elapsed_hours * t + elapsed_hours * elapsed_hours * w),
+            tv: WEIGHT_DECAY * (tv - elapsed_hours * v),
             vv: WEIGHT_DECAY * vv,
         };
     }
@@ -167,13 +167,15 @@ impl RegressionSums {
     /// Returns the current value and the slope per hour of the least-squares line, if that line rises and
     /// fits the samples well enough (LIMIT-2).
     fn rising_trend(&self) -> Option<RisingTrend> {
-        let times = self.tt - self.t * self.t / self.w;
-        let values = self.vv - self.v * self.v / self.w;
-        let both = self.tv - self.t * self.v / self.w;
-        if times <= 0.0 || values <= 0.0 || both <= 0.0 || both * both < 0.5 * times * values {
+        let time_variance = self.tt - self.t * self.t / self.w;
+        let value_variance = self.vv - self.v * self.v / self.w;
+        let covariance = self.tv - self.t * self.v / self.w;
+        let is_flat_or_falling = time_variance <= 0.0 || value_variance <= 0.0 || covariance <= 0.0;
+        let fits_poorly = covariance * covariance < 0.5 * time_variance * value_variance;
+        if is_flat_or_falling || fits_poorly {
             return None;
         }
-        let slope = both / times;
+        let slope = covariance / time_variance;
         (slope > 0.0).then(|| RisingTrend { level: (self.v - slope * self.t) / self.w, slope })
     }
 }

@@ -60,7 +60,8 @@ impl LinearTrend {
             return;
         }
         self.means.push(self.sum / count_to_f64(self.block_size));
-        (self.sum, self.values_in_block) = (0.0, 0);
+        self.sum = 0.0;
+        self.values_in_block = 0;
         if self.means.len() == MAX_BLOCKS {
             self.means = self.means.chunks_exact(2).map(|pair| 0.5 * (pair[0] + pair[1])).collect();
             self.block_size *= 2;
@@ -87,19 +88,22 @@ impl LinearTrend {
         let blocks = count_to_f64(self.means.len() as u64);
         let middle = (blocks - 1.0) / 2.0;
         let mean = self.means.iter().sum::<f64>() / blocks;
-        let (mut both, mut x_squares, mut heights) = (0.0, 0.0, 0.0);
-        for (x, height) in (0_u64..).zip(&self.means) {
-            let (x, height) = (count_to_f64(x) - middle, height - mean);
-            both += x * height;
+        let mut xy_products = 0.0;
+        let mut x_squares = 0.0;
+        let mut y_squares = 0.0;
+        for (x, y) in (0_u64..).zip(&self.means) {
+            let x = count_to_f64(x) - middle;
+            let y = y - mean;
+            xy_products += x * y;
             x_squares += x * x;
-            heights += height * height;
+            y_squares += y * y;
         }
-        let needed = if self.fit.is_some() { KEEP_R_SQUARED } else { ACCEPT_R_SQUARED };
-        if heights <= 0.0 || both * both < needed * x_squares * heights {
+        let min_r_squared = if self.fit.is_some() { KEEP_R_SQUARED } else { ACCEPT_R_SQUARED };
+        if y_squares <= 0.0 || xy_products * xy_products < min_r_squared * x_squares * y_squares {
             return None;
         }
         let block = count_to_f64(self.block_size);
-        let slope = both / x_squares / block;
+        let slope = xy_products / x_squares / block;
         Some(LineFit { start: mean - slope * (middle * block + (block - 1.0) / 2.0), slope })
     }
 }

@@ -216,14 +216,14 @@ impl Novelty {
         let trend_factor = self.trend_factor(value);
         let before = before?;
 
-        // NOVELTY-1.
+        // NOVELTY-1: compare the value and the long-term mean with every earlier such pair.
         let mean = self.long_window.mean();
         let pair = value_mean_pair(value, mean);
         let distance = self.history.distance_to_nearest(pair);
         let range = (seen.high - seen.low).max(1e-12);
-        // NOVELTY-3.
-        let is_known = before.samples >= WARM_UP_SAMPLES;
-        let look = NoveltyInputs {
+        // NOVELTY-3: the first samples only train the detector.
+        let is_warmed_up = before.samples >= WARM_UP_SAMPLES;
+        let inputs = NoveltyInputs {
             samples: before.samples,
             distance,
             range,
@@ -231,14 +231,14 @@ impl Novelty {
             value: absolute,
             mean: mean + first,
         };
-        let found = is_known.then(|| self.score(sample.at, look)).flatten();
+        let found = if is_warmed_up { self.score(sample.at, inputs) } else { None };
         self.usual_distance.push(distance);
         self.peaks.push(distance);
-        // NOVELTY-2.
+        // NOVELTY-2: the delay keeps the start of an anomaly from making the rest of it look familiar.
         self.delayed_pairs.push_back(pair);
         if self.delayed_pairs.len() > HISTORY_DELAY_SAMPLES {
-            let joins = self.delayed_pairs.pop_front().expect("the queue is longer than the lag");
-            self.history.add(joins, RESOLUTION_FRACTION * range);
+            let oldest = self.delayed_pairs.pop_front().expect("the queue is longer than the lag");
+            self.history.add(oldest, RESOLUTION_FRACTION * range);
         }
         found
     }
@@ -270,17 +270,18 @@ impl Novelty {
             && alarm.age.is_none_or(|age| age < MAX_COUNT)
     }
 
-    fn score(&mut self, at: UnixMillis, look: NoveltyInputs) -> Option<(f64, Explanation)> {
-        let NoveltyInputs { samples, distance, range, trend_factor, value, mean } = look;
+    fn score(&mut self, at: UnixMillis, inputs: NoveltyInputs) -> Option<(f64, Explanation)> {
+        let NoveltyInputs { samples, distance, range, trend_factor, value, mean } = inputs;
         // NOVELTY-4.
         let usual = self.usual_distance.mean();
         let unit = (3.0 * usual + RESOLUTION_FRACTION * range + 0.3 * self.step.mean).max(1e-12);
-        // NOVELTY-7.
+        // NOVELTY-7: a distance that recent samples have often reached is not reported.
         let unit = unit.max(PEAK_THRESHOLD_FACTOR * self.peaks.frequent_distance() / STRENGTH_THRESHOLD);
-        let known = count_to_f64(samples) / (count_to_f64(samples) + 100.0);
-        // NOVELTY-6.
-        let strength = (distance - usual).max(0.0) / unit * known * trend_factor;
-        // NOVELTY-5.
+        // A short history is unreliable.
+        let confidence = count_to_f64(samples) / (count_to_f64(samples) + 100.0);
+        // NOVELTY-6: a linear series reaches new values all the time, so those near its line count less.
+        let strength = (distance - usual).max(0.0) / unit * confidence * trend_factor;
+        // NOVELTY-5: an alarm is followed by a cooldown.
         if strength <= 0.0 || !self.alarm.allows_next_alarm(strength, samples) {
             return None;
         }
@@ -292,13 +293,13 @@ impl Novelty {
     /// Updates the trend line, and returns a factor from 0 to 1 that reduces the anomaly strength of a value
     /// close to that line (NOVELTY-6).
     fn trend_factor(&mut self, value: f64) -> f64 {
-        let kept = match self.line.prediction() {
+        let factor = match self.line.prediction() {
             Some(predicted) => {
                 let error = (value - predicted).abs();
                 let usual = self.line_error.mean;
-                let kept = if usual > 0.0 { ((error / usual - 4.0) / 2.0).clamp(0.0, 1.0) } else { 1.0 };
+                let factor = if usual > 0.0 { ((error / usual - 4.0) / 2.0).clamp(0.0, 1.0) } else { 1.0 };
                 self.line_error.push(error, LINE_AVERAGING_SAMPLES);
-                kept
+                factor
             }
             None => {
                 self.line_error = MovingMean::default();
@@ -306,7 +307,7 @@ impl Novelty {
             }
         };
         self.line.push(value);
-        kept
+        factor
     }
 }
 
@@ -360,9 +361,9 @@ impl LastNoveltyAlarm {
     }
 
     fn allows_next_alarm(self, strength: f64, samples: u64) -> bool {
-        let silence = (COOLDOWN_SAMPLES + (COOLDOWN_FRACTION * count_to_f64(samples)).trunc())
+        let cooldown = (COOLDOWN_SAMPLES + (COOLDOWN_FRACTION * count_to_f64(samples)).trunc())
             .min(MAX_COOLDOWN_SAMPLES);
-        self.age.is_none_or(|age| count_to_f64(age) >= silence)
+        self.age.is_none_or(|age| count_to_f64(age) >= cooldown)
             || strength > self.strength * ESCALATION_FACTOR
     }
 }

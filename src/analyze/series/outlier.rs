@@ -146,40 +146,47 @@ impl Outlier {
     /// Scores the next sample, and learns from it unless it is an outlier.
     pub fn observe(&mut self, sample: SeriesSample) -> DetectorVerdict {
         let value = sample.value.to_f64();
-        let span = sample.at.since(std::mem::replace(&mut self.last_sample_at, sample.at));
+        let interval = sample.at.since(std::mem::replace(&mut self.last_sample_at, sample.at));
         self.largest.iter_mut().for_each(|distance| *distance *= PEAK_DECAY);
-        // OUTLIER-1.
+        // OUTLIER-1: the first samples only train the detector.
         if self.samples < WARM_UP_SAMPLES {
             self.learn(sample.at, value);
             return DetectorVerdict::QUIET;
         }
         let level = self.level + self.median_distance;
         let distance = (value - level).abs();
-        // OUTLIER-2.
+        // OUTLIER-2: if all values were equal, the usual distance is a millionth of the level.
         let usual = self.usual_distance.max(1e-6 * (level.abs() + 1e-3));
-        // OUTLIER-3 and OUTLIER-5.
-        let begins = threshold_factor(self.sensitivity)
+        // OUTLIER-3 and OUTLIER-5: frequent outliers raise the threshold.
+        let start_threshold = threshold_factor(self.sensitivity)
             * DEVIATION_THRESHOLD_FACTOR
             * usual.max(self.largest[FREQUENT_FINDING_COUNT - 1]);
-        // OUTLIER-6.
-        let least = if self.run.0 == 0 { begins } else { begins / DEVIATION_THRESHOLD_FACTOR };
-        let came = self.nearest_value_at_time_of_day(sample.at, value);
-        let strength =
-            (distance / least).min(came.map_or(f64::INFINITY, |came| (value - came).abs() / usual));
-        let predicted = came.filter(|came| (value - came).abs() < distance).unwrap_or(level);
-        // OUTLIER-8.
-        let is_alone = self.run.0 == 0 && span < SLOW_SAMPLING_INTERVAL;
-        let reported =
-            if is_alone { strength.min(distance / (SINGLE_SPIKE_FACTOR * begins)) } else { strength };
+        // OUTLIER-6: a finding lasts until the value is back within half the distance that starts one.
+        let (run_length, run_peak) = self.run;
+        let threshold =
+            if run_length == 0 { start_threshold } else { start_threshold / DEVIATION_THRESHOLD_FACTOR };
+        let nearest = self.nearest_value_at_time_of_day(sample.at, value);
+        // A value that is usual for its time of day is no outlier.
+        let daily_cap = nearest.map_or(f64::INFINITY, |nearest| (value - nearest).abs() / usual);
+        let strength = (distance / threshold).min(daily_cap);
+        let predicted = nearest.filter(|nearest| (value - nearest).abs() < distance).unwrap_or(level);
+        // OUTLIER-8: a frequently sampled series has many isolated spikes, so one alone must be larger.
+        let is_alone = run_length == 0 && interval < SLOW_SAMPLING_INTERVAL;
+        let reported = if is_alone {
+            strength.min(distance / (SINGLE_SPIKE_FACTOR * start_threshold))
+        } else {
+            strength
+        };
         if strength < 1.0 {
             self.end_outlier_run();
             self.learn(sample.at, value);
         } else {
-            // OUTLIER-4.
-            self.run = (self.run.0 + 1, self.run.1.max(distance));
-            if self.run.0 == OUTLIERS_UNTIL_NEW_NORMAL {
+            // OUTLIER-4: an outlier is not learned from, until so many follow that they are the new normal.
+            self.run = (run_length + 1, run_peak.max(distance));
+            if run_length + 1 == OUTLIERS_UNTIL_NEW_NORMAL {
                 self.end_outlier_run();
-                let (hourly_ranges, largest) = (std::mem::take(&mut self.hourly_ranges), self.largest);
+                let hourly_ranges = std::mem::take(&mut self.hourly_ranges);
+                let largest = self.largest;
                 *self = Self { hourly_ranges, largest, ..Self::new(self.sensitivity) };
                 self.learn(sample.at, value);
             }
@@ -200,7 +207,7 @@ impl Outlier {
             usual_distance,
             hourly_ranges,
             largest,
-            run,
+            run: (run_length, run_peak),
             last_sample_at: _,
         } = self;
         let is_day = |day: &HourlyRange| day.low.is_finite() && day.high.is_finite();
@@ -212,8 +219,8 @@ impl Outlier {
             && is_plausible_non_negative(*usual_distance)
             && hourly_ranges.iter().all(|days| days.len() <= HISTORY_DAYS && days.iter().all(is_day))
             && largest.iter().copied().all(is_plausible_non_negative)
-            && run.0 < OUTLIERS_UNTIL_NEW_NORMAL
-            && is_plausible_non_negative(run.1)
+            && *run_length < OUTLIERS_UNTIL_NEW_NORMAL
+            && is_plausible_non_negative(*run_peak)
     }
 
     fn learn(&mut self, at: UnixMillis, value: f64) {
@@ -240,12 +247,13 @@ impl Outlier {
     fn update_usual_distance(&mut self) {
         let mut sorted: Vec<f32> = self.distances.iter().copied().collect();
         sorted.sort_unstable_by(f32::total_cmp);
-        let (last, tail) = (sorted.len() - 1, sorted.len() / TAIL_DIVISOR);
+        let last = sorted.len() - 1;
+        let tail = sorted.len() / TAIL_DIVISOR;
         let at = |index: usize| f64::from(sorted[index]);
         let middle = at(last / 2);
         let wider = |index: usize| (at(last - index) - middle).max(middle - at(index));
-        (self.median_distance, self.usual_distance) =
-            (middle, wider(tail).max(MIN_FRACTION_OF_LARGEST * wider(0)));
+        self.median_distance = middle;
+        self.usual_distance = wider(tail).max(MIN_FRACTION_OF_LARGEST * wider(0));
         if self.counts_rare_events() {
             self.usual_distance = self.usual_distance.max(1.0);
         }
@@ -263,7 +271,10 @@ impl Outlier {
         let (hour, day) = hour_and_day(at);
         let days = &mut self.hourly_ranges[hour];
         match days.back_mut().filter(|newest| newest.day == day) {
-            Some(today) => (today.low, today.high) = (today.low.min(value), today.high.max(value)),
+            Some(today) => {
+                today.low = today.low.min(value);
+                today.high = today.high.max(value);
+            }
             None => {
                 if days.len() == HISTORY_DAYS {
                     days.pop_front();
@@ -281,12 +292,13 @@ impl Outlier {
             .into_iter()
             .flat_map(|hour| &self.hourly_ranges[hour % HOURS_PER_DAY]);
         let earlier = near.filter(|day| day.day != today);
-        let came = earlier.map(|day| value.clamp(f64::from(day.low), f64::from(day.high)));
-        came.min_by(|one, other| (value - one).abs().total_cmp(&(value - other).abs()))
+        let candidates = earlier.map(|day| value.clamp(f64::from(day.low), f64::from(day.high)));
+        candidates.min_by(|one, other| (value - one).abs().total_cmp(&(value - other).abs()))
     }
 
     fn end_outlier_run(&mut self) {
-        let mut next = std::mem::take(&mut self.run).1;
+        // Insert the run's peak in sorted order and drop the smallest.
+        let (_, mut next) = std::mem::take(&mut self.run);
         for distance in &mut self.largest {
             if *distance < next {
                 std::mem::swap(distance, &mut next);

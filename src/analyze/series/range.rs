@@ -37,17 +37,18 @@ impl RangeDetector {
     pub fn observe(&mut self, sample: SeriesSample) -> DetectorVerdict {
         let value = sample.value.to_f64();
         let (low, high) = self.range.unwrap_or((value, value));
-        // RANGE-3.
+        // RANGE-3: every value extends the range, so a lasting new level is reported once.
         self.range = Some((low.min(value), high.max(value)));
         self.samples = self.samples.saturating_add(1);
         let end = if value > high { high } else { low };
-        // RANGE-1.
+        // RANGE-1: the first samples only train the detector.
         if self.samples <= WARM_UP_SAMPLES || (low..=high).contains(&value) {
             return DetectorVerdict::QUIET;
         }
-        let (past, width) = ((value - end).abs(), high - low);
-        // RANGE-2.
-        let strength = if width > 0.0 { past / (THRESHOLD_FRACTION * width) } else { f64::MAX };
+        let excess = (value - end).abs();
+        let width = high - low;
+        // RANGE-2: if all earlier values were equal, any other value has the maximum strength.
+        let strength = if width > 0.0 { excess / (THRESHOLD_FRACTION * width) } else { f64::MAX };
         let strength = strength.min(1e12);
         DetectorVerdict::new(
             strength,

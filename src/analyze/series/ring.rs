@@ -40,11 +40,14 @@ impl MeanRingBuffer {
     }
 
     pub(super) fn is_valid(&self, capacity: u32) -> bool {
-        let full = self.values.len() == capacity as usize;
-        let turns =
-            if full { self.next < capacity } else { self.next == 0 && self.values.len() < capacity as usize };
+        let is_full = self.values.len() == capacity as usize;
+        let is_next_valid = if is_full {
+            self.next < capacity
+        } else {
+            self.next == 0 && self.values.len() < capacity as usize
+        };
         self.capacity == capacity
-            && turns
+            && is_next_valid
             && has_plausible_magnitude(self.sum)
             && self.values.iter().copied().all(has_plausible_magnitude)
     }

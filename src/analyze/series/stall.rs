@@ -79,7 +79,7 @@ impl Stall {
 
     /// Scores the next sample of the completion counter, given the state of the backlog.
     pub fn observe(&mut self, sample: SeriesSample, backlog: BacklogState) -> DetectorVerdict {
-        // STALL-1.
+        // STALL-1: any change counts as a completion, including a decrease after a counter reset.
         let before = self.completed.replace(sample.value);
         let completed = before.is_some_and(|before| before != sample.value);
         self.observe_completion(
@@ -110,13 +110,13 @@ impl Stall {
         if completed == CompletionState::Some {
             self.completions = self.completions.saturating_add(1);
             self.waiting_since = Some(at);
-            // STALL-2.
+            // STALL-2: intervals without a backlog are ignored.
             if waited.is_some() {
                 self.usual_interval_s = (self.usual_interval_s * INTERVAL_DECAY).max(silent);
             }
             return DetectorVerdict::QUIET;
         }
-        // STALL-4.
+        // STALL-4: the first completions only train the detector.
         if self.completions < WARM_UP_COMPLETIONS || self.usual_interval_s <= 0.0 {
             return DetectorVerdict::QUIET;
         }
