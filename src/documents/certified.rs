@@ -110,7 +110,8 @@ impl<T: QuorumDocument> Certified<T> {
         committees: impl Iterator<Item = &'a Committee>,
     ) -> Result<Self, CertificateError> {
         let envelope = Envelope::from_json(envelope_bytes)?;
-        let (mut first, mut signed_epoch) = (None, None);
+        let mut first_error = None;
+        let mut signed_epoch = None;
         for committee in committees {
             // Epochs often share their keys, so each attempt would verify all signatures again.
             if signed_epoch.is_some_and(|epoch| epoch != committee.epoch()) {
@@ -122,11 +123,11 @@ impl<T: QuorumDocument> Certified<T> {
                     if let CertificateError::WrongEpoch { got, .. } = error {
                         signed_epoch = Some(got);
                     }
-                    first = first.or(Some(error));
+                    first_error = first_error.or(Some(error));
                 }
             }
         }
-        Err(first.unwrap_or(EnvelopeError::TooFewSignatures { got: 0, needed: 1 }.into()))
+        Err(first_error.unwrap_or(EnvelopeError::TooFewSignatures { got: 0, needed: 1 }.into()))
     }
 
     /// Verifies an already decoded envelope like [`Self::verify`].
@@ -183,7 +184,8 @@ impl<T: QuorumDocument> Certified<T> {
 /// [`Certified`], cannot skip verification.
 pub fn assume_verified<T: QuorumDocument>(envelope: Envelope) -> Result<Certified<T>, serde_json::Error> {
     let body = envelope.unverified_body();
-    let (document, digest) = (serde_json::from_slice(body)?, Digest::of(body));
+    let document = serde_json::from_slice(body)?;
+    let digest = Digest::of(body);
     let signers = envelope.signatures().iter().map(|(signer, _)| *signer).collect();
     Ok(Certified { document, digest, signers, envelope })
 }

@@ -61,9 +61,11 @@ pub fn policy_without_action(name: &str) -> Policy {
 
 /// Returns evidence that the replica at index `index` signed two different reports for window 7.
 pub fn double_report(index: u16) -> Evidence {
-    let (replica, window) = (ReplicaIndex::new(index), WindowIndex::new(7));
+    let replica = ReplicaIndex::new(index);
+    let window = WindowIndex::new(7);
     let signed = |missed| {
-        let (signed_at, body) = (UnixMillis::ZERO, Digest::ZERO);
+        let signed_at = UnixMillis::ZERO;
+        let body = Digest::ZERO;
         let header = ReportHeader { replica, window, selection: None, missed, signed_at, body };
         let bytes = header.signing_bytes(&committee().domain(0));
         SignedStatement { signature: replica_keys()[replica.as_usize()].sign(&bytes), bytes }
@@ -126,7 +128,8 @@ pub fn root() -> Root {
 /// Returns the root for epoch 2, with the same members as the first.
 pub fn next_root() -> Root {
     let first = root();
-    let (cluster, mut replicas) = (Digest::of(&first.to_bytes()), first.replicas.clone());
+    let cluster = Digest::of(&first.to_bytes());
+    let mut replicas = first.replicas.clone();
     for (replica, port) in replicas.iter_mut().zip(7100..) {
         replica.address = Some(format!("127.0.0.1:{port}"));
     }

@@ -324,16 +324,14 @@ fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
 /// Checks that target names are unique. Under rules 1 they must also be sorted; from rules 2 on, added
 /// targets are appended.
 fn check_target_order(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
-    let pair = targets.windows(2).find_map(|pair| match pair {
-        [earlier, later] if earlier.id >= later.id => Some((earlier.id.clone(), later.id.clone())),
-        _ => None,
-    });
-    let Some((earlier, later)) = pair else { return Ok(()) };
+    let Some([earlier, later]) = targets.windows(2).find(|pair| pair[0].id >= pair[1].id) else {
+        return Ok(());
+    };
     let names: BTreeSet<&TargetId> = targets.iter().map(|target| &target.id).collect();
     if rules.reconfigures_within_an_epoch() && names.len() == targets.len() {
         return Ok(());
     }
-    Err(GenesisError::TargetOrder { earlier, later })
+    Err(GenesisError::TargetOrder { earlier: earlier.id.clone(), later: later.id.clone() })
 }
 
 /// The timings and limits of the control cycle. `quorate config example` prints the defaults and explains
@@ -379,13 +377,13 @@ const CLOCK_TOLERANCE: Millis = Millis::from_secs(2);
 impl Parameters {
     #[must_use]
     pub fn defaults_for_rules(rules: Rules, window: Millis) -> Self {
-        let first = Self::for_window(window);
+        let of_rules_1 = Self::for_window(window);
         if !rules.has_fixed_default_grace() {
-            return first;
+            return of_rules_1;
         }
         let grace = DEFAULT_GRACE_PERIOD.min(window);
-        let deadline = first.deadline.max(grace.plus(first.settle).plus(window.times(2)));
-        Self { grace, deadline, ..first }
+        let deadline = of_rules_1.deadline.max(grace.plus(of_rules_1.settle).plus(window.times(2)));
+        Self { grace, deadline, ..of_rules_1 }
     }
 
     /// Returns how far a replica's clock may differ from its peers' clocks before the replica stops sending
@@ -402,12 +400,12 @@ impl Parameters {
         let grace = millis / 5;
         let settle = millis * 3 / 10;
         let three_windows = millis * 3;
-        let other = grace + settle + 2 * millis;
+        let min_deadline = grace + settle + 2 * millis;
         Self {
             window,
             grace: Millis::new(grace),
             settle: Millis::new(settle),
-            deadline: Millis::new(if three_windows > other { three_windows } else { other }),
+            deadline: Millis::new(if three_windows > min_deadline { three_windows } else { min_deadline }),
             activation_limit: Millis::new(if 2 * millis > 10_000 { 2 * millis } else { 10_000 }),
             head_slot: window,
             stale_after: Millis::new(three_windows),

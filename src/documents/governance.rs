@@ -115,7 +115,8 @@ impl Schedule {
         let selector = Selector { source: None, name: CALENDAR_SERIES.to_owned(), attributes };
         let (side, enter, leave) =
             if self.is_during { (ThresholdSide::Above, 1, 0) } else { (ThresholdSide::Below, 0, 1) };
-        let (enter, leave) = (Quantity::from_u64(enter), Quantity::from_u64(leave));
+        let enter = Quantity::from_u64(enter);
+        let leave = Quantity::from_u64(leave);
         let indicator = Indicator { selector, statistic: Statistic::Last, combine: SeriesAggregation::Sum };
         (indicator, Condition::Threshold { side, enter, leave, hold: Millis::ZERO })
     }
@@ -141,11 +142,15 @@ impl Policy {
     /// Returns the times at which the policy fires, if its condition is a calendar.
     #[must_use]
     pub fn calendar_condition(&self) -> Option<Schedule> {
-        let selector =
-            Some(&self.indicator.selector).filter(|it| it.name == CALENDAR_SERIES && self.over.is_none())?;
+        let selector = &self.indicator.selector;
+        if selector.name != CALENDAR_SERIES || self.over.is_some() {
+            return None;
+        }
         let (_, AttributeValue::Text(calendar)) = selector.attributes.iter().next()? else { return None };
         let schedules = [true, false].map(|is_during| Schedule { calendar: calendar.clone(), is_during });
-        schedules.into_iter().find(|it| it.to_condition() == (self.indicator.clone(), self.condition.clone()))
+        schedules
+            .into_iter()
+            .find(|schedule| schedule.to_condition() == (self.indicator.clone(), self.condition.clone()))
     }
 }
 
@@ -209,7 +214,9 @@ impl Governance {
 
     /// Returns the calendars that can freeze a target, with their names.
     pub fn freezes_for(&self, target: &TargetId) -> impl Iterator<Item = (&String, &Calendar)> {
-        self.calendars.iter().filter(|(_, it)| it.freezes.iter().any(|pattern| matches_glob(pattern, target)))
+        self.calendars
+            .iter()
+            .filter(|(_, calendar)| calendar.freezes.iter().any(|pattern| matches_glob(pattern, target)))
     }
 
     /// Returns the owners that must sign a change from `before`: the owner of each new or changed proposer, and the
@@ -217,19 +224,21 @@ impl Governance {
     #[must_use]
     pub fn owners_of_changed_proposers(&self, before: &Self, targets: &[Target]) -> BTreeSet<String> {
         let mut owners = BTreeSet::new();
-        for (_, proposer) in
-            self.proposers.iter().filter(|(name, it)| before.proposers.get(*name) != Some(it))
-        {
+        for (name, proposer) in &self.proposers {
+            if before.proposers.get(name) == Some(proposer) {
+                continue;
+            }
+            owners.extend(proposer.owner.clone());
             let acts_alone = proposer.approvals == 0 && proposer.mode == PolicyMode::Act;
-            let is_covered = |it: &&Target| {
-                it.kind != TargetKind::Removed
-                    && proposer.targets.iter().any(|pattern| matches_glob(pattern, &it.id))
+            if !acts_alone {
+                continue;
+            }
+            let is_covered = |target: &&Target| {
+                target.kind != TargetKind::Removed
+                    && proposer.targets.iter().any(|glob| matches_glob(glob, &target.id))
             };
-            let covered = targets.iter().filter(|_| acts_alone).filter(is_covered);
-            owners.extend(covered.map(|target| &target.owner).chain(&proposer.owner).cloned());
-            let reaches = |pattern: &&Pattern| {
-                acts_alone && proposer.targets.iter().any(|glob| pattern.may_overlap(glob))
-            };
+            owners.extend(targets.iter().filter(is_covered).map(|target| target.owner.clone()));
+            let reaches = |pattern: &&Pattern| proposer.targets.iter().any(|glob| pattern.may_overlap(glob));
             owners.extend(self.patterns.iter().filter(reaches).map(|pattern| pattern.owner.clone()));
         }
         owners
@@ -247,8 +256,10 @@ impl Governance {
         if !self.pause_caps.is_empty() && !rules.caps_pauses() {
             return Some("`max_paused` needs rules 4: see docs/upgrade.md");
         }
-        (!self.ha_labels.is_empty() && !rules.has_ha_labels_setting())
-            .then_some("`ha_labels` needs rules 4: see docs/upgrade.md")
+        if !self.ha_labels.is_empty() && !rules.has_ha_labels_setting() {
+            return Some("`ha_labels` needs rules 4: see docs/upgrade.md");
+        }
+        None
     }
 
     fn check_ha_labels(&self, rules: Rules) -> Result<(), &'static str> {
@@ -275,19 +286,17 @@ impl Governance {
         policies: &[Policy],
         keys: impl Iterator<Item = Digest>,
     ) -> Result<(), GovernanceError> {
-        let error = |table, name: &str, why: String| GovernanceError { table, name: name.to_owned(), why };
-        let has_policy = |name: &str| policies.iter().any(|policy| policy.name == name);
-        self.check_ha_labels(rules).map_err(|why| error("cycle", "", why.to_owned()))?;
+        self.check_ha_labels(rules).map_err(|why| error("cycle", "", why))?;
         if !rules.accepts_proposals() && !self.is_default() {
             let why = "they need rules 3: see docs/upgrade.md";
-            return Err(error("calendars and proposals", "", why.to_owned()));
+            return Err(error("calendars and proposals", "", why));
         }
         let ProposalSettings { approve_within, max_hold, verify_within, .. } = self.proposals;
-        if [approve_within, max_hold, verify_within].iter().any(|it| *it > MAX_DURATION)
+        if [approve_within, max_hold, verify_within].iter().any(|duration| *duration > MAX_DURATION)
             || approve_within.min(verify_within) == Millis::ZERO
         {
             let why = "durations must be at most 744h (31 days), and only `max_hold` may be 0s";
-            return Err(error("proposals", "", why.to_owned()));
+            return Err(error("proposals", "", why));
         }
         if self.calendars.len() > MAX_CALENDARS
             || self.proposers.len() > MAX_PROPOSERS
@@ -298,36 +307,58 @@ impl Governance {
             );
             return Err(error("calendars and proposers", "", why));
         }
+        self.check_calendars()?;
+        self.check_proposers(policies, keys)?;
+        self.check_schedules(policies)?;
+        self.check_pages_and_caps(rules, policies)
+    }
+
+    fn check_calendars(&self) -> Result<(), GovernanceError> {
         let mut zones = BTreeMap::new();
         for (name, calendar) in &self.calendars {
-            check_name(name).and_then(|()| calendar.check()).map_err(|why| error("calendar", name, why))?;
-            if zones.insert(&calendar.zone.name, &calendar.zone).is_some_and(|other| *other != calendar.zone)
-            {
-                return Err(error(
-                    "calendar",
-                    name,
-                    "another calendar has other offsets for its time zone".to_owned(),
-                ));
+            check_name(name).map_err(|why| error("calendar", name, why))?;
+            calendar.check().map_err(|why| error("calendar", name, why))?;
+            let same_zone = zones.insert(&calendar.zone.name, &calendar.zone);
+            if same_zone.is_some_and(|other| *other != calendar.zone) {
+                return Err(error("calendar", name, "another calendar has other offsets for its time zone"));
             }
         }
-        let mut keys: BTreeSet<Digest> = keys.filter(|_| !self.proposers.is_empty()).collect();
+        Ok(())
+    }
+
+    /// Validates each proposer, and checks that its key is neither another proposer's nor one of
+    /// `other_keys`.
+    fn check_proposers(
+        &self,
+        policies: &[Policy],
+        other_keys: impl Iterator<Item = Digest>,
+    ) -> Result<(), GovernanceError> {
+        if self.proposers.is_empty() {
+            return Ok(());
+        }
+        let has_policy = |name: &str| policies.iter().any(|policy| policy.name == name);
+        let mut keys: BTreeSet<Digest> = other_keys.collect();
         for (name, proposer) in &self.proposers {
-            check_name(name)
-                .and_then(|()| proposer.check(has_policy))
-                .map_err(|why| error("proposer", name, why))?;
+            check_name(name).map_err(|why| error("proposer", name, why))?;
+            proposer.check(has_policy).map_err(|why| error("proposer", name, why))?;
             if !keys.insert(proposer.ed25519) {
                 return Err(error(
                     "proposer",
                     name,
-                    "an agent, a relay or another proposer has the same key".to_owned(),
+                    "an agent, a relay or another proposer has the same key",
                 ));
             }
         }
+        Ok(())
+    }
+
+    /// Checks that every calendar that a policy names exists, and that every policy with a schedule has an
+    /// action.
+    fn check_schedules(&self, policies: &[Policy]) -> Result<(), GovernanceError> {
+        let scheduled = self.schedules.iter().map(|(policy, schedule)| (policy, schedule.calendar.clone()));
         let conditions =
             policies.iter().filter_map(|policy| Some((&policy.name, policy.calendar_condition()?.calendar)));
-        for (policy, calendar) in
-            self.schedules.iter().map(|(policy, it)| (policy, it.calendar.clone())).chain(conditions)
-        {
+        for (policy, calendar) in scheduled.chain(conditions) {
             if !self.calendars.contains_key(&calendar) {
                 return Err(error("policy", policy, format!("there is no calendar {calendar:?}")));
             }
@@ -340,14 +371,13 @@ impl Governance {
             })
         };
         if let Some(name) = self.schedules.keys().find(|name| !acts(name)) {
-            return Err(error("policy", name, "it has a schedule, but no action".to_owned()));
+            return Err(error("policy", name, "it has a schedule, but no action"));
         }
-        self.check_pages_and_caps(rules, policies)
-            .map_err(|(name, why)| error("policy", name, why.to_owned()))
+        Ok(())
     }
 
-    /// Returns the name of the first policy with an invalid `page` or `max_paused`, and the reason.
-    fn check_pages_and_caps(&self, rules: Rules, policies: &[Policy]) -> Result<(), (&String, &'static str)> {
+    /// Validates the `page` and `max_paused` settings of the policies.
+    fn check_pages_and_caps(&self, rules: Rules, policies: &[Policy]) -> Result<(), GovernanceError> {
         let find = |name: &String| policies.iter().find(|policy| policy.name == *name);
         let has_symptom = |policy: &Policy| {
             !policy.recommends()
@@ -355,14 +385,16 @@ impl Governance {
                 && !matches!(policy.condition, Condition::Conservation { .. })
         };
         if let Some(name) = self.pages.iter().find(|name| !find(name).is_some_and(has_symptom)) {
-            return Err((
+            return Err(error(
+                "policy",
                 name,
                 "`page` needs a symptom, which a goal, a capacity model or a calendar does not have",
             ));
         }
         for (name, milli) in &self.pause_caps {
             if !(1..=1000).contains(milli) || !find(name).is_some_and(|policy| policy.has_pause_cap(rules)) {
-                return Err((
+                return Err(error(
+                    "policy",
                     name,
                     "`max_paused` is a fraction, for a policy that pauses each target of its `for_each` because of a symptom",
                 ));
@@ -372,8 +404,12 @@ impl Governance {
     }
 }
 
-fn check_name(name: &str) -> Result<(), String> {
+fn error(table: &'static str, name: &str, why: impl std::fmt::Display) -> GovernanceError {
+    GovernanceError { table, name: name.to_owned(), why: why.to_string() }
+}
+
+fn check_name(name: &str) -> Result<(), &'static str> {
     ShortName::new(name)
         .map(drop)
-        .map_err(|_| "the name must have 1 to 64 characters of a-z A-Z 0-9 . _ - / :".to_owned())
+        .map_err(|_| "the name must have 1 to 64 characters of a-z A-Z 0-9 . _ - / :")
 }

@@ -113,12 +113,12 @@ impl ObjectList {
         cluster: Digest,
     ) -> Result<(Self, KeyId), ReceiptError> {
         let malformed = |why: &str| ReceiptError::Body(why.to_owned());
-        let envelope = Some(envelope)
-            .filter(|bytes| bytes.len() <= MAX_LIST_ENVELOPE_BYTES)
-            .and_then(Envelope::from_large_json)
-            .ok_or_else(|| {
-                malformed("an object list must be a signed envelope with a body of at most 512 KiB")
-            })?;
+        let not_an_envelope =
+            || malformed("an object list must be a signed envelope with a body of at most 512 KiB");
+        if envelope.len() > MAX_LIST_ENVELOPE_BYTES {
+            return Err(not_an_envelope());
+        }
+        let envelope = Envelope::from_large_json(envelope).ok_or_else(not_an_envelope)?;
         let list: Self =
             from_strict_json(envelope.unverified_body()).map_err(|error| malformed(&error.to_string()))?;
         if list.v != 1 || !list.is_within_limits() {

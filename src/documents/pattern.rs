@@ -192,7 +192,10 @@ impl Pattern {
             (self.cooldown <= PLAN_HISTORY_RETENTION, "cooldown must be at most 1 hour"),
             (!self.owner.is_empty(), "the pattern has no owner"),
         ];
-        rules.into_iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, why)| Err(why))
+        match rules.into_iter().find(|(holds, _)| !holds) {
+            Some((_, why)) => Err(why),
+            None => Ok(()),
+        }
     }
 
     /// Checks that this pattern may replace one with the same name.
@@ -216,9 +219,9 @@ impl Pattern {
 
     /// Returns a name that stands for the members which an overlapping glob matches.
     pub(crate) fn stand_in_within(&self, glob: &str) -> TargetId {
-        let narrowed = match glob.split_once('*').filter(|_| !glob.starts_with(self.prefix())) {
-            Some((_, rest)) => format!("{}{rest}", self.name()),
-            None => glob.to_owned(),
+        let narrowed = match glob.split_once('*') {
+            Some((_, rest)) if !glob.starts_with(self.prefix()) => format!("{}{rest}", self.name()),
+            Some(_) | None => glob.to_owned(),
         };
         sanitized_id(&narrowed.replace('*', ForEach::OWN_TARGET))
     }

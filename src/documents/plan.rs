@@ -184,7 +184,8 @@ impl DecimalValue {
     /// fit into an `i64`.
     #[must_use]
     pub fn from_quantity_exact(value: Quantity, unit: &str) -> Option<Self> {
-        let (mut digits, mut scale) = (value.as_nanos(), Quantity::SCALE);
+        let mut digits = value.as_nanos();
+        let mut scale = Quantity::SCALE;
         while scale > 0 && digits % 10 == 0 {
             digits /= 10;
             scale -= 1;

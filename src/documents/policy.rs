@@ -624,13 +624,13 @@ impl Policy {
     /// Returns the period across which the policy sums events, if it does.
     #[must_use]
     pub fn summed_period(&self) -> Option<Millis> {
-        self.over.filter(|_| !self.condition.watches_silence())
+        if self.condition.watches_silence() { None } else { self.over }
     }
 
     /// Returns the fixed duration of silence after which the policy fires, if it has one.
     #[must_use]
     pub fn silence_duration(&self) -> Option<Millis> {
-        self.over.filter(|_| self.condition.watches_silence())
+        if self.condition.watches_silence() { self.over } else { None }
     }
 
     /// Returns the selectors of all series that the policy reads.
@@ -656,27 +656,35 @@ impl Policy {
     /// Returns an error message if the policy has a setting that needs newer rules than `rules`.
     #[must_use]
     pub fn unsupported_setting(&self, rules: Rules) -> Option<&'static str> {
-        let acts = |is: fn(&PolicyAction) -> bool| self.action.as_ref().is_some_and(is);
-        let is_auto = matches!(&self.condition, Condition::Detection { detection, .. }
-            if matches!(**detection, DetectorSpec::Auto | DetectorSpec::Tuned { unusual: TunableDetector::Auto, .. }));
+        let is_auto = if let Condition::Detection { detection, .. } = &self.condition {
+            matches!(
+                **detection,
+                DetectorSpec::Auto | DetectorSpec::Tuned { unusual: TunableDetector::Auto, .. }
+            )
+        } else {
+            false
+        };
+        let is_goal = matches!(self.condition, Condition::Goal(_) | Condition::Brake { .. });
+        let counts_running_jobs = matches!(&self.condition, Condition::Goal(goal) if goal.running.is_some());
+        let is_failing = matches!(self.condition, Condition::Failing(_));
+        let is_inactivity = matches!(self.condition, Condition::Inactivity { .. });
+        let action = self.action.as_ref();
+        let undoes_manual_pause = action.is_some_and(|action| action.change == ActionKind::ResumeManualPause);
+        let resumes_if_worse = action.is_some_and(|action| action.controls.if_worse == IfWorse::Resume);
+
         if is_auto && !rules.has_auto_detector() {
             Some("`unusual = \"auto\"` needs rules 3: see docs/upgrade.md, or use \"outlier\"")
-        } else if matches!(self.condition, Condition::Goal(_) | Condition::Brake { .. })
-            && !rules.learns_scaling()
-        {
+        } else if is_goal && !rules.learns_scaling() {
             Some("`goal` needs rules 3: see docs/upgrade.md, or use `capacity`")
-        } else if matches!(&self.condition, Condition::Goal(goal) if goal.running.is_some())
-            && !rules.checks_goals()
-        {
+        } else if counts_running_jobs && !rules.checks_goals() {
             Some("a goal's `running` needs rules 4: see docs/upgrade.md, or use `series` and `work`")
-        } else if matches!(self.condition, Condition::Failing(_)) && !rules.counts_failures_in_a_row() {
+        } else if is_failing && !rules.counts_failures_in_a_row() {
             Some("`failing` needs rules 4: see docs/upgrade.md, or use `above` with `over`")
-        } else if matches!(self.condition, Condition::Inactivity { .. }) && !rules.has_inactivity_condition()
-        {
+        } else if is_inactivity && !rules.has_inactivity_condition() {
             Some("`inactive` needs rules 3: see docs/upgrade.md, or use `below = 0` with `over`")
-        } else if acts(|action| action.change == ActionKind::ResumeManualPause) && !rules.observes_targets() {
+        } else if undoes_manual_pause && !rules.observes_targets() {
             Some("`undo_manual_pause` needs rules 3: see docs/upgrade.md")
-        } else if acts(|action| action.controls.if_worse == IfWorse::Resume) && !rules.protects_pauses() {
+        } else if resumes_if_worse && !rules.protects_pauses() {
             Some("`if_worse = \"resume\"` needs rules 3: see docs/upgrade.md")
         } else {
             None
@@ -745,12 +753,14 @@ impl Policy {
             // Only a later run can end the symptom, and none may be due.
             Condition::Failing(_) => false,
         };
-        self.action.as_ref().is_some_and(|action| match (action.change, action.controls.judged) {
-            // A notification does not end a symptom.
-            (ActionKind::Notify, SuccessCriterion::BySymptom | SuccessCriterion::ByNothing)
-            | (_, SuccessCriterion::ByNothing) => false,
-            (_, SuccessCriterion::BySymptom) => by_symptom,
-        })
+        let Some(action) = &self.action else { return false };
+        if action.change == ActionKind::Notify {
+            return false; // A notification does not end a symptom.
+        }
+        match action.controls.judged {
+            SuccessCriterion::BySymptom => by_symptom,
+            SuccessCriterion::ByNothing => false,
+        }
     }
 }
 

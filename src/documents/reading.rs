@@ -65,13 +65,15 @@ impl Genesis {
     /// the policy's main query comes first, followed by those of the other queries that its condition reads.
     #[must_use]
     pub fn readings_for_policy(&self, policy: usize, readings: &[IndicatorReading]) -> Vec<IndicatorReading> {
-        let further = |policy: &Policy| policy.condition.additional_indicators().len();
-        let earlier = self.declarations().take_while(|(_, indices)| indices.start < policy);
-        let earlier =
-            earlier.map(|(declared, indices)| further(declared) * (indices.end.min(policy) - indices.start));
-        let begin = self.policies.len() + earlier.sum::<usize>();
-        let count = self.policies.get(policy).map_or(0, further);
-        let indices = std::iter::once(policy).chain(begin..begin + count);
+        let additional_count = |policy: &Policy| policy.condition.additional_indicators().len();
+        // All main readings come first. The additional ones follow in policy order.
+        let mut start = self.policies.len();
+        for (declared, indices) in self.declarations().take_while(|(_, indices)| indices.start < policy) {
+            let earlier_instances = indices.end.min(policy) - indices.start;
+            start += additional_count(declared) * earlier_instances;
+        }
+        let count = self.policies.get(policy).map_or(0, additional_count);
+        let indices = std::iter::once(policy).chain(start..start + count);
         indices.map(|index| readings.get(index).copied().unwrap_or(IndicatorReading::Unknown)).collect()
     }
 }

@@ -26,6 +26,7 @@ use quorate_types::{
 pub use chain::{PredecessorRoot, Roots, is_address};
 pub use parameters::EpochParameters;
 pub use recovery::{RECOVERY_SEQUENCE_OFFSET, RecoveryPoint};
+pub(crate) use scope::TargetPatternsError;
 pub use scope::{OperatorScope, RequestKind};
 
 pub const ROOT_TYPE: &str = "application/vnd.quorate.root.v1+json";
@@ -185,8 +186,8 @@ impl Root {
     /// Returns whether the root has API addresses or operator scopes, which need rules 3.
     #[must_use]
     pub fn needs_rules_3(&self) -> bool {
-        self.replicas.iter().any(|it| it.api.is_some())
-            || self.operators.iter().any(|it| !it.scope.is_unlimited())
+        self.replicas.iter().any(|replica| replica.api.is_some())
+            || self.operators.iter().any(|operator| !operator.scope.is_unlimited())
     }
 
     /// Returns the names of the owners with a valid signature in this envelope, in the root's order.
@@ -209,10 +210,15 @@ impl Root {
         Committee::new(Digest::ZERO, self.epoch, keys).map_err(RootError::from)?;
         self.check_genesis(&operators, genesis)?;
         let genesis = genesis.with_stand_ins();
-        let mut targets = genesis.present_targets().filter(|_| genesis.rules.authenticates_by_key());
-        let uncontrolled =
-            targets.find(|(_, target)| !operators.can_stop_and_resume(target, &BTreeSet::new()));
-        uncontrolled.map_or(Ok(()), |(_, target)| Err(GenesisMismatch::uncontrolled(target).into()))
+        if !genesis.rules.authenticates_by_key() {
+            return Ok(());
+        }
+        for (_, target) in genesis.present_targets() {
+            if !operators.can_stop_and_resume(target, &BTreeSet::new()) {
+                return Err(GenesisMismatch::uncontrolled(target).into());
+            }
+        }
+        Ok(())
     }
 
     /// Checks that this is a well-formed first root, and returns its owners' keys.
@@ -224,13 +230,14 @@ impl Root {
         if self.cluster != Digest::ZERO || self.prev != Digest::ZERO {
             return refused("the first root must have all-zero `cluster` and `prev` digests");
         }
-        let is_first = self.rules.is_none()
+        let lacks_successor_fields = self.rules.is_none()
             && is_default_protocol(&self.protocol)
             && self.parameters.is_empty()
             && self.recovery.is_none()
             && !self.standby;
-        if self.replicas.iter().any(|replica| replica.address.is_some() != replica.api.is_some()) || !is_first
-        {
+        let has_unpaired_address =
+            self.replicas.iter().any(|replica| replica.address.is_some() != replica.api.is_some());
+        if has_unpaired_address || !lacks_successor_fields {
             return refused(
                 "the first root must not set rules, protocol, parameters, recovery or standby, and has peer \
                  addresses only together with API addresses",
@@ -267,14 +274,16 @@ impl Root {
         });
         let mut operators = Operators::new(operators, owners, self.owner_threshold as usize);
         let id = |raw: Digest| Digest::of(raw.as_bytes());
-        operators.owner_names = self.owners.iter().map(|it| (id(it.ed25519), it.name.clone())).collect();
-        let limited = self.operators.iter().filter(|it| !it.scope.is_unlimited());
-        operators.scopes = limited.map(|it| (id(it.ed25519), it.scope.clone())).collect();
+        operators.owner_names =
+            self.owners.iter().map(|owner| (id(owner.ed25519), owner.name.clone())).collect();
+        let limited = self.operators.iter().filter(|operator| !operator.scope.is_unlimited());
+        operators.scopes = limited.map(|operator| (id(operator.ed25519), operator.scope.clone())).collect();
         Ok((keys, operators.with_replica_owners(self.replicas.iter().map(|replica| replica.owner.clone()))))
     }
 
     fn check_genesis(&self, operators: &Operators, genesis: &Genesis) -> Result<(), GenesisMismatch> {
-        let (got, expected) = (genesis.digest(), self.genesis);
+        let got = genesis.digest();
+        let expected = self.genesis;
         if got != expected {
             return Err(GenesisMismatch::Digest { got, expected });
         }
@@ -294,13 +303,14 @@ impl Root {
     /// replica, owner or operator key.
     fn check_targets(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
         let owners: Vec<&str> = self.owners.iter().map(|owner| owner.name.as_str()).collect();
-        let taken: BTreeSet<Digest> = (self.owners.iter().map(|owner| owner.ed25519))
+        let root_keys: BTreeSet<Digest> = (self.owners.iter().map(|owner| owner.ed25519))
             .chain(self.replicas.iter().map(|replica| replica.ed25519))
             .chain(self.operators.iter().map(|operator| operator.ed25519))
             .collect();
-        let held = genesis.targets.iter().filter(|target| target.kind != TargetKind::Removed);
-        let targets =
-            held.clone().map(|target| (format!("target {}", display_name(&target.id)), &target.owner));
+        let present_targets = genesis.targets.iter().filter(|target| target.kind != TargetKind::Removed);
+        let targets = present_targets
+            .clone()
+            .map(|target| (format!("target {}", display_name(&target.id)), &target.owner));
         let sources = genesis.sources.iter().map(|source| (format!("source {}", source.id), &source.owner));
         if let Some((what, owner)) =
             targets.chain(sources).find(|(_, owner)| !owners.contains(&owner.as_str()))
@@ -311,7 +321,7 @@ impl Root {
                 known: owners.join(", "),
             });
         }
-        if let Some(relay) = genesis.relays.iter().find(|relay| taken.contains(&relay.ed25519)) {
+        if let Some(relay) = genesis.relays.iter().find(|relay| root_keys.contains(&relay.ed25519)) {
             return Err(GenesisMismatch::RelayKeyTaken { relay: relay.name.clone() });
         }
         for (name, proposer) in &genesis.governance.proposers {
@@ -322,12 +332,12 @@ impl Root {
                     known: owners.join(", "),
                 });
             }
-            if taken.contains(&proposer.ed25519) {
+            if root_keys.contains(&proposer.ed25519) {
                 return Err(GenesisMismatch::ProposerKeyTaken { proposer: name.clone() });
             }
         }
-        for target in held {
-            if taken.contains(&Digest::from_bytes(target.agent.to_bytes())) {
+        for target in present_targets {
+            if root_keys.contains(&Digest::from_bytes(target.agent.to_bytes())) {
                 return Err(GenesisMismatch::AgentKeyTaken { target: target.id.clone() });
             }
         }
@@ -402,18 +412,19 @@ impl Operators {
     /// Returns [`GenesisMismatch::TooFewOperators`] for the first policy whose plans could never be approved.
     pub fn check_approvals(&self, genesis: &Genesis, policies: &[Policy]) -> Result<(), GenesisMismatch> {
         for policy in policies.iter().chain(&genesis.future_instances()) {
-            let Some(action) = policy.action.as_ref().filter(|it| it.controls.approvals != Approvals::NONE)
-            else {
+            let Some(action) = &policy.action else { continue };
+            if action.controls.approvals == Approvals::NONE {
                 continue;
+            }
+            let may_approve = |key: KeyId| {
+                self.scope_of(key).allows(RequestKind::Approve) && self.scope_of(key).covers(&action.target)
             };
-            let may_approve = |(key, _): &(KeyId, &Operator)| {
-                self.scope_of(*key).allows(RequestKind::Approve) && self.scope_of(*key).covers(&action.target)
-            };
-            let acting: BTreeSet<&str> =
-                self.iter().filter(may_approve).map(|(_, it)| it.owner.as_str()).collect();
+            let approvers = self.iter().filter(|(key, _)| may_approve(*key));
+            let approving_owners: BTreeSet<&str> =
+                approvers.map(|(_, operator)| operator.owner.as_str()).collect();
 
             let Approvals { needed, of_owner, within: _ } = action.controls.approvals;
-            let required = match of_owner {
+            let required_owner = match of_owner {
                 OwnersApproval::Optional => None,
                 OwnersApproval::Required => {
                     let of_pattern =
@@ -421,15 +432,15 @@ impl Operators {
                     genesis.target(&action.target).map(|target| target.owner.as_str()).or_else(of_pattern)
                 }
             };
-            let has_owner = required.is_none_or(|owner| acting.contains(owner));
-            if usize::try_from(needed).is_ok_and(|needed| needed <= acting.len()) && has_owner {
+            let has_owner = required_owner.is_none_or(|owner| approving_owners.contains(owner));
+            if usize::try_from(needed).is_ok_and(|needed| needed <= approving_owners.len()) && has_owner {
                 continue;
             }
             return Err(GenesisMismatch::TooFewOperators {
                 policy: policy.name.clone(),
                 needed,
-                owner: required.map_or_else(String::new, |owner| format!(", including {owner}")),
-                known: acting.into_iter().collect::<Vec<_>>().join(", "),
+                owner: required_owner.map_or_else(String::new, |owner| format!(", including {owner}")),
+                known: approving_owners.into_iter().collect::<Vec<_>>().join(", "),
             });
         }
         Ok(())
@@ -445,7 +456,8 @@ impl Operators {
     /// Returns whether the target's owner has an operator who is not suspended and may both stop and resume it.
     #[must_use]
     pub fn can_stop_and_resume(&self, target: &Target, suspended: &BTreeSet<KeyId>) -> bool {
-        let mut own = self.iter().filter(|(key, it)| it.owner == target.owner && !suspended.contains(key));
+        let mut own =
+            self.iter().filter(|(key, operator)| operator.owner == target.owner && !suspended.contains(key));
         own.any(|(key, _)| {
             let scope = self.scope_of(key);
             scope.allows(RequestKind::Stop) && scope.allows(RequestKind::Resume) && scope.covers(&target.id)
@@ -607,9 +619,15 @@ impl VerifiedRoot {
     pub fn check_genesis(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
         self.root.check_genesis(&self.operators, genesis)?;
         let signers: BTreeSet<&str> = self.root.signing_owners(&self.envelope).collect();
-        let mut owners = genesis.owners_of_relayed_sources().into_iter().filter(|_| self.root.v == 1);
-        let missing = owners.find(|owner| !signers.contains(owner));
-        missing.map_or(Ok(()), |owner| Err(GenesisMismatch::RelayNotAgreed { owner: owner.to_owned() }))
+        let is_first_root = self.root.v == 1;
+        if is_first_root {
+            for owner in genesis.owners_of_relayed_sources() {
+                if !signers.contains(owner) {
+                    return Err(GenesisMismatch::RelayNotAgreed { owner: owner.to_owned() });
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Checks the current configuration like [`Self::check_genesis`], but does not compare its digest,
@@ -682,13 +700,16 @@ fn check_api_addresses(root: &Root) -> Result<(), RootError> {
     if root.replicas.iter().all(|replica| replica.api.is_none()) {
         return Ok(());
     }
-    let mut taken: BTreeSet<String> =
-        root.replicas.iter().filter_map(|it| it.address.as_deref()).map(str::to_ascii_lowercase).collect();
+    let mut taken: BTreeSet<String> = root
+        .replicas
+        .iter()
+        .filter_map(|replica| replica.address.as_deref())
+        .map(str::to_ascii_lowercase)
+        .collect();
     for (index, RootReplica { address, api, owner, .. }) in root.replicas.iter().enumerate() {
-        let why = match api
-            .as_deref()
-            .filter(|api| is_address(api) && address.as_deref().is_some_and(is_address))
-        {
+        let has_peer_address = address.as_deref().is_some_and(is_address);
+        let valid_api = api.as_deref().filter(|api| has_peer_address && is_address(api));
+        let why = match valid_api {
             None => {
                 "needs a peer address and an API address of the form HOST:PORT, because other replicas have both"
             }

@@ -92,7 +92,7 @@ impl Rules {
     #[doc(hidden)]
     pub fn read<R: io::Read>(reader: &mut R) -> io::Result<(Self, impl io::Read)> {
         let first = <[u8; 8]>::deserialize_reader(reader)?;
-        let mut begun = std::io::Cursor::new(first);
+        let mut read_ahead = std::io::Cursor::new(first);
         let mut rules = Self::OLDEST;
         if first == RULES_NUMBER_PREFIX {
             let number = u32::deserialize_reader(reader)?;
@@ -102,9 +102,9 @@ impl Rules {
                 io::Error::new(io::ErrorKind::InvalidData, why)
             };
             rules = Self::from_number(number).filter(|rules| rules.is_numbered()).ok_or_else(unknown)?;
-            begun.set_position(first.len() as u64);
+            read_ahead.set_position(first.len() as u64);
         }
-        Ok((rules, io::Read::chain(begun, reader)))
+        Ok((rules, io::Read::chain(read_ahead, reader)))
     }
 }
 

@@ -49,7 +49,10 @@ impl Counts {
 
 impl PolicyLimit {
     fn of(policy: &Policy, genesis: &Genesis) -> Option<Self> {
-        let controls = &policy.action.as_ref().filter(|_| genesis.rules.limits_belong_to_targets())?.controls;
+        if !genesis.rules.limits_belong_to_targets() {
+            return None;
+        }
+        let controls = &policy.action.as_ref()?.controls;
         Some(Self { milli: controls.changing_milli?, is_shadow: controls.mode == PolicyMode::Shadow })
     }
 }
@@ -75,7 +78,9 @@ impl ChangingTargets {
         let groups = Vec::from_iter(genesis.targets.iter().map(group_of));
         let count = |indices: &mut dyn Iterator<Item = usize>| {
             let mut counts = vec![Counts::default(); genesis.patterns().len() + 1];
-            indices.for_each(|index| counts[groups[index]].targets += 1);
+            for index in indices {
+                counts[groups[index]].targets += 1;
+            }
             counts
         };
         let by_template =
@@ -87,14 +92,16 @@ impl ChangingTargets {
             groups,
             named_limits,
         };
-        indices.into_iter().for_each(|index| changing.set_changing(genesis, index, true));
+        for index in indices {
+            changing.set_changing(genesis, index, true);
+        }
         changing
     }
 
     pub fn set_changing(&mut self, genesis: &Genesis, index: usize, is_changing: bool) {
-        let is_news =
+        let has_changed =
             if is_changing { self.target_indices.insert(index) } else { self.target_indices.remove(&index) };
-        if !is_news {
+        if !has_changed {
             return;
         }
         let templates = genesis.templates().iter().zip(&mut self.by_template);
@@ -117,9 +124,11 @@ impl ChangingTargets {
     ) -> Option<(usize, usize)> {
         let template =
             genesis.template_for_policy(policy).filter(|template| template.policy.acts_on_each_target());
-        let index =
+        let template_index =
             template.and_then(|own| genesis.templates().iter().position(|other| other.places == own.places));
-        let counts = index.and_then(|index| self.by_template.get(index)).unwrap_or(&self.by_group);
+        let counts = template_index
+            .and_then(|template_index| self.by_template.get(template_index))
+            .unwrap_or(&self.by_group);
         let milli = policy.action.as_ref().and_then(|action| action.controls.changing_milli);
         let own = milli.map(|milli| counts[self.group(position)].allowance(milli));
         let shares =
@@ -164,8 +173,10 @@ impl ChangingTargets {
         let group = self.group(position);
         let of_templates =
             genesis.templates().iter().zip(&self.by_template).filter_map(move |(template, counts)| {
-                let limit = PolicyLimit::of(&template.policy, genesis)
-                    .filter(|_| template.policy.acts_on_each_target())?;
+                if !template.policy.acts_on_each_target() {
+                    return None;
+                }
+                let limit = PolicyLimit::of(&template.policy, genesis)?;
                 covers(template, position, genesis).then_some((counts[group], limit))
             });
         let all = self.by_group[group];
@@ -179,6 +190,7 @@ impl ChangingTargets {
         allowances: impl Iterator<Item = Allowance>,
         position: usize,
     ) -> Option<(usize, usize)> {
+        // The target's own change does not count against its limit.
         let own = usize::from(self.target_indices.contains(&position));
         let limits = allowances.map(|(changing, most)| (changing.saturating_sub(own), most));
         limits.filter(|(others, most)| others >= most).min_by_key(|(_, most)| *most)

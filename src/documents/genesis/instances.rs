@@ -103,14 +103,15 @@ impl Genesis {
     /// Returns [`GenesisError`] if there are too many policies or instances, or a target lacks a label that a
     /// template needs.
     pub fn with_policies(self, declared: &[Policy]) -> Result<Self, GenesisError> {
-        let at_most = |what, got, most| {
+        let check_limit = |what, got, most| {
             if got > most { Err(GenesisError::TooMany { what, got, most }) } else { Ok(()) }
         };
-        at_most("policies", declared.len(), MAX_POLICIES)?;
+        check_limit("policies", declared.len(), MAX_POLICIES)?;
         let templates = declared.iter().filter(|policy| policy.for_each.is_some());
         let templates: BTreeSet<&str> = templates.map(|policy| policy.name.as_str()).collect();
         let mut genesis = self.without_policies();
-        let (mut count, mut bytes) = (0, 0_usize);
+        let mut count = 0;
+        let mut bytes = 0_usize;
         for policy in declared {
             let Some(for_each) = &policy.for_each else {
                 genesis.policies.push(policy.clone());
@@ -122,13 +123,14 @@ impl Genesis {
             let indices = genesis.instances.by_name.iter().copied();
             let targets: Vec<usize> = indices.filter(|index| is_covered(&genesis.targets[*index])).collect();
             count += targets.len();
-            at_most("instances of policies (`for_each` creates one per target)", count, MAX_INSTANCES)?;
-            let (first, mut faults) = (genesis.policies.len(), Vec::new());
+            check_limit("instances of policies (`for_each` creates one per target)", count, MAX_INSTANCES)?;
+            let first = genesis.policies.len();
+            let mut faults = Vec::new();
             genesis.policies.reserve_exact(targets.len());
             for target in targets.iter().map(|index| &genesis.targets[*index]) {
                 let instance = policy.instantiate(target, &templates);
                 bytes = bytes.saturating_add(borsh::object_length(&instance).unwrap_or(usize::MAX));
-                at_most(
+                check_limit(
                     "bytes in the per-target instances of `for_each` policies",
                     bytes,
                     MAX_INSTANCES_BYTES,
@@ -156,7 +158,8 @@ impl Genesis {
     /// Iterates over the policies as operators wrote them. Each comes with the index range of its entries in
     /// [`Genesis::policies`]: one entry, or one per target for a policy with `for_each`.
     pub fn declarations(&self) -> impl Iterator<Item = (&Policy, Range<usize>)> {
-        let (mut templates, mut next) = (self.templates().iter().peekable(), 0);
+        let mut templates = self.templates().iter().peekable();
+        let mut next = 0;
         std::iter::from_fn(move || {
             let (policy, indices) = match templates.next_if(|template| template.places.start == next) {
                 Some(template) => (&template.policy, template.places.clone()),
@@ -200,10 +203,15 @@ impl Genesis {
     pub fn policy_index(&self, name: &str) -> Option<usize> {
         let indices = match self.template_for_instance_name(name) {
             Some(template) => template.places.clone(),
-            None => self.declarations().find(|(policy, _)| policy.name == name)?.1,
+            None => {
+                let (_, indices) = self.declarations().find(|(policy, _)| policy.name == name)?;
+                indices
+            }
         };
-        let among = self.policies.get(indices.clone())?;
-        Some(indices.start + among.binary_search_by(|policy| policy.name.as_str().cmp(name)).ok()?)
+        // A template's instances are sorted by name.
+        let candidates = self.policies.get(indices.clone())?;
+        let offset = candidates.binary_search_by(|policy| policy.name.as_str().cmp(name)).ok()?;
+        Some(indices.start + offset)
     }
 
     /// Returns the index of the target with this name. A target's index never changes.

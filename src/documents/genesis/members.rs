@@ -39,7 +39,10 @@ impl Genesis {
     /// Returns the pattern whose [`Pattern::stand_in_id`] is this name.
     #[must_use]
     pub fn pattern_for_stand_in(&self, id: &TargetId) -> Option<&Pattern> {
-        self.patterns().iter().filter(|_| is_stand_in(id)).find(|pattern| pattern.stand_in_id() == *id)
+        if !is_stand_in(id) {
+            return None;
+        }
+        self.patterns().iter().find(|pattern| pattern.stand_in_id() == *id)
     }
 
     /// Iterates over the members of the pattern with this name, with their indices.
@@ -121,8 +124,9 @@ impl Genesis {
         for pattern in self.patterns() {
             for mut template in self.templates_for(pattern).cloned() {
                 let is_for_member = template.acts_on_each_target();
-                if let (Some(names), Some(action), true) =
-                    (&template.for_each, &mut template.action, is_for_member)
+                if is_for_member
+                    && let Some(names) = &template.for_each
+                    && let Some(action) = &mut template.action
                 {
                     action.target = pattern.stand_in_within(&names.target);
                 }
@@ -133,8 +137,11 @@ impl Genesis {
     }
 
     pub(super) fn check_rules_for_patterns(&self) -> Result<(), GenesisError> {
-        let unsupported = self.patterns().first().zip(self.governance.unsupported_setting(self.rules));
-        unsupported.map_or(Ok(()), |(pattern, why)| Err(refuse(pattern, why.to_owned())))
+        let Some(pattern) = self.patterns().first() else { return Ok(()) };
+        match self.governance.unsupported_setting(self.rules) {
+            Some(why) => Err(refuse(pattern, why.to_owned())),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn check_patterns(&self) -> Result<(), GenesisError> {
@@ -157,7 +164,8 @@ impl Genesis {
             });
         }
         let largest = patterns.iter().max_by_key(|pattern| pattern.max_members);
-        largest.map_or(Ok(()), |largest| self.check_reserved_space(largest))
+        let Some(largest) = largest else { return Ok(()) };
+        self.check_reserved_space(largest)
     }
 
     /// Checks a valid pattern against the templates and the patterns before it.
@@ -228,13 +236,13 @@ impl Genesis {
             (bytes, MAX_INSTANCES_BYTES, "bytes of policy instances"),
             (series, series_limit, "series in a report (`series_limit`)"),
         ];
-        needs.into_iter().find(|(needed, most, _)| needed > most).map_or(Ok(()), |(needed, most, what)| {
-            let why = format!(
-                "with every pattern full, the cluster would need {needed} {what}, but at most {most} fit; lower \
-                 `max_members`, or cover the members with fewer policies"
-            );
-            Err(refuse(blamed, why))
-        })
+        let exceeded = needs.into_iter().find(|(needed, most, _)| needed > most);
+        let Some((needed, most, what)) = exceeded else { return Ok(()) };
+        let why = format!(
+            "with every pattern full, the cluster would need {needed} {what}, but at most {most} fit; lower \
+             `max_members`, or cover the members with fewer policies"
+        );
+        Err(refuse(blamed, why))
     }
 }
 

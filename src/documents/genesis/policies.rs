@@ -84,7 +84,9 @@ impl Genesis {
                 return Err(GenesisError::TooMany { what, got, most });
             }
         }
-        (0..policies.len()).try_for_each(|index| check_policy(self, policies, index))?;
+        for index in 0..policies.len() {
+            check_policy(self, policies, index)?;
+        }
         self.check_rules_for_patterns()?;
         let agents = self.present_targets().map(|(_, target)| target.agent);
         let agents = agents.chain(self.patterns().iter().map(|pattern| pattern.agent));
@@ -115,7 +117,9 @@ impl Genesis {
             let misfit =
                 |why, lacks_label| TemplateMisfit { policy: template.name.clone(), why, lacks_label };
             let instance = template.instantiate(target, &names).map_err(|why| misfit(why, true))?;
-            instance_error(&instance, exists, find_target).map_or(Ok(()), |why| Err(misfit(why, false)))?;
+            if let Some(why) = instance_error(&instance, exists, find_target) {
+                return Err(misfit(why, false));
+            }
         }
         Ok(())
     }
@@ -125,10 +129,13 @@ impl Genesis {
     fn check_instances(&self, template: &Template) -> Result<(), GenesisError> {
         let fault =
             |instance| instance_error(instance, |name| self.policy(name).is_some(), |id| self.target(id));
-        let instances = self.policies[template.places.clone()].iter().zip(&template.targets);
-        let faults =
-            instances.filter_map(|(instance, target)| Some((&self.targets[*target].id, fault(instance)?)));
-        template.check_no_target_errors(&faults.collect::<Vec<_>>())
+        let mut faults = Vec::new();
+        for (instance, target) in self.policies[template.places.clone()].iter().zip(&template.targets) {
+            if let Some(why) = fault(instance) {
+                faults.push((&self.targets[*target].id, why));
+            }
+        }
+        template.check_no_target_errors(&faults)
     }
 }
 
@@ -212,12 +219,13 @@ pub fn check_event_count_period(policy: &Policy) -> Result<(), &'static str> {
     | Condition::Inactivity { after_milli_intervals: 1000 } = policy.condition
     {
         let is_in_range = over > Millis::ZERO && over <= MAX_EVENT_COUNT_PERIOD;
-        return is_in_range
-            .then_some(())
-            .ok_or("the duration of `absent` or `inactive` must be more than 0 and at most 31 days");
+        if !is_in_range {
+            return Err("the duration of `absent` or `inactive` must be more than 0 and at most 31 days");
+        }
+        return Ok(());
     }
-    let is_sum = (policy.indicator.statistic, policy.indicator.combine)
-        == (Statistic::Increase, SeriesAggregation::Sum);
+    let is_sum = policy.indicator.statistic == Statistic::Increase
+        && policy.indicator.combine == SeriesAggregation::Sum;
     if !is_sum || !matches!(policy.condition, Condition::Threshold { .. }) {
         return Err(
             "`over` sums events, so it requires `above` or `below`, the statistic `increase`, and no \
@@ -273,8 +281,8 @@ fn check_policy(genesis: &Genesis, policies: &[Policy], index: usize) -> Result<
     check_templates(genesis, policy).map_err(refused)?;
     check_conservation(policy, &genesis.parameters).map_err(refused)?;
     check_expression(policies, index).map_err(refused)?;
-    let is_check = |policy: &Policy| matches!(policy.condition, Condition::Conservation { .. });
-    if !is_check(policy) && policies[..index].last().is_some_and(is_check) {
+    let is_conservation_check = |policy: &Policy| matches!(policy.condition, Condition::Conservation { .. });
+    if !is_conservation_check(policy) && policies[..index].last().is_some_and(is_conservation_check) {
         return Err(refused(
             "conservation checks (which compare a queue's inflow, outflow and size) must come after all \
              other policies",
@@ -309,9 +317,12 @@ fn check_expression(policies: &[Policy], index: usize) -> Result<(), &'static st
     let mut first = None;
     for (_, name) in expression.referenced_policies() {
         let asked = referenced_policy(policies, index, name)?;
-        first = first.or((asked.name != policy.name).then_some(asked));
+        if first.is_none() && asked.name != policy.name {
+            first = Some(asked);
+        }
     }
     let has_indicators = match first {
+        // An expression without series copies the indicator of the first other policy that it refers to.
         Some(first) if expression.names().is_empty() => {
             others.is_empty() && policy.indicator == first.indicator
         }
@@ -501,7 +512,7 @@ pub fn check_detection(policy: &Policy) -> Result<(), &'static str> {
 
 /// Checks that the cluster's rules support every feature that the policy uses.
 fn check_rules(rules: Rules, policy: &Policy) -> Result<(), &'static str> {
-    let is_newer = match &policy.condition {
+    let needs_tunable_detectors = match &policy.condition {
         Condition::Detection { detection, .. } => {
             matches!(**detection, DetectorSpec::Outlier | DetectorSpec::Frozen | DetectorSpec::Tuned { .. })
         }
@@ -528,7 +539,7 @@ fn check_rules(rules: Rules, policy: &Policy) -> Result<(), &'static str> {
     if let Some(why) = policy.unsupported_setting(rules) {
         return Err(why);
     }
-    if is_newer && !rules.has_tunable_detectors() {
+    if needs_tunable_detectors && !rules.has_tunable_detectors() {
         return Err("`outlier`, `frozen` and `sensitivity` need rules 2, but this cluster uses rules 1");
     }
     Ok(())
@@ -564,7 +575,7 @@ fn check_conservation(policy: &Policy, parameters: &Parameters) -> Result<(), &'
         return Ok(());
     };
     let Indicator { selector: inflow, statistic, combine } = &policy.indicator;
-    if (*statistic, *combine) != (Statistic::Increase, SeriesAggregation::Sum) {
+    if *statistic != Statistic::Increase || *combine != SeriesAggregation::Sum {
         return Err(
             "a conservation check must read its inflow with the statistic `increase`, summed over all \
              matching series",
@@ -591,7 +602,8 @@ fn check_conservation(policy: &Policy, parameters: &Parameters) -> Result<(), &'
 
 fn check_controls(controls: &PolicyControls, kind: &TargetKind) -> Result<(), &'static str> {
     let PolicyControls { max_step, plans_per_hour, changing_milli, up, down, .. } = controls;
-    let moves_no_number = (max_step, up, down) == (&None, &DirectionLimits::OPEN, &DirectionLimits::OPEN);
+    let has_no_numeric_limits =
+        max_step.is_none() && *up == DirectionLimits::OPEN && *down == DirectionLimits::OPEN;
     if changing_milli.is_some_and(|share| !(1..=1000).contains(&share)) {
         return Err("changing_at_once must be more than 0 and at most 1");
     }
@@ -618,7 +630,7 @@ fn check_controls(controls: &PolicyControls, kind: &TargetKind) -> Result<(), &'
         | TargetKind::Choice { .. }
         | TargetKind::Notice
         | TargetKind::Removed
-            if moves_no_number =>
+            if has_no_numeric_limits =>
         {
             Ok(())
         }

@@ -42,7 +42,8 @@ impl Genesis {
         if self.relays.len() > MAX_RELAYS {
             return Err(GenesisError::TooMany { what: "relays", got: self.relays.len(), most: MAX_RELAYS });
         }
-        let (mut keys, mut previous) = (BTreeSet::new(), "");
+        let mut keys = BTreeSet::new();
+        let mut previous = "";
         for RegisteredRelay { name, ed25519, sources } in &self.relays {
             let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/:@".contains(&byte);
             let why = if !self.rules.authenticates_by_key() {

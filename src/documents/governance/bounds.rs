@@ -3,6 +3,7 @@
 //! A bound is a policy whose condition is a calendar, and which sets an amount in one direction only. That policy moves
 //! its target into the bound. This module computes the limits within which the target's other policies stay.
 
+use super::Schedule;
 use crate::{
     genesis::Genesis,
     policy::{ActionKind, DirectionState, Policy, PolicyMode, Risk, instance_name},
@@ -37,7 +38,7 @@ impl Policy {
             (DirectionState::Open, DirectionState::Open)
             | (DirectionState::Paused, DirectionState::Paused) => return None,
         };
-        self.calendar_condition().map(|_| bound)
+        self.calendar_condition().is_some().then_some(bound)
     }
 }
 
@@ -52,18 +53,23 @@ impl Genesis {
             return bounds;
         }
         for (policy, _) in self.declarations() {
-            match policy.calendar_bound().filter(|_| self.binds(policy, target, now)) {
-                Some(CalendarBound::Min(min)) => bounds.min = bounds.min.max(min),
-                Some(CalendarBound::Max(max)) if max < bounds.max => {
+            let Some(bound) = policy.calendar_bound() else { continue };
+            if !self.binds(policy, target, now) {
+                continue;
+            }
+            match bound {
+                CalendarBound::Min(min) => bounds.min = bounds.min.max(min),
+                CalendarBound::Max(max) if max < bounds.max => {
                     bounds.max = max;
                     bounds.max_by = Some(&policy.name);
                 }
-                Some(CalendarBound::Max(_)) | None => {}
+                CalendarBound::Max(_) => {}
             }
         }
         SizeBounds { min: bounds.min.min(bounds.max), ..bounds }
     }
 
+    /// Returns whether a policy can change `target` by itself at `now`, so that its bound is in force.
     fn binds(&self, declared: &Policy, target: &TargetId, now: UnixMillis) -> bool {
         let Some(action) = &declared.action else { return false };
         let covers = if declared.acts_on_each_target() {
@@ -73,11 +79,11 @@ impl Genesis {
         };
         let condition = declared.calendar_condition();
         let mut schedules = condition.iter().chain(self.governance.schedule_for(&declared.name));
-        covers
-            && (action.controls.mode, action.risk) == (PolicyMode::Act, Risk::Low)
-            && schedules.all(|schedule| {
-                let calendar = self.governance.calendars.get(&schedule.calendar);
-                calendar.and_then(|calendar| calendar.contains(now)) == Some(schedule.is_during)
-            })
+        let acts_alone = action.controls.mode == PolicyMode::Act && action.risk == Risk::Low;
+        let is_in_force = |schedule: &Schedule| {
+            let calendar = self.governance.calendars.get(&schedule.calendar);
+            calendar.and_then(|calendar| calendar.contains(now)) == Some(schedule.is_during)
+        };
+        covers && acts_alone && schedules.all(is_in_force)
     }
 }

@@ -6,7 +6,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeSet;
 
-use crate::root::OperatorScope;
+use crate::root::{OperatorScope, TargetPatternsError};
 use quorate_types::{Millis, UnixMillis};
 
 /// The number of minutes in a day without a clock change.
@@ -52,6 +52,24 @@ pub struct ZoneOffsets {
     pub until: UnixMillis,
 }
 
+/// The reason why a calendar is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CalendarError {
+    #[error("the offsets of time zone {0:?} are invalid; write them again with `quorate policy zones FILE`")]
+    ZoneOffsets(String),
+    #[error(transparent)]
+    Freezes(#[from] TargetPatternsError),
+    #[error("it must have 1 to {MAX_PERIODS} periods in `weekly` and `once`")]
+    PeriodCount,
+    #[error(
+        "a weekly period needs at least one day, and an end that differs from its start; a whole day is \
+             00:00 to 24:00"
+    )]
+    WeeklyPeriod,
+    #[error("a one-off period must end after it starts, and before the year 9000")]
+    OneOffPeriod,
+}
+
 impl ZoneOffsets {
     /// Returns UTC, whose offset never runs out.
     #[must_use]
@@ -66,11 +84,14 @@ impl ZoneOffsets {
     /// Returns the offset at a time in minutes, or `None` if it is not listed.
     #[must_use]
     pub fn offset_at(&self, time: UnixMillis) -> Option<i16> {
+        if time >= self.until {
+            return None;
+        }
         let begun = &self.offsets[..self.offsets.partition_point(|(from, _)| *from <= time)];
-        begun.last().filter(|_| time < self.until).map(|(_, offset)| *offset)
+        begun.last().map(|(_, offset)| *offset)
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), CalendarError> {
         let times: Vec<u64> = self
             .offsets
             .iter()
@@ -86,21 +107,23 @@ impl ZoneOffsets {
             && times.is_sorted_by(|earlier, later| earlier < later)
             && times.iter().all(|time| time % MINUTE == 0 && time / MINUTE <= LATEST_MINUTE)
             && self.offsets.iter().all(|(_, offset)| offset.unsigned_abs() < MINUTES_PER_DAY);
-        is_valid.then_some(()).ok_or_else(|| {
-            format!("the offsets of time zone {:?} are invalid; write them again with `quorate policy zones FILE`", self.name)
-        })
+        if is_valid { Ok(()) } else { Err(CalendarError::ZoneOffsets(self.name.clone())) }
     }
 }
 
 impl WeeklyPeriod {
     fn contains(self, local_minute: u64) -> bool {
         // 1 January 1970 was a Thursday.
-        let starts = |days_ago: u64| self.days >> ((local_minute / DAY + 10 - days_ago) % 7) & 1 == 1;
-        let (minute, from, to) = (local_minute % DAY, u64::from(self.from), u64::from(self.to));
+        let weekday = |days_ago: u64| (local_minute / DAY + 10 - days_ago) % 7;
+        let starts = |days_ago: u64| (self.days >> weekday(days_ago)) & 1 == 1;
+        let minute = local_minute % DAY;
+        let from = u64::from(self.from);
+        let to = u64::from(self.to);
         if from < to {
             starts(0) && (from..to).contains(&minute)
         } else {
-            starts(0) && minute >= from || starts(1) && minute < to
+            // The period crosses midnight, so it may have started today or yesterday.
+            (starts(0) && minute >= from) || (starts(1) && minute < to)
         }
     }
 }
@@ -111,6 +134,7 @@ impl Calendar {
     pub fn contains(&self, time: UnixMillis) -> Option<bool> {
         let minute = time.as_millis() / MINUTE;
         let Some(offset) = self.zone.offset_at(time) else {
+            // An offset is less than a day, so a time more than a day from every period is outside them all.
             let is_near = |(from, to): &(u64, u64)| *from <= minute + DAY && minute < to.saturating_add(DAY);
             return (self.weekly.is_empty() && !self.once.iter().any(is_near)).then_some(false);
         };
@@ -124,12 +148,15 @@ impl Calendar {
     /// Returns the first time at most `within` after `time` at which [`Self::contains`] has another result.
     #[must_use]
     pub fn next_change(&self, time: UnixMillis, within: Millis) -> Option<UnixMillis> {
-        let (now, last) = (self.contains(time), time.plus(within).as_millis() / MINUTE);
+        let current_result = self.contains(time);
+        let last_minute = time.plus(within).as_millis() / MINUTE;
         let edges =
             std::iter::successors(Some(time.as_millis() / MINUTE), |minute| Some(self.next_edge(*minute)));
-        let mut times =
-            edges.skip(1).take_while(|minute| *minute <= last).map(|minute| UnixMillis::new(minute * MINUTE));
-        times.find(|later| self.contains(*later) != now)
+        let mut times = edges
+            .skip(1)
+            .take_while(|minute| *minute <= last_minute)
+            .map(|minute| UnixMillis::new(minute * MINUTE));
+        times.find(|later| self.contains(*later) != current_result)
     }
 
     /// Returns a later minute, such that [`Self::contains`] keeps its result before then.
@@ -138,11 +165,12 @@ impl Calendar {
         let (local, margin) =
             offset.map_or((minute, DAY), |offset| (minute.saturating_add_signed(offset.into()), 0));
         let zone = self.zone.offsets.iter().map(|(from, _)| *from).chain([self.zone.until]);
+        // Each of these is the number of minutes until a point at which the result may change.
         let zone = zone.map(|time| time.as_millis().div_ceil(MINUTE).saturating_sub(minute));
         let weekly = self
             .weekly
             .iter()
-            .flat_map(|it| [it.from, it.to])
+            .flat_map(|period| [period.from, period.to])
             .map(|edge| (u64::from(edge) + DAY - local % DAY) % DAY);
         let once =
             self.once.iter().flat_map(|(from, to)| [from.saturating_sub(margin), to.saturating_add(margin)]);
@@ -154,28 +182,28 @@ impl Calendar {
     #[must_use]
     pub fn known_until(&self) -> Option<UnixMillis> {
         let until = self.zone.until.as_millis() / MINUTE;
-        let goes_on =
+        let has_later_periods =
             !self.weekly.is_empty() || self.once.iter().any(|(_, to)| to.saturating_add(DAY) > until);
-        (goes_on && until < LATEST_MINUTE).then_some(self.zone.until)
+        (has_later_periods && until < LATEST_MINUTE).then_some(self.zone.until)
     }
 
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self) -> Result<(), CalendarError> {
         self.zone.check()?;
         if !self.freezes.is_empty() {
             OperatorScope::check_patterns(&self.freezes)?;
         }
-        let is_valid = |it: &WeeklyPeriod| {
-            (1..128).contains(&it.days)
-                && it.from < MINUTES_PER_DAY
-                && it.to <= MINUTES_PER_DAY
-                && it.from != it.to
+        let is_valid = |period: &WeeklyPeriod| {
+            (1..128).contains(&period.days)
+                && period.from < MINUTES_PER_DAY
+                && period.to <= MINUTES_PER_DAY
+                && period.from != period.to
         };
         if !(1..=MAX_PERIODS).contains(&(self.weekly.len() + self.once.len())) {
-            Err(format!("it must have 1 to {MAX_PERIODS} periods in `weekly` and `once`"))
+            Err(CalendarError::PeriodCount)
         } else if !self.weekly.iter().all(is_valid) {
-            Err("a weekly period needs at least one day, and an end that differs from its start; a whole day is 00:00 to 24:00".to_owned())
+            Err(CalendarError::WeeklyPeriod)
         } else if self.once.iter().any(|(from, to)| from >= to || *to > LATEST_MINUTE) {
-            Err("a one-off period must end after it starts, and before the year 9000".to_owned())
+            Err(CalendarError::OneOffPeriod)
         } else {
             Ok(())
         }
@@ -269,8 +297,9 @@ mod tests {
             };
             for minute in (start..start + 8 * super::DAY).step_by(37) {
                 let now = calendar.contains(at(minute));
-                let expected =
-                    (minute + 1..=minute + 2 * super::DAY).map(at).find(|it| calendar.contains(*it) != now);
+                let expected = (minute + 1..=minute + 2 * super::DAY)
+                    .map(at)
+                    .find(|period| calendar.contains(*period) != now);
                 assert_eq!(
                     calendar.next_change(at(minute), Millis::new(2 * super::DAY * super::MINUTE)),
                     expected,

@@ -5,8 +5,12 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use strum::IntoStaticStr;
 
-use crate::{plan::DesiredState, policy::PolicyMode, root::OperatorScope};
-use quorate_types::{Digest, KeyId, PublicKey};
+use crate::{
+    plan::DesiredState,
+    policy::PolicyMode,
+    root::{OperatorScope, TargetPatternsError},
+};
+use quorate_types::{Digest, KeyError, KeyId, PublicKey};
 
 /// The largest hourly budget. The replicated state keeps the time of each proposal for an hour.
 const MAX_PER_HOUR: u32 = 600;
@@ -79,21 +83,36 @@ impl ChangeKind {
     }
 }
 
+/// The reason why a proposer is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ProposerError {
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    #[error(transparent)]
+    Targets(#[from] TargetPatternsError),
+    #[error("`changes` must list at least one of increase, decrease, pause, resume and choose")]
+    NoChanges,
+    #[error("`per_hour` must be 1 to {MAX_PER_HOUR}, and `max_step` at least 1")]
+    Limits,
+    #[error("`only_when` names {0:?}, but there is no such policy")]
+    UnknownPolicy(String),
+}
+
 impl Proposer {
     #[must_use]
     pub fn key_id(&self) -> KeyId {
         Digest::of(self.ed25519.as_bytes())
     }
 
-    pub(super) fn check(&self, has_policy: impl Fn(&str) -> bool) -> Result<(), String> {
-        PublicKey::from_bytes(self.ed25519.as_bytes()).map_err(|error| error.to_string())?;
+    pub(super) fn check(&self, has_policy: impl Fn(&str) -> bool) -> Result<(), ProposerError> {
+        PublicKey::from_bytes(self.ed25519.as_bytes())?;
         OperatorScope::check_patterns(&self.targets)?;
         if self.changes.iter().all(|kind| *kind == ChangeKind::Hold) {
-            Err("`changes` must list at least one of increase, decrease, pause, resume and choose".to_owned())
+            Err(ProposerError::NoChanges)
         } else if !(1..=MAX_PER_HOUR).contains(&self.per_hour) || self.max_step == Some(0) {
-            Err(format!("`per_hour` must be 1 to {MAX_PER_HOUR}, and `max_step` at least 1"))
+            Err(ProposerError::Limits)
         } else if let Some(policy) = self.only_when.as_ref().filter(|policy| !has_policy(policy)) {
-            Err(format!("`only_when` names {policy:?}, but there is no such policy"))
+            Err(ProposerError::UnknownPolicy(policy.clone()))
         } else {
             Ok(())
         }

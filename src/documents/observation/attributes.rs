@@ -73,9 +73,13 @@ struct SortedAttributes {
 fn compare_encoded(one: &[u8], other: &[u8]) -> Option<Ordering> {
     let one = one.get(LENGTH_BYTES..)?;
     let other = other.get(LENGTH_BYTES..)?;
-    let words = one.as_chunks::<8>().0.iter().zip(other.as_chunks::<8>().0);
+    // Find the common prefix eight bytes at a time. A text that ends within it needs no comparison.
+    let (one_words, _) = one.as_chunks::<8>();
+    let (other_words, _) = other.as_chunks::<8>();
+    let words = one_words.iter().zip(other_words);
     let equal_bytes = 8 * words.take_while(|(one, other)| one == other).count();
     let mut at = 0;
+    // Names and values alternate, and each value starts with a tag byte.
     for is_name in [true, false].into_iter().cycle() {
         let text = text_at(one, at)?;
         let end = at + LENGTH_BYTES + text.len();
@@ -180,7 +184,8 @@ impl Attributes {
     #[must_use]
     pub fn get<Name: Borrow<str> + ?Sized>(&self, name: &Name) -> Option<&AttributeValue> {
         let index = self.0.list.binary_search_by(|(other, _)| other.as_str().cmp(name.borrow())).ok()?;
-        Some(&self.0.list[index].1)
+        let (_, value) = &self.0.list[index];
+        Some(value)
     }
 
     /// Returns whether an attribute with this name exists.

@@ -40,7 +40,12 @@ pub const MAX_BUCKETS_PER_DATA_POINT: usize = 16_384;
 type ExponentialBucket = (i32, u64);
 
 /// The lowest and highest value that a bucket can hold, and how many it holds.
-type BucketInterval = (Quantity, Quantity, u64);
+#[derive(Clone, Copy)]
+struct BucketInterval {
+    low: Quantity,
+    high: Quantity,
+    count: u64,
+}
 
 /// A histogram's counts per value range.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,7 +85,8 @@ pub enum BucketsError {
 
 impl Default for Buckets {
     fn default() -> Self {
-        let (negative, positive) = (Vec::new(), Vec::new());
+        let negative = Vec::new();
+        let positive = Vec::new();
         Self {
             scale: *VALID_SCALES.end(),
             zero: 0,
@@ -109,7 +115,7 @@ impl Buckets {
             .ok()
             .filter(|scale| VALID_SCALES.contains(scale))
             .ok_or(BucketsError::Scale)?;
-        let side = |(offset, counts): (i64, &[u64])| {
+        let read_side = |offset: i64, counts: &[u64]| {
             if counts.len() > MAX_BUCKETS_PER_DATA_POINT {
                 return Err(BucketsError::Index);
             }
@@ -121,7 +127,10 @@ impl Buckets {
             }
             Ok(buckets)
         };
-        let (negative, positive) = (side(negative)?, side(positive)?);
+        let (negative_offset, negative_counts) = negative;
+        let (positive_offset, positive_counts) = positive;
+        let negative = read_side(negative_offset, negative_counts)?;
+        let positive = read_side(positive_offset, positive_counts)?;
         Ok(Self { scale, zero, negative, positive, ..Self::default() }.limit_buckets(MAX_BUCKETS))
     }
 
@@ -151,9 +160,9 @@ impl Buckets {
     /// or maximum is missing or invalid.
     #[must_use]
     pub fn with_extremes(mut self, count: u64, min: Option<f64>, max: Option<f64>) -> Self {
-        let is_valid =
-            |(min, max): &(f64, f64)| count > 0 && min.is_finite() && max.is_finite() && min <= max;
-        if let Some((min, max)) = min.zip(max).filter(is_valid) {
+        let Some(min) = min else { return self };
+        let Some(max) = max else { return self };
+        if count > 0 && min.is_finite() && max.is_finite() && min <= max {
             if self.is_empty() {
                 self.ranges = ExplicitBuckets::new(&[], &[count]);
             }
@@ -242,15 +251,16 @@ impl Buckets {
         let Some(ranges) = self.ranges.increase_since(&earlier.ranges) else { return Self::default() };
         let risen = Self { ranges, ..self.combine(earlier, u64::saturating_sub) }.limit_buckets(MAX_BUCKETS);
         // The minimum and maximum of a cumulative stream cover all of its values, including the new ones.
-        Self { extremes: self.extremes.filter(|_| !risen.is_empty()), ..risen }
+        let extremes = if risen.is_empty() { None } else { self.extremes };
+        Self { extremes, ..risen }
     }
 
     /// Combines the exponential buckets of two histograms at the coarser of their scales, applying `join` to
     /// each pair of counts.
     fn combine(&self, other: &Self, join: fn(u64, u64) -> u64) -> Self {
         let scale = self.scale.min(other.scale);
-        let [(left_negative, left_positive), (right_negative, right_positive)] =
-            [self, other].map(|buckets| buckets.buckets_at_scale(scale));
+        let (left_negative, left_positive) = self.buckets_at_scale(scale);
+        let (right_negative, right_positive) = other.buckets_at_scale(scale);
         Self {
             scale,
             zero: join(self.zero, other.zero),
@@ -288,24 +298,31 @@ impl Buckets {
     /// range that has no bound is plus or minus [`UNBOUNDED_SENTINEL`].
     #[must_use]
     pub fn quantile_range(&self, thousandths: u64, count: u64) -> Option<(Quantity, Quantity)> {
-        let mut spans = self.intervals();
-        let placed: u128 = spans.iter().map(|(.., count)| u128::from(*count)).sum();
+        let mut intervals = self.intervals();
+        let placed: u128 = intervals.iter().map(|interval| u128::from(interval.count)).sum();
         if placed == 0 {
             return None;
         }
         let unplaced = count.saturating_sub(u64::try_from(placed).unwrap_or(u64::MAX));
-        spans.push((Quantity::ZERO.minus(UNBOUNDED_SENTINEL), UNBOUNDED_SENTINEL, unplaced));
+        intervals.push(BucketInterval {
+            low: Quantity::ZERO.minus(UNBOUNDED_SENTINEL),
+            high: UNBOUNDED_SENTINEL,
+            count: unplaced,
+        });
         let rank = ((placed + u128::from(unplaced)) * u128::from(thousandths)).div_ceil(1_000).max(1);
+        // Returns the quantile if every value were at the same end of its bucket.
         let mut at_rank = |end: fn(&BucketInterval) -> Quantity| {
-            spans.sort_by_key(end);
+            intervals.sort_by_key(end);
             let mut passed = 0;
-            let reaches = |span: &&BucketInterval| {
-                passed += u128::from(span.2);
+            let reaches = |interval: &&BucketInterval| {
+                passed += u128::from(interval.count);
                 passed >= rank
             };
-            spans.iter().find(reaches).map(end)
+            intervals.iter().find(reaches).map(end)
         };
-        at_rank(|span| span.0).zip(at_rank(|span| span.1))
+        let lowest = at_rank(|interval| interval.low);
+        let highest = at_rank(|interval| interval.high);
+        lowest.zip(highest)
     }
 
     /// Returns each bucket as a closed interval, clamped to the histogram's minimum and maximum if they are
@@ -314,24 +331,35 @@ impl Buckets {
         let step = Quantity::from_nanos(1);
         let edge = |index: i32, offset| bucket_boundary(i64::from(index) + offset, self.scale);
         let negated = |quantity| Quantity::ZERO.minus(quantity);
-        let negative = self.negative.iter().map(|(at, n)| (negated(edge(*at, 1)), negated(edge(*at, 0)), *n));
-        let positive = self.positive.iter().map(|(at, n)| (edge(*at, 0).plus(step), edge(*at, 1), *n));
+        let negative = self.negative.iter().map(|&(index, count)| BucketInterval {
+            low: negated(edge(index, 1)),
+            high: negated(edge(index, 0)),
+            count,
+        });
+        let positive = self.positive.iter().map(|&(index, count)| BucketInterval {
+            low: edge(index, 0).plus(step),
+            high: edge(index, 1),
+            count,
+        });
         let explicit = self.ranges.0.iter().map(|((lower, upper), count)| {
             let high = upper.to_quantity();
             // OTLP allows a sum only for values that are not negative, and a histogram without a sum is
             // refused.
             let starts_at_zero =
                 *lower == BucketBound::NEG_INFINITY && high >= Quantity::ZERO && self.extremes.is_none();
-            (if starts_at_zero { Quantity::ZERO } else { lower.to_quantity().plus(step) }, high, *count)
+            let low = if starts_at_zero { Quantity::ZERO } else { lower.to_quantity().plus(step) };
+            BucketInterval { low, high, count: *count }
         });
-        let narrow = |(low, high, count): BucketInterval| {
+        let narrow = |BucketInterval { low, high, count }| {
             let low = low.min(high);
             match self.extremes.map(|(min, max)| (min.to_quantity(), max.to_quantity())) {
-                Some((min, max)) if min <= high && low <= max => (low.max(min), high.min(max), count),
-                Some(_) | None => (low, high, count),
+                Some((min, max)) if min <= high && low <= max => {
+                    BucketInterval { low: low.max(min), high: high.min(max), count }
+                }
+                Some(_) | None => BucketInterval { low, high, count },
             }
         };
-        let zero = (Quantity::ZERO, Quantity::ZERO, self.zero);
+        let zero = BucketInterval { low: Quantity::ZERO, high: Quantity::ZERO, count: self.zero };
         negative.chain([zero]).chain(positive).chain(explicit).map(narrow).collect()
     }
 
@@ -366,13 +394,13 @@ impl Buckets {
         }
         for side in [&self.negative, &self.positive] {
             let possible = side.iter().all(|(index, count)| *count > 0 && is_valid_index(self.scale, *index));
-            if !possible || !side.is_sorted_by(|one, next| one.0 < next.0) {
+            if !possible || !side.is_sorted_by(|(index, _), (next, _)| index < next) {
                 return Err(BucketsError::Index);
             }
         }
-        let has_extremes =
-            |(min, max): (BucketBound, BucketBound)| min.is_number() && max.is_number() && min <= max;
-        if !self.ranges.is_valid() || !self.extremes.is_none_or(has_extremes) {
+        let are_extremes_valid =
+            self.extremes.is_none_or(|(min, max)| min.is_number() && max.is_number() && min <= max);
+        if !self.ranges.is_valid() || !are_extremes_valid {
             return Err(BucketsError::Bounds);
         }
         let most = self.exponential_bucket_count().max(self.ranges.0.len());
@@ -434,7 +462,8 @@ fn merge_buckets(
     right: &[ExponentialBucket],
     join: fn(u64, u64) -> u64,
 ) -> Vec<ExponentialBucket> {
-    let (mut left, mut right) = (left.iter().peekable(), right.iter().peekable());
+    let mut left = left.iter().peekable();
+    let mut right = right.iter().peekable();
     let mut all = Vec::with_capacity(left.len().max(right.len()));
     loop {
         let order = match (left.peek(), right.peek()) {
@@ -446,7 +475,9 @@ fn merge_buckets(
         let one = if order.is_le() { left.next() } else { None };
         let other = if order.is_ge() { right.next() } else { None };
         let count = join(one.map_or(0, |(_, count)| *count), other.map_or(0, |(_, count)| *count));
-        if let Some((index, _)) = one.or(other).filter(|_| count > 0) {
+        if let Some((index, _)) = one.or(other)
+            && count > 0
+        {
             all.push((*index, count));
         }
     }
@@ -463,6 +494,7 @@ fn bucket_boundary(index: i64, scale: i8) -> Quantity {
         if scale >= 0 { (index >> scale, index & ((1 << scale) - 1)) } else { (index << -scale, 0) };
     let mut value = power_of_two(exponent);
     let mut root = 2.0_f64;
+    // Each bit of the fraction contributes one repeated square root of 2.
     for bit in (0..scale).rev() {
         root = root.sqrt();
         if fraction >> bit & 1 == 1 {
@@ -480,13 +512,18 @@ fn power_of_two(exponent: i64) -> f64 {
 
 /// The bucket boundaries between 1 and 2 at [`APPROXIMATION_SCALE`].
 static BOUNDARIES_FROM_ONE_TO_TWO: LazyLock<Vec<f64>> = LazyLock::new(|| {
-    let step = |fraction: u32| {
-        (0..APPROXIMATION_SCALE).rev().fold((1.0, 2.0_f64), |(value, root), bit| {
-            let root = root.sqrt();
-            (if fraction >> bit & 1 == 1 { value * root } else { value }, root)
-        })
+    let boundary = |fraction: u32| {
+        let mut value = 1.0;
+        let mut root = 2.0_f64;
+        for bit in (0..APPROXIMATION_SCALE).rev() {
+            root = root.sqrt();
+            if fraction >> bit & 1 == 1 {
+                value *= root;
+            }
+        }
+        value
     };
-    (0..1 << APPROXIMATION_SCALE).map(|fraction| step(fraction).0).collect()
+    (0..1 << APPROXIMATION_SCALE).map(boundary).collect()
 });
 
 /// Returns the bucket index at [`APPROXIMATION_SCALE`] for the magnitude `size`, or `None` if it is

@@ -31,14 +31,15 @@ impl IncompleteSeries {
                         .is_some_and(|sources| sources.contains(&None) || sources.contains(&selector.source))
             }
         };
-        self.everything
-            || covers_source
-            || !self.selectors.is_empty()
-                && self.selectors.contains(&(
-                    selector.source.clone(),
-                    selector.name.clone(),
-                    selector.attributes.clone(),
-                ))
+        if self.everything || covers_source {
+            return true;
+        }
+        !self.selectors.is_empty()
+            && self.selectors.contains(&(
+                selector.source.clone(),
+                selector.name.clone(),
+                selector.attributes.clone(),
+            ))
     }
 
     /// Returns whether a sender of the selector's source was cut off. Its last events may belong to any series.

@@ -87,7 +87,8 @@ impl ExplicitBuckets {
         let mut risen = self.0.clone();
         for (range, before) in &earlier.0 {
             let index = risen.binary_search_by_key(range, |(range, _)| *range).ok()?;
-            risen[index].1 = risen[index].1.checked_sub(*before)?;
+            let (_, count) = &mut risen[index];
+            *count = count.checked_sub(*before)?;
         }
         risen.retain(|(_, count)| *count > 0);
         Some(Self(risen))
@@ -96,9 +97,9 @@ impl ExplicitBuckets {
     /// Merges adjacent ranges until at most `most` are left.
     pub(super) fn limit_ranges(mut self, most: usize) -> Self {
         let join = |pair: &[(BucketRange, u64)]| {
-            let (((lower, upper), first), rest) = (pair[0], pair.get(1));
-            let ((_, other_upper), second) = rest.copied().unwrap_or(((lower, upper), 0));
-            ((lower, upper.max(other_upper)), first.saturating_add(second))
+            let ((lower, upper), count) = pair[0];
+            let Some(&((_, next_upper), next_count)) = pair.get(1) else { return pair[0] };
+            ((lower, upper.max(next_upper)), count.saturating_add(next_count))
         };
         while self.0.len() > most.max(1) {
             self = Self::from_unsorted(self.0.chunks(2).map(join).collect());
@@ -110,6 +111,6 @@ impl ExplicitBuckets {
         let is_valid = |((lower, upper), count): &(BucketRange, u64)| {
             lower.is_number() && upper.is_number() && lower < upper && *count > 0
         };
-        self.0.iter().all(is_valid) && self.0.is_sorted_by(|one, next| one.0 < next.0)
+        self.0.iter().all(is_valid) && self.0.is_sorted_by(|(range, _), (next, _)| range < next)
     }
 }

@@ -40,8 +40,10 @@ impl TimeUnit {
     /// Returns the unit that ends a metric's name, as in `task_duration_milliseconds_total`.
     fn of_name(name: &str) -> Option<Self> {
         let last = name.rsplit(['_', '.']).find(|word| !matches!(*word, "total" | "sum"))?;
-        // `min` names a statistic more often than a unit.
-        Self::parse(last).filter(|_| last != "min")
+        if last == "min" {
+            return None; // `min` names a statistic more often than a unit.
+        }
+        Self::parse(last)
     }
 
     /// Converts an amount, unless its parts have different units.

@@ -136,12 +136,16 @@ fn names_objects(text: &str) -> bool {
 }
 
 pub(super) fn sanitized_id(whole: &str) -> TargetId {
-    TargetId::new(whole).ok().filter(|_| whole.len() <= MAX_GENERATED_ID_BYTES).unwrap_or_else(|| {
-        let valid = whole.chars().map(|letter| if TargetId::new(letter).is_ok() { letter } else { '_' });
-        let start: String = valid.take(MAX_GENERATED_ID_BYTES - 9).collect();
-        let digest = Digest::of(whole.as_bytes()).to_string();
-        TargetId::new(format!("{start}-{}", &digest[..8])).expect("its length and characters are allowed")
-    })
+    if whole.len() <= MAX_GENERATED_ID_BYTES
+        && let Ok(id) = TargetId::new(whole)
+    {
+        return id;
+    }
+    let valid = whole.chars().map(|letter| if TargetId::new(letter).is_ok() { letter } else { '_' });
+    // Leave space for the `-` and eight characters of the digest, which keep the ID unique.
+    let start: String = valid.take(MAX_GENERATED_ID_BYTES - 9).collect();
+    let digest = Digest::of(whole.as_bytes()).to_string();
+    TargetId::new(format!("{start}-{}", &digest[..8])).expect("its length and characters are allowed")
 }
 
 /// Returns a name as Airflow reports it in metrics, where each character other than `a-z A-Z 0-9 _ . -`

@@ -24,19 +24,21 @@ fn read_extension_and_name<T: BorshDeserialize + PartialEq, R: io::Read>(
     plain: T,
 ) -> io::Result<(T, String, impl io::Read)> {
     let (mut name, next) = <(String, u8)>::deserialize_reader(reader)?;
-    let (mut additions, mut begun) = (plain, std::io::Cursor::new([next]));
+    let mut extension = plain;
+    let mut read_ahead = std::io::Cursor::new([next]);
     if (name.as_str(), next) == EXTENDED_ENCODING_MARKER {
         let written = T::deserialize_reader(reader)?;
-        if written == additions {
+        if written == extension {
             return Err(invalid_data_error(
                 "the policy's encoding is not canonical: it uses the extended form, although all \
                      extended fields have their default values",
             ));
         }
-        (additions, name) = (written, String::deserialize_reader(reader)?);
-        begun.set_position(1);
+        extension = written;
+        name = String::deserialize_reader(reader)?;
+        read_ahead.set_position(1); // `next` was part of the marker, so the caller must not read it again.
     }
-    Ok((additions, name, io::Read::chain(begun, reader)))
+    Ok((extension, name, io::Read::chain(read_ahead, reader)))
 }
 
 impl BorshSerialize for Policy {

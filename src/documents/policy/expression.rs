@@ -140,53 +140,55 @@ impl Expression {
 
     /// Validates everything that evaluating and formatting the expression rely on.
     pub fn check(&self) -> Result<(), ExpressionError> {
-        let whole = |why| ExpressionError { at: self.steps.len().saturating_sub(1), why };
+        let error_at_end = |why| ExpressionError { at: self.steps.len().saturating_sub(1), why };
         if self.steps.len() > MAX_STEPS {
-            return Err(whole(
+            return Err(error_at_end(
                 "an expression may have at most 128 parts (values and operators); move some into \
                      another policy and refer to it with `found()`",
             ));
         }
         if self.names.len() > MAX_INPUTS {
-            return Err(whole("an expression may read at most 8 series"));
+            return Err(error_at_end("an expression may read at most 8 series"));
         }
         for (index, name) in self.names.iter().enumerate() {
             if !is_valid_series_name(name) || self.names[..index].contains(name) {
-                return Err(whole(
+                return Err(error_at_end(
                     "series names in an expression must be unique and contain only letters, digits and `_`",
                 ));
             }
         }
         let mut operands: Vec<(usize, ValueType)> = Vec::new();
-        let mut first_reads = 0;
+        let mut series_read = 0;
         for (at, step) in self.steps.iter().enumerate() {
             if let ExpressionStep::Input(input) = step {
                 let input = usize::from(*input);
-                if input > first_reads || input >= self.names.len() {
+                if input > series_read || input >= self.names.len() {
                     return Err(ExpressionError {
                         at,
                         why: "the encoded expression reads a series that it does not declare, or does not \
                              declare its series in order of first use",
                     });
                 }
-                first_reads = first_reads.max(input + 1);
+                series_read = series_read.max(input + 1);
             }
-            let taken = operands.len().checked_sub(step.operand_count());
-            let taken = taken
+            let first_operand = operands.len().checked_sub(step.operand_count());
+            let first_operand = first_operand
                 .ok_or(ExpressionError { at, why: "an operator in the expression has too few operands" })?;
-            let kind = self.check_step_type(at, &operands[taken..])?;
-            operands.truncate(taken);
+            let kind = self.check_step_type(at, &operands[first_operand..])?;
+            operands.truncate(first_operand);
             operands.push((at, kind));
         }
         match operands[..] {
-            [(_, ValueType::Condition)] if self.text().len() > MAX_TEXT_BYTES => Err(whole(
+            [(_, ValueType::Condition)] if self.text().len() > MAX_TEXT_BYTES => Err(error_at_end(
                 "an expression may have at most 1000 characters; move a part into another policy and \
                      refer to it with `found()`",
             )),
-            [(_, ValueType::Condition)] if first_reads == self.names.len() => self.check_constants(),
-            [(_, ValueType::Condition)] => Err(whole("a series is declared but not used in the expression")),
+            [(_, ValueType::Condition)] if series_read == self.names.len() => self.check_constants(),
+            [(_, ValueType::Condition)] => {
+                Err(error_at_end("a series is declared but not used in the expression"))
+            }
             [(at, ValueType::Number)] => Err(ExpressionError { at, why: EXPECTED_CONDITION_MESSAGE }),
-            _ => Err(whole("the encoded values and operators do not form exactly one expression")),
+            _ => Err(error_at_end("the encoded values and operators do not form exactly one expression")),
         }
     }
 
@@ -203,9 +205,12 @@ impl Expression {
                 ValueType::Number => EXPECTED_NUMBER_MESSAGE,
                 ValueType::Condition => EXPECTED_CONDITION_MESSAGE,
             };
-            let wrong = operands.iter().find(|(_, other)| *other != kind);
-            wrong.map_or(Ok(()), |(at, _)| Err(ExpressionError { at: *at, why }))
+            match operands.iter().find(|(_, other)| *other != kind) {
+                Some(&(at, _)) => Err(ExpressionError { at, why }),
+                None => Ok(()),
+            }
         };
+        let is_literal = |step: usize| matches!(self.steps[step], ExpressionStep::Number(_));
         let nests = |same: &ExpressionStep| {
             operands.iter().any(|(operand, _)| is_same_logical_operator(&self.steps[*operand], same))
         };
@@ -224,12 +229,10 @@ impl Expression {
             ExpressionStep::All(0 | 1) | ExpressionStep::Any(0 | 1) => {
                 refused("`&&` and `||` need at least two conditions")
             }
-            ExpressionStep::Negate if matches!(self.steps[operands[0].0], ExpressionStep::Number(_)) => {
-                refused(
-                    "a negative number must be encoded as one value, not as the negation of a positive \
+            ExpressionStep::Negate if operands.iter().any(|(operand, _)| is_literal(*operand)) => refused(
+                "a negative number must be encoded as one value, not as the negation of a positive \
                      number",
-                )
-            }
+            ),
             ExpressionStep::Negate
             | ExpressionStep::Absolute
             | ExpressionStep::Add
@@ -247,7 +250,8 @@ impl Expression {
             }
             ExpressionStep::Choose => {
                 all_are(ValueType::Condition, &operands[..1])?;
-                let kind = operands[1].1;
+                // Both branches must have the same type.
+                let (_, kind) = operands[1];
                 all_are(kind, &operands[2..]).map(|()| kind)
             }
         }
@@ -360,17 +364,18 @@ impl ExpressionStep {
         input: &impl Fn(usize) -> String,
     ) -> (String, OperatorPrecedence) {
         // Put an operand in parentheses if its precedence is below `least`.
-        let within = |operand: usize, least: OperatorPrecedence| {
-            let (text, binding) = operands[operand];
-            if *binding < least { format!("({text})") } else { text.clone() }
+        let operand_text = |operand: usize, least: OperatorPrecedence| {
+            let (text, precedence) = operands[operand];
+            if *precedence < least { format!("({text})") } else { text.clone() }
         };
-        let joined = |sign: &str, binding: OperatorPrecedence, tighter: OperatorPrecedence| {
-            let operands: Vec<String> = (0..operands.len()).map(|operand| within(operand, tighter)).collect();
-            (operands.join(sign), binding)
+        let joined = |sign: &str, precedence: OperatorPrecedence, tighter: OperatorPrecedence| {
+            let operands: Vec<String> =
+                (0..operands.len()).map(|operand| operand_text(operand, tighter)).collect();
+            (operands.join(sign), precedence)
         };
         // Operators of equal precedence are left-associative.
-        let pair = |sign: &str, binding: OperatorPrecedence, tighter: OperatorPrecedence| {
-            (format!("{} {sign} {}", within(0, binding), within(1, tighter)), binding)
+        let pair = |sign: &str, precedence: OperatorPrecedence, tighter: OperatorPrecedence| {
+            (format!("{} {sign} {}", operand_text(0, precedence), operand_text(1, tighter)), precedence)
         };
         let call = |name: &str| {
             let operands: Vec<&str> = operands.iter().map(|(text, _)| text.as_str()).collect();
@@ -383,8 +388,12 @@ impl ExpressionStep {
             Self::Number(number) => (number.to_string(), OperatorPrecedence::Whole),
             Self::Input(index) => (input(usize::from(*index)), OperatorPrecedence::Whole),
             Self::Found(policy) => (format!("found('{policy}')"), OperatorPrecedence::Whole),
-            Self::Negate => (format!("-{}", within(0, OperatorPrecedence::Whole)), OperatorPrecedence::Sign),
-            Self::Not => (format!("!{}", within(0, OperatorPrecedence::Whole)), OperatorPrecedence::Sign),
+            Self::Negate => {
+                (format!("-{}", operand_text(0, OperatorPrecedence::Whole)), OperatorPrecedence::Sign)
+            }
+            Self::Not => {
+                (format!("!{}", operand_text(0, OperatorPrecedence::Whole)), OperatorPrecedence::Sign)
+            }
             Self::Absolute => call("abs"),
             Self::Min(_) => call("min"),
             Self::Max(_) => call("max"),
@@ -404,8 +413,8 @@ impl ExpressionStep {
                 (
                     format!(
                         "{} {sign} {}",
-                        within(0, OperatorPrecedence::Sum),
-                        within(1, OperatorPrecedence::Sum)
+                        operand_text(0, OperatorPrecedence::Sum),
+                        operand_text(1, OperatorPrecedence::Sum)
                     ),
                     OperatorPrecedence::Comparison,
                 )
@@ -413,9 +422,9 @@ impl ExpressionStep {
             Self::All(_) => joined(" && ", OperatorPrecedence::All, OperatorPrecedence::Comparison),
             Self::Any(_) => joined(" || ", OperatorPrecedence::Any, OperatorPrecedence::All),
             Self::Choose => {
-                let [condition, then] = [0, 1].map(|operand| within(operand, OperatorPrecedence::Any));
+                let [condition, then] = [0, 1].map(|operand| operand_text(operand, OperatorPrecedence::Any));
                 // The conditional operator is right-associative.
-                let otherwise = within(2, OperatorPrecedence::Choice);
+                let otherwise = operand_text(2, OperatorPrecedence::Choice);
                 (format!("{condition} ? {then} : {otherwise}"), OperatorPrecedence::Choice)
             }
         }

@@ -55,7 +55,7 @@ impl Failing {
     /// Returns a message that names the invalid key.
     pub fn check(&self, failures: &Indicator) -> Result<(), &'static str> {
         let is_count = |query: &Indicator| {
-            (query.statistic, query.combine) == (Statistic::Increase, SeriesAggregation::Sum)
+            query.statistic == Statistic::Increase && query.combine == SeriesAggregation::Sum
         };
         let filters = [&self.failure_filter, &self.success_filter];
         let mut value_sets =
@@ -64,7 +64,7 @@ impl Failing {
             Err("`times` must be from 1 to 1,000,000")
         } else if !is_count(failures) || !is_count(&self.successes) {
             Err("`failures` and `successes` are counters, whose increases are added up")
-        } else if (failures, &self.failure_filter) == (&self.successes, &self.success_filter) {
+        } else if *failures == self.successes && self.failure_filter == self.success_filter {
             Err("`failures` and `successes` select the same series, so every failure would reset the count")
         } else if value_sets.any(BTreeSet::is_empty) {
             Err("each label in `only` and `except` needs at least one value")

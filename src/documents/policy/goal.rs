@@ -84,7 +84,7 @@ impl Goal {
         let series = [
             (JobSeries::Work, self.work.as_ref()),
             (JobSeries::Completions, self.completions.as_ref()),
-            (JobSeries::Backlog, Some(&self.backlog).filter(|_| self.counts_arrivals)),
+            (JobSeries::Backlog, self.counts_arrivals.then_some(&self.backlog)),
             (JobSeries::Running, self.running.as_ref()),
         ];
         series.into_iter().filter_map(|(kind, indicator)| Some((kind, indicator?)))
@@ -166,9 +166,8 @@ impl Policy {
     /// list of policies.
     #[must_use]
     pub fn brake_policies(&self) -> Vec<Self> {
-        let (Condition::Goal(goal), Some(action)) = (&self.condition, &self.action) else {
-            return Vec::new();
-        };
+        let Condition::Goal(goal) = &self.condition else { return Vec::new() };
+        let Some(action) = &self.action else { return Vec::new() };
         let Some(brake) = &goal.brake else { return Vec::new() };
         let controls = PolicyControls {
             max_step: None,
@@ -179,7 +178,7 @@ impl Policy {
             fallback: None,
             ..action.controls
         };
-        let policy = |(suffix, choice, engages)| Self {
+        let policy = |suffix: &str, choice: ShortName, engages: bool| Self {
             name: format!("{}{suffix}", self.name),
             indicator: goal.backlog.clone(),
             condition: Condition::Brake { engages },
@@ -196,7 +195,7 @@ impl Policy {
             for_each: None,
             over: None,
         };
-        [(ENGAGE_SUFFIX, brake.on, true), (RELEASE_SUFFIX, brake.off, false)].map(policy).into()
+        vec![policy(ENGAGE_SUFFIX, brake.on, true), policy(RELEASE_SUFFIX, brake.off, false)]
     }
 
     /// Returns whether the policy's finding is a recommendation that a capacity model or a goal makes, rather than
@@ -215,9 +214,9 @@ pub(crate) fn goal_of_engaging_policy(policy: &str) -> Option<&str> {
 /// Checks that the policy at `index` is followed by the policies of its brake, and that it is such a policy only
 /// if it follows its goal.
 pub(crate) fn check_brake_policies(policies: &[Policy], index: usize) -> Result<(), &'static str> {
-    let brake = |policy: &Policy| policy.brake_policies().pop().and_then(|it| Some(it.action?.target));
-    if brake(&policies[index])
-        .is_some_and(|own| policies[..index].iter().any(|it| brake(it).as_ref() == Some(&own)))
+    let brake_target = |policy: &Policy| Some(policy.brake_policies().pop()?.action?.target);
+    if let Some(own) = brake_target(&policies[index])
+        && policies[..index].iter().any(|earlier| brake_target(earlier).as_ref() == Some(&own))
     {
         return Err("another goal has the same brake, and each would release what the other engages");
     }
@@ -228,5 +227,8 @@ pub(crate) fn check_brake_policies(policies: &[Policy], index: usize) -> Result<
     } else {
         policies[index + 1..].starts_with(&policies[index].brake_policies())
     };
-    is_placed.then_some(()).ok_or("the two policies of a brake must be derived from its goal, and follow it")
+    if !is_placed {
+        return Err("the two policies of a brake must be derived from its goal, and follow it");
+    }
+    Ok(())
 }

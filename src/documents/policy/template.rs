@@ -128,7 +128,8 @@ pub fn split_instance_name(name: &str) -> Option<(&str, &str)> {
 pub fn notification_name(policy: &str) -> Option<ShortName> {
     let name = policy.replace('@', ":");
     ShortName::new(&name).ok().or_else(|| {
-        let (start, end) = (name.get(..20)?, name.get(name.len().checked_sub(32)?..)?);
+        let start = name.get(..20)?;
+        let end = name.get(name.len().checked_sub(32)?..)?;
         let digest = Digest::of(policy.as_bytes()).to_string();
         ShortName::new(&format!("{start}..{}..{end}", &digest[..8])).ok()
     })
@@ -153,8 +154,11 @@ impl Selector {
     /// Returns whether the metric name or an attribute contains a `{target.KEY}` placeholder.
     #[must_use]
     pub fn has_placeholder(&self) -> bool {
-        let has = |value: &AttributeValue| matches!(value, AttributeValue::Text(text) if text.contains(PLACEHOLDER_PREFIX));
-        self.name.contains(PLACEHOLDER_PREFIX) || self.attributes.values().any(has)
+        let is_templated = |value: &AttributeValue| {
+            let AttributeValue::Text(text) = value else { return false };
+            text.contains(PLACEHOLDER_PREFIX)
+        };
+        self.name.contains(PLACEHOLDER_PREFIX) || self.attributes.values().any(is_templated)
     }
 
     /// Replaces each `{target.KEY}` placeholder with its value for a target.
@@ -179,7 +183,9 @@ impl Selector {
                 Ok((name.clone(), value.clone()))
             }
         });
-        (self.attributes, self.name) = (attributes.collect::<Result<_, String>>()?, fill(&self.name)?);
+        let attributes = attributes.collect::<Result<_, String>>()?;
+        self.name = fill(&self.name)?;
+        self.attributes = attributes;
         Ok(())
     }
 }
@@ -196,13 +202,13 @@ impl Policy {
     /// Iterates over the names of the policies whose findings this policy depends on: those that must have a
     /// finding before it acts (`witnesses`), and those that its expression refers to.
     pub fn policy_dependencies(&self) -> impl Iterator<Item = &str> {
-        let asked = if let Condition::Expression { expression, .. } = &self.condition {
+        let referenced = if let Condition::Expression { expression, .. } = &self.condition {
             Some(expression.referenced_policies().map(|(_, name)| name))
         } else {
             None
         };
         let witnesses = self.action.iter().flat_map(|action| &action.witnesses).map(String::as_str);
-        witnesses.chain(asked.into_iter().flatten())
+        witnesses.chain(referenced.into_iter().flatten())
     }
 
     /// Creates the policy that this template produces for one target. If the template refers to another
@@ -230,7 +236,7 @@ impl Policy {
                 action.target = target.id.clone();
             }
         }
-        let mut read = vec![&mut instance.indicator];
+        let mut indicators = vec![&mut instance.indicator];
         match &mut instance.condition {
             Condition::Threshold { .. }
             | Condition::Absence { .. }
@@ -239,26 +245,27 @@ impl Policy {
             | Condition::Conservation { .. } => {}
             Condition::Goal(goal) => {
                 let optional = [&mut goal.work, &mut goal.completions, &mut goal.running];
-                read.extend(optional.into_iter().flatten().chain([&mut goal.backlog]));
+                indicators.extend(optional.into_iter().flatten().chain([&mut goal.backlog]));
             }
-            Condition::Failing(failing) => read.push(&mut failing.successes),
+            Condition::Failing(failing) => indicators.push(&mut failing.successes),
             Condition::Capacity(model) => {
-                read.extend([&mut model.work, &mut model.completions, &mut model.backlog]);
+                indicators.extend([&mut model.work, &mut model.completions, &mut model.backlog]);
             }
             Condition::Detection { detection, .. } => {
                 if let DetectorSpec::BurnRate { of: other, .. } | DetectorSpec::Stall { backlog: other } =
                     detection.as_mut()
                 {
-                    read.push(other);
+                    indicators.push(other);
                 }
             }
             Condition::Expression { expression, others, .. } => {
                 expression.referenced_policies_mut().for_each(rename);
-                read.extend(others);
+                indicators.extend(others);
             }
         }
-        read.into_iter()
-            .try_for_each(|indicator| indicator.selector.fill_placeholders(&target.id, &target.labels))?;
+        for indicator in indicators {
+            indicator.selector.fill_placeholders(&target.id, &target.labels)?;
+        }
         Ok(instance)
     }
 }

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{GenesisMismatch, Operators, ROOT_TYPE, RecoveryPoint, Root, RootError, VerifiedRoot};
+use super::{GenesisMismatch, Operators, ROOT_TYPE, Root, RootError, VerifiedRoot};
 use crate::rules::Rules;
 use quorate_types::{
     Committee, Digest, Envelope, Epoch, KeyId, PublicKey, SecretKey, encode_pae, from_strict_json,
@@ -72,7 +72,9 @@ impl Root {
         if self.epoch != expected {
             return Err(RootError::NotTheNextEpoch { got: self.epoch, expected });
         }
-        if (self.cluster, self.prev, self.genesis) != (committee.cluster(), committee.root(), before.genesis)
+        if self.cluster != committee.cluster()
+            || self.prev != committee.root()
+            || self.genesis != before.genesis
         {
             return Err(RootError::OtherPredecessor);
         }
@@ -82,7 +84,8 @@ impl Root {
         if self.needs_rules_3() && self.rules < Some(Rules::Three.number()) {
             return Err(RootError::Body(GenesisMismatch::OldRules.to_string()));
         }
-        if let Some(replica) = self.replicas.iter().find(|it| !it.address.as_deref().is_some_and(is_address))
+        if let Some(replica) =
+            self.replicas.iter().find(|replica| !replica.address.as_deref().is_some_and(is_address))
         {
             return Err(RootError::Body(format!(
                 "replica {} needs an address of the form HOST:PORT",
@@ -99,8 +102,11 @@ impl Root {
         let committee = Committee::new(self.cluster, self.epoch, keys)?
             .with_root_digest(root)
             .with_protocol(self.protocol);
-        let origin = self.recovery.as_ref().map(RecoveryPoint::origin);
-        Ok((origin.map_or(committee.clone(), |origin| committee.with_origin(origin)), operators))
+        let committee = match &self.recovery {
+            Some(recovery) => committee.with_origin(recovery.origin()),
+            None => committee,
+        };
+        Ok((committee, operators))
     }
 }
 
@@ -147,10 +153,8 @@ impl VerifiedRoot {
         let all = before.operators.owner_keys().chain(operators.owner_keys()).chain(replicas);
         let signers: BTreeSet<KeyId> = envelope.verify(ROOT_TYPE, all, 1)?.signers.into_iter().collect();
         for (whose, operators) in [("the current", before.operators), ("the next root's", &operators)] {
-            let (got, needed) = (
-                signers.iter().filter(|key| operators.is_owner(**key)).count(),
-                operators.required_owner_count(),
-            );
+            let got = signers.iter().filter(|key| operators.is_owner(**key)).count();
+            let needed = operators.required_owner_count();
             if got < needed {
                 return Err(RootError::TooFewOwners { whose, got, needed });
             }
@@ -170,9 +174,10 @@ impl VerifiedRoot {
     #[must_use]
     pub fn add_replica_signature(&self, key: &SecretKey) -> Envelope {
         let body = self.root.to_bytes();
-        let own = (key.public().id(), key.sign(&encode_pae(ROOT_TYPE, &body)));
-        let others = self.envelope.signatures().iter().filter(|(signer, _)| *signer != own.0).copied();
-        Envelope::new(ROOT_TYPE, body, others.chain([own]).collect())
+        let own_id = key.public().id();
+        let signature = key.sign(&encode_pae(ROOT_TYPE, &body));
+        let others = self.envelope.signatures().iter().filter(|(signer, _)| *signer != own_id).copied();
+        Envelope::new(ROOT_TYPE, body, others.chain([(own_id, signature)]).collect())
     }
 }
 
@@ -206,7 +211,8 @@ impl Roots {
     /// # Errors
     /// Returns [`RootError`] and leaves the chain unchanged if verification fails.
     pub fn prepend_predecessor(&mut self, envelope_bytes: &[u8]) -> Result<(), RootError> {
-        let (earlier, oldest) = (VerifiedRoot::verify_pinned(envelope_bytes)?, &self.oldest_root().root);
+        let earlier = VerifiedRoot::verify_pinned(envelope_bytes)?;
+        let oldest = &self.oldest_root().root;
         if earlier.committee.root() != oldest.prev {
             return Err(RootError::NotThePredecessor(oldest.epoch));
         }

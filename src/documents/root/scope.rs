@@ -59,6 +59,15 @@ pub struct OperatorScope {
     pub requests: Option<BTreeSet<RequestKind>>,
 }
 
+/// The reason why a list of target patterns is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TargetPatternsError {
+    #[error("it must have 1 to {MAX_PATTERNS} target patterns")]
+    Count,
+    #[error("{0:?} is not a target name or a pattern such as \"airflow/*\"")]
+    Pattern(String),
+}
+
 impl OperatorScope {
     /// The scope that allows everything.
     pub const UNLIMITED: Self = Self { targets: None, requests: None };
@@ -79,7 +88,9 @@ impl OperatorScope {
 
     #[must_use]
     pub fn covers(&self, target: &TargetId) -> bool {
-        self.targets.as_ref().is_none_or(|patterns| patterns.iter().any(|it| matches_glob(it, target)))
+        self.targets
+            .as_ref()
+            .is_none_or(|patterns| patterns.iter().any(|pattern| matches_glob(pattern, target)))
     }
 
     /// Returns whether the scope could cover a member of the pattern.
@@ -102,33 +113,35 @@ impl OperatorScope {
                 "its scope must have 1 to {MAX_PATTERNS} target patterns, or omit `targets`"
             ));
         }
-        Self::check_patterns(patterns)
+        Self::check_patterns(patterns).map_err(|error| error.to_string())
     }
 
-    pub(crate) fn check_patterns(patterns: &BTreeSet<String>) -> Result<(), String> {
+    pub(crate) fn check_patterns(patterns: &BTreeSet<String>) -> Result<(), TargetPatternsError> {
         if !(1..=MAX_PATTERNS).contains(&patterns.len()) {
-            return Err(format!("it must have 1 to {MAX_PATTERNS} target patterns"));
+            return Err(TargetPatternsError::Count);
         }
-        let is_valid =
-            |it: &&String| it.len() <= MAX_PATTERN_BYTES && TargetId::new(it.replace('*', "x")).is_ok();
-        let invalid = patterns.iter().find(|it| !is_valid(it));
-        invalid.map_or(Ok(()), |it| {
-            Err(format!("{it:?} is not a target name or a pattern such as \"airflow/*\""))
-        })
+        for pattern in patterns {
+            let is_valid =
+                pattern.len() <= MAX_PATTERN_BYTES && TargetId::new(pattern.replace('*', "x")).is_ok();
+            if !is_valid {
+                return Err(TargetPatternsError::Pattern(pattern.clone()));
+            }
+        }
+        Ok(())
     }
 }
 
 impl fmt::Display for OperatorScope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kinds: Vec<&str> =
-            RequestKind::ALL.iter().filter(|it| self.allows(**it)).map(|it| it.as_str()).collect();
+            RequestKind::ALL.iter().filter(|kind| self.allows(**kind)).map(|kind| kind.as_str()).collect();
         match kinds.len() {
             0 => return f.write_str("read only"),
             count if count == RequestKind::ALL.len() => f.write_str("all requests")?,
             _ => f.write_str(&kinds.join(", "))?,
         }
-        let patterns =
-            self.targets.iter().map(|patterns| Vec::from_iter(patterns.iter().map(String::as_str)));
-        patterns.into_iter().try_for_each(|patterns| write!(f, " on {}", patterns.join(", ")))
+        let Some(patterns) = &self.targets else { return Ok(()) };
+        let patterns: Vec<&str> = patterns.iter().map(String::as_str).collect();
+        write!(f, " on {}", patterns.join(", "))
     }
 }

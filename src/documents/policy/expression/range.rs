@@ -67,13 +67,15 @@ impl ValueRange {
 
     pub(super) fn checked_abs(self) -> Option<Self> {
         let (low, high) = self.bounds_in_nanos();
-        let (one, other) = (low.checked_abs()?, high.checked_abs()?);
+        let one = low.checked_abs()?;
+        let other = high.checked_abs()?;
         let nearest = if low <= 0 && high >= 0 { 0 } else { one.min(other) };
         Some(Self::from_nanos(nearest, one.max(other)))
     }
 
     pub(super) fn checked_add(self, other: Self) -> Option<Self> {
-        let ((low, high), (other_low, other_high)) = (self.bounds_in_nanos(), other.bounds_in_nanos());
+        let (low, high) = self.bounds_in_nanos();
+        let (other_low, other_high) = other.bounds_in_nanos();
         Some(Self::from_nanos(low.checked_add(other_low)?, high.checked_add(other_high)?))
     }
 
@@ -85,7 +87,8 @@ impl ValueRange {
         self.apply_to_endpoints(other, |one, other| {
             // Multiplying by the integer part of one factor is exact. Only the product with the fractional
             // part is rounded.
-            let (whole, rest) = (one / NANOS_PER_UNIT, one % NANOS_PER_UNIT);
+            let whole = one / NANOS_PER_UNIT;
+            let rest = one % NANOS_PER_UNIT;
             let rest = rest.checked_mul(other)?;
             let whole = whole.checked_mul(other)?;
             Some((
@@ -124,17 +127,18 @@ impl ValueRange {
         Self { low: self.low.min(other.low), high: self.high.max(other.high) }
     }
 
-    /// Applies a binary operation whose minimum and maximum occur at the endpoints of the two ranges. `of`
-    /// takes one endpoint of each range, and returns the result rounded down and rounded up.
+    /// Applies a binary operation whose minimum and maximum occur at the endpoints of the two ranges.
+    /// `operation` takes one endpoint of each range, and returns the result rounded down and rounded up.
     fn apply_to_endpoints(
         self,
         other: Self,
-        of: impl Fn(i128, i128) -> Option<(i128, i128)>,
+        operation: impl Fn(i128, i128) -> Option<(i128, i128)>,
     ) -> Option<Self> {
-        let ((low, high), (other_low, other_high)) = (self.bounds_in_nanos(), other.bounds_in_nanos());
+        let (low, high) = self.bounds_in_nanos();
+        let (other_low, other_high) = other.bounds_in_nanos();
         let mut range: Option<(i128, i128)> = None;
         for (one, other) in [(low, other_low), (low, other_high), (high, other_low), (high, other_high)] {
-            let (down, up) = of(one, other)?;
+            let (down, up) = operation(one, other)?;
             range = Some(range.map_or((down, up), |(low, high)| (low.min(down), high.max(up))));
         }
         range.map(|(low, high)| Self::from_nanos(low, high))
@@ -142,13 +146,15 @@ impl ValueRange {
 }
 
 fn divide_rounding_down(number: i128, divisor: i128) -> Option<i128> {
-    let (quotient, rest) = (number.checked_div(divisor)?, number.checked_rem(divisor)?);
+    let quotient = number.checked_div(divisor)?;
+    let rest = number.checked_rem(divisor)?;
     let is_above = rest != 0 && (rest < 0) != (divisor < 0);
     quotient.checked_sub(i128::from(is_above))
 }
 
 fn divide_rounding_up(number: i128, divisor: i128) -> Option<i128> {
-    let (quotient, rest) = (number.checked_div(divisor)?, number.checked_rem(divisor)?);
+    let quotient = number.checked_div(divisor)?;
+    let rest = number.checked_rem(divisor)?;
     let is_below = rest != 0 && (rest < 0) == (divisor < 0);
     quotient.checked_add(i128::from(is_below))
 }
