@@ -60,21 +60,13 @@ impl<'a> DatasetAccess<'a> {
         mentions: &[&'a DatasetMention],
     ) -> Option<Self> {
         let (outputs, inputs): (Vec<&DatasetMention>, Vec<&DatasetMention>) =
-            mentions.iter().partition(|it| it.write.is_some());
-        // Often only one of a run's events names partitions. Under rules 3, a different spelling may select
-        // different rows.
-        let rows = |side: &[&DatasetMention]| {
-            let mut by_spelling: BTreeMap<Option<NameHash>, Vec<RowSet>> = BTreeMap::new();
-            for it in side {
-                let named = by_spelling.entry(runs.uses_rules_3().then_some(it.spelling)).or_default();
-                named.extend((!it.rows.is_all_rows()).then(|| it.rows.clone()));
-            }
-            let any = |all: Vec<RowSet>| all.into_iter().reduce(RowSet::union).unwrap_or_default();
-            any(by_spelling.into_values().map(any).collect())
-        };
+            mentions.iter().partition(|mention| mention.write.is_some());
+
+        let rows = |side: &[&DatasetMention]| mentioned_rows(side, runs.uses_rules_3());
         let declared = outputs.iter().filter_map(|output| output.write).max();
-        let mut names = mentions.iter().flat_map(|it| it.symlinks.iter().chain([&it.dataset]));
-        let by_sql = script.and_then(|script| names.find_map(|it| script.effect_on_table(&it.name)));
+        let mut names = mentions.iter().flat_map(|mention| mention.symlinks.iter().chain([&mention.dataset]));
+        let by_sql =
+            script.and_then(|script| names.find_map(|dataset| script.effect_on_table(&dataset.name)));
         let mut effect = match by_sql {
             Some(effect) if effect.write.is_some() || declared.is_none() => effect.clone(),
             Some(_) | None => TableEffect {
@@ -86,15 +78,17 @@ impl<'a> DatasetAccess<'a> {
         effect.read = effect.read.map(|read| read.intersection(rows(&inputs)));
         effect.write = effect.write.map(|(how, written)| (how, written.intersection(rows(&outputs))));
         let read = inputs.iter().filter_map(|input| input.version.as_ref()).min();
-        let written =
-            outputs.iter().filter_map(|it| it.version.as_ref()).find(|(at, _)| *at == RunPhase::Complete);
+        let written = outputs
+            .iter()
+            .filter_map(|mention| mention.version.as_ref())
+            .find(|(at, _)| *at == RunPhase::Complete);
         let is_unknown = matches!(effect.write, Some((WriteKind::Unknown, _)));
         Some(Self {
             awaits_sql: is_unknown && statements::awaits_sql(runs, run, script.is_some()),
             run,
             spelling: mentions.iter().map(|mention| mention.spelling).min()?,
-            from: run.observed_range()?.0,
-            to: run.end_time_and_outcome().map_or(OPEN_ACCESS_END_TIME, |(at, _)| at),
+            from: run.first_observed_at()?,
+            to: run.end_time().unwrap_or(OPEN_ACCESS_END_TIME),
             effect,
             read_version: read.map(|(_, version)| version.as_str()),
             written_version: written.map(|(_, version)| version.as_str()),
@@ -129,6 +123,21 @@ impl<'a> DatasetAccess<'a> {
     }
 }
 
+/// Returns the rows that a run's inputs, or its outputs, name in one data set.
+fn mentioned_rows(mentions: &[&DatasetMention], uses_rules_3: bool) -> RowSet {
+    // Often only one of a run's events names partitions. Under rules 3, a different spelling may select
+    // different rows.
+    let mut by_spelling: BTreeMap<Option<NameHash>, Vec<RowSet>> = BTreeMap::new();
+    for mention in mentions {
+        let named = by_spelling.entry(uses_rules_3.then_some(mention.spelling)).or_default();
+        if !mention.rows.is_all_rows() {
+            named.push(mention.rows.clone());
+        }
+    }
+    let union = |sets: Vec<RowSet>| sets.into_iter().reduce(RowSet::union).unwrap_or_default();
+    union(by_spelling.into_values().map(union).collect())
+}
+
 /// Returns the accesses to each data set, earliest first.
 pub(crate) fn accesses_by_dataset<'a>(
     runs: &'a Runs,
@@ -159,8 +168,9 @@ pub(crate) fn accesses_by_dataset<'a>(
         // access is dropped.
         let writers = accesses.iter().filter(|access| access.write_kind().is_some());
         let wrappers: BTreeSet<NameHash> = writers.flat_map(|access| order.ancestors(access.run)).collect();
-        accesses
-            .retain(|it| it.write_kind() != Some(WriteKind::Unknown) || !wrappers.contains(&it.run.name.key));
+        accesses.retain(|access| {
+            access.write_kind() != Some(WriteKind::Unknown) || !wrappers.contains(&access.run.name.key)
+        });
         accesses.sort_by_key(|access| access.from);
         if runs.uses_rules_3() {
             statements::remove_nested_spark_accesses(accesses);
@@ -176,7 +186,7 @@ pub(crate) fn accesses_by_dataset<'a>(
 fn symlink_targets(runs: &Runs) -> BTreeMap<&Dataset, &Dataset> {
     let mentions = runs.valid_runs().flat_map(|run| &run.facts.mentions);
     let pairs: BTreeSet<_> =
-        mentions.flat_map(|it| it.symlinks.iter().map(|link| (link, &it.dataset))).collect();
+        mentions.flat_map(|mention| mention.symlinks.iter().map(|link| (link, &mention.dataset))).collect();
     pairs
         .iter()
         .copied()
@@ -193,32 +203,38 @@ fn record_naming_problems(
         let server = if uses_rules_3 { names::strip_port(&dataset.namespace) } else { &dataset.namespace };
         (server.to_owned(), name.to_lowercase())
     };
-    let folded: BTreeMap<_, _> = spellings.keys().map(|it| (key(it, &it.name), *it)).collect();
+    let folded: BTreeMap<_, _> =
+        spellings.keys().map(|dataset| (key(dataset, &dataset.name), *dataset)).collect();
     for (dataset, spellings) in spellings {
         if spellings.len() > 1 {
             flaws.record(Flaw::TwoSpellings, dataset);
         }
         // Try the full name, then the name without its database, then without its schema.
-        let shorter =
-            std::iter::successors(Some(dataset.name.as_str()), |name| Some(name.split_once('.')?.1)).take(3);
-        let directories = names::parent_directories(dataset).filter(|_| uses_rules_3);
-        let mut similar = shorter.chain(directories).filter_map(|name| folded.get(&key(dataset, name)));
+        let shorter = std::iter::successors(Some(dataset.name.as_str()), |name| {
+            name.split_once('.').map(|(_, rest)| rest)
+        })
+        .take(3);
+        let directories = uses_rules_3.then(|| names::parent_directories(dataset));
+        let mut similar = shorter
+            .chain(directories.into_iter().flatten())
+            .filter_map(|name| folded.get(&key(dataset, name)));
         if let Some(other) = similar.find(|other| *other != dataset) {
             flaws.record(Flaw::SimilarNames, format_args!("{} and {other}", dataset.name));
         }
     }
 }
 
+/// Links each write to the nearest access by an upstream task with which it forms one change.
 fn link_upstream_accesses(accesses: &mut [DatasetAccess<'_>], order: &RunOrder<'_>) {
     let mut by_workflow: BTreeMap<NameHash, Vec<usize>> = BTreeMap::new();
     for index in 0..accesses.len() {
         let later = &accesses[index];
         let Some(workflow) = later.run.facts.parent else { continue };
         let earlier = by_workflow.entry(workflow).or_default();
-        let mut nearest =
-            earlier.iter().rev().take(MAX_EARLIER_ACCESSES).map(|first| (*first, &accesses[*first]));
-        let opening = nearest.find_map(|(first, it)| {
-            Some((first, it.combine_with_later(later).filter(|_| order.is_before(it.run, later.run))?))
+        let opening = earlier.iter().rev().take(MAX_EARLIER_ACCESSES).find_map(|&first| {
+            let upstream = &accesses[first];
+            let combined = upstream.combine_with_later(later)?;
+            order.is_before(upstream.run, later.run).then_some((first, combined))
         });
         earlier.push(index);
         if let Some((first, opening)) = opening {

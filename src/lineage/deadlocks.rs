@@ -38,7 +38,7 @@ pub(crate) fn sensor_runs(runs: &Runs) -> Vec<&LineageRun> {
 
 /// Returns a job's name, followed by the names of its enclosing task groups and workflow.
 fn job_and_ancestor_names(job: &str) -> impl Iterator<Item = &str> {
-    std::iter::successors(Some(job), |name| Some(name.rsplit_once('.')?.0))
+    std::iter::successors(Some(job), |name| name.rsplit_once('.').map(|(parent, _)| parent))
 }
 
 struct WaitNode<'a> {
@@ -51,49 +51,51 @@ struct WaitNode<'a> {
 
 /// Returns one deadlock hazard for each pool that has a task that can never start or finish, according to a
 /// snapshot of a workflow engine's pools.
-pub(crate) fn find_deadlocks_in_pools(asked: &LineageEvent, sensors: &[&LineageRun]) -> Vec<Hazard> {
-    let EventContent::Pools(pools) = &asked.content else { return Vec::new() };
-    let nodes = build_wait_graph(asked, pools, sensors);
+pub(crate) fn find_deadlocks_in_pools(snapshot: &LineageEvent, sensors: &[&LineageRun]) -> Vec<Hazard> {
+    let EventContent::Pools(pools) = &snapshot.content else { return Vec::new() };
+    let nodes = build_wait_graph(snapshot, pools, sensors);
     let stuck = find_stuck_tasks(&nodes);
     let mut hazards = Vec::new();
     for pool in pools {
-        let mut own: Vec<usize> =
-            stuck.iter().copied().filter(|it| nodes[*it].pool.name == pool.name).collect();
+        let mut stuck_in_pool: Vec<usize> =
+            stuck.iter().copied().filter(|task| nodes[*task].pool.name == pool.name).collect();
         // Tasks that a sensor waits for come first. The others are only blocked behind them.
-        own.sort_by_cached_key(|it| {
-            (nodes[*it].sensor.is_some(), !stuck.iter().any(|by| nodes[*by].waits_for.contains(it)))
+        stuck_in_pool.sort_by_cached_key(|task| {
+            let is_sensor = nodes[*task].sensor.is_some();
+            let is_awaited = stuck.iter().any(|waiter| nodes[*waiter].waits_for.contains(task));
+            (is_sensor, !is_awaited)
         });
-        let Some(first) = own.first() else { continue };
+        let Some(first) = stuck_in_pool.first() else { continue };
         // Sensors that wait for each other are stuck with any number of slots.
-        if nodes[*first].sensor.is_some() && stuck.iter().any(|it| nodes[*it].sensor.is_none()) {
+        if nodes[*first].sensor.is_some() && stuck.iter().any(|task| nodes[*task].sensor.is_none()) {
             continue;
         }
-        hazards.push(build_hazard(asked, &nodes, &stuck, *first));
+        hazards.push(build_hazard(snapshot, &nodes, &stuck, *first));
     }
     hazards
 }
 
 fn build_wait_graph<'a>(
-    asked: &LineageEvent,
+    snapshot: &LineageEvent,
     pools: &'a [PoolSnapshot],
     sensors: &[&'a LineageRun],
 ) -> Vec<WaitNode<'a>> {
     let is_running = |run: &&LineageRun| {
-        run.start_time().is_some_and(|start| start <= asked.timestamp())
-            && run.end_time_and_outcome().is_none_or(|(end, _)| end > asked.timestamp())
+        run.start_time().is_some_and(|start| start <= snapshot.timestamp())
+            && run.end_time_and_outcome().is_none_or(|(end, _)| end > snapshot.timestamp())
     };
     let running =
-        sensors.iter().copied().filter(is_running).filter(|run| run.name.namespace == asked.run.namespace);
+        sensors.iter().copied().filter(is_running).filter(|run| run.name.namespace == snapshot.run.namespace);
     let running: BTreeMap<&str, &LineageRun> = running.map(|run| (run.name.job.as_str(), run)).collect();
     let mut nodes = Vec::new();
     for pool in pools {
         let node = |claim, sensor| WaitNode { pool, claim, sensor, waits_for: BTreeSet::new() };
         let first = nodes.len();
-        nodes.extend(
-            pool.running
-                .iter()
-                .filter_map(|claim| Some(node(claim, Some(*running.get(claim.job.as_str())?)))),
-        );
+        for claim in &pool.running {
+            if let Some(sensor) = running.get(claim.job.as_str()) {
+                nodes.push(node(claim, Some(*sensor)));
+            }
+        }
         let holders = first..nodes.len();
         // A task that needs more slots than the pool has is not waiting for another task.
         let fitting = pool.waiting.iter().filter(|claim| claim.slots <= pool.slots);
@@ -101,6 +103,7 @@ fn build_wait_graph<'a>(
             fitting.map(|claim| WaitNode { waits_for: holders.clone().collect(), ..node(claim, None) }),
         );
     }
+    // For each job that a sensor waits for, find the nodes that must finish before that job can.
     let awaited = running.values().flat_map(|sensor| awaited_jobs(sensor));
     let mut holding_up: BTreeMap<&str, BTreeSet<usize>> =
         awaited.map(|job| (job.as_str(), BTreeSet::new())).collect();
@@ -125,26 +128,27 @@ fn find_stuck_tasks(nodes: &[WaitNode<'_>]) -> BTreeSet<usize> {
     let mut stuck: BTreeSet<usize> = (0..nodes.len()).collect();
     // For a sensor, count the stuck tasks that it waits for. For any other task, count the slots that they
     // hold.
-    let share = |node: &WaitNode<'_>, other: usize| {
+    let weight = |node: &WaitNode<'_>, other: usize| {
         if node.sensor.is_some() { 1 } else { u64::from(nodes[other].claim.slots) }
     };
     let mut blocked: Vec<u64> =
-        nodes.iter().map(|node| node.waits_for.iter().map(|it| share(node, *it)).sum()).collect();
-    // CIRCLE-1, CIRCLE-2
-    let bearable = |node: &WaitNode<'_>| {
+        nodes.iter().map(|node| node.waits_for.iter().map(|task| weight(node, *task)).sum()).collect();
+    // CIRCLE-1, CIRCLE-2: a sensor tolerates no stuck task. A waiting task needs only its own slots to be
+    // free.
+    let tolerated = |node: &WaitNode<'_>| {
         if node.sensor.is_some() { 0 } else { u64::from(node.pool.slots - node.claim.slots) }
     };
-    while let Some(free) = stuck.iter().copied().find(|it| blocked[*it] <= bearable(&nodes[*it])) {
+    while let Some(free) = stuck.iter().copied().find(|task| blocked[*task] <= tolerated(&nodes[*task])) {
         stuck.remove(&free);
-        for waiter in stuck.iter().filter(|it| nodes[**it].waits_for.contains(&free)) {
-            blocked[*waiter] -= share(&nodes[*waiter], free);
+        for waiter in stuck.iter().filter(|task| nodes[**task].waits_for.contains(&free)) {
+            blocked[*waiter] -= weight(&nodes[*waiter], free);
         }
     }
     stuck
 }
 
 fn build_hazard(
-    asked: &LineageEvent,
+    snapshot: &LineageEvent,
     nodes: &[WaitNode<'_>],
     stuck: &BTreeSet<usize>,
     first: usize,
@@ -154,10 +158,13 @@ fn build_hazard(
         None => format!("add a slot to pool {name}, and make its sensors deferrable or reschedule them"),
         Some(_) => "deadlock: the sensor tasks wait for each other; mark one of them as failed".to_owned(),
     };
-    let pool = Dataset { namespace: asked.run.namespace.clone(), name };
+    let pool = Dataset { namespace: snapshot.run.namespace.clone(), name };
     let mut hazard = Hazard::new(HazardKind::WaitingCircle, Confidence::Observed, pool, remedy);
-    let (mut next, mut shown) = (vec![first], BTreeSet::new());
-    while let Some(index) = next.pop().filter(|_| shown.len() < MAX_TRACE_TASKS) {
+    let mut next = vec![first];
+    let mut shown = BTreeSet::new();
+    while let Some(index) = next.pop()
+        && shown.len() < MAX_TRACE_TASKS
+    {
         if !shown.insert(index) {
             continue;
         }
@@ -169,10 +176,14 @@ fn build_hazard(
                 claim.slots,
                 awaited_jobs(sensor).join(", ")
             );
-            hazard.add_timeline_entry(sensor.start_time().unwrap_or(asked.timestamp()), &sensor.name, what);
+            hazard.add_timeline_entry(
+                sensor.start_time().unwrap_or(snapshot.timestamp()),
+                &sensor.name,
+                what,
+            );
         } else {
             hazard.add_timeline_entry(
-                asked.timestamp(),
+                snapshot.timestamp(),
                 HazardRun { job: claim.job.clone(), run_id: None },
                 format!("waits for a slot in pool {name}"),
             );
@@ -183,53 +194,68 @@ fn build_hazard(
 
 /// Infers past deadlocks from the timing of runs, without pool snapshots (CIRCLE-4).
 pub(crate) fn infer_deadlocks_from_timing(runs: &Runs, sensors: &[&LineageRun]) -> Vec<Hazard> {
-    let mut gave_up: BTreeMap<(&str, &str, UnixMillis), Vec<&LineageRun>> = BTreeMap::new();
+    let mut failed_sensors: BTreeMap<(&str, &str, UnixMillis), Vec<&LineageRun>> = BTreeMap::new();
     for sensor in sensors {
         if let Some((at, RunEnding::Failed)) = sensor.end_time_and_outcome() {
             for job in awaited_jobs(sensor) {
-                gave_up.entry((&sensor.name.namespace, job, at)).or_default().push(sensor);
+                failed_sensors.entry((&sensor.name.namespace, job, at)).or_default().push(sensor);
             }
         }
     }
-    let ends: BTreeSet<(NameHash, UnixMillis)> = runs
-        .valid_runs()
-        .filter_map(|run| Some((run.facts.parent?, run.end_time_and_outcome()?.0)))
-        .collect();
+    let ends: BTreeSet<(NameHash, UnixMillis)> =
+        runs.valid_runs().filter_map(|run| Some((run.facts.parent?, run.end_time()?))).collect();
     let hazard = |task: &LineageRun| {
-        let (start, workflow) = (task.start_time()?, runs.parent(task)?);
-        let (key, began) = (workflow.name.key, workflow.start_time().filter(|began| *began < start)?);
-        let ready = ends.range((key, began)..=(key, start)).next_back().map_or(began, |(_, at)| *at);
+        let start = task.start_time()?;
+        let workflow = runs.parent(task)?;
+        let key = workflow.name.key;
+        let workflow_start = workflow.start_time().filter(|workflow_start| *workflow_start < start)?;
+        // The task was ready at the latest when the last earlier task of its workflow ended.
+        let ready = ends
+            .range((key, workflow_start)..=(key, start))
+            .next_back()
+            .map_or(workflow_start, |(_, at)| *at);
         let namespace = task.name.namespace.as_str();
-        let lately =
-            |job| gave_up.range((namespace, job, start.minus(SLOT_HANDOVER_TIME))..=(namespace, job, start));
-        let held_up = |sensor: &&LineageRun| {
+        let recent_failures = |job| {
+            failed_sensors.range((namespace, job, start.minus(SLOT_HANDOVER_TIME))..=(namespace, job, start))
+        };
+        let was_blocking = |sensor: &&LineageRun| {
             sensor.start_time().is_some_and(|since| since.max(ready).plus(WORKFLOW_END_GRACE) <= start)
                 && sensor.facts.pool == task.facts.pool
         };
-        let sensors =
-            job_and_ancestor_names(&task.name.job).flat_map(lately).flat_map(|(_, sensors)| sensors).copied();
-        let sensors: Vec<&LineageRun> = sensors.filter(held_up).take(MAX_TRACE_TASKS).collect();
-        sensors.first()?;
-        let name = task.facts.pool.clone().unwrap_or_else(|| format!("the pool of {}", task.name.job));
-        let remedy = "add a slot to the pool, and make its sensors deferrable or reschedule them";
-        let pool = Dataset { namespace: namespace.to_owned(), name };
-        let mut hazard = Hazard::new(HazardKind::WaitingCircle, Confidence::Observed, pool, remedy);
-        for sensor in sensors {
-            hazard.add_timeline_entry(
-                sensor.start_time()?,
-                &sensor.name,
-                format!("starts, and waits for {}", awaited_jobs(sensor).join(", ")),
-            );
-            hazard.add_timeline_entry(
-                sensor.end_time_and_outcome()?.0,
-                &sensor.name,
-                "fails, which frees its slot",
-            );
+        let sensors = job_and_ancestor_names(&task.name.job)
+            .flat_map(recent_failures)
+            .flat_map(|(_, sensors)| sensors)
+            .copied();
+        let sensors: Vec<&LineageRun> = sensors.filter(was_blocking).take(MAX_TRACE_TASKS).collect();
+        if sensors.is_empty() {
+            return None;
         }
-        hazard.add_timeline_entry(ready, &task.name, "is ready");
-        hazard.add_timeline_entry(start, &task.name, "starts");
-        hazard.notes.push("inferred from timing: no event shows how full the pool was".to_owned());
-        Some(hazard)
+        build_inferred_hazard(task, &sensors, ready, start)
     };
     runs.valid_runs().filter_map(hazard).collect()
+}
+
+/// Describes a task that was ready at `ready`, but started only at `start`, when `sensors` had failed.
+fn build_inferred_hazard(
+    task: &LineageRun,
+    sensors: &[&LineageRun],
+    ready: UnixMillis,
+    start: UnixMillis,
+) -> Option<Hazard> {
+    let name = task.facts.pool.clone().unwrap_or_else(|| format!("the pool of {}", task.name.job));
+    let remedy = "add a slot to the pool, and make its sensors deferrable or reschedule them";
+    let pool = Dataset { namespace: task.name.namespace.clone(), name };
+    let mut hazard = Hazard::new(HazardKind::WaitingCircle, Confidence::Observed, pool, remedy);
+    for sensor in sensors {
+        hazard.add_timeline_entry(
+            sensor.start_time()?,
+            &sensor.name,
+            format!("starts, and waits for {}", awaited_jobs(sensor).join(", ")),
+        );
+        hazard.add_timeline_entry(sensor.end_time()?, &sensor.name, "fails, which frees its slot");
+    }
+    hazard.add_timeline_entry(ready, &task.name, "is ready");
+    hazard.add_timeline_entry(start, &task.name, "starts");
+    hazard.notes.push("inferred from timing: no event shows how full the pool was".to_owned());
+    Some(hazard)
 }

@@ -112,8 +112,12 @@ pub fn decode_with_version(
     let decode = |fields: EventFields<'_>| {
         let rejection =
             |cause| Rejection { cause, placeholder: build_placeholder(fields, version).map(Box::new) };
-        let (was_exhausted, event) = (decoder.sql_left == 0, decoder.decode_event(fields));
-        let has_sql = |event: &LineageEvent| matches!(&event.content, EventContent::Run(_, facts) if facts.script.is_some());
+        let was_exhausted = decoder.sql_left == 0;
+        let event = decoder.decode_event(fields);
+        let has_sql = |event: &LineageEvent| {
+            let EventContent::Run(_, facts) = &event.content else { return false };
+            facts.script.is_some()
+        };
         match event {
             // Unparsed SQL counts as a harmful write, which would cause false races.
             Ok(Some(event)) if was_exhausted && has_sql(&event) => Err(rejection(RejectionCause::TooMuchSql)),
@@ -181,7 +185,7 @@ impl<'a> EventFields<'a> {
 /// Builds a placeholder for a rejected event, from the valid parts of its run and data sets.
 fn build_placeholder(fields: EventFields<'_>, version: RulesVersion) -> Option<LineageEvent> {
     let kind = fields.kind.uppercase_text();
-    if version < RulesVersion::Three || !fields.run.is_object() && kind.is_empty() {
+    if version < RulesVersion::Three || (!fields.run.is_object() && kind.is_empty()) {
         return None;
     }
     let [id, facets] = fields.run.fields(["runId", "facets"]);
@@ -203,14 +207,16 @@ fn build_placeholder(fields: EventFields<'_>, version: RulesVersion) -> Option<L
     let subject =
         |json| Some(DatasetMention::for_resource_or_pool(namespace.as_ref()?, &decode_name(json, "").ok()?));
     let pools = facets.field("quorate_pools").field("pools").list_items(MAX_LIST_LENGTH).unwrap_or_default();
-    let Some(id) = decode_name(id, "").ok().filter(|_| pools.is_empty()) else {
+    let run_id = if pools.is_empty() { decode_name(id, "").ok() } else { None };
+    let Some(id) = run_id else {
         mentions.extend(
             pools.into_iter().map(|pool| pool.field("name")).chain([fields.resource]).filter_map(subject),
         );
         return (!mentions.is_empty()).then(|| LineageEvent::placeholder_for_datasets(mentions));
     };
     let unknown = RunName::unknown_run();
-    let (namespace, job) = (namespace.unwrap_or(unknown.namespace), job.unwrap_or(unknown.job));
+    let namespace = namespace.unwrap_or(unknown.namespace);
+    let job = job.unwrap_or(unknown.job);
     let phase =
         if ["COMPLETE", "FAIL", "ABORT"].contains(&kind.as_str()) { RunPhase::Fail } else { RunPhase::Other };
     let script = fields.job.field("facets").field("sql").is_object().then(SqlEffects::empty);
@@ -223,6 +229,16 @@ fn build_placeholder(fields: EventFields<'_>, version: RulesVersion) -> Option<L
         RunName { key: NameHash::hash_case_sensitive(&id), id, namespace, job },
         content,
     ))
+}
+
+/// The parts of an event that show which data sets its run reads and writes.
+#[derive(Clone, Copy)]
+struct AccessFields<'a> {
+    run_facets: Json<'a>,
+    sql: Json<'a>,
+    job_type: Json<'a>,
+    inputs: Json<'a>,
+    outputs: Json<'a>,
 }
 
 struct Decoder {
@@ -243,13 +259,14 @@ impl Decoder {
         let [id, run_facets] = run.fields(["runId", "facets"]);
         let [namespace, job, job_facets] = job.fields(["namespace", "name", "facets"]);
         let id = decode_name(id, "a run.runId")?;
-        let (namespace, job) = (decode_name(namespace, "a job.namespace")?, decode_name(job, "a job.name")?);
+        let namespace = decode_name(namespace, "a job.namespace")?;
+        let job = decode_name(job, "a job.name")?;
         let [sql, job_type] = job_facets.fields(["sql", "jobType"]);
+        let access_fields = AccessFields { run_facets, sql, job_type, inputs, outputs };
         let step = |operation| Ok(EventContent::Step(operation, decode_name(resource, "a resource")?));
         let mut phase = |phase| {
             let mut facts = decode_task_graph_facets(run_facets)?;
-            (facts.mentions, facts.script) =
-                self.decode_accesses(phase, [run_facets, sql, job_type, inputs, outputs])?;
+            (facts.mentions, facts.script) = self.decode_accesses(phase, access_fields)?;
             Ok(EventContent::Run(phase, Box::new(facts)))
         };
         let content = match kind.as_str() {
@@ -286,8 +303,9 @@ impl Decoder {
     fn decode_accesses(
         &mut self,
         phase: RunPhase,
-        [run_facets, sql, job_type, inputs, outputs]: [Json<'_>; 5],
+        fields: AccessFields<'_>,
     ) -> Result<(Vec<DatasetMention>, Option<SqlEffects>), BadEvent> {
+        let AccessFields { run_facets, sql, job_type, inputs, outputs } = fields;
         let version = self.version;
         let write = if job_type.field("processingType").uppercase_text() == "STREAMING" {
             WriteKind::Append
@@ -348,22 +366,27 @@ fn decode_task_graph_facets(facets: Json<'_>) -> Result<RunMetadata, BadEvent> {
         facets.fields(["parent", "parentRun", "jobDependencies", "airflow"]);
     let run_of =
         |json: Json<'_>| json.field("run").field("runId").text().map(|id| NameHash::hash_case_sensitive(&id));
-    let ordered = |json| -> Result<Vec<NameHash>, BadEvent> {
-        let waits = |it: &Json<'_>| {
-            ["", "FINISH_TO_START"].contains(&it.field("sequence_trigger_rule").uppercase_text().as_str())
+    let ordered_runs = |json| -> Result<Vec<NameHash>, BadEvent> {
+        let is_finish_to_start = |dependency: &Json<'_>| {
+            ["", "FINISH_TO_START"]
+                .contains(&dependency.field("sequence_trigger_rule").uppercase_text().as_str())
         };
-        Ok(decode_list(json, "job dependencies")?.into_iter().filter(waits).filter_map(run_of).collect())
+        Ok(decode_list(json, "job dependencies")?
+            .into_iter()
+            .filter(is_finish_to_start)
+            .filter_map(run_of)
+            .collect())
     };
     let [upstream, downstream, rule] = dependencies.fields(["upstream", "downstream", "trigger_rule"]);
     let mut facts = RunMetadata {
         parent: run_of(parent).or_else(|| run_of(old_parent)),
-        after: if waits_for_all_upstream_tasks(rule) { ordered(upstream)? } else { Vec::new() },
-        before: ordered(downstream)?,
+        after: if waits_for_all_upstream_tasks(rule) { ordered_runs(upstream)? } else { Vec::new() },
+        before: ordered_runs(downstream)?,
         ..RunMetadata::default()
     };
 
     let [task, instance] = airflow.fields(["task", "taskInstance"]);
-    let [id, upstream, rule, pool, dag, one, several, group] = task.fields([
+    let [id, upstream, rule, pool, dag, external_task, external_tasks, external_group] = task.fields([
         "task_id",
         "upstream_task_ids",
         "trigger_rule",
@@ -376,7 +399,10 @@ fn decode_task_graph_facets(facets: Json<'_>) -> Result<RunMetadata, BadEvent> {
     let [attempt, map_index, own_pool] = instance.fields(["try_number", "map_index", "pool"]);
     facts.pool = decode_name(own_pool, "a pool").or_else(|_| decode_name(pool, "a pool")).ok();
     let awaits = decode_name(dag, "a workflow").map(|dag| {
-        let tasks = [several, one, group].into_iter().map(task_ids).find(|tasks| !tasks.is_empty());
+        let tasks = [external_tasks, external_task, external_group]
+            .into_iter()
+            .map(task_ids)
+            .find(|tasks| !tasks.is_empty());
         tasks.map_or_else(
             || vec![dag.clone()],
             |tasks| tasks.iter().map(|task| format!("{dag}.{task}")).collect(),
@@ -432,8 +458,9 @@ fn decode_dataset_mentions(
     let [version, symlinks, lifecycle] = facets.fields(["version", "symlinks", "lifecycleStateChange"]);
     let symlinks = decode_list(symlinks.field("identifiers"), "symlinks")?.into_iter();
     let symlinks: Vec<_> = symlinks.filter_map(|link| decode_symlink(link, rules)).flatten().collect();
-    let (own_name, spelling) = decode_canonical_name([namespace, table], rules)?;
-    let (is_partition, CanonicalName { dataset, rows, .. }) = (own_name.is_partition(), own_name);
+    let (own_name, spelling) = decode_canonical_name(namespace, table, rules)?;
+    let is_partition = own_name.is_partition();
+    let CanonicalName { dataset, rows, .. } = own_name;
     let subset = own.field("subset").field(condition);
     let rows = match rules {
         RulesVersion::Two => subset::partition_rows(subset),
@@ -441,9 +468,11 @@ fn decode_dataset_mentions(
             rows.intersection(subset::condition_rows(subset, &dataset))
         }
     };
-    // A stream would add a version with every event.
-    let version =
-        decode_name(version.field("datasetVersion"), "a version").ok().filter(|_| phase != RunPhase::Running);
+    let version = if phase == RunPhase::Running {
+        None // A stream would add a version with every event.
+    } else {
+        decode_name(version.field("datasetVersion"), "a version").ok()
+    };
     let mention = DatasetMention {
         dataset,
         spelling,
@@ -469,7 +498,8 @@ fn decode_dataset_mentions(
 
 fn decode_symlink(json: Json<'_>, version: RulesVersion) -> Option<Vec<Dataset>> {
     let [namespace, name] = json.fields(["namespace", "name"]);
-    let dataset = decode_canonical_name([namespace, name], version).ok()?.0.into_symlink_target();
+    let (canonical, _spelling) = decode_canonical_name(namespace, name, version).ok()?;
+    let dataset = canonical.into_symlink_target();
     // Without a metastore, Spark names a table within the directory of its warehouse, and SQL uses the bare
     // name.
     let has_bare_name = version >= RulesVersion::Three && names::is_path(&dataset);
@@ -479,11 +509,12 @@ fn decode_symlink(json: Json<'_>, version: RulesVersion) -> Option<Vec<Dataset>>
 
 /// Returns the canonical name of a data set and the hash of its original spelling.
 fn decode_canonical_name(
-    [namespace, table]: [Json<'_>; 2],
+    namespace: Json<'_>,
+    table: Json<'_>,
     version: RulesVersion,
 ) -> Result<(CanonicalName, NameHash), BadEvent> {
-    let (namespace, table) =
-        (decode_name(namespace, "a data set's namespace")?, decode_name(table, "a data set's name")?);
+    let namespace = decode_name(namespace, "a data set's namespace")?;
+    let table = decode_name(table, "a data set's name")?;
     Ok((
         names::canonicalize_name(&namespace, &table, version),
         NameHash::hash_case_sensitive(&format!("{namespace} {table}")),
@@ -505,10 +536,12 @@ fn decode_pools(json: Json<'_>) -> Result<Vec<PoolSnapshot>, BadEvent> {
     };
     let claims =
         |json| decode_list(json, POOL_JOBS_LABEL)?.into_iter().map(claim).collect::<Result<Vec<_>, _>>();
-    let (mut pools, mut claimed) = (Vec::new(), 0);
+    let mut pools = Vec::new();
+    let mut claimed = 0;
     for pool in decode_list(json, "pools")? {
         let [pool, slots, running, waiting] = pool.fields(["name", "slots", "running", "waiting"]);
-        let (running, waiting) = (claims(running)?, claims(waiting)?);
+        let running = claims(running)?;
+        let waiting = claims(waiting)?;
         claimed += running.len() + waiting.len();
         if claimed > MAX_LIST_LENGTH {
             return Err(BadEvent::List(POOL_JOBS_LABEL));

@@ -67,10 +67,8 @@ pub struct Flaws(BTreeMap<Flaw, FlawCount>);
 
 impl Flaws {
     pub fn record(&mut self, flaw: Flaw, example: impl fmt::Display) {
-        self.0
-            .entry(flaw)
-            .or_insert_with(|| FlawCount { flaw, count: 0, example: example.to_string() })
-            .count += 1;
+        let first_occurrence = || FlawCount { flaw, count: 0, example: example.to_string() };
+        self.0.entry(flaw).or_insert_with(first_occurrence).count += 1;
     }
 
     #[must_use]

@@ -34,7 +34,8 @@ impl HazardKind {
     /// Returns the name for people, such as `lost update`.
     #[must_use]
     pub fn describe(self) -> String {
-        if self == Self::WaitingCircle { "deadlock" } else { self.into() }.replace('_', " ")
+        let name = if self == Self::WaitingCircle { "deadlock" } else { self.into() };
+        name.replace('_', " ")
     }
 }
 
@@ -97,8 +98,15 @@ impl Hazard {
         dataset: Dataset,
         remedy: impl Into<String>,
     ) -> Self {
-        let (runs, timeline, notes) = Default::default();
-        Self { kind, confidence, dataset, runs, timeline, notes, remedy: remedy.into() }
+        Self {
+            kind,
+            confidence,
+            dataset,
+            runs: Vec::new(),
+            timeline: Vec::new(),
+            notes: Vec::new(),
+            remedy: remedy.into(),
+        }
     }
 
     /// Returns the index of a run in `runs`, adding the run if it is new.

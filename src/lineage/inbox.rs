@@ -91,13 +91,14 @@ impl EventInbox {
     /// Returns why [`Self::add`] would reject an event that arrives now.
     #[must_use]
     pub fn check_time(&self, event: &LineageEvent, now: UnixMillis) -> Option<EventTimeError> {
-        let (age, lead) = (now.since(event.timestamp()), event.timestamp().since(now));
+        let age = now.since(event.timestamp());
+        let lead = event.timestamp().since(now);
         if lead > WORKFLOW_END_GRACE {
             return Some(EventTimeError::Future(lead.as_millis() / 1_000));
         }
         let is_explained = |current| {
             event.is_placeholder()
-                || event.is_from_dbt && matches!(event.content, EventContent::Run(..))
+                || (event.is_from_dbt && matches!(event.content, EventContent::Run(..)))
                 || is_late_delivery(current, event)
                 || self.seen.0.contains(&(event.timestamp(), NameHash::hash_value(event)))
         };
@@ -110,11 +111,11 @@ impl EventInbox {
     /// # Errors
     /// Returns [`EventTimeError`] if the event's timestamp is too far from `now`.
     pub fn add(&mut self, mut event: LineageEvent, now: UnixMillis) -> Result<(), EventTimeError> {
-        let untimely = self.check_time(&event, now);
-        match (untimely, &mut self.current) {
-            // LIVE-5
-            (Some(untimely), None) => {
-                let EventContent::Run(..) = event.content else { return Err(untimely) };
+        let time_error = self.check_time(&event, now);
+        match (time_error, &mut self.current) {
+            // LIVE-5: the rejected event may have been the run's end, so its run is excluded.
+            (Some(time_error), None) => {
+                let EventContent::Run(..) = event.content else { return Err(time_error) };
                 let nanos = now.as_millis().saturating_mul(NANOS_PER_MILLI);
                 let content = EventContent::Run(RunPhase::Other, Box::default());
                 event = LineageEvent { nanos, content, exclusion: ExclusionReason::ClockOff, ..event };
@@ -135,9 +136,13 @@ impl EventInbox {
                     let start = current.entry(event.run.key).or_insert(earliest_start(&event));
                     *start = event.timestamp().min(*start);
                 }
-                let parent = non_airflow_parent_run(&event).filter(|_| age > PROCESSING_DELAY);
-                for run in parent.into_iter().chain(is_unexplained.then_some(event.run.key)) {
-                    self.bursts.entry(run).or_insert((now, now)).1 = now;
+                if age > PROCESSING_DELAY
+                    && let Some(parent) = non_airflow_parent_run(&event)
+                {
+                    self.record_late_arrival(parent, now);
+                }
+                if is_unexplained {
+                    self.record_late_arrival(event.run.key, now);
                 }
             }
             (None, None) => {}
@@ -146,7 +151,13 @@ impl EventInbox {
         if self.events.insert(event) {
             self.bytes += bytes;
         }
-        untimely.map_or(Ok(()), Err)
+        time_error.map_or(Ok(()), Err)
+    }
+
+    /// Starts or extends the burst of late events from `run` and its child runs (LIVE-8).
+    fn record_late_arrival(&mut self, run: NameHash, now: UnixMillis) {
+        let (_, last) = self.bursts.entry(run).or_insert((now, now));
+        *last = now;
     }
 
     /// Removes and returns the events from before `time`, oldest first (LIVE-1).
@@ -158,7 +169,7 @@ impl EventInbox {
             .iter()
             .filter(|event| is_end_event(event) && event.exclusion != ExclusionReason::Late);
         let ended: BTreeSet<NameHash> = ends.map(|event| event.run.key).collect();
-        // LIVE-8
+        // LIVE-8: dbt sends all STARTs before the first end, so its models would appear to run concurrently.
         let awaits_end = |event: &LineageEvent| {
             let own = (event.exclusion == ExclusionReason::Late).then_some(event.run.key);
             non_airflow_parent_run(event).into_iter().chain(own).any(|run| self.bursts.contains_key(&run))
@@ -201,7 +212,7 @@ impl EventInbox {
 /// parent is only used to accept late batches of events, and Airflow tasks send theirs immediately.
 fn non_airflow_parent_run(event: &LineageEvent) -> Option<NameHash> {
     let EventContent::Run(_, facts) = &event.content else { return None };
-    facts.parent.filter(|_| facts.task.is_none())
+    if facts.task.is_some() { None } else { facts.parent }
 }
 
 /// Returns the start time of each run, ignoring events that are excluded from detection. The events must be

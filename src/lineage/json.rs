@@ -83,7 +83,10 @@ impl<'a> Json<'a> {
     }
 
     pub(crate) fn integer_part(self) -> Option<u64> {
-        self.0.split('.').next().filter(|_| !self.0.contains(['e', 'E']))?.parse().ok()
+        if self.0.contains(['e', 'E']) {
+            return None; // With an exponent, the digits before the point are not the integer part.
+        }
+        self.0.split('.').next()?.parse().ok()
     }
 }
 

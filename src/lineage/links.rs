@@ -18,7 +18,8 @@ use quorate_types::UnixMillis;
 pub(crate) struct DatasetLinks(BTreeMap<(Dataset, Dataset), UnixMillis>);
 
 fn symlink_pairs(mentions: &[DatasetMention]) -> impl Iterator<Item = (&Dataset, &Dataset)> {
-    let all = mentions.iter().flat_map(|it| it.symlinks.iter().map(move |link| (&it.dataset, link)));
+    let all =
+        mentions.iter().flat_map(|mention| mention.symlinks.iter().map(move |link| (&mention.dataset, link)));
     all.filter(|(_, link)| !link.is_sql_name())
 }
 
@@ -54,6 +55,7 @@ impl DatasetLinks {
             neighbours.entry(one).or_default().insert(other);
             neighbours.entry(other).or_default().insert(one);
         }
+        // Each connected group of names is represented by the data set of its first link in sorted order.
         let mut groups = BTreeMap::new();
         for (first, _) in all {
             let mut next = vec![first];

@@ -211,23 +211,24 @@ impl Tracker {
     /// Sets the rules version used from now on.
     pub fn set_rules_version(&mut self, version: RulesVersion) {
         // Open runs keep their old data set names, so races between them and new runs may be missed.
-        if self.runs.1.version < version.min(RulesVersion::Three) && self.has_events {
+        if self.runs.context().version < version.min(RulesVersion::Three) && self.has_events {
             self.record_missed_events(self.now);
         }
-        self.runs.1.version = version;
+        self.runs.context_mut().version = version;
     }
 
     /// Returns the tracker's history, or `None` under rules 2. It is saved separately, because the tracker's
     /// own encoding must stay compatible with rules 2.
     #[must_use]
     pub fn history(&self) -> Option<&TrackerHistory> {
-        self.runs.uses_rules_3().then_some(&self.runs.1.history)
+        self.runs.uses_rules_3().then_some(&self.runs.context().history)
     }
 
     /// Restores the saved [`Self::history`] and the rules version that it implies.
     pub fn restore_history(&mut self, history: Option<TrackerHistory>) {
-        self.runs.1.version = if history.is_some() { RulesVersion::Three } else { RulesVersion::Two };
-        self.runs.1.history = history.unwrap_or_default();
+        self.runs.context_mut().version =
+            if history.is_some() { RulesVersion::Three } else { RulesVersion::Two };
+        self.runs.context_mut().history = history.unwrap_or_default();
     }
 
     pub(crate) fn uses_rules_3(&self) -> bool {
@@ -240,15 +241,17 @@ impl Tracker {
             run.timestamp_problem().is_none()
                 && run.end_time_and_outcome().is_some_and(|(at, _)| self.now.since(at) < MAX_DELIVERY_DELAY)
         };
-        let is_current =
-            move |run: &&LineageRun| run.is_open(self.now) || self.runs.uses_rules_3() && has_just_ended(run);
-        self.runs.0.values().filter(is_current)
+        let is_current = move |run: &&LineageRun| {
+            run.is_open(self.now) || (self.runs.uses_rules_3() && has_just_ended(run))
+        };
+        self.runs.all().filter(is_current)
     }
 
     /// Records that events up to this time may have been missed.
     pub fn record_missed_events(&mut self, at: UnixMillis) {
         self.missed_at = self.missed_at.max(Some(at));
-        self.runs.1.history.last_loss = self.runs.1.history.last_loss.max(at);
+        let history = &mut self.runs.context_mut().history;
+        history.last_loss = history.last_loss.max(at);
     }
 
     /// Processes the events from before `now`, and returns the measurements for the period since the last
@@ -266,7 +269,7 @@ impl Tracker {
             let owners = window
                 .updated_runs
                 .iter()
-                .filter_map(|key| statements::statement_parent(&self.runs, self.runs.0.get(key)?));
+                .filter_map(|key| statements::statement_parent(&self.runs, self.runs.get(key)?));
             window.updated_runs.extend(Vec::from_iter(owners.map(|owner| owner.name.key)));
             window.unknown.extend(unknown::resources_with_lost_steps(&self.steps));
             if self.uncertainty_check(&window.updated_runs).has_lost_sql_without_parent() {
@@ -287,14 +290,7 @@ impl Tracker {
         self.runs.record_data_problems(Some(self.now), &mut measured.flaws);
         self.count_races(&mut window, &mut measured);
         self.count_deadlocks(since, &mut window.values, &mut measured);
-        let of_steps = window
-            .first_step
-            .map(|since| locks::find_lock_hazards(&self.steps, &self.runs, since, &mut measured.flaws));
-        for hazard in of_steps.into_iter().flatten().filter(|hazard| hazard.confidence > Confidence::Possible)
-        {
-            window.values.entry((SeriesSubject::Resource, hazard.dataset.clone())).or_default()[0] += 1;
-            measured.witnesses.push(hazard);
-        }
+        self.count_lock_hazards(&mut window, &mut measured);
         measured.witnesses.truncate(MAX_EXAMPLE_HAZARDS);
         let (open, dropped) = self.evict(&mut window);
         self.copy_gauges_to_aliases(&mut window);
@@ -317,6 +313,19 @@ impl Tracker {
         measured
     }
 
+    /// Counts the hazards in programs' own locks and accesses, if the window has new steps.
+    fn count_lock_hazards(&self, window: &mut WindowAccumulator, measured: &mut LineageMeasurement) {
+        let Some(since) = window.first_step else { return };
+        for hazard in locks::find_lock_hazards(&self.steps, &self.runs, since, &mut measured.flaws) {
+            if hazard.confidence > Confidence::Possible {
+                let resource = (SeriesSubject::Resource, hazard.dataset.clone());
+                let [unsafe_accesses, ..] = window.values.entry(resource).or_default();
+                *unsafe_accesses += 1;
+                measured.witnesses.push(hazard);
+            }
+        }
+    }
+
     const fn uncertainty_check<'a>(&'a self, updated_runs: &'a BTreeSet<NameHash>) -> UncertaintyCheck<'a> {
         UncertaintyCheck {
             runs: &self.runs,
@@ -330,7 +339,8 @@ impl Tracker {
     /// (LIVE-4). The missed events may have included the end of the access's run or, for a dbt model, its
     /// SQL.
     fn is_uncertain(&self, side: &RaceSide<'_>) -> bool {
-        let (run, last_loss) = (side.access.run, self.runs.1.history.last_loss);
+        let run = side.access.run;
+        let last_loss = self.runs.context().history.last_loss;
         let may_have_ended =
             !run.has_reported_end() && self.missed_at.is_some_and(|at| run.last_event_at <= at);
         let may_lack_sql = side.access.from <= last_loss
@@ -341,12 +351,13 @@ impl Tracker {
     }
 
     fn add(&mut self, mut event: LineageEvent, window: &mut WindowAccumulator) {
-        let (key, at) = (event.run.key, event.timestamp());
+        let key = event.run.key;
+        let at = event.timestamp();
         match &event.content {
             EventContent::Run(phase, facts) => {
-                let known = self.runs.0.get(&key);
+                let known = self.runs.get(&key);
                 // A run that reports late may have overlapped the runs of missed events.
-                if self.uses_rules_3() && known.is_none() && at <= self.runs.1.history.last_loss {
+                if self.uses_rules_3() && known.is_none() && at <= self.runs.context().history.last_loss {
                     window.unknown.extend(facts.mentions.iter().map(|mention| mention.dataset.clone()));
                 }
                 if known.is_none() && at <= self.forgotten_until {
@@ -358,7 +369,8 @@ impl Tracker {
                 }
                 let is_heartbeat = *phase == RunPhase::Running
                     && known.is_some_and(|run| run.end_time_and_outcome().is_none());
-                if self.runs.add(event) || self.uses_rules_3() && !is_heartbeat {
+                let may_reveal_overlap = self.runs.add(event);
+                if may_reveal_overlap || (self.uses_rules_3() && !is_heartbeat) {
                     window.updated_runs.insert(key);
                 }
             }
@@ -367,7 +379,10 @@ impl Tracker {
                     let resource = Dataset { namespace: event.run.namespace.clone(), name: name.clone() };
                     window.values.entry((SeriesSubject::Resource, resource)).or_default();
                 }
-                window.first_step = window.first_step.or(self.steps.insert(event).then_some(at));
+                let is_new = self.steps.insert(event);
+                if is_new && window.first_step.is_none() {
+                    window.first_step = Some(at);
+                }
             }
             EventContent::Pools(_) => {
                 if self.pools.get(&event.run.namespace).is_none_or(|known| *known < event) {
@@ -381,20 +396,24 @@ impl Tracker {
     /// Returns whether this window's gauges are incomplete because events were missed. Also expires open runs
     /// that have been silent for too long since the loss (LIVE-4).
     fn check_window_incomplete(&mut self, since: UnixMillis) -> bool {
-        let (Some(missed_at), now) = (self.missed_at, self.now) else { return false };
+        let Some(missed_at) = self.missed_at else { return false };
+        let now = self.now;
         if since <= missed_at {
             // A missing acquire would make later accesses look unprotected.
             self.steps.retain(|step| step.timestamp() > missed_at);
             return true;
         }
-        if now.since(missed_at) > MAX_INCOMPLETE_DURATION && self.uses_rules_3() {
-            let silent =
-                self.runs.0.values_mut().filter(|run| run.is_open(now) && run.last_event_at <= missed_at);
-            silent.for_each(|run| run.exclude(ExclusionReason::Unconfirmed));
-        } else if now.since(missed_at) > MAX_INCOMPLETE_DURATION {
-            self.runs.0.retain(|_, run| !run.is_open(now) || run.last_event_at > missed_at);
+        let may_have_ended = |run: &LineageRun| run.is_open(now) && run.last_event_at <= missed_at;
+        if now.since(missed_at) > MAX_INCOMPLETE_DURATION {
+            if self.uses_rules_3() {
+                for run in self.runs.all_mut().filter(|run| may_have_ended(run)) {
+                    run.exclude(ExclusionReason::Unconfirmed);
+                }
+            } else {
+                self.runs.retain(|run| !may_have_ended(run));
+            }
         }
-        let is_partial = self.runs.0.values().any(|run| run.is_open(now) && run.last_event_at <= missed_at);
+        let is_partial = self.runs.all().any(may_have_ended);
         self.missed_at = is_partial.then_some(missed_at);
         is_partial
     }
@@ -402,10 +421,11 @@ impl Tracker {
     /// Counts the races on each data set in this window (LIVE-2).
     fn count_races(&mut self, window: &mut WindowAccumulator, measured: &mut LineageMeasurement) {
         let LineageMeasurement { flaws, witnesses, .. } = measured;
-        let (before, mut counted) = (&self.runs.1.history.counted, BTreeSet::new());
+        let before = &self.runs.context().history.counted;
+        let mut counted = BTreeSet::new();
         let mut is_new = |race: &Race<'_>, is_uncertain: bool| {
             let [one, other] = race.sides.map(|side| (side.access.run.name.key, side.access.spelling));
-            let has_news = window.updated_runs.contains(&one.0) || window.updated_runs.contains(&other.0);
+            let has_news = race.involves_any(&window.updated_runs);
             if !self.runs.uses_rules_3() {
                 return has_news;
             }
@@ -416,54 +436,45 @@ impl Tracker {
             // Any run can reveal a race between two others. But evicting a run can make a race appear
             // falsely, and so can a full history.
             let is_recent = race.sides.iter().any(|side| side.start_time() > self.forgotten_until);
-            !before.contains(&id) && (has_news || is_recent && before.len() < MAX_REMEMBERED_RACES)
+            !before.contains(&id) && (has_news || (is_recent && before.len() < MAX_REMEMBERED_RACES))
         };
         let search = RaceSearchOptions { least: Confidence::Observed, is_live: true };
         races::visit_races(&self.runs, search, flaws, |dataset, races, is_cut| {
-            let (mut writers, mut stale, mut readers, mut unpooled) =
-                <(RacingRuns, RacingRuns, RacingRuns, RacingRuns)>::default();
+            let mut tally = RaceTally::default();
             for race in races {
                 let is_uncertain = race.sides.iter().any(|side| self.is_uncertain(side));
                 let is_new = is_new(race, is_uncertain);
                 let is_past = race.sides.iter().any(|side| side.access.to <= window.since);
                 if is_uncertain {
-                    let has_news =
-                        race.sides.iter().any(|side| window.updated_runs.contains(&side.access.run.name.key));
-                    window.unknown.extend((has_news || !is_past).then(|| dataset.clone()));
+                    if race.involves_any(&window.updated_runs) || !is_past {
+                        window.unknown.insert(dataset.clone());
+                    }
+                    continue;
                 }
-                if is_uncertain || is_past && !is_new {
+                if is_past && !is_new {
                     continue;
                 }
                 if is_new && witnesses.len() < MAX_EXAMPLE_HAZARDS {
                     witnesses.push(race.to_hazard(dataset));
                 }
-                let is_write = race.kind != HazardKind::ReadWhileWritten;
-                writers.add(race, |_| is_write);
-                unpooled.add(race, |_| is_write && race.shared_pool().is_none());
-                stale.add(race, |_| race.kind == HazardKind::LostUpdate);
-                readers.add(race, |side| side.table_effect().write.is_none());
+                tally.add(race);
             }
-            // Of the updates that overwrite each other, one survives.
-            let counts = [
-                writers.peak_concurrency(),
-                stale.0.len().saturating_sub(1),
-                readers.0.len(),
-                unpooled.0.len(),
-            ];
-            window.values.insert((SeriesSubject::Table, dataset.clone()), counts);
+            window.values.insert((SeriesSubject::Table, dataset.clone()), tally.gauge_values());
             if is_cut {
                 window.unknown.insert(dataset.clone());
             }
         });
-        self.runs.1.history.counted = counted;
+        self.runs.context_mut().history.counted = counted;
     }
 
     /// Creates gauge series for each data set on which a race may have been missed. Then copies every data
     /// set's gauge values to the other names by which it is known.
     fn copy_gauges_to_aliases(&self, window: &mut WindowAccumulator) {
         let groups = self.runs.representative_names();
-        let firsts = window.unknown.iter().filter_map(|name| groups.get(name));
-        window.unknown.extend(Vec::from_iter(firsts.map(|first| (*first).clone())));
+        let representatives = window.unknown.iter().filter_map(|name| groups.get(name));
+        window
+            .unknown
+            .extend(Vec::from_iter(representatives.map(|representative| (*representative).clone())));
         for name in &window.unknown {
             let has_series = |subject| {
                 let key = (subject, name.clone());
@@ -473,11 +484,12 @@ impl Tracker {
                 window.values.entry((SeriesSubject::Table, name.clone())).or_default();
             }
         }
-        for (name, first) in groups {
-            if window.unknown.contains(first) {
+        for (name, representative) in groups {
+            if window.unknown.contains(representative) {
                 window.unknown.insert(name.clone());
             }
-            if let Some(counts) = window.values.get(&(SeriesSubject::Table, first.clone())).copied() {
+            if let Some(counts) = window.values.get(&(SeriesSubject::Table, representative.clone())).copied()
+            {
                 window.values.insert((SeriesSubject::Table, name.clone()), counts);
             }
         }
@@ -489,26 +501,24 @@ impl Tracker {
         values: &mut GaugeValues,
         measured: &mut LineageMeasurement,
     ) {
-        let mut capacity = RetentionBudget::default();
-        self.pools
-            .retain(|_, asked| since < asked.timestamp().plus(POOL_SNAPSHOT_TTL) && capacity.admit(asked));
+        let mut budget = RetentionBudget::default();
+        self.pools.retain(|_, snapshot| {
+            since < snapshot.timestamp().plus(POOL_SNAPSHOT_TTL) && budget.admit(snapshot)
+        });
         let sensors = deadlocks::sensor_runs(&self.runs);
-        for (namespace, asked) in &self.pools {
-            let EventContent::Pools(pools) = &asked.content else { continue };
+        for (namespace, snapshot) in &self.pools {
+            let EventContent::Pools(pools) = &snapshot.content else { continue };
             for pool in pools {
-                values
-                    .entry((
-                        SeriesSubject::Pool,
-                        Dataset { namespace: namespace.clone(), name: pool.name.clone() },
-                    ))
-                    .or_default();
+                let dataset = Dataset { namespace: namespace.clone(), name: pool.name.clone() };
+                values.entry((SeriesSubject::Pool, dataset)).or_default();
             }
-            for hazard in deadlocks::find_deadlocks_in_pools(asked, &sensors) {
+            for hazard in deadlocks::find_deadlocks_in_pools(snapshot, &sensors) {
                 let pool = (SeriesSubject::Pool, hazard.dataset.clone());
                 if self.known.get(&pool).is_none_or(|known| known.last_hazard < since) {
                     measured.witnesses.push(hazard);
                 }
-                values.entry(pool).or_default()[0] = 1;
+                let [is_deadlocked, ..] = values.entry(pool).or_default();
+                *is_deadlocked = 1;
             }
         }
     }
@@ -517,12 +527,15 @@ impl Tracker {
     /// the series limit. Names with the latest hazards take priority, then the oldest names, to minimize
     /// series churn.
     fn add_gauges(&mut self, window: &WindowAccumulator, gauges: &mut Vec<Gauge>) -> usize {
-        let (now, values) = (self.now, &window.values);
+        let now = self.now;
+        let values = &window.values;
         for (name, counts) in values {
             let new = SeriesUsage { first_used: now, last_used: now, last_hazard: UnixMillis::ZERO };
             let known = self.known.entry(name.clone()).or_insert(new);
             known.last_used = now;
-            if *counts != [0; 4] || window.unknown.contains(&name.1) {
+            let (_, dataset) = name;
+            let has_hazard = counts.iter().any(|count| *count > 0);
+            if has_hazard || window.unknown.contains(dataset) {
                 known.last_hazard = now;
             }
         }
@@ -544,8 +557,8 @@ impl Tracker {
                 }
             }
         }
-        let mut capacity = RetentionBudget::default();
-        self.known = ranked.into_iter().take_while(|entry| capacity.admit(entry)).collect();
+        let mut budget = RetentionBudget::default();
+        self.known = ranked.into_iter().take_while(|entry| budget.admit(entry)).collect();
         counted.values().map(|count| count.saturating_sub(MAX_DATASETS)).sum()
     }
 
@@ -553,41 +566,39 @@ impl Tracker {
     /// dropped.
     fn evict(&mut self, window: &mut WindowAccumulator) -> (usize, usize) {
         let now = self.now;
-        let mut capacity = RetentionBudget::default();
+        let mut budget = RetentionBudget::default();
         let steps = std::mem::take(&mut self.steps).into_iter().rev();
         self.steps = steps
-            .take_while(|step| now.since(step.timestamp()) < MAX_DELIVERY_DELAY && capacity.admit(step))
+            .take_while(|step| now.since(step.timestamp()) < MAX_DELIVERY_DELAY && budget.admit(step))
             .collect();
 
         // A run may name its outputs only when it ends, so the runs that overlap it are kept until then.
         let retention = if self.uses_rules_3() { ENDED_RUN_RETENTION } else { MAX_DELIVERY_DELAY };
-        let starts = self.current_runs().filter_map(|run| Some(run.observed_range()?.0));
+        let starts = self.current_runs().filter_map(LineageRun::first_observed_at);
         let needed_from = starts.fold(now.minus(retention), UnixMillis::min);
-        let mut capacity = RetentionBudget::default();
-        self.runs
-            .1
-            .history
-            .links
-            .retain_newest(|pair, at| now.since(at) < MAX_IDLE_TIME && capacity.admit(pair));
+        let mut budget = RetentionBudget::default();
+        let links = &mut self.runs.context_mut().history.links;
+        links.retain_newest(|pair, at| now.since(at) < MAX_IDLE_TIME && budget.admit(pair));
         // A statement is needed for as long as the run that it belongs to.
-        let ages = self.runs.0.iter().map(|(key, run)| {
-            (
-                statements::statement_parent(&self.runs, run)
-                    .map_or(last_activity(run), |owner| last_activity(owner).max(last_activity(run))),
-                *key,
-            )
+        let ages = self.runs.iter().map(|(key, run)| {
+            let own = last_activity(run);
+            let parent = statements::statement_parent(&self.runs, run);
+            (parent.map_or(own, |parent| last_activity(parent).max(own)), *key)
         });
         let is_needed = self.runs_to_retain(needed_from);
-        let (mut open, mut ended, mut kept, mut dropped) =
-            (RetentionBudget::default(), RetentionBudget::default(), 0, 0);
+        let mut open_budget = RetentionBudget::default();
+        let mut ended_budget = RetentionBudget::default();
+        let mut kept = 0;
+        let mut dropped = 0;
         for (at, key) in ages.collect::<BTreeSet<_>>().into_iter().rev() {
-            let (run, is_recent) = (&self.runs.0[&key], now.since(at) < MAX_IDLE_TIME);
+            let run = self.runs.get(&key).expect("each key is removed at most once");
+            let is_recent = now.since(at) < MAX_IDLE_TIME;
             if !run.is_open(now) {
-                if is_recent && (at >= needed_from || is_needed.contains(&key)) && ended.admit(run) {
+                if is_recent && (at >= needed_from || is_needed.contains(&key)) && ended_budget.admit(run) {
                     continue;
                 }
                 self.forgotten_until = self.forgotten_until.max(at);
-            } else if is_recent && open.admit(run) {
+            } else if is_recent && open_budget.admit(run) {
                 kept += 1;
                 continue;
             } else {
@@ -596,7 +607,7 @@ impl Tracker {
                     window.unknown.extend(run.facts.mentions.iter().map(|mention| mention.dataset.clone()));
                 }
             }
-            self.runs.0.remove(&key);
+            self.runs.remove(&key);
         }
         (kept, dropped)
     }
@@ -604,24 +615,53 @@ impl Tracker {
     /// Returns the runs that must stay in memory under rules 3 even if they ended before `needed_from`,
     /// because they may still affect race detection.
     fn runs_to_retain(&self, needed_from: UnixMillis) -> BTreeSet<NameHash> {
-        let runs = || self.runs.0.values().filter(|_| self.uses_rules_3());
+        if !self.uses_rules_3() {
+            return BTreeSet::new();
+        }
         // A run's children and upstream tasks determine how it writes, so a workflow is evicted as a whole.
-        let recent = runs().filter(|run| last_activity(run) >= needed_from);
+        let recent = self.runs.all().filter(|run| last_activity(run) >= needed_from);
         let workflows: BTreeSet<NameHash> = recent.map(|run| self.runs.outermost_run(run)).collect();
         let is_needed = |run: &&LineageRun| {
             let may_report_end = !run.has_reported_end()
                 && (run.observed_range().is_some() || run.timestamp_problem().is_some());
             // RACE-6 needs no overlap in time.
-            let has_version = run.facts.mentions.iter().any(|it| it.write.is_some() && it.version.is_some());
+            let has_version =
+                run.facts.mentions.iter().any(|mention| mention.write.is_some() && mention.version.is_some());
             may_report_end || has_version || workflows.contains(&self.runs.outermost_run(run))
         };
-        runs().filter(is_needed).map(|run| run.name.key).collect()
+        self.runs.all().filter(is_needed).map(|run| run.name.key).collect()
     }
 }
 
 /// Returns the time of a run's last event or of its presumed end, whichever is later.
 fn last_activity(run: &LineageRun) -> UnixMillis {
     run.end_time_and_outcome().map_or(run.last_event_at, |(end, _)| end.max(run.last_event_at))
+}
+
+/// The runs that race on one data set, by the gauge that counts them.
+#[derive(Default)]
+struct RaceTally {
+    writers: RacingRuns,
+    stale_writers: RacingRuns,
+    readers: RacingRuns,
+    unpooled_writers: RacingRuns,
+}
+
+impl RaceTally {
+    fn add(&mut self, race: &Race<'_>) {
+        let is_between_writers = race.kind != HazardKind::ReadWhileWritten;
+        self.writers.add(race, |_| is_between_writers);
+        self.unpooled_writers.add(race, |_| is_between_writers && race.shared_pool().is_none());
+        self.stale_writers.add(race, |_| race.kind == HazardKind::LostUpdate);
+        self.readers.add(race, |side| side.table_effect().write.is_none());
+    }
+
+    /// Returns the values of a table's gauges, in the order of its metrics.
+    fn gauge_values(&self) -> [usize; 4] {
+        // Of the updates that overwrite each other, one survives.
+        let lost_updates = self.stale_writers.count().saturating_sub(1);
+        [self.writers.peak_concurrency(), lost_updates, self.readers.count(), self.unpooled_writers.count()]
+    }
 }
 
 /// The runs involved in races, each with the start and end of its access.
@@ -634,15 +674,18 @@ impl RacingRuns {
         self.0.extend(sides.map(|side| (side.access.run.name.key, (side.start_time(), side.access.to))));
     }
 
+    fn count(&self) -> usize {
+        self.0.len()
+    }
+
     /// Returns the peak number of concurrent runs. The result is at least two if any run races, because data
     /// set versions can prove a race between runs that never overlapped.
     fn peak_concurrency(&self) -> usize {
         let (mut starts, mut ends): (Vec<_>, Vec<_>) = self.0.values().copied().unzip();
         starts.sort_unstable();
         ends.sort_unstable();
-        let running = |(started, at): (usize, &UnixMillis)| {
-            started.saturating_sub(ends.partition_point(|end| end <= at))
-        };
-        (1..).zip(&starts).map(running).max().map_or(0, |most| most.max(2))
+        let ended_by = |at: &UnixMillis| ends.partition_point(|end| end <= at);
+        let running = (1_usize..).zip(&starts).map(|(started, at)| started.saturating_sub(ended_by(at)));
+        running.max().map_or(0, |most| most.max(2))
     }
 }

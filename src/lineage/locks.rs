@@ -21,7 +21,7 @@ use crate::{
     flaws::{Flaw, Flaws},
     hazard::{Confidence, Hazard, HazardKind},
     rows::NameHash,
-    run::Runs,
+    run::{LineageRun, Runs},
 };
 use quorate_types::UnixMillis;
 
@@ -73,7 +73,13 @@ struct VectorClock(Vec<u32>);
 impl VectorClock {
     fn join(&mut self, other: &Self) {
         self.0.resize(self.0.len().max(other.0.len()), 0);
-        self.0.iter_mut().zip(&other.0).for_each(|(own, other)| *own = (*own).max(*other));
+        for (own, other) in self.0.iter_mut().zip(&other.0) {
+            *own = (*own).max(*other);
+        }
+    }
+
+    fn tick_at(&self, index: usize) -> Option<u32> {
+        self.0.get(index).copied()
     }
 }
 
@@ -96,9 +102,9 @@ struct Clocks<'a> {
 impl Clocks<'_> {
     fn clock_entry(&mut self, run: NameHash) -> &mut (usize, VectorClock) {
         let index = self.runs.len();
-        self.runs
-            .entry(run)
-            .or_insert_with(|| (index, VectorClock((0..=index).map(|it| u32::from(it == index)).collect())))
+        self.runs.entry(run).or_insert_with(|| {
+            (index, VectorClock((0..=index).map(|position| u32::from(position == index)).collect()))
+        })
     }
 
     /// Returns a copy of a run's vector clock for another clock to merge. Then increments the run's clock, so
@@ -111,7 +117,16 @@ impl Clocks<'_> {
     }
 
     fn happens_before(&self, done: &ClockedStep<'_>, run: NameHash) -> bool {
-        self.runs[&run].1.0.get(self.runs[&done.step.run].0).is_some_and(|tick| *tick >= done.tick)
+        let (_, clock) = &self.runs[&run];
+        let (earlier_index, _) = self.runs[&done.step.run];
+        clock.tick_at(earlier_index).is_some_and(|tick| tick >= done.tick)
+    }
+
+    /// Merges `other` into a run's clock, so that all steps that `other` covers happen before the run's next
+    /// one.
+    fn join_into(&mut self, run: NameHash, other: &VectorClock) {
+        let (_, clock) = self.clock_entry(run);
+        clock.join(other);
     }
 }
 
@@ -145,67 +160,65 @@ pub(crate) fn find_lock_hazards(
         })
     });
     let steps: Vec<ProgramStep<'_>> = steps.collect();
-    let (clocks, held, nested, found) = Default::default();
+
     let mut checker = HappensBeforeChecker {
         runs,
         since,
         unclear: find_ambiguous_runs(&steps, flaws),
-        clocks,
-        held,
-        nested,
-        found,
+        clocks: Clocks::default(),
+        held: BTreeMap::new(),
+        nested: BTreeMap::new(),
+        found: BTreeMap::new(),
     };
     let mut edges = forks_and_joins(&steps, runs).into_iter().peekable();
     for (index, step) in steps.iter().enumerate() {
-        let mut free_capacity = |clocks: &mut Clocks<'_>, run| {
+        let mut reset_if_full = |clocks: &mut Clocks<'_>, run| {
             if clocks.runs.len() >= MAX_RUNS && !clocks.runs.contains_key(&run) {
                 flaws.record(Flaw::TooManyAtOnce, &step.event.run);
                 *clocks = Clocks::default();
             }
         };
-        while let Some((_, _, from, to)) = edges.next_if(|edge| edge.0 <= index) {
-            free_capacity(&mut checker.clocks, to);
+        while let Some(RunEdge { from, to, .. }) = edges.next_if(|edge| edge.before_step <= index) {
+            reset_if_full(&mut checker.clocks, to);
             if checker.clocks.runs.contains_key(&from) {
                 let clock = checker.clocks.copy_and_increment_clock(from);
-                checker.clocks.clock_entry(to).1.join(&clock);
+                checker.clocks.join_into(to, &clock);
             }
         }
-        free_capacity(&mut checker.clocks, step.run);
+        reset_if_full(&mut checker.clocks, step.run);
         checker.process_step(*step);
     }
     checker.found.into_values().flat_map(BTreeMap::into_values).collect()
 }
 
-/// Returns the fork and join edges (LOCK-1) as step index, time, source run and target run. Run times have
-/// only millisecond precision, so within one millisecond a run's start is ordered as late as possible and its
-/// end as early as possible.
-fn forks_and_joins(
-    steps: &[ProgramStep<'_>],
-    runs: &Runs,
-) -> BTreeSet<(usize, UnixMillis, NameHash, NameHash)> {
+/// A fork or a join: the earlier steps of run `from` happen before the later steps of run `to`.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RunEdge {
+    /// The index of the first step that follows the edge.
+    before_step: usize,
+    at: UnixMillis,
+    from: NameHash,
+    to: NameHash,
+}
+
+/// Returns the fork and join edges (LOCK-1). Run times have only millisecond precision, so within one
+/// millisecond a run's start is ordered as late as possible and its end as early as possible.
+fn forks_and_joins(steps: &[ProgramStep<'_>], runs: &Runs) -> BTreeSet<RunEdge> {
     let mut spans: BTreeMap<NameHash, (usize, usize)> = BTreeMap::new();
     for (index, step) in steps.iter().enumerate() {
-        spans.entry(step.run).or_insert((index, index)).1 = index;
+        let (_, last) = spans.entry(step.run).or_insert((index, index));
+        *last = index;
     }
     let mut edges = BTreeSet::new();
     for (key, (first, last)) in spans {
-        let Some((run, parent)) = runs.0.get(&key).and_then(|run| Some((run, run.facts.parent?))) else {
-            continue;
-        };
+        let Some(run) = runs.get(&key) else { continue };
+        let Some(parent) = run.facts.parent else { continue };
         let start = run.start_time().unwrap_or(steps[first].event.timestamp());
-        edges.insert((
-            steps.partition_point(|it| it.event.timestamp() <= start).min(first),
-            start,
-            parent,
-            key,
-        ));
-        if let Some((end, _)) = run.end_time_and_outcome() {
-            edges.insert((
-                steps.partition_point(|it| it.event.timestamp() < end).max(last + 1),
-                end,
-                key,
-                parent,
-            ));
+        let before_step = steps.partition_point(|step| step.event.timestamp() <= start).min(first);
+        edges.insert(RunEdge { before_step, at: start, from: parent, to: key });
+        if let Some(end) = run.end_time() {
+            let before_step = steps.partition_point(|step| step.event.timestamp() < end).max(last + 1);
+            edges.insert(RunEdge { before_step, at: end, from: key, to: parent });
         }
     }
     edges
@@ -225,9 +238,8 @@ fn find_ambiguous_runs<'a>(
     };
     let instant = |step: &ProgramStep<'_>| (step.event.nanos, step.event.sequence, step.run);
     for (index, step) in steps.iter().enumerate() {
-        if step.event.exclusion != ExclusionReason::None
-            || (index > 0 && instant(&steps[index - 1]) == instant(step))
-        {
+        let ties_with_previous = index > 0 && instant(&steps[index - 1]) == instant(step);
+        if step.event.exclusion != ExclusionReason::None || ties_with_previous {
             mark(step.event, None);
         }
         let holder = holders.get_mut(&step.resource).filter(|(_, depth)| *depth > 0);
@@ -235,11 +247,13 @@ fn find_ambiguous_runs<'a>(
             (StepOperation::Acquire, Some((by, depth))) if by.run.key == step.run => *depth += 1,
             (StepOperation::Release, Some((by, depth))) if by.run.key == step.run => *depth -= 1,
             (StepOperation::Acquire, holder) => {
+                // Another run still holds the lock, so its release is missing.
                 if let Some((by, _)) = holder {
                     mark(by, None);
                 }
                 holders.insert(step.resource, (step.event, 1));
             }
+            // The run does not hold the lock, so its acquire is missing.
             (StepOperation::Release, _) => mark(step.event, Some(step.event)),
             (StepOperation::Read | StepOperation::Write, _) => {}
         }
@@ -259,7 +273,7 @@ impl<'a> HappensBeforeChecker<'a> {
                     held.push(step);
                 }
                 let released = self.clocks.locks.get(&step.resource).cloned().unwrap_or_default();
-                self.clocks.clock_entry(step.run).1.join(&released);
+                self.clocks.join_into(step.run, &released);
                 if own.is_none() && !done.held.is_empty() {
                     self.record_nested_acquire(&done);
                 }
@@ -280,13 +294,17 @@ impl<'a> HappensBeforeChecker<'a> {
         let ProgramStep { run, resource, operation, .. } = done.step;
         let mut history = self.clocks.histories.remove(&resource).unwrap_or_default();
         let writes = operation == StepOperation::Write;
-        let own_read = history.reads.remove(&run).filter(|_| writes);
-        let between = own_read.as_ref().zip(history.write.as_ref()).filter(|(read, write)| {
-            read.step.event < write.step.event && !self.is_ordered_by_lifetime(&write.step, &done.step)
-        });
-        if let Some((read, write)) = between {
+        let own_read = history.reads.remove(&run);
+        // LOCK-3: another run wrote between this run's read and its write.
+        if writes
+            && let Some(read) = &own_read
+            && let Some(write) = &history.write
+            && read.step.event < write.step.event
+            && !self.is_ordered_by_lifetime(&write.step, &done.step)
+        {
             self.record_hazard(HazardKind::NonAtomicAccess, &[read, write, &done]);
         }
+        // LOCK-2: a read conflicts only with a write, but a write also conflicts with reads.
         let reads = writes.then(|| history.reads.values()).into_iter().flatten();
         let unprotected = history.write.iter().chain(reads).find(|earlier| {
             !self.clocks.happens_before(earlier, run)
@@ -307,24 +325,29 @@ impl<'a> HappensBeforeChecker<'a> {
     /// Returns whether `earlier` is known to happen before `later` just from the start and end times of their
     /// runs, without considering locks (LOCK-1).
     fn is_ordered_by_lifetime(&self, earlier: &ProgramStep<'_>, later: &ProgramStep<'_>) -> bool {
-        let (first, second) = (self.runs.0.get(&earlier.run), self.runs.0.get(&later.run));
-        let (end, start) = (
-            first.and_then(|run| Some(run.end_time_and_outcome()?.0)),
-            second.and_then(|run| Some(run.observed_range()?.0)),
-        );
-        let is_forked = second.is_some_and(|run| run.facts.parent == Some(earlier.run))
-            && start >= Some(earlier.event.timestamp());
-        let is_child = first.is_some_and(|run| run.facts.parent == Some(later.run));
-        let is_first = |end| start.is_some_and(|start| end <= start && start <= later.event.timestamp());
-        is_forked || end.is_some_and(|end| is_first(end) || (is_child && end <= later.event.timestamp()))
+        let earlier_run = self.runs.get(&earlier.run);
+        let later_run = self.runs.get(&later.run);
+        let later_start = later_run.and_then(LineageRun::first_observed_at);
+        let was_forked_afterwards = later_run.is_some_and(|run| run.facts.parent == Some(earlier.run))
+            && later_start.is_some_and(|start| start >= earlier.event.timestamp());
+        if was_forked_afterwards {
+            return true;
+        }
+        let Some(earlier_run) = earlier_run else { return false };
+        let Some(end) = earlier_run.end_time() else { return false };
+        let ended_before_start =
+            later_start.is_some_and(|start| end <= start && start <= later.event.timestamp());
+        let was_joined = earlier_run.facts.parent == Some(later.run) && end <= later.event.timestamp();
+        ended_before_start || was_joined
     }
 
     /// Records a nested acquire and checks it for a lock order cycle (LOCK-4).
     fn record_nested_acquire(&mut self, done: &ClockedStep<'a>) {
-        let (mut path, mut budget) = (vec![done], MAX_SEARCHED_LOCK_PAIRS);
+        let mut path = vec![done];
+        let mut budget = MAX_SEARCHED_LOCK_PAIRS;
         if done.step.event.timestamp() >= self.since && self.find_cycle(&mut path, &mut budget) {
-            let circle: Vec<ClockedStep<'a>> = path.into_iter().rev().cloned().collect();
-            self.record_hazard(HazardKind::LockOrder, &circle.iter().collect::<Vec<_>>());
+            let cycle: Vec<ClockedStep<'a>> = path.into_iter().rev().cloned().collect();
+            self.record_hazard(HazardKind::LockOrder, &cycle.iter().collect::<Vec<_>>());
         }
         for lock in &done.held {
             let takers = self.nested.entry(lock.resource).or_default().entry(done.step.resource).or_default();
@@ -346,13 +369,13 @@ impl<'a> HappensBeforeChecker<'a> {
                 break;
             }
             *budget -= 1;
-            let excludes = |it: &&ClockedStep<'a>| {
-                it.step.run == next.step.run
-                    || it.shares_a_lock(next)
-                    || self.is_ordered_by_lifetime(&next.step, &it.step)
-                    || self.is_ordered_by_lifetime(&it.step, &next.step)
+            let cannot_deadlock_with = |member: &&ClockedStep<'a>| {
+                member.step.run == next.step.run
+                    || member.shares_a_lock(next)
+                    || self.is_ordered_by_lifetime(&next.step, &member.step)
+                    || self.is_ordered_by_lifetime(&member.step, &next.step)
             };
-            if !path.iter().any(excludes) {
+            if !path.iter().any(cannot_deadlock_with) {
                 path.push(next);
                 if self.find_cycle(path, budget) {
                     return true;
@@ -388,7 +411,8 @@ impl<'a> HappensBeforeChecker<'a> {
             "protect every access with the same lock, and keep holding it between a read and the write \
                  that depends on that read"
         };
-        let dataset = Dataset { namespace: resource.0.to_owned(), name: resource.1.to_owned() };
+        let (namespace, name) = resource;
+        let dataset = Dataset { namespace: namespace.to_owned(), name: name.to_owned() };
         let mut hazard = Hazard::new(kind, confidence, dataset, remedy);
         let steps = witness.iter().flat_map(|done| done.held.iter().chain([&done.step]));
         for (event, step) in steps.map(|step| (step.event, step)).collect::<BTreeMap<_, _>>() {
@@ -398,7 +422,8 @@ impl<'a> HappensBeforeChecker<'a> {
                 StepOperation::Write => "writes",
                 StepOperation::Release => "releases",
             };
-            hazard.add_timeline_entry(event.timestamp(), &event.run, format!("{verb} {}", step.resource.1));
+            let (_, name) = step.resource;
+            hazard.add_timeline_entry(event.timestamp(), &event.run, format!("{verb} {name}"));
         }
         if let Some(done) = unclear {
             hazard.add_run_note(

@@ -85,7 +85,8 @@ impl LineageEvent {
 /// the run ended, the run's data sets, and its parent run, to which its SQL may belong.
 pub(crate) fn placeholder_content(phase: RunPhase, facts: RunMetadata) -> EventContent {
     let phase = if matches!(phase, RunPhase::Complete | RunPhase::Fail) { phase } else { RunPhase::Other };
-    let script = facts.script.filter(|_| facts.task.is_none()).map(|_| SqlEffects::empty());
+    let may_be_statement = facts.script.is_some() && facts.task.is_none();
+    let script = may_be_statement.then(SqlEffects::empty);
     let RunMetadata { parent, mentions, .. } = facts;
     EventContent::Run(phase, Box::new(RunMetadata { parent, mentions, script, ..RunMetadata::default() }))
 }

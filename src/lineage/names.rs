@@ -83,18 +83,23 @@ fn scheme_of(namespace: &str) -> &str {
     parts.next().filter(|first| *first != "arn").or_else(|| parts.nth(1)).unwrap_or_default()
 }
 
+fn naming_style(dataset: &Dataset) -> NamingStyle {
+    let (_, _, style) = scheme_conventions(scheme_of(&dataset.namespace));
+    style
+}
+
 pub(crate) fn is_stream(dataset: &Dataset) -> bool {
-    scheme_conventions(scheme_of(&dataset.namespace)).2 == NamingStyle::Stream
+    naming_style(dataset) == NamingStyle::Stream
 }
 
 pub(crate) fn is_path(dataset: &Dataset) -> bool {
-    matches!(scheme_conventions(scheme_of(&dataset.namespace)).2, NamingStyle::Object | NamingStyle::Path)
+    matches!(naming_style(dataset), NamingStyle::Object | NamingStyle::Path)
 }
 
 /// Returns the directories that a data set lies in, if it is a path.
 pub(crate) fn parent_directories(dataset: &Dataset) -> impl Iterator<Item = &str> {
-    let is_path = is_path(dataset);
-    dataset.name.rmatch_indices('/').filter(move |_| is_path).map(|(end, _)| &dataset.name[..end])
+    let path = if is_path(dataset) { dataset.name.as_str() } else { "" };
+    path.rmatch_indices('/').map(|(end, _)| &path[..end])
 }
 
 /// Returns a namespace without its port. One server may listen on several ports.
@@ -165,9 +170,10 @@ fn normalize_host(scheme: &str, host: &str, default_port: &str) -> String {
         "fabric-warehouse" => {
             let host = host.replace(',', ":");
             let is_zone =
-                |(index, label): &(usize, &str)| *index == 1 && label.len() == 3 && label.starts_with('z');
-            let labels = host.trim_end_matches(":1433").split('.').enumerate().filter(|it| !is_zone(it));
-            Vec::from_iter(labels.map(|(_, label)| label)).join(".")
+                |index: usize, label: &str| index == 1 && label.len() == 3 && label.starts_with('z');
+            let labels = host.trim_end_matches(":1433").split('.').enumerate();
+            let kept = labels.filter(|(index, label)| !is_zone(*index, label));
+            Vec::from_iter(kept.map(|(_, label)| label)).join(".")
         }
         _ => host.to_owned(),
     }
@@ -186,7 +192,8 @@ fn count_table_components(parts: &[&str]) -> usize {
 fn normalize_name(namespace: String, name: &str) -> CanonicalName {
     let unquoted = |name: &str| name.replace(['"', '`', '[', ']'], "");
     let (scheme, _, style) = scheme_conventions(scheme_of(&namespace));
-    let (mut rows, mut partition) = (RowSet::default(), String::new());
+    let mut rows = RowSet::default();
+    let mut partition = String::new();
     let name = match style {
         NamingStyle::Table if scheme == "bigquery" => {
             let name = unquoted(name).replace(':', ".");
@@ -198,10 +205,10 @@ fn normalize_name(namespace: String, name: &str) -> CanonicalName {
         NamingStyle::LowerTable => unquoted(name).to_lowercase(),
         // Every second piece is inside quotes.
         NamingStyle::UpperTable => {
-            let piece = |(index, text): (usize, &str)| {
-                if index % 2 == 0 { text.to_uppercase() } else { text.to_owned() }
-            };
-            name.split('"').enumerate().map(piece).collect()
+            let pieces = name.split('"').enumerate();
+            pieces
+                .map(|(index, text)| if index % 2 == 0 { text.to_uppercase() } else { text.to_owned() })
+                .collect()
         }
         NamingStyle::Object | NamingStyle::Path => {
             let parts = Vec::from_iter(name.split('/').filter(|part| !part.is_empty()));
@@ -227,28 +234,31 @@ pub fn copy_gauges_to_alternate_names(
         Some((namespace, name))
     }
     let mut spellings: BTreeMap<(&str, Option<String>), Vec<_>> = BTreeMap::new();
-    for own in
-        gauges.iter().filter_map(namespace_and_name).map(|(namespace, _)| namespace).collect::<BTreeSet<_>>()
-    {
+    let namespaces: BTreeSet<&str> =
+        gauges.iter().filter_map(namespace_and_name).map(|(namespace, _)| namespace).collect();
+    for own in namespaces {
         for (namespace, name) in wanted {
-            let meant =
+            let canonical =
                 canonicalize_name(namespace.unwrap_or(own), name.unwrap_or_default(), RulesVersion::Three)
                     .dataset;
-            if meant.namespace == own {
-                spellings.entry((own, name.map(|_| meant.name))).or_default().push((*namespace, *name));
+            if canonical.namespace == own {
+                spellings.entry((own, name.map(|_| canonical.name))).or_default().push((*namespace, *name));
             }
         }
     }
-    let mut more = Vec::new();
-    for (gauge, own) in gauges.iter().filter_map(|gauge| Some((gauge, namespace_and_name(gauge)?))) {
-        let keys = [(own.0, Some(own.1.to_owned())), (own.0, None)];
-        let spelled = keys.iter().filter_map(|key| spellings.get(key)).flatten();
-        let spelled: BTreeSet<_> =
-            spelled.map(|(namespace, name)| (namespace.unwrap_or(own.0), name.unwrap_or(own.1))).collect();
-        more.extend(spelled.into_iter().filter(|it| *it != own).map(|(namespace, name)| Gauge {
+    let mut copies = Vec::new();
+    for gauge in gauges.iter() {
+        let Some((own_namespace, own_name)) = namespace_and_name(gauge) else { continue };
+        let keys = [(own_namespace, Some(own_name.to_owned())), (own_namespace, None)];
+        let selected = keys.iter().filter_map(|key| spellings.get(key)).flatten();
+        let mut alternates: BTreeSet<_> = selected
+            .map(|(namespace, name)| (namespace.unwrap_or(own_namespace), name.unwrap_or(own_name)))
+            .collect();
+        alternates.remove(&(own_namespace, own_name));
+        copies.extend(alternates.into_iter().map(|(namespace, name)| Gauge {
             attributes: vec![("dataset", name.to_owned()), ("namespace", namespace.to_owned())],
             ..*gauge
         }));
     }
-    gauges.append(&mut more);
+    gauges.append(&mut copies);
 }

@@ -42,7 +42,9 @@ pub(crate) fn analyze_with_options(
     }
     events.dedup();
     inbox::accept_late_events(&mut events);
-    let (mut runs, mut steps, mut pools) = (Runs::default(), BTreeSet::new(), Vec::new());
+    let mut runs = Runs::default();
+    let mut steps = BTreeSet::new();
+    let mut pools = Vec::new();
     for event in events {
         match event.content {
             EventContent::Run(..) => _ = runs.add(event),
@@ -53,7 +55,8 @@ pub(crate) fn analyze_with_options(
     }
     runs.infer_from_related_runs();
     runs.record_data_problems(None, &mut flaws);
-    let (mut hazards, mut datasets) = (find_deadlocks(&runs, &pools), 0);
+    let mut hazards = find_deadlocks(&runs, &pools);
+    let mut datasets = 0;
     races::visit_races(&runs, search, &mut flaws, |dataset, races, _| {
         datasets += 1;
         hazards.extend(races.iter().map(|race| race.to_hazard(dataset)));
@@ -61,7 +64,8 @@ pub(crate) fn analyze_with_options(
     hazards.extend(locks::find_lock_hazards(&steps, &runs, UnixMillis::ZERO, &mut flaws));
     hazards.retain(|hazard| hazard.confidence >= search.least);
     hazards.sort_by_key(|hazard| hazard.timeline.first().map(|moment| moment.at_ms));
-    let all: BTreeSet<_> = runs.0.keys().chain(steps.iter().map(|step| &step.run.key)).collect();
+    let all: BTreeSet<_> =
+        runs.iter().map(|(key, _)| key).chain(steps.iter().map(|step| &step.run.key)).collect();
     RecordingAnalysis { runs: all.len(), datasets, hazards, flaws }
 }
 
@@ -70,10 +74,10 @@ fn find_deadlocks(runs: &Runs, pools: &[LineageEvent]) -> Vec<Hazard> {
     let mut sensors = deadlocks::sensor_runs(runs);
     let mut hazards = Vec::new();
     let mut lasting: BTreeMap<&str, BTreeSet<Dataset>> = BTreeMap::new();
-    for asked in pools.iter().filter(|asked| asked.exclusion == ExclusionReason::None) {
-        let found = deadlocks::find_deadlocks_in_pools(asked, &sensors);
+    for snapshot in pools.iter().filter(|snapshot| snapshot.exclusion == ExclusionReason::None) {
+        let found = deadlocks::find_deadlocks_in_pools(snapshot, &sensors);
         let stuck = found.iter().map(|hazard| hazard.dataset.clone()).collect();
-        let before = lasting.insert(&asked.run.namespace, stuck).unwrap_or_default();
+        let before = lasting.insert(&snapshot.run.namespace, stuck).unwrap_or_default();
         hazards.extend(found.into_iter().filter(|hazard| !before.contains(&hazard.dataset)));
     }
     sensors.retain(|sensor| !lasting.contains_key(sensor.name.namespace.as_str()));

@@ -39,7 +39,7 @@ pub(crate) struct RunOrder<'a> {
 impl<'a> RunOrder<'a> {
     pub(crate) fn new(runs: &'a Runs) -> Self {
         let mut before: BTreeMap<OrderNode, Vec<OrderNode>> = BTreeMap::new();
-        for (key, LineageRun { facts, .. }) in &runs.0 {
+        for (key, LineageRun { facts, .. }) in runs.iter() {
             let after = facts.after.iter().map(|earlier| (earlier, key));
             for (earlier, later) in after.chain(facts.before.iter().map(|later| (key, later))) {
                 before.entry(OrderNode::Run(*later)).or_default().push(OrderNode::Run(*earlier));
@@ -50,21 +50,22 @@ impl<'a> RunOrder<'a> {
             }
         }
         before.retain(|_, earlier| !earlier.is_empty());
-        Self { runs, before, edges_left: Cell::new(BASE_EDGE_BUDGET + EDGES_PER_RUN * runs.0.len()) }
+        Self { runs, before, edges_left: Cell::new(BASE_EDGE_BUDGET + EDGES_PER_RUN * runs.count()) }
     }
 
     /// Returns the ancestors of a run, nearest first.
     pub(crate) fn ancestors(&self, run: &LineageRun) -> impl Iterator<Item = NameHash> {
-        std::iter::successors(run.facts.parent, |key| self.runs.0.get(key)?.facts.parent).take(MAX_ANCESTORS)
+        std::iter::successors(run.facts.parent, |key| self.runs.get(key)?.facts.parent).take(MAX_ANCESTORS)
     }
 
     /// Returns whether the task graph orders two runs, so that they cannot race. Once the limit on graph
     /// edges to search is reached, it returns true for any run with dependencies.
     pub(crate) fn rules_out_race(&self, one: &LineageRun, other: &LineageRun) -> bool {
-        let (one, other) =
-            (self.run_and_ancestor_nodes(one.name.key), self.run_and_ancestor_nodes(other.name.key));
-        one.contains(&other[0])
-            || other.contains(&one[0])
+        let one = self.run_and_ancestor_nodes(one.name.key);
+        let other = self.run_and_ancestor_nodes(other.name.key);
+        // The first node is the run itself.
+        let is_nested = one.contains(&other[0]) || other.contains(&one[0]);
+        is_nested
             || self.has_dependency_path(&one, &other) != Some(false)
             || self.has_dependency_path(&other, &one) != Some(false)
     }
@@ -84,7 +85,7 @@ impl<'a> RunOrder<'a> {
     fn run_and_ancestor_nodes(&self, mut key: NameHash) -> Vec<OrderNode> {
         let mut nodes = vec![OrderNode::Run(key)];
         for _ in 0..MAX_ANCESTORS {
-            let Some(LineageRun { facts, .. }) = self.runs.0.get(&key) else { break };
+            let Some(LineageRun { facts, .. }) = self.runs.get(&key) else { break };
             let Some(parent) = facts.parent else { break };
             nodes.extend(facts.task.as_ref().map(|task| OrderNode::Task(parent, task.id)));
             nodes.push(OrderNode::Run(parent));
@@ -93,8 +94,10 @@ impl<'a> RunOrder<'a> {
         nodes
     }
 
+    /// Returns whether one of `later` depends on one of `earlier`, or `None` if the search budget runs out.
     fn has_dependency_path(&self, later: &[OrderNode], earlier: &[OrderNode]) -> Option<bool> {
-        let (mut next, mut seen) = (later.to_vec(), BTreeSet::new());
+        let mut next = later.to_vec();
+        let mut seen = BTreeSet::new();
         while let Some(node) = next.pop() {
             for before in self.before.get(&node).into_iter().flatten() {
                 self.edges_left.set(self.edges_left.get().checked_sub(1)?);

@@ -18,7 +18,7 @@
 //!
 //! Invariant: the work per access is bounded, and skipped comparisons are counted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     access::{DatasetAccess, OPEN_ACCESS_END_TIME, UpstreamAccess, accesses_by_dataset},
@@ -30,6 +30,7 @@ use crate::{
     },
     names,
     order::RunOrder,
+    rows::{NameHash, RowSet},
     run::{RunEnding, Runs},
     sql::{TableEffect, WriteKind},
 };
@@ -65,6 +66,29 @@ impl<'a> RaceSide<'a> {
     pub(crate) fn table_effect(self) -> &'a TableEffect {
         self.opening.map_or(&self.access.effect, |opening| &opening.together)
     }
+
+    /// Returns the rows that this side writes, or else those that it reads.
+    fn affected_rows(self) -> Option<&'a RowSet> {
+        let effect = self.table_effect();
+        effect.write.as_ref().map(|(_, rows)| rows).or(effect.read.as_ref())
+    }
+
+    /// Returns whether this side may not have taken part in an overlap that began at `overlap_start`
+    /// (RACE-7).
+    fn is_doubtful(self, overlap_start: UnixMillis, search: RaceSearchOptions) -> bool {
+        let run = self.access.run;
+        let effect = self.table_effect();
+        let writes_in_one_step = !effect.is_stepwise || effect.is_atomic;
+        match run.end_time_and_outcome() {
+            None if self.access.awaits_sql => true,
+            // In a recording, a run without an end event may have ended at any time after its last event.
+            None => !search.is_live && run.observed_range().is_some_and(|(_, last)| last < overlap_start),
+            Some((end, RunEnding::Abandoned)) if end <= overlap_start => true,
+            Some((_, RunEnding::Failed)) if writes_in_one_step => true,
+            // Only the end of the run is known.
+            Some((end, _)) => run.start_time().is_none() && end == self.access.from,
+        }
+    }
 }
 
 pub(crate) struct Race<'a> {
@@ -96,11 +120,13 @@ pub(crate) fn visit_races(
             matches!(access.run.end_time_and_outcome(), Some((_, RunEnding::Abandoned)))
         };
         if search.least == Possible {
-            accesses.iter_mut().filter(is_abandoned).for_each(|access| access.to = OPEN_ACCESS_END_TIME);
+            for access in accesses.iter_mut().filter(is_abandoned) {
+                access.to = OPEN_ACCESS_END_TIME;
+            }
         }
         if accesses.iter().any(|access| access.write_kind().is_some()) {
             if runs.uses_rules_3() && names::is_stream(dataset) {
-                visit(dataset, &[], false); // RACE-2
+                visit(dataset, &[], false); // RACE-2: a stream can only be appended to.
                 continue;
             }
             let (races, is_cut) = find_races_among(accesses, &order, search);
@@ -121,27 +147,36 @@ fn find_races_among<'a>(
 ) -> (Vec<Race<'a>>, bool) {
     // Keep separate lists for readers, plain appends and all other writers, so that the first two cannot
     // displace the third.
+    const READERS: usize = 0;
+    const APPENDERS: usize = 1;
+    const OTHER_WRITERS: usize = 2;
     let mut running: [Vec<&DatasetAccess<'_>>; 3] = Default::default();
     let mut by_version: BTreeMap<&str, &DatasetAccess<'_>> = BTreeMap::new();
-    let (mut races, mut is_cut, mut is_full) = (Vec::new(), false, [false; 3]);
+    let mut races = Vec::new();
+    let mut is_cut = false;
+    let mut is_full = [false; 3];
     for access in accesses {
         let own = match access.write_kind() {
-            None => 0,
-            Some(WriteKind::Append) if access.effect.read.is_none() && access.opening.is_none() => 1,
-            Some(_) => 2,
+            None => READERS,
+            Some(WriteKind::Append) if access.effect.read.is_none() && access.opening.is_none() => APPENDERS,
+            Some(_) => OTHER_WRITERS,
         };
         let race =
             |other| Race::from_accesses(other, access, search).filter(|race| race.confidence >= search.least);
         let is_unordered = |race: &Race<'_>| !order.rules_out_race(race.sides[0].access.run, access.run);
         for (class, others) in running.iter_mut().enumerate() {
             others.retain(|other| other.to > access.earliest_start());
-            if class != own || own == 2 {
+            // Two readers never race, and neither do two plain appends.
+            if class != own || own == OTHER_WRITERS {
                 let mut harmful = others.iter().rev().copied().filter_map(race).filter(is_unordered);
                 races.extend(harmful.by_ref().take(MAX_RACES_PER_ACCESS));
                 is_cut |= is_full[class] || harmful.next().is_some();
             }
         }
-        if let Some(version) = access.read_version.filter(|_| creates_dataset_version(access)) {
+        // RACE-6: a writer that started from the same version races even if it has already ended.
+        if let Some(version) = access.read_version
+            && creates_dataset_version(access)
+        {
             let ended =
                 by_version.insert(version, access).filter(|other| other.to <= access.earliest_start());
             races.extend(ended.and_then(race).filter(is_unordered));
@@ -161,13 +196,14 @@ fn creates_dataset_version(access: &DatasetAccess<'_>) -> bool {
 }
 
 /// Classifies the conflict between two accesses, if any (RACE-2 to RACE-5).
-fn classify_conflict([one, other]: [RaceSide<'_>; 2]) -> Option<(HazardKind, Confidence)> {
+fn classify_conflict(one: RaceSide<'_>, other: RaceSide<'_>) -> Option<(HazardKind, Confidence)> {
     use WriteKind::{Append, Replace, Unknown};
-    let (a, b) = (one.table_effect(), other.table_effect());
+    let a = one.table_effect();
+    let b = other.table_effect();
     let observed_if = |is_harmful| if is_harmful { Observed } else { Possible };
     match (&a.write, &b.write) {
         (None, None) => None,
-        (None, Some(_)) => classify_conflict([other, one]),
+        (None, Some(_)) => classify_conflict(other, one),
         (Some((how, rows)), None) => {
             let has_steps = (a.is_stepwise || matches!(how, Replace | Unknown)) && !a.is_atomic;
             let confidence = observed_if(has_steps && other.access.read_version.is_none());
@@ -178,17 +214,17 @@ fn classify_conflict([one, other]: [RaceSide<'_>; 2]) -> Option<(HazardKind, Con
                 return None;
             }
             let is_stale = |effect: &TableEffect| effect.read.is_some() && !effect.is_locked;
-            let (hows, stale) = ([*how_a, *how_b], [is_stale(a), is_stale(b)]);
-            if hows == [Append; 2] {
-                return stale
-                    .contains(&true)
-                    .then_some((HazardKind::TwoWriters, observed_if(stale == [true; 2])));
+            let is_any_stale = is_stale(a) || is_stale(b);
+            if *how_a == Append && *how_b == Append {
+                // RACE-4: two appends are harmful only if both add rows that they found missing.
+                let confidence = observed_if(is_stale(a) && is_stale(b));
+                return is_any_stale.then_some((HazardKind::TwoWriters, confidence));
             }
-            // RACE-3
-            if stale.contains(&true) && !hows.contains(&Append) {
+            // RACE-3: a writer that read the table first overwrites the other writer's change.
+            if is_any_stale && *how_a != Append && *how_b != Append {
                 return Some((HazardKind::LostUpdate, Observed));
             }
-            // RACE-4
+            // RACE-4: the database orders in-place changes, so only a replacement is known to be harmful.
             let replaces = |how, effect: &TableEffect| matches!(how, Replace | Unknown) && !effect.is_locked;
             Some((HazardKind::TwoWriters, observed_if(replaces(*how_a, a) || replaces(*how_b, b))))
         }
@@ -205,50 +241,37 @@ impl<'a> Race<'a> {
         if is_foreign && (one.is_refilled || other.is_refilled) {
             return None;
         }
-        let sides = [one, other]
-            .map(|access| RaceSide { access, opening: access.opening.as_ref().filter(|_| is_foreign) });
-        let (kind, confidence) = classify_conflict(sides)?;
-        // RACE-6
+        // Only for a run of another workflow does an upstream task's access count as part of the change.
+        let sides = [one, other].map(|access| RaceSide {
+            access,
+            opening: if is_foreign { access.opening.as_ref() } else { None },
+        });
+        let [one_side, other_side] = sides;
+        let (kind, confidence) = classify_conflict(one_side, other_side)?;
+        // RACE-6: the versions prove a lost update, regardless of the timestamps.
         let is_one_version = one.read_version.is_some() && one.read_version == other.read_version;
         if is_one_version && creates_dataset_version(one) && creates_dataset_version(other) {
             return Some(Self { kind: HazardKind::LostUpdate, confidence: Proven, sides });
         }
-        // RACE-1
-        if sides[0].start_time() >= other.to || sides[1].start_time() >= one.to {
+        // RACE-1: the accesses must overlap in time.
+        if one_side.start_time() >= other.to || other_side.start_time() >= one.to {
             return None;
         }
-        // RACE-7
-        let began = sides[0].start_time().max(sides[1].start_time());
-        let is_doubtful = |side: &RaceSide<'_>| match side.access.run.end_time_and_outcome() {
-            None if side.access.awaits_sql => true,
-            None => !search.is_live && side.access.run.observed_range().is_some_and(|(_, last)| last < began),
-            Some((at, RunEnding::Abandoned)) if at <= began => true,
-            Some((_, RunEnding::Failed))
-                if !side.table_effect().is_stepwise || side.table_effect().is_atomic =>
-            {
-                true
-            }
-            Some((at, _)) => side.access.run.start_time().is_none() && at == side.access.from,
-        };
-        // The second writer started from the version that the first one wrote.
-        let follows = |a: &DatasetAccess<'_>, b: &DatasetAccess<'_>| {
-            a.written_version.is_some() && a.written_version == b.read_version
-        };
-        let [rows, other_rows] = sides.map(|side| {
-            let effect = side.table_effect();
-            effect.write.as_ref().map(|(_, rows)| rows).or(effect.read.as_ref())
-        });
-        let may_be_disjoint = rows.zip(other_rows).is_some_and(|(a, b)| a.may_be_disjoint(b));
-        let is_doubtful =
-            may_be_disjoint || sides.iter().any(is_doubtful) || (follows(one, other) != follows(other, one));
-        Some(Self { kind, confidence: if is_doubtful { Possible } else { confidence }, sides })
+        let confidence = if is_doubtful(sides, search) { Possible } else { confidence };
+        Some(Self { kind, confidence, sides })
+    }
+
+    pub(crate) fn involves_any(&self, runs: &BTreeSet<NameHash>) -> bool {
+        self.sides.iter().any(|side| runs.contains(&side.access.run.name.key))
     }
 
     /// Returns the pool that both racing runs use, if limiting it to one slot would have prevented the race.
     /// Returns `None` if a change spans two tasks, because the slot is released between them.
     pub(crate) fn shared_pool(&self) -> Option<&'a str> {
-        let [one, other] =
-            self.sides.map(|side| side.access.run.facts.pool.as_deref().filter(|_| side.opening.is_none()));
+        if self.sides.iter().any(|side| side.opening.is_some()) {
+            return None;
+        }
+        let [one, other] = self.sides.map(|side| side.access.run.facts.pool.as_deref());
         one.filter(|pool| one == other && *pool != DEFAULT_POOL)
     }
 
@@ -266,9 +289,8 @@ impl<'a> Race<'a> {
         for RaceSide { access, .. } in self.sides {
             add_to_timeline(access, &mut hazard);
         }
-        for opening in self.sides.iter().filter_map(|side| side.opening.map(|opening| (side.access, opening)))
-        {
-            let (access, UpstreamAccess { run, from, own, .. }) = opening;
+        for RaceSide { access, opening } in self.sides {
+            let Some(UpstreamAccess { run, from, own, .. }) = opening else { continue };
             hazard.add_timeline_entry(
                 *from,
                 &run.name,
@@ -279,10 +301,29 @@ impl<'a> Race<'a> {
     }
 }
 
+/// Returns whether a conflict between two overlapping accesses is only a possible race (RACE-7).
+fn is_doubtful(sides: [RaceSide<'_>; 2], search: RaceSearchOptions) -> bool {
+    let [one, other] = sides;
+    let may_be_disjoint = match (one.affected_rows(), other.affected_rows()) {
+        (Some(rows), Some(other_rows)) => rows.may_be_disjoint(other_rows),
+        (None, _) | (_, None) => false,
+    };
+    let overlap_start = one.start_time().max(other.start_time());
+    // The second writer started from the version that the first one wrote.
+    let precedes = |first: &DatasetAccess<'_>, second: &DatasetAccess<'_>| {
+        first.written_version.is_some() && first.written_version == second.read_version
+    };
+    let is_ordered_by_versions = precedes(one.access, other.access) != precedes(other.access, one.access);
+    may_be_disjoint
+        || is_ordered_by_versions
+        || sides.iter().any(|side| side.is_doubtful(overlap_start, search))
+}
+
 fn add_to_timeline(access: &DatasetAccess<'_>, hazard: &mut Hazard) {
     let run = access.run;
-    let version =
-        |word, version: Option<&str>| version.map(|it| format!(" {word} version {it}")).unwrap_or_default();
+    let version = |word, version: Option<&str>| {
+        version.map(|version| format!(" {word} version {version}")).unwrap_or_default()
+    };
     let starts = if run.start_time().is_some() { "starts" } else { "is first seen" };
     hazard.add_timeline_entry(
         access.from,

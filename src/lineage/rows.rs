@@ -89,19 +89,26 @@ impl Column {
     }
 
     fn has_same_name_and_type(&self, other: &Self) -> bool {
-        (self.name, self.scale) == (other.name, other.scale)
+        self.name == other.name && self.scale == other.scale
     }
 
     fn intersect_ranges<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (i128, i128)> + 'a {
-        let cuts = |a: &'a (i128, i128)| other.ranges.iter().map(|b| (a.0.max(b.0), a.1.min(b.1)));
-        self.ranges.iter().flat_map(cuts).filter(|(low, high)| low <= high)
+        let intersections = self.ranges.iter().flat_map(|&(low, high)| {
+            other
+                .ranges
+                .iter()
+                .map(move |&(other_low, other_high)| (low.max(other_low), high.min(other_high)))
+        });
+        intersections.filter(|(low, high)| low <= high)
     }
 
     fn set_ranges(&mut self, mut ranges: Vec<(i128, i128)>) {
         ranges.sort_unstable();
         ranges.dedup();
         if ranges.len() > MAX_RANGES {
-            ranges = vec![ranges.iter().fold(ranges[0], |all, one| (all.0, all.1.max(one.1)))];
+            let (lowest, first_high) = ranges[0];
+            let highest = ranges.iter().map(|(_, high)| *high).fold(first_high, i128::max);
+            ranges = vec![(lowest, highest)];
         }
         self.ranges = ranges;
     }
@@ -120,7 +127,7 @@ impl RowSet {
     /// Records the hash of the condition that selected these rows, if part of it is unread.
     pub(crate) fn with_condition(mut self, condition: Option<NameHash>) -> Self {
         if let Some(marker) = self.0.iter_mut().find(|column| column.is_unread()) {
-            marker.ranges.extend(condition.map(|hash| (hash.0, hash.0)));
+            marker.ranges.extend(condition.map(|NameHash(hash)| (hash, hash)));
         }
         self
     }
@@ -158,13 +165,11 @@ impl RowSet {
             Bound::Excluded(constant) => (encode_constant(constant), 1),
             Bound::Unbounded => (None, 0),
         };
-        let ordered = at.filter(|(scale, _)| *scale != ConstantType::Text);
-        Self(
-            ordered
-                .map(|(scale, at)| Column { name, scale, ranges: vec![range(at, gap)] })
-                .into_iter()
-                .collect(),
-        )
+        match at {
+            // Text has no known order, so a bound on it excludes no rows.
+            None | Some((ConstantType::Text, _)) => Self::default(),
+            Some((scale, at)) => Self(vec![Column { name, scale, ranges: vec![range(at, gap)] }]),
+        }
     }
 
     pub(crate) const fn is_all_rows(&self) -> bool {
@@ -216,12 +221,11 @@ impl RowSet {
     }
 
     pub(crate) fn is_disjoint(&self, other: &Self) -> bool {
-        let parts = |own: &Column| {
-            other
-                .0
-                .iter()
-                .any(|it| own.has_same_name_and_type(it) && own.intersect_ranges(it).next().is_none())
+        let separates = |own: &Column| {
+            other.0.iter().any(|theirs| {
+                own.has_same_name_and_type(theirs) && own.intersect_ranges(theirs).next().is_none()
+            })
         };
-        self.0.iter().filter(|own| !own.is_unread()).any(parts)
+        self.0.iter().filter(|own| !own.is_unread()).any(separates)
     }
 }

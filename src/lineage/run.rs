@@ -70,7 +70,19 @@ impl LineageRun {
 
     /// Returns the times of the first and last events that show the run as running.
     pub(crate) fn observed_range(&self) -> Option<EventTimeRange> {
-        Some((self.starts.or(self.runs).or(self.ends)?.0, self.ends.or(self.runs).or(self.starts)?.1))
+        let (first, _) = self.starts.or(self.runs).or(self.ends)?;
+        let (_, last) = self.ends.or(self.runs).or(self.starts)?;
+        Some((first, last))
+    }
+
+    /// Returns the time of the first event that shows the run as running.
+    pub(crate) fn first_observed_at(&self) -> Option<UnixMillis> {
+        self.observed_range().map(|(first, _)| first)
+    }
+
+    /// Returns the time of the run's reported or presumed end.
+    pub(crate) fn end_time(&self) -> Option<UnixMillis> {
+        self.end_time_and_outcome().map(|(at, _)| at)
     }
 
     pub(crate) fn end_time_and_outcome(&self) -> Option<(UnixMillis, RunEnding)> {
@@ -87,27 +99,29 @@ impl LineageRun {
     }
 
     pub(crate) fn is_open(&self, now: UnixMillis) -> bool {
-        let may_report = |(at, ending): (UnixMillis, RunEnding)| {
-            ending == RunEnding::Abandoned
-                || ending == RunEnding::Orphaned && now < at.plus(WORKFLOW_END_GRACE)
+        let may_still_report = match self.end_time_and_outcome() {
+            None | Some((_, RunEnding::Abandoned)) => true,
+            Some((at, RunEnding::Orphaned)) => now < at.plus(WORKFLOW_END_GRACE),
+            Some((_, RunEnding::Completed | RunEnding::Failed | RunEnding::Retried)) => false,
         };
-        self.observed_range().is_some()
-            && self.timestamp_problem().is_none()
-            && self.end_time_and_outcome().is_none_or(may_report)
+        may_still_report && self.observed_range().is_some() && self.timestamp_problem().is_none()
     }
 
     /// Returns the data quality problem that makes the run's timestamps unusable, if any.
     pub(crate) fn timestamp_problem(&self) -> Option<Flaw> {
         let both = self.starts.zip(self.ends);
+        let ends_before_start = both.is_some_and(|((first_start, _), (_, last_end))| last_end < first_start);
+        let restarts_after_end = both
+            .is_some_and(|((_, last_start), (first_end, _))| last_start > first_end.plus(WORKFLOW_END_GRACE));
         if self.exclusion == ExclusionReason::Rejected {
             Some(Flaw::BadEvent)
         } else if self.exclusion == ExclusionReason::Unconfirmed {
             Some(Flaw::NoEnd)
         } else if self.has_two_jobs {
             Some(Flaw::ReusedRunId)
-        } else if both.is_some_and(|(starts, ends)| ends.1 < starts.0) {
+        } else if ends_before_start {
             Some(Flaw::EndBeforeStart)
-        } else if both.is_some_and(|(starts, ends)| starts.1 > ends.0.plus(WORKFLOW_END_GRACE)) {
+        } else if restarts_after_end {
             Some(Flaw::ReusedRunId)
         } else {
             (self.exclusion != ExclusionReason::None || self.is_outside_workflow).then_some(Flaw::ClockOff)
@@ -135,16 +149,66 @@ pub(crate) struct RunContext {
     pub(crate) history: TrackerHistory,
 }
 
+/// The start time and the attempt number of each run, by [`LineageRun::task_instance_key`].
+type TaskAttempts<'a> = BTreeMap<(NameHash, &'a str, Option<u64>), BTreeMap<UnixMillis, Option<u64>>>;
+
+/// What a run's workflow and its later attempts imply about it.
+#[derive(Default)]
+struct Inference {
+    presumed_end: Option<(UnixMillis, RunEnding)>,
+    is_outside_workflow: bool,
+}
+
 impl Runs {
+    pub(crate) const fn context(&self) -> &RunContext {
+        &self.1
+    }
+
+    pub(crate) const fn context_mut(&mut self) -> &mut RunContext {
+        &mut self.1
+    }
+
+    pub(crate) fn get(&self, key: &NameHash) -> Option<&LineageRun> {
+        self.0.get(key)
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&NameHash, &LineageRun)> {
+        self.0.iter()
+    }
+
+    /// Iterates over all runs, including those whose timestamps are not trustworthy.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &LineageRun> {
+        self.0.values()
+    }
+
+    pub(crate) fn all_mut(&mut self) -> impl Iterator<Item = &mut LineageRun> {
+        self.0.values_mut()
+    }
+
+    pub(crate) fn retain(&mut self, keeps: impl Fn(&LineageRun) -> bool) {
+        self.0.retain(|_, run| keeps(run));
+    }
+
+    pub(crate) fn remove(&mut self, key: &NameHash) {
+        self.0.remove(key);
+    }
+
     pub(crate) fn uses_rules_3(&self) -> bool {
-        self.1.version >= RulesVersion::Three
+        self.context().version >= RulesVersion::Three
     }
 
     /// Maps each name that a `symlinks` facet links to the single name chosen to represent its data set. The
     /// map is empty under rules 2.
     pub(crate) fn representative_names(&self) -> BTreeMap<&Dataset, &Dataset> {
-        let runs = self.0.values().filter(|_| self.uses_rules_3());
-        self.1.history.links.representative_names(runs.map(|run| &run.facts.mentions[..]))
+        let links = &self.context().history.links;
+        if !self.uses_rules_3() {
+            return links.representative_names(std::iter::empty());
+        }
+        links.representative_names(self.all().map(|run| &run.facts.mentions[..]))
     }
 
     /// Adds an event to its run. Returns whether the event may reveal a previously unknown overlap in the
@@ -153,7 +217,7 @@ impl Runs {
         let at = event.timestamp();
         let EventContent::Run(phase, facts) = event.content else { return false };
         if self.uses_rules_3() {
-            self.1.history.links.add(&facts.mentions, at);
+            self.context_mut().history.links.add(&facts.mentions, at);
         }
         let run = self.0.entry(event.run.key).or_insert_with(|| LineageRun {
             name: event.run.clone(),
@@ -168,10 +232,11 @@ impl Runs {
             exclusion: ExclusionReason::None,
             is_outside_workflow: false,
         });
-        let news = |run: &LineageRun| {
-            (run.start_time(), run.facts.mentions.len(), run.presumed.filter(|_| run.ends.is_none()))
+        let overlap_facts = |run: &LineageRun| {
+            let presumed_end = if run.has_reported_end() { None } else { run.presumed };
+            (run.start_time(), run.facts.mentions.len(), presumed_end)
         };
-        let before = news(run);
+        let before = overlap_facts(run);
         run.has_two_jobs |= run.name != event.run;
         if event.run < run.name && event.exclusion != ExclusionReason::Rejected {
             run.name = event.run;
@@ -186,14 +251,14 @@ impl Runs {
             RunPhase::Complete | RunPhase::Fail => extend_time_range(&mut run.ends, at),
             RunPhase::Other => {}
         }
-        before != news(run)
+        before != overlap_facts(run)
     }
 
     /// Updates each run with what can be inferred from its workflow run and its later attempts, such as an
     /// end that it never reported. An inferred end is kept even after those related runs are evicted.
     pub(crate) fn infer_from_related_runs(&mut self) {
         if self.uses_rules_3() {
-            let lost = self.0.values().filter(|run| run.exclusion != ExclusionReason::None);
+            let lost = self.all().filter(|run| run.exclusion != ExclusionReason::None);
             // If one of a run's statements is lost, the run's effect is unknown.
             let owners = lost
                 .filter_map(|run| Some((statements::statement_parent(self, run)?.name.key, run.exclusion)));
@@ -207,71 +272,83 @@ impl Runs {
     }
 
     fn infer_missing_ends(&mut self) {
-        let mut attempts: BTreeMap<_, BTreeMap<UnixMillis, Option<u64>>> = BTreeMap::new();
+        let mut attempts = TaskAttempts::new();
         for run in self.valid_runs() {
             if let Some((instance, start)) = run.task_instance_key().zip(run.start_time()) {
                 attempts.entry(instance).or_default().insert(start, run.attempt());
             }
         }
-        let settle = |run: &LineageRun| {
-            let (first, last) = run.observed_range()?;
-            // A job submitted by a task may outlive the task.
-            let workflow = self
-                .parent(run)
-                .filter(|parent| parent.facts.task.is_none() && parent.timestamp_problem().is_none());
-            let ended = workflow.and_then(|workflow| workflow.ends).map(|(_, at)| at);
-            let is_early = workflow
-                .and_then(LineageRun::start_time)
-                .is_some_and(|start| first.plus(WORKFLOW_END_GRACE) < start);
-            // A detached job outlives its parent, but a task does not outlive its workflow.
-            let may_outlive = self.uses_rules_3() && run.facts.task.is_none();
-            let is_outside =
-                is_early || !may_outlive && ended.is_some_and(|at| last > at.plus(MAX_DELIVERY_DELAY));
-            let ancestors =
-                std::iter::successors(self.parent(run), |run| self.parent(run)).take(MAX_ANCESTORS);
-            let failures = ancestors
-                .filter_map(LineageRun::end_time_and_outcome)
-                .filter(|(_, ending)| matches!(ending, RunEnding::Failed | RunEnding::Retried));
-            let failed = failures.map(|(at, _)| at).min().filter(|_| may_outlive);
-            let unreported = if may_outlive { RunEnding::Abandoned } else { RunEnding::Orphaned };
-            let next = attempts
-                .get(&run.task_instance_key()?)
-                .and_then(|all| all.range(last.plus(Millis::new(1))..).next());
-            let retried = next.filter(|(_, attempt)| attempt.is_none() || **attempt != run.attempt());
-            let ends = [
-                retried.map(|(at, _)| (*at, RunEnding::Retried)),
-                ended.into_iter().chain(failed).min().map(|at| (at.max(last), unreported)),
-            ];
-            let noted = run.presumed.filter(|(at, _)| *at >= last);
-            Some((ends.into_iter().flatten().chain(noted).min().filter(|_| run.ends.is_none()), is_outside))
-        };
-        let settled: Vec<_> = self.0.values().map(settle).collect();
-        for (run, settled) in self.0.values_mut().zip(settled) {
-            let (presumed, is_outside) = settled.unwrap_or_default();
-            run.presumed = presumed;
-            run.is_outside_workflow |= is_outside;
+        let inferences: Vec<_> =
+            self.all().map(|run| self.infer(run, &attempts).unwrap_or_default()).collect();
+        for (run, inference) in self.all_mut().zip(inferences) {
+            run.presumed = inference.presumed_end;
+            run.is_outside_workflow |= inference.is_outside_workflow;
         }
     }
 
+    /// Returns what related runs imply about `run`, or `None` if it has no parent or was never seen running.
+    fn infer(&self, run: &LineageRun, attempts: &TaskAttempts<'_>) -> Option<Inference> {
+        let (first, last) = run.observed_range()?;
+        let task_instance = run.task_instance_key()?;
+        // A job submitted by a task may outlive the task.
+        let workflow = self
+            .parent(run)
+            .filter(|parent| parent.facts.task.is_none() && parent.timestamp_problem().is_none());
+        let workflow_start = workflow.and_then(LineageRun::start_time);
+        let workflow_end = workflow.and_then(|workflow| workflow.ends).map(|(_, at)| at);
+        // A detached job outlives its parent, but a task does not outlive its workflow.
+        let may_outlive = self.uses_rules_3() && run.facts.task.is_none();
+        let is_early = workflow_start.is_some_and(|start| first.plus(WORKFLOW_END_GRACE) < start);
+        let is_late = !may_outlive && workflow_end.is_some_and(|end| last > end.plus(MAX_DELIVERY_DELAY));
+        let is_outside_workflow = is_early || is_late;
+        if run.has_reported_end() {
+            return Some(Inference { presumed_end: None, is_outside_workflow });
+        }
+
+        // The run is presumed to have ended at the earliest of these three times.
+        let next_start =
+            attempts.get(&task_instance).and_then(|starts| starts.range(last.plus(Millis::new(1))..).next());
+        let by_retry = next_start
+            .filter(|(_, attempt)| attempt.is_none() || **attempt != run.attempt())
+            .map(|(at, _)| (*at, RunEnding::Retried));
+        let by_ancestor = if may_outlive {
+            let ended = workflow_end.into_iter().chain(self.first_ancestor_failure(run)).min();
+            ended.map(|at| (at.max(last), RunEnding::Abandoned))
+        } else {
+            workflow_end.map(|at| (at.max(last), RunEnding::Orphaned))
+        };
+        let inferred_earlier = run.presumed.filter(|(at, _)| *at >= last);
+        let presumed_end = [by_retry, by_ancestor, inferred_earlier].into_iter().flatten().min();
+        Some(Inference { presumed_end, is_outside_workflow })
+    }
+
+    /// Returns the earliest time at which an ancestor of `run` failed or was retried.
+    fn first_ancestor_failure(&self, run: &LineageRun) -> Option<UnixMillis> {
+        let ancestors = std::iter::successors(self.parent(run), |run| self.parent(run)).take(MAX_ANCESTORS);
+        let ends = ancestors.filter_map(LineageRun::end_time_and_outcome);
+        let failures = ends.filter(|(_, ending)| matches!(ending, RunEnding::Failed | RunEnding::Retried));
+        failures.map(|(at, _)| at).min()
+    }
+
     pub(crate) fn parent(&self, run: &LineageRun) -> Option<&LineageRun> {
-        self.0.get(&run.facts.parent?)
+        self.get(&run.facts.parent?)
     }
 
     /// Returns the outermost run that a run is part of, or the run itself.
     pub(crate) fn outermost_run(&self, run: &LineageRun) -> NameHash {
-        let ancestors = std::iter::successors(run.facts.parent, |key| self.0.get(key)?.facts.parent);
+        let ancestors = std::iter::successors(run.facts.parent, |key| self.get(key)?.facts.parent);
         ancestors.take(MAX_ANCESTORS).last().unwrap_or(run.name.key)
     }
 
     /// Returns the runs whose timestamps are trustworthy.
     pub(crate) fn valid_runs(&self) -> impl Iterator<Item = &LineageRun> {
-        self.0.values().filter(|run| run.timestamp_problem().is_none())
+        self.all().filter(|run| run.timestamp_problem().is_none())
     }
 
     /// Records the data quality problems of all runs in `flaws`. `now` is `None` when analyzing a recording,
     /// where no more end events can arrive.
     pub(crate) fn record_data_problems(&self, now: Option<UnixMillis>, flaws: &mut Flaws) {
-        for run in self.0.values() {
+        for run in self.all() {
             let RunMetadata { script, mentions, .. } = &run.facts;
             let is_over = now.is_none_or(|now| !run.is_open(now));
             let no_start = (run.starts.is_none() && run.observed_range().is_some()).then_some(Flaw::NoStart);
@@ -280,12 +357,14 @@ impl Runs {
             let lacks_outputs = is_over
                 && statements::statement_parent(self, run).is_none()
                 && mentions.iter().all(|mention| mention.write.is_none());
-            let of_sql = script.as_ref().and_then(|script| match script.is_fully_parsed {
-                false => Some(Flaw::UnreadableSql),
-                true => (script.has_writes() && lacks_outputs).then_some(Flaw::NoOutputs),
-            });
-            for flaw in run.timestamp_problem().or(no_start).or(no_end).into_iter().chain(of_sql) {
+            if let Some(flaw) = run.timestamp_problem().or(no_start).or(no_end) {
                 flaws.record(flaw, &run.name);
+            }
+            let Some(script) = script else { continue };
+            if !script.is_fully_parsed {
+                flaws.record(Flaw::UnreadableSql, &run.name);
+            } else if script.has_writes() && lacks_outputs {
+                flaws.record(Flaw::NoOutputs, &run.name);
             }
         }
     }

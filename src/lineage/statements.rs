@@ -42,23 +42,26 @@ pub(crate) fn statement_parent<'a>(runs: &'a Runs, run: &LineageRun) -> Option<&
 /// Returns the combined SQL of each run whose statements are reported as child runs.
 pub(crate) fn sql_effects_by_parent(runs: &Runs) -> BTreeMap<NameHash, SqlEffects> {
     let mut children: BTreeMap<NameHash, Vec<&LineageRun>> = BTreeMap::new();
-    for run in runs.0.values() {
+    for run in runs.all() {
         if let Some(parent) = statement_parent(runs, run) {
             children.entry(parent.name.key).or_default().push(run);
         }
     }
-    let joined = |(parent, mut children): (NameHash, Vec<&LineageRun>)| {
-        children.sort_by_key(|child| child.observed_range());
-        (parent, SqlEffects::join(children.iter().filter_map(|child| child.facts.script.as_ref())))
-    };
-    children.into_iter().map(joined).collect()
+    let mut effects = BTreeMap::new();
+    for (parent, mut statements) in children {
+        statements.sort_by_key(|statement| statement.observed_range());
+        let scripts = statements.iter().filter_map(|statement| statement.facts.script.as_ref());
+        effects.insert(parent, SqlEffects::join(scripts));
+    }
+    effects
 }
 
 /// Removes each access that happens during a write by an enclosing Spark command of the same application.
 /// `accesses` must be sorted by start time.
 pub(crate) fn remove_nested_spark_accesses(accesses: &mut Vec<DatasetAccess<'_>>) {
     let is_outer = |run: &LineageRun| {
-        run.facts.task.is_none() && SPARK_WRAPPER_COMMANDS.iter().any(|it| run.name.job.contains(it))
+        run.facts.task.is_none()
+            && SPARK_WRAPPER_COMMANDS.iter().any(|command| run.name.job.contains(command))
     };
     let mut outer: BTreeMap<NameHash, Vec<_>> = BTreeMap::new();
     for access in accesses.iter().filter(|access| is_outer(access.run) && access.write_kind().is_some()) {
@@ -67,13 +70,9 @@ pub(crate) fn remove_nested_spark_accesses(accesses: &mut Vec<DatasetAccess<'_>>
         }
     }
     accesses.retain(|inner| {
-        let all = inner
-            .run
-            .facts
-            .parent
-            .and_then(|application| outer.get(&application))
-            .map_or(&[][..], Vec::as_slice);
-        let newest = all[..all.partition_point(|(from, ..)| *from <= inner.from)].last();
+        let Some(application) = inner.run.facts.parent else { return true };
+        let Some(commands) = outer.get(&application) else { return true };
+        let newest = commands[..commands.partition_point(|(from, ..)| *from <= inner.from)].last();
         let is_within =
             newest.is_some_and(|(_, to, run)| inner.to <= *to && run.facts.script == inner.run.facts.script);
         !is_within || is_outer(inner.run)

@@ -76,7 +76,10 @@ fn comparison_rows(left: Json<'_>, comparison: &str, right: Json<'_>) -> Option<
 /// Returns the rows at a location, or `None` if it is outside the data set's directory and so cannot be
 /// compared.
 fn rows_at_location(uri: &str, dataset: &Dataset) -> Option<RowSet> {
-    let path = uri.split_once("://").map_or(Some(uri), |(_, rest)| Some(rest.split_once('/')?.1))?;
+    let path = match uri.split_once("://") {
+        Some((_scheme, rest)) => rest.split_once('/').map(|(_host, path)| path)?,
+        None => uri,
+    };
     let below = path
         .trim_start_matches("file:")
         .trim_start_matches('/')
@@ -89,7 +92,7 @@ fn rows_at_location(uri: &str, dataset: &Dataset) -> Option<RowSet> {
 pub(crate) fn rows_under_path(path: &str) -> RowSet {
     // A glob pattern or an escape sequence cannot be compared literally.
     let is_literal = |part: &&str| !part.contains(['*', '?', '{', '[', '%']) && !part.starts_with('.');
-    let column = |(position, part): (usize, &str)| match part.split_once('=') {
+    let column = |position: usize, part: &str| match part.split_once('=') {
         Some((column, value)) => RowSet::rows_equal_to(NameHash::hash_case_insensitive(column), value),
         None => RowSet::rows_equal_to(NameHash::hash_case_sensitive(&format!("/{position}")), part),
     };
@@ -97,6 +100,6 @@ pub(crate) fn rows_under_path(path: &str) -> RowSet {
         .filter(|part| !part.is_empty())
         .take_while(is_literal)
         .enumerate()
-        .map(column)
+        .map(|(position, part)| column(position, part))
         .fold(RowSet::default(), RowSet::intersection)
 }

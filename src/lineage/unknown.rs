@@ -26,9 +26,9 @@ impl<'a> UncertaintyCheck<'a> {
     pub(crate) fn uncertain_datasets(&self) -> impl Iterator<Item = Dataset> + use<'a> {
         // A run without data sets may be a statement that works on its parent's.
         let owner = |run: &'a LineageRun| {
-            self.runs.parent(run).filter(|_| run.facts.mentions.is_empty()).unwrap_or(run)
+            if run.facts.mentions.is_empty() { self.runs.parent(run).unwrap_or(run) } else { run }
         };
-        let doubtful = self.runs.0.values().filter(|run| self.may_have_missed_race(run)).map(owner);
+        let doubtful = self.runs.all().filter(|run| self.may_have_missed_race(run)).map(owner);
         let doubtful: BTreeMap<NameHash, &LineageRun> = doubtful.map(|run| (run.name.key, run)).collect();
         let named =
             doubtful.into_values().flat_map(|run| &run.facts.mentions).map(|mention| &mention.dataset);
@@ -38,7 +38,7 @@ impl<'a> UncertaintyCheck<'a> {
     /// Returns whether a run that reports only a SQL statement was excluded from hazard detection or arrived
     /// too late, and its parent run is unknown. Such a statement may have accessed any data set.
     pub(crate) fn has_lost_sql_without_parent(&self) -> bool {
-        self.updated_runs.iter().filter_map(|key| self.runs.0.get(key)).any(|run| {
+        self.updated_runs.iter().filter_map(|key| self.runs.get(key)).any(|run| {
             let facts = &run.facts;
             let is_statement = facts.script.is_some() && facts.mentions.is_empty() && facts.task.is_none();
             let is_lost = run.timestamp_problem().is_some()
@@ -50,8 +50,9 @@ impl<'a> UncertaintyCheck<'a> {
     fn may_have_missed_race(&self, run: &LineageRun) -> bool {
         let has_news = self.updated_runs.contains(&run.name.key);
         if run.timestamp_problem().is_some() {
-            return has_news
-                || !run.has_reported_end() && self.now.since(run.last_event_at) <= MAX_INCOMPLETE_DURATION;
+            let may_be_running =
+                !run.has_reported_end() && self.now.since(run.last_event_at) <= MAX_INCOMPLETE_DURATION;
+            return has_news || may_be_running;
         }
         // The run's change may have started in an upstream task. The runs that overlapped that task are only
         // retained if the workflow is valid.
@@ -65,18 +66,19 @@ impl<'a> UncertaintyCheck<'a> {
 
     /// Returns the data sets on which a current run may overlap a run that is excluded from detection.
     fn datasets_shared_with_excluded_runs(&self) -> Vec<&'a Dataset> {
-        let left_out = Vec::from_iter(self.runs.0.values().filter(|run| run.timestamp_problem().is_some()));
-        if left_out.is_empty() {
+        let excluded = Vec::from_iter(self.runs.all().filter(|run| run.timestamp_problem().is_some()));
+        if excluded.is_empty() {
             return Vec::new();
         }
         let groups = self.runs.representative_names();
-        let usual = |dataset: &'a Dataset| groups.get(dataset).copied().unwrap_or(dataset);
+        let representative = |dataset: &'a Dataset| groups.get(dataset).copied().unwrap_or(dataset);
         // The latest end of the excluded runs, by data set and by whether they write it.
         let mut ends: BTreeMap<(&Dataset, bool), UnixMillis> = BTreeMap::new();
-        for run in left_out {
+        for run in excluded {
             let end = if run.has_reported_end() { run.last_event_at } else { OPEN_ACCESS_END_TIME };
             for mention in &run.facts.mentions {
-                let latest = ends.entry((usual(&mention.dataset), mention.write.is_some())).or_insert(end);
+                let latest =
+                    ends.entry((representative(&mention.dataset), mention.write.is_some())).or_insert(end);
                 *latest = end.max(*latest);
             }
         }
@@ -85,12 +87,13 @@ impl<'a> UncertaintyCheck<'a> {
         let mut shared = Vec::new();
         for run in self.runs.valid_runs().filter(is_current) {
             for mention in &run.facts.mentions {
-                let dataset = usual(&mention.dataset);
+                let dataset = representative(&mention.dataset);
                 let overlaps =
                     |writes| ends.get(&(dataset, writes)).is_some_and(|end| run.start_time() <= Some(*end));
-                shared.extend(
-                    (overlaps(true) || mention.write.is_some() && overlaps(false)).then_some(dataset),
-                );
+                let overlaps_writer = overlaps(true);
+                if overlaps_writer || (mention.write.is_some() && overlaps(false)) {
+                    shared.push(dataset);
+                }
             }
         }
         shared

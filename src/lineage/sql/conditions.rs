@@ -57,7 +57,7 @@ pub(super) fn partition_rows(conditions: Option<&Vec<Expr>>) -> RowSet {
     conditions
         .into_iter()
         .flatten()
-        .map(|it| columns.rows_matching(it, MAX_DEPTH))
+        .map(|condition| columns.rows_matching(condition, MAX_DEPTH))
         .fold(RowSet::default(), RowSet::intersection)
 }
 
@@ -165,7 +165,8 @@ fn constant_text(mut expression: &Expr) -> Option<String> {
         match expression {
             Expr::Nested(expr) | Expr::Cast { expr, .. } => expression = expr,
             Expr::UnaryOp { op: UnaryOperator::Minus, expr } if sign.is_empty() => {
-                (sign, expression) = ("-", expr);
+                sign = "-";
+                expression = expr;
             }
             Expr::TypedString(typed) => return typed.value.value.clone().into_string(),
             Expr::Value(value) => {

@@ -9,8 +9,8 @@ mod tokens;
 use borsh::{BorshDeserialize, BorshSerialize};
 use sqlparser::{
     ast::{
-        AssignmentTarget, CopySource, FromTable, Insert, LockTableMode, MergeAction, OnConflict,
-        OnConflictAction, OnInsert, Query, SetExpr, Statement, TableObject,
+        AssignmentTarget, CopySource, FromTable, Insert, LockTableMode, MergeAction, ObjectName, OnConflict,
+        OnConflictAction, OnInsert, Query, SetExpr, Statement, TableObject, Update,
     },
     dialect::{Dialect, GenericDialect, dialect_from_str},
     keywords::Keyword,
@@ -138,15 +138,15 @@ impl SqlEffects {
         let mut seen = BTreeSet::new();
         let namesakes =
             datasets.iter().filter_map(|name| name.last().copied()).filter(|table| !seen.insert(*table));
-        let mut reader =
+        let mut analyzer =
             StatementAnalyzer { ambiguous_names: namesakes.collect(), ..StatementAnalyzer::default() };
         for statement in tokens.split(|token| *token == Token::SemiColon).filter(|tokens| !tokens.is_empty())
         {
-            reader.analyze_statement(statement, dialect)?;
+            analyzer.analyze_statement(statement, dialect)?;
         }
         Some(Self {
             is_fully_parsed: true,
-            tables: reader.tables.into_iter().map(TableState::finish).collect(),
+            tables: analyzer.tables.into_iter().map(TableState::finish).collect(),
         })
     }
 
@@ -170,8 +170,8 @@ impl SqlEffects {
                 table.read = table.read.take().into_iter().chain(effect.read.clone()).reduce(RowSet::union);
                 if let Some((how, rows)) = effect.write.clone() {
                     table.effect.read.clone_from(&table.read);
-                    (table.effect.is_atomic, table.effect.is_stepwise) =
-                        (false, table.effect.is_stepwise || effect.is_stepwise);
+                    table.effect.is_atomic = false;
+                    table.effect.is_stepwise |= effect.is_stepwise;
                     table.effect.add_write(how, rows);
                 }
             }
@@ -242,15 +242,17 @@ impl StatementAnalyzer {
         let mut parser = Parser::new(dialect)
             .with_recursion_limit(MAX_RECURSION)
             .with_tokens(tokens::simplify_for_parser(tokens)?);
-        let statement =
-            parser.parse_statement().ok().filter(|_| parser.peek_token_ref().token == Token::EOF)?;
+        let statement = parser.parse_statement().ok()?;
+        if parser.peek_token_ref().token != Token::EOF {
+            return None; // The parser understood only the start of the statement.
+        }
         self.condition = tokens::hash_condition(tokens);
         self.is_serial |= tokens.iter().any(|token| {
             matches!(token, Token::Word(word)
                 if word.keyword == K::SERIALIZABLE || word.value.eq_ignore_ascii_case("pg_advisory_xact_lock"))
         });
         let locks =
-            tokens.windows(2).any(|pair| (keyword(&pair[0]), keyword(&pair[1])) == (K::FOR, K::UPDATE));
+            tokens.windows(2).any(|pair| keyword(&pair[0]) == K::FOR && keyword(&pair[1]) == K::UPDATE);
         let query = match &statement {
             Statement::Query(query) => Some(query),
             Statement::Insert(insert) => insert.source.as_ref(),
@@ -267,26 +269,15 @@ impl StatementAnalyzer {
     }
 
     fn record_writes(&mut self, statement: &Statement) -> Option<()> {
-        let all = |name| (hash_table_name(name), RowSet::default());
         match statement {
             Statement::Query(query) => self.record_query_writes(query)?,
             Statement::Insert(insert) => self.record_insert(insert)?,
-            Statement::Update(update) => {
-                let (name, rows) =
-                    selected_rows(&update.table, update.from.is_some(), update.selection.as_ref())?;
-                let columns = update.assignments.iter().flat_map(|assignment| match &assignment.target {
-                    AssignmentTarget::ColumnName(column) => std::slice::from_ref(column),
-                    AssignmentTarget::Tuple(columns) => columns,
-                });
-                let columns = columns.filter_map(|column| hash_table_name(column).pop());
-                let rows = columns.fold(rows, RowSet::without_column);
-                self.record_table_write(WriteKind::Change, (name, rows))?;
-            }
+            Statement::Update(update) => self.record_update(update)?,
             Statement::Delete(delete) => {
                 let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) = &delete.from;
                 let has_others = from.len() > 1 || delete.using.is_some();
-                let rows = selected_rows(from.first()?, has_others, delete.selection.as_ref())?;
-                self.record_table_write(WriteKind::Delete, rows)?;
+                let (name, rows) = selected_rows(from.first()?, has_others, delete.selection.as_ref())?;
+                self.record_table_write(WriteKind::Delete, name, rows)?;
             }
             Statement::Merge(merge) => {
                 let (name, rows) = matching_rows(&merge.table, true, Some(&merge.on))?;
@@ -294,26 +285,28 @@ impl StatementAnalyzer {
                 if merge.clauses.iter().any(|clause| matches!(clause.action, MergeAction::Insert(_))) {
                     self.record_table_read(name.clone(), rows.clone(), false)?;
                 }
-                self.record_table_write(WriteKind::Change, (name, rows))?;
+                self.record_table_write(WriteKind::Change, name, rows)?;
             }
             Statement::Truncate(truncate) => {
                 for table in &truncate.table_names {
                     self.table_state_mut(hash_table_name(&table.name), true)?;
                     let rows = partition_rows(truncate.partitions.as_ref());
-                    self.record_table_write(WriteKind::Delete, (hash_table_name(&table.name), rows))?;
+                    self.record_table_write(WriteKind::Delete, hash_table_name(&table.name), rows)?;
                 }
             }
             Statement::Drop { names, .. } => {
-                names.iter().try_for_each(|name| self.record_table_write(WriteKind::Delete, all(name)))?;
+                for name in names {
+                    self.record_write_of_all_rows(WriteKind::Delete, name)?;
+                }
             }
             Statement::CreateTable(create) if !create.temporary && !create.if_not_exists => {
-                self.record_table_write(WriteKind::Replace, all(&create.name))?;
+                self.record_write_of_all_rows(WriteKind::Replace, &create.name)?;
             }
             Statement::Copy { source: CopySource::Table { table_name: into, .. }, to: false, .. }
             | Statement::CopyIntoSnowflake { into, .. } => {
-                self.record_table_write(WriteKind::Append, all(into))?;
+                self.record_write_of_all_rows(WriteKind::Append, into)?;
             }
-            Statement::AlterTable(alter) => self.record_table_write(WriteKind::Unknown, all(&alter.name))?,
+            Statement::AlterTable(alter) => self.record_write_of_all_rows(WriteKind::Unknown, &alter.name)?,
             Statement::Lock(lock) => {
                 use LockTableMode::{AccessExclusive, Exclusive, ShareRowExclusive};
                 let excludes =
@@ -327,7 +320,8 @@ impl StatementAnalyzer {
                 self.transaction = Some(self.transactions);
             }
             Statement::Commit { .. } | Statement::Rollback { .. } => {
-                (self.transaction, self.is_serial) = (None, false);
+                self.transaction = None;
+                self.is_serial = false;
             }
             // These statements run code that is not visible in the SQL text.
             Statement::Call(_)
@@ -342,11 +336,11 @@ impl StatementAnalyzer {
 
     /// Records the writes in a query. A `WITH` clause may precede a write, and may contain writes itself.
     fn record_query_writes(&mut self, query: &Query) -> Option<()> {
-        query
-            .with
-            .iter()
-            .flat_map(|with| &with.cte_tables)
-            .try_for_each(|table| self.record_query_writes(&table.query))?;
+        if let Some(with) = &query.with {
+            for table in &with.cte_tables {
+                self.record_query_writes(&table.query)?;
+            }
+        }
         match &*query.body {
             SetExpr::Insert(inner)
             | SetExpr::Update(inner)
@@ -354,6 +348,18 @@ impl StatementAnalyzer {
             | SetExpr::Merge(inner) => self.record_writes(inner),
             _ => Some(()),
         }
+    }
+
+    fn record_update(&mut self, update: &Update) -> Option<()> {
+        let (name, rows) = selected_rows(&update.table, update.from.is_some(), update.selection.as_ref())?;
+        let columns = update.assignments.iter().flat_map(|assignment| match &assignment.target {
+            AssignmentTarget::ColumnName(column) => std::slice::from_ref(column),
+            AssignmentTarget::Tuple(columns) => columns,
+        });
+        let columns = columns.filter_map(|column| hash_table_name(column).pop());
+        // The update may set an assigned column to any value.
+        let rows = columns.fold(rows, RowSet::without_column);
+        self.record_table_write(WriteKind::Change, name, rows)
     }
 
     fn record_insert(&mut self, insert: &Insert) -> Option<()> {
@@ -364,15 +370,16 @@ impl StatementAnalyzer {
             None | Some(OnInsert::OnConflict(OnConflict { action: OnConflictAction::DoNothing, .. }))
         );
         if insert.overwrite {
-            self.record_table_write(WriteKind::Replace, (hash_table_name(name), rows))
+            self.record_table_write(WriteKind::Replace, hash_table_name(name), rows)
         } else if only_adds && !insert.replace_into {
             self.record_table_write(
                 WriteKind::Append,
-                (hash_table_name(name), rows.intersection(inserted_rows(insert))),
+                hash_table_name(name),
+                rows.intersection(inserted_rows(insert)),
             )
         } else {
             // The updated row may differ from the inserted one in every column except its key.
-            self.record_table_write(WriteKind::Change, (hash_table_name(name), rows))
+            self.record_table_write(WriteKind::Change, hash_table_name(name), rows)
         }
     }
 
@@ -383,7 +390,11 @@ impl StatementAnalyzer {
         Some(())
     }
 
-    fn record_table_write(&mut self, how: WriteKind, (name, rows): (Vec<NameHash>, RowSet)) -> Option<()> {
+    fn record_write_of_all_rows(&mut self, how: WriteKind, table: &ObjectName) -> Option<()> {
+        self.record_table_write(how, hash_table_name(table), RowSet::default())
+    }
+
+    fn record_table_write(&mut self, how: WriteKind, name: Vec<NameHash>, rows: RowSet) -> Option<()> {
         let rows = rows.with_condition(self.condition);
         let transaction = self.transaction;
         let table = self.table_state_mut(name, false)?;
@@ -397,9 +408,9 @@ impl StatementAnalyzer {
     /// locks the table. It only has an effect on the table's first access.
     fn table_state_mut(&mut self, name: Vec<NameHash>, locks: bool) -> Option<&mut TableState> {
         let is_unique = !self.ambiguous_names.contains(name.last()?);
-        let is_it =
+        let is_same_table =
             |table: &TableState| table.name == name || (is_unique && may_be_same_table(&table.name, &name));
-        if let Some(index) = self.tables.iter().position(is_it) {
+        if let Some(index) = self.tables.iter().position(is_same_table) {
             return self.tables.get_mut(index);
         }
         if self.tables.len() >= MAX_TABLES {

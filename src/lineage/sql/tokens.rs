@@ -23,6 +23,11 @@ pub(super) fn keyword(token: &Token) -> Keyword {
     if let Token::Word(word) = token { word.keyword } else { Keyword::NoKeyword }
 }
 
+/// Returns by how much a token changes the parenthesis depth.
+fn depth_change(token: &Token) -> i32 {
+    i32::from(*token == Token::LParen) - i32::from(*token == Token::RParen)
+}
+
 /// Returns the hashed parts of a dotted name. BigQuery puts the whole name in one pair of quotes.
 pub(super) fn hash_name_parts(name: &str) -> impl Iterator<Item = NameHash> {
     name.split('.').map(NameHash::hash_case_insensitive)
@@ -55,7 +60,9 @@ pub(super) fn normalize_tokens(tokens: Vec<Token>) -> Vec<Token> {
 /// That is harmless, because a name is only used if it matches a known data set.
 pub(super) fn from_clause_names(statement: &[Token]) -> Vec<Vec<NameHash>> {
     use Keyword as K;
-    let (mut names, mut is_in_from, mut outer) = (Vec::new(), false, Vec::new());
+    let mut names = Vec::new();
+    let mut is_in_from = false;
+    let mut outer = Vec::new();
     for (index, token) in statement.iter().enumerate() {
         let follows = |word| index > 0 && keyword(&statement[index - 1]) == word;
         let word = keyword(token);
@@ -84,7 +91,7 @@ pub(super) fn hash_condition(statement: &[Token]) -> Option<NameHash> {
     let mut clause = 0..statement.len();
     let mut depth = 0_i32;
     for (index, token) in statement.iter().enumerate() {
-        depth += i32::from(*token == Token::LParen) - i32::from(*token == Token::RParen);
+        depth += depth_change(token);
         let word = if depth == 0 && !is_merge { keyword(token) } else { K::NoKeyword };
         if clause.start == 0 && word == K::WHERE {
             clause.start = index;
@@ -117,7 +124,9 @@ fn parse_leading_name(tokens: &[Token]) -> Vec<NameHash> {
 /// Neither step changes the kind of write that the statement performs.
 pub(super) fn simplify_for_parser(statement: &[Token]) -> Option<Vec<Token>> {
     let is_long = statement.len() > MAX_TOKENS;
-    let (mut kept, mut rest, mut depth) = (Vec::new(), statement, 0_usize);
+    let mut kept = Vec::new();
+    let mut rest = statement;
+    let mut depth = 0_usize;
     let null = || Token::make_keyword("NULL");
     while let [token, after @ ..] = rest {
         let next = after.first();
@@ -136,8 +145,11 @@ pub(super) fn simplify_for_parser(statement: &[Token]) -> Option<Vec<Token>> {
                 rest = skip_parenthesized_group(&rest[1..])?;
             }
         } else {
-            depth = (depth + usize::from(*token == Token::LParen))
-                .checked_sub(usize::from(*token == Token::RParen))?;
+            if *token == Token::LParen {
+                depth += 1;
+            } else if *token == Token::RParen {
+                depth = depth.checked_sub(1)?;
+            }
             kept.push(token.clone());
             rest = after;
         }
@@ -154,9 +166,10 @@ fn are_joins_within_limits(tokens: &[Token]) -> bool {
     use Keyword as K;
     // Each open join has its parenthesis depth, and whether it needs no condition.
     let mut open: Vec<(i32, bool)> = Vec::new();
-    let (mut depth, mut joins) = (0, 0);
-    tokens.iter().zip(tokens.iter().skip(1)).all(|(before, token)| {
-        depth += i32::from(*token == Token::LParen) - i32::from(*token == Token::RParen);
+    let mut depth = 0;
+    let mut joins = 0;
+    for (before, token) in tokens.iter().zip(tokens.iter().skip(1)) {
+        depth += depth_change(token);
         open.retain(|(own, _)| *own <= depth);
         let is_name = *before == Token::Period || [K::JOIN, K::AS].contains(&keyword(before));
         if [K::JOIN, K::STRAIGHT_JOIN, K::APPLY].contains(&keyword(token)) {
@@ -166,15 +179,18 @@ fn are_joins_within_limits(tokens: &[Token]) -> bool {
         } else if [K::ON, K::USING].contains(&keyword(token)) && !is_name {
             open.pop_if(|(own, _)| *own == depth);
         }
-        open.len() <= MAX_NESTED_JOINS && joins <= MAX_JOINS
-    })
+        if open.len() > MAX_NESTED_JOINS || joins > MAX_JOINS {
+            return false;
+        }
+    }
+    true
 }
 
 /// Returns the tokens after the leading parenthesized group.
 fn skip_parenthesized_group(tokens: &[Token]) -> Option<&[Token]> {
     let mut depth = 0_i32;
     let end = tokens.iter().position(|token| {
-        depth += i32::from(*token == Token::LParen) - i32::from(*token == Token::RParen);
+        depth += depth_change(token);
         depth == 0
     })?;
     Some(&tokens[end + 1..])
