@@ -91,9 +91,9 @@ impl CsvHeader {
     /// Interprets a row as a header. Returns `None` if it names no time column.
     fn from_record(record: &text::CsvRecord, rows: usize) -> Option<Self> {
         let names = column_names(record);
-        let plain: Vec<String> = names.iter().map(|name| normalize_name(name)).collect();
-        let index = |name: &str| plain.iter().position(|column| column == name);
-        let first = plain.iter().position(|name| TIME_COLUMN_NAMES.contains(&name.as_str()))?;
+        let normalized: Vec<String> = names.iter().map(|name| normalize_name(name)).collect();
+        let index = |name: &str| normalized.iter().position(|column| column == name);
+        let first = normalized.iter().position(|name| TIME_COLUMN_NAMES.contains(&name.as_str()))?;
         let (time, time_of_day) = match (index("date"), index("time")) {
             (Some(date), Some(time_of_day)) if first == date.min(time_of_day) => (date, Some(time_of_day)),
             _ => (first, None),
@@ -123,13 +123,13 @@ impl<'t> CsvTable<'t> {
     /// # Errors
     /// Returns [`TableError`] if the bytes are not a table, or if a required header is missing.
     pub fn parse(bytes: &'t [u8], wanted: &[&str], unnamed: &[&str]) -> Result<Self, TableError> {
-        let (text, named) = text::decode(bytes)?;
-        let separators = named.as_ref().map_or(SEPARATORS.as_slice(), std::slice::from_ref);
+        let (text, declared_separator) = text::decode(bytes)?;
+        let separators = declared_separator.as_ref().map_or(SEPARATORS.as_slice(), std::slice::from_ref);
         let found = find_header_with_columns(&text, separators, wanted)
             .or_else(|| find_header_above_time(&text, separators));
         let (separator, header) = match found {
             Some(found) => found,
-            None => fallback_header(&text, named, unnamed)?,
+            None => fallback_header(&text, declared_separator, unnamed)?,
         };
         Ok(Self {
             text,
@@ -178,7 +178,7 @@ impl<'t> CsvTable<'t> {
             }
             let most = self.header.names.len();
             if row.cells.iter().skip(most).any(|cell| !cell.is_empty()) {
-                // TABLE-R1
+                // TABLE-R1: an unquoted `1,990` is two cells, so extra cells must not be ignored.
                 let why = format!(
                     "the row has {} cells, but the header has {most}: {}; write numbers without commas \
                          between their digits, and quote text that contains commas",
@@ -200,10 +200,12 @@ impl<'t> CsvTable<'t> {
     fn decimal_mark(&self, column: usize, mark: char) -> Option<char> {
         let mut known = self.decimal_marks.borrow_mut();
         let marks = known.entry(column).or_insert_with(|| {
-            let shown = |record: text::CsvRecord| number::parse(record.cells.get(column)?)?.decimal_mark();
-            self.records().filter_map(shown).collect()
+            let mark_in_row =
+                |record: text::CsvRecord| number::parse(record.cells.get(column)?)?.decimal_mark();
+            self.records().filter_map(mark_in_row).collect()
         });
         match marks.len() {
+            // No other number resolves it. Only a point in a comma-separated file is a safe guess.
             0 => (self.separator == b',' && mark == '.').then_some(mark),
             1 => marks.first().copied(),
             _ => None,
@@ -261,24 +263,32 @@ fn find_header_with_columns(text: &str, separators: &[u8], wanted: &[&str]) -> O
     if wanted.is_empty() {
         return None;
     }
-    separators.iter().find_map(|separator| {
-        let rows = CsvRecords::new(text, *separator).take(MAX_TITLE_ROWS).zip(1..);
-        rows.filter_map(|(record, rows)| CsvHeader::from_record(&record, rows))
-            .find(|header| wanted.iter().all(|name| header.column_index(name).is_some()))
-            .map(|header| (*separator, header))
-    })
+    for &separator in separators {
+        for (record, row_number) in CsvRecords::new(text, separator).take(MAX_TITLE_ROWS).zip(1..) {
+            if let Some(header) = CsvHeader::from_record(&record, row_number)
+                && wanted.iter().all(|name| header.column_index(name).is_some())
+            {
+                return Some((separator, header));
+            }
+        }
+    }
+    None
 }
 
 /// Finds a header that is followed by a row with a time (TABLE-H1).
 fn find_header_above_time(text: &str, separators: &[u8]) -> Option<(u8, CsvHeader)> {
-    separators.iter().find_map(|separator| {
-        let below = CsvRecords::new(text, *separator).skip(1);
-        let rows = CsvRecords::new(text, *separator).take(MAX_TITLE_ROWS).zip(1..);
-        rows.zip(below)
-            .filter_map(|((record, rows), below)| Some((CsvHeader::from_record(&record, rows)?, below)))
-            .find(|(header, below)| time::is_time(&header.time_text(&below.cells)))
-            .map(|(header, _)| (*separator, header))
-    })
+    for &separator in separators {
+        let rows = CsvRecords::new(text, separator).take(MAX_TITLE_ROWS).zip(1..);
+        let rows_below = CsvRecords::new(text, separator).skip(1);
+        for ((record, row_number), below) in rows.zip(rows_below) {
+            if let Some(header) = CsvHeader::from_record(&record, row_number)
+                && time::is_time(&header.time_text(&below.cells))
+            {
+                return Some((separator, header));
+            }
+        }
+    }
+    None
 }
 
 /// Uses the first row as the header, or the default column names if that row holds data (TABLE-H3).
@@ -290,8 +300,8 @@ fn fallback_header(
     let error = |line, why| TableError { line, column: None, why };
     let first_line = text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
     let separator = separator.unwrap_or_else(|| {
-        let stands = |separator: &&u8| first_line.as_bytes().contains(separator);
-        SEPARATORS.iter().rev().find(stands).copied().unwrap_or(b',')
+        let is_in_first_line = |separator: &&u8| first_line.as_bytes().contains(separator);
+        SEPARATORS.iter().rev().find(is_in_first_line).copied().unwrap_or(b',')
     });
     let Some(first) = CsvRecords::new(text, separator).next() else {
         return Err(error(1, "there are no rows".to_owned()));
@@ -413,7 +423,8 @@ impl CsvRow<'_> {
                     Some(true) => Some(day_first.at),
                     Some(false) => Some(month_first.at),
                     None => {
-                        let (one, other) = (day_first.date, month_first.date);
+                        let one = day_first.date;
+                        let other = month_first.date;
                         return Err(refuse(format!(
                             "{written:?} is ambiguous: it could mean {one} or {other}; write the year \
                                  first (YYYY-MM-DD)"

@@ -37,29 +37,33 @@ pub(crate) fn parse(text: &str) -> Option<ParsedNumber> {
     };
     let (number, exponent) = unsigned.split_at(unsigned.find(['e', 'E']).unwrap_or(unsigned.len()));
     let power = exponent.get(1..).unwrap_or("0");
-    let is_power = is_digits(power.strip_prefix(['+', '-']).unwrap_or(power));
-    if !is_power || !number.bytes().any(|byte| byte.is_ascii_digit()) {
+    let is_exponent_valid = is_digits(power.strip_prefix(['+', '-']).unwrap_or(power));
+    if !is_exponent_valid || !number.bytes().any(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    let sure = |digits: String, decimal| {
+    let unambiguous = |digits: String, decimal| {
         Some(ParsedNumber::Unambiguous { digits: format!("{sign}{digits}{exponent}"), decimal })
     };
-    let Some(last) = number.rfind(['.', ',']) else { return sure(strip_grouping(number)?, None) };
-    let (whole, fraction) = (&number[..last], &number[last + 1..]);
+    let Some(last) = number.rfind(['.', ',']) else { return unambiguous(strip_grouping(number)?, None) };
+    let whole = &number[..last];
+    let fraction = &number[last + 1..];
     let (mark, other) = if number[last..].starts_with('.') { ('.', ',') } else { (',', '.') };
     if whole.contains(mark) {
-        return sure(strip_grouping(number)?, Some(other));
+        // A mark that occurs twice separates groups of digits, so the other one is the decimal mark.
+        return unambiguous(strip_grouping(number)?, Some(other));
     }
     let digits = if whole.is_empty() { String::new() } else { strip_grouping(whole)? };
-    if !fraction.is_empty() && !is_digits(fraction) || fraction.is_empty() && mark == ',' {
+    let is_fraction_valid = if fraction.is_empty() { mark == '.' } else { is_digits(fraction) };
+    if !is_fraction_valid {
         return None;
     }
-    let is_group = fraction.len() == 3 && (1..=3).contains(&whole.len()) && !whole.starts_with('0');
-    if is_group && exponent.is_empty() {
-        let (whole, fraction) = (format!("{sign}{digits}{fraction}"), format!("{sign}{digits}.{fraction}"));
+    let may_be_thousands = fraction.len() == 3 && (1..=3).contains(&whole.len()) && !whole.starts_with('0');
+    if may_be_thousands && exponent.is_empty() {
+        let whole = format!("{sign}{digits}{fraction}");
+        let fraction = format!("{sign}{digits}.{fraction}");
         return Some(ParsedNumber::Ambiguous { mark, whole, fraction });
     }
-    sure(format!("{digits}.{fraction}"), Some(mark))
+    unambiguous(format!("{digits}.{fraction}"), Some(mark))
 }
 
 fn is_digits(text: &str) -> bool {
@@ -76,9 +80,9 @@ fn strip_grouping(text: &str) -> Option<String> {
     let groups: Vec<&str> = text.split(mark).collect();
     let (last, others) = groups.split_last()?;
     let (first, middle) = others.split_first()?;
-    let is_sound = last.len() == 3
+    let is_valid = last.len() == 3
         && (1..=3).contains(&first.len())
         && middle.iter().all(|group| (2..=3).contains(&group.len()))
         && groups.iter().all(|group| is_digits(group));
-    is_sound.then(|| groups.concat())
+    is_valid.then(|| groups.concat())
 }

@@ -40,7 +40,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<(Cow<'_, str>, Option<u8>), TableEr
     let first = text.lines().next().unwrap_or_default();
     let named = first.trim_matches('"').strip_prefix("sep=").map(str::as_bytes);
     if let Some([separator]) = named {
-        let (separator, end) = (*separator, first.len());
+        let separator = *separator;
+        let end = first.len();
         text.to_mut().replace_range(..end, "");
         return Ok((text, Some(separator)));
     }
@@ -82,7 +83,7 @@ impl Iterator for CsvRecords<'_> {
             if !is_read.expect("reading from memory cannot fail, and rows of any length are accepted") {
                 return None;
             }
-            // TABLE-R1
+            // TABLE-R1: a row of empty cells is skipped.
             if cells.iter().all(str::is_empty) {
                 continue;
             }
