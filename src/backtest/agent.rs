@@ -44,7 +44,7 @@ pub(crate) struct BacktestAgent {
 impl BacktestAgent {
     /// Creates an agent for each target, in the initial state that the genesis declares.
     pub(crate) fn create_agents(genesis: &Genesis, root: &VerifiedRoot) -> Vec<Self> {
-        let of_target = |(index, target): (usize, &Target)| {
+        let create = |index: usize, target: &Target| {
             let shard = u16::try_from(index / SHARD_TARGETS).expect("a genesis has at most 2^16 shards");
             Self {
                 trust: TrustConfig {
@@ -60,7 +60,7 @@ impl BacktestAgent {
                 state: target.kind.initial_state(),
             }
         };
-        genesis.targets.iter().enumerate().map(of_target).collect()
+        genesis.targets.iter().enumerate().map(|(index, target)| create(index, target)).collect()
     }
 
     /// Returns the target that this agent manages.
@@ -94,7 +94,8 @@ impl BacktestAgent {
             self.memory.store_head_if_newer(&head);
             self.head = Some(head);
         }
-        let (mut plan, mut observed) = (None, None);
+        let mut plan = None;
+        let mut observed = None;
         for _ in 0..MAX_STEPS_PER_POLL {
             let situation = DecisionInputs {
                 head: self.head.as_ref(),
@@ -161,12 +162,12 @@ impl BacktestAgent {
     }
 
     fn finish_rollback(&mut self, plan: Certified<Plan>, before: DesiredState, now: UnixMillis) {
-        let account =
+        let details =
             ReceiptDetails { outcome: ReceiptOutcome::Reverted {}, before, after: self.state, at: now };
         self.memory.record_outcome(
             plan,
             PlanProgress::RolledBack {},
-            account,
+            details,
             &agent_key(&self.trust.target),
         );
     }
@@ -178,11 +179,11 @@ impl BacktestAgent {
         before: DesiredState,
         now: UnixMillis,
     ) {
-        let account = ReceiptDetails { outcome: outcome.clone(), before, after: self.state, at: now };
+        let details = ReceiptDetails { outcome: outcome.clone(), before, after: self.state, at: now };
         self.memory.record_outcome(
             plan,
             PlanProgress::Done { outcome },
-            account,
+            details,
             &agent_key(&self.trust.target),
         );
     }

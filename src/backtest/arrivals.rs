@@ -46,7 +46,7 @@ pub fn parse_with_date(
     let wanted: Vec<&str> = work.per.iter().map(|(name, _)| name.as_str()).collect();
     let table = CsvTable::parse(bytes, &wanted, &[TIME_COLUMN, COUNT_COLUMN])?;
     let columns = ArrivalColumns::from_table(&table, work)?;
-    let in_line = |line, why| TableError { line, column: None, why };
+    let line_error = |line, why| TableError { line, column: None, why };
     let mut rows: Vec<ArrivalRow> = Vec::new();
     for row in table.rows() {
         let cells = row?;
@@ -62,12 +62,13 @@ pub fn parse_with_date(
         }
     }
     if rows.is_empty() {
-        return Err(in_line(table.header_line(), "there are no rows below the header".to_owned()));
+        return Err(line_error(table.header_line(), "there are no rows below the header".to_owned()));
     }
-    let date = Some(UnixMillis::new(rows[0].at_ms)).filter(|date| *date >= EARLIEST_DATE);
+    let first_time = UnixMillis::new(rows[0].at_ms);
+    let date = (first_time >= EARLIEST_DATE).then_some(first_time);
     expand_rows(&rows).map(|jobs| (jobs, date)).ok_or_else(|| {
         let why = format!("the rows must add up to between 1 and {MAX_JOBS} jobs");
-        in_line(table.header_line(), why)
+        line_error(table.header_line(), why)
     })
 }
 
@@ -84,22 +85,28 @@ struct ArrivalRow {
 
 impl ArrivalColumns {
     fn from_table(table: &CsvTable<'_>, work: &JobDurationModel) -> Result<Self, TableError> {
-        let wrong = |why| TableError { line: table.header_line(), column: None, why };
-        let per = work.per.iter().map(|(name, us)| {
-            let column = table.column_index(name).filter(|_| table.has_header());
-            column.map(|column| (column, *us)).ok_or_else(|| {
-                wrong(if table.has_header() {
-                    format!("there is no column {name}; the columns are {}", table.column_names().join(", "))
-                } else {
-                    format!("there is no column {name}, because the file has no header row")
-                })
-            })
-        });
-        let (per, count) = (per.collect::<Result<Vec<_>, _>>()?, table.column_index(COUNT_COLUMN));
+        let header_error = |why| TableError { line: table.header_line(), column: None, why };
+        let mut per = Vec::new();
+        for (name, us) in &work.per {
+            if !table.has_header() {
+                return Err(header_error(format!(
+                    "there is no column {name}, because the file has no header row"
+                )));
+            }
+            let Some(column) = table.column_index(name) else {
+                let columns = table.column_names().join(", ");
+                return Err(header_error(format!("there is no column {name}; the columns are {columns}")));
+            };
+            per.push((column, *us));
+        }
+        let count = table.column_index(COUNT_COLUMN);
         let others: Vec<usize> = table.value_columns().collect();
-        if let (&[other], true, None) = (others.as_slice(), per.is_empty(), count) {
+        if per.is_empty()
+            && count.is_none()
+            && let [other] = others[..]
+        {
             let name = &table.column_names()[other];
-            return Err(wrong(format!(
+            return Err(header_error(format!(
                 "the column {name} is not used; rename it to `count` if it holds the number of jobs \
                  per row"
             )));
@@ -154,6 +161,7 @@ fn expand_rows(rows: &[ArrivalRow]) -> Option<Vec<WorkloadJob>> {
     for (index, row) in rows.iter().enumerate() {
         let gap = match rows.get(index + 1) {
             Some(next) => next.at_ms - row.at_ms,
+            // The last row's jobs are spread over as long a period as those of the row before it.
             None if last > 0 => row.at_ms - rows[last - 1].at_ms,
             None => 0,
         };

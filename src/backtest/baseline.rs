@@ -73,7 +73,8 @@ impl BaselineScenario {
     /// Runs a scaling rule, starting with `workers` ready workers.
     pub fn measure(&self, workers: u32, rule: &mut dyn ScalingRule) -> BaselineResult {
         let mut queue = QueuePlant::new(self.settings, self.target.clone(), Arc::clone(&self.jobs), workers);
-        let (step, mut now) = (self.step.as_millis().max(1), 0);
+        let step = self.step.as_millis().max(1);
+        let mut now = 0;
         while !queue.is_done() && now + step <= self.at_most.as_millis() {
             now += step;
             queue.advance(now);
@@ -102,11 +103,16 @@ impl BaselineScenario {
             let measured = self.measure_fixed_pool(workers);
             (measured.is_done && measured.account.violation_minutes == 0).then_some(measured)
         };
-        let (mut low, mut high, mut best) = (1, most, (most, serves(most)?));
+        let mut best = (most, serves(most)?);
+        let mut low = 1;
+        let mut high = most;
         while low < high {
             let middle = low + (high - low) / 2;
             match serves(middle) {
-                Some(measured) => (high, best) = (middle, (middle, measured)),
+                Some(measured) => {
+                    high = middle;
+                    best = (middle, measured);
+                }
                 None => low = middle + 1,
             }
         }
@@ -136,10 +142,10 @@ impl BaselineScenario {
     #[must_use]
     pub fn measure_clairvoyant_schedule(&self, most: u32) -> Option<BaselineResult> {
         let stride = most.div_ceil(INITIAL_POOL_SIZES_TO_TRY).max(1) as usize;
-        let beginnings = (0..=most).step_by(stride).chain([most]);
-        let ways = beginnings
+        let initial_sizes = (0..=most).step_by(stride).chain([most]);
+        let candidates = initial_sizes
             .flat_map(|workers| [(workers, WorkerPreference::Busy), (workers, WorkerPreference::Idle)]);
-        let served = ways.filter_map(|(workers, thrift)| self.greedy_schedule(workers, thrift));
+        let served = candidates.filter_map(|(workers, preference)| self.greedy_schedule(workers, preference));
         let step_ms = self.step.as_millis().max(1);
         let steps =
             usize::try_from(self.measure_fixed_pool(most).ended_ms / step_ms + 1).unwrap_or(usize::MAX);
@@ -163,12 +169,15 @@ impl BaselineScenario {
         while length >= shortest {
             for from in (0..steps).step_by(length) {
                 loop {
-                    let mut less = schedule.clone();
+                    let mut smaller = schedule.clone();
                     let part = from..(from + length).min(steps);
-                    less.workers[part].iter_mut().for_each(|workers| *workers = workers.saturating_sub(1));
-                    match self.run_schedule(&less) {
+                    for workers in &mut smaller.workers[part] {
+                        *workers = workers.saturating_sub(1);
+                    }
+                    match self.run_schedule(&smaller) {
                         Some(measured) if measured.account.worker_ms < best.account.worker_ms => {
-                            (schedule, best) = (less, measured);
+                            schedule = smaller;
+                            best = measured;
                         }
                         Some(_) | None => break,
                     }
@@ -188,11 +197,15 @@ impl BaselineScenario {
     /// Builds a greedy schedule that starts with `workers` ready workers, and runs it. The queue may assign
     /// jobs differently than the schedule assumed. If that violates the service level, retries with a shorter
     /// allowed wait per job. Returns `None` if every attempt fails.
-    fn greedy_schedule(&self, workers: u32, thrift: WorkerPreference) -> Option<(Schedule, BaselineResult)> {
+    fn greedy_schedule(
+        &self,
+        workers: u32,
+        preference: WorkerPreference,
+    ) -> Option<(Schedule, BaselineResult)> {
         (1..=MAX_GREEDY_ATTEMPTS).rev().find_map(|tenths| {
             let bound = self.settings.wait_bound.as_millis() * tenths / MAX_GREEDY_ATTEMPTS;
             let settings = QueueSettings { wait_bound: Millis::new(bound), ..self.settings };
-            let schedule = Schedule::new(&self.jobs, workers, settings, thrift, self.step);
+            let schedule = Schedule::new(&self.jobs, workers, settings, preference, self.step);
             self.run_schedule(&schedule).map(|measured| (schedule, measured))
         })
     }
@@ -257,16 +270,18 @@ impl Stabilizer {
     }
 
     /// Returns the size that follows from this recommendation and the recent ones.
-    fn apply(&mut self, now_ms: u64, now: u32) -> u32 {
+    fn apply(&mut self, now_ms: u64, recommendation: u32) -> u32 {
         self.next_ms = now_ms + AUTOSCALER_INTERVAL_MS;
-        self.recommended.push_back((now_ms, now));
+        self.recommended.push_back((now_ms, recommendation));
         while self.recommended.front().is_some_and(|(at, _)| *at + self.window_ms < now_ms) {
             self.recommended.pop_front();
         }
-        let highest = self.recommended.iter().map(|(_, workers)| *workers).max().unwrap_or(now);
+        let highest = self.recommended.iter().map(|(_, workers)| *workers).max().unwrap_or(recommendation);
         let most = self.current.saturating_mul(2).max(self.current.saturating_add(SCALE_UP_WORKERS));
-        let wanted = if now > self.current { now.min(most) } else { highest.min(self.current) };
-        self.current = wanted.clamp(self.bounds.0, self.bounds.1);
+        let wanted =
+            if recommendation > self.current { recommendation.min(most) } else { highest.min(self.current) };
+        let (min, max) = self.bounds;
+        self.current = wanted.clamp(min, max);
         self.current
     }
 }
@@ -289,24 +304,25 @@ impl TargetTrackingAutoscaler {
     }
 
     fn recommend(&self, busy_ms: u64, ready_ms: u64, queue: &QueuePlant) -> u32 {
-        let (ready, starting) = (queue.ready_workers(), queue.starting_workers());
+        let ready = queue.ready_workers();
+        let starting = queue.starting_workers();
         if ready_ms == 0 {
             return self.stabilizer.current;
         }
-        let usage = |share_ms: u64, of: u64, all: u64| share_ms * 100 * of / (ready_ms * all.max(1));
+
         let is_near =
             |percent: u64| percent.abs_diff(self.target_percent) * TOLERANCE_DIVISOR <= self.target_percent;
         let wanted = |percent: u64, workers: u64| {
             u32::try_from((percent * workers).div_ceil(self.target_percent)).unwrap_or(u32::MAX)
         };
-        let percent = usage(busy_ms, 1, 1);
+        let percent = busy_ms * 100 / ready_ms;
         if percent <= self.target_percent || starting == 0 {
             return if is_near(percent) { self.stabilizer.current } else { wanted(percent, ready) };
         }
         // Count starting workers as unused, so that capacity that was already requested is not requested
         // again.
         let all = ready + starting;
-        let percent = usage(busy_ms, ready, all);
+        let percent = busy_ms * 100 * ready / (ready_ms * all);
         if is_near(percent) || percent < self.target_percent {
             return self.stabilizer.current;
         }
@@ -320,8 +336,8 @@ impl ScalingRule for TargetTrackingAutoscaler {
             return self.stabilizer.current;
         }
         let totals = *queue.totals();
-        let (busy, ready) =
-            (totals.busy_ms - self.previous_totals.busy_ms, totals.ready_ms - self.previous_totals.ready_ms);
+        let busy = totals.busy_ms - self.previous_totals.busy_ms;
+        let ready = totals.ready_ms - self.previous_totals.ready_ms;
         self.previous_totals = totals;
         self.stabilizer.apply(now_ms, self.recommend(busy, ready, queue))
     }
@@ -363,12 +379,12 @@ impl WorkerLifetime {
 
 /// Returns the index of the highest-ranked worker that matches `among`. The first one wins a tie.
 fn best_worker_index(
-    stays: &[WorkerLifetime],
+    lifetimes: &[WorkerLifetime],
     among: impl Fn(&WorkerLifetime) -> bool,
     rank: impl Fn(&WorkerLifetime) -> u64,
 ) -> Option<usize> {
-    let chosen = stays.iter().enumerate().filter(|(_, stay)| among(stay)).rev();
-    chosen.max_by_key(|(_, stay)| rank(stay)).map(|(index, _)| index)
+    let chosen = lifetimes.iter().enumerate().filter(|(_, worker)| among(worker)).rev();
+    chosen.max_by_key(|(_, worker)| rank(worker)).map(|(index, _)| index)
 }
 
 impl Schedule {
@@ -376,56 +392,58 @@ impl Schedule {
         jobs: &[WorkloadJob],
         ready: u32,
         settings: QueueSettings,
-        thrift: WorkerPreference,
+        preference: WorkerPreference,
         step: Millis,
     ) -> Self {
-        let (start_up, bound) = (settings.start_up.as_millis(), settings.wait_bound.as_millis());
-        let mut stays = vec![WorkerLifetime { requested_at: 0, free_at: 0 }; ready as usize];
-        let mut gone: Vec<WorkerLifetime> = Vec::new();
+        let start_up = settings.start_up.as_millis();
+        let bound = settings.wait_bound.as_millis();
+        let mut lifetimes = vec![WorkerLifetime { requested_at: 0, free_at: 0 }; ready as usize];
+        let mut released: Vec<WorkerLifetime> = Vec::new();
         for job in jobs {
             // Release workers that would be idle for longer than the start-up time.
-            let (kept, back) = stays.into_iter().partition(|stay| stay.free_at + start_up > job.at_ms);
-            stays = kept;
-            gone.extend::<Vec<WorkerLifetime>>(back);
+            let (kept, idle_too_long) =
+                lifetimes.into_iter().partition(|worker| worker.free_at + start_up > job.at_ms);
+            lifetimes = kept;
+            released.extend::<Vec<WorkerLifetime>>(idle_too_long);
             let latest = job.at_ms + bound;
             let busy = best_worker_index(
-                &stays,
-                |stay| (job.at_ms..=latest).contains(&stay.free_at),
+                &lifetimes,
+                |worker| (job.at_ms..=latest).contains(&worker.free_at),
                 WorkerLifetime::rank_by_earliest_free,
             );
             let idle = best_worker_index(
-                &stays,
-                |stay| stay.free_at < job.at_ms,
+                &lifetimes,
+                |worker| worker.free_at < job.at_ms,
                 WorkerLifetime::rank_by_latest_free,
             );
-            let taken = match thrift {
+            let taken = match preference {
                 WorkerPreference::Busy => busy.or(idle),
                 WorkerPreference::Idle => idle.or(busy),
             };
             if let Some(index) = taken {
-                stays[index].free_at = stays[index].free_at.max(job.at_ms) + job.work_ms;
+                lifetimes[index].free_at = lifetimes[index].free_at.max(job.at_ms) + job.work_ms;
                 continue;
             }
             // Start the new worker as late as the job can wait, so that later jobs can use the same worker.
             let begins_at = latest.max(start_up);
-            stays.push(WorkerLifetime {
+            lifetimes.push(WorkerLifetime {
                 requested_at: begins_at - start_up,
                 free_at: begins_at + job.work_ms,
             });
         }
-        gone.extend(stays);
+        released.extend(lifetimes);
         let step_ms = step.as_millis().max(1);
-        let steps = gone.iter().map(|stay| stay.free_at / step_ms + 2).max().unwrap_or(1);
+        let steps = released.iter().map(|worker| worker.free_at / step_ms + 2).max().unwrap_or(1);
         let mut changes = vec![0_i64; usize::try_from(steps + 1).unwrap_or(usize::MAX)];
         let index = |ms: u64| usize::try_from(ms / step_ms).unwrap_or(usize::MAX);
-        for stay in &gone {
-            changes[index(stay.requested_at)] += 1;
-            changes[index(stay.free_at) + 1] -= 1;
+        for worker in &released {
+            changes[index(worker.requested_at)] += 1;
+            changes[index(worker.free_at) + 1] -= 1;
         }
-        let mut there = 0;
+        let mut pool_size = 0;
         let count = |change: i64| {
-            there += change;
-            u32::try_from(there).unwrap_or(0)
+            pool_size += change;
+            u32::try_from(pool_size).unwrap_or(0)
         };
         Self { step_ms, workers: changes.into_iter().map(count).collect() }
     }

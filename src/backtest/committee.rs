@@ -298,8 +298,8 @@ impl BacktestCommittee {
                 let number = head.document().number;
                 let shard = head.document().shard;
                 self.replicas[me.as_usize()].feed.publish_head(*head);
-                let at = self.head_certifiers.entry((number, shard)).or_default();
-                if at.insert(me) && at.len() == self.one_honest {
+                let certifiers = self.head_certifiers.entry((number, shard)).or_default();
+                if certifiers.insert(me) && certifiers.len() == self.one_honest {
                     self.notifications.push(CommitteeNotification::Head(shard));
                 }
                 // The oldest tracked head has reached every replica by now.

@@ -178,15 +178,16 @@ impl PlantAnswer {
             };
             PlantAnswerError { line, place: format!("column {}", error.column()), why }
         })?;
-        answer.check(span).map_err(|(place, why)| PlantAnswerError { line, place, why })?;
+        answer.check(line, span)?;
         Ok(answer)
     }
 
-    /// Validates the constraints that the types do not enforce. An error contains the field and the reason.
-    fn check(&self, span: StepRange) -> Result<(), (String, String)> {
+    /// Validates the constraints that the types do not enforce. `line` is the line number for errors.
+    fn check(&self, line: u64, span: StepRange) -> Result<(), PlantAnswerError> {
+        let invalid = |field: &str, why| PlantAnswerError { line, place: format!("field {field}"), why };
         if self.v != VERSION {
             let why = format!("version {} is not supported; only {VERSION} is", self.v);
-            return Err(("field v".to_owned(), why));
+            return Err(invalid("v", why));
         }
         if self.now_ms != span.now {
             let why = format!(
@@ -194,10 +195,10 @@ impl PlantAnswer {
                      once, with the same now_ms",
                 self.now_ms, span.now
             );
-            return Err(("field now_ms".to_owned(), why));
+            return Err(invalid("now_ms", why));
         }
-        for (place, sample) in self.samples.iter().enumerate() {
-            sample.check(span).map_err(|(field, why)| (format!("field samples[{place}].{field}"), why))?;
+        for (index, sample) in self.samples.iter().enumerate() {
+            sample.check(span).map_err(|(field, why)| invalid(&format!("samples[{index}].{field}"), why))?;
         }
         Ok(())
     }
@@ -245,6 +246,7 @@ fn describe_syntax_error(why: &str, bytes: &[u8], column: usize) -> String {
 }
 
 impl PlantSample {
+    /// Validates the sample. An error contains the name of the invalid field and the reason.
     fn check(&self, span: StepRange) -> Result<(), (&'static str, String)> {
         let is_name = |name: &str| (1..=MAX_NAME_BYTES).contains(&name.len());
         if !is_name(&self.name) {

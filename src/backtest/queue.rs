@@ -143,14 +143,15 @@ impl QueuePlant {
         self.totals.changes += 1;
         let mut surplus = staying(&self.workers).saturating_sub(wanted);
         // Remove the newest first. The most recently requested workers are at the end of the list.
-        for leaving in [PoolWorker::is_starting as fn(&PoolWorker) -> bool, PoolWorker::is_idle] {
+        for can_leave in [PoolWorker::is_starting as fn(&PoolWorker) -> bool, PoolWorker::is_idle] {
             for index in (0..self.workers.len()).rev() {
-                if surplus > 0 && leaving(&self.workers[index]) {
+                if surplus > 0 && can_leave(&self.workers[index]) {
                     self.workers.remove(index);
                     surplus -= 1;
                 }
             }
         }
+        // Busy workers are removed last, each after its job.
         for worker in self.workers.iter_mut().rev() {
             if let PoolWorker::Busy { until, work_ms } = *worker
                 && surplus > 0
@@ -159,6 +160,7 @@ impl QueuePlant {
                 surplus -= 1;
             }
         }
+        // When scaling up, draining workers stay before any new ones are requested.
         let mut missing = wanted.saturating_sub(staying(&self.workers));
         for worker in &mut self.workers {
             if let PoolWorker::Draining { until, work_ms } = *worker
@@ -233,11 +235,13 @@ impl QueuePlant {
     /// Advances the clock over a period without events and updates the counters.
     fn advance_clock(&mut self, until: u64) {
         let span = until - self.now;
-        let (there, ready, busy) = (self.workers.len() as u64, self.ready_workers(), self.running_jobs());
-        self.totals.worker_ms += there * span;
+        let requested = self.workers.len() as u64;
+        let ready = self.ready_workers();
+        let busy = self.running_jobs();
+        self.totals.worker_ms += requested * span;
         self.totals.ready_ms += ready * span;
         self.totals.busy_ms += busy * span;
-        // BACKTEST-Q4.
+        // BACKTEST-Q4: a minute is a violation if the oldest job has waited too long at any point in it.
         if let Some(oldest) = self.waiting.front() {
             let from = (oldest.at_ms + self.settings.wait_bound.as_millis()).max(self.now);
             if from < until {
@@ -249,11 +253,12 @@ impl QueuePlant {
 
     /// Processes all events that are due at the current time (BACKTEST-Q1).
     fn process_due_events(&mut self) {
-        let (now, totals) = (self.now, &mut self.totals);
+        let now = self.now;
+        let totals = &mut self.totals;
         self.workers.retain_mut(|worker| {
             let Some((_, work_ms)) = worker.current_job().filter(|(until, _)| *until <= now) else {
                 if worker.next_state_change_time().is_some_and(|at| at <= now) {
-                    *worker = PoolWorker::Idle;
+                    *worker = PoolWorker::Idle; // It has finished starting.
                 }
                 return true;
             };
@@ -276,7 +281,7 @@ impl QueuePlant {
 
     fn metric_samples(&self) -> Vec<PlantSample> {
         let source = SourceId::new(SOURCE_NAME).expect("a valid name");
-        let of = |(name, kind, value): (&str, PlantSampleKind, f64)| PlantSample {
+        let sample = |name: &str, kind: PlantSampleKind, value: f64| PlantSample {
             source: source.clone(),
             name: name.to_owned(),
             kind,
@@ -284,20 +289,18 @@ impl QueuePlant {
             attributes: std::collections::BTreeMap::new(),
             at_ms: None,
         };
-        let (gauge, counter) = (PlantSampleKind::Gauge, PlantSampleKind::Counter);
-        [
-            ("queue.arrivals", counter, count_to_f64(self.totals.arrived)),
-            ("queue.completions", counter, count_to_f64(self.totals.completed)),
-            ("queue.work_seconds", counter, millis_to_seconds(self.totals.completed_work_ms)),
-            ("queue.busy_seconds", counter, millis_to_seconds(self.totals.busy_ms)),
-            ("queue.depth", gauge, count_to_f64(self.depth())),
-            ("queue.running", gauge, count_to_f64(self.running_jobs())),
-            ("queue.workers", gauge, count_to_f64(self.ready_workers())),
-            ("queue.oldest_wait_seconds", gauge, millis_to_seconds(self.oldest_wait_ms())),
+        let gauge = |name, value| sample(name, PlantSampleKind::Gauge, value);
+        let counter = |name, value| sample(name, PlantSampleKind::Counter, value);
+        vec![
+            counter("queue.arrivals", count_to_f64(self.totals.arrived)),
+            counter("queue.completions", count_to_f64(self.totals.completed)),
+            counter("queue.work_seconds", millis_to_seconds(self.totals.completed_work_ms)),
+            counter("queue.busy_seconds", millis_to_seconds(self.totals.busy_ms)),
+            gauge("queue.depth", count_to_f64(self.depth())),
+            gauge("queue.running", count_to_f64(self.running_jobs())),
+            gauge("queue.workers", count_to_f64(self.ready_workers())),
+            gauge("queue.oldest_wait_seconds", millis_to_seconds(self.oldest_wait_ms())),
         ]
-        .into_iter()
-        .map(of)
-        .collect()
     }
 }
 

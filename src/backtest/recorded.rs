@@ -237,8 +237,8 @@ impl ReplayLoop {
         let ReplayOutcome { events, totals, .. } = &mut self.outcome;
         let mut push = |policy: &str, kind, text| {
             let is_plan = matches!(kind, ReplayEventKind::Plan { .. });
-            let cooldown =
-                longest_cooldown(&self.genesis, policy).filter(|_| is_plan).unwrap_or(Millis::ZERO);
+            let cooldown = if is_plan { longest_cooldown(&self.genesis, policy) } else { None };
+            let cooldown = cooldown.unwrap_or(Millis::ZERO);
             events.push(ReplayEvent { at_ms, policy: policy.to_owned(), kind, text, cooldown });
         };
         let mut lasting: BTreeSet<&str> = self.committee.policies_with_symptom().collect();
@@ -259,7 +259,9 @@ impl ReplayLoop {
             push(&name, ReplayEventKind::Cleared, "the symptom ended".to_owned());
         }
         if is_recorded {
-            self.firing.iter().for_each(|name| totals_of(totals, name).firing_ms += window.as_millis());
+            for name in &self.firing {
+                totals_of(totals, name).firing_ms += window.as_millis();
+            }
         }
         for PolicyReport { policy, decision } in &result.report.policies {
             match decision {
@@ -315,8 +317,10 @@ fn without_operators_or_feedback(genesis: &Genesis) -> Result<Genesis, SettingsE
     for action in policies.iter_mut().filter_map(|policy| policy.action.as_mut()) {
         action.risk = Risk::Low;
         let controls = &mut action.controls;
-        (controls.mode, controls.approvals) = (PolicyMode::Act, Approvals::NONE);
-        (controls.judged, controls.if_worse) = (SuccessCriterion::ByNothing, IfWorse::default());
+        controls.mode = PolicyMode::Act;
+        controls.approvals = Approvals::NONE;
+        controls.judged = SuccessCriterion::ByNothing;
+        controls.if_worse = IfWorse::default();
     }
     Ok(genesis.with_policies(&policies)?)
 }

@@ -170,15 +170,17 @@ pub fn run_from(
     if genesis.parameters.grace == Millis::ZERO {
         return Err(SettingsError::NoGrace);
     }
-    let mut world = BacktestCluster::new(&with_backtest_keys(genesis), settings.replicas, start)?;
-    let begin = world.started_at;
+    let mut cluster = BacktestCluster::new(&with_backtest_keys(genesis), settings.replicas, start)?;
+    let begin = cluster.started_at;
     let mut counters = CounterStarts::default();
-    let (mut span, mut ended) = (StepRange { from: begin, now: begin }, BacktestEndReason::TimeOver);
-    let (mut last, mut account): (Option<PlantAnswer>, Option<CostAndViolations>) = (None, None);
+    let mut span = StepRange { from: begin, now: begin };
+    let mut ended = BacktestEndReason::TimeOver;
+    let mut last: Option<PlantAnswer> = None;
+    let mut account: Option<CostAndViolations> = None;
     while span.now.since(begin).plus(step) <= settings.at_most {
         span = StepRange { from: span.now, now: span.now.plus(step) };
-        world.advance(span.now, watch);
-        let order = PlantOrder { v: VERSION, now_ms: span.now, desired: world.desired_states() };
+        cluster.advance(span.now, watch);
+        let order = PlantOrder { v: VERSION, now_ms: span.now, desired: cluster.desired_states() };
         let answer = match plant.step(&order, span) {
             Ok(answer) => answer,
             Err(failure) => {
@@ -186,9 +188,9 @@ pub fn run_from(
                 break;
             }
         };
-        world.update_digest(&order.to_line());
-        world.update_digest(&serde_json::to_vec(&answer).expect("an answer is valid JSON"));
-        world.committee.ingest(&counters.convert(&answer, begin, genesis), span.now);
+        cluster.update_digest(&order.to_line());
+        cluster.update_digest(&serde_json::to_vec(&answer).expect("an answer is valid JSON"));
+        cluster.committee.ingest(&counters.convert(&answer, begin, genesis), span.now);
         watch(BacktestDetail::Event(BacktestEvent::Answered(span.now.since(begin), &answer)));
         account = answer.account.or(account);
         let is_done = answer.done;
@@ -198,11 +200,11 @@ pub fn run_from(
             break;
         }
     }
-    let root = world.committee.state_root();
-    world.update_digest(root.as_bytes());
+    let root = cluster.committee.state_root();
+    cluster.update_digest(root.as_bytes());
     let after = last.as_ref().map_or(Millis::ZERO, |answer| answer.now_ms.since(begin));
-    let desired = world.desired_states();
-    Ok(BacktestResult { ended, after, last, account, desired, plans: world.plans, digest: world.digest })
+    let desired = cluster.desired_states();
+    Ok(BacktestResult { ended, after, last, account, desired, plans: cluster.plans, digest: cluster.digest })
 }
 
 /// Returns the genesis with the backtest's agent keys and owner, because the real secret keys are not
@@ -271,8 +273,8 @@ impl BacktestCluster {
                     self.run_agent_polls(at, shard);
                 }
                 Some(_) | None if event <= until => {
-                    for news in self.committee.advance() {
-                        self.handle_notification(&news, event, watch);
+                    for notification in self.committee.advance() {
+                        self.handle_notification(&notification, event, watch);
                     }
                 }
                 Some(_) | None => return,
@@ -293,12 +295,12 @@ impl BacktestCluster {
 
     fn handle_notification(
         &mut self,
-        news: &CommitteeNotification,
+        notification: &CommitteeNotification,
         now: UnixMillis,
         watch: &mut dyn FnMut(BacktestDetail<'_>),
     ) {
         let since = now.since(self.started_at);
-        match news {
+        match notification {
             CommitteeNotification::Decided(decided) => {
                 watch(BacktestDetail::Event(BacktestEvent::Decided(since, decided)));
             }

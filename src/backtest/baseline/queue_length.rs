@@ -70,23 +70,22 @@ impl<'a> QueueLengthSearch<'a> {
     /// Tunes only the target. The window and the minimum keep their defaults.
     pub fn tune_target(&mut self) -> (QueueLengthSettings, BaselineResult) {
         let scale_down_window = Millis::new(SCALE_DOWN_STABILIZATION_MS);
-        let mut best =
-            QueueLengthSettings { target_hundredths: TARGETS[0], scale_down_window, min: self.bounds.0 };
+        let (min, _) = self.bounds;
+        let mut best = QueueLengthSettings { target_hundredths: TARGETS[0], scale_down_window, min };
         let larger = std::iter::successors(TARGETS.last().copied(), |target| Some(target * 3 / 2));
-        let mut worse = 0;
+        let mut misses_in_a_row = 0;
         for target_hundredths in
             TARGETS.into_iter().chain(larger.skip(1)).take_while(|target| *target <= MAX_TARGET)
         {
             let next = QueueLengthSettings { target_hundredths, ..best };
             // Larger targets only delay jobs further, or leave the pool at its minimum.
-            let is_worse = rank(&self.measure(next)).1 > rank(&self.measure(best)).1;
-            worse = if is_worse || next != best && self.measure(next) == self.measure(best) {
-                worse + 1
-            } else {
-                0
-            };
+            let next_result = self.measure(next);
+            let best_result = self.measure(best);
+            let is_worse = next_result.account.violation_minutes > best_result.account.violation_minutes;
+            let has_no_effect = next != best && next_result == best_result;
+            misses_in_a_row = if is_worse || has_no_effect { misses_in_a_row + 1 } else { 0 };
             best = self.best_of(best, [next]);
-            if worse >= 2 && target_hundredths > 100 {
+            if misses_in_a_row >= 2 && target_hundredths > 100 {
                 break;
             }
         }
@@ -122,9 +121,10 @@ impl<'a> QueueLengthSearch<'a> {
                 best,
                 targets.map(|target_hundredths| QueueLengthSettings { target_hundredths, ..best }),
             );
-            if std::mem::replace(&mut best, next) == next {
+            if next == best {
                 return best;
             }
+            best = next;
         }
     }
 
@@ -141,8 +141,9 @@ impl<'a> QueueLengthSearch<'a> {
     }
 
     fn measure(&mut self, settings: QueueLengthSettings) -> BaselineResult {
+        let (_, max) = self.bounds;
         let at_phase = |next_ms| {
-            let default = Stabilizer::new(self.initial, (settings.min, self.bounds.1));
+            let default = Stabilizer::new(self.initial, (settings.min, max));
             let stabilizer =
                 Stabilizer { next_ms, window_ms: settings.scale_down_window.as_millis(), ..default };
             let mut rule = QueueLengthRule { target_hundredths: settings.target_hundredths, stabilizer };

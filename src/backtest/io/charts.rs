@@ -55,7 +55,9 @@ impl BacktestCharts {
             let start = window.window.start(self.genesis.parameters.window);
             self.period.get_or_insert(start..start).end = window.closed_at;
             for (series, reading) in self.readings.iter_mut().zip(&window.readings) {
-                reading.value().into_iter().for_each(|value| series.push(start, value));
+                if let Some(value) = reading.value() {
+                    series.push(start, value);
+                }
             }
         } else if let FoldChange::PlanLogged(certified) = change {
             let plan = certified.document();

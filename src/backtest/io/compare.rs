@@ -49,7 +49,7 @@ pub fn measure_export_intervals<E: From<SettingsError>>(
 /// Measures each baseline: target tracking, queue length, static pools, a schedule with perfect foresight, and
 /// the total job time without any idle workers.
 pub fn measure_baselines<E>(
-    world: &BaselineScenario,
+    scenario: &BaselineScenario,
     initial: u32,
     bounds: (u32, u32),
     tracking_percents: &[u8],
@@ -59,10 +59,10 @@ pub fn measure_baselines<E>(
     let report = |rule: String, measured| on_row(ComparisonRow::new(rule, measured));
     for percent in tracking_percents {
         let mut rule = TargetTrackingAutoscaler::new(u64::from(*percent), initial, bounds);
-        report(format!("target tracking {percent} %"), Ok(world.measure(initial, &mut rule)))?;
+        report(format!("target tracking {percent} %"), Ok(scenario.measure(initial, &mut rule)))?;
     }
     on_progress("the best target for the queue-length rule");
-    let mut search = QueueLengthSearch::new(world, initial, bounds);
+    let mut search = QueueLengthSearch::new(scenario, initial, bounds);
     let (settings, measured) = search.tune_target();
     report(format!("queue length, tuned: {} per worker", jobs_per_worker(settings)), Ok(measured))?;
     on_progress("the best window and minimum for the queue-length rule");
@@ -72,21 +72,22 @@ pub fn measure_baselines<E>(
         format!("queue length: {}, {window}, min {}", jobs_per_worker(settings), settings.min),
         Ok(measured),
     )?;
-    let mean = world.mean_workers();
-    report(format!("static, the mean: {mean}"), Ok(world.measure_fixed_pool(mean)))?;
+    let mean = scenario.mean_workers();
+    report(format!("static, the mean: {mean}"), Ok(scenario.measure_fixed_pool(mean)))?;
     on_progress("the smallest static pool without violations");
-    let smallest = world.find_smallest_fixed_pool(MAX_STATIC_WORKERS);
+    let smallest = scenario.find_smallest_fixed_pool(MAX_STATIC_WORKERS);
     let workers = smallest.map_or_else(|| "none".to_owned(), |(workers, _)| workers.to_string());
     let serves = smallest
         .map(|(_, measured)| measured)
         .ok_or("no static pool size meets the service level in every step");
     report(format!("static, the smallest that serves: {workers}"), serves)?;
     on_progress("foresight");
-    let most = smallest.map_or(bounds.1, |(workers, _)| workers);
-    let is_short = world.jobs.len() <= MAX_FORESIGHT_JOBS
-        && world.jobs.last().is_none_or(|job| job.at_ms <= MAX_FORESIGHT_MS);
+    let (_, max) = bounds;
+    let most = smallest.map_or(max, |(workers, _)| workers);
+    let is_short = scenario.jobs.len() <= MAX_FORESIGHT_JOBS
+        && scenario.jobs.last().is_none_or(|job| job.at_ms <= MAX_FORESIGHT_MS);
     let foresight = if is_short {
-        world.measure_clairvoyant_schedule(most).ok_or("the search found no schedule without a violation")
+        scenario.measure_clairvoyant_schedule(most).ok_or("the search found no schedule without a violation")
     } else {
         Err("left out, because the search takes too long above 2 hours or 30,000 jobs")
     };
@@ -94,7 +95,7 @@ pub fn measure_baselines<E>(
     on_row(ComparisonRow {
         rule: "the work alone".to_owned(),
         violation_minutes: None,
-        worker_hours: millis_to_hours(world.total_work_ms()),
+        worker_hours: millis_to_hours(scenario.total_work_ms()),
         longest_wait_s: None,
         changes: None,
         why: None,
@@ -159,7 +160,10 @@ impl fmt::Display for ComparisonRow {
         let is_missing = self.why.is_some() && self.violation_minutes.is_none();
         let hours = if is_missing { "-".to_owned() } else { format!("{:.2}", self.worker_hours) };
         write!(f, "{:<40} {minutes:>17}   {hours:>12}   {wait:>14}   {changes:>7}", self.rule)?;
-        self.why.map_or(Ok(()), |why| write!(f, "   ({why})"))
+        if let Some(why) = self.why {
+            write!(f, "   ({why})")?;
+        }
+        Ok(())
     }
 }
 

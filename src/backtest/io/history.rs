@@ -210,12 +210,14 @@ impl HistoryReader {
     ) -> Result<Option<UnixMillis>, HistoryError> {
         let page = self.fetch(metrics, &period).await?;
         self.stored = page.oldest_ms.zip(page.newest_ms);
-        let keys = page
-            .series
-            .into_iter()
-            .filter_map(|(id, series)| Some((id.parse().ok()?, to_series_key(series))));
-        let keys: BTreeMap<u64, SeriesKey> =
-            keys.filter(|(_, key)| self.selection.is_read_by_selector(key)).collect();
+        let mut keys: BTreeMap<u64, SeriesKey> = BTreeMap::new();
+        for (id, series) in page.series {
+            let Ok(id) = id.parse() else { continue };
+            let key = to_series_key(series);
+            if self.selection.is_read_by_selector(&key) {
+                keys.insert(id, key);
+            }
+        }
         let period = period.start..page.next.map_or(period.end, |next| next.min(period.end));
         for StoredWindow { start_ms, index, missed, has_unknown, values } in page.windows {
             let window = WindowIndex::new(index);
@@ -274,16 +276,18 @@ impl HistoryReader {
     }
 }
 
-fn to_series_key(StoredSeries { source, name, attributes, resource }: StoredSeries) -> SeriesKey {
-    let convert = |(name, value): (String, Value)| {
-        let value = match (value.as_i64(), value) {
-            (Some(number), _) => AttributeValue::Integer(number),
-            (None, Value::String(text)) => AttributeValue::Text(text),
-            (None, Value::Bool(truth)) => AttributeValue::Bool(truth),
-            (None, other) => AttributeValue::Other(other.to_string()),
-        };
-        (name, value)
-    };
-    let [attributes, resource] = [attributes, resource].map(|map| map.into_iter().map(convert).collect());
+fn to_series_key(series: StoredSeries) -> SeriesKey {
+    let StoredSeries { source, name, attributes, resource } = series;
+    let [attributes, resource] = [attributes, resource]
+        .map(|map| map.into_iter().map(|(name, value)| (name, to_attribute_value(value))).collect());
     SeriesKey { source, name, attributes, resource }
+}
+
+fn to_attribute_value(value: Value) -> AttributeValue {
+    match (value.as_i64(), value) {
+        (Some(number), _) => AttributeValue::Integer(number),
+        (None, Value::String(text)) => AttributeValue::Text(text),
+        (None, Value::Bool(truth)) => AttributeValue::Bool(truth),
+        (None, other) => AttributeValue::Other(other.to_string()),
+    }
 }

@@ -60,6 +60,7 @@ impl LineageRecording {
     fn read_event_file(&mut self, path: &Path) -> io::Result<()> {
         let mut input = table_file::open(path)?;
         match input.fill_buf()? {
+            // The byte-order marks of UTF-8 and of UTF-16.
             [0xef, 0xbb, 0xbf, ..] => input.consume(3),
             [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
                 let mut bounded = input.take(MAX_DOCUMENT_BYTES);
@@ -92,7 +93,8 @@ impl LineageRecording {
             }
             is_first &= text.trim_ascii().is_empty();
             let stream = serde_json::Deserializer::from_slice(&text).into_iter::<&RawValue>();
-            match is_indented.then(|| stream.collect::<Result<Vec<_>, _>>().ok()).flatten() {
+            let documents = if is_indented { stream.collect::<Result<Vec<_>, _>>().ok() } else { None };
+            match documents {
                 Some(documents) => {
                     for document in documents {
                         self.add_events_from_document(document.get().as_bytes(), &path.display());
@@ -117,13 +119,19 @@ impl LineageRecording {
         let mut skip =
             |why: &dyn Display| self.skipped.record(Flaw::BadEvent, format_args!("{location}: {why}"));
         // Marquez wraps the event list in an object.
-        let page = document
-            .trim_ascii_start()
-            .starts_with(b"{")
-            .then(|| serde_json::from_slice::<MarquezPage<'_>>(document).ok());
-        let document = page.flatten().map_or(document, |page| page.events.get().as_bytes());
-        let events = quorate_lineage::decode(document).inspect_err(|why| skip(why)).unwrap_or_default();
-        self.events.extend(events.into_iter().filter_map(|event| event.inspect_err(|why| skip(why)).ok()?));
+        let is_object = document.trim_ascii_start().starts_with(b"{");
+        let page = if is_object { serde_json::from_slice::<MarquezPage<'_>>(document).ok() } else { None };
+        let document = page.map_or(document, |page| page.events.get().as_bytes());
+        let events = match quorate_lineage::decode(document) {
+            Ok(events) => events,
+            Err(why) => return skip(&why),
+        };
+        for event in events {
+            match event {
+                Ok(event) => self.events.extend(event),
+                Err(why) => skip(&why),
+            }
+        }
     }
 }
 

@@ -133,7 +133,7 @@ impl PrometheusReader {
             let to = WindowIndex::new(next + steps).start(step);
             let mut page =
                 SamplePage::new(&selection, from, step, usize::try_from(steps).unwrap_or(usize::MAX));
-            match self.fill_page(&mut page, (&queries, &mut gauges), from..to, step, replays).await {
+            match self.fill_page(&mut page, &queries, &mut gauges, from..to, step, replays).await {
                 Err(PrometheusError::Request(RequestFailure::TooLarge, _)) if steps > 1 => {
                     steps /= 2;
                     most_steps = steps;
@@ -148,6 +148,7 @@ impl PrometheusReader {
             has_samples |= page.has_samples;
             next += steps;
             skipped += page.skipped;
+            // Size the next page so that it has about `SAMPLES_PER_PAGE` samples.
             steps = match page.fetched {
                 fetched if fetched < SAMPLES_PER_PAGE / 2 => most_steps.min(2 * steps),
                 fetched if fetched > 2 * SAMPLES_PER_PAGE => steps.div_ceil(2),
@@ -192,7 +193,8 @@ impl PrometheusReader {
     async fn fill_page(
         &mut self,
         page: &mut SamplePage<'_>,
-        (queries, gauges): (&[MetricQuery], &mut [Gauge]),
+        queries: &[MetricQuery],
+        gauges: &mut [Gauge],
         period: Range<UnixMillis>,
         step: Millis,
         replays: &mut Replays,

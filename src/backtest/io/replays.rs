@@ -137,7 +137,9 @@ impl Replays {
             self.running =
                 replays.into_iter().map(|replay| ReplayWorker::start(replay, self.charts.take())).collect();
         }
-        self.running.iter_mut().for_each(|worker| worker.feed(step));
+        for worker in &mut self.running {
+            worker.feed(step);
+        }
         self.replayed = Some(start..step.end);
         self.show_progress(step.end);
         Ok(())

@@ -90,7 +90,9 @@ pub fn score_to_csv(
     write(["timestamp", "anomaly_score", "finding"]);
     let counted = series_table::parse_csv_samples(&bytes, |written, sample| {
         let verdict = sample.map_or(DetectorVerdict::QUIET, |sample| detector.observe(sample));
-        sample.into_iter().for_each(|sample| on_sample(sample, &verdict));
+        if let Some(sample) = sample {
+            on_sample(sample, &verdict);
+        }
         findings += usize::from(verdict.finding.is_some());
         let finding = verdict.finding.map(|finding| format!("{finding}; since {}", Utc(finding.since)));
         write([written, &verdict.score.to_string(), &finding.unwrap_or_default()]);
@@ -148,7 +150,10 @@ fn list_recordings(directory: &Path, out: &Path) -> Result<BTreeMap<PathBuf, Pat
         let is_packed = input.extension().is_some_and(|end| end == "gz");
         let plain = if is_packed { input.with_extension("") } else { input.clone() };
         let is_table = plain.extension().is_some_and(|end| end == "csv");
-        let Some(name) = plain.file_name().filter(|_| is_table) else { continue };
+        if !is_table {
+            continue;
+        }
+        let Some(name) = plain.file_name() else { continue };
         let result = out.join(name);
         if result.exists() && fs::canonicalize(&result).ok() == fs::canonicalize(&input).ok() {
             return Err(ScoringError::SameDirectory);

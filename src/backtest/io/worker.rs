@@ -27,8 +27,11 @@ impl ReplayWorker {
         let (inputs, received) = sync_channel(MAX_QUEUED_INPUTS);
         let thread = thread::spawn(move || {
             for input in received {
-                control
-                    .handle(input, &mut |change| charts.iter_mut().for_each(|charts| charts.record(change)));
+                control.handle(input, &mut |change| {
+                    if let Some(charts) = &mut charts {
+                        charts.record(change);
+                    }
+                });
             }
             (control.into_outcome(), charts)
         });

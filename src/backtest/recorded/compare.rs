@@ -32,11 +32,14 @@ pub fn compare(file: Vec<ReplayEvent>, baseline: Vec<ReplayEvent>) -> Vec<(Side,
         ReplayEventKind::Vetoed => (3, event.policy.clone()),
     };
     let mut unmatched: BTreeMap<_, VecDeque<ReplayEvent>> = BTreeMap::new();
-    baseline.into_iter().for_each(|event| unmatched.entry(subject(&event)).or_default().push_back(event));
+    for event in baseline {
+        unmatched.entry(subject(&event)).or_default().push_back(event);
+    }
     let mut timeline = Vec::new();
     for mut event in file {
         let others = unmatched.entry(subject(&event)).or_default();
-        let (earliest, latest) = (event.at_ms.minus(event.cooldown), event.at_ms.plus(event.cooldown));
+        let earliest = event.at_ms.minus(event.cooldown);
+        let latest = event.at_ms.plus(event.cooldown);
         let too_old = others.partition_point(|other| other.at_ms < earliest);
         timeline.extend(others.drain(..too_old).map(|other| (Side::Baseline, other)));
         let near = others.iter().take_while(|other| other.at_ms <= latest).enumerate();
@@ -47,7 +50,8 @@ pub fn compare(file: Vec<ReplayEvent>, baseline: Vec<ReplayEvent>) -> Vec<(Side,
             None => Side::File,
             Some(other) if other.at_ms == event.at_ms => Side::Both,
             Some(other) => {
-                let (later, earlier) = (event.at_ms.since(other.at_ms), other.at_ms.since(event.at_ms));
+                let later = event.at_ms.since(other.at_ms);
+                let earlier = other.at_ms.since(event.at_ms);
                 let direction = if later > earlier { "later" } else { "earlier" };
                 event.text = format!("{}, {} {direction}", event.text, format_elapsed(later.max(earlier)));
                 Side::Shifted

@@ -45,7 +45,8 @@ impl Coverage {
         }
         let Some(known) = self.0.get_mut(key) else { return };
         for (from, to) in periods {
-            (known.longest_gap, known.last) = (known.longest_gap.max(from.since(known.last)), *to);
+            known.longest_gap = known.longest_gap.max(from.since(known.last));
+            known.last = *to;
         }
     }
 
@@ -66,8 +67,8 @@ impl Coverage {
         let selectors: BTreeSet<&Selector> = genesis
             .policies
             .iter()
-            .filter(|it| it.calendar_condition().is_none())
-            .flat_map(|it| it.selectors())
+            .filter(|policy| policy.calendar_condition().is_none())
+            .flat_map(|policy| policy.selectors())
             .collect();
         let describe = |selector: &'a Selector| {
             let periods = lookup.matching_values(selector);
@@ -75,9 +76,13 @@ impl Coverage {
                 selector,
                 text: describe_selector(selector),
                 series: periods.clone().count(),
-                first_ms: periods.clone().map(|it| it.first).min(),
-                longest_gap_ms: periods.clone().map(|it| it.longest_gap).max().unwrap_or(Millis::ZERO),
-                last_ms: periods.map(|it| it.last).max(),
+                first_ms: periods.clone().map(|period| period.first).min(),
+                longest_gap_ms: periods
+                    .clone()
+                    .map(|period| period.longest_gap)
+                    .max()
+                    .unwrap_or(Millis::ZERO),
+                last_ms: periods.map(|period| period.last).max(),
             }
         };
         selectors.into_iter().map(describe).collect()

@@ -85,7 +85,8 @@ impl ReplayMonitor {
         let mut closed = self.monitor.close(window).expect("windows are closed once, in order");
         match self.stored.as_mut().map(|stored| stored.remove(&window)) {
             Some(Some(stored)) => stored.apply(self.monitor.rules(), &mut closed.summary, &mut closed.unseen),
-            Some(None) => closed.unseen.anything = true, // BACKTEST-R3
+            // BACKTEST-R3: a window that the history lacks is unknown, and is never read as silence.
+            Some(None) => closed.unseen.anything = true,
             None => {}
         }
         closed

@@ -109,40 +109,42 @@ impl<'a> SamplePage<'a> {
         for series in results {
             self.fetched += series.values.len() + series.histograms.len();
             let Some(key) = self.series_key(query, series) else { continue };
-            let stream = (key, series.sender());
+            let sender = series.sender();
             self.skipped += series.histograms.len();
             let level = |sample: &RawSample| Quantity::from_f64(sample.value).ok();
             let samples = series.values.iter();
             match query.metric_type {
-                MetricType::Scrape => self.add_scrapes(query, &stream.0, series),
+                MetricType::Scrape => self.add_scrapes(query, &key, series),
                 MetricType::Gauge => {
                     let samples = samples.map(|sample| (sample.at, level(sample).map(SampleValue::Level)));
-                    self.add_series(&stream, MetricKind::Gauge, samples, coverage);
+                    self.add_series(&key, sender, MetricKind::Gauge, samples, coverage);
                 }
                 MetricType::Counter => {
                     let total = |value| {
                         SampleValue::Growth(Temporality::Restarting, Amount::new(value, Quantity::ZERO))
                     };
                     let samples = samples.map(|sample| (sample.at, level(sample).map(total)));
-                    self.add_series(&stream, MetricKind::RisingSum, samples, coverage);
+                    self.add_series(&key, sender, MetricKind::RisingSum, samples, coverage);
                 }
                 MetricType::Histogram => {
-                    let scrapes = histograms.entry(stream).or_default();
+                    let scrapes = histograms.entry((key, sender)).or_default();
                     let bound = series.metric.get("le").map(|bound| bound.parse().unwrap_or(f64::NAN));
                     for sample in samples {
                         let scrape = scrapes.entry(sample.at).or_default();
                         // A count that is not finite makes the scrape inconsistent, and such a sum makes it incomplete.
                         let value = level(sample).or(bound.map(|_| Quantity::ZERO));
-                        value.into_iter().for_each(|value| scrape.add(bound, value));
+                        if let Some(value) = value {
+                            scrape.add(bound, value);
+                        }
                     }
                 }
             }
         }
-        for (stream, scrapes) in histograms {
+        for ((key, sender), scrapes) in histograms {
             let samples = scrapes.into_iter().map(|(at, scrape)| {
                 (at, scrape.to_amount().map(|total| SampleValue::Growth(Temporality::Restarting, total)))
             });
-            self.add_series(&stream, MetricKind::Histogram, samples, coverage);
+            self.add_series(&key, sender, MetricKind::Histogram, samples, coverage);
         }
     }
 
@@ -168,7 +170,8 @@ impl<'a> SamplePage<'a> {
             if self.selection.is_read_by_selector(&key) {
                 let sample = (at, Quantity::from_f64(value).ok().map(SampleValue::Level));
                 self.add_series(
-                    &(key, SenderId::default()),
+                    &key,
+                    SenderId::default(),
                     MetricKind::Gauge,
                     std::iter::once(sample),
                     coverage,
@@ -185,23 +188,25 @@ impl<'a> SamplePage<'a> {
             let context = PointContext::new(series.sender(), PointRole::Alone);
             let mut ended_at = None;
             for RawSample { at: end, .. } in &series.values {
-                let target_at_end = (series.target(query), *end);
+                let target = series.target(query);
                 let kind = match query.metric_type {
                     MetricType::Gauge => MetricKind::Gauge,
                     MetricType::Counter => MetricKind::RisingSum,
                     MetricType::Histogram => MetricKind::Histogram,
                     MetricType::Scrape => {
-                        if self.marker_arrival(&target_at_end) >= Some(end.plus(grace)) {
-                            self.markers_in_flight.insert(target_at_end);
+                        if self.marker_arrival(&target, *end) >= Some(end.plus(grace)) {
+                            self.markers_in_flight.insert((target, *end));
                         }
                         continue;
                     }
                 };
+                if self.markers_in_flight.contains(&(target, *end)) {
+                    continue;
+                }
                 // A repeated marker would end the samples of the other server of a pair.
-                if !self.markers_in_flight.contains(&target_at_end)
-                    && ended_at.replace(*end) != Some(end.minus(self.step))
-                {
-                    self.push(&key, context, kind, (end.minus(Millis::new(1)), SampleValue::Ended));
+                let is_repeated = ended_at.replace(*end) == Some(end.minus(self.step));
+                if !is_repeated {
+                    self.push(&key, context, kind, end.minus(Millis::new(1)), SampleValue::Ended);
                 }
             }
         }
@@ -209,9 +214,9 @@ impl<'a> SamplePage<'a> {
 
     /// Returns when Prometheus wrote the end markers of a target that is gone at `end`. It waits for two more scrape
     /// intervals and a tenth, in case the target returns.
-    fn marker_arrival(&self, (target, end): &(ScrapeTarget, UnixMillis)) -> Option<UnixMillis> {
+    fn marker_arrival(&self, target: &ScrapeTarget, end: UnixMillis) -> Option<UnixMillis> {
         let times = self.scrapes.get(target)?;
-        let [previous, last] = times[..times.partition_point(|time| time <= end)].last_chunk()?;
+        let [previous, last] = times[..times.partition_point(|time| *time <= end)].last_chunk()?;
         Some(last.plus(Millis::new(last.since(*previous).times(21).as_millis() / 10)))
     }
 
@@ -229,25 +234,26 @@ impl<'a> SamplePage<'a> {
         let context = PointContext::new(up.sender(), role);
         for sample in &up.values {
             let level = Quantity::from_u64((sample.value > 0.0).into());
-            self.push(key, context, MetricKind::Gauge, (sample.at, SampleValue::Level(level)));
+            self.push(key, context, MetricKind::Gauge, sample.at, SampleValue::Level(level));
         }
         self.scrapes.insert(up.target(query), up.values.iter().map(|sample| sample.at).collect());
     }
 
     fn add_series(
         &mut self,
-        (key, sender): &(SeriesKey, SenderId),
+        key: &SeriesKey,
+        sender: SenderId,
         kind: MetricKind,
         samples: impl Iterator<Item = (UnixMillis, Option<SampleValue>)>,
         coverage: &mut Coverage,
     ) {
-        let context = PointContext::new(*sender, PointRole::Alone);
+        let context = PointContext::new(sender, PointRole::Alone);
         let mut periods = Vec::new();
         for (at, measure) in samples {
             match measure {
                 _ if self.batch_at(at).is_none() => {}
                 Some(measure) => {
-                    self.push(key, context, kind, (at, measure));
+                    self.push(key, context, kind, at, measure);
                     periods.push((at, at));
                 }
                 None => self.skipped += 1,
@@ -262,9 +268,9 @@ impl<'a> SamplePage<'a> {
         key: &SeriesKey,
         context: PointContext,
         kind: MetricKind,
-        sample: (UnixMillis, SampleValue),
+        at: UnixMillis,
+        measure: SampleValue,
     ) {
-        let (at, measure) = sample;
         let Some(batch) = self.batch_at(at) else { return };
         batch.set_context(context);
         batch.push(
@@ -276,8 +282,11 @@ impl<'a> SamplePage<'a> {
     /// Returns the batch of the step that contains `at`. Servers differ in whether a range includes its start, so the
     /// queries of pages overlap.
     fn batch_at(&mut self, at: UnixMillis) -> Option<&mut Batch> {
+        if at < self.from {
+            return None;
+        }
         let index = usize::try_from(at.since(self.from).as_millis() / self.step.as_millis()).ok()?;
-        self.batches.get_mut(index).filter(|_| at >= self.from)
+        self.batches.get_mut(index)
     }
 
     pub fn into_steps(self) -> impl Iterator<Item = RecordedStep> {

@@ -15,7 +15,7 @@ use quorate_documents::{
         buckets::Buckets,
         combined::{CombinedLevel, CombinedValue, LevelDoubt},
     },
-    policy::{Condition, Policy, SeriesAggregation, Statistic},
+    policy::{Condition, Indicator, Policy, SeriesAggregation, Statistic},
     rules::Rules,
 };
 use quorate_explain::text::describe_selector;
@@ -52,15 +52,20 @@ impl StoredStatistics {
     /// Converts the window, whose length is `length`, to a step of a replay.
     #[must_use]
     pub fn into_step(self, length: Millis, coverage: &mut Coverage) -> RecordedStep {
-        let (start, end) = (self.window.start(length), self.window.end_time(length));
+        let start = self.window.start(length);
+        let end = self.window.end_time(length);
         let time = UnixNanos::from_millis(end.minus(Millis::new(1)));
-        let (mut batch, mut series) = (Batch::default(), BTreeMap::new());
+        let mut batch = Batch::default();
+        let mut series = BTreeMap::new();
         for (key, statistics) in self.series {
             let Some(summary) = rebuild_summary(&statistics) else { continue };
             let (kind, measure) = match (&summary, statistics.get(&Statistic::Increase)) {
                 (SeriesSummary::Level { last, .. }, _) => (MetricKind::Gauge, SampleValue::Level(*last)),
                 (_, increase) => {
-                    let amount = Amount::new(increase.map_or(Quantity::ZERO, |it| it.median), Quantity::ZERO);
+                    let amount = Amount::new(
+                        increase.map_or(Quantity::ZERO, |increase| increase.median),
+                        Quantity::ZERO,
+                    );
                     (MetricKind::RisingSum, SampleValue::Growth(Temporality::Delta, amount))
                 }
             };
@@ -98,12 +103,13 @@ impl StoredSummary {
                 }
                 (_, stored) => *own = stored,
             }
-            if let (SeriesSummary::Distribution { buckets, .. }, false) =
-                (own, rules.quantiles_are_intervals())
+            if let SeriesSummary::Distribution { buckets, .. } = own
+                && !rules.quantiles_are_intervals()
             {
                 *buckets = buckets.round_to_exponential();
             }
         }
+        // The database stores the losses only as the phrases of `MissedSources::names`.
         for phrase in &self.missed {
             let silent = phrase.strip_prefix("whether ").and_then(|rest| rest.strip_suffix(" is silent"));
             match SourceId::new(silent.unwrap_or(phrase)) {
@@ -122,13 +128,13 @@ impl StoredSummary {
 pub fn needed_statistics(genesis: &Genesis) -> BTreeSet<Statistic> {
     let mut needed: BTreeSet<Statistic> = genesis.indicators().map(|indicator| indicator.statistic).collect();
     // A series that exports in other windows counts with its last value.
-    if [Statistic::Min, Statistic::Max, Statistic::Mean].iter().any(|it| needed.contains(it))
-        || genesis.policies.iter().any(|it| matches!(it.condition, Condition::Conservation { .. }))
+    if [Statistic::Min, Statistic::Max, Statistic::Mean].iter().any(|statistic| needed.contains(statistic))
+        || genesis.policies.iter().any(|policy| matches!(policy.condition, Condition::Conservation { .. }))
     {
         needed.insert(Statistic::Last);
     }
     // The increase of a histogram is its number of values.
-    if needed.iter().any(|it| *it == Statistic::Mean || it.quantile().is_some()) {
+    if needed.iter().any(|statistic| *statistic == Statistic::Mean || statistic.quantile().is_some()) {
         needed.insert(Statistic::Increase);
     }
     needed
@@ -138,28 +144,38 @@ pub fn needed_statistics(genesis: &Genesis) -> BTreeSet<Statistic> {
 #[must_use]
 pub fn find_unanswerable<'a>(genesis: &'a Genesis, window: &StoredStatistics) -> Vec<(&'a Policy, String)> {
     let lookup = std::cell::LazyCell::new(|| SeriesLookup::new(genesis.rules, &window.series));
-    let check = |policy: &'a Policy| {
+    let explain = |indicator: &Indicator| {
+        let (lacks, of_histograms) = match (indicator.combine, indicator.statistic) {
+            (SeriesAggregation::Sum, Statistic::Mean) => ("the sample counts of gauges", false),
+            (SeriesAggregation::Sum, statistic) if statistic.quantile().is_some() => {
+                ("histogram buckets", true)
+            }
+            _ => return None,
+        };
+        let mut affected = lookup.matching_values(&indicator.selector).filter(|statistics| {
+            statistics.contains_key(&indicator.statistic)
+                && statistics.contains_key(&Statistic::Increase) == of_histograms
+        });
+        // The stored statistic of a single series is already the answer.
+        let has_several_series = affected.nth(1).is_some();
+        if !has_several_series {
+            return None;
+        }
+        let statistic = indicator.statistic.as_str();
+        let selector = describe_selector(&indicator.selector);
+        Some(format!(
+            "the {statistic} over the several series of {selector} needs {lacks}, which are not stored"
+        ))
+    };
+    let mut unanswerable = Vec::new();
+    for policy in &genesis.policies {
         let mut indicators =
             std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators());
-        let why = indicators.find_map(|indicator| {
-            let (lacks, of_histograms) = match (indicator.combine, indicator.statistic) {
-                (SeriesAggregation::Sum, Statistic::Mean) => ("the sample counts of gauges", false),
-                (SeriesAggregation::Sum, statistic) if statistic.quantile().is_some() => ("histogram buckets", true),
-                _ => return None,
-            };
-            let matching = lookup.matching_values(&indicator.selector);
-            let mut affected = matching.filter(|statistics| {
-                statistics.contains_key(&indicator.statistic)
-                    && statistics.contains_key(&Statistic::Increase) == of_histograms
-            });
-            affected.nth(1).map(|_| {
-                let (statistic, selector) = (indicator.statistic.as_str(), describe_selector(&indicator.selector));
-                format!("the {statistic} over the several series of {selector} needs {lacks}, which are not stored")
-            })
-        });
-        Some((policy, why?))
-    };
-    genesis.policies.iter().filter_map(check).collect()
+        if let Some(why) = indicators.find_map(explain) {
+            unanswerable.push((policy, why));
+        }
+    }
+    unanswerable
 }
 
 /// Returns a summary that has exactly these statistics. Those that are absent get arbitrary values, which no
@@ -168,8 +184,8 @@ fn rebuild_summary(statistics: &SeriesStatistics) -> Option<SeriesSummary> {
     let median = |statistic| statistics.get(&statistic).map(|value| value.median);
     let Some(increase) = median(Statistic::Increase) else {
         let last = median(Statistic::Last)?;
-        let [min, max, sum] =
-            [Statistic::Min, Statistic::Max, Statistic::Mean].map(|it| median(it).unwrap_or(last));
+        let [min, max, sum] = [Statistic::Min, Statistic::Max, Statistic::Mean]
+            .map(|statistic| median(statistic).unwrap_or(last));
         return Some(SeriesSummary::Level { last, min, max, sum, samples: 1 });
     };
     let count = increase.to_i64().filter(|count| *count > 0 && statistics.len() > 1);
@@ -186,8 +202,10 @@ fn rebuild_summary(statistics: &SeriesStatistics) -> Option<SeriesSummary> {
 
 /// Returns a histogram of `count` values whose quantiles lie in the stored ranges.
 fn rebuild_buckets(statistics: &SeriesStatistics, count: u64) -> Buckets {
-    let mut quantiles = statistics.iter().filter_map(|(it, range)| Some((it.quantile()?, range))).peekable();
-    let (mut buckets, mut placed) = (Buckets::default(), 0);
+    let mut quantiles =
+        statistics.iter().filter_map(|(statistic, range)| Some((statistic.quantile()?, range))).peekable();
+    let mut buckets = Buckets::default();
+    let mut placed = 0;
     while let Some((thousandths, range)) = quantiles.next() {
         let rank = if quantiles.peek().is_some() {
             count.saturating_mul(thousandths).div_ceil(1_000)

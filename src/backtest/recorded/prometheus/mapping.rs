@@ -119,7 +119,8 @@ pub fn plan_queries(geneses: &[&Genesis], mapping: &NameMapping) -> Result<Vec<M
     }
     let mut queries = Vec::new();
     for (metric, sources) in usage {
-        let (mut rest, mut mapped_sources) = (MetricUsage::default(), Vec::new());
+        let mut rest = MetricUsage::default();
+        let mut mapped_sources = Vec::new();
         for (source, usage) in sources {
             if let Some((name, matchers)) = mapped.get(&(metric, source)) {
                 let query =
@@ -131,9 +132,8 @@ pub fn plan_queries(geneses: &[&Genesis], mapping: &NameMapping) -> Result<Vec<M
                 rest.statistics.extend(usage.statistics);
             }
         }
-        if let Some(first) = rest.selectors.first() {
-            let source =
-                first.source.as_ref().filter(|_| rest.selectors.iter().all(|it| it.source == first.source));
+        if !rest.selectors.is_empty() {
+            let source = rest.common_source();
             let job = source.map(|source| format!("job={}", quote(source.as_str())));
             queries.push(MetricQuery {
                 mapped_sources,
@@ -144,7 +144,9 @@ pub fn plan_queries(geneses: &[&Genesis], mapping: &NameMapping) -> Result<Vec<M
     let configured = geneses.iter().take(1).flat_map(|genesis| &genesis.governance.ha_labels).cloned();
     let ha_labels: Vec<String> =
         STANDARD_HA_LABELS.map(str::to_owned).into_iter().chain(configured).collect();
-    queries.iter_mut().for_each(|query| query.ha_labels.clone_from(&ha_labels));
+    for query in &mut queries {
+        query.ha_labels.clone_from(&ha_labels);
+    }
     let mut scrapes = BTreeMap::new();
     if geneses.iter().any(|genesis| genesis.rules.tracks_senders()) {
         scrapes.extend(
@@ -185,10 +187,12 @@ fn split_selector(text: &str) -> Result<(&str, Option<&str>), MappingError> {
         Some((name, rest)) => (name.trim(), rest.trim_end().strip_suffix('}').ok_or_else(invalid)?),
         None => (text.trim(), ""),
     };
-    if name.is_empty() || name.contains(|it: char| it.is_whitespace() || "()[]{}\"".contains(it)) {
+    if name.is_empty() || name.contains(|letter: char| letter.is_whitespace() || "()[]{}\"".contains(letter))
+    {
         return Err(invalid());
     }
-    Ok((name, Some(matchers.trim().trim_end_matches(',')).filter(|matchers| !matchers.is_empty())))
+    let matchers = matchers.trim().trim_end_matches(',');
+    Ok((name, (!matchers.is_empty()).then_some(matchers)))
 }
 
 impl MetricQuery {
@@ -205,17 +209,19 @@ impl MetricQuery {
         mapping: &NameMapping,
     ) -> Result<Self, MappingError> {
         let first = usage.selectors[0];
-        let names: BTreeSet<&String> = usage.selectors.iter().flat_map(|it| it.attributes.keys()).collect();
+        let names: BTreeSet<&String> =
+            usage.selectors.iter().flat_map(|selector| selector.attributes.keys()).collect();
         let mut attributes = BTreeMap::new();
         for attribute in names {
             let mapped =
                 mapping.labels.iter().find(|(name, _)| name == attribute).map(|(_, label)| label.clone());
             let label = mapped.clone().unwrap_or_else(|| to_classic_name(attribute));
+            let spelling = mapped.as_ref().unwrap_or(attribute);
+            let is_name_certain = to_classic_name(spelling) == *spelling;
             // The server filters by a label only if all policies agree on its value, and its name is certain.
             if let Some(value) = first.attributes.get(attribute)
-                && usage.selectors.iter().all(|it| it.attributes.get(attribute) == Some(value))
-                && to_classic_name(mapped.as_ref().unwrap_or(attribute))
-                    == *mapped.as_ref().unwrap_or(attribute)
+                && usage.selectors.iter().all(|selector| selector.attributes.get(attribute) == Some(value))
+                && is_name_certain
             {
                 matchers.push(format!("{label}={}", quote(&value.to_string())));
             }
@@ -234,13 +240,13 @@ impl MetricQuery {
         let is_job = |matcher: &&str| matcher.starts_with("job=") && matcher.matches('"').count() == 2;
         let job = matchers.split(',').map(str::trim).find(is_job).unwrap_or_default();
         let selectors = names.iter().map(|name| format!("{{__name__={}{matchers}}}", quote(name))).collect();
-        let is_shared = |_: &SourceId| usage.selectors.iter().all(|other| other.source == first.source);
+
         Ok(Self {
             metric: first.name.clone(),
             selectors,
             metric_type,
             source: None,
-            only_source: first.source.clone().filter(is_shared),
+            only_source: usage.common_source().cloned(),
             mapped_sources: Vec::new(),
             attributes,
             scrapes: format!("up{{{job}}}"),
@@ -297,14 +303,24 @@ impl MetricQuery {
 }
 
 impl MetricUsage<'_> {
+    /// Returns the source that all selectors name, if there is one.
+    fn common_source(&self) -> Option<&SourceId> {
+        let first = self.selectors.first()?;
+        let is_shared = self.selectors.iter().all(|other| other.source == first.source);
+        if is_shared { first.source.as_ref() } else { None }
+    }
+
     /// Returns the type that each genesis implies, if they all imply the same.
     fn metric_type(&self, name: &str, name_in_policies: &str) -> Result<MetricType, MappingError> {
         let mut types = self.statistics.iter().map(|(genesis, _)| {
-            let read = self.statistics.iter().filter(|(index, _)| index == genesis).map(|(_, it)| *it);
+            let read =
+                self.statistics.iter().filter(|(index, _)| index == genesis).map(|(_, statistic)| *statistic);
             infer_type(&Vec::from_iter(read), name, name_in_policies)
         });
-        let first = types.next().filter(|first| types.all(|other| other == *first));
-        first.ok_or_else(|| MappingError::ConflictingTypes(name_in_policies.to_owned()))
+        match types.next() {
+            Some(first) if types.all(|other| other == first) => Ok(first),
+            Some(_) | None => Err(MappingError::ConflictingTypes(name_in_policies.to_owned())),
+        }
     }
 }
 
@@ -325,7 +341,7 @@ fn infer_type(statistics: &[Statistic], name: &str, name_in_policies: &str) -> M
 /// Replaces the characters that Prometheus 2 does not allow in names with underscores, as exporters do.
 #[must_use]
 pub fn to_classic_name(name: &str) -> String {
-    name.replace(|it: char| !it.is_ascii_alphanumeric(), "_")
+    name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_")
 }
 
 /// Quotes text as a `PromQL` string, whose escapes include those of JSON.
