@@ -56,8 +56,10 @@ pub async fn check_agent(
         let is_served = result.outcome == CheckOutcome::Ok;
         results.push(result);
         // Labels become arguments of commands and requests, so only an authorized target may be read.
+        if !is_served {
+            continue;
+        }
         match actuator {
-            _ if !is_served => {}
             Ok((actuator, engine)) => {
                 let probe = build_probe_plan(roots.newest_root().committee(), target, entry);
                 reads.push(TargetRead { actuator, engine, probe });
@@ -88,8 +90,10 @@ fn check_state_directory(
     let target = if let CheckScope::Target(target, _) = scope { Some(target) } else { None };
     match SavedTrust::read(directory, &settings.root, target) {
         Ok(SavedTrust { roots, owners, is_halted }) => {
-            let detail = "the agent has halted because a quorum signed conflicting documents";
-            results.extend(is_halted.then(|| failed(detail, "see `quorate agent clear --help`")));
+            if is_halted {
+                let detail = "the agent has halted because a quorum signed conflicting documents";
+                results.push(failed(detail, "see `quorate agent clear --help`"));
+            }
             (roots, owners)
         }
         Err(error) => {
@@ -140,7 +144,9 @@ struct Binding<'a> {
 impl Binding<'_> {
     fn check(&self, target: &TargetId, shard: Shard, entry: &RosterEntry) -> CheckResult {
         let failed = |detail: &str, next: &str| CheckResult::failed(CheckKind::Binding, target, detail, next);
-        let (key, owner, is_bound) = (self.key, &entry.owner, entry.agents.contains(&self.key));
+        let key = self.key;
+        let owner = &entry.owner;
+        let is_bound = entry.agents.contains(&key);
         if self.owners.as_ref().is_some_and(|owners| !owners.contains(owner)) {
             let detail = format!("belongs to {owner}, whose targets this agent does not serve");
             // A pattern may cover the targets of several owners, each of which runs its own agent.
@@ -210,10 +216,13 @@ impl Binding<'_> {
     /// Warns about a target whose plans may be waiting for this agent. Single-target agents can share a key,
     /// so they get no warning.
     fn check_unselected(&self, target: &TargetId, entry: &RosterEntry) -> Option<CheckResult> {
-        (matches!(self.scope, CheckScope::Fleet) && entry.agents.contains(&self.key)).then(|| {
-            let detail = "the agent's key is bound, but the configuration does not select this target";
-            let next = "add an [[engine.target]] for it, unless another agent with this key serves it";
-            CheckResult::failed(CheckKind::Targets, target, detail, next).with_outcome(CheckOutcome::Warning)
-        })
+        if !matches!(self.scope, CheckScope::Fleet) || !entry.agents.contains(&self.key) {
+            return None;
+        }
+        let detail = "the agent's key is bound, but the configuration does not select this target";
+        let next = "add an [[engine.target]] for it, unless another agent with this key serves it";
+        Some(
+            CheckResult::failed(CheckKind::Targets, target, detail, next).with_outcome(CheckOutcome::Warning),
+        )
     }
 }

@@ -150,8 +150,13 @@ impl AgentContext {
     }
 
     pub(crate) fn trust_config(&self, view: &AgentView, target: &TargetId, shard: Shard) -> TrustConfig {
-        let (stale_after, clock_tolerance) = (self.stale_after(view), self.clock_tolerance);
-        TrustConfig { roots: view.roots.clone(), target: target.clone(), shard, stale_after, clock_tolerance }
+        TrustConfig {
+            roots: view.roots.clone(),
+            target: target.clone(),
+            shard,
+            stale_after: self.stale_after(view),
+            clock_tolerance: self.clock_tolerance,
+        }
     }
 
     /// Returns the agent's own `stale_after` setting if its operator set it explicitly, or `None` if it is
@@ -187,8 +192,13 @@ impl AgentContext {
             let count =
                 self.fault_counts.lock().unwrap_or_else(PoisonError::into_inner).record_fault(replica, *kind);
             if let Some(count) = count {
-                let (replica, why) = (replica.to_string(), why.clone());
-                self.emit(None, AgentEvent::ReplicaFault { replica, kind: *kind, count, why }).await?;
+                let event = AgentEvent::ReplicaFault {
+                    replica: replica.to_string(),
+                    kind: *kind,
+                    count,
+                    why: why.clone(),
+                };
+                self.emit(None, event).await?;
             }
         }
         Ok(attacks)
@@ -221,16 +231,16 @@ impl AgentContext {
     /// Saves the two conflicting documents in `proof` and halts every target. A quorum that equivocates about
     /// one target cannot be trusted for any other.
     pub(crate) fn halt_on_contradiction(&self, proof: Equivocation) -> Result<(), AgentError> {
-        let mut kept = Ok(());
+        let mut saved = Ok(());
         self.halt.send_if_modified(|halt| {
-            let is_first = halt.contradiction.is_none();
-            if is_first {
-                kept = self.save_contradiction(&proof);
-                halt.contradiction = Some(Arc::new(proof));
+            if halt.contradiction.is_some() {
+                return false; // Only the first proof is kept.
             }
-            is_first
+            saved = self.save_contradiction(&proof);
+            halt.contradiction = Some(Arc::new(proof));
+            true
         });
-        kept
+        saved
     }
 
     fn save_contradiction(&self, proof: &Equivocation) -> Result<(), AgentError> {
@@ -245,8 +255,9 @@ impl AgentContext {
     }
 
     pub(crate) async fn emit_contradiction(&self, proof: &Equivocation) -> Result<(), AgentError> {
-        let (contradiction, directory) = (proof.digest(), self.paths.dir().to_owned());
-        self.emit(None, AgentEvent::Equivocation { contradiction, folder: directory }).await
+        let event =
+            AgentEvent::Equivocation { contradiction: proof.digest(), folder: self.paths.dir().to_owned() };
+        self.emit(None, event).await
     }
 
     pub(crate) fn equivocation_proof(&self) -> Option<Arc<Equivocation>> {

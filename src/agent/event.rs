@@ -154,7 +154,9 @@ impl From<AgentEvent> for TargetEvent {
 
 impl fmt::Display for TargetEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.target.iter().try_for_each(|target| write!(f, "{target}: "))?;
+        if let Some(target) = &self.target {
+            write!(f, "{target}: ")?;
+        }
         self.event.fmt(f)
     }
 }

@@ -125,7 +125,7 @@ impl ResponseFaultCounts {
     pub(crate) fn record_fault(&mut self, replica: &Arc<str>, kind: ResponseFaultKind) -> Option<u64> {
         let count = self.0.entry((Arc::clone(replica), kind)).or_default();
         *count = count.saturating_add(1);
-        Some(*count).filter(|count| count.is_power_of_two())
+        count.is_power_of_two().then_some(*count)
     }
 }
 

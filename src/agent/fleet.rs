@@ -79,9 +79,9 @@ impl FleetAgent {
             clock_tolerance,
             envelopes_dir,
         };
-        let (common, marks) =
-            (Arc::new(AgentContext::new(settings, &directory)), directory.read_high_water_marks()?);
-        Ok(Self { follower: HeadFollower::new(common, directory, HeadSubscription::All, marks) })
+        let context = Arc::new(AgentContext::new(settings, &directory));
+        let marks = directory.read_high_water_marks()?;
+        Ok(Self { follower: HeadFollower::new(context, directory, HeadSubscription::All, marks) })
     }
 
     /// Makes the agent use the cluster's `stale_after` (the time without a new head after which heads are

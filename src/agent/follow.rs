@@ -101,7 +101,8 @@ impl HeadFollower {
     pub(crate) fn restore_or_guess_shard(&mut self) {
         if let HeadSubscription::Target { target, shard, is_guess } = &mut self.subscription {
             let known = self.context.view.borrow().target_shards.get(target).copied();
-            (*shard, *is_guess) = (known.unwrap_or(*shard), known.is_none());
+            *shard = known.unwrap_or(*shard);
+            *is_guess = known.is_none();
         }
     }
 
@@ -113,6 +114,7 @@ impl HeadFollower {
         let began = Instant::now();
         let has_news = self.poll_new_heads().await?;
         self.next_round_at = (!has_news).then_some(began + MIN_POLL_INTERVAL);
+        // Wake the workers even if nothing changed, so that they detect stale heads.
         self.context.view.send_modify(|_| {});
         Ok(())
     }
@@ -180,22 +182,24 @@ impl HeadFollower {
             let now = common.stopwatch.elapsed();
             common.view.send_modify(|view| {
                 for known in view.shards.values_mut() {
-                    (known.head, known.freshness) =
-                        (None, HeadFreshnessTracker::start(Some(&known.mark), now));
+                    known.head = None;
+                    known.freshness = HeadFreshnessTracker::start(Some(&known.mark), now);
                 }
             });
         }
         self.emit_round_events(&round).await?;
         if let Some(proof) = signs.contradiction {
-            return common.halt_on_contradiction(*proof).map(|()| false);
+            common.halt_on_contradiction(*proof)?;
+            return Ok(false);
         }
-        if let (true, HeadSubscription::Target { target, shard, .. }) =
-            (signs.is_wrong_guess, &self.subscription)
+        if signs.is_wrong_guess
+            && let HeadSubscription::Target { target, shard, .. } = &self.subscription
         {
             let why =
                 format!("shard {shard} does not contain target {target}: waiting for a head that lists it");
             self.subscription = HeadSubscription::Search(target.clone());
-            return common.emit(None, AgentEvent::Idle { why }).await.map(|()| true);
+            common.emit(None, AgentEvent::Idle { why }).await?;
+            return Ok(true);
         }
         if is_enough { self.store_newest_heads(round.accepted.into_iter().flatten()) } else { Ok(false) }
     }
@@ -206,10 +210,15 @@ impl HeadFollower {
         heads: impl Iterator<Item = Certified<Head>>,
     ) -> Result<bool, AgentError> {
         let mut by_shard: BTreeMap<Shard, CertifiedHeads> = BTreeMap::new();
-        heads.for_each(|head| by_shard.entry(head.document().shard).or_default().push(head));
+        for head in heads {
+            by_shard.entry(head.document().shard).or_default().push(head);
+        }
         let newest = match by_shard.into_values().map(newest_head).collect::<Result<Vec<_>, _>>() {
             Ok(newest) => newest,
-            Err(proof) => return self.context.halt_on_contradiction(*proof).map(|()| false),
+            Err(proof) => {
+                self.context.halt_on_contradiction(*proof)?;
+                return Ok(false);
+            }
         };
         let has_news = !newest.is_empty();
         for head in newest.into_iter().flatten() {
@@ -234,8 +243,9 @@ impl HeadFollower {
                 false
             });
         }
-        if let (true, HeadSubscription::Search(target) | HeadSubscription::Target { target, .. }) =
-            (has_news, &self.subscription)
+        if has_news
+            && let HeadSubscription::Search(target) | HeadSubscription::Target { target, .. } =
+                &self.subscription
         {
             let view = self.context.view.borrow();
             let names_it = |known: &&ShardView| {
@@ -279,6 +289,7 @@ impl HeadFollower {
         let before = self.answered.replace(answered);
         let enough = answered >= needed;
         let was_enough = before.is_none_or(|reported| reported >= needed);
+        // While enough replicas respond, a change in their number is not worth an event.
         if enough != was_enough || (!enough && before != Some(answered)) {
             self.context.emit(None, AgentEvent::Answers { answered, needed }).await?;
         }
@@ -306,7 +317,9 @@ fn update_target_shards(view: &mut AgentView, head: &Head, scope: AgentScope) ->
     };
     let added: Vec<_> =
         listed_targets(head).filter(belongs_here).map(|target| (target.clone(), head.shard)).collect();
-    view.revision += u64::from(has_other_targets || !added.is_empty());
+    if has_other_targets || !added.is_empty() {
+        view.revision += 1;
+    }
     view.target_shards.extend(added);
     if has_other_targets && scope == AgentScope::Many {
         let named: BTreeSet<&TargetId> = listed_targets(head).collect();
@@ -376,19 +389,20 @@ impl HeadResponseValidator<'_> {
     fn validate_for_all_shards(&mut self, envelopes: &[Envelope]) -> HeadValidation<CertifiedHeads> {
         let mut news = Vec::new();
         let mut without_news = HeadValidation::NoNews;
-        let mut last = None;
+        let mut previous_shard = None;
         for envelope in envelopes {
             let head = match verify_head(&self.view.roots, &envelope.to_json()) {
                 Ok(head) => head,
                 Err(refusal) => return self.reject_head(refusal),
             };
             let Head { shard, number, .. } = *head.document();
-            if last.replace(shard) >= Some(shard) {
+            if previous_shard.is_some_and(|previous| previous >= shard) {
                 return HeadValidation::Refused(ResponseFault::new(
                     ResponseFaultKind::Malformed,
                     "heads are not sorted by shard",
                 ));
             }
+            previous_shard = Some(shard);
             if !self.original_request.shards.contains(shard) {
                 break;
             }

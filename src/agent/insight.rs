@@ -113,7 +113,8 @@ impl AgentStatusHandle {
     #[must_use]
     pub fn status(&self) -> AgentStatus {
         let SharedAgentStatus { target, needed, replicas, .. } = &*self.0;
-        let (mut targets, mut engines) = (BTreeMap::new(), BTreeMap::<String, DependencyStatus>::new());
+        let mut targets = BTreeMap::new();
+        let mut engines = BTreeMap::<String, DependencyStatus>::new();
         let known = self.lock_targets().clone();
         for (name, (mut line, dependency)) in known {
             if let Some(dependency) = dependency.as_ref().map(SharedCircuitBreaker::status) {
@@ -134,9 +135,8 @@ impl AgentStatusHandle {
         if targets.is_empty() {
             reasons.push("no head has listed any of the agent's targets yet".to_owned());
         }
-        for (engine, failure) in
-            engines.iter().filter_map(|(name, engine)| Some((name, error_if_down(engine)?)))
-        {
+        for (engine, status) in &engines {
+            let Some(failure) = error_if_down(status) else { continue };
             reasons.push(match target {
                 Some(_) => format!("the target cannot be read or changed: {failure}"),
                 None => format!("no target of {engine} can be read or changed: {failure}"),
@@ -158,7 +158,7 @@ impl AgentStatusHandle {
     pub fn routes(&self, listener: ListenerMetrics) -> Router {
         let mut registry = Registry::with_prefix("quorate");
         registry.register_collector(Box::new(listener.clone()));
-        registry.register_collector(Box::new(AgentMetricsCollector(self.clone(), listener)));
+        registry.register_collector(Box::new(AgentMetricsCollector { agent: self.clone(), listener }));
         let metrics = Router::new().route(routes::METRICS, get(serve_metrics)).with_state(Arc::new(registry));
         Router::new()
             .route(routes::STATUS, get(async |State(insight): State<Self>| Json(insight.status())))
@@ -184,11 +184,13 @@ fn error_if_down(dependency: &DependencyStatus) -> Option<String> {
 /// Merges a target's circuit breaker status into the status of its engine. The engine counts as up if any of
 /// its targets is up. Targets that the agent has not tried to access are ignored.
 fn merge_into_engine(engine: &mut DependencyStatus, target: &DependencyStatus) {
-    let (attempts, failures) = (engine.attempts + target.attempts, engine.failures + target.failures);
+    let attempts = engine.attempts + target.attempts;
+    let failures = engine.failures + target.failures;
     if engine.state != DependencyState::Up && target.state != DependencyState::Untried {
         *engine = target.clone();
     }
-    (engine.attempts, engine.failures) = (attempts, failures);
+    engine.attempts = attempts;
+    engine.failures = failures;
 }
 
 async fn serve_readiness(State(insight): State<AgentStatusHandle>) -> (StatusCode, Json<serde_json::Value>) {
@@ -209,11 +211,14 @@ async fn serve_metrics(State(registry): State<Arc<Registry>>) -> Response {
 }
 
 #[derive(Debug)]
-struct AgentMetricsCollector(AgentStatusHandle, ListenerMetrics);
+struct AgentMetricsCollector {
+    agent: AgentStatusHandle,
+    listener: ListenerMetrics,
+}
 
 impl Collector for AgentMetricsCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let status = self.0.status();
+        let status = self.agent.status();
         let failing = status.targets.values().filter(|line| line.trouble.is_some()).count();
         for (name, help, value) in [
             (
@@ -236,7 +241,7 @@ impl Collector for AgentMetricsCollector {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
         }
-        encode_expiries(&mut encoder, &self.1.credential_expiries())?;
+        encode_expiries(&mut encoder, &self.listener.credential_expiries())?;
         encode_dependency_metrics(&mut encoder, &status.edges)
     }
 }

@@ -37,11 +37,16 @@ pub struct EngineLister {
     pub(crate) selectors: Vec<TargetSelector>,
 }
 
-/// The part of an engine that one request lists. Patterns with the same one share the result.
+/// Returns the part of an engine that one request lists: the pattern's base, and in Kubernetes its namespace.
+/// Patterns with the same scope share the result.
 pub(crate) fn listing_scope(name: &str, engine: EngineKind) -> (&str, Option<&str>) {
-    let below_base = prefix_of(name).strip_prefix(base_of(name)).and_then(|rest| rest.strip_prefix('/'));
+    let base = base_of(name);
+    if engine != EngineKind::Kubernetes {
+        return (base, None);
+    }
+    let below_base = prefix_of(name).strip_prefix(base).and_then(|rest| rest.strip_prefix('/'));
     let namespace = below_base.and_then(|rest| rest.split_once('/')).map(|(namespace, _)| namespace);
-    (base_of(name), namespace.filter(|_| engine == EngineKind::Kubernetes))
+    (base, namespace)
 }
 
 impl EngineLister {
@@ -67,7 +72,8 @@ impl EngineLister {
 
     /// Returns whether the login may change the members of the pattern with this name.
     pub async fn check_permission(&self, pattern: &str, objects: ObjectKind) -> Permission {
-        self.client.check_permission(objects, listing_scope(pattern, self.engine()).1).await
+        let (_, namespace) = listing_scope(pattern, self.engine());
+        self.client.check_permission(objects, namespace).await
     }
 
     /// Lists the objects of the kind of the pattern with this name. The error says why the list would be incomplete.

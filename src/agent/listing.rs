@@ -99,19 +99,25 @@ impl ObjectReporter<'_> {
         let served = context.replicas.fetch_patterns().await;
         let is_connected = served.is_some();
         // The workers need the lists during an outage too, and as soon as it ends.
-        let all_patterns =
-            served.or_else(|| Some(self.patterns.clone()).filter(|known| !known.is_empty()))?;
+        let all_patterns = match served {
+            Some(patterns) => patterns,
+            None if self.patterns.is_empty() => return None,
+            None => self.patterns.clone(),
+        };
         self.patterns.clone_from(&all_patterns);
         let owners = self.owners.clone().or_else(|| context.paths.read_owners().ok().flatten());
         let is_own = |pattern: &&ServedPattern| is_own(pattern, context.key.public().id(), owners.as_ref());
         let mut by_listing: BTreeMap<_, Vec<&ServedPattern>> = BTreeMap::new();
         for pattern in all_patterns.iter().filter(is_own) {
-            match self.listers.iter().position(|lister| lister.serves(pattern)) {
-                engine if engine != self.engine => {}
-                Some(lister) => by_listing
-                    .entry((lister, listing_scope(&pattern.names.target, pattern.objects.into())))
-                    .or_default()
-                    .push(pattern),
+            let engine = self.listers.iter().position(|lister| lister.serves(pattern));
+            if engine != self.engine {
+                continue;
+            }
+            match engine {
+                Some(lister) => {
+                    let scope = listing_scope(&pattern.names.target, pattern.objects.into());
+                    by_listing.entry((lister, scope)).or_default().push(pattern);
+                }
                 // Another agent may share the key, and an error from this one would replace its list.
                 None => {
                     context.own_lists.record(&pattern.names.target, None, context.stopwatch.elapsed());
@@ -163,8 +169,9 @@ async fn list_and_send(
             }
             Err(error) => list.error = Some(one_line(&error_chain(error))),
         }
-        if let Some(missing) =
-            context.own_lists.record(&list.pattern, Some(&list), context.stopwatch.elapsed())
+        let missing_if_changed =
+            context.own_lists.record(&list.pattern, Some(&list), context.stopwatch.elapsed());
+        if let Some(missing) = missing_if_changed
             && let Err(error) = context.paths.save_missing_members(&missing)
         {
             drop(context.emit(None, AgentEvent::Warning { message: error_chain(&error) }).await);

@@ -30,6 +30,12 @@ pub(crate) struct LatestObservations {
     pub(crate) has_unsent_error: bool,
 }
 
+impl LatestObservations {
+    fn has_error_in(&self, target: &TargetId, step: FailedStep) -> bool {
+        self.errors.get(target).is_some_and(|(failed, _)| *failed == step)
+    }
+}
+
 /// What the agent was doing when its engine returned an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FailedStep {
@@ -40,14 +46,13 @@ pub(crate) enum FailedStep {
 impl Observations {
     pub(crate) fn record(&self, target: &TargetId, observation: TargetObservation) {
         let mut newest = self.lock();
-        if observation.found != TargetReadResult::Unreadable
-            && newest.errors.get(target).is_some_and(|(step, _)| *step == FailedStep::Read)
-        {
+        let is_readable = observation.found != TargetReadResult::Unreadable;
+        if is_readable && newest.has_error_in(target, FailedStep::Read) {
             newest.errors.remove(target);
         }
         let before = newest.all.insert(target.clone(), observation);
         let is_same =
-            |before: TargetObservation| (before.seq, before.found) == (observation.seq, observation.found);
+            |before: TargetObservation| before.seq == observation.seq && before.found == observation.found;
         // After a plan, the receipt already reports the change.
         if before.is_none_or(|before| !is_same(before) && observation.found != TargetReadResult::Served) {
             newest.unsent.insert(target.clone());
@@ -59,13 +64,12 @@ impl Observations {
     pub(crate) fn record_error(&self, target: &TargetId, step: FailedStep, error: EngineError) {
         let mut newest = self.lock();
         // The next good read would delete the reason why a change failed.
-        if step == FailedStep::Read
-            && newest.errors.get(target).is_some_and(|(step, _)| *step == FailedStep::Change)
-        {
+        if step == FailedStep::Read && newest.has_error_in(target, FailedStep::Change) {
             return;
         }
         let seq = error.seq;
-        if newest.errors.insert(target.clone(), (step, error)).is_none_or(|(_, before)| before.seq != seq) {
+        let previous = newest.errors.insert(target.clone(), (step, error));
+        if previous.is_none_or(|(_, before)| before.seq != seq) {
             newest.has_unsent_error = true;
             self.changed.notify_one();
         }

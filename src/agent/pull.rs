@@ -105,9 +105,11 @@ impl Endpoints {
         };
         let heads = create(limits.at_once);
         // Allow twice as many requests as permits, because slower replicas are still responding to earlier ones.
-        let [plans, receipts] = [(); 2].map(|()| {
+        let for_documents = || {
             if has_separate_breakers { create(2 * MAX_CONCURRENT_DOCUMENTS) } else { heads.clone() }
-        });
+        };
+        let plans = for_documents();
+        let receipts = for_documents();
         Self { heads, plans, receipts, background: create(4 * MAX_CONCURRENT_DOCUMENTS) }
     }
 
@@ -316,16 +318,14 @@ impl AgentReplicaClient {
     }
 
     fn with_addresses(client: HttpClient, addresses: &[Arc<str>], needed: usize) -> Self {
-        let [plan_permits, receipt_permits] =
-            [(); 2].map(|()| Semaphore::new(MAX_CONCURRENT_DOCUMENTS as usize));
         let endpoints = watch::Sender::new(Arc::new(Endpoints::new(addresses, false)));
         Self {
             client: client.direct(),
             endpoints,
             is_from_root: false,
             has_separate_breakers: false,
-            plan_permits,
-            receipt_permits,
+            plan_permits: Semaphore::new(MAX_CONCURRENT_DOCUMENTS as usize),
+            receipt_permits: Semaphore::new(MAX_CONCURRENT_DOCUMENTS as usize),
             needed: needed.into(),
         }
     }

@@ -37,22 +37,26 @@ pub(crate) async fn report_states(common: &AgentContext) -> ! {
         // Wait briefly to batch changes, which often arrive together.
         tokio::time::sleep(MIN_POLL_INTERVAL).await;
         let mut targets = std::mem::take(&mut observations.lock().unsent);
-        if std::mem::take(&mut observations.lock().has_unsent_error) || Instant::now() >= all_due {
+        let has_unsent_error = std::mem::take(&mut observations.lock().has_unsent_error);
+        if has_unsent_error || Instant::now() >= all_due {
             send_errors(common);
         }
         if Instant::now() >= all_due {
             all_due = Instant::now() + period();
             targets = observations.lock().all.keys().cloned().collect();
         }
-        let mut is_taken = true;
+        let mut is_accepted = true;
         for batch in Vec::from_iter(targets).chunks(MAX_REPORTED_TARGETS) {
-            let lists = send_observations(common, batch).await;
-            is_taken &= lists.is_some();
-            for news in lists.into_iter().flatten() {
-                is_taken &= send_observations(common, &news).await.is_some();
+            let Some(news_by_replica) = send_observations(common, batch).await else {
+                is_accepted = false;
+                continue;
+            };
+            // A replica submits a report to consensus only if every entry is new to it.
+            for news in news_by_replica {
+                is_accepted &= send_observations(common, &news).await.is_some();
             }
         }
-        if !is_taken {
+        if !is_accepted {
             all_due = all_due.min(Instant::now() + REPORT_RETRY_DELAY);
         }
     }
@@ -85,7 +89,8 @@ async fn send_observations(common: &AgentContext, targets: &[TargetId]) -> Optio
         return Some(BTreeSet::new());
     }
     let lists = common.replicas.send_state_report(&report.sign(&common.key)).await?;
-    let known =
-        |news: BTreeSet<TargetId>| news.into_iter().filter(|it| report.targets.contains_key(it)).collect();
+    let known = |news: BTreeSet<TargetId>| {
+        news.into_iter().filter(|target| report.targets.contains_key(target)).collect()
+    };
     Some(lists.into_iter().map(known).collect())
 }

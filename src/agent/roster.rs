@@ -34,7 +34,7 @@ pub(crate) async fn refresh_rosters(context: &AgentContext) -> Result<(), AgentE
     loop {
         let due = task.shards_to_fetch(&rounds.borrow_and_update());
         let mut has_failed = false;
-        for (shard, digest, targets) in due {
+        for DueRoster { shard, digest, targets } in due {
             has_failed |= !task.fetch(shard, digest, targets).await?;
         }
         task.failures = if has_failed { task.failures + 1 } else { 0 };
@@ -50,6 +50,15 @@ pub(crate) async fn refresh_rosters(context: &AgentContext) -> Result<(), AgentE
     }
 }
 
+/// A shard whose roster must be fetched.
+struct DueRoster {
+    shard: Shard,
+    /// The digest of the roster, if the shard's head has one.
+    digest: Option<Digest>,
+    /// The targets that the shard's head lists.
+    targets: Vec<TargetId>,
+}
+
 struct RosterTask<'a> {
     context: &'a AgentContext,
     /// When each shard's roster (its targets' owners and agent keys) was last fetched.
@@ -63,9 +72,8 @@ struct RosterTask<'a> {
 }
 
 impl RosterTask<'_> {
-    /// Returns the shards whose list of target owners and agent keys must be fetched. For each shard, also
-    /// returns that list's digest and the shard's targets, both taken from the shard's head.
-    fn shards_to_fetch(&self, view: &AgentView) -> Vec<(Shard, Option<Digest>, Vec<TargetId>)> {
+    /// Returns the shards whose roster does not match their head, or is next to be fetched again.
+    fn shards_to_fetch(&self, view: &AgentView) -> Vec<DueRoster> {
         let heads = || {
             view.shards
                 .iter()
@@ -75,14 +83,18 @@ impl RosterTask<'_> {
         // refetched round-robin.
         let gap = Duration::from_millis(self.context.stale_after(view).as_millis() / 3);
         let is_turn = self.fetched.values().all(|at| at.elapsed() >= gap);
-        let undated =
-            heads().filter(|(_, _, head)| is_turn && head.roster.is_none()).map(|(shard, ..)| shard);
-        let oldest = undated.min_by_key(|shard| self.fetched.get(shard));
-        let due = heads().filter(|(shard, known, _)| !known.is_roster_confirmed() || oldest == Some(*shard));
-        due.map(|(shard, _, head)| {
-            (shard, head.roster, head.targets.iter().map(|it| it.target.clone()).collect())
-        })
-        .collect()
+        let without_digest = heads().filter(|(_, _, head)| head.roster.is_none()).map(|(shard, ..)| shard);
+        let least_recent =
+            if is_turn { without_digest.min_by_key(|shard| self.fetched.get(shard)) } else { None };
+
+        let mut due = Vec::new();
+        for (shard, known, head) in heads() {
+            if !known.is_roster_confirmed() || least_recent == Some(shard) {
+                let targets = head.targets.iter().map(|entry| entry.target.clone()).collect();
+                due.push(DueRoster { shard, digest: head.roster, targets });
+            }
+        }
+        due
     }
 
     /// Fetches the roster (the targets' owners and agent keys) of a shard whose head lists these targets.
@@ -100,7 +112,9 @@ impl RosterTask<'_> {
             common.view.borrow().shards.get(&shard).map(|known| known.roster.clone()).unwrap_or_default();
         self.is_downgraded = matches!(fetched, FetchedRoster::Unsupported) && known.roster.is_some();
         let roster = match fetched {
-            FetchedRoster::Confirmed(roster) if targets.iter().all(|it| roster.targets.contains_key(it)) => {
+            FetchedRoster::Confirmed(roster)
+                if targets.iter().all(|target| roster.targets.contains_key(target)) =>
+            {
                 Some(roster)
             }
             // After a downgrade, the last roster stays in effect, so replicas cannot disable the check.
@@ -108,13 +122,15 @@ impl RosterTask<'_> {
             FetchedRoster::Confirmed(_) | FetchedRoster::Unconfirmed => return Ok(false),
         };
         let mut roster = ShardRoster::new(roster, true);
-        let is_new = (roster.digest, roster.is_unsupported) != (known.digest, known.is_unsupported);
+        let is_new = roster.digest != known.digest || roster.is_unsupported != known.is_unsupported;
         if is_new && common.scope == AgentScope::Many {
             common.paths.save_roster(shard, roster.roster.as_deref())?;
         }
         common.view.send_if_modified(|view| {
             let Some(shown) = view.shards.get_mut(&shard) else { return false };
-            let named = shown.head.iter().flat_map(|head| &head.document().targets).map(|it| &it.target);
+            // A newer head may have arrived during the request.
+            let named =
+                shown.head.iter().flat_map(|head| &head.document().targets).map(|entry| &entry.target);
             roster.is_current = named.eq(&targets);
             let has_news = is_new || !shown.is_roster_confirmed();
             if digest.is_none() {
@@ -128,13 +144,16 @@ impl RosterTask<'_> {
     }
 
     async fn emit_warnings(&mut self) -> Result<(), AgentError> {
-        let (common, mut warnings) = (self.context, Vec::new());
+        let common = self.context;
+        let mut warnings = Vec::new();
         {
             let view = common.view.borrow();
-            if let Some((own, cluster)) =
-                common.explicit_stale_after().zip(view.stale_after).filter(|(own, it)| own < it)
+            if let Some(own) = common.explicit_stale_after()
+                && let Some(cluster) = view.stale_after
+                && own < cluster
             {
-                let [own, cluster] = [own, cluster].map(|span| span.as_millis().div_ceil(1_000));
+                let own = own.as_millis().div_ceil(1_000);
+                let cluster = cluster.as_millis().div_ceil(1_000);
                 warnings.push(format!(
                     "the agent's `stale_after` ({own} s) is shorter than the cluster's ({cluster} s); \
                          using the cluster's value"

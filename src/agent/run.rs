@@ -85,7 +85,8 @@ impl<A: Actuator + 'static> Agent<A> {
         let grant = TargetAuthorization::OneTarget { owners: common.paths.read_owners()? };
         let worker = TargetWorker::new(
             common,
-            (target.clone(), grant),
+            target.clone(),
+            grant,
             state,
             actuator,
             EngineLimiter::for_single_target(),
@@ -125,10 +126,13 @@ impl<A: Actuator + 'static> Agent<A> {
     pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), AgentError> {
         let Self { target, follower, worker } = self;
         let common = follower.context();
-        let (replicas, needed) = (common.replicas.len(), common.replicas.required_responses());
+        let replicas = common.replicas.len();
+        let needed = common.replicas.required_responses();
         common.emit(None, AgentEvent::Started { target, replicas, needed }).await?;
         let mut worker = Some(worker);
-        Box::pin(supervise(follower, |_| Ok((Vec::from_iter(worker.take()), Vec::new())), stop)).await
+        // The first call starts the only worker, and later calls start none.
+        let workers_for = |_| Ok((Vec::from_iter(worker.take()), Vec::new()));
+        Box::pin(supervise(follower, workers_for, stop)).await
     }
 }
 

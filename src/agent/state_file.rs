@@ -127,10 +127,11 @@ impl AgentStateDir {
     pub fn open(directory: &Path, pinned: &VerifiedRoot) -> Result<Self, StateFileError> {
         refuse_single_target_directory(directory)?;
         let locked = Self::lock(directory, pinned)?;
-        let made = [TARGETS_DIR_NAME, HEADS_DIR_NAME]
-            .iter()
-            .try_for_each(|name| fs::create_dir_all(directory.join(name)));
-        made.and_then(|()| locked.paths.sync_directory()).map_err(|source| locked.paths.dir_error(source))?;
+        let failed = |source| locked.paths.dir_error(source);
+        for name in [TARGETS_DIR_NAME, HEADS_DIR_NAME] {
+            fs::create_dir_all(directory.join(name)).map_err(failed)?;
+        }
+        locked.paths.sync_directory().map_err(failed)?;
         Ok(locked)
     }
 
@@ -163,7 +164,8 @@ impl AgentStateDir {
             .append_successor(envelope)
             .map_err(|error| StateFileError::Roots { path, error: error.to_string() })?;
         self.paths.write_roots(&roots)?;
-        (self.roots, self.has_saved_roots) = (roots, true);
+        self.roots = roots;
+        self.has_saved_roots = true;
         Ok(())
     }
 
@@ -250,7 +252,8 @@ impl SavedTrust {
         pinned: &VerifiedRoot,
         target: Option<&TargetId>,
     ) -> Result<Self, StateFileError> {
-        let (paths, roots) = (StatePaths(directory.to_owned()), load_roots(directory, pinned)?);
+        let paths = StatePaths(directory.to_owned());
+        let roots = load_roots(directory, pinned)?;
         let is_halted = if let Some(target) = target {
             refuse_fleet_directory(directory)?;
             read_state(&paths.single_target_state_path(), &roots, target)?.equivocation().is_some()
@@ -428,6 +431,7 @@ fn load_roots(directory: &Path, pinned: &VerifiedRoot) -> Result<Roots, StateFil
     let is_pinned = |root: &Arc<VerifiedRoot>| root.committee().root() == pinned.committee().root();
     for next in envelopes {
         let Err(error) = roots.append_successor(&next) else { continue };
+        // A root that is no successor may have been pinned by an earlier run, which left a gap.
         let once_pinned = VerifiedRoot::verify_pinned(&next).ok().filter(|root| is_later(root, &roots));
         let once_pinned = once_pinned.ok_or_else(|| refused(error.to_string()))?;
         // Nothing proves a root after a gap, so it must not overrule the one that is pinned now.

@@ -44,7 +44,10 @@ pub(crate) async fn supervise<A: Actuator + 'static>(
             ended = refresh_rosters(&common) => ended,
             never = report_states(&common) => never,
         };
-        if let Some(proof) = common.equivocation_proof().filter(|_| common.scope == AgentScope::Many) {
+        // In a single-target agent, the worker emits this event.
+        if common.scope == AgentScope::Many
+            && let Some(proof) = common.equivocation_proof()
+        {
             ended = ended.and(common.emit_contradiction(&proof).await);
         }
         if ended.is_err() {
@@ -67,9 +70,13 @@ pub(crate) async fn supervise<A: Actuator + 'static>(
         }
         ended = &mut work => ended?,
     }
-    common.equivocation_proof().map_or(Ok(()), |proof| {
-        Err(AgentError::Equivocation { contradiction: proof.digest(), folder: common.paths.dir().to_owned() })
-    })
+    match common.equivocation_proof() {
+        Some(proof) => Err(AgentError::Equivocation {
+            contradiction: proof.digest(),
+            folder: common.paths.dir().to_owned(),
+        }),
+        None => Ok(()),
+    }
 }
 
 async fn run_head_follower(follower: &mut HeadFollower) -> Result<(), AgentError> {
@@ -84,7 +91,8 @@ async fn run_workers<A: Actuator + 'static>(
     workers: &mut Workers,
     mut workers_for: impl FnMut(Vec<TargetId>) -> Result<NewWorkers<A>, AgentError>,
 ) -> Result<(), AgentError> {
-    let (mut rounds, mut ended) = (common.view.subscribe(), Vec::new());
+    let mut rounds = common.view.subscribe();
+    let mut ended = Vec::new();
     loop {
         let revision = rounds.borrow().revision;
         let (new, events) = workers_for(std::mem::take(&mut ended))?;

@@ -78,12 +78,14 @@ impl AgentTrace {
     fn finish_plan_trace(&mut self, target: Option<&TargetId>, now: UnixMillis) {
         let Some(TracedPlan { seq, started, parts, .. }) = self.current_plan.take() else { return };
         let cycle = i64::try_from(seq.number()).unwrap_or(i64::MAX);
-        let stage = CycleStage::new("act", system_time(started), system_time(now))
+        let mut stage = CycleStage::new("act", system_time(started), system_time(now))
             .with_attribute("quorate.cycle", cycle);
-        let stage = target
-            .into_iter()
-            .fold(stage, |stage, target| stage.with_attribute("quorate.target", target.to_string()));
-        let stage = parts.into_iter().fold(stage, CycleStage::with_child);
+        if let Some(target) = target {
+            stage = stage.with_attribute("quorate.target", target.to_string());
+        }
+        for part in parts {
+            stage = stage.with_child(part);
+        }
         self.tracer.record_under_root(self.cluster, seq, vec![stage]);
     }
 }

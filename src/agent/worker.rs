@@ -122,10 +122,19 @@ struct LastEmittedEvents {
     notice: Option<Digest>,
 }
 
+/// The facts from the cluster that a decision depends on. If they change, the decision is made again.
+#[derive(Debug, PartialEq)]
+struct DecisionBasis {
+    /// The target's entry in the head.
+    entry: Option<HeadEntry>,
+    are_heads_stale: bool,
+}
+
 impl<A: Actuator> TargetWorker<A> {
     pub(crate) fn new(
         context: Arc<AgentContext>,
-        (target, grant): (TargetId, TargetAuthorization),
+        target: TargetId,
+        grant: TargetAuthorization,
         mut state: AgentState,
         actuator: A,
         engine: EngineLimiter,
@@ -186,15 +195,15 @@ impl<A: Actuator> TargetWorker<A> {
         self.context.save_target_state(&self.trust.target, &self.state).await
     }
 
-    /// Returns the inputs that a decision depends on: the target's entry in the head, and whether heads are
-    /// stale.
-    fn decision_inputs(
+    fn decision_basis(
         &self,
         head: Option<&Certified<Head>>,
         freshness: HeadFreshnessTracker,
-    ) -> (Option<HeadEntry>, bool) {
-        let entry = head.and_then(|head| find_head_entry(head.document(), &self.trust.target)).cloned();
-        (entry, freshness.is_stale(self.trust.stale_after, self.context.stopwatch.elapsed()))
+    ) -> DecisionBasis {
+        DecisionBasis {
+            entry: head.and_then(|head| find_head_entry(head.document(), &self.trust.target)).cloned(),
+            are_heads_stale: freshness.is_stale(self.trust.stale_after, self.context.stopwatch.elapsed()),
+        }
     }
 
     /// Discards the target's last observed state, and cancels the next periodic read of that state.
@@ -205,28 +214,25 @@ impl<A: Actuator> TargetWorker<A> {
 
     /// Waits for an engine permit. Returns `None` if the wait is interrupted.
     async fn wait_for_permit(&self, priority: Priority) -> Option<EnginePermit> {
-        self.run_unless_interrupted(self.engine.acquire_permit(if self.breaker.is_down() {
-            Priority::Low
-        } else {
-            priority
-        }))
-        .await
+        // A failing target must not delay the plans of healthy ones.
+        let priority = if self.breaker.is_down() { Priority::Low } else { priority };
+        self.run_unless_interrupted(self.engine.acquire_permit(priority)).await
     }
 
     /// Runs `work`, but cancels it and returns `None` if the agent shuts down, the target's entry in the head
     /// changes, or heads become stale or fresh.
     async fn run_unless_interrupted<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        let premises = |view: &AgentView| {
+        let basis_in = |view: &AgentView| {
             view.shard_of(&self.trust.target)
-                .map(|shard| self.decision_inputs(shard.head.as_deref(), shard.freshness))
+                .map(|shard| self.decision_basis(shard.head.as_deref(), shard.freshness))
         };
         let mut rounds = self.rounds.clone();
-        let before = premises(&rounds.borrow());
+        let before = basis_in(&rounds.borrow());
         tokio::select! {
             biased;
             () = self.context.wait_for_halt(|halt| halt.is_shutting_down) => None,
             done = work => Some(done),
-            _ = rounds.wait_for(|view| premises(view) != before) => None,
+            _ = rounds.wait_for(|view| basis_in(view) != before) => None,
         }
     }
 
@@ -241,7 +247,8 @@ impl<A: Actuator> TargetWorker<A> {
             let Some(turn) = self.wait_for_permit(priority).await else { return Ok(None) };
             self.permit = Some(turn);
         }
-        if let (Limits::Notice {}, document) = (&plan.document().limits, plan.document()) {
+        let document = plan.document();
+        if matches!(document.limits, Limits::Notice {}) {
             // A notification has no state to read. If the agent is killed while sending one, it sends it
             // again after a restart.
             let was_taken = self.last_emitted.notice == Some(plan.digest());
@@ -257,7 +264,8 @@ impl<A: Actuator> TargetWorker<A> {
                     self.engine.back_off_if_timeout(&error);
                 }
                 attempt.record_failure(&error, error.retry_after());
-                self.handle_read_error(plan.document().seq, &error).await.map(|()| None)
+                self.handle_read_error(document.seq, &error).await?;
+                Ok(None)
             }
         }
     }

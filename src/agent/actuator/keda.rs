@@ -69,9 +69,12 @@ impl KedaActuator {
         access: impl FnOnce(&Path) -> Result<T, StateFileError> + Send + 'static,
     ) -> Result<T, ActuatorError> {
         let file = self.file.clone();
-        let result =
-            tokio::task::spawn_blocking(move || access(&file).map_err(|error| error_chain(&error))).await;
-        result.unwrap_or_else(|error| Err(error.to_string())).map_err(|problem| ActuatorError::WrongAnswer {
+        let problem = match tokio::task::spawn_blocking(move || access(&file)).await {
+            Ok(Ok(value)) => return Ok(value),
+            Ok(Err(error)) => error_chain(&error),
+            Err(error) => error.to_string(),
+        };
+        Err(ActuatorError::WrongAnswer {
             doing: "access the size for KEDA".to_owned(),
             problem: format!("{problem}; the file must contain the workload's number of replicas"),
         })
@@ -87,7 +90,10 @@ fn unfetched_file(file: &Path) -> PathBuf {
 fn unfetched_for(file: &Path) -> Result<Option<Duration>, StateFileError> {
     let unfetched: Option<u32> = read_json(&unfetched_file(file))?;
     let age = || fs::metadata(file).ok()?.modified().ok()?.elapsed().ok();
-    Ok((unfetched.is_some() && unfetched == read_json(file)?).then(|| age().unwrap_or_default()))
+    if unfetched.is_none() || unfetched != read_json(file)? {
+        return Ok(None);
+    }
+    Ok(Some(age().unwrap_or_default()))
 }
 
 /// Reads the size for a response to KEDA.
@@ -119,7 +125,8 @@ impl Actuator for KedaActuator {
         }
         // After any plan, the initial size is outdated, and KEDA would scale the workload back to it.
         let is_probe = plan.seq == CycleNumber::ZERO;
-        if plan.prev != Digest::ZERO || !is_probe && plan.expires_at < wall_clock() {
+        let has_had_plans = plan.prev != Digest::ZERO || (!is_probe && plan.expires_at < wall_clock());
+        if has_had_plans {
             let problem = format!(
                 "the target has had plans, so its size is unknown; write its current number of replicas to {}",
                 self.file.display()

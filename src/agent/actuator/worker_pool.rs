@@ -263,7 +263,7 @@ fn build_metrics_request(
         value: Some(number_data_point::Value::AsInt(i64::try_from(value).unwrap_or(i64::MAX))),
         ..NumberDataPoint::default()
     };
-    let gauge = |(index, (name, unit)): (usize, (&str, &str))| Metric {
+    let gauge = |index: usize, name: &str, unit: &str| Metric {
         name: name.to_owned(),
         unit: unit.to_owned(),
         data: Some(metric::Data::Gauge(Gauge {
@@ -272,7 +272,11 @@ fn build_metrics_request(
         ..Metric::default()
     };
     let scope = ScopeMetrics {
-        metrics: gauges.into_iter().enumerate().map(gauge).collect(),
+        metrics: gauges
+            .into_iter()
+            .enumerate()
+            .map(|(index, (name, unit))| gauge(index, name, unit))
+            .collect(),
         ..ScopeMetrics::default()
     };
     let resource = Resource {

@@ -62,9 +62,9 @@ async fn fetch_heads(
                     address,
                     "reachable, with verified heads",
                 ));
-                heads
-                    .into_iter()
-                    .for_each(|head| by_shard.entry(head.document().shard).or_default().push(head));
+                for head in heads {
+                    by_shard.entry(head.document().shard).or_default().push(head);
+                }
             }
             Err(fault) => {
                 results.push(CheckResult::failed(

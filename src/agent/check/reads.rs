@@ -29,9 +29,10 @@ pub(super) struct TargetRead<A> {
 }
 
 pub(super) async fn read_targets<A: Actuator + 'static>(reads: Vec<TargetRead<A>>) -> Vec<CheckResult> {
-    let (mut tasks, mut failures) = (JoinSet::new(), BTreeMap::<String, watch::Sender<u32>>::new());
+    let mut tasks = JoinSet::new();
+    let mut failures_by_engine = BTreeMap::<String, watch::Sender<u32>>::new();
     for read in reads {
-        let failures = failures.entry(read.engine.name().to_owned()).or_default().clone();
+        let failures = failures_by_engine.entry(read.engine.name().to_owned()).or_default().clone();
         // The actuator is returned because Airflow reads lists only while enough actuators share them.
         tasks.spawn(async move { (read.check(&failures).await, read.actuator) });
     }
@@ -68,7 +69,9 @@ impl<A: Actuator> TargetRead<A> {
                 };
                 let read = actuator.read(probe).await;
                 let error = read.as_ref().err().filter(|error| is_engine_failure(error));
-                error.inspect(|error| engine.back_off(error));
+                if let Some(error) = error {
+                    engine.back_off(error);
+                }
                 // Wake the waiting targets only at the limit, because there can be thousands of them.
                 failures.send_if_modified(|count| {
                     *count = if error.is_some() { *count + 1 } else { 0 };
@@ -91,8 +94,10 @@ impl<A: Actuator> TargetRead<A> {
                 // These errors end with the actuator's own advice, which for a server error is only to wait.
                 let has_advice =
                     matches!(error, ActuatorError::EngineRefused { status, .. } if !status.is_server_error());
-                let (detail, next) =
-                    text.rsplit_once("; next: ").filter(|_| has_advice).unwrap_or((&text, next_step(&error)));
+                let (detail, next) = match text.rsplit_once("; next: ") {
+                    Some((detail, advice)) if has_advice => (detail, advice),
+                    Some(_) | None => (text.as_str(), next_step(&error)),
+                };
                 CheckResult::failed(CheckKind::Read, &probe.target, detail, next)
             }
         }

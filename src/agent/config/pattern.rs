@@ -33,25 +33,29 @@ impl FromStr for TargetPattern {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let wrong = |why: &str| format!("{text:?} is not a valid target name or pattern: {why}");
-        let (mut segments, mut rest) = (Vec::new(), text);
+        let mut segments = Vec::new();
+        let mut rest = text;
+        // An empty text runs the loop once, and is rejected as an invalid name.
         while !rest.is_empty() || segments.is_empty() {
-            let piece;
-            (piece, rest) = if let Some(after) = rest.strip_prefix('*') {
-                (PatternSegment::Any, after)
+            if let Some(after) = rest.strip_prefix('*') {
+                segments.push(PatternSegment::Any);
+                rest = after;
             } else if let Some(after) = rest.strip_prefix('{') {
                 let part = after.split_once('}').filter(|(name, _)| is_placeholder_name(name));
                 let (name, after) = part.ok_or_else(|| wrong("write a placeholder like {dag_id}"))?;
-                if segments.contains(&PatternSegment::Part(name.to_owned())) {
+                let placeholder = PatternSegment::Part(name.to_owned());
+                if segments.contains(&placeholder) {
                     return Err(wrong("it uses the same placeholder twice"));
                 }
-                (PatternSegment::Part(name.to_owned()), after)
+                segments.push(placeholder);
+                rest = after;
             } else {
                 let (plain, after) = rest.split_at(rest.find(['*', '{']).unwrap_or(rest.len()));
                 TargetId::new(plain)
                     .map_err(|_| wrong("names have 1 to 128 characters of a-z A-Z 0-9 . _ - / :"))?;
-                (PatternSegment::Text(plain.to_owned()), after)
-            };
-            segments.push(piece);
+                segments.push(PatternSegment::Text(plain.to_owned()));
+                rest = after;
+            }
         }
         if segments.iter().filter(|piece| !matches!(piece, PatternSegment::Text(_))).count() > MAX_WILDCARDS {
             return Err(wrong(&format!(
@@ -98,8 +102,11 @@ impl TargetPattern {
         let by_labels =
             || match_segments(&self.segments.iter().map(labelled).collect::<Vec<_>>(), target.as_str());
         let mut values = self.captures(target).or_else(by_labels)?;
-        let own = labels.keys().filter(|key| self.has_placeholder(key));
-        values.extend(own.filter_map(|key| Some((key.clone(), label(key)?.clone()))));
+        for key in labels.keys().filter(|key| self.has_placeholder(key)) {
+            if let Some(value) = label(key) {
+                values.insert(key.clone(), value.clone());
+            }
+        }
         Some(values)
     }
 
@@ -127,7 +134,10 @@ fn match_segments(pieces: &[PatternSegment], name: &str) -> Option<NameCaptures>
         PatternSegment::Any => (0..=name.len()).find_map(|end| match_segments(others, &name[end..])),
         PatternSegment::Part(key) => (1..=name.find('/').unwrap_or(name.len())).find_map(|end| {
             let (part, rest) = name.split_at(end);
-            let mut found = match_segments(others, rest).filter(|_| !matches!(part, "." | ".."))?;
+            if matches!(part, "." | "..") {
+                return None; // The part could escape its path segment.
+            }
+            let mut found = match_segments(others, rest)?;
             found.insert(key.clone(), part.to_owned());
             Some(found)
         }),
@@ -142,18 +152,25 @@ pub(super) fn placeholder_names(text: &str) -> impl Iterator<Item = &str> {
 /// Returns the text with `{target}` and each `{target.NAME}` replaced. Braces inside a substituted value are
 /// not expanded.
 pub(super) fn fill_placeholders(text: &str, target: &TargetId, parts: &NameCaptures) -> String {
+    let value_of = |name: &str| match name.strip_prefix("target.") {
+        Some(key) => parts.get(key).map(String::as_str),
+        None if name == "target" => Some(target.as_str()),
+        None => None,
+    };
     let mut pieces = text.split('{');
-    let first = pieces.next().unwrap_or_default().to_owned();
-    pieces.fold(first, |filled, piece| {
-        let value = |name: &str| match name.strip_prefix("target.") {
-            Some(key) => parts.get(key).map(String::as_str),
-            None => (name == "target").then(|| target.as_str()),
-        };
-        match piece.split_once('}').and_then(|(name, rest)| Some((value(name)?, rest))) {
-            Some((value, rest)) => filled + value + rest,
-            None => filled + "{" + piece,
+    let mut filled = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        if let Some((name, rest)) = piece.split_once('}')
+            && let Some(value) = value_of(name)
+        {
+            filled.push_str(value);
+            filled.push_str(rest);
+        } else {
+            filled.push('{');
+            filled.push_str(piece);
         }
-    })
+    }
+    filled
 }
 
 #[cfg(test)]

@@ -14,8 +14,9 @@ use super::{
 };
 use crate::{
     actuator::{
-        AirflowActuator, AirflowTarget, AnyActuator, ExecActuator, HttpActuator, HttpFile, KedaActuator,
-        KubernetesCluster, PoolMetrics, WorkerPool, WorkerPoolSettings,
+        AirflowActuator, AirflowSettingsError, AirflowTarget, AnyActuator, ExecActuator, HttpActuator,
+        HttpFile, KedaActuator, KubernetesCluster, PoolMetrics, WorkerPool, WorkerPoolError,
+        WorkerPoolSettings,
     },
     engine::EngineLimiter,
     engine_login::EngineLogin,
@@ -23,8 +24,16 @@ use crate::{
     lister::EngineLister,
     state_file::target_file_path,
 };
-use quorate_engines::{Endpoint, HeaderFile, discovery::EngineClient, kubernetes::ResourceNameError};
-use quorate_runtime::{causes::error_chain, config_file::ConfigError, http::client::HttpClient};
+use quorate_engines::{
+    Endpoint, HeaderFile, RequestError,
+    discovery::EngineClient,
+    kubernetes::{KubeconfigError, ResourceNameError},
+};
+use quorate_runtime::{
+    causes::error_chain,
+    config_file::ConfigError,
+    http::client::{ClientSettingsError, HttpClient},
+};
 use quorate_types::TargetId;
 
 /// The targets that an agent's config file matches, and the means to create their actuators.
@@ -54,6 +63,32 @@ enum ActuatorPrototype {
     Http(HttpActuator),
     Exec(ExecCommandConfig),
     WorkerPool { slots: u32, metrics: Option<PoolMetrics> },
+}
+
+/// The reason why an engine's actuators cannot be prepared, or one of them cannot be created.
+#[derive(Debug, thiserror::Error)]
+enum SetupError {
+    #[error("{}", error_chain(.0))]
+    Client(ClientSettingsError),
+    #[error(transparent)]
+    Kubeconfig(#[from] KubeconfigError),
+    #[error("{}", error_chain(.0))]
+    HeaderFile(RequestError),
+    #[error("{}", error_chain(.0))]
+    Airflow(AirflowSettingsError),
+    #[error(transparent)]
+    HttpFile(#[from] ConfigError),
+    /// The placeholders of a request file do not fit the table's target name patterns.
+    #[error("{}: {why}", path.display())]
+    Placeholders { path: PathBuf, why: String },
+    #[error(transparent)]
+    ResourceName(#[from] ResourceNameError),
+    #[error(
+        "a target's label cannot be part of a program's path; pass the label as an argument to the program"
+    )]
+    LabelInProgram,
+    #[error("{}", error_chain(.0))]
+    WorkerPool(WorkerPoolError),
 }
 
 impl ConfiguredTargets {
@@ -96,10 +131,11 @@ impl ConfiguredTargets {
         self.tables.iter().filter_map(move |table| {
             let ActuatorPrototype::Airflow(airflow, target) = &table.prototype else { return None };
             let kind = (table.engine.name(), std::mem::discriminant(target));
-            (!seen.contains(&kind)).then(|| {
-                seen.push(kind);
-                airflow
-            })
+            if seen.contains(&kind) {
+                return None;
+            }
+            seen.push(kind);
+            Some(airflow)
         })
     }
 }
@@ -108,20 +144,18 @@ impl ConfiguredTargets {
 fn open_engine(
     table: &EngineConfig,
     listers: &mut Vec<EngineLister>,
-) -> Result<Vec<EngineTargetTable>, String> {
-    let client = HttpClient::with_ca(table.ca_file.as_deref()).map_err(|error| error_chain(&error))?;
-    let engine = table
-        .reads_per_second
-        .into_iter()
-        .fold(EngineLimiter::new(&table.name, table.max_concurrency), EngineLimiter::with_reads_per_second)
-        .with_retry_curve(table.retry);
+) -> Result<Vec<EngineTargetTable>, SetupError> {
+    let client = HttpClient::with_ca(table.ca_file.as_deref()).map_err(SetupError::Client)?;
+    let mut engine = EngineLimiter::new(&table.name, table.max_concurrency).with_retry_curve(table.retry);
+    if let Some(reads) = table.reads_per_second {
+        engine = engine.with_reads_per_second(reads);
+    }
     let metrics = table.pool_metrics.as_ref().map(|metrics| {
         PoolMetrics::start(metrics.otlp.clone(), Duration::from_millis(metrics.every.0.as_millis()))
     });
-    let cluster = table.kubernetes.as_ref().map(KubernetesCluster::open).transpose();
-    let cluster = cluster.map_err(|error| error.to_string())?;
+    let cluster = table.kubernetes.as_ref().map(KubernetesCluster::open).transpose()?;
     let header_file = table.header_file.as_deref().map(HeaderFile::open).transpose();
-    let header_file = header_file.map_err(|error| error_chain(&error))?;
+    let header_file = header_file.map_err(SetupError::HeaderFile)?;
     let endpoint =
         |url: &str| Endpoint { header_file: header_file.clone(), ..Endpoint::new(client.clone(), url) };
     let airflow = table.airflow.as_ref().map(|settings| settings.open_api(endpoint(&settings.url)));
@@ -133,8 +167,8 @@ fn open_engine(
     let selectors = Vec::from_iter(table.targets.iter().map(|(selector, _)| selector.clone()));
     listers.extend(clients.into_iter().map(|client| EngineLister { client, selectors: selectors.clone() }));
     let mut tables: Vec<EngineTargetTable> = Vec::new();
-    for (cover, through) in &table.targets {
-        let prototype = match through {
+    for (selector, actuator) in &table.targets {
+        let prototype = match actuator {
             ActuatorConfig::Airflow { settings, reruns } => {
                 let shared = tables.iter().find_map(|earlier| {
                     let ActuatorPrototype::Airflow(airflow, _) = &earlier.prototype else { return None };
@@ -143,7 +177,7 @@ fn open_engine(
                 let airflow = shared
                     .unwrap_or_else(|| AirflowActuator::sharing(settings.clone(), &client, airflow.clone()));
                 ActuatorPrototype::Airflow(
-                    airflow.map_err(|error| error_chain(&error))?.with_reruns(*reruns),
+                    airflow.map_err(SetupError::Airflow)?.with_reruns(*reruns),
                     settings.target.clone(),
                 )
             }
@@ -153,12 +187,11 @@ fn open_engine(
             ),
             ActuatorConfig::Keda => ActuatorPrototype::Keda { is_read_only: false },
             ActuatorConfig::Http(path) => {
-                let file = HttpFile::read(path).map_err(|error| error.to_string())?;
-                let checked = cover.check_placeholders(
-                    &file.target_label_names().collect::<Vec<_>>(),
-                    file.is_target_independent(),
-                );
-                checked.map_err(|why| format!("{}: {why}", path.display()))?;
+                let file = HttpFile::read(path)?;
+                let labels: Vec<&str> = file.target_label_names().collect();
+                if let Err(why) = selector.check_placeholders(&labels, file.is_target_independent()) {
+                    return Err(SetupError::Placeholders { path: path.clone(), why: why.to_string() });
+                }
                 ActuatorPrototype::Http(HttpActuator::new(file, client.clone()))
             }
             ActuatorConfig::Exec(command) => ActuatorPrototype::Exec(command.clone()),
@@ -167,7 +200,7 @@ fn open_engine(
             }
         };
         tables.push(EngineTargetTable {
-            selector: cover.clone(),
+            selector: selector.clone(),
             matched: BTreeSet::new(),
             engine: engine.clone(),
             prototype,
@@ -191,11 +224,10 @@ impl TargetProvider for ConfiguredTargets {
         self.tables.iter_mut().find_map(|EngineTargetTable { selector, matched, engine, prototype }| {
             let (index, parts) = selector.match_target(target, labels)?;
             matched.insert(index);
-            Some(
-                prototype
-                    .create_actuator(target, parts, &self.state_dir)
-                    .map(|actuator| (actuator, engine.clone())),
-            )
+            Some(match prototype.create_actuator(target, parts, &self.state_dir) {
+                Ok(actuator) => Ok((actuator, engine.clone())),
+                Err(error) => Err(error.to_string()),
+            })
         })
     }
 
@@ -225,16 +257,16 @@ impl ActuatorPrototype {
         target: &TargetId,
         parts: NameCaptures,
         state_directory: &Path,
-    ) -> Result<AnyActuator, String> {
+    ) -> Result<AnyActuator, SetupError> {
         let fill = |text: &String| fill_placeholders(text, target, &parts);
         match self {
             Self::Airflow(airflow, template) => {
                 let mut own = template.clone();
                 *own.name_mut() = fill(own.name_mut());
-                airflow.for_target(own).map(AnyActuator::Airflow).map_err(|error| error_chain(&error))
+                airflow.for_target(own).map(AnyActuator::Airflow).map_err(SetupError::Airflow)
             }
             Self::Kubernetes(cluster, object) => {
-                let resource = fill(object).parse().map_err(|error: ResourceNameError| error.to_string())?;
+                let resource = fill(object).parse()?;
                 Ok(AnyActuator::Kubernetes(cluster.actuator(resource)))
             }
             Self::Keda { is_read_only } => {
@@ -242,11 +274,10 @@ impl ActuatorPrototype {
             }
             Self::Http(http) => Ok(AnyActuator::Http(http.clone_with_labels(parts))),
             Self::Exec(ExecCommandConfig { program, arguments, timeout }) => {
-                let is_odd = |value: &String| !target.as_str().contains(value) || value.contains('/');
-                if placeholder_names(program).filter_map(|key| parts.get(key)).any(is_odd) {
-                    return Err("a target's label cannot be part of a program's path; pass the label as an \
-                             argument to the program"
-                        .to_owned());
+                // A part of the target's name cannot escape its path segment, but a label can be any text.
+                let is_label = |value: &String| !target.as_str().contains(value) || value.contains('/');
+                if placeholder_names(program).filter_map(|key| parts.get(key)).any(is_label) {
+                    return Err(SetupError::LabelInProgram);
                 }
                 Ok(AnyActuator::Exec(ExecActuator::new(
                     fill(program),
@@ -263,7 +294,7 @@ impl ActuatorPrototype {
                     job_takes: Duration::ZERO,
                     metrics: metrics.clone(),
                 });
-                pool.map(AnyActuator::WorkerPool).map_err(|error| error_chain(&error))
+                pool.map(AnyActuator::WorkerPool).map_err(SetupError::WorkerPool)
             }
         }
     }

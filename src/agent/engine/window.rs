@@ -33,6 +33,23 @@ pub(super) struct WindowSlot {
 }
 
 impl WindowState {
+    /// Takes a slot if one is free for this priority, and returns whether it did.
+    fn try_enter(&mut self, is_low_priority: bool) -> bool {
+        let size = self.size();
+        let low_priority_quota = (size / 2).max(1);
+        if is_low_priority && self.low_priority_in_use >= low_priority_quota {
+            return false;
+        }
+        // Low-priority requests from before a reduction may exceed their half, and must not block the other.
+        let normal_in_use = self.in_use - self.low_priority_in_use;
+        if normal_in_use + self.low_priority_in_use.min(low_priority_quota) >= size {
+            return false;
+        }
+        self.in_use += 1;
+        self.low_priority_in_use += usize::from(is_low_priority);
+        true
+    }
+
     fn size(&self) -> usize {
         self.shrunk.map_or(self.max_size, |(at, size)| {
             let gained = usize::try_from(at.elapsed().as_secs() / GROWTH_INTERVAL.as_secs());
@@ -52,15 +69,7 @@ impl ConcurrencyWindow {
             let mut has_entered = false;
             // Do not notify waiters, because no slot was freed.
             self.0.send_if_modified(|state| {
-                let size = state.size();
-                // Low-priority requests from before a reduction may exceed their half, and must not block the other.
-                let low_share = (size / 2).max(1);
-                has_entered = state.in_use - state.low_priority_in_use
-                    + state.low_priority_in_use.min(low_share)
-                    < size
-                    && !(is_low_priority && state.low_priority_in_use >= low_share);
-                state.in_use += usize::from(has_entered);
-                state.low_priority_in_use += usize::from(has_entered && is_low_priority);
+                has_entered = state.try_enter(is_low_priority);
                 false
             });
             if has_entered {

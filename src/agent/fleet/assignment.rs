@@ -17,7 +17,7 @@ use crate::{
     worker::{TargetAuthorization, TargetWorker},
 };
 use quorate_documents::{pattern::PATTERN_LABEL, roster::RosterEntry};
-use quorate_execute::agent::check_entitlement;
+use quorate_execute::agent::{EntitlementError, check_entitlement};
 use quorate_runtime::causes::error_chain;
 use quorate_types::{Digest, TargetId};
 
@@ -38,6 +38,18 @@ pub(super) struct WorkerAssignment<T> {
 
 /// A target that has no worker task yet, with its owner, agent keys and labels if the replicas provide them.
 type WorkerCandidate = (TargetId, Option<RosterEntry>);
+
+/// The reason why a selected target gets no worker.
+#[derive(Debug, thiserror::Error)]
+enum WorkerError {
+    #[error("{0}")]
+    NotEntitled(EntitlementError),
+    /// The message from the [`TargetProvider`], which could not create the actuator.
+    #[error("{0}")]
+    Actuator(String),
+    #[error("{}", error_chain(.0))]
+    State(AgentError),
+}
 
 impl<T: TargetProvider> WorkerAssignment<T> {
     pub(super) fn new(common: Arc<AgentContext>, targets: T) -> Result<Self, AgentError> {
@@ -64,19 +76,18 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         for target in ended {
             events.extend(self.forget(target));
         }
-        let (candidates, named, is_complete) = {
-            let view = common.view.borrow();
-            for (target, _) in
-                self.refused.extract_if(.., |target, _| !view.target_shards.contains_key(target))
-            {
-                common.status.remove_target(&target);
-            }
-            let is_complete =
-                view.shards.values().all(|shard| shard.head.is_none() || shard.is_roster_confirmed());
-            (self.targets_without_workers(&view), view.target_shards.len(), is_complete)
-        };
+        let view = common.view.borrow();
+        for (target, _) in self.refused.extract_if(.., |target, _| !view.target_shards.contains_key(target)) {
+            common.status.remove_target(&target);
+        }
+        let has_all_rosters =
+            view.shards.values().all(|shard| shard.head.is_none() || shard.is_roster_confirmed());
+        let candidates = self.targets_without_workers(&view);
+        let listed = view.target_shards.len();
+        drop(view);
+
         let mut workers = Vec::new();
-        if self.owners.is_none() && is_complete {
+        if self.owners.is_none() && has_all_rosters {
             events.extend(self.pin_owners(&candidates)?);
         }
         for (target, entry) in candidates {
@@ -85,20 +96,30 @@ impl<T: TargetProvider> WorkerAssignment<T> {
                 None => {}
                 Some(Ok(worker)) => {
                     self.refused.remove(&target);
-                    self.members.extend(is_member.then(|| target.clone()));
+                    if is_member {
+                        self.members.insert(target.clone());
+                    }
                     self.served.insert(target);
                     workers.push(worker);
                 }
-                Some(Err(error)) if self.refused.get(&target) == Some(&error) => {}
                 Some(Err(error)) => {
-                    self.refused.insert(target.clone(), error.clone());
-                    events.push(TargetEvent { event: AgentEvent::NotServed { error }, target: Some(target) });
+                    let error = error.to_string();
+                    if self.refused.get(&target) != Some(&error) {
+                        self.refused.insert(target.clone(), error.clone());
+                        events.push(TargetEvent {
+                            event: AgentEvent::NotServed { error },
+                            target: Some(target),
+                        });
+                    }
                 }
             }
         }
-        let (targets, others) = (self.served.len(), named.saturating_sub(self.served.len()));
-        if is_complete && self.counts.replace((targets, others)) != Some((targets, others)) {
-            let unmatched = if named == 0 { Vec::new() } else { self.targets.unmatched() };
+
+        let targets = self.served.len();
+        let others = listed.saturating_sub(targets);
+        if has_all_rosters && self.counts != Some((targets, others)) {
+            self.counts = Some((targets, others));
+            let unmatched = if listed == 0 { Vec::new() } else { self.targets.unmatched() };
             events.push(AgentEvent::Serving { targets, others, unmatched }.into());
         }
         Ok((workers, events))
@@ -129,8 +150,8 @@ impl<T: TargetProvider> WorkerAssignment<T> {
             let entry = shard.roster.entry(target);
             let is_covered =
                 self.targets.covers(target, entry.map_or(&BTreeMap::new(), |entry| &entry.labels));
-            (is_covered && (entry.is_some() || shard.roster.is_unsupported))
-                .then(|| (target.clone(), entry.cloned()))
+            let is_known = entry.is_some() || shard.roster.is_unsupported;
+            (is_covered && is_known).then(|| (target.clone(), entry.cloned()))
         };
         unserved.filter_map(candidate).collect()
     }
@@ -138,7 +159,8 @@ impl<T: TargetProvider> WorkerAssignment<T> {
     /// Saves the owners of those `candidates` that list this agent's key, if any do. From then on, the agent
     /// serves only targets of those owners.
     fn pin_owners(&mut self, candidates: &[WorkerCandidate]) -> Result<Option<TargetEvent>, AgentError> {
-        let (key, view) = (self.common.key.public().id(), self.common.view.borrow());
+        let key = self.common.key.public().id();
+        let view = self.common.view.borrow();
         // Include targets that were served before rosters were available. They already have workers.
         let served = self.served.iter().filter_map(|target| view.shard_of(target)?.roster.entry(target));
         let entries = candidates.iter().filter_map(|(_, entry)| entry.as_ref()).chain(served);
@@ -157,31 +179,34 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         Ok(Some(AgentEvent::Warning { message }.into()))
     }
 
-    /// Creates a target's worker task, or returns an error message if the target cannot be served. Returns
+    /// Creates a target's worker task, or returns an error if the target cannot be served. Returns
     /// `None` if the agent's settings do not select the target, or if the owners to serve are not determined
     /// yet.
     fn create_worker(
         &mut self,
         target: &TargetId,
         entry: Option<RosterEntry>,
-    ) -> Option<Result<Box<TargetWorker<T::Actuator>>, String>> {
-        let (key, mut labels) = (self.common.key.public().id(), BTreeMap::new());
+    ) -> Option<Result<Box<TargetWorker<T::Actuator>>, WorkerError>> {
+        let key = self.common.key.public().id();
+        let mut labels = BTreeMap::new();
         let grant = match entry {
             None => TargetAuthorization::ByName,
             Some(entry) if self.owners.is_none() && entry.agents.contains(&key) => return None,
             Some(entry) => {
                 let owners = self.owners.clone().unwrap_or_default();
                 if let Err(why) = check_entitlement(&entry, Some(key), &owners) {
-                    return Some(Err(why.to_string()));
+                    return Some(Err(WorkerError::NotEntitled(why)));
                 }
                 labels = entry.labels;
                 TargetAuthorization::ByRoster { owners, labels: Digest::of_value(&labels) }
             }
         };
-        let made = self.targets.actuator_with_labels(target, &labels)?;
-        Some(made.and_then(|(actuator, engine)| {
-            self.load_worker(target, grant, actuator, engine).map_err(|error| error_chain(&error))
-        }))
+        Some(match self.targets.actuator_with_labels(target, &labels)? {
+            Ok((actuator, engine)) => {
+                self.load_worker(target, grant, actuator, engine).map_err(WorkerError::State)
+            }
+            Err(message) => Err(WorkerError::Actuator(message)),
+        })
     }
 
     fn load_worker(
@@ -193,6 +218,6 @@ impl<T: TargetProvider> WorkerAssignment<T> {
     ) -> Result<Box<TargetWorker<T::Actuator>>, AgentError> {
         let roots = self.common.view.borrow().roots.clone();
         let state = self.common.paths.read_target_state(&roots, target)?;
-        TargetWorker::new(Arc::clone(&self.common), (target.clone(), grant), state, actuator, engine)
+        TargetWorker::new(Arc::clone(&self.common), target.clone(), grant, state, actuator, engine)
     }
 }

@@ -55,9 +55,11 @@ impl Comparison<'_> {
             if !has_lost_size {
                 missing.remove(&id);
             }
-            if self.known.contains_key(&id) && !has_lost_size
-                || covering_pattern(self.all_patterns, |other| &other.names, &id) != Some(self.pattern)
-            {
+            let is_already_target = self.known.contains_key(&id) && !has_lost_size;
+            if is_already_target {
+                continue;
+            }
+            if covering_pattern(self.all_patterns, |other| &other.names, &id) != Some(self.pattern) {
                 continue;
             }
             let keys = self.pattern.objects.labels().iter().map(|key| (*key).to_owned());

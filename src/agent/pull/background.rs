@@ -27,14 +27,17 @@ impl AgentReplicaClient {
         while let Some((_, answer)) = asked.next().await {
             let Ok(answer) = answer else { continue };
             // Earlier releases return 403 to an agent's token on any unknown route.
-            unsupported +=
-                usize::from(matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::FORBIDDEN));
-            let own = Digest::of(&answer.body);
-            let replicas = served.entry(own).or_default();
-            *replicas += 1;
-            if digest.map_or(*replicas >= self.required_responses(), |digest| digest == own)
-                && let Ok(roster) = serde_json::from_slice(&answer.body)
-            {
+            if matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) {
+                unsupported += 1;
+            }
+            let served_digest = Digest::of(&answer.body);
+            let equal_responses = served.entry(served_digest).or_default();
+            *equal_responses += 1;
+            let is_confirmed = match digest {
+                Some(certified) => certified == served_digest,
+                None => *equal_responses >= self.required_responses(),
+            };
+            if is_confirmed && let Ok(roster) = serde_json::from_slice(&answer.body) {
                 asked.detach();
                 return FetchedRoster::Confirmed(roster);
             }
@@ -58,8 +61,8 @@ impl AgentReplicaClient {
             } else {
                 served.extend(serde_json::from_slice(&answer.body).ok());
             }
-            if let Some((agreed, _)) =
-                most_frequent(&served, Clone::clone).filter(|(_, count)| *count >= self.required_responses())
+            if let Some((agreed, count)) = most_frequent(&served, Clone::clone)
+                && count >= self.required_responses()
             {
                 asked.detach();
                 return Some(agreed.patterns.clone());
@@ -79,7 +82,9 @@ impl AgentReplicaClient {
         let mut accepted = 0;
         while accepted < self.required_responses() {
             let Some((_, answer)) = asked.next().await else { return false };
-            accepted += usize::from(answer.as_ref().is_ok_and(|answer| answer.status.is_success()));
+            if answer.as_ref().is_ok_and(|answer| answer.status.is_success()) {
+                accepted += 1;
+            }
         }
         asked.detach();
         true
@@ -109,11 +114,11 @@ impl AgentReplicaClient {
         let mut news = Vec::new();
         while news.len() < self.required_responses() {
             let (_, answer) = asked.next().await?;
-            let answer = answer.as_ref().ok().filter(|answer| answer.status.is_success());
-            if let Some(answer) =
-                answer.and_then(|answer| serde_json::from_slice::<StateReportResponse>(&answer.body).ok())
+            if let Ok(answer) = answer
+                && answer.status.is_success()
+                && let Ok(response) = serde_json::from_slice::<StateReportResponse>(&answer.body)
             {
-                news.push(BTreeSet::from_iter(answer.news));
+                news.push(BTreeSet::from_iter(response.news));
             }
         }
         // Every replica needs the report to see that the agent is alive.

@@ -80,7 +80,8 @@ impl<A: Actuator> TargetWorker<A> {
         before: DesiredState,
         aim: ApplyGoal,
     ) -> Result<(), AgentError> {
-        let (seq, state) = (plan.document().seq, aim.target_state_for(plan.document()));
+        let seq = plan.document().seq;
+        let state = aim.target_state_for(plan.document());
         self.state.start_applying(plan.clone(), before, aim);
         self.save().await?;
         let attempt = self.state.plan().map_or(PlanAttempt::FIRST, |mark| mark.attempt);
@@ -91,8 +92,9 @@ impl<A: Actuator> TargetWorker<A> {
             self.emit_plan_verified(&plan).await?;
         }
         let mut when = if self.actuator.is_atomic() { ChangeTiming::Atomic } else { ChangeTiming::JustNow };
-        let may_show_late =
-            before.is_persistent() && set.as_ref().err().is_none_or(EngineLimiter::is_timeout);
+        // The engine may still execute a request that timed out.
+        let may_be_applied = set.as_ref().err().is_none_or(EngineLimiter::is_timeout);
+        let may_show_late = before.is_persistent() && may_be_applied;
         match set {
             Ok(()) => {
                 self.last_emitted.notice = Some(plan.digest());
@@ -223,8 +225,8 @@ impl<A: Actuator> TargetWorker<A> {
         before: DesiredState,
         after: DesiredState,
     ) -> Result<(), AgentError> {
-        let (seq, why) = (plan.document().seq, RollbackReason::Stale);
-        self.emit(AgentEvent::TakenBack { seq, why, state: after }).await?;
+        let seq = plan.document().seq;
+        self.emit(AgentEvent::TakenBack { seq, why: RollbackReason::Stale, state: after }).await?;
         self.finish_plan_with_progress(
             plan,
             PlanProgress::RolledBack {},
@@ -266,9 +268,8 @@ impl<A: Actuator> TargetWorker<A> {
         self.next_routine_read = Some(Instant::now() + Duration::from_millis(every.as_millis()));
         self.report_observed_state(TargetReadResult::Served, self.changed_at);
         let is_applied = matches!(outcome, ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {});
-        self.context
-            .observations
-            .forget_error(&self.trust.target, (!is_applied).then(|| plan.document().seq));
+        let failed_plan = if is_applied { None } else { Some(plan.document().seq) };
+        self.context.observations.forget_error(&self.trust.target, failed_plan);
         let account = ReceiptDetails { outcome, before, after, at: self.changed_at };
         let lost_before = self.state.lost_receipts();
         let receipt = self.state.record_outcome(plan, progress, account, &self.context.key).clone();

@@ -37,16 +37,19 @@ impl<A: Actuator> TargetWorker<A> {
         let shard = self.rounds.borrow().shard_of(&self.trust.target).cloned();
         let is_of_fleet = !matches!(self.grant, TargetAuthorization::OneTarget { .. });
         let Some(shard) = shard else {
-            if is_of_fleet {
-                self.emit_idle_reason(IdleReason::Removed).await?;
+            if !is_of_fleet {
+                return Ok(WorkerPermission::Act);
             }
-            return Ok(if is_of_fleet { WorkerPermission::Exit } else { WorkerPermission::Act });
+            self.emit_idle_reason(IdleReason::Removed).await?;
+            return Ok(WorkerPermission::Exit);
         };
         let has_digest = shard.head.as_ref().is_some_and(|head| head.document().roster.is_some());
-        if shard.head.is_some() && !shard.is_roster_confirmed() && (is_of_fleet || has_digest) {
+        let needs_roster = is_of_fleet || has_digest;
+        if needs_roster && shard.head.is_some() && !shard.is_roster_confirmed() {
             return Ok(WorkerPermission::AwaitRoster);
         }
-        let (entry, key) = (shard.roster.entry(&self.trust.target), self.context.key.public().id());
+        let entry = shard.roster.entry(&self.trust.target);
+        let key = self.context.key.public().id();
         if self.context.is_simulated.load(Relaxed)
             && entry.is_some_and(|entry| entry.agents.iter().any(|other| *other != key))
         {
@@ -98,17 +101,19 @@ impl<A: Actuator> TargetWorker<A> {
         let pattern =
             view.shard_of(target).and_then(|shard| shard.roster.entry(target)?.labels.get(PATTERN_LABEL));
         let lists = &self.context.own_lists;
-        pattern.is_some_and(|pattern| {
-            // An agent that starts during an outage learns of no pattern, but must still roll back.
-            lists.lacks(pattern, target)
-                || !are_heads_stale && lists.is_due(pattern, self.context.stopwatch.elapsed())
-        })
+        let Some(pattern) = pattern else { return false };
+        if lists.lacks(pattern, target) {
+            return true;
+        }
+        // An agent that starts during an outage learns of no pattern, but must still roll back.
+        !are_heads_stale && lists.is_due(pattern, self.context.stopwatch.elapsed())
     }
 
     async fn emit_not_served(&mut self, error: String) -> Result<(), AgentError> {
-        if self.last_emitted.error.replace(error.clone()).as_ref() != Some(&error) {
-            self.emit(AgentEvent::NotServed { error }).await?;
+        if self.last_emitted.error.as_ref() == Some(&error) {
+            return Ok(());
         }
-        Ok(())
+        self.last_emitted.error = Some(error.clone());
+        self.emit(AgentEvent::NotServed { error }).await
     }
 }

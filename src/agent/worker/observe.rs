@@ -17,7 +17,8 @@ use crate::{
     event::AgentEvent,
 };
 use quorate_documents::{
-    plan::Plan,
+    certified::Certified,
+    plan::{DesiredState, Plan},
     receipt::ReceiptOutcome,
     state_report::{TargetObservation, TargetReadResult},
 };
@@ -33,7 +34,7 @@ impl<A: Actuator> TargetWorker<A> {
         let entry = self.head.as_ref().and_then(|head| find_head_entry(head.document(), target));
         let is_listed =
             self.rounds.borrow().shard_of(target).is_some_and(|shard| shard.roster.entry(target).is_some());
-        if let Some(entry) = entry.filter(|_| is_listed) {
+        if is_listed && let Some(entry) = entry {
             self.context.observations.record(target, TargetObservation { seq: entry.seq, at, found });
         }
     }
@@ -53,23 +54,24 @@ impl<A: Actuator> TargetWorker<A> {
             self.observe(idle, every).await?;
         }
         // If the read could not start, the due time is still in the past, so enforce a minimum delay.
-        self.next_routine_read
-            .into_iter()
-            .for_each(|due| self.schedule_retry(due.max(Instant::now() + MIN_POLL_INTERVAL)));
+        if let Some(due) = self.next_routine_read {
+            self.schedule_retry(due.max(Instant::now() + MIN_POLL_INTERVAL));
+        }
         Ok(())
     }
 
+    /// Reads the target's state and reports it. `every` is the interval between two such reads.
     async fn observe(&mut self, idle: IdleReason, every: Millis) -> Result<(), AgentError> {
-        let in_force = self.state.plan().filter(|_| idle == IdleReason::UpToDate);
-        let in_force = in_force.and_then(|mark| Some((mark.plan.clone(), mark.expected_idle_state()?)));
-        let Some(probe) =
-            self.plan_for_state_read().or_else(|| Some(in_force.as_ref()?.0.document().clone()))
-        else {
+        let in_force = self.plan_in_force(idle);
+        let probe =
+            self.plan_for_state_read().or_else(|| in_force.as_ref().map(|(plan, _)| plan.document().clone()));
+        let Some(probe) = probe else {
             self.next_routine_read = None;
             return Ok(());
         };
-        let due = |at: UnixMillis| {
-            Instant::now() + Duration::from_millis(at.plus(every).since(wall_clock()).min(every).as_millis())
+        let due = |read_at: UnixMillis| {
+            let wait = read_at.plus(every).since(wall_clock()).min(every);
+            Instant::now() + Duration::from_millis(wait.as_millis())
         };
         if !probe.desired.is_persistent() {
             self.next_routine_read = Some(due(wall_clock()));
@@ -78,12 +80,10 @@ impl<A: Actuator> TargetWorker<A> {
         }
         let Some(attempt) = self.breaker.try_start() else { return Ok(()) };
         let Some(read) = self.read_rate_limited(&probe, every).await else { return Ok(()) };
-        self.next_routine_read = Some(
-            due(read.as_ref().map_or_else(|_| wall_clock(), |listed| listed.at))
-                .max(Instant::now() + MIN_POLL_INTERVAL),
-        );
-        let (state, at) = match read {
-            Ok(ListedTargetState { state, at }) => (state.filter(|_| at > self.changed_at), at),
+        let read_at = read.as_ref().map_or_else(|_| wall_clock(), |listed| listed.at);
+        self.next_routine_read = Some(due(read_at).max(Instant::now() + MIN_POLL_INTERVAL));
+        let ListedTargetState { state, at } = match read {
+            Ok(listed) => listed,
             Err(error) => {
                 if !self.breaker.is_down() {
                     self.engine.back_off_if_timeout(&error);
@@ -94,30 +94,44 @@ impl<A: Actuator> TargetWorker<A> {
         };
         attempt.record_success();
         let Some(state) = state else { return Ok(()) };
-        match in_force.filter(|(_, resting)| *resting != state) {
-            None => self.report_observed_state(TargetReadResult::State(state), at),
-            Some((plan, resting)) => {
-                // Read the target again: a cached list can predate the plan, and a receipt must report the
-                // current state.
-                let Some(state) =
-                    self.read_target_state(&plan, Priority::Low).await?.filter(|state| *state != resting)
-                else {
-                    return Ok(());
-                };
-                self.emit(AgentEvent::Moved { seq: plan.document().seq, before: resting, state }).await?;
-                // Under rules version 3, equal before and after states show that the agent itself changed
-                // nothing (FOLD-S2).
-                let has_roster = self.head.as_ref().is_some_and(|head| head.document().roster.is_some());
-                self.finish_plan(
-                    plan,
-                    ReceiptOutcome::Reverted {},
-                    if has_roster { state } else { resting },
-                    state,
-                )
-                .await?;
-            }
+        if at <= self.changed_at {
+            return Ok(()); // The list predates the latest receipt, so the state may be outdated.
         }
+        if let Some((plan, expected)) = in_force
+            && expected != state
+        {
+            return self.record_external_change(plan, expected).await;
+        }
+        self.report_observed_state(TargetReadResult::State(state), at);
         Ok(())
+    }
+
+    /// Returns the plan that the target is up to date with, and the state in which that plan left it.
+    fn plan_in_force(&self, idle: IdleReason) -> Option<(Certified<Plan>, DesiredState)> {
+        if idle != IdleReason::UpToDate {
+            return None;
+        }
+        let mark = self.state.plan()?;
+        Some((mark.plan.clone(), mark.expected_idle_state()?))
+    }
+
+    /// Creates a receipt for a target that someone else has changed since `plan` left it in the state `expected`.
+    async fn record_external_change(
+        &mut self,
+        plan: Certified<Plan>,
+        expected: DesiredState,
+    ) -> Result<(), AgentError> {
+        // Read the target again: a cached list can predate the plan, and a receipt must report the current state.
+        let Some(state) = self.read_target_state(&plan, Priority::Low).await? else { return Ok(()) };
+        if state == expected {
+            return Ok(());
+        }
+        self.emit(AgentEvent::Moved { seq: plan.document().seq, before: expected, state }).await?;
+        // Under rules version 3, equal before and after states show that the agent itself changed nothing
+        // (FOLD-S2).
+        let has_roster = self.head.as_ref().is_some_and(|head| head.document().roster.is_some());
+        let before = if has_roster { state } else { expected };
+        self.finish_plan(plan, ReceiptOutcome::Reverted {}, before, state).await
     }
 
     /// Reads the target within the engine's rate limit. Returns `None` if a new plan or a shutdown interrupts
@@ -144,7 +158,8 @@ impl<A: Actuator> TargetWorker<A> {
         let target = &self.trust.target;
         let view = self.rounds.borrow();
         let entry = view.shard_of(target)?.roster.entry(target)?;
-        let prev = self.head.as_ref()?.document().targets.iter().find(|it| it.target == *target)?.plan;
+        let head = self.head.as_ref()?.document();
+        let prev = head.targets.iter().find(|listed| listed.target == *target)?.plan;
         Some(Plan { prev, ..build_probe_plan(self.trust.roots.newest_root().committee(), target, entry) })
     }
 }

@@ -55,7 +55,8 @@ enum PremiseCheck {
 }
 
 impl<A: Actuator> TargetWorker<A> {
-    /// `state` is the target's state, which was just read.
+    /// Checks a plan's premise before the write. Drops the plan if the premise has gone, and postpones it if the
+    /// engine cannot answer. `state` is the target's state, which was just read.
     pub(super) async fn confirm_premise(
         &mut self,
         plan: Certified<Plan>,
@@ -187,9 +188,10 @@ impl<A: Actuator> TargetWorker<A> {
             FailedStep::Change,
             EngineError::new(plan.seq, &error),
         );
-        if self.last_emitted.error.replace(error.clone()).as_ref() == Some(&error) {
+        if self.last_emitted.error.as_ref() == Some(&error) {
             return Ok(());
         }
+        self.last_emitted.error = Some(error.clone());
         self.emit(AgentEvent::TargetFailed { seq: plan.seq, error }).await
     }
 }

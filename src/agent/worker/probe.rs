@@ -12,7 +12,8 @@ use quorate_types::{Committee, CycleNumber, Digest, Quantity, TargetId, UnixMill
 
 /// Builds the placeholder plan that an actuator receives for a read outside a plan.
 pub(crate) fn build_probe_plan(committee: &Committee, target: &TargetId, entry: &RosterEntry) -> Plan {
-    let (limits, state, never) = (entry.limits.clone(), entry.initial, UnixMillis::ZERO);
+    let state = entry.initial;
+    let never = UnixMillis::ZERO;
     let value = DecimalValue::from_quantity_exact(Quantity::ZERO, "").expect("zero has few digits");
     Plan {
         v: 1,
@@ -26,7 +27,7 @@ pub(crate) fn build_probe_plan(committee: &Committee, target: &TargetId, entry: 
         expires_at: never,
         desired: state,
         preconditions: Preconditions { state },
-        limits,
+        limits: entry.limits.clone(),
         verify: PlanVerification {
             series: String::new(),
             op: VerifyOp::Present,

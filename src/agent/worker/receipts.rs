@@ -42,12 +42,14 @@ impl<A: Actuator> TargetWorker<A> {
                 } else {
                     return Ok(());
                 };
-                if !std::mem::replace(&mut self.last_emitted.receipt_delayed, true) {
+                if !self.last_emitted.receipt_delayed {
+                    self.last_emitted.receipt_delayed = true;
                     self.emit(AgentEvent::ReceiptDelayed { replicas, needed, error }).await?;
                 }
                 return Ok(());
             }
-            (self.last_emitted.receipt_delayed, self.receipt_backoff) = (false, Backoff::default());
+            self.last_emitted.receipt_delayed = false;
+            self.receipt_backoff = Backoff::default();
             self.state.remove_accepted_receipt();
             self.save().await?;
             self.emit(AgentEvent::ReceiptSent { replicas }).await?;

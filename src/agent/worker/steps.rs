@@ -74,17 +74,20 @@ impl<A: Actuator> TargetWorker<A> {
         use AgentStep::{AlreadyBack, AlreadyThere, Apply, Discard, Fetch, Read, Refuse, Stop, Wait};
         let mut plan = None;
         let mut observed = None;
-        let mut judged_by = None;
+        let mut previous_basis = None;
+        // The plan and the goal whose premise has been checked in this round.
         let mut confirmed = None;
         for _ in 0..STEPS_PER_ROUND {
-            let has_risen = self.copy_latest_roots_and_head().await?;
-            let premises = self.decision_inputs(self.head.as_deref(), self.freshness);
-            if !self.may_take_step(has_risen, premises.1).await? {
+            let has_new_head = self.copy_latest_roots_and_head().await?;
+            let basis = self.decision_basis(self.head.as_deref(), self.freshness);
+            if !self.may_take_step(has_new_head, basis.are_heads_stale).await? {
                 return Ok(());
             }
-            let is_unlisted = self.is_unlisted(premises.1);
-            if judged_by.as_ref() != Some(&premises) {
-                (plan, observed, judged_by) = (None, None, Some(premises));
+            let is_unlisted = self.is_unlisted(basis.are_heads_stale);
+            if previous_basis.as_ref() != Some(&basis) {
+                plan = None;
+                observed = None;
+                previous_basis = Some(basis);
             }
             let now = DecisionInputs {
                 head: self.head.as_deref(),
@@ -173,7 +176,8 @@ impl<A: Actuator> TargetWorker<A> {
             self.save_root()?;
         }
         let refused = self.context.rejected_head_count();
-        self.state.count_refused_documents(refused - std::mem::replace(&mut self.refused_heads, refused));
+        self.state.count_refused_documents(refused - self.refused_heads);
+        self.refused_heads = refused;
         let Some(ShardView { head, mark, freshness, .. }) = shard else { return Ok(false) };
         let has_risen = self.state.store_shared_head_if_newer(&mark);
         if has_risen && self.context.scope == AgentScope::One {
@@ -185,7 +189,8 @@ impl<A: Actuator> TargetWorker<A> {
         // AGENT-2: a state file moved here from a single-target agent may have a newer head than the
         // follower.
         self.head = head.filter(|head| self.state.head().is_some_and(|own| own.digest == head.digest()));
-        (self.trust.shard, self.freshness) = (mark.shard, freshness);
+        self.trust.shard = mark.shard;
+        self.freshness = freshness;
         Ok(has_risen)
     }
 

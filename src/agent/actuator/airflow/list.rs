@@ -38,9 +38,15 @@ pub(super) struct AirflowListCache {
 
 #[derive(Debug, Default)]
 struct ListScans {
-    /// The latest finished scan, and its error if it failed.
-    finished: Option<(ListScan, Option<String>)>,
+    finished: Option<FinishedScan>,
     running: Option<ListScan>,
+}
+
+#[derive(Debug)]
+struct FinishedScan {
+    scan: ListScan,
+    /// The error that ended the scan before its last page, if any.
+    error: Option<String>,
 }
 
 /// One pass over all pages of Airflow's DAG or pool list.
@@ -90,37 +96,39 @@ impl AirflowListCache {
         max_age: Millis,
     ) -> Result<ListedTargetState, ActuatorError> {
         let asked = Instant::now();
-        let mut reads = self.scans.lock().await;
+        let mut scans = self.scans.lock().await;
         // Measure the age at the time of the call. Otherwise a list that takes longer than `max_age` to read
         // would be read again for every target.
-        let is_old = |read: &ListScan| {
-            asked.saturating_duration_since(read.started).as_millis() >= max_age.as_millis().into()
+        let is_old = |scan: &ListScan| {
+            asked.saturating_duration_since(scan.started).as_millis() >= max_age.as_millis().into()
         };
-        while reads.finished.as_ref().is_none_or(|(read, _)| is_old(read)) {
-            let read = reads.running.get_or_insert_with(ListScan::start);
-            let error = match self.read_page(api, engine, read).await {
+        while scans.finished.as_ref().is_none_or(|finished| is_old(&finished.scan)) {
+            let scan = scans.running.get_or_insert_with(ListScan::start);
+            let error = match self.read_page(api, engine, scan).await {
                 Ok(false) => continue,
                 Ok(true) => None,
                 Err(error) => {
                     engine.back_off(&error);
-                    read.failures += 1;
-                    if read.failures < MAX_PAGE_ATTEMPTS {
+                    scan.failures += 1;
+                    if scan.failures < MAX_PAGE_ATTEMPTS {
                         continue;
                     }
                     Some(error_chain(&error))
                 }
             };
-            reads.finished = reads.running.take().map(|read| (read, error));
+            scans.finished = scans.running.take().map(|scan| FinishedScan { scan, error });
         }
-        let (read, error) = reads.finished.as_ref().expect("the loop exits only after a scan has finished");
-        let problem = match (error, read.states.get(name)) {
-            (_, Some(state @ Some(_))) => return Ok(ListedTargetState { state: *state, at: read.at }),
-            (None, None) if read.has_shifted => return Ok(ListedTargetState { state: None, at: read.at }),
+        let FinishedScan { scan, error } =
+            scans.finished.as_ref().expect("the loop exits only after a scan has finished");
+        let problem = match (error, scan.states.get(name)) {
+            (_, Some(Some(state))) => return Ok(ListedTargetState { state: Some(*state), at: scan.at }),
+            // The scan may have skipped the target, so its absence is no error.
+            (None, None) if scan.has_shifted => return Ok(ListedTargetState { state: None, at: scan.at }),
             (_, Some(None)) => "the pool is unlimited; next: set its number of slots in Airflow".to_owned(),
             (Some(error), None) => error.clone(),
             (None, None) => {
                 "Airflow does not list it; next: check the name of the pool or DAG, and the Airflow \
-                     user's permissions"
+                 user's permissions"
                     .to_owned()
             }
         };
@@ -132,17 +140,18 @@ impl AirflowListCache {
         &self,
         api: &AirflowApi,
         engine: &EngineLimiter,
-        read: &mut ListScan,
+        scan: &mut ListScan,
     ) -> Result<bool, ActuatorError> {
-        let _turn = engine.acquire_for_periodic_read().await;
-        let path = page_path(self.path, read.offset);
+        let _permit = engine.acquire_for_periodic_read().await;
+        let path = page_path(self.path, scan.offset);
         let Page::<AirflowListEntry> { entries, total_entries } =
             api.call("read the list of pools or DAGs", Method::GET, &path, None).await?;
-        read.has_shifted |= read.total.replace(total_entries).is_some_and(|before| before != total_entries);
-        read.offset += entries.len();
-        read.failures = 0;
-        let is_last = entries.is_empty() || read.offset >= total_entries.min(MAX_LIST_ENTRIES);
-        read.states.extend(entries.into_iter().filter_map(|entry| match entry {
+        let previous_total = scan.total.replace(total_entries);
+        scan.has_shifted |= previous_total.is_some_and(|total| total != total_entries);
+        scan.offset += entries.len();
+        scan.failures = 0;
+        let is_last = entries.is_empty() || scan.offset >= total_entries.min(MAX_LIST_ENTRIES);
+        scan.states.extend(entries.into_iter().filter_map(|entry| match entry {
             AirflowListEntry::Dag { dag_id, is_paused } => Some((dag_id, Some(switch_state(is_paused)))),
             AirflowListEntry::Pool { name, slots } => {
                 Some((name, u32::try_from(slots).ok().map(|slots| DesiredState::Slots { slots })))

@@ -457,8 +457,9 @@ impl FailedTask {
     }
 
     fn is_same_task(&self, other: &Self) -> bool {
-        (&self.dag_run_id, &self.task_id, self.map_index)
-            == (&other.dag_run_id, &other.task_id, other.map_index)
+        self.dag_run_id == other.dag_run_id
+            && self.task_id == other.task_id
+            && self.map_index == other.map_index
     }
 
     /// Returns the task's entry for `task_ids` in a request. An unmapped task has index -1 and is identified
@@ -527,9 +528,12 @@ impl Actuator for AirflowActuator {
         engine: &EngineLimiter,
         max_age: Millis,
     ) -> Option<Result<ListedTargetState, ActuatorError>> {
+        // Each target of this Airflow holds one reference to the lists.
+        if Arc::strong_count(&self.lists) < MIN_TARGETS_FOR_LISTING {
+            return None;
+        }
         let [dags, pools] = &*self.lists;
         let (list, name) = match (&probe.limits, &self.target) {
-            _ if Arc::strong_count(&self.lists) < MIN_TARGETS_FOR_LISTING => return None,
             (Limits::Switch {}, AirflowTarget::Dag(id)) => (dags, id),
             (Limits::Slots { .. }, AirflowTarget::Pool(name)) => (pools, name),
             (_, _) => return None,

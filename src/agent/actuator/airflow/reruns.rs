@@ -55,24 +55,26 @@ pub(super) async fn list_owed(
     Ok(select_owed(runs, period, most))
 }
 
+/// Selects up to `most` failed runs from `runs`, which are sorted by the time at which they were due.
 fn select_owed(mut runs: Vec<DagRun>, period: TaskFailurePeriod, most: u32) -> Vec<String> {
     runs.retain(|run| AUTOMATIC_RUN_TYPES.contains(&run.run_type.as_str()));
     let queued = |run: &DagRun| run.queued_at.map(|time| time.0);
     // A later failure shows that the DAG is broken again.
     let before_success = runs.iter().rposition(|run| run.state == "success").unwrap_or(0);
     let mut owed = Vec::new();
-    let mut room = most;
+    let mut remaining = most;
     for (index, run) in runs.iter().enumerate().take(before_success) {
-        if room == 0 {
+        if remaining == 0 {
             break;
         }
+        // Clearing a run queues it again, so a run that was queued after a later one has been rerun.
+        let is_in_original_order =
+            || runs[index + 1..].iter().filter_map(queued).all(|later| queued(run) <= Some(later));
         if queued(run) > Some(period.until) {
             // An earlier attempt at this plan has cleared it.
-            room -= 1;
-        } else if run.state == "failed"
-            && runs[index + 1..].iter().filter_map(queued).all(|later| queued(run) <= Some(later))
-        {
-            room -= 1;
+            remaining -= 1;
+        } else if run.state == "failed" && is_in_original_order() {
+            remaining -= 1;
             owed.push(run.dag_run_id.clone());
         }
     }

@@ -262,8 +262,10 @@ impl RawHttpFile {
         let checking = HttpFileValidator { secrets: &contents, ..checking };
         let names: Vec<&str> = secrets.keys().map(String::as_str).collect();
         let requests = SetStateSections { set: self.set, pause: self.pause, resume: self.resume };
-        let default =
-            self.state.as_ref().map_or(Ok(None), |state| state.get_ref().checked_default(source))?;
+        let default = match &self.state {
+            Some(state) => state.get_ref().checked_default(source)?,
+            None => None,
+        };
         let target = match (self.tell, self.read, self.state) {
             (Some(tell), None, None) => {
                 if let Some(other) = requests.set.or(requests.pause).or(requests.resume) {
@@ -308,10 +310,10 @@ impl SetStateSections {
         read: RequestTemplate,
     ) -> Result<HttpTargetSpec, ConfigError> {
         let RawStateConfig { slots, number, choice, paused, .. } = state.get_ref();
-        let values =
+        let keys =
             [(Placeholder::Slots, slots), (Placeholder::Number, number), (Placeholder::Choice, choice)];
-        let mut values = values.into_iter().filter_map(|(word, at)| at.as_ref().map(|at| (word, at)));
-        match (values.next(), values.next(), paused) {
+        let mut given = keys.into_iter().filter_map(|(word, pointer)| Some((word, pointer.as_ref()?)));
+        match (given.next(), given.next(), paused) {
             (Some((word, pointer)), None, None) => {
                 let pointer = checking.validate_json_pointer(pointer)?;
                 let set = self.into_value_request(checking, secrets, word)?;
@@ -336,7 +338,7 @@ impl SetStateSections {
         secrets: &[&str],
         word: Placeholder,
     ) -> Result<RequestTemplate, ConfigError> {
-        if let Some(other) = [self.pause, self.resume].into_iter().flatten().next() {
+        if let Some(other) = self.pause.or(self.resume) {
             let message = "[pause] and [resume] require `paused` in [state]; use [set] for other states";
             return Err(checking.error(other.span(), message));
         }
@@ -471,9 +473,9 @@ impl HttpFileValidator<'_> {
         };
         let expect = self.parse_status_codes(&text.expect)?;
         let done = self.parse_status_codes(&text.done)?;
-        if let Some(twice) =
-            text.done.iter().find(|code| text.expect.iter().any(|other| other.get_ref() == code.get_ref()))
-        {
+        let is_expected =
+            |code: &&Spanned<u16>| text.expect.iter().any(|other| other.get_ref() == code.get_ref());
+        if let Some(twice) = text.done.iter().find(is_expected) {
             let message = format!(
                 "HTTP status {} appears in both `expect` and `done`; remove it from one of them",
                 twice.get_ref()

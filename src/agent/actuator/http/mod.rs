@@ -194,14 +194,14 @@ impl Actuator for HttpActuator {
             .rsplit_once('/')
             .and_then(|(parent, _)| json.pointer(parent))
             .is_some_and(Value::is_object);
-        let value =
-            json.pointer(pointer).or(self.file.default.as_ref().filter(|_| has_parent)).ok_or_else(|| {
-                unexpected_response_error(format!(
-                    "the response has no value at {pointer:?}: compare the JSON pointer in [state] with \
-                     the response, which is {}",
-                    response_excerpt(&answer, secrets.values())
-                ))
-            })?;
+        let default = if has_parent { self.file.default.as_ref() } else { None };
+        let Some(value) = json.pointer(pointer).or(default) else {
+            return Err(unexpected_response_error(format!(
+                "the response has no value at {pointer:?}: compare the JSON pointer in [state] with \
+                 the response, which is {}",
+                response_excerpt(&answer, secrets.values())
+            )));
+        };
         let found = ResponseValue { value, pointer, secrets: &secrets };
         match (plan.desired, &self.file.target) {
             (DesiredState::Slots { .. }, HttpTargetSpec::Value { word: Placeholder::Slots, .. }) => {

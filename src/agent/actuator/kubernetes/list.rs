@@ -68,9 +68,12 @@ impl ListCache {
         let asked = Instant::now();
         let mut latest = self.0.lock().await;
         let is_old = |snapshot: &Snapshot| {
-            let max_age = Duration::from_millis(max_age.as_millis());
-            asked.saturating_duration_since(snapshot.started)
-                >= if snapshot.is_forbidden { FORBIDDEN_BACKOFF } else { max_age }
+            let lifetime = if snapshot.is_forbidden {
+                FORBIDDEN_BACKOFF
+            } else {
+                Duration::from_millis(max_age.as_millis())
+            };
+            asked.saturating_duration_since(snapshot.started) >= lifetime
         };
         if latest.as_ref().is_none_or(is_old) {
             let mut snapshot = Snapshot {
@@ -87,7 +90,8 @@ impl ListCache {
             *latest = Some(snapshot);
         }
         let snapshot = latest.as_ref()?;
-        Some(ListedTargetState { state: Some(*snapshot.states.get(&resource.name)?), at: snapshot.at })
+        let state = *snapshot.states.get(&resource.name)?;
+        Some(ListedTargetState { state: Some(state), at: snapshot.at })
     }
 }
 

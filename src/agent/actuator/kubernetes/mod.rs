@@ -107,7 +107,9 @@ impl KubernetesActuator {
 impl Actuator for KubernetesActuator {
     async fn read(&self, plan: &Plan) -> Result<DesiredState, ActuatorError> {
         let found = self.get(self.control_for(plan)?).await?;
-        Ok(self.last_read.lock().unwrap_or_else(PoisonError::into_inner).insert(found).state)
+        let state = found.state;
+        *self.last_read.lock().unwrap_or_else(PoisonError::into_inner) = Some(found);
+        Ok(state)
     }
 
     async fn observe(
