@@ -181,12 +181,19 @@ pub const fn check_parameters(parameters: &Parameters) -> Result<(), BootstrapEr
 /// Returns an address that occurs twice, even if it is spelled differently. Host names are not resolved.
 pub fn find_duplicate_address<'a>(mut addresses: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let mut seen = BTreeSet::new();
-    addresses.find(|address| {
-        let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
-        let host = host.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
-        let ip = if host == "localhost" { "127.0.0.1" } else { &host }.parse::<std::net::IpAddr>();
-        !seen.insert((ip.map_or(host, |ip| ip.to_canonical().to_string()), port.trim_start_matches('0')))
-    })
+    addresses.find(|address| !seen.insert(normalize_address(address)))
+}
+
+/// Returns the host and the port in a form that is equal for all spellings of one address.
+fn normalize_address(address: &str) -> (String, &str) {
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+    let host = host.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
+    let host = match host.parse::<std::net::IpAddr>() {
+        Ok(ip) => ip.to_canonical().to_string(),
+        Err(_) if host == "localhost" => "127.0.0.1".to_owned(),
+        Err(_) => host,
+    };
+    (host, port.trim_start_matches('0'))
 }
 
 /// Creates a cluster and writes its directories.
@@ -232,9 +239,10 @@ pub fn create_cluster_with_peers(
     let operators: Vec<SecretKey> = indices
         .map(|index| load_or_generate_key(&layout.operator_key_path(index)))
         .collect::<Result<_, _>>()?;
-    let shared = (agent_keys == AgentKeys::Shared)
-        .then(|| load_or_generate_key(&layout.shared_agent_key_path()))
-        .transpose()?;
+    let shared = match agent_keys {
+        AgentKeys::Shared => Some(load_or_generate_key(&layout.shared_agent_key_path())?),
+        AgentKeys::Separate => None,
+    };
     let mut agents = BTreeMap::new();
     for target in bootstrap.policies.targets_without_agent() {
         let key = match &shared {

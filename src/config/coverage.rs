@@ -51,7 +51,9 @@ impl CoverageReport {
             let was = before.map_or_else(|| now.clone(), |before| covered_targets(before, name));
             let gained: Vec<TargetId> = now.difference(&was).copied().cloned().collect();
             if !was.is_empty() && gained.len() >= GROWTH_WARNING_MIN_TARGETS.max(was.len()) {
-                let (now, was, new) = (now.len(), was.len(), format_truncated_names(&gained));
+                let now = now.len();
+                let was = was.len();
+                let new = format_truncated_names(&gained);
                 coverage.warnings.push(format!(
                     "policy {name} would cover {now} targets instead of {was}; new targets: {new}"
                 ));
@@ -73,12 +75,13 @@ impl CoverageReport {
         }
         coverage.warnings.extend(overlap_warnings(genesis));
         coverage.warnings.extend(uncarried_sources_warning(genesis));
-        for pattern in
-            genesis.patterns().iter().filter(|pattern| genesis.templates_for(pattern).next().is_none())
-        {
-            coverage
-                .warnings
-                .push(format!("no policy's `for_each` covers the members of the pattern {}", pattern.name()));
+        for pattern in genesis.patterns() {
+            if genesis.templates_for(pattern).next().is_none() {
+                coverage.warnings.push(format!(
+                    "no policy's `for_each` covers the members of the pattern {}",
+                    pattern.name()
+                ));
+            }
         }
         for (policy, _) in genesis.declarations().filter(|(policy, _)| policy.for_each.is_none()) {
             if policy.selectors().into_iter().any(Selector::has_placeholder) {
@@ -107,33 +110,32 @@ impl CoverageReport {
 /// Returns a warning if the cluster has relays, and policies name sources that none of them carries.
 #[must_use]
 pub fn uncarried_sources_warning(genesis: &Genesis) -> Option<String> {
-    let uncarried: BTreeSet<&SourceId> = genesis
-        .declarations()
-        .flat_map(|(policy, _)| policy.selectors())
-        .chain(genesis.targets.iter().flat_map(|target| &target.seen))
+    let uncarried: BTreeSet<&SourceId> = all_selectors(genesis)
         .filter_map(|selector| selector.source.as_ref())
         .filter(|source| !genesis.relays.iter().any(|relay| relay.sources.contains(*source)))
         .collect();
-    (!genesis.relays.is_empty() && !uncarried.is_empty()).then(|| {
-        format!(
-            "policies read sources that no relay carries: {}; add them to a relay's `sources`, unless they are \
+    if genesis.relays.is_empty() || uncarried.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "policies read sources that no relay carries: {}; add them to a relay's `sources`, unless they are \
              sent directly to the replicas",
-            format_truncated_names(uncarried)
-        )
-    })
+        format_truncated_names(uncarried)
+    ))
+}
+
+/// Returns the selectors of all declared policies, and those of the targets' `seen` keys.
+fn all_selectors(genesis: &Genesis) -> impl Iterator<Item = &Selector> {
+    let of_policies = genesis.declarations().flat_map(|(policy, _)| policy.selectors());
+    of_policies.chain(genesis.targets.iter().flat_map(|target| &target.seen))
 }
 
 /// Returns the sources that the policies of `after` may read, and that only the relays of `before` carry.
 #[must_use]
 pub fn cut_off_sources<'a>(before: &'a Genesis, after: &Genesis) -> BTreeSet<&'a SourceId> {
-    let read = || {
-        after
-            .declarations()
-            .flat_map(|(policy, _)| policy.selectors())
-            .chain(after.targets.iter().flat_map(|target| &target.seen))
-    };
+    // A selector without a source reads every source.
     let is_read = |source: &&SourceId| {
-        read().any(|selector| selector.source.as_ref().is_none_or(|named| named == *source))
+        all_selectors(after).any(|selector| selector.source.as_ref().is_none_or(|named| named == *source))
     };
     let is_carried = |source: &&SourceId| after.relays.iter().any(|relay| relay.sources.contains(*source));
     before
@@ -157,8 +159,10 @@ fn covered_targets<'a>(genesis: &'a Genesis, name: &str) -> BTreeSet<&'a TargetI
 
 /// Returns warnings about likely mistakes in a template.
 fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
-    let (name, count, mut doubts) = (&template.policy.name, template.targets.len(), Vec::new());
-    let Some(each) = &template.policy.for_each else { return doubts };
+    let Some(each) = &template.policy.for_each else { return Vec::new() };
+    let name = &template.policy.name;
+    let count = template.targets.len();
+    let mut doubts = Vec::new();
     let all: Vec<&TargetId> = genesis.present_targets().map(|(_, target)| &target.id).collect();
     let matched: BTreeSet<&TargetId> =
         all.iter().copied().filter(|id| matches_glob(&each.target, id)).collect();
@@ -209,6 +213,10 @@ fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
 /// template.
 fn overlap_warnings(genesis: &Genesis) -> Vec<String> {
     let declared: Vec<_> = genesis.declarations().collect();
+    let policy_at = |index: &usize| {
+        let (policy, _) = declared[*index];
+        policy
+    };
     let mut by_target: BTreeMap<&TargetId, BTreeSet<usize>> = BTreeMap::new();
     let is_bound =
         |policy: &Policy| policy.calendar_bound().is_some() && genesis.rules.calendars_set_bounds();
@@ -222,32 +230,34 @@ fn overlap_warnings(genesis: &Genesis) -> Vec<String> {
     for (target, policies) in by_target {
         // The policies of one group, such as `pool-size.up` and `pool-size.down`, are meant to share targets.
         let groups =
-            BTreeSet::from_iter(policies.iter().map(|index| declared[*index].0.name.split('.').next()));
-        if groups.len() > 1 && policies.iter().any(|index| declared[*index].0.for_each.is_some()) {
+            BTreeSet::from_iter(policies.iter().map(|index| policy_at(index).name.split('.').next()));
+        if groups.len() > 1 && policies.iter().any(|index| policy_at(index).for_each.is_some()) {
             shared.entry(policies).or_default().push(target);
         }
     }
-    let reported = |(policies, targets): (BTreeSet<usize>, Vec<&TargetId>)| {
-        let policies = format_truncated_names(policies.iter().map(|index| &declared[*index].0.name));
-        format!(
+    let mut warnings = Vec::new();
+    for (policies, targets) in shared {
+        let policies = format_truncated_names(policies.iter().map(|index| &policy_at(index).name));
+        warnings.push(format!(
             "policies {policies} share {} of their targets ({}); a target gets one plan at a time, and \
                  the policies are tried in the order listed here",
             targets.len(),
             format_truncated_names(targets)
-        )
-    };
-    shared.into_iter().map(reported).collect()
+        ));
+    }
+    warnings
 }
 
 impl fmt::Display for TemplateCoverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { policy, instances, in_shadow, gained, lost } = self;
         write!(f, "policy {policy}: instances: {instances}, in shadow mode: {in_shadow}")?;
-        let mut changes =
-            [("new", gained), ("gone", lost)].into_iter().filter(|(_, targets)| !targets.is_empty());
-        changes.try_for_each(|(word, targets)| {
-            write!(f, "; {} {word} ({})", targets.len(), format_truncated_names(targets))
-        })
+        for (change, targets) in [("new", gained), ("gone", lost)] {
+            if !targets.is_empty() {
+                write!(f, "; {} {change} ({})", targets.len(), format_truncated_names(targets))?;
+            }
+        }
+        Ok(())
     }
 }
 

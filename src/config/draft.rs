@@ -183,25 +183,33 @@ impl Draft {
             scope: OperatorScope::UNLIMITED,
         };
         let party = |owner: &RootOwner| {
-            let replicas = in_force.replicas.iter().zip(addresses).filter(|(it, _)| it.owner == owner.name);
-            let operators = in_force.operators.iter().filter(|it| it.owner == owner.name);
-            DraftParty {
-                name: owner.name.clone(),
-                owner: Some(key("", owner.ed25519)),
-                replicas: replicas
-                    .map(|(it, address)| DraftKey { api: it.api.clone(), ..key(address, it.ed25519) })
-                    .collect(),
-                operators: operators
-                    .map(|it| DraftKey { scope: it.scope.clone(), ..key(&it.name, it.ed25519) })
-                    .collect(),
-            }
+            let replicas = in_force
+                .replicas
+                .iter()
+                .zip(addresses)
+                .filter(|(replica, _)| replica.owner == owner.name)
+                .map(|(replica, address)| DraftKey {
+                    api: replica.api.clone(),
+                    ..key(address, replica.ed25519)
+                })
+                .collect();
+            let operators = in_force
+                .operators
+                .iter()
+                .filter(|operator| operator.owner == owner.name)
+                .map(|operator| DraftKey {
+                    scope: operator.scope.clone(),
+                    ..key(&operator.name, operator.ed25519)
+                })
+                .collect();
+            DraftParty { name: owner.name.clone(), owner: Some(key("", owner.ed25519)), replicas, operators }
         };
         let parties = in_force.owners.iter().map(party).collect();
         let rules = Some(Self::default_rules_version(in_force.known_rules()));
         let protocol = Some(in_force.protocol);
         // Omit the default threshold, so that it adapts when the number of owners changes.
-        let owners_needed =
-            Some(in_force.owner_threshold).filter(|it| *it != Self::default_threshold(in_force.owners.len()));
+        let is_default = in_force.owner_threshold == Self::default_threshold(in_force.owners.len());
+        let owners_needed = if is_default { None } else { Some(in_force.owner_threshold) };
         Self { parties, rules, protocol, owners_needed, ..Self::new(until) }
     }
 
@@ -232,7 +240,8 @@ impl Draft {
     /// Sets the consensus protocol of the next epoch. If `standby` is set, the root takes effect only when
     /// the cluster-wide threat level recommends that protocol.
     pub const fn set_protocol(&mut self, protocol: Protocol, standby: bool) {
-        (self.protocol, self.standby) = (Some(protocol), standby);
+        self.protocol = Some(protocol);
+        self.standby = standby;
     }
 
     /// Replaces a replica with a new key and address, for example after its machine was lost.
@@ -307,19 +316,26 @@ impl Draft {
         sign: impl FnOnce(&[u8]) -> Result<Signature, E>,
     ) -> Result<(), E> {
         check_name(party)?;
-        api.map_or(Ok(()), check_address)?;
+        if let Some(api) = api {
+            check_address(api)?;
+        }
         scope.check().map_err(|why| missing_part_error(format!("operator {name}: {why}")))?;
         match role {
             KeyRole::Owner => {}
             KeyRole::Replica => check_address(name)?,
             KeyRole::Operator => check_name(name)?,
         }
-        let (key, api) = (Digest::from_bytes(key.to_bytes()), api.map(str::to_owned));
+        let key = Digest::from_bytes(key.to_bytes());
+        let api = api.map(str::to_owned);
         let mut entry = DraftKey { name: name.to_owned(), key, proof: String::new(), api, scope };
         entry.proof = base16ct::lower::encode_string(sign(&proof_payload(party, role, &entry))?.as_bytes());
         let index = self.parties.iter().position(|known| known.name == party).unwrap_or_else(|| {
-            let (owner, replicas, operators) = (None, Vec::new(), Vec::new());
-            self.parties.push(DraftParty { name: party.to_owned(), owner, replicas, operators });
+            self.parties.push(DraftParty {
+                name: party.to_owned(),
+                owner: None,
+                replicas: Vec::new(),
+                operators: Vec::new(),
+            });
             self.parties.len() - 1
         });
         let party = &mut self.parties[index];
@@ -345,10 +361,14 @@ impl Draft {
         let short = |key: &Digest| format!("with the key {:.8}", key.to_string());
         let mut entries = BTreeSet::new();
         for DraftParty { name: party, owner, replicas, operators } in &self.parties {
-            entries.extend(owner.iter().map(|owner| format!("the owner of {party} {}", short(&owner.key))));
+            if let Some(owner) = owner {
+                entries.insert(format!("the owner of {party} {}", short(&owner.key)));
+            }
             for DraftKey { name, key, api, .. } in replicas {
                 entries.insert(format!("replica {name} of {party} {}", short(key)));
-                entries.extend(api.iter().map(|api| format!("the API address {api} of replica {name}")));
+                if let Some(api) = api {
+                    entries.insert(format!("the API address {api} of replica {name}"));
+                }
             }
             for DraftKey { name, key, scope, .. } in operators {
                 entries.insert(format!("operator {name} of {party} {}", short(key)));
@@ -398,9 +418,9 @@ impl Draft {
         // Other parties may have added their relays to an earlier policy file.
         for relay in self.parse_genesis().into_iter().flat_map(|earlier| earlier.relays) {
             let is_owned = relay.sources.iter().all(|source| genesis.source_owner(source).is_some());
-            if is_owned
-                && genesis.relays.iter().all(|it| it.name != relay.name && it.ed25519 != relay.ed25519)
-            {
+            let is_new =
+                genesis.relays.iter().all(|known| known.name != relay.name && known.ed25519 != relay.ed25519);
+            if is_owned && is_new {
                 genesis.relays.push(relay);
             }
         }
@@ -451,11 +471,10 @@ impl Draft {
     /// members' keys without proofs of possession.
     #[must_use]
     pub fn is_for_next_root(&self) -> bool {
-        let keys = |party: &'_ DraftParty| {
-            let members = party.replicas.iter().chain(&party.operators).chain(&party.owner);
-            members.map(|key| key.proof.is_empty()).collect::<Vec<_>>()
-        };
-        self.parties.iter().flat_map(keys).any(|is_in_force| is_in_force)
+        self.parties.iter().any(|party| {
+            let mut members = party.replicas.iter().chain(&party.operators).chain(&party.owner);
+            members.any(|member| member.proof.is_empty())
+        })
     }
 
     /// Returns the replicas' addresses in the root's order.

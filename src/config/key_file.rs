@@ -116,11 +116,16 @@ pub fn parse_public_key(text: &str) -> Result<PublicKey, String> {
 /// or a SubjectPublicKeyInfo in base64 or PEM as cloud services do. Lines that start with `#` are comments.
 pub fn parse_raw_public_key(text: &str) -> Result<Digest, String> {
     let lines = Vec::from_iter(lines_without_comments(text));
-    let keys = |line: &&str| line.matches(" AAAA").count().max(parse_one_key(&[line]).is_ok().into());
-    match lines.iter().map(keys).sum() {
-        0..=1 => parse_one_key(&lines),
+    match lines.iter().copied().map(count_keys).sum() {
+        0..=1 => parse_one_key(&lines).map_err(|error| error.to_string()),
         count => Err(format!("expected one public key, but found {count}; keep only the one that you mean")),
     }
+}
+
+/// Counts the keys on one line: its OpenSSH keys, whose base64 text starts with `AAAA`, or one in another form.
+fn count_keys(line: &str) -> usize {
+    let openssh_keys = line.matches(" AAAA").count();
+    openssh_keys.max(usize::from(parse_one_key(&[line]).is_ok()))
 }
 
 pub(crate) fn lines_without_comments(text: &str) -> impl Iterator<Item = &str> {
@@ -129,28 +134,36 @@ pub(crate) fn lines_without_comments(text: &str) -> impl Iterator<Item = &str> {
     text.lines().map(str::trim).filter(move |line| !line.is_empty() && !is_comment(line))
 }
 
-fn parse_one_key(lines: &[&str]) -> Result<Digest, String> {
+/// The reason why a text is not an Ed25519 public key.
+#[derive(Debug, thiserror::Error)]
+enum KeyTextError {
+    #[error("only {SSH_ED25519} keys are supported, not {kind}; create one with `ssh-keygen -t ed25519`")]
+    OtherAlgorithm { kind: String },
+    #[error(
+        "expected an Ed25519 public key: 64 lower-case hexadecimal characters, or \"{SSH_ED25519} AAAA...\""
+    )]
+    Malformed,
+}
+
+fn parse_one_key(lines: &[&str]) -> Result<Digest, KeyTextError> {
     const SPKI_PREFIX: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
     let mut words = lines.iter().flat_map(|line| line.split_whitespace());
     let kind = words.next().unwrap_or_default();
     let encoded = match kind {
         SSH_ED25519 => words.next().unwrap_or_default().to_owned(),
         _ if ["ssh-", "sk-", "ecdsa-"].iter().any(|start| kind.starts_with(start)) => {
-            return Err(format!(
-                "only {SSH_ED25519} keys are supported, not {kind}; create one with `ssh-keygen -t ed25519`"
-            ));
+            return Err(KeyTextError::OtherAlgorithm { kind: kind.to_owned() });
         }
         _ => lines.iter().copied().filter(|line| !line.ends_with(" PUBLIC KEY-----")).collect(),
     };
+    if let Ok(from_hex) = encoded.parse() {
+        return Ok(from_hex);
+    }
+    // In every base64 form, the key is the last 32 bytes.
     let decoded = STANDARD.decode(&encoded).unwrap_or_default();
-    let is_whole = |key: &&[u8; 32]| {
-        decoded == **key || decoded == ssh_blob(*key) || decoded == [SPKI_PREFIX, *key].concat()
-    };
-    let key = encoded
-        .parse()
-        .ok()
-        .or_else(|| decoded.last_chunk().filter(is_whole).map(|key| Digest::from_bytes(*key)));
-    key.ok_or_else(|| format!("expected an Ed25519 public key: 64 lower-case hexadecimal characters, or \"{SSH_ED25519} AAAA...\""))
+    let key: &[u8; 32] = decoded.last_chunk().ok_or(KeyTextError::Malformed)?;
+    let is_known_form = decoded == *key || decoded == ssh_blob(key) || decoded == [SPKI_PREFIX, key].concat();
+    if is_known_form { Ok(Digest::from_bytes(*key)) } else { Err(KeyTextError::Malformed) }
 }
 
 fn read_key_bytes(file: File, path: &Path) -> Result<Digest, KeyFileError> {

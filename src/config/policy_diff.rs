@@ -78,7 +78,10 @@ impl PolicyDiff {
         let mut new = flatten_entries(after);
         new.extend(rows_that_become_members(before, after));
         let all: BTreeSet<&(String, String)> = old.keys().chain(new.keys()).collect();
-        let differing = all.into_iter().filter_map(|entry| diff_entry(entry, old.get(entry), new.get(entry)));
+        let differing = all.into_iter().filter_map(|entry| {
+            let (table, name) = entry;
+            diff_entry(table, name, old.get(entry), new.get(entry))
+        });
         let (policies, others): (Vec<_>, Vec<_>) =
             differing.partition(|one| POLICY_TABLES.contains(&one.table.as_str()));
         let (beside, fixed): (Vec<_>, Vec<_>) = others
@@ -122,7 +125,8 @@ impl PolicyDiffEntry {
 }
 
 fn diff_entry(
-    (table, name): &(String, String),
+    table: &str,
+    name: &str,
     old: Option<&BTreeMap<String, String>>,
     new: Option<&BTreeMap<String, String>>,
 ) -> Option<PolicyDiffEntry> {
@@ -136,7 +140,7 @@ fn diff_entry(
     let keys = old.into_iter().chain(new).flat_map(BTreeMap::keys);
     let keys = keys.map(|key| (key.clone(), (value(old, key), value(new, key))));
     let keys = keys.filter(|(_, (old, new))| old != new).collect();
-    Some(PolicyDiffEntry { table: table.clone(), name: name.clone(), kind, keys })
+    Some(PolicyDiffEntry { table: table.to_owned(), name: name.to_owned(), kind, keys })
 }
 
 /// Returns the policy names in their new order, if the policies that both documents contain were reordered.
@@ -144,11 +148,11 @@ fn changed_order(before: &Genesis, after: &Genesis) -> Option<Vec<String>> {
     let names = |genesis: &Genesis| -> Vec<String> {
         genesis.declarations().map(|(policy, _)| policy.name.clone()).collect()
     };
-    let (before, after) = (names(before), names(after));
-    let moved = before
-        .iter()
-        .filter(|name| after.contains(name))
-        .ne(after.iter().filter(|name| before.contains(name)));
+    let before = names(before);
+    let after = names(after);
+    let old_order = before.iter().filter(|name| after.contains(name));
+    let new_order = after.iter().filter(|name| before.contains(name));
+    let moved = old_order.ne(new_order);
     moved.then_some(after)
 }
 
@@ -169,7 +173,9 @@ fn rows_that_become_members(before: &Genesis, after: &Genesis) -> FlattenedEntri
     }
     let mut entries = flatten_entries(&Genesis::new(after.rules, after.parameters, rows, Vec::new()));
     entries.retain(|entry, keys| {
-        patterns.remove(entry).map(|name| keys.insert("pattern".to_owned(), name)).is_some()
+        let Some(pattern) = patterns.remove(entry) else { return false };
+        keys.insert("pattern".to_owned(), pattern);
+        true
     });
     entries
 }
@@ -224,7 +230,9 @@ impl fmt::Display for PolicyDiffEntry {
 
 impl fmt::Display for PolicyDiff {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (mut groups, mut indices) = (Vec::<(PolicyDiffEntry, Vec<String>)>::new(), BTreeMap::new());
+        // Targets with the same change form a group: the change, and one line for each target.
+        let mut groups: Vec<(PolicyDiffEntry, Vec<String>)> = Vec::new();
+        let mut indices = BTreeMap::new();
         for one in self.fixed.iter().chain(&self.beside).chain(&self.policies) {
             let (common, line) = one.split_common_and_specific();
             let index = *indices.entry(common.to_string()).or_insert(groups.len());
@@ -236,11 +244,16 @@ impl fmt::Display for PolicyDiff {
                 None => groups.push((one.clone(), vec![line])),
             }
         }
-        let group = |(shown, lines): (PolicyDiffEntry, Vec<String>)| {
-            if lines.len() == 1 { shown.to_string() } else { format!("{shown}\n{}", lines.join("\n")) }
-        };
-        let mut lines: Vec<String> = groups.into_iter().map(group).collect();
-        lines.extend(self.order.iter().map(|names| format!("~ order: {}", names.join(", "))));
+        let mut lines = Vec::new();
+        for (shown, targets) in groups {
+            lines.push(shown.to_string());
+            if targets.len() > 1 {
+                lines.extend(targets);
+            }
+        }
+        if let Some(names) = &self.order {
+            lines.push(format!("~ order: {}", names.join(", ")));
+        }
         f.write_str(&lines.join("\n"))
     }
 }

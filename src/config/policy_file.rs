@@ -128,7 +128,8 @@ impl PolicyFile {
             );
             return Err(ConfigError::for_whole_file(file, message));
         }
-        check_target_count(file, parsed.target.iter().map(|table| table.get_ref().target_count()).sum())?;
+        let targets = parsed.target.iter().map(|table| table.get_ref().target_count()).sum();
+        check_target_count(file, targets)?;
         parsed.into_policy_file(source)
     }
 

@@ -3,7 +3,10 @@
 //! members of patterns, which it omits.
 
 use serde::Serialize;
-use std::{collections::BTreeMap, fmt::Write as _};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+};
 
 use crate::{
     policy_file::{DAY_NAMES, ROW_KEYS},
@@ -26,11 +29,14 @@ use quorate_types::{Digest, Millis, Quantity, format_duration};
 #[must_use]
 pub fn policy_text(genesis: &Genesis) -> String {
     let genesis = &*genesis.without_members();
-    let (mut tables, mut indices) = (Vec::<Vec<&Target>>::new(), BTreeMap::new());
+    // Targets with the same ID pattern and the same shared keys become the rows of one table.
+    let mut tables: Vec<Vec<&Target>> = Vec::new();
+    let mut indices = BTreeMap::new();
     for (_, target) in genesis.present_targets() {
-        let mut common = PolicyTextWriter::default();
-        write_shared_target_keys(&mut common, target);
-        let index = *indices.entry((split_id_pattern_and_row(target).0, common.0)).or_insert(tables.len());
+        let mut shared_keys = PolicyTextWriter::default();
+        write_shared_target_keys(&mut shared_keys, target);
+        let index =
+            *indices.entry((TargetRow::new(target).id_pattern, shared_keys.text)).or_insert(tables.len());
         match tables.get_mut(index) {
             Some(table) => table.push(target),
             None => tables.push(vec![target]),
@@ -68,7 +74,7 @@ fn render_with_targets(genesis: &Genesis, put_tables: impl Fn(&mut PolicyTextWri
     lines.write_key("series_limit", parameters.series_limit);
     lines.write_key("checkpoint_interval", parameters.checkpoint_interval);
     lines.write_key("changing_at_once", format_thousandths(parameters.changing_milli));
-    lines.write_key("ha_labels", Some(&genesis.governance.ha_labels).filter(|labels| !labels.is_empty()));
+    lines.write_names("ha_labels", &genesis.governance.ha_labels);
     put_tables(&mut lines);
     genesis.patterns().iter().for_each(|pattern| write_pattern(&mut lines, pattern));
     for BoundSource { id, owner } in &genesis.sources {
@@ -86,7 +92,7 @@ fn render_with_targets(genesis: &Genesis, put_tables: impl Fn(&mut PolicyTextWri
     write_calendars(&mut lines, &genesis.governance);
     // The policies of a brake are derived from its goal.
     for (policy, indices) in
-        genesis.declarations().filter(|(it, _)| !matches!(it.condition, Condition::Brake { .. }))
+        genesis.declarations().filter(|(policy, _)| !matches!(policy.condition, Condition::Brake { .. }))
     {
         let action = genesis.policies[indices].first().unwrap_or(policy).action.as_ref();
         let target = action.and_then(|action| genesis.target(&action.target));
@@ -99,13 +105,13 @@ fn render_with_targets(genesis: &Genesis, put_tables: impl Fn(&mut PolicyTextWri
             lines.write_key(schedule.keyword(), &schedule.calendar);
         }
     }
-    lines.0
+    lines.text
 }
 
 fn write_pattern(lines: &mut PolicyTextWriter, pattern: &Pattern) {
     lines.write_line("\n[[pattern]]");
     lines.write_key("target", pattern.name());
-    lines.write_key("except", Some(&pattern.names.except).filter(|names| !names.is_empty()));
+    lines.write_names("except", &pattern.names.except);
     lines.write_key("engine", pattern.objects.engine());
     if let Some(PoolLimits { min, max, max_step, ceiling }) = &pattern.pool {
         let [min, max, max_step] = [min, max, max_step].map(|limit| match limit {
@@ -160,7 +166,8 @@ fn write_calendars(lines: &mut PolicyTextWriter, Governance { calendars, .. }: &
         let weekly = calendar.weekly.iter().map(|period| {
             let days =
                 (0..).zip(DAY_NAMES).filter(|(bit, _)| period.days >> bit & 1 == 1).map(|(_, day)| day);
-            let (from, to) = (format_minutes(period.from), format_minutes(period.to));
+            let from = format_minutes(period.from);
+            let to = format_minutes(period.to);
             format!("{{ days = {:?}, from = {from:?}, to = {to:?} }}", Vec::from_iter(days))
         });
         let once = calendar.once.iter().map(|(from, to)| {
@@ -171,20 +178,33 @@ fn write_calendars(lines: &mut PolicyTextWriter, Governance { calendars, .. }: &
                 lines.write_line(format_args!("{key} = [{}]", periods.join(", ")));
             }
         }
-        lines.write_key("freezes", Some(&calendar.freezes).filter(|patterns| !patterns.is_empty()));
+        lines.write_names("freezes", &calendar.freezes);
     }
-    let zones: BTreeMap<_, _> = calendars.values().map(|it| (it.zone.name.as_str(), &it.zone)).collect();
-    zones.into_values().filter(|zone| zone.name != "UTC").for_each(|zone| lines.write_line(zone_table(zone)));
+    let zones: BTreeMap<_, _> =
+        calendars.values().map(|calendar| (calendar.zone.name.as_str(), &calendar.zone)).collect();
+    for zone in zones.into_values().filter(|zone| zone.name != "UTC") {
+        lines.write_line(zone_table(zone));
+    }
 }
 
 #[derive(Default)]
-struct PolicyTextWriter(String);
+struct PolicyTextWriter {
+    text: String,
+}
 
 impl PolicyTextWriter {
     fn write_line(&mut self, line: impl std::fmt::Display) {
-        writeln!(self.0, "{line}").expect("writing to memory does not fail");
+        writeln!(self.text, "{line}").expect("writing to memory does not fail");
     }
 
+    /// Writes a list of names, unless it is empty.
+    fn write_names(&mut self, key: &str, names: &BTreeSet<String>) {
+        if !names.is_empty() {
+            self.write_key(key, names);
+        }
+    }
+
+    /// Writes `name = value`, unless the value is `None`.
     fn write_key(&mut self, name: &str, value: impl Serialize) {
         let value = format_toml_value(value);
         if value != "null" {
@@ -197,50 +217,66 @@ fn write_target(lines: &mut PolicyTextWriter, target: &Target) {
     lines.write_line("\n[[target]]");
     lines.write_key("id", &target.id);
     write_shared_target_keys(lines, target);
-    per_target_keys(&target.labels, target.mode).for_each(|key| lines.write_line(key));
+    for key in per_target_keys(&target.labels, target.mode) {
+        lines.write_line(key);
+    }
 }
 
 /// Writes one table for targets that differ only in their labels and their mode.
 fn write_target_group(lines: &mut PolicyTextWriter, targets: &[&Target]) {
-    match targets {
-        [] => {}
-        [only] if split_id_pattern_and_row(only).0 == only.id.as_str() => write_target(lines, only),
-        [first, ..] => {
-            lines.write_line("\n[[target]]");
-            lines.write_key("id", split_id_pattern_and_row(first).0);
-            write_shared_target_keys(lines, first);
-            lines.write_line("each = [");
-            targets.iter().for_each(|target| {
-                lines.write_line(format_args!("  {{ {} }},", split_id_pattern_and_row(target).1.join(", ")));
-            });
-            lines.write_line("]");
-        }
+    let Some(first) = targets.first() else { return };
+    let id_pattern = TargetRow::new(first).id_pattern;
+    if targets.len() == 1 && id_pattern == first.id.as_str() {
+        write_target(lines, first);
+        return;
+    }
+    lines.write_line("\n[[target]]");
+    lines.write_key("id", id_pattern);
+    write_shared_target_keys(lines, first);
+    lines.write_line("each = [");
+    for target in targets {
+        lines.write_line(format_args!("  {{ {} }},", TargetRow::new(target).keys.join(", ")));
+    }
+    lines.write_line("]");
+}
+
+/// A target as a row of a table's `each` list.
+struct TargetRow {
+    /// The target's ID, with its label values replaced by `{label}` placeholders.
+    id_pattern: String,
+    /// The row's `key = value` pairs, starting with those that fill in the placeholders.
+    keys: Vec<String>,
+}
+
+impl TargetRow {
+    fn new(target: &Target) -> Self {
+        let mut labels = target.labels.clone();
+        let mut keys = Vec::new();
+        let mut parts: Vec<String> = target.id.as_str().split('/').map(str::to_owned).collect();
+        // A label whose value is a part of the ID moves from `labels` to a key of the row.
+        labels.retain(|key, value| {
+            let part = parts.iter_mut().rfind(|part| *part == value && !ROW_KEYS.contains(&key.as_str()));
+            let Some(part) = part else { return true };
+            *part = format!("{{{key}}}");
+            keys.push(format!("{key} = {}", format_toml_value(value)));
+            false
+        });
+        keys.extend(per_target_keys(&labels, target.mode));
+        Self { id_pattern: parts.join("/"), keys }
     }
 }
 
-/// Returns the target's ID with its label values replaced by `{label}` placeholders, and the key-value pairs
-/// of the `each` row that supplies those values.
-fn split_id_pattern_and_row(target: &Target) -> (String, Vec<String>) {
-    let (mut labels, mut keys) = (target.labels.clone(), Vec::new());
-    let mut parts: Vec<String> = target.id.as_str().split('/').map(str::to_owned).collect();
-    labels.retain(|key, value| {
-        let part = parts.iter_mut().rfind(|part| *part == value && !ROW_KEYS.contains(&key.as_str()));
-        let Some(part) = part else { return true };
-        *part = format!("{{{key}}}");
-        keys.push(format!("{key} = {}", format_toml_value(value)));
-        false
-    });
-    keys.extend(per_target_keys(&labels, target.mode));
-    (parts.join("/"), keys)
-}
-
-fn per_target_keys(labels: &TargetLabels, mode: PolicyMode) -> impl Iterator<Item = String> {
+fn per_target_keys(labels: &TargetLabels, mode: PolicyMode) -> Vec<String> {
+    let mut keys = Vec::new();
     let pairs: Vec<String> =
         labels.iter().map(|(key, value)| format!("{key} = {}", format_toml_value(value))).collect();
-    let labels = (!pairs.is_empty()).then(|| format!("labels = {{ {} }}", pairs.join(", ")));
-    labels
-        .into_iter()
-        .chain((mode == PolicyMode::Shadow).then(|| format!("mode = {}", format_toml_value(mode))))
+    if !pairs.is_empty() {
+        keys.push(format!("labels = {{ {} }}", pairs.join(", ")));
+    }
+    if mode == PolicyMode::Shadow {
+        keys.push(format!("mode = {}", format_toml_value(mode)));
+    }
+    keys
 }
 
 fn write_shared_target_keys(lines: &mut PolicyTextWriter, target: &Target) {
@@ -313,27 +349,25 @@ fn write_policy(lines: &mut PolicyTextWriter, policy: &Policy, kind: Option<&Tar
         lines.write_key("combine", indicator.combine);
     }
     match schedule {
-        Some(it) => lines.write_line(format_args!(
+        Some(schedule) => lines.write_line(format_args!(
             "when = {{ {} = {} }}",
-            it.keyword(),
-            format_toml_value(&it.calendar)
+            schedule.keyword(),
+            format_toml_value(&schedule.calendar)
         )),
         None => write_condition(lines, condition, indicator, *over),
     }
     if let Some(action) = action {
         lines.write_line("[policy.then]");
         lines.write_key("target", (!policy.acts_on_each_target()).then_some(&action.target));
-        let bound = policy
-            .calendar_bound()
-            .filter(|_| genesis.rules.calendars_set_bounds() && action.risk == Risk::Low);
+        let writes_bound = genesis.rules.calendars_set_bounds() && action.risk == Risk::Low;
+        let bound = if writes_bound { policy.calendar_bound() } else { None };
         write_action(lines, action, kind, bound);
         // Under rules 4, the default depends on the action and on its targets.
         let may_add = matches!(action.change, ActionKind::AddSlots(1..) | ActionKind::SetSlots(_));
         let may_keep = genesis.rules.keeps_added_capacity() && may_add && policy.evaluates_plan_effects();
-        lines.write_key(
-            "if_worse",
-            (may_keep && action.controls.if_worse == IfWorse::Rollback).then_some(IfWorse::Rollback),
-        );
+        if may_keep && action.controls.if_worse == IfWorse::Rollback {
+            lines.write_key("if_worse", IfWorse::Rollback);
+        }
     }
 }
 
@@ -355,14 +389,15 @@ fn write_condition(
             lines.write_key("over", format_duration(*over));
         }
         Condition::Expression { expression, others, hold } => {
-            let (written, hold) = (format_toml_value(expression.text()), format_duration(*hold));
+            let written = format_toml_value(expression.text());
+            let hold = format_duration(*hold);
             lines.write_line(format_args!("when = {{ expr = {written}, for = \"{hold}\" }}"));
             if !expression.names().is_empty() {
                 lines.write_line("[policy.inputs]");
             }
             for (name, input) in expression.names().iter().zip(std::iter::once(indicator).chain(others)) {
-                let (series, statistic) =
-                    (format_selector_keys(&input.selector), format_toml_value(input.statistic));
+                let series = format_selector_keys(&input.selector);
+                let statistic = format_toml_value(input.statistic);
                 let combine = format_toml_value(input.combine);
                 lines.write_line(format_args!(
                     "{name} = {{ {series}, statistic = {statistic}, combine = {combine} }}"
@@ -419,9 +454,9 @@ fn format_counter(counter: &Indicator, filter: &LabelFilter) -> String {
         let pairs = labels
             .iter()
             .map(|(label, values)| format!("{} = {}", format_toml_value(label), format_toml_value(values)));
-        keys.extend(
-            (!labels.is_empty()).then(|| format!("{key} = {{ {} }}", Vec::from_iter(pairs).join(", "))),
-        );
+        if !labels.is_empty() {
+            keys.push(format!("{key} = {{ {} }}", Vec::from_iter(pairs).join(", ")));
+        }
     }
     format!("{{ {} }}", keys.join(", "))
 }
@@ -480,7 +515,8 @@ fn write_goal(lines: &mut PolicyTextWriter, goal: &Goal) {
         ("backlog", Some(&goal.backlog)),
         ("running", goal.running.as_ref()),
     ];
-    for (key, series) in series.into_iter().filter_map(|(key, series)| Some((key, series?))) {
+    for (key, series) in series {
+        let Some(series) = series else { continue };
         let mut keys = format_selector_keys(&series.selector);
         if series.combine != SeriesAggregation::Sum {
             keys += &format!(", combine = {}", format_toml_value(series.combine));
@@ -526,7 +562,8 @@ fn write_action(
     }
     let Approvals { needed, within, of_owner } = action.controls.approvals;
     if needed > 0 {
-        let (within, owner) = (format_duration(within), of_owner == OwnersApproval::Required);
+        let within = format_duration(within);
+        let owner = of_owner == OwnersApproval::Required;
         lines.write_line(format_args!(
             "approvals = {{ needed = {needed}, within = \"{within}\", owner = {owner} }}"
         ));
@@ -561,8 +598,9 @@ fn write_controls(lines: &mut PolicyTextWriter, controls: &PolicyControls, kind:
         lines.write_key(name, (direction.way != DirectionState::Open).then_some(false));
         lines.write_key(&format!("{name}_per_hour"), direction.slots_per_hour);
         lines.write_key(&format!("{name}_dead_band"), band(direction.dead_band, !is_one_band));
-        let wait = Some(direction.after_reversal).filter(|wait| *wait > Millis::ZERO);
-        lines.write_key(&format!("{name}_after_{other}"), wait.map(format_duration));
+        if direction.after_reversal > Millis::ZERO {
+            lines.write_key(&format!("{name}_after_{other}"), format_duration(direction.after_reversal));
+        }
     }
     lines.write_key("judged", (judged != SuccessCriterion::BySymptom).then_some(false));
     lines.write_key("if_worse", (if_worse != IfWorse::Rollback).then_some(if_worse));

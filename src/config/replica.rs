@@ -232,10 +232,10 @@ impl ReplicaConfig {
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         // Earlier releases accepted a URL file that other users can read, so this is only a warning.
-        let opened = self.database_url_file.as_deref().map(open_secret);
-        let exposed =
-            opened.and_then(Result::err).filter(|error| matches!(error, SecretFileError::Exposed(_)));
-        exposed.iter().map(ToString::to_string).collect()
+        match self.database_url_file.as_deref().map(open_secret) {
+            Some(Err(error @ SecretFileError::Exposed(_))) => vec![error.to_string()],
+            Some(_) | None => Vec::new(),
+        }
     }
 
     /// Returns the replica file keys whose values differ in `other`.
@@ -285,7 +285,8 @@ impl ReplicaConfig {
         let in_directory =
             |path: Option<PathBuf>| path.map(|path| PathBuf::from_iter(directory.join(path).components()));
         let missing = |key: &str| {
-            let (flag, variable) = (key.replace('_', "-"), key.to_uppercase());
+            let flag = key.replace('_', "-");
+            let variable = key.to_uppercase();
             let message =
                 format!("{key} is not set: set --{flag}, QUORATE_{variable}, or {key} in the replica file");
             ConfigError::for_whole_file(file_name, message)
@@ -298,7 +299,7 @@ impl ReplicaConfig {
         } else {
             flags.peers
         };
-        check_peers(&peers).map_err(|message| ConfigError::for_whole_file(file_name, message))?;
+        check_peers(&peers).map_err(|error| ConfigError::for_whole_file(file_name, error.to_string()))?;
         let tls = file.tls.map(|TlsText { certificate, key }| TlsFiles {
             certificate: directory.join(certificate),
             key: directory.join(key),
@@ -356,10 +357,8 @@ fn check_journal_is_kept(
     let (Some(chosen), Some(own)) = (&flags.data_dir, &file.data_dir) else { return Ok(()) };
     let own = PathBuf::from_iter(directory.join(own).components());
     let own_key = file.key_file.as_ref().map(|key| directory.join(key));
-    if has_journal(chosen) != Some(false)
-        || has_journal(&own) != Some(true)
-        || are_different_keys(flags.key_file.as_deref(), own_key.as_deref())
-    {
+    let would_lose_journal = has_journal(chosen) == Some(false) && has_journal(&own) == Some(true);
+    if !would_lose_journal || are_different_keys(flags.key_file.as_deref(), own_key.as_deref()) {
         return Ok(());
     }
     let message = format!(
@@ -402,7 +401,8 @@ fn http_address(
             Ok(Some(address))
         }
         (None, Some(spanned)) => {
-            let (span, address) = (spanned.span(), spanned.into_inner());
+            let span = spanned.span();
+            let address = spanned.into_inner();
             listener.check_address(address).map_err(|error| source.error(span, format!("http: {error}")))?;
             Ok(Some(address))
         }
@@ -423,7 +423,9 @@ fn check_file(file: &ReplicaFileText, source: ConfigText<'_>) -> Result<(), Conf
     page_after(file, source)?;
     pager_text(file, source).check()?;
     match &file.peers {
-        Some(peers) => check_peers(peers.get_ref()).map_err(|message| source.error(peers.span(), message)),
+        Some(peers) => {
+            check_peers(peers.get_ref()).map_err(|error| source.error(peers.span(), error.to_string()))
+        }
         None => Ok(()),
     }
 }
@@ -462,20 +464,25 @@ fn pager_text<'a>(file: &'a ReplicaFileText, source: ConfigText<'a>) -> PagerTex
     }
 }
 
-fn check_peers(peers: &[String]) -> Result<(), String> {
+/// The reason why the list of peer addresses is invalid.
+#[derive(Debug, thiserror::Error)]
+enum PeersError {
+    #[error("peers: {0:?} is not HOST:PORT")]
+    NotAnAddress(String),
+    #[error("peers is empty: list one address for each replica in the root")]
+    Empty,
+}
+
+fn check_peers(peers: &[String]) -> Result<(), PeersError> {
     for peer in peers {
         let is_address = peer
             .rsplit_once(':')
             .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0));
         if !is_address {
-            return Err(format!("peers: {peer:?} is not HOST:PORT"));
+            return Err(PeersError::NotAnAddress(peer.clone()));
         }
     }
-    if peers.is_empty() {
-        Err("peers is empty: list one address for each replica in the root".to_owned())
-    } else {
-        Ok(())
-    }
+    if peers.is_empty() { Err(PeersError::Empty) } else { Ok(()) }
 }
 
 #[cfg(test)]

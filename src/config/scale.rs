@@ -100,8 +100,8 @@ pub fn scale_genesis(genesis: &Genesis, speed: ReplaySpeed) -> Genesis {
             | Condition::Brake { .. }
             | Condition::Failing(_) => {}
             Condition::Goal(goal) => {
-                (goal.wait, goal.startup) =
-                    (speed.scale_duration(goal.wait), speed.scale_duration(goal.startup));
+                goal.wait = speed.scale_duration(goal.wait);
+                goal.startup = speed.scale_duration(goal.startup);
             }
             Condition::Detection { detection, hold } => {
                 *hold = speed.scale_duration(*hold);

@@ -25,6 +25,8 @@ use quorate_types::{PublicKey, SecretKey, Signature};
 pub const PORTABLE_MESSAGE_BYTES: usize = 4_096;
 
 const MAX_FILE_BYTES: u64 = 16 * 1024;
+/// The permission bit that lets any user write a file.
+const WORLD_WRITABLE: u32 = 0o002;
 
 /// A key that can sign.
 #[derive(Clone, Debug)]
@@ -61,6 +63,20 @@ pub enum SignerError {
     },
 }
 
+/// The reason why an external signer returned no valid signature.
+#[derive(Debug, thiserror::Error)]
+enum SigningError {
+    #[error(transparent)]
+    SshAgent(ssh_agent::SshAgentError),
+    #[error(transparent)]
+    Command(command::CommandError),
+    #[error(
+        "the signer returned a signature that does not verify with the public key; it must use that key, \
+         and sign the message itself with plain Ed25519"
+    )]
+    InvalidSignature,
+}
+
 impl From<SecretKey> for Signer {
     fn from(key: SecretKey) -> Self {
         Self { file: PathBuf::new(), public: key.public(), method: Method::Secret(Box::new(key)) }
@@ -92,7 +108,7 @@ impl Signer {
         } else if ["ssh-", "sk-", "ecdsa-", "AAAA"].iter().any(|kind| first_line.starts_with(kind)) {
             (read_public_key(file)?, Method::SshAgent)
         } else if first_line.contains('=') || first_line.starts_with('[') {
-            if metadata.is_some_and(|it| it.mode() & 0o002 != 0) {
+            if metadata.is_some_and(|metadata| metadata.mode() & WORLD_WRITABLE != 0) {
                 return Err(failed(
                     "any user can change this signer's command; run `chmod o-w` on the file".to_owned(),
                 ));
@@ -101,7 +117,7 @@ impl Signer {
             let SignerFile { public_key, command } =
                 source.parse().map_err(|error| failed(error.to_string()))?;
             (parse_public_key(&public_key).map_err(failed)?, Method::Command(command))
-        } else if file.extension().is_some_and(|it| it == "pub") && metadata.is_some() {
+        } else if file.extension().is_some_and(|extension| extension == "pub") && metadata.is_some() {
             return Err(failed(
                 "this is a public key, which cannot sign; name the file without .pub".to_owned(),
             ));
@@ -135,23 +151,21 @@ impl Signer {
     pub fn sign(&self, message: &[u8]) -> Result<Signature, SignerError> {
         let signed = match &self.method {
             Method::Secret(key) => return Ok(key.sign(message)),
-            Method::SshAgent => ssh_agent::sign(&self.public, message),
-            Method::Command(command) => command::sign(command, self.file.parent(), message),
-        };
-        let verified = signed.and_then(|signature| match self.public.verify(message, &signature) {
-            Ok(()) => Ok(signature),
-            Err(_) => Err("the signer returned a signature that does not verify with the public key; it must use that key, \
-                and sign the message itself with plain Ed25519"
-                .to_owned()),
-        });
-        verified.map_err(|mut why| {
-            if message.len() > PORTABLE_MESSAGE_BYTES {
-                why += &format!(
-                    " (the message has {} bytes, which may exceed the signer's limit)",
-                    message.len()
-                );
+            Method::SshAgent => ssh_agent::sign(&self.public, message).map_err(SigningError::SshAgent),
+            Method::Command(command) => {
+                command::sign(command, self.file.parent(), message).map_err(SigningError::Command)
             }
-            SignerError::Failed { file: self.file.clone(), why }
-        })
+        };
+        let error = match signed {
+            Ok(signature) if self.public.verify(message, &signature).is_ok() => return Ok(signature),
+            Ok(_) => SigningError::InvalidSignature,
+            Err(error) => error,
+        };
+        let mut why = error.to_string();
+        if message.len() > PORTABLE_MESSAGE_BYTES {
+            why +=
+                &format!(" (the message has {} bytes, which may exceed the signer's limit)", message.len());
+        }
+        Err(SignerError::Failed { file: self.file.clone(), why })
     }
 }

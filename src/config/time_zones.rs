@@ -39,8 +39,10 @@ pub fn write_time_zones(
         time_zone: toml::Spanned<String>,
     }
 
-    let (mut text, mut names) = (without_zone_tables(source.text), BTreeSet::new());
+    let mut text = without_zone_tables(source.text);
+    let mut names = BTreeSet::new();
     let newline = if source.text.contains("\r\n") { "\r\n" } else { "\n" };
+    // Round down to midnight UTC.
     let start = UnixMillis::new(now.minus(PAST_COVERED).as_millis() / DAY.as_millis() * DAY.as_millis());
     for CalendarZone { time_zone: name } in source.parse::<File>()?.calendar {
         if name.get_ref() != "UTC" && names.insert(name.get_ref().clone()) {
@@ -51,8 +53,8 @@ pub fn write_time_zones(
                 )
             };
             let zone = local_offsets(name.get_ref(), start, until).ok_or_else(unknown)?;
-            text =
-                format!("{}{}", text.trim_end(), format!("\n{}\n", zone_table(&zone)).replace('\n', newline));
+            let table = format!("\n{}\n", zone_table(&zone)).replace('\n', newline);
+            text = format!("{}{table}", text.trim_end());
         }
     }
     Ok((text, names.into_iter().collect()))
@@ -60,7 +62,9 @@ pub fn write_time_zones(
 
 /// Removes each `[[time_zone]]` table, but keeps the comments that precede the next table.
 fn without_zone_tables(text: &str) -> String {
-    let (mut kept, mut trailing, mut is_in_zone) = (String::new(), String::new(), false);
+    let mut kept = String::new();
+    let mut trailing = String::new();
+    let mut is_in_zone = false;
     for line in text.split_inclusive('\n') {
         let content = line.split('#').next().unwrap_or_default().trim();
         if content.starts_with('[') {
@@ -79,10 +83,11 @@ fn without_zone_tables(text: &str) -> String {
 }
 
 fn local_offsets(name: &str, start: UnixMillis, until: UnixMillis) -> Option<ZoneOffsets> {
-    let (zone, first) = (TimeZone::get(name).ok()?, timestamp(start));
+    let zone = TimeZone::get(name).ok()?;
+    let first = timestamp(start);
     let later = zone
         .following(first)
-        .map(|it| (it.timestamp(), it.offset()))
+        .map(|transition| (transition.timestamp(), transition.offset()))
         .take_while(|(at, _)| *at < timestamp(until));
     let mut offsets = Vec::new();
     for (at, offset) in std::iter::once((first, zone.to_offset(first))).chain(later) {
@@ -137,7 +142,8 @@ pub fn time_zone_warnings(governance: &Governance, now: UnixMillis) -> Vec<Strin
             timestamp(until).strftime("%Y-%m-%d")
         ));
     }
-    let zones: BTreeMap<_, _> = governance.calendars.values().map(|it| (&it.zone.name, &it.zone)).collect();
+    let zones: BTreeMap<_, _> =
+        governance.calendars.values().map(|calendar| (&calendar.zone.name, &calendar.zone)).collect();
     for (name, signed) in zones.into_iter().filter(|(name, zone)| *name != "UTC" && now < zone.until) {
         let Some(local) = local_offsets(name, now, signed.until) else {
             warnings.push(format!(
@@ -162,7 +168,11 @@ pub fn time_zone_warnings(governance: &Governance, now: UnixMillis) -> Vec<Strin
 /// Returns the time at which each time zone's offsets run out, if a calendar needs them after that.
 #[must_use]
 pub fn time_zone_ends(governance: &Governance) -> BTreeMap<&str, UnixMillis> {
-    governance.calendars.values().filter_map(|it| Some((it.zone.name.as_str(), it.known_until()?))).collect()
+    governance
+        .calendars
+        .values()
+        .filter_map(|calendar| Some((calendar.zone.name.as_str(), calendar.known_until()?)))
+        .collect()
 }
 
 /// Describes the current or next `count` periods of a calendar, in its local time.

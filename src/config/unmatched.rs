@@ -41,7 +41,8 @@ pub fn find_unmatched_names(genesis: &Genesis, known: KnownObjects<'_>) -> Vec<U
         if objects.iter().any(|id| matches_glob(entry, id)) {
             return;
         }
-        let near = other_spelling(entry, &objects).or_else(|| knows_all.then(|| typo(entry, &objects))?);
+        // If some objects are unknown, what looks like a typo may be one of them.
+        let near = if knows_all { nearest_target(entry, &objects) } else { other_spelling(entry, &objects) };
         if knows_all || near.is_some() {
             let advice = near.map_or_else(String::new, |near| format!("; did you mean {near}?"));
             let text = format!("{place} {entry:?} matches no {noun}{advice}");
@@ -96,9 +97,12 @@ fn typo<'a>(entry: &str, objects: &BTreeSet<&'a TargetId>) -> Option<&'a TargetI
     let siblings = objects.iter().map(|id| split(id.as_str())).filter(|(own, _)| *own == base);
     // Any two very short names are within the distance of a typo.
     let near = closest_name(name, siblings.map(|(_, name)| name).filter(|other| other.len() > 3));
-    let is_meant = |id: &&'a TargetId| match near {
-        Some(near) => split(id.as_str()) == (base, near),
-        None => split(id.as_str()).1 == name,
+    let is_meant = |id: &&'a TargetId| {
+        let (its_base, its_name) = split(id.as_str());
+        match near {
+            Some(near) => its_base == base && its_name == near,
+            None => its_name == name,
+        }
     };
     objects.iter().copied().find(is_meant)
 }

@@ -64,10 +64,17 @@ fn has_block(checkpoint: &Checkpoint) -> bool {
     checkpoint.view != View::ZERO
 }
 
+/// Returns whether two checkpoints differ although they describe the same point in the log.
+fn are_contradictory(one: &Checkpoint, other: &Checkpoint) -> bool {
+    let are_both_at_start = !has_block(one) && !has_block(other);
+    one != other && (one.height == other.height || are_both_at_start)
+}
+
 impl fmt::Display for ClosingEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { replica, height, proof } = self;
-        let (replica, proof) = (quote(replica), quote(proof));
+        let replica = quote(replica);
+        let proof = quote(proof);
         write!(f, "\n[[closed]]\nreplica = {replica}\nheight = {height}\nproof = {proof}\n")
     }
 }
@@ -108,7 +115,8 @@ pub(super) fn replicas_still_open(
     before: &VerifiedRoot,
     next: &[RootReplica],
 ) -> Vec<String> {
-    let staying = before.committee().iter().filter(|(_, key)| next.iter().any(|it| it.keyid == key.id()));
+    let staying =
+        before.committee().iter().filter(|(_, key)| next.iter().any(|replica| replica.keyid == key.id()));
     let names = staying.map(|(index, _)| index.to_string());
     names.filter(|name| closed.iter().all(|entry| entry.replica != *name)).collect()
 }
@@ -122,14 +130,17 @@ pub(super) fn find_recovery_point(
 ) -> Result<Option<RecoveryPoint>, DraftError> {
     let closings: Vec<ClosingStatement> =
         closed.iter().map(|text| text.decode_and_verify(before)).collect::<Result<_, _>>()?;
-    for (index, one) in closings.iter().enumerate() {
-        let contradicts = |other: &&ClosingStatement| {
-            let (one, other) = (one.vote.checkpoint, other.vote.checkpoint);
-            one != other && (one.height == other.height || !has_block(&one) && !has_block(&other))
-        };
-        if let Some(other) = closings[..index].iter().find(contradicts) {
-            let (one, other, height) = (other.vote.voter, one.vote.voter, one.vote.checkpoint.height);
-            return Err(DraftRecoveryError::Contradiction { one, other, height }.into());
+    for (index, closing) in closings.iter().enumerate() {
+        let checkpoint = &closing.vote.checkpoint;
+        let mut earlier = closings[..index].iter();
+        if let Some(conflicting) = earlier.find(|other| are_contradictory(checkpoint, &other.vote.checkpoint))
+        {
+            let error = DraftRecoveryError::Contradiction {
+                one: conflicting.vote.voter,
+                other: closing.vote.voter,
+                height: checkpoint.height,
+            };
+            return Err(error.into());
         }
     }
     let checkpoints = closings.iter().map(|closing| closing.vote.checkpoint);
@@ -140,8 +151,9 @@ pub(super) fn find_recovery_point(
     let stays = |key: &PublicKey| next.iter().any(|replica| replica.keyid == key.id());
     let open = replicas_still_open(closed, before, next);
     if open.len() >= committee.size().quorum() {
-        let (replicas, epoch) = (open.join(", "), committee.epoch());
-        return Err(DraftRecoveryError::CouldGoOn { replicas, epoch }.into());
+        return Err(
+            DraftRecoveryError::CouldGoOn { replicas: open.join(", "), epoch: committee.epoch() }.into()
+        );
     }
     let mut holders = closings.iter().filter(|closing| closing.vote.checkpoint == newest);
     if !holders.any(|closing| committee.key(closing.vote.voter).is_some_and(stays)) {

@@ -20,11 +20,15 @@ pub(super) fn proof_payload(
 
 /// Returns whether the current root lists this key for the same party and role.
 fn is_in_root(in_force: &Root, party: &str, role: KeyRole, key: Digest) -> bool {
-    let is_it = |ed25519: &Digest, owner: &str| *ed25519 == key && owner == party;
+    let is_entry = |ed25519: &Digest, owner: &str| *ed25519 == key && owner == party;
     match role {
-        KeyRole::Owner => in_force.owners.iter().any(|it| is_it(&it.ed25519, &it.name)),
-        KeyRole::Replica => in_force.replicas.iter().any(|it| is_it(&it.ed25519, &it.owner)),
-        KeyRole::Operator => in_force.operators.iter().any(|it| is_it(&it.ed25519, &it.owner)),
+        KeyRole::Owner => in_force.owners.iter().any(|owner| is_entry(&owner.ed25519, &owner.name)),
+        KeyRole::Replica => {
+            in_force.replicas.iter().any(|replica| is_entry(&replica.ed25519, &replica.owner))
+        }
+        KeyRole::Operator => {
+            in_force.operators.iter().any(|operator| is_entry(&operator.ed25519, &operator.owner))
+        }
     }
 }
 
@@ -37,15 +41,16 @@ pub(super) fn verify_entry(
     in_force: Option<&Root>,
 ) -> Result<PublicKey, DraftError> {
     let DraftKey { name, key: raw, proof, .. } = entry;
-    let stands = in_force.is_some_and(|root| is_in_root(root, party, role, *raw));
-    let (party, name) = (party.to_owned(), name.clone());
+    let is_already_listed = in_force.is_some_and(|root| is_in_root(root, party, role, *raw));
+    let party = party.to_owned();
+    let name = name.clone();
     let key = match PublicKey::from_bytes(raw.as_bytes()) {
         Ok(key) => key,
         Err(error) => return Err(DraftError::Key { party, role, name, error }),
     };
     let signed = proof_payload(&party, role, entry);
     let is_proven = parse_signature(proof).is_some_and(|proof| key.verify(&signed, &proof).is_ok());
-    if is_proven || stands { Ok(key) } else { Err(DraftError::Unproven { party, role, name }) }
+    if is_proven || is_already_listed { Ok(key) } else { Err(DraftError::Unproven { party, role, name }) }
 }
 
 /// Parses a signature from 128 lower-case hexadecimal digits.

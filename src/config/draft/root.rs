@@ -37,10 +37,11 @@ impl Draft {
             ));
         }
         let DraftMembers { owners, mut replicas, operators } = self.verify_members(None)?;
-        replicas
-            .iter_mut()
-            .filter(|replica| replica.api.is_none())
-            .for_each(|replica| replica.address = None);
+        for replica in &mut replicas {
+            if replica.api.is_none() {
+                replica.address = None;
+            }
+        }
         let root = Root {
             v: 1,
             cluster: Digest::ZERO,
@@ -65,7 +66,8 @@ impl Draft {
     /// Returns the successor of the current root. Remaining replicas keep their indexes. A new replica takes
     /// the index of a removed replica if one is free, and is appended otherwise.
     pub fn build_next_root(&self, before: &VerifiedRoot) -> Result<Root, DraftError> {
-        let (in_force, committee) = (before.root(), before.committee());
+        let in_force = before.root();
+        let committee = before.committee();
         let DraftMembers { owners, replicas, operators } = self.verify_members(Some(in_force))?;
         let rules = self.rules.unwrap_or_else(|| Self::default_rules_version(in_force.known_rules()));
         Rules::from_number(rules).ok_or(DraftError::Rules(rules))?;
@@ -114,7 +116,9 @@ impl Draft {
     /// Returns the owner, replica and operator keys that the draft lists. Each key needs a valid proof of
     /// possession, unless the current root already lists it in the same role.
     fn verify_members(&self, in_force: Option<&Root>) -> Result<DraftMembers, DraftError> {
-        let (mut owners, mut replicas, mut operators) = (Vec::new(), Vec::new(), Vec::new());
+        let mut owners = Vec::new();
+        let mut replicas = Vec::new();
+        let mut operators = Vec::new();
         let proven = |party: &str, role, entry: &DraftKey| verify_entry(party, role, entry, in_force);
         for DraftParty { name: party, owner, replicas: own, operators: acting } in &self.parties {
             let owner = owner
@@ -140,10 +144,9 @@ impl Draft {
             }
             for operator in acting {
                 proven(party, KeyRole::Operator, operator)?;
-                let (name, ed25519) = (operator.name.clone(), operator.key);
                 operators.push(RootOperator {
-                    name,
-                    ed25519,
+                    name: operator.name.clone(),
+                    ed25519: operator.key,
                     owner: party.clone(),
                     scope: operator.scope.clone(),
                 });
@@ -153,9 +156,8 @@ impl Draft {
             return Err(missing_part_error("no party has added a replica"));
         }
         CommitteeSize::new(replicas.len())?;
-        if let Some(replica) =
-            replicas.iter().find(|it| it.api.is_none()).filter(|_| replicas.iter().any(|it| it.api.is_some()))
-        {
+        let has_api_addresses = replicas.iter().any(|replica| replica.api.is_some());
+        if has_api_addresses && let Some(replica) = replicas.iter().find(|replica| replica.api.is_none()) {
             return Err(missing_part_error(format!(
                 "a replica of party {} has no API address, but others have one; add it again with --api HOST:PORT",
                 replica.owner

@@ -56,15 +56,8 @@ impl fmt::Display for Draft {
                 writeln!(f, "owner = {{ key = \"{key}\"{} }}", proof_text(proof))?;
             }
             for (list, keys) in [("replicas", replicas), ("operators", operators)] {
-                let line = |DraftKey { name, key, proof, api, scope }: &DraftKey| {
-                    let name = quote(name);
-                    let api = api.as_ref().map_or_else(String::new, |api| format!(", api = {}", quote(api)));
-                    let scope = toml::Value::try_from(scope).ok().filter(|_| !scope.is_unlimited());
-                    let scope = scope.map_or_else(String::new, |scope| format!(", scope = {scope}"));
-                    format!("  {{ name = {name}{api}{scope}, key = \"{key}\"{} }},\n", proof_text(proof))
-                };
                 if !keys.is_empty() {
-                    writeln!(f, "{list} = [\n{}]", keys.iter().map(line).collect::<String>())?;
+                    writeln!(f, "{list} = [\n{}]", keys.iter().map(format_key_line).collect::<String>())?;
                 }
             }
         }
@@ -76,6 +69,17 @@ impl fmt::Display for Draft {
             None => Ok(()),
         }
     }
+}
+
+/// Formats one line of a party's `replicas` or `operators` list.
+fn format_key_line(DraftKey { name, key, proof, api, scope }: &DraftKey) -> String {
+    let name = quote(name);
+    let api = api.as_ref().map_or_else(String::new, |api| format!(", api = {}", quote(api)));
+    let scope = match toml::Value::try_from(scope) {
+        Ok(limits) if !scope.is_unlimited() => format!(", scope = {limits}"),
+        Ok(_) | Err(_) => String::new(),
+    };
+    format!("  {{ name = {name}{api}{scope}, key = \"{key}\"{} }},\n", proof_text(proof))
 }
 
 fn proof_text(proof: &str) -> String {

@@ -31,16 +31,16 @@ pub(super) struct KnownTargets<'a> {
 impl<'a> KnownTargets<'a> {
     /// Returns the listed targets that an action with this target changes.
     fn rows_of(self, policy: &Policy, target: &TargetId) -> impl Iterator<Item = &'a FileTarget> {
-        let each = policy.for_each.as_ref().filter(|_| target.as_str() == ForEach::OWN_TARGET);
-        let covers = each.map(|each| each.target_matcher());
-        self.rows
-            .iter()
-            .filter(move |row| covers.as_ref().map_or(row.id == *target, |covers| covers(&row.id)))
+        let matcher = template_of(policy, target).map(ForEach::target_matcher);
+        self.rows.iter().filter(move |row| match &matcher {
+            Some(covers) => covers(&row.id),
+            None => row.id == *target,
+        })
     }
 
     /// Returns the cooldown of an action's target, or the shortest among a template's targets.
     fn cooldown(self, policy: &Policy, target: &TargetId) -> Millis {
-        let each = policy.for_each.as_ref().filter(|_| target.as_str() == ForEach::OWN_TARGET);
+        let each = template_of(policy, target);
         let patterns =
             self.patterns.iter().filter(|pattern| each.is_some_and(|each| pattern.may_overlap(&each.target)));
         let of_rows = self.rows_of(policy, target).map(|row| row.cooldown);
@@ -55,13 +55,19 @@ impl<'a> KnownTargets<'a> {
             .and_then(|action| self.rows_of(policy, &action.target).next())
             .map(|row| &row.kind);
         let adds = adds_capacity(policy, kind);
-        if let Some(action) = policy.action.as_mut().filter(|_| adds) {
+        if adds && let Some(action) = &mut policy.action {
             action.controls.if_worse = IfWorse::Keep;
         }
         adds
     }
 }
 
+/// Returns the policy's `for_each`, if `target` is the placeholder for each target that it covers.
+fn template_of<'a>(policy: &'a Policy, target: &TargetId) -> Option<&'a ForEach> {
+    if target.as_str() == ForEach::OWN_TARGET { policy.for_each.as_deref() } else { None }
+}
+
+/// Validates a policy's `then` table, and fills in the defaults of its durations.
 pub(super) fn check_then_clause(
     then: Spanned<ThenText>,
     policy: &Policy,
@@ -77,12 +83,9 @@ pub(super) fn check_then_clause(
         return Err(source.error(whole, "missing field `target`"));
     }
     let (change, span) = check_change(&then, whole, source)?;
-    if (then.min.is_some() || then.max.is_some())
-        && (policy.calendar_condition().is_none()
-            || then.up.is_some()
-            || then.down.is_some()
-            || then.risk != Risk::Low)
-    {
+    let sets_bound = then.min.is_some() || then.max.is_some();
+    let sets_direction = then.up.is_some() || then.down.is_some();
+    if sets_bound && (policy.calendar_condition().is_none() || sets_direction || then.risk != Risk::Low) {
         let message = "`min` and `max` need a calendar as the condition, as in `when = { during = \"office\" }`, a low \
              risk, and no `up` or `down`";
         return Err(source.error(span, message));
@@ -146,7 +149,8 @@ fn find_target(
     targets: &[FileTarget],
     source: ConfigText<'_>,
 ) -> Result<(TargetId, TargetKind), ConfigError> {
-    let (span, id) = (id.span(), &id.get_ref().0);
+    let span = id.span();
+    let id = &id.get_ref().0;
     let index = targets.binary_search_by_key(&id, |target| &target.id).map_err(|_| {
         let known = targets.iter().map(|target| target.id.as_str());
         source.error(span, format!("there is no target {id}{}", suggestion_suffix(id.as_str(), known)))
@@ -208,8 +212,8 @@ fn check_change(
 
 /// Returns the reason why the change cannot be applied to this target, if there is one.
 fn change_error(change: ActionKind, then: &ThenText, id: &TargetId, kind: &TargetKind) -> Option<String> {
-    let (is_pool_key, is_number_key) =
-        (then.add_slots.is_some() || then.set_slots.is_some(), then.add.is_some() || then.set.is_some());
+    let is_pool_key = then.add_slots.is_some() || then.set_slots.is_some();
+    let is_number_key = then.add.is_some() || then.set.is_some();
     match (change, kind) {
         (_, TargetKind::Number { .. }) if is_pool_key => {
             Some(format!("{id} is a number: use `add` or `set`"))

@@ -32,20 +32,26 @@ pub(super) fn policy_action_note(
 pub(super) fn conflict_warning(policy: &Policy, all: &[Policy]) -> Option<String> {
     let action = policy.action.as_ref()?;
     let is_goal = matches!(policy.condition, Condition::Goal(_));
-    let removes = (is_goal || matches!(action.change, ActionKind::AddSlots(..0) | ActionKind::SetSlots(_)))
+    let can_shrink = is_goal || matches!(action.change, ActionKind::AddSlots(..0) | ActionKind::SetSlots(_));
+    let removes_slots = can_shrink
         && action.controls.down.way == DirectionState::Open
         && policy.calendar_bound().is_none()
         && action.controls.mode == PolicyMode::Act;
+    if !removes_slots {
+        return None;
+    }
     // Two goals get one warning.
     let is_rival = |other: &Policy| {
         !(is_goal && matches!(other.condition, Condition::Goal(_)) && other.name <= policy.name)
     };
     let sizes_the_pool = |other: &&Policy| {
-        let scales =
-            |it: &&PolicyAction| it.change == ActionKind::Scale && it.controls.mode == PolicyMode::Act;
-        other.action.as_ref().filter(scales).is_some() && is_rival(other) && may_share_a_target(policy, other)
+        let scales = other.action.as_ref().is_some_and(|action| {
+            action.change == ActionKind::Scale && action.controls.mode == PolicyMode::Act
+        });
+        scales && is_rival(other) && may_share_a_target(policy, other)
     };
-    let (name, other) = (&policy.name, &all.iter().filter(|_| removes).find(sizes_the_pool)?.name);
+    let name = &policy.name;
+    let other = &all.iter().find(sizes_the_pool)?.name;
     Some(if is_goal {
         format!(
             "policies {name} and {other} both size the same pool; unless their schedules differ, they undo each other"
@@ -62,14 +68,18 @@ pub(super) fn conflict_warning(policy: &Policy, all: &[Policy]) -> Option<String
 /// reading can show that this counter includes the jobs of other pools.
 pub(super) fn wider_series_warning(policy: &Policy) -> Option<String> {
     let Condition::Goal(goal) = &policy.condition else { return None };
-    let finished = &goal.completions.as_ref().filter(|_| !goal.counts_arrivals)?.selector;
+    if goal.counts_arrivals {
+        return None;
+    }
+    let finished = &goal.completions.as_ref()?.selector;
     let waiting = &goal.backlog.selector;
     let running = &goal.running.as_ref()?.selector;
     // A source or a label of its own may select the same jobs, as a DAG's name does for its pool.
-    let has_own_filter = finished.source.is_some() && finished.source != waiting.source
-        || finished.attributes.keys().any(|label| {
-            !waiting.attributes.contains_key(label) && !matches!(label.as_str(), "state" | "status")
-        });
+    let has_own_source = finished.source.is_some() && finished.source != waiting.source;
+    let has_own_label = finished.attributes.keys().any(|label| {
+        !waiting.attributes.contains_key(label) && !matches!(label.as_str(), "state" | "status")
+    });
+    let has_own_filter = has_own_source || has_own_label;
     let is_lacking = |label: &&String| {
         let value = waiting.attributes.get(*label);
         // Labels that differ between the two gauges select a state, and not a pool.
@@ -77,8 +87,11 @@ pub(super) fn wider_series_warning(policy: &Policy) -> Option<String> {
             && finished.attributes.get(*label).map_or(!has_own_filter, |own| Some(own) != value)
     };
     let lacks_source = waiting.source.is_some() && finished.source.is_none() && !has_own_filter;
-    let label =
-        waiting.attributes.keys().find(is_lacking).map(String::as_str).or(lacks_source.then_some("source"))?;
+    let label = match waiting.attributes.keys().find(is_lacking) {
+        Some(label) => label.as_str(),
+        None if lacks_source => "source",
+        None => return None,
+    };
     Some(format!(
         "policy {} selects its gauges by a `{label}` that `completions` lacks; if that counts other pools, jobs wait too \
          long without a page; select only this pool's jobs, or leave out `completions` and what needs it",
@@ -114,16 +127,19 @@ pub(super) fn may_share_a_target(one: &Policy, other: &Policy) -> bool {
 
 /// Returns whether two templates may cover the same target, judging by the text before their first `*`.
 fn patterns_may_overlap(one: &Policy, other: &Policy) -> bool {
-    let excepts = |one: &Policy, other: &Policy| {
-        one.for_each
-            .as_ref()
-            .zip(other.for_each.as_ref())
-            .is_some_and(|(one, other)| one.except.contains(&other.target))
-    };
-    let is_excepted = excepts(one, other) || excepts(other, one);
-    let [one, other] =
-        [one, other].map(|it| it.for_each.as_ref().and_then(|it| it.target.split('*').next()).unwrap_or(""));
-    (one.starts_with(other) || other.starts_with(one)) && !is_excepted
+    if let (Some(one), Some(other)) = (&one.for_each, &other.for_each)
+        && (one.except.contains(&other.target) || other.except.contains(&one.target))
+    {
+        return false;
+    }
+    let one = literal_prefix(one);
+    let other = literal_prefix(other);
+    one.starts_with(other) || other.starts_with(one)
+}
+
+/// Returns the text before the first `*` of a template's `for_each` pattern.
+fn literal_prefix(policy: &Policy) -> &str {
+    policy.for_each.as_ref().and_then(|each| each.target.split('*').next()).unwrap_or("")
 }
 
 /// Warns about a template that can change all its targets at once. A single cause, such as a database outage,
@@ -139,18 +155,27 @@ fn unbounded_change_note(policy: &Policy, action: &PolicyAction, genesis: &Genes
         && action.change != ActionKind::Notify
         && policy.calendar_bound().is_none()
         && action.controls.changing_milli.is_none();
-    changes_all.then(|| format!("policy {} does not limit how many of its targets change at once; set `changing_at_once = 0.1` to \
-         limit it to 10%", policy.name))
+    if !changes_all {
+        return None;
+    }
+    Some(format!(
+        "policy {} does not limit how many of its targets change at once; set `changing_at_once = 0.1` to \
+         limit it to 10%",
+        policy.name
+    ))
 }
 
 /// Warns about a policy that pauses or resumes a CronJob, as far as the target's name shows that it is one.
 pub(super) fn cron_job_note(policy: &Policy) -> Option<String> {
     let action = policy.action.as_ref()?;
-    let each = policy.for_each.as_ref().filter(|_| policy.acts_on_each_target());
-    let target = each.map_or(action.target.as_str(), |each| each.target.as_str());
+    let target = match &policy.for_each {
+        Some(each) if policy.acts_on_each_target() => each.target.as_str(),
+        Some(_) | None => action.target.as_str(),
+    };
     let is_switch =
         matches!(action.change, ActionKind::Pause | ActionKind::Resume | ActionKind::ResumeManualPause);
-    (is_switch && target.split('/').any(|part| matches!(part, "cronjob" | "cronjobs"))).then(|| {
+    let is_cron_job = target.split('/').any(|part| matches!(part, "cronjob" | "cronjobs"));
+    (is_switch && is_cron_job).then(|| {
         format!(
             "policy {} can suspend or resume a CronJob; when it is resumed, Kubernetes starts its last missed run at once, \
              unless that is older than its `startingDeadlineSeconds`",
@@ -185,7 +210,7 @@ pub(super) fn false_reading_note(policy: &Policy) -> Option<String> {
 
 /// Warns that a witness also guards a fallback. Otherwise one source could cause a plan by falling silent.
 fn fallback_note(name: &str, action: &PolicyAction) -> Option<String> {
-    let witness = action.witnesses.first().filter(|_| action.controls.fallback.is_some())?;
+    let (Some(_), Some(witness)) = (&action.controls.fallback, action.witnesses.first()) else { return None };
     Some(format!(
         "policy {name} applies its fallback only while its witness {witness} has a finding; to act on missing data alone, \
          add a policy with `absent`"
@@ -193,7 +218,8 @@ fn fallback_note(name: &str, action: &PolicyAction) -> Option<String> {
 }
 
 fn never_acts_note(name: &str, action: &PolicyAction) -> Option<String> {
-    let (mode, up, down) = (action.controls.mode, action.controls.up.way, action.controls.down.way);
+    let up = action.controls.up.way;
+    let down = action.controls.down.way;
     let is_paused = match (action.change, up, down) {
         (ActionKind::AddSlots(slots), DirectionState::Paused, _) if slots > 0 => true,
         (ActionKind::AddSlots(slots), _, DirectionState::Paused) if slots < 0 => true,
@@ -202,7 +228,7 @@ fn never_acts_note(name: &str, action: &PolicyAction) -> Option<String> {
             false
         }
     };
-    match (is_paused, mode) {
+    match (is_paused, action.controls.mode) {
         (true, PolicyMode::Act | PolicyMode::Shadow) => Some(format!(
             "policy {name} never acts: `up = false` or `down = false` disables the direction in which \
                  it would change its target"
@@ -248,7 +274,8 @@ pub fn warnings_under_rules(genesis: &Genesis) -> Vec<String> {
 fn rollback_note(policy: &Policy, genesis: &Genesis) -> Option<String> {
     let action = policy.action.as_ref().filter(|action| action.controls.if_worse == IfWorse::Rollback)?;
     let template = genesis.templates().iter().find(|template| template.policy.name == policy.name);
-    let target = genesis.target(&action.target).or_else(|| genesis.targets.get(*template?.targets.first()?));
+    let first_of_template = || genesis.targets.get(*template?.targets.first()?);
+    let target = genesis.target(&action.target).or_else(first_of_template);
     adds_capacity(policy, target.map(|target| &target.kind)).then(|| {
         format!(
             "policy {} rolls back the slots that it added if {} keeps getting worse after a plan, although a growing \
@@ -275,7 +302,9 @@ fn oscillation_note(policy: &Policy, action: &PolicyAction, all: &[Policy]) -> O
     };
     all.iter().filter(acts_elsewhere).find_map(|other| {
         let both = read(other).into_iter().find(|one| own.iter().any(|own| own.selector == one.selector))?;
-        let (name, other, series) = (&policy.name, &other.name, both.selector.name);
+        let name = &policy.name;
+        let other = &other.name;
+        let series = both.selector.name;
         Some(format!(
             "policies {name} and {other} both read {series} and may oscillate: when {other} reduces \
              the load, {name} removes slots, and the load returns; replace both with a `goal` that has \

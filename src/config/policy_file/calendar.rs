@@ -102,18 +102,25 @@ pub(super) fn check_calendars(
 
 /// Returns a warning for each calendar whose valid periods or time zone rarely mean what they say.
 pub(super) fn calendar_warnings(calendars: &BTreeMap<String, Calendar>) -> impl Iterator<Item = String> {
-    calendars.iter().flat_map(|(name, calendar)| {
-        let of_once = calendar.once.iter().filter_map(|(_, to)| u16::try_from(to % u64::from(MINUTES_PER_DAY)).ok());
-        let mut ends = calendar.weekly.iter().map(|period| period.to).chain(of_once);
-        let short = ends.find(|end| end % 60 == 59).map(|end| {
+    let mut warnings = Vec::new();
+    for (name, calendar) in calendars {
+        // Each end is a minute of the day.
+        let one_off_ends =
+            calendar.once.iter().filter_map(|(_, to)| u16::try_from(to % u64::from(MINUTES_PER_DAY)).ok());
+        let mut ends = calendar.weekly.iter().map(|period| period.to).chain(one_off_ends);
+        if let Some(end) = ends.find(|end| end % 60 == 59) {
             let written = format_minutes(end);
             let meant = format_minutes(end + 1);
-            format!("calendar {name} has a period that ends at {written}, which leaves out that minute; to include it, write {meant}")
-        });
+            warnings.push(format!(
+"calendar {name} has a period that ends at {written}, which leaves out that minute; to include it, write {meant}"
+));
+        }
         let zone = &calendar.zone.name;
-        let surprise = zone_surprise(zone).map(|why| format!("calendar {name} has the time zone {zone}, {why}"));
-        short.into_iter().chain(surprise)
-    })
+        if let Some(why) = zone_surprise(zone) {
+            warnings.push(format!("calendar {name} has the time zone {zone}, {why}"));
+        }
+    }
+    warnings.into_iter()
 }
 
 fn zone_surprise(zone: &str) -> Option<&'static str> {
@@ -161,18 +168,30 @@ fn check_weekly(
     Ok(WeeklyPeriod { days: bits, from: time(from)?, to: time(to)? })
 }
 
+/// Parses a day or a range of days into one bit for each day. A range may wrap around, as `fri-mon` does.
 fn parse_days(text: &str) -> Option<u8> {
     let index = |name: &str| DAY_NAMES.iter().position(|day| day.eq_ignore_ascii_case(name));
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last) = (index(first)?, index(last)?);
-    Some((0..=(last + 7 - first) % 7).fold(0, |bits, step| bits | 1 << ((first + step) % 7)))
+    let first = index(first)?;
+    let last = index(last)?;
+    let later_days = (last + 7 - first) % 7;
+    let mut bits = 0;
+    for day in first..=first + later_days {
+        bits |= 1 << (day % 7);
+    }
+    Some(bits)
 }
 
+/// Parses `HH:MM` into minutes since midnight. The latest time is `24:00`.
 fn parse_time_of_day(text: &str) -> Option<u16> {
-    let (hours, minutes) =
-        text.split_once(':').filter(|(hours, minutes)| minutes.len() == 2 && !hours.starts_with('+'))?;
-    let (hours, minutes): (u8, u8) = (hours.parse().ok()?, minutes.parse().ok()?);
-    Some(u16::from(hours) * 60 + u16::from(minutes)).filter(|total| minutes < 60 && *total <= MINUTES_PER_DAY)
+    let (hours, minutes) = text.split_once(':')?;
+    if minutes.len() != 2 || hours.starts_with('+') {
+        return None;
+    }
+    let hours: u8 = hours.parse().ok()?;
+    let minutes: u8 = minutes.parse().ok()?;
+    let total = u16::from(hours) * 60 + u16::from(minutes);
+    (minutes < 60 && total <= MINUTES_PER_DAY).then_some(total)
 }
 
 fn check_once(OnceText { from, to }: &OnceText, source: ConfigText<'_>) -> Result<(u64, u64), ConfigError> {
@@ -192,9 +211,11 @@ fn parse_local_minute(text: &str, is_end: bool) -> Option<u64> {
     let midnight = Offset::UTC.to_timestamp(DateTime::from(date.parse::<Date>().ok()?)).ok()?;
     let minutes = match time {
         Some(time) => parse_time_of_day(time).or_else(|| parse_time_of_day(time.strip_suffix(":00")?))?,
-        None => u16::from(is_end) * MINUTES_PER_DAY,
+        None if is_end => MINUTES_PER_DAY,
+        None => 0,
     };
-    u64::try_from(midnight.checked_add(SignedDuration::from_mins(minutes.into())).ok()?.as_second() / 60).ok()
+    let moment = midnight.checked_add(SignedDuration::from_mins(minutes.into())).ok()?;
+    u64::try_from(moment.as_second() / 60).ok()
 }
 
 fn parse_instant(text: &str) -> Option<UnixMillis> {
@@ -204,7 +225,9 @@ fn parse_instant(text: &str) -> Option<UnixMillis> {
 /// Parses an entry such as `2027-03-28T01:00:00Z +02:00`.
 fn parse_offset(text: &str) -> Option<(UnixMillis, i16)> {
     let (from, offset) = text.split_once(' ')?;
-    let (sign, size) =
-        offset.strip_prefix('+').map(|size| (1, size)).or_else(|| Some((-1, offset.strip_prefix('-')?)))?;
+    let (sign, size) = match offset.strip_prefix('+') {
+        Some(size) => (1, size),
+        None => (-1, offset.strip_prefix('-')?),
+    };
     Some((parse_instant(from)?, sign * parse_time_of_day(size)?.cast_signed()))
 }

@@ -82,7 +82,9 @@ impl PolicyText {
             let has_series = self.series.is_some() || self.statistic.is_some() || self.combine.is_some();
             return failing::check_failing(failing, when.get_ref(), has_series, source);
         }
-        if let Some(goal) = when.get_mut().goal.take_if(|_| self.series.is_none()) {
+        if self.series.is_none()
+            && let Some(goal) = when.get_mut().goal.take()
+        {
             if self.statistic.is_some() || self.combine.is_some() {
                 return Err(source.error(whole, "a goal without `series` takes no `statistic` or `combine`"));
             }

@@ -29,7 +29,9 @@ impl ConservationText {
         let term = |TermText { name, attributes }: TermText| {
             check_series(SeriesText { name, source: Some(self.source.clone()), attributes }, source)
         };
-        let (selector, outflow, stock) = (term(self.inflow)?, term(self.outflow)?, term(self.stock)?);
+        let selector = term(self.inflow)?;
+        let outflow = term(self.outflow)?;
+        let stock = term(self.stock)?;
         let tolerance = self.tolerance.get_ref().0;
         if tolerance < Quantity::ZERO {
             return Err(source.error(self.tolerance.span(), "tolerance must not be below zero"));

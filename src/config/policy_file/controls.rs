@@ -134,15 +134,13 @@ fn check_plans_per_hour(
     given: Option<&Spanned<u32>>,
     source: ConfigText<'_>,
 ) -> Result<Option<u32>, ConfigError> {
-    match given.map(|given| (*given.get_ref(), given.span())) {
-        Some((0, index)) => {
-            let message = "a limit on plans per hour must be at least 1; to pause a policy, set `mode = \"shadow\"` \
+    let Some(given) = given else { return Ok(None) };
+    if *given.get_ref() == 0 {
+        let message = "a limit on plans per hour must be at least 1; to pause a policy, set `mode = \"shadow\"` \
                  or `up = false`";
-            Err(source.error(index, message))
-        }
-        Some((most, _)) => Ok(Some(most)),
-        None => Ok(None),
+        return Err(source.error(given.span(), message));
     }
+    Ok(Some(*given.get_ref()))
 }
 
 fn check_delay(given: Option<&Spanned<DurationText>>, source: ConfigText<'_>) -> Result<Millis, ConfigError> {

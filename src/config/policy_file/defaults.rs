@@ -170,10 +170,13 @@ impl PolicyFile {
         known: &Genesis,
         bound: &BTreeMap<TargetId, Vec<PublicKey>>,
     ) -> Result<Self, IncompleteTarget> {
+        if bound.is_empty() {
+            return Ok(self);
+        }
         let all = all_siblings(known);
         let mut keys = BTreeMap::new();
         let mut entries = self.entries(known);
-        for entry in entries.iter_mut().filter(|entry| entry.needs_bound_keys() && !bound.is_empty()) {
+        for entry in entries.iter_mut().filter(|entry| entry.needs_bound_keys()) {
             let key = *keys
                 .entry(entry.group())
                 .or_insert_with(|| current_key(*entry.agent, &entry.key_sources(&all), bound));
@@ -191,16 +194,19 @@ impl PolicyFile {
     #[doc(hidden)]
     #[must_use]
     pub fn note_on_kept_relays(&self, known: &Genesis) -> Option<String> {
-        let kept = [
-            ("relay", !self.mentions.relays && !known.relays.is_empty()),
-            ("source", !self.mentions.sources && !known.sources.is_empty()),
-        ];
-        let (key, _) = kept.into_iter().find(|(_, is_kept)| *is_kept)?;
+        let key = if !self.mentions.relays && !known.relays.is_empty() {
+            "relay"
+        } else if !self.mentions.sources && !known.sources.is_empty() {
+            "source"
+        } else {
+            return None;
+        };
         Some(format!(
             "the file has no [[{key}]], so the cluster's {key}s stay as they are; `{key} = []` on its first line removes them"
         ))
     }
 
+    /// Returns an entry for each target and pattern of the file, with its siblings in `known`.
     fn entries(&mut self, known: &Genesis) -> Vec<Entry<'_>> {
         let mut rows: BTreeMap<usize, Vec<Sibling>> = BTreeMap::new();
         for target in &self.targets {

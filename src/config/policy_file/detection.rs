@@ -44,10 +44,14 @@ impl WhenText {
                 combine: SeriesAggregation::Sum,
             })
         };
-        let (unusual, burns) = (self.unusual.take(), self.burns.take());
-        let (reaches, stalls) = (self.reaches.take(), self.stalls_while.take());
+        let unusual = self.unusual.take();
+        let burns = self.burns.take();
+        let reaches = self.reaches.take();
+        let stalls = self.stalls_while.take();
         let sensitivity = self.sensitivity.take();
-        if let Some(sensitivity) = sensitivity.as_ref().filter(|_| unusual.is_none()) {
+        if unusual.is_none()
+            && let Some(sensitivity) = &sensitivity
+        {
             return Err(source.error(sensitivity.span(), "`sensitivity` can only be used with `unusual`"));
         }
         let (span, detection) = match (unusual, burns, reaches, stalls) {
@@ -57,7 +61,8 @@ impl WhenText {
                 (span, apply_sensitivity(unusual.into_inner(), sensitivity, source)?)
             }
             (None, Some(burns), None, None) => {
-                let (span, BurnsText { objective, of }) = (burns.span(), burns.into_inner());
+                let span = burns.span();
+                let BurnsText { objective, of } = burns.into_inner();
                 let share = objective.get_ref().0;
                 if share <= Quantity::ZERO || share >= Quantity::ONE {
                     let message = "`objective` is the target success rate and must be above 0 and below 1";
@@ -66,7 +71,8 @@ impl WhenText {
                 (span, DetectorSpec::BurnRate { objective: share, of: beside(of, Statistic::Increase)? })
             }
             (None, None, Some(reaches), None) => {
-                let (span, ReachesText { limit, within }) = (reaches.span(), reaches.into_inner());
+                let span = reaches.span();
+                let ReachesText { limit, within } = reaches.into_inner();
                 (span, DetectorSpec::Limit { limit: limit.0, within: within.0 })
             }
             (None, None, None, Some(backlog)) => {
@@ -81,7 +87,9 @@ impl WhenText {
             let message = "a detector learns its own thresholds, so it can only be combined with `for`";
             return Err(source.error(span, message));
         }
-        if let Some(hold) = self.hold.as_ref().filter(|_| detection.fires_on_single_value()) {
+        if let Some(hold) = &self.hold
+            && detection.fires_on_single_value()
+        {
             let message =
                 "this `unusual` detector triggers on a single value and has no duration; remove `for`";
             return Err(source.error(hold.span(), message));

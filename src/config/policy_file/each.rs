@@ -5,7 +5,7 @@
 //! in `id` is rejected.
 
 use serde::de::DeserializeOwned;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 use toml::Spanned;
 
 use super::{
@@ -56,34 +56,48 @@ pub(super) fn check_targets(
     Ok(targets.into_values().collect())
 }
 
+/// A row of an `each` list that is not a valid target.
+struct InvalidRow {
+    id: String,
+    span: Range<usize>,
+    why: String,
+}
+
+/// Returns the target of each row. The error is that of the first invalid row, and names all rows that share it.
 fn check_rows(
     table: &TargetTableText,
     rows: &[Spanned<RowText>],
     index: usize,
     source: ConfigText<'_>,
 ) -> Result<Vec<FileTarget>, ConfigError> {
-    let (mut targets, mut faults) = (Vec::new(), Vec::new());
+    let mut targets = Vec::new();
+    let mut invalid_rows = Vec::new();
     for row in rows {
         let text = table.apply_row(row, source)?;
         let id = text.id.get_ref().clone();
         // Pass an empty text: computing an error's line number scans the whole text, and every row may have
         // an error.
-        let checked = text.into_file_target(index, ConfigText { text: "", ..source });
-        let filled = checked.map_err(|error| error.message().to_owned()).and_then(|mut target| {
-            target
-                .seen
-                .iter_mut()
-                .try_for_each(|series| series.fill_placeholders(&target.id, &target.labels))?;
-            Ok(target)
-        });
-        match filled {
-            Ok(target) => targets.push(FileTarget { row: Some(row.span()), ..target }),
-            Err(why) => faults.push((why, id, row.span())),
-        }
+        let why = match text.into_file_target(index, ConfigText { text: "", ..source }) {
+            Ok(mut target) => {
+                let filled = target
+                    .seen
+                    .iter_mut()
+                    .try_for_each(|series| series.fill_placeholders(&target.id, &target.labels));
+                let Err(why) = filled else {
+                    targets.push(FileTarget { row: Some(row.span()), ..target });
+                    continue;
+                };
+                why
+            }
+            Err(error) => error.message().to_owned(),
+        };
+        invalid_rows.push(InvalidRow { id, span: row.span(), why });
     }
-    let Some((why, _, span)) = faults.first() else { return Ok(targets) };
-    let alike: Vec<&String> = faults.iter().filter(|(other, ..)| other == why).map(|(_, id, _)| id).collect();
-    let (count, all, names) = (alike.len(), rows.len(), format_truncated_names(&alike));
+    let Some(InvalidRow { why, span, .. }) = invalid_rows.first() else { return Ok(targets) };
+    let alike: Vec<&String> = invalid_rows.iter().filter(|row| row.why == *why).map(|row| &row.id).collect();
+    let count = alike.len();
+    let all = rows.len();
+    let names = format_truncated_names(&alike);
     Err(source.error(span.clone(), format!("{count} of the table's {all} targets ({names}): {why}")))
 }
 

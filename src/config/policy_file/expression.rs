@@ -154,7 +154,10 @@ pub(super) fn resolve_policy_references(
                 first.get_or_insert_with(|| asked.indicator.clone());
             }
         }
-        if let Some(first) = first.filter(|_| expression.names().is_empty()) {
+        // An expression without inputs has only a placeholder indicator so far.
+        if expression.names().is_empty()
+            && let Some(first) = first
+        {
             policies[asking].indicator = first;
         }
     }
@@ -368,7 +371,7 @@ impl ExpressionCompiler<'_> {
         // Users never write the parser's internal names for operators, so suggest no alternative for those.
         let is_written = name.starts_with(|first: char| first.is_ascii_alphabetic());
         let known = ["min", "max", "abs", "found"].into_iter();
-        let near = closest_name(name, known).filter(|_| is_written);
+        let near = if is_written { closest_name(name, known) } else { None };
         let why = near.map_or_else(
             || UNSUPPORTED_SYNTAX.to_owned(),
             |near| format!("there is no function {name}; did you mean {near}?"),
@@ -451,8 +454,10 @@ fn offset_in_raw_string(raw: &str, at: usize) -> usize {
     let mut passed = 0;
     while let Some(rest) = raw.get(index..) {
         let escaped = if has_escapes { rest.strip_prefix('\\') } else { None };
-        let is_continued = escaped.is_some_and(|escaped| escaped.starts_with([' ', '\t', '\r', '\n']));
-        if let Some(escaped) = escaped.filter(|_| is_continued) {
+        // A backslash before white space continues the line, and neither is part of the value.
+        if let Some(escaped) = escaped
+            && escaped.starts_with([' ', '\t', '\r', '\n'])
+        {
             index += rest.len() - escaped.trim_start().len();
             continue;
         }

@@ -57,8 +57,9 @@ impl NameLocations {
 /// Returns a note for each pattern of a freeze or a proposer that matches no target, which is usually a typo.
 pub(super) fn unmatched_pattern_notes(genesis: &Genesis) -> impl Iterator<Item = String> {
     let Governance { calendars, proposers, .. } = &genesis.governance;
-    let freezes = calendars.iter().map(|(name, it)| ("calendar", name, &it.freezes));
-    let tables = freezes.chain(proposers.iter().map(|(name, it)| ("proposer", name, &it.targets)));
+    let freezes = calendars.iter().map(|(name, calendar)| ("calendar", name, &calendar.freezes));
+    let tables =
+        freezes.chain(proposers.iter().map(|(name, proposer)| ("proposer", name, &proposer.targets)));
     tables.flat_map(move |(table, name, patterns)| {
         let is_unmatched = |glob: &&String| {
             !genesis.present_targets().any(|(_, target)| matches_glob(glob, &target.id))
@@ -67,7 +68,7 @@ pub(super) fn unmatched_pattern_notes(genesis: &Genesis) -> impl Iterator<Item =
         patterns
             .iter()
             .filter(is_unmatched)
-            .map(move |it| format!("{table} {name}: the pattern {it:?} matches no target"))
+            .map(move |pattern| format!("{table} {name}: the pattern {pattern:?} matches no target"))
     })
 }
 
@@ -76,12 +77,13 @@ pub(super) fn check_governance(
     file: &PolicyFileText,
     source: ConfigText<'_>,
 ) -> Result<(Governance, NameLocations), ConfigError> {
-    let (text, defaults) = (&file.proposals, ProposalSettings::default());
+    let text = &file.proposals;
+    let defaults = ProposalSettings::default();
     let proposals = ProposalSettings {
         approvals: text.approvals.unwrap_or(defaults.approvals),
-        approve_within: text.approve_within.map_or(defaults.approve_within, |it| it.0),
-        max_hold: text.max_hold.map_or(defaults.max_hold, |it| it.0),
-        verify_within: text.verify_within.map_or(defaults.verify_within, |it| it.0),
+        approve_within: text.approve_within.map_or(defaults.approve_within, |DurationText(given)| given),
+        max_hold: text.max_hold.map_or(defaults.max_hold, |DurationText(given)| given),
+        verify_within: text.verify_within.map_or(defaults.verify_within, |DurationText(given)| given),
     };
     let ha_labels = file.cycle.as_ref().and_then(|cycle| cycle.get_ref().ha_labels.as_ref());
     let mut governance = Governance {
@@ -90,7 +92,8 @@ pub(super) fn check_governance(
         calendars: check_calendars(&file.calendar, &file.time_zone, source)?,
         ..Governance::default()
     };
-    let mut names: Vec<_> = file.calendar.iter().map(|it| ("calendar", it.name.clone())).collect();
+    let mut names: Vec<_> =
+        file.calendar.iter().map(|calendar| ("calendar", calendar.name.clone())).collect();
     names.extend(ha_labels.map(|labels| ("cycle", Spanned::new(labels.span(), String::new()))));
     names.extend(file.pattern.iter().map(|pattern| ("pattern", pattern.target.clone())));
     for text in &file.proposer {
@@ -113,18 +116,17 @@ pub(super) fn check_governance(
         names.push(("proposer", text.name.clone()));
     }
     for policy in file.policy.iter().map(Spanned::get_ref) {
-        let then = policy.then.as_ref().map(Spanned::get_ref);
-        let schedule = then
-            .map(|then| check_schedule(then.during.as_ref(), then.outside.as_ref(), source))
-            .transpose()?;
-        governance
-            .schedules
-            .extend(schedule.flatten().map(|schedule| (policy.name.get_ref().clone(), schedule)));
-        governance.pages.extend(policy.page.then(|| policy.name.get_ref().clone()));
-        if let Some(share) = then.and_then(|then| then.max_paused.as_ref()) {
-            governance
-                .pause_caps
-                .insert(policy.name.get_ref().clone(), check_fraction("max_paused", share, source)?);
+        let name = policy.name.get_ref();
+        if policy.page {
+            governance.pages.insert(name.clone());
+        }
+        if let Some(then) = policy.then.as_ref().map(Spanned::get_ref) {
+            if let Some(schedule) = check_schedule(then.during.as_ref(), then.outside.as_ref(), source)? {
+                governance.schedules.insert(name.clone(), schedule);
+            }
+            if let Some(fraction) = &then.max_paused {
+                governance.pause_caps.insert(name.clone(), check_fraction("max_paused", fraction, source)?);
+            }
         }
         names.push(("policy", policy.name.clone()));
     }
@@ -136,10 +138,14 @@ pub(super) fn check_schedule(
     outside: Option<&Spanned<String>>,
     source: ConfigText<'_>,
 ) -> Result<Option<Schedule>, ConfigError> {
-    if let Some(outside) = outside.filter(|_| during.is_some()) {
-        return Err(source.error(outside.span(), "use only one of `during` and `outside`"));
+    let schedule =
+        |name: &Spanned<String>, is_during| Schedule { calendar: name.get_ref().clone(), is_during };
+    match (during, outside) {
+        (Some(_), Some(outside)) => {
+            Err(source.error(outside.span(), "use only one of `during` and `outside`"))
+        }
+        (Some(during), None) => Ok(Some(schedule(during, true))),
+        (None, Some(outside)) => Ok(Some(schedule(outside, false))),
+        (None, None) => Ok(None),
     }
-    Ok(during
-        .or(outside)
-        .map(|name| Schedule { calendar: name.get_ref().clone(), is_during: during.is_some() }))
 }

@@ -21,9 +21,11 @@ const DAY: Millis = Millis::from_secs(86_400);
 
 pub(super) fn opposition_warnings(genesis: &Genesis) -> Vec<String> {
     let acting = genesis.declarations().filter_map(|(policy, _)| {
-        // A goal engages and releases its brake in turn.
-        let action = policy.action.as_ref().filter(|_| !matches!(policy.condition, Condition::Brake { .. }));
-        Some((policy, action.filter(|action| action.controls.mode == PolicyMode::Act)?))
+        if matches!(policy.condition, Condition::Brake { .. }) {
+            return None; // A goal engages and releases its brake in turn.
+        }
+        let action = policy.action.as_ref()?;
+        (action.controls.mode == PolicyMode::Act).then_some((policy, action))
     });
     let acting = Vec::from_iter(acting);
     let mut warnings = Vec::new();
@@ -47,16 +49,15 @@ pub(super) fn opposition_warnings(genesis: &Genesis) -> Vec<String> {
 
 fn describe(one: &Policy, other: &Policy) -> String {
     let has_calendar = one.calendar_condition().is_some() || other.calendar_condition().is_some();
+    let sets_size = one
+        .action
+        .as_ref()
+        .is_some_and(|action| matches!(action.change, ActionKind::AddSlots(_) | ActionKind::SetSlots(_)));
     let advice = if one.calendar_bound().is_some() && other.calendar_bound().is_some() {
         "give them calendars that do not overlap"
     } else if one.calendar_bound().or(other.calendar_bound()).is_some() {
         "a bound holds for other policies only under rules 4"
-    } else if has_calendar
-        && one
-            .action
-            .as_ref()
-            .is_some_and(|action| matches!(action.change, ActionKind::AddSlots(_) | ActionKind::SetSlots(_)))
-    {
+    } else if has_calendar && sets_size {
         "let the calendar set `min` or `max` instead of a size"
     } else if has_calendar {
         "limit the other one with `during` or `outside`"
@@ -86,9 +87,9 @@ fn undoes(up: &PolicyAction, down: &PolicyAction, kind: Option<&TargetKind>) -> 
     };
     // A delay before reversals shows that the author expects the two to take turns.
     let take_turns = up.controls.up.after_reversal.max(down.controls.down.after_reversal) > Millis::ZERO;
-    highest > lowest
-        && !take_turns
-        && [up.controls.up.way, down.controls.down.way] == [DirectionState::Open; 2]
+    let are_both_enabled =
+        up.controls.up.way == DirectionState::Open && down.controls.down.way == DirectionState::Open;
+    highest > lowest && !take_turns && are_both_enabled
 }
 
 fn can_hold_together(one: &Policy, other: &Policy, genesis: &Genesis) -> bool {
@@ -102,7 +103,7 @@ fn can_hold_together(one: &Policy, other: &Policy, genesis: &Genesis) -> bool {
 
 /// Returns whether the condition of `one` is false while `other` has its symptom.
 fn excludes(one: &Policy, other: &Policy) -> bool {
-    let is_same_series = (&one.indicator, one.over) == (&other.indicator, other.over);
+    let is_same_series = one.indicator == other.indicator && one.over == other.over;
     match (&one.condition, &other.condition) {
         (
             Condition::Threshold { side: ThresholdSide::Below, enter: low, leave: low_until, .. },
@@ -129,18 +130,22 @@ fn overlap(schedules: &[Schedule], genesis: &Genesis) -> bool {
     let calendars = Vec::from_iter(calendars);
     let is_in_all =
         |time| calendars.iter().all(|(calendar, is_during)| calendar.contains(time) == Some(*is_during));
-    let has_overlap = |(from, until): (UnixMillis, UnixMillis)| {
+    let has_overlap = |from: UnixMillis, until: UnixMillis| {
         let next = |time: &UnixMillis| {
             calendars.iter().filter_map(|(calendar, _)| calendar.next_change(*time, until.since(*time))).min()
         };
         std::iter::successors(Some(from), next).any(is_in_all)
     };
-    let known_from =
-        calendars.iter().filter_map(|(calendar, _)| Some(calendar.zone.offsets.first()?.0)).max();
+    let first_offsets = calendars.iter().filter_map(|(calendar, _)| calendar.zone.offsets.first());
+    let known_from = first_offsets.map(|(from, _)| *from).max();
     let start = known_from.filter(|from| *from > UnixMillis::ZERO).unwrap_or(ANY_DATE);
-    let one_off = calendars.iter().flat_map(|(calendar, _)| &calendar.once).map(|(from, _)| {
-        let from = UnixMillis::new(from * 60_000);
-        (from.minus(DAY), from.plus(DAY.times(8)))
-    });
-    std::iter::once((start, start.plus(YEAR))).chain(one_off).any(has_overlap)
+    if has_overlap(start, start.plus(YEAR)) {
+        return true;
+    }
+    // A one-off period may lie outside that year.
+    let mut one_off_periods = calendars.iter().flat_map(|(calendar, _)| &calendar.once);
+    one_off_periods.any(|(first_minute, _)| {
+        let from = UnixMillis::new(first_minute * 60_000);
+        has_overlap(from.minus(DAY), from.plus(DAY.times(8)))
+    })
 }

@@ -29,7 +29,8 @@ impl PolicyText {
         source: ConfigText<'_>,
     ) -> Result<(Policy, Vec<usize>), ConfigError> {
         check_policy_name(&self.name, source)?;
-        let (name, then) = (self.name.clone(), self.then.take());
+        let name = self.name.clone();
+        let then = self.then.take();
         let for_each = self.for_each.take().map(|text| check_for_each(text, source)).transpose()?;
         let over = self.when.get_ref().period();
         if let Some(brake) = self.when.get_ref().goal.as_ref().and_then(|goal| goal.get_ref().brake.as_ref())
@@ -51,7 +52,8 @@ impl PolicyText {
 }
 
 fn check_for_each(text: Spanned<ForEachText>, source: ConfigText<'_>) -> Result<Box<ForEach>, ConfigError> {
-    let (span, ForEachText { target, except }) = (text.span(), text.into_inner());
+    let span = text.span();
+    let ForEachText { target, except } = text.into_inner();
     let for_each = ForEach { target: resolve_target_name(&target), except: resolve_names(&except) };
     for_each.check().map_err(|why| source.error(span, why))?;
     Ok(Box::new(for_each))

@@ -75,6 +75,9 @@ pub struct DiscoveryProposal {
     pub table: Option<String>,
 }
 
+/// The items that an engine lists, by target ID. Each has the values of its labels, and its state.
+type DiscoveredItems<'a> = BTreeMap<TargetId, (&'a Vec<String>, &'a DiscoveredState)>;
+
 impl EngineListing {
     fn id_pattern(&self) -> String {
         self.labels.iter().fold(self.prefix.clone(), |pattern, label| format!("{pattern}/{{{label}}}"))
@@ -96,7 +99,8 @@ impl EngineListing {
         &self,
         id: &TargetId,
         labels: &TargetLabels,
-        (values, found): (&Vec<String>, &DiscoveredState),
+        values: &[String],
+        found: DiscoveredState,
     ) -> Option<&'static str> {
         if let DiscoveredState::Contested(why) = found {
             return Some(why);
@@ -113,7 +117,9 @@ impl EngineListing {
         let mut keys: Vec<String> =
             labels.map(|(label, value)| format!("{label} = {}", quoted(value))).collect();
         let id = self.sanitized_target_id(values);
-        keys.extend((id.as_str() != self.unsanitized_id(values)).then(|| format!("id = \"{id}\"")));
+        if id.as_str() != self.unsanitized_id(values) {
+            keys.push(format!("id = \"{id}\""));
+        }
         if let Some((key, value)) = self.metric_label_if_needed(&id, values) {
             keys.push(format!("labels = {{ {key} = {} }}", quoted(&value)));
         }
@@ -149,48 +155,19 @@ impl EngineListing {
     ) -> Result<DiscoveryProposal, ConfigError> {
         let file = PolicyFile::parse(source.file, source.text)?;
         let mut proposal = DiscoveryProposal::default();
-        let mut new: BTreeMap<TargetId, _> =
-            self.found.iter().map(|one| (self.sanitized_target_id(one.0), one)).collect();
-        let actions = file.outline.declarations().filter_map(|(policy, _)| policy.action.as_ref());
-        let named: BTreeSet<_> = actions.map(|action| &action.target).collect();
-        let (mut edits, mut known, prefix) = (Vec::new(), BTreeSet::new(), format!("{}/", self.prefix));
-        for target in file.targets.iter().filter(|target| target.id.as_str().starts_with(&prefix)) {
-            let values: Option<Vec<String>> =
-                self.labels.iter().map(|label| target.labels.get(*label).cloned()).collect();
-            let listed = values.map_or_else(|| target.id.clone(), |values| self.sanitized_target_id(&values));
-            let mut keep = |why| proposal.passed_over.entry(why).or_default().push(target.id.clone());
-            match target.row.clone().filter(|row| source.text[row.clone()].starts_with('{')) {
-                _ if !in_scope(&target.id) => {}
-                _ if new.contains_key(&listed) => {
-                    self.note_for_existing_target(&target.id, &target.labels, new[&listed])
-                        .into_iter()
-                        .for_each(keep);
-                    proposal.unchanged += 1;
-                }
-                _ if named.contains(&target.id) => {
-                    keep(
-                        "no longer exists in the engine, but a policy refers to it; remove the target and \
-                         that policy by hand",
-                    );
-                }
-                None => keep(
-                    "no longer exists in the engine, but it is defined in a separate table; remove that \
-                     table by hand",
-                ),
-                Some(row) => {
-                    edits.extend(ranges_to_delete(source.text, row).map(|cut| (cut, String::new())));
-                    proposal.removed.insert(target.id.clone());
-                }
-            }
-            known.insert(listed);
-        }
+        let mut new: DiscoveredItems<'_> =
+            self.found.iter().map(|item @ (values, _)| (self.sanitized_target_id(values), item)).collect();
+        let mut edits = Vec::new();
+        let known =
+            self.review_existing_targets(&file, source.text, &new, &in_scope, &mut proposal, &mut edits);
         new.retain(|id, _| in_scope(id) && !known.contains(id));
         let has_pools = new.values().any(|(_, found)| matches!(found, DiscoveredState::Slots(_)));
         let defaults = if has_pools { DEFAULT_POOL_LIMITS } else { DEFAULT_SWITCH_STATE };
         let destination = self.find_destination_table(source, defaults)?;
-        let (screen, mut rows) = (CandidateValidator::new(&file, destination.table), String::new());
+        let validator = CandidateValidator::new(&file, destination.table);
+        let mut rows = String::new();
         for (id, (values, found)) in new {
-            let check = |slots| screen.rejection_reason(self.build_candidate(&id, values, slots));
+            let check = |slots| validator.rejection_reason(self.build_candidate(&id, values, slots));
             let objection = match *found {
                 _ if file.outline.covering_pattern(&id).is_some() => {
                     Some("needs no row, because a pattern covers it")
@@ -210,12 +187,65 @@ impl EngineListing {
             InsertPosition::InTable(offset) => edits.push((offset..offset, rows)),
             InsertPosition::NewTable(_) if rows.is_empty() => {}
             InsertPosition::NewTable(keys) => {
-                let (table, end) = (keys + more_keys, source.text.len());
+                let table = keys + more_keys;
+                let end = source.text.len();
                 edits.push((end..end, format!("\n[[target]]\n{table}each = [{rows}\n]\n")));
                 proposal.table = Some(table);
             }
         }
         Ok(DiscoveryProposal { text: apply_edits(source.text, edits), ..proposal })
+    }
+
+    /// Compares the file's targets of this kind with the `discovered` items, and adds `edits` that delete the rows of
+    /// those that no longer exist. Returns the IDs under which the engine would list the file's targets.
+    fn review_existing_targets(
+        &self,
+        file: &PolicyFile,
+        text: &str,
+        discovered: &DiscoveredItems<'_>,
+        in_scope: impl Fn(&TargetId) -> bool,
+        proposal: &mut DiscoveryProposal,
+        edits: &mut Vec<(Range<usize>, String)>,
+    ) -> BTreeSet<TargetId> {
+        let actions = file.outline.declarations().filter_map(|(policy, _)| policy.action.as_ref());
+        let named_by_policies: BTreeSet<_> = actions.map(|action| &action.target).collect();
+        let prefix = format!("{}/", self.prefix);
+        let mut known = BTreeSet::new();
+        for target in file.targets.iter().filter(|target| target.id.as_str().starts_with(&prefix)) {
+            let values: Option<Vec<String>> =
+                self.labels.iter().map(|label| target.labels.get(*label).cloned()).collect();
+            let listed_id =
+                values.map_or_else(|| target.id.clone(), |values| self.sanitized_target_id(&values));
+            let item = discovered.get(&listed_id);
+            known.insert(listed_id);
+            if !in_scope(&target.id) {
+                continue;
+            }
+            let mut pass_over = |why| proposal.passed_over.entry(why).or_default().push(target.id.clone());
+            if let Some((values, found)) = item {
+                if let Some(note) = self.note_for_existing_target(&target.id, &target.labels, values, **found)
+                {
+                    pass_over(note);
+                }
+                proposal.unchanged += 1;
+            } else if named_by_policies.contains(&target.id) {
+                pass_over(
+                    "no longer exists in the engine, but a policy refers to it; remove the target and \
+                     that policy by hand",
+                );
+            } else if let Some(row) = &target.row
+                && text[row.clone()].starts_with('{')
+            {
+                edits.extend(ranges_to_delete(text, row.clone()).map(|cut| (cut, String::new())));
+                proposal.removed.insert(target.id.clone());
+            } else {
+                pass_over(
+                    "no longer exists in the engine, but it is defined in a separate table; remove that \
+                     table by hand",
+                );
+            }
+        }
+        known
     }
 
     fn build_candidate(&self, id: &TargetId, values: &[String], slots: Option<u32>) -> TargetCandidate {
@@ -243,10 +273,10 @@ impl EngineListing {
     ) -> Result<DestinationTable, ConfigError> {
         for table in source.parse::<PolicyFileText>()?.target {
             let table = table.into_inner();
-            let open = table.each.as_ref().map(|list| list.span().start + 1);
-            if let Some(open) =
-                open.filter(|open| self.can_add_rows_to(&table) && !source.text[*open..].starts_with('['))
-            {
+            let Some(list) = &table.each else { continue };
+            let open = list.span().start + 1;
+            // A second bracket starts `[[target.each]]`, which has no list to insert into.
+            if self.can_add_rows_to(&table) && !source.text[open..].starts_with('[') {
                 let position = InsertPosition::InTable(end_of_line(source.text, open).unwrap_or(open));
                 return Ok(DestinationTable { table, position });
             }
@@ -296,7 +326,8 @@ fn ranges_to_delete(text: &str, row: Range<usize>) -> impl Iterator<Item = Range
 fn apply_edits(text: &str, mut edits: Vec<(Range<usize>, String)>) -> String {
     edits.sort_by_key(|(range, _)| (range.start, range.end));
     let newline = if text.contains("\r\n") { "\r\n" } else { "\n" };
-    let (mut result, mut copied) = (String::new(), 0);
+    let mut result = String::new();
+    let mut copied = 0;
     for (range, new) in edits {
         result += &text[copied..range.start.max(copied)];
         result += &new.replace('\n', newline);

@@ -58,7 +58,8 @@ pub(super) fn check_goal(
     if rest.has_non_detector_condition() || rest.has_detector() || has_modifier {
         return Err(source.error(text.span(), "a goal takes no other keys in `when`"));
     }
-    let (span, text) = (text.span(), text.into_inner());
+    let span = text.span();
+    let text = text.into_inner();
     let optional = |series: Option<SeriesText>, statistic| {
         series.map(|series| sum(series, statistic, source)).transpose()
     };
@@ -93,14 +94,14 @@ pub(super) fn check_brake(
     source: ConfigText<'_>,
 ) -> Result<(), ConfigError> {
     let BrakeText { target, on, off } = text.get_ref();
-    let message = match targets.iter().find(|it| it.id == *target).map(|it| &it.kind) {
+    let message = match targets.iter().find(|known| known.id == *target).map(|known| &known.kind) {
         Some(TargetKind::Choice { values, .. }) if values.contains(on) && values.contains(off) => {
             return Ok(());
         }
         Some(TargetKind::Choice { values, .. }) => format!("`on` and `off` must each be one of {values:?}"),
         Some(_) => format!("a brake must be a target of kind `choice`, but {target} is not"),
         None => {
-            let known = targets.iter().map(|it| it.id.as_str());
+            let known = targets.iter().map(|known| known.id.as_str());
             format!("there is no target {target}{}", suggestion_suffix(target.as_str(), known))
         }
     };

@@ -16,11 +16,12 @@ use super::{
     each, expression,
     fields::placeholder_key,
     governance, pattern,
-    text::{PolicyFileText, RelayText},
+    text::{ConservationText, PolicyFileText, PolicyText, RelayText},
     trust,
 };
 use quorate_documents::{
-    genesis::{Genesis, GenesisError},
+    genesis::{Genesis, GenesisError, Parameters},
+    policy::Policy,
     rules::Rules,
 };
 use quorate_runtime::config_file::{ConfigError, ConfigText};
@@ -37,57 +38,24 @@ impl PolicyFileText {
     pub(super) fn into_policy_file(self, source: ConfigText<'_>) -> Result<PolicyFile, ConfigError> {
         let rules = self.cycle.as_ref().and_then(|cycle| cycle.get_ref().rules.clone());
         let rules = rules.map(|number| check_rules(&number, source)).transpose()?;
-        let times = |rules| check_cycle(self.cycle.as_ref(), rules, source);
-        let (parameters, rules_1_parameters) =
-            (times(rules.unwrap_or(Rules::NEWEST))?, Box::new(times(Rules::OLDEST)?));
+        let parameters = check_cycle(self.cycle.as_ref(), rules.unwrap_or(Rules::NEWEST), source)?;
+        let rules_1_parameters = Box::new(check_cycle(self.cycle.as_ref(), Rules::OLDEST, source)?);
         let (mut governance, locations) = governance::check_governance(&self, source)?;
         let mentions = self.mentioned_tables();
         let patterns = pattern::check_patterns(self.pattern, source)?;
         governance.patterns = patterns.iter().map(|pattern| pattern.outline.clone()).collect();
         let targets = each::check_targets(self.target, source)?;
         let sources = trust::check_sources(self.source.unwrap_or_default(), source)?;
-        let mut names = BTreeMap::new();
-        let mut witnesses = Vec::new();
-        let mut keep_by_default = BTreeSet::new();
         let known = KnownTargets { rows: &targets, patterns: &governance.patterns };
-        let (mut policies, mut step_offsets) = (Vec::new(), Vec::new());
-        for policy in self.policy {
-            let whole = policy.span();
-            let policy = policy.into_inner();
-            let name = policy.name.clone();
-            if names.insert(name.get_ref().clone(), name.span()).is_some() {
-                let message = format!("policy {} appears twice", name.get_ref());
-                return Err(source.error(name.span(), message));
-            }
-            let witness = policy.then.as_ref().and_then(|then| then.get_ref().witness.as_ref());
-            witnesses.extend(witness.map(|witness| (policies.len(), witness.span())));
-            let is_default = policy.then.as_ref().is_some_and(|then| then.get_ref().if_worse.is_none());
-            let (mut policy, steps) = policy.into_policy(whole, known, &parameters, source)?;
-            if is_default
-                && rules.unwrap_or(Rules::NEWEST).keeps_added_capacity()
-                && known.keep_added_capacity(&mut policy)
-            {
-                keep_by_default.insert(policy.name.clone());
-            }
-            let brakes = policy.brake_policies();
-            policies.push(policy);
-            step_offsets.push(steps);
-            policies.extend(brakes);
-            step_offsets.resize(policies.len(), Vec::new());
-        }
-        for conservation in self.conservation {
-            let conservation = conservation.into_inner();
-            let name = conservation.name.clone();
-            if names.insert(name.get_ref().clone(), name.span()).is_some() {
-                let message = format!("{} is already the name of a policy or another check", name.get_ref());
-                return Err(source.error(name.span(), message));
-            }
-            policies.push(conservation.into_policy(&parameters, source)?);
-        }
-        expression::resolve_policy_references(&mut policies, &step_offsets, source)?;
-        for (policy, written) in witnesses {
-            trust::check_witnesses(&policies[policy], &written, &policies, source)?;
-        }
+        let CheckedPolicies { policies, names, keep_by_default } = check_policies(
+            self.policy,
+            self.conservation,
+            known,
+            rules.unwrap_or(Rules::NEWEST),
+            &parameters,
+            source,
+        )?;
+
         let any_key = placeholder_key();
         let completed = targets.iter().map(|target| target.to_target("owner".to_owned(), any_key)).collect();
         let relays = trust::sorted_relays(self.relay.as_deref().unwrap_or_default());
@@ -102,6 +70,70 @@ impl PolicyFileText {
         outline.check().map_err(locate)?;
         Ok(PolicyFile { rules, outline, mentions, rules_1_parameters, targets, patterns, keep_by_default })
     }
+}
+
+/// The policies of a file, including its conservation checks.
+struct CheckedPolicies {
+    policies: Vec<Policy>,
+    /// The location of each policy's name.
+    names: BTreeMap<String, Range<usize>>,
+    /// The policies that keep added capacity only because rules 4 make that the default.
+    keep_by_default: BTreeSet<String>,
+}
+
+/// Validates the `[[policy]]` and `[[conservation]]` tables, and the references between them.
+fn check_policies(
+    tables: Vec<Spanned<PolicyText>>,
+    conservation_tables: Vec<Spanned<ConservationText>>,
+    known: KnownTargets<'_>,
+    rules: Rules,
+    parameters: &Parameters,
+    source: ConfigText<'_>,
+) -> Result<CheckedPolicies, ConfigError> {
+    let mut policies = Vec::new();
+    let mut names = BTreeMap::new();
+    let mut keep_by_default = BTreeSet::new();
+    // A policy may refer to a later one, so references are checked last. These locations are for their errors.
+    let mut witness_keys = Vec::new();
+    let mut step_offsets = Vec::new();
+    for table in tables {
+        let whole = table.span();
+        let text = table.into_inner();
+        let name = &text.name;
+        if names.insert(name.get_ref().clone(), name.span()).is_some() {
+            let message = format!("policy {} appears twice", name.get_ref());
+            return Err(source.error(name.span(), message));
+        }
+        let then = text.then.as_ref().map(Spanned::get_ref);
+        if let Some(witness) = then.and_then(|then| then.witness.as_ref()) {
+            witness_keys.push((policies.len(), witness.span()));
+        }
+        let omits_if_worse = then.is_some_and(|then| then.if_worse.is_none());
+        let (mut policy, steps) = text.into_policy(whole, known, parameters, source)?;
+        if omits_if_worse && rules.keeps_added_capacity() && known.keep_added_capacity(&mut policy) {
+            keep_by_default.insert(policy.name.clone());
+        }
+        let brakes = policy.brake_policies();
+        policies.push(policy);
+        step_offsets.push(steps);
+        policies.extend(brakes);
+        step_offsets.resize(policies.len(), Vec::new());
+    }
+    for table in conservation_tables {
+        let text = table.into_inner();
+        let name = &text.name;
+        if names.insert(name.get_ref().clone(), name.span()).is_some() {
+            let message = format!("{} is already the name of a policy or another check", name.get_ref());
+            return Err(source.error(name.span(), message));
+        }
+        policies.push(text.into_policy(parameters, source)?);
+    }
+
+    expression::resolve_policy_references(&mut policies, &step_offsets, source)?;
+    for (index, written) in witness_keys {
+        trust::check_witnesses(&policies[index], &written, &policies, source)?;
+    }
+    Ok(CheckedPolicies { policies, names, keep_by_default })
 }
 
 /// Returns the place in the file to which an error refers. `names` has the places of the policies' names.

@@ -64,7 +64,9 @@ fn check_numeric_target(
         };
         limit.0.evaluate(initial).ok_or_else(wrong)
     };
-    let (min, max, max_step) = (limit("min", min)?, limit("max", max)?, limit("max_step", max_step)?);
+    let min = limit("min", min)?;
+    let max = limit("max", max)?;
+    let max_step = limit("max_step", max_step)?;
     Ok(match unit.clone() {
         Some(unit) => TargetKind::Number { unit, initial, min, max, max_step },
         None => TargetKind::Pool { initial, min, max, max_step },
@@ -97,7 +99,8 @@ impl TargetTableText {
             Some(_) => Ok((check_numeric_target(number, source)?, number.span())),
             None => Err(source.error(number.span(), "missing field `unit`")),
         });
-        let (pool, number) = (pool.transpose()?, number.transpose()?);
+        let pool = pool.transpose()?;
+        let number = number.transpose()?;
         let choice = self.choice.as_ref().map(|choice| {
             let ChoiceText { initial, values } = choice.get_ref().clone();
             (TargetKind::Choice { initial, values }, choice.span())

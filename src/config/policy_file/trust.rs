@@ -52,29 +52,33 @@ pub(super) fn sorted_relays(written: &[RelayText]) -> Vec<RegisteredRelay> {
 
 /// Warns about each policy for which one relay could forge both the symptom and that of a witness.
 pub(super) fn shared_relay_warnings(genesis: &Genesis) -> Vec<String> {
-    let warn = |(declared, instances): (&Policy, Range<usize>)| {
-        let policy = genesis.policies[instances].first()?;
-        let mut witnesses =
-            policy.action.iter().flat_map(|it| &it.witnesses).filter_map(|name| genesis.policy(name));
-        witnesses.find_map(|witness| {
-            let carries_both = |relay: &&RegisteredRelay| carries(relay, policy, genesis) && carries(relay, witness, genesis);
-            let relay = genesis.relays.iter().find(carries_both)?;
-            Some(format!(
-                "relay {} carries sources of both policy {} and its witness {}, so that relay alone could trigger a \
-                 plan; send the witness's source through another party's relay",
-                relay.name, declared.name, witness.name
-            ))
-        })
-    };
-    genesis.declarations().filter_map(warn).collect()
+    let mut warnings = Vec::new();
+    for (declared, instances) in genesis.declarations() {
+        let Some(policy) = genesis.policies[instances].first() else { continue };
+        let Some(action) = &policy.action else { continue };
+        for witness in action.witnesses.iter().filter_map(|name| genesis.policy(name)) {
+            let carries_both = |relay: &&RegisteredRelay| {
+                carries(relay, policy, genesis) && carries(relay, witness, genesis)
+            };
+            if let Some(relay) = genesis.relays.iter().find(carries_both) {
+                warnings.push(format!(
+"relay {} carries sources of both policy {} and its witness {}, so that relay alone could trigger a \
+                     plan; send the witness's source through another party's relay",
+relay.name, declared.name, witness.name
+));
+                break;
+            }
+        }
+    }
+    warnings
 }
 
 /// Returns whether the relay carries a source that the policy reads, directly or through other findings.
 fn carries(relay: &RegisteredRelay, policy: &Policy, genesis: &Genesis) -> bool {
     let read = quorate_plan::referenced_policies(policy, genesis);
     read.iter()
-        .flat_map(|it| it.selectors())
-        .any(|it| it.source.as_ref().is_none_or(|source| relay.sources.contains(source)))
+        .flat_map(|policy| policy.selectors())
+        .any(|selector| selector.source.as_ref().is_none_or(|source| relay.sources.contains(source)))
 }
 
 /// Checks that each name in a policy's `witness` key is an existing policy that is allowed to confirm the

@@ -2,9 +2,9 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use std::{
-    io::{Read as _, Write as _},
+    io::{self, Read as _, Write as _},
     path::Path,
-    process::{Command, Stdio},
+    process::{Command, ExitStatus, Stdio},
 };
 
 use quorate_types::Signature;
@@ -12,15 +12,34 @@ use quorate_types::Signature;
 /// The limit for the output. A signature has at most 128 characters.
 const MAX_OUTPUT_BYTES: usize = 4_096;
 
+/// The reason why the command returned no signature.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CommandError {
+    #[error("cannot run the signer's command: {0}")]
+    Io(io::Error),
+    #[error(
+        "the signer's command printed more than {MAX_OUTPUT_BYTES} bytes; it must print only the signature, and \
+         anything else to standard error"
+    )]
+    TooMuchOutput,
+    #[error("the signer's command failed with {0}")]
+    Failed(ExitStatus),
+    #[error("the signer's command must print only the signature: 64 raw bytes, hexadecimal or base64")]
+    NotASignature,
+}
+
 /// Runs `command` with `sh -c` in `directory`. It has no timeout, because it may wait for a login.
-pub(super) fn sign(command: &str, directory: Option<&Path>, message: &[u8]) -> Result<Signature, String> {
-    let failed = |error| format!("cannot run the signer's command: {error}");
+pub(super) fn sign(
+    command: &str,
+    directory: Option<&Path>,
+    message: &[u8],
+) -> Result<Signature, CommandError> {
     let mut shell = Command::new("sh");
     shell.args(["-c", command]).stdin(Stdio::piped()).stdout(Stdio::piped());
-    if let Some(directory) = directory.filter(|it| !it.as_os_str().is_empty()) {
+    if let Some(directory) = directory.filter(|directory| !directory.as_os_str().is_empty()) {
         shell.current_dir(directory);
     }
-    let mut child = shell.spawn().map_err(failed)?;
+    let mut child = shell.spawn().map_err(CommandError::Io)?;
     let (Some(mut input), Some(printed)) = (child.stdin.take(), child.stdout.take()) else {
         unreachable!("both streams are piped")
     };
@@ -30,19 +49,16 @@ pub(super) fn sign(command: &str, directory: Option<&Path>, message: &[u8]) -> R
         scope.spawn(move || drop(input.write_all(message)));
         printed.take(MAX_OUTPUT_BYTES as u64 + 1).read_to_end(&mut output)
     });
-    let status = child.wait().and_then(|status| read.map(|_| status)).map_err(failed)?;
+    let status = child.wait().map_err(CommandError::Io)?;
+    read.map_err(CommandError::Io)?;
     // The closed pipe may have ended the command, so its exit status would mislead.
     if output.len() > MAX_OUTPUT_BYTES {
-        return Err(format!(
-            "the signer's command printed more than {MAX_OUTPUT_BYTES} bytes; it must print only the signature, and anything else to standard error"
-        ));
+        return Err(CommandError::TooMuchOutput);
     }
     if !status.success() {
-        return Err(format!("the signer's command failed with {status}"));
+        return Err(CommandError::Failed(status));
     }
-    decode_signature(&output).ok_or_else(|| {
-        "the signer's command must print only the signature: 64 raw bytes, hexadecimal or base64".to_owned()
-    })
+    decode_signature(&output).ok_or(CommandError::NotASignature)
 }
 
 fn decode_signature(output: &[u8]) -> Option<Signature> {
@@ -60,7 +76,7 @@ mod tests {
     #[test]
     fn oversized_output_is_named() {
         for command in ["yes", "head -c 5000 /dev/zero"] {
-            let refused = super::sign(command, None, b"message").expect_err(command);
+            let refused = super::sign(command, None, b"message").expect_err(command).to_string();
             assert!(refused.contains("printed more than 4096 bytes"), "{refused}");
         }
     }

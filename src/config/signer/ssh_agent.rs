@@ -3,6 +3,7 @@
 use std::{
     io::{self, Read as _, Write as _},
     os::unix::net::UnixStream,
+    path::PathBuf,
     time::Duration,
 };
 
@@ -18,10 +19,23 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// A response with an Ed25519 signature has 88 bytes.
 const MAX_RESPONSE_BYTES: u32 = 1_024;
 
-pub(super) fn sign(key: &PublicKey, message: &[u8]) -> Result<Signature, String> {
+/// The reason why `ssh-agent` returned no signature.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SshAgentError {
+    #[error("an OpenSSH public key signs through ssh-agent, but SSH_AUTH_SOCK is not set")]
+    NoSocket,
+    #[error("ssh-agent at {} does not answer: {error}", socket.display())]
+    Unreachable { socket: PathBuf, error: io::Error },
+    #[error(
+        "ssh-agent returned no {SSH_ED25519} signature: it does not hold this key (see `ssh-add -L`), or the \
+         request was declined"
+    )]
+    NoSignature,
+}
+
+pub(super) fn sign(key: &PublicKey, message: &[u8]) -> Result<Signature, SshAgentError> {
     let socket = std::env::var_os("SSH_AUTH_SOCK").filter(|socket| !socket.is_empty());
-    let socket =
-        socket.ok_or("an OpenSSH public key signs through ssh-agent, but SSH_AUTH_SOCK is not set")?;
+    let socket = socket.ok_or(SshAgentError::NoSocket)?;
     let no_flags = [0; 4];
     let request =
         [&[SIGN_REQUEST][..], &ssh_string(&ssh_blob(&key.to_bytes())), &ssh_string(message), &no_flags]
@@ -31,17 +45,15 @@ pub(super) fn sign(key: &PublicKey, message: &[u8]) -> Result<Signature, String>
         agent.set_read_timeout(Some(TIMEOUT))?;
         agent.set_write_timeout(Some(TIMEOUT))?;
         agent.write_all(&ssh_string(&request))?;
-        let (mut length, mut response) = ([0; 4], Vec::new());
+        let mut length = [0; 4];
+        let mut response = Vec::new();
         agent.read_exact(&mut length)?;
         agent.take(u32::from_be_bytes(length).min(MAX_RESPONSE_BYTES).into()).read_to_end(&mut response)?;
         Ok(response)
     };
-    let response =
-        exchange().map_err(|error| format!("ssh-agent at {} does not answer: {error}", socket.display()))?;
+    let response = exchange().map_err(|error| SshAgentError::Unreachable { socket: socket.into(), error })?;
     let is_signature =
         |bytes: &&[u8; 64]| response == [&[SIGN_RESPONSE][..], &ssh_string(&ssh_blob(*bytes))].concat();
     let signature = response.last_chunk().filter(is_signature).map(|bytes| Signature::from_bytes(*bytes));
-    signature.ok_or_else(|| {
-        format!("ssh-agent returned no {SSH_ED25519} signature: it does not hold this key (see `ssh-add -L`), or the request was declined")
-    })
+    signature.ok_or(SshAgentError::NoSignature)
 }
