@@ -6,7 +6,7 @@ use std::{path::PathBuf, time::Duration};
 use crate::{
     ClientError, ReplicaClient,
     files::read_root,
-    roots::RootFollower,
+    roots::{KeyRefused, RootFollower},
     session::{cache_file, connection_key},
 };
 use quorate_config::signer::Signer;
@@ -54,14 +54,15 @@ impl ClusterAccess {
             return Err(ClientError::NoDeployment);
         }
         let signer = self.operator_key.as_deref().map(Signer::open).transpose()?;
-        let may_use_key = given.is_empty()
-            || (signer.is_some()
-                && self.settings == ClientSettings::default()
-                && given.iter().all(|url| url.starts_with("https://")));
-        let root = match self.root.as_deref().filter(|_| may_use_key).map(read_root) {
+        let has_only_key = signer.is_some() && self.settings == ClientSettings::default();
+        let may_use_key =
+            given.is_empty() || (has_only_key && given.iter().all(|url| url.starts_with("https://")));
+        let root_file = if may_use_key { self.root.as_deref() } else { None };
+        let root = match root_file.map(read_root) {
+            Some(Ok(root)) if has_api_addresses(&root) => Some(root),
             Some(Err(error)) if signer.is_some() => return Err(error),
             // A command that needs the root for more than its addresses reports the error itself.
-            root => root.and_then(Result::ok).filter(has_api_addresses),
+            Some(_) | None => None,
         };
         let Some(root) = root else {
             let urls =
@@ -89,7 +90,9 @@ impl ClusterAccess {
             Ok(false) => {}
             // The given URLs may belong to another listener, which does not need the key.
             Err(_) if given.iter().any(|url| !follower.urls().contains(url)) => {}
-            Err(refused) => return Err(ClientError::KeyRefused(escape_line(&refused.0).into_owned())),
+            Err(KeyRefused(reason)) => {
+                return Err(ClientError::KeyRefused(escape_line(&reason).into_owned()));
+            }
         }
         check_addresses(&client, given)?;
         let urls = if given.is_empty() { follower.urls() } else { given }.to_vec();
@@ -99,13 +102,13 @@ impl ClusterAccess {
     /// Creates a client for the given replica, or else for the first one in the root that responds.
     pub async fn connect_to_one(&self) -> Result<ReplicaClient, ClientError> {
         let Connection { client, urls, roots, .. } = self.connect().await?;
-        for url in urls.iter().filter(|_| self.replicas.is_empty() && roots.is_some()) {
-            if client
-                .get(&format!("{url}/livez"), PROBE_LIMITS)
-                .await
-                .is_ok_and(|response| response.status.is_success())
-            {
-                return Ok(ReplicaClient::new(client, url));
+        let are_urls_from_root = self.replicas.is_empty() && roots.is_some();
+        if are_urls_from_root {
+            for url in &urls {
+                let probe = client.get(&format!("{url}/livez"), PROBE_LIMITS).await;
+                if probe.is_ok_and(|response| response.status.is_success()) {
+                    return Ok(ReplicaClient::new(client, url));
+                }
             }
         }
         Ok(ReplicaClient::new(client, &urls[0]))

@@ -101,10 +101,12 @@ impl Replicas {
             results.into_iter().filter_map(|(url, result)| Some((url, result.ok()?))).collect();
         let is_outvoted =
             is_denied && by_url.len() < needed && by_url.iter().all(|(_, answer)| is_empty(answer));
-        match clearest.filter(|_| by_url.is_empty() || is_outvoted) {
-            Some(error) => Err(ClientError::NoAnswer(error)),
-            None => Ok(Answers { by_url, asked: urls.len(), needed }),
+        if (by_url.is_empty() || is_outvoted)
+            && let Some(error) = clearest
+        {
+            return Err(ClientError::NoAnswer(error));
         }
+        Ok(Answers { by_url, asked: urls.len(), needed })
     }
 }
 

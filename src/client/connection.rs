@@ -113,7 +113,8 @@ impl ClusterConnection {
                 .fetch_agreed(path, &self.root, |page: Option<ProposalsPage>| Some(page.unwrap_or_default()));
             let page = page.await?;
             all.proposals.extend(page.proposals);
-            (all.proposers, all.next) = (page.proposers, page.next);
+            all.proposers = page.proposers;
+            all.next = page.next;
             if all.next.is_none() {
                 return Ok(all);
             }

@@ -29,17 +29,20 @@ impl Health {
             Vec::from_iter(lines.values().filter_map(|line| Some((*line, line.response.as_ref().ok()?))));
         let mut sizes = Vec::from_iter(answered.iter().map(|(_, status)| status.replicas));
         sizes.sort_unstable();
+        // The median keeps a faulty replica from deciding the committee's size.
         let size = sizes.get(sizes.len() / 2).and_then(|size| CommitteeSize::new(*size).ok());
         let lists = Vec::from_iter(answered.iter().map(|(line, status)| {
             // A replica must not speak for another one by using its name.
             let is_unique = answered.iter().filter(|(_, other)| other.replica == status.replica).count() == 1;
-            (if is_unique { &*status.replica } else { &*line.url }, &line.problems[..])
+            let name = if is_unique { &*status.replica } else { &*line.url };
+            (name, &line.problems[..])
         }));
         let max_faults = size.map_or(0, CommitteeSize::max_faults);
         let mut problems = merge(&lists, max_faults);
         let sent = lists.iter().zip(&answered).filter(|(_, (line, _))| !line.is_inferred);
         let sent = Vec::from_iter(sent.map(|(list, _)| *list));
-        if (1..lists.len()).contains(&sent.len()) {
+        let has_mixed_releases = !sent.is_empty() && sent.len() < lists.len();
+        if has_mixed_releases {
             prefer_sent_lists(&mut problems, merge(&sent, max_faults));
         }
         let names = Vec::from_iter(lists.iter().map(|(name, _)| *name));
@@ -119,8 +122,8 @@ fn prefer_sent_lists(problems: &mut Vec<MergedProblem>, mut sent: Vec<MergedProb
     let has_page = sent.iter().any(|merged| merged.problem.severity == Severity::Page);
     let is_replaced = |problem: &Problem| {
         keys.contains(&problem.key())
-            || is_about_policy(problem) && problem.kind != ProblemKind::PolicyHalted
-            || problem.kind == ProblemKind::Unconfirmed && has_page
+            || (is_about_policy(problem) && problem.kind != ProblemKind::PolicyHalted)
+            || (problem.kind == ProblemKind::Unconfirmed && has_page)
     };
     problems.retain(|merged| !is_replaced(&merged.problem));
     problems.extend(sent);
@@ -143,12 +146,14 @@ fn unanswered<'a>(
         ([down], 1) => Some(*down),
         _ => listed().find(|problem| problem.kind == ProblemKind::QuorumLost),
     };
-    let problem = |(url, error): (&String, &crate::NoAnswer)| Problem {
-        details: vec![error.message.clone()],
-        caused_by: cause.map(Problem::key),
-        ..Problem::new(ProblemKind::NoAnswer, Subject::Replica(url.clone()), "")
-    };
-    silent.into_iter().map(problem).collect()
+    silent
+        .into_iter()
+        .map(|(url, error)| Problem {
+            details: vec![error.message.clone()],
+            caused_by: cause.map(Problem::key),
+            ..Problem::new(ProblemKind::NoAnswer, Subject::Replica(url.clone()), "")
+        })
+        .collect()
 }
 
 fn too_few_answers(

@@ -34,7 +34,9 @@ pub async fn fetch_newest(
         let paging =
             [("before", all.next.take()), ("limit", Some((limit + 1 - all.entries.len()).to_string()))];
         let page: HistoryPage = fetch_page(&replica, "/v1/history", &[&query[..], &paging].concat()).await?;
-        (all.next, all.missing) = (page.next.filter(|_| !page.entries.is_empty()), page.missing);
+        // A faulty replica could serve empty pages forever.
+        all.next = if page.entries.is_empty() { None } else { page.next };
+        all.missing = page.missing;
         all.entries.extend(page.entries);
         all.entries.truncate(limit + 1);
         if all.next.is_none() || all.entries.len() > limit {
@@ -70,9 +72,11 @@ pub fn merge<'a>(pages: &[&'a HistoryPage], needed: usize, limit: usize) -> (Vec
     let counts = |line: &HistoryLine<'_>| line.confirmed || pages.len() < needed;
     let counted: Vec<usize> =
         lines.iter().enumerate().filter(|(_, line)| counts(line)).map(|(index, _)| index).collect();
-    let first = counted.len().checked_sub(limit).filter(|nth| *nth > 0).map_or(0, |nth| counted[nth]);
-    let with_more = pages.iter().filter(|page| page.next.is_some()).count();
-    (lines.split_off(first), first > 0 || with_more >= needed.min(pages.len()).max(1))
+    let excess = counted.len().saturating_sub(limit);
+    let first = if excess > 0 { counted[excess] } else { 0 };
+    let replicas_with_more = pages.iter().filter(|page| page.next.is_some()).count();
+    let has_older = first > 0 || replicas_with_more >= needed.min(pages.len()).max(1);
+    (lines.split_off(first), has_older)
 }
 
 /// Merges the entries about pages and lost sources, each with the index of its replica. Replicas record these at slightly different times.

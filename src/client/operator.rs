@@ -51,7 +51,9 @@ impl OperatorSession {
         counter: Option<u64>,
         progress: Progress,
     ) -> Result<Self, ClientError> {
-        access.operator_key.as_ref().ok_or(ClientError::NoSigningKey)?;
+        if access.operator_key.is_none() {
+            return Err(ClientError::NoSigningKey);
+        }
         let mut replicas = ClusterConnection::open(access, timeout, progress).await?;
         let key = replicas.signer.take().ok_or(ClientError::NoSigningKey)?;
         Ok(Self { replicas, key, counter })

@@ -32,14 +32,17 @@ impl PlanDescriber {
     pub async fn context(&mut self, cluster: &ClusterConnection, plan: &Plan) -> Option<PlanContext> {
         if self.bundle.as_ref().is_none_or(|(digest, _)| *digest != plan.evidence) {
             let verify = |bytes: &[u8]| {
-                EvidenceBundle::from_bytes(bytes).ok().filter(|_| Digest::of(bytes) == plan.evidence)
+                if Digest::of(bytes) != plan.evidence {
+                    return None;
+                }
+                EvidenceBundle::from_bytes(bytes).ok()
             };
             let bundle =
                 cluster.client.fetch_verified(&format!("/v1/bundles/{}", plan.evidence), verify).await;
             self.bundle = Some((plan.evidence, bundle.as_ref().map(contexts_by_policy)));
         }
-        let mut contexts = self.bundle.iter().filter_map(|(_, contexts)| contexts.as_ref()).flatten();
-        contexts.find(|(policy, _)| *policy == plan.policy).map(|(_, context)| context.clone())
+        let Some((_, Some(contexts))) = &self.bundle else { return None };
+        contexts.iter().find(|(policy, _)| *policy == plan.policy).map(|(_, context)| context.clone())
     }
 
     /// Fetches and verifies a plan that waits for approval. `me` is the operator who is about to decide.

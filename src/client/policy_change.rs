@@ -69,12 +69,17 @@ impl PolicyChange {
     /// Returns how many policies and targets the change removes, each with the number in force.
     #[must_use]
     pub fn count_removals(&self) -> [(usize, usize); 2] {
-        let (before, after) = (self.with_members.as_ref().unwrap_or(&self.in_force), self.preview());
+        let before = self.with_members.as_ref().unwrap_or(&self.in_force);
+        let after = self.preview();
         let kept = BTreeSet::from_iter(after.declarations().map(|(policy, _)| &policy.name));
-        let policies = Vec::from_iter(before.declarations().map(|(policy, _)| kept.contains(&policy.name)));
-        let targets =
-            Vec::from_iter(before.present_targets().map(|(_, target)| after.target(&target.id).is_some()));
-        [policies, targets].map(|stays| (stays.iter().filter(|stays| !**stays).count(), stays.len()))
+        let removed_policies =
+            before.declarations().filter(|(policy, _)| !kept.contains(&policy.name)).count();
+        let removed_targets =
+            before.present_targets().filter(|(_, target)| after.target(&target.id).is_none()).count();
+        [
+            (removed_policies, before.declarations().count()),
+            (removed_targets, before.present_targets().count()),
+        ]
     }
 
     /// Returns the new configuration, with the members that it would keep.
@@ -149,9 +154,8 @@ impl PolicyChange {
             return Err(PolicyChangeError::InvalidTargets(why));
         }
         for pattern in genesis.patterns() {
-            let replaced =
-                in_force.pattern(pattern.name()).map_or(Ok(()), |known| pattern.check_replaces(known));
-            replaced.map_err(|why| {
+            let Some(known) = in_force.pattern(pattern.name()) else { continue };
+            pattern.check_replaces(known).map_err(|why| {
                 PolicyChangeError::InvalidTargets(format!("pattern {}: {why}", pattern.name()))
             })?;
         }
@@ -176,14 +180,16 @@ impl PolicyChange {
     /// Returns the targets that the file's templates would cover, or `None` if there is nothing to report.
     pub fn coverage_report(&self) -> Option<CoverageReport> {
         let before = self.with_members.as_ref().unwrap_or(&self.in_force);
-        Some(CoverageReport::from_genesis(&preview_members(&self.genesis, before), Some(before)))
-            .filter(|coverage| !coverage.is_empty())
+        let coverage = CoverageReport::from_genesis(&preview_members(&self.genesis, before), Some(before));
+        if coverage.is_empty() { None } else { Some(coverage) }
     }
 
     /// Returns a message if the change leaves a source that policies read without a relay.
     pub fn cut_off_warning(&self) -> Option<String> {
-        let sources =
-            Some(cut_off_sources(&self.in_force, &self.genesis)).filter(|sources| !sources.is_empty())?;
+        let sources = cut_off_sources(&self.in_force, &self.genesis);
+        if sources.is_empty() {
+            return None;
+        }
         Some(format!(
             "after this change no relay carries {}, which policies read",
             format_truncated_names(sources)
@@ -235,16 +241,18 @@ impl PolicyChange {
         let asked =
             self.targets.as_ref().map(|change| change.targets.required_owners(&self.in_force.targets));
         let RequiredOwners { mut of_wider, of_narrower } = asked.unwrap_or_default();
-        let sources = self.sources.as_ref().map(|change| change.all_required_owners(&self.in_force));
-        of_wider.extend(sources.into_iter().flatten());
+        if let Some(change) = &self.sources {
+            of_wider.extend(change.all_required_owners(&self.in_force));
+        }
         of_wider.extend(
             self.genesis
                 .governance
                 .owners_of_changed_proposers(&self.in_force.governance, &self.genesis.targets),
         );
         of_wider.extend(owners_of_affected_patterns(&self.in_force, &self.genesis));
-        let only_less = of_wider.is_empty() && !of_narrower.is_empty();
-        if only_less
+        // A change that only narrows targets needs the owners of those targets, and no others.
+        let only_narrows = of_wider.is_empty() && !of_narrower.is_empty();
+        if only_narrows
             && self.genesis.policies_digest() == self.in_force.policies_digest()
             && self.times.is_none()
         {

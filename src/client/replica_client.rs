@@ -284,12 +284,18 @@ impl ReplicaClient {
     pub async fn with_members(&self, signed: Genesis) -> Result<Genesis, ReplicaClientError> {
         let mut members = Vec::new();
         let mut query = (!signed.patterns().is_empty()).then(String::new);
-        while let Some(cursor) = query.filter(|_| members.len() <= MAX_INSTANCES) {
+        // A faulty replica could serve pages forever, so stop at the limit and at an empty page.
+        while members.len() <= MAX_INSTANCES
+            && let Some(cursor) = query
+        {
             let page: MembersPage =
                 self.fetch_json(&format!("/v1/members{cursor}"), MAX_SERIES_LIST_BYTES, "").await?;
             let known = members.len();
             members.extend(page.targets.iter().cloned());
-            query = page.next.filter(|_| members.len() > known).map(|after| format!("?after={after}"));
+            if members.len() == known {
+                break;
+            }
+            query = page.next.map(|after| format!("?after={after}"));
         }
         Ok(signed.with_members(members))
     }

@@ -193,7 +193,9 @@ impl<T> Round<T> {
             values.iter().zip(are_final).filter_map(|(value, is_final)| is_final.then_some(value)),
         );
         let most = most_frequent(&final_values, |value| *value).map_or(0, |(_, count)| count);
-        if most + self.listed() - self.final_count() < needed { Tally::Impossible } else { Tally::Open }
+        // At best, every replica without a final answer joins the most frequent final value.
+        let reachable = most + self.listed() - self.final_count();
+        if reachable < needed { Tally::Impossible } else { Tally::Open }
     }
 
     pub(crate) const fn listed(&self) -> usize {

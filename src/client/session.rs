@@ -44,15 +44,15 @@ pub(crate) fn connection_key(
     let holder = signer.public();
     let now = wall_clock();
     let file = cache_file(&format!("{:.16}-{:.16}.session", cluster.to_string(), holder.id().to_string()));
-    let file = file.filter(|_| root.operators().find_by_key(holder.id()).is_some());
-    let is_valid = |(key, header): &(SecretKey, HeaderValue), at: UnixMillis| {
-        SessionGrant::verify(header, cluster, key.public(), at) == Ok(holder)
-    };
-    let cached = file.as_deref().and_then(read_session);
-    if let Some((key, header)) =
-        cached.filter(|session| is_valid(session, now) && is_valid(session, now.plus(MIN_REMAINING)))
-    {
-        return Ok((key, Some(header)));
+    // An owner's session is never cached.
+    let is_operator = root.operators().find_by_key(holder.id()).is_some();
+    let file = if is_operator { file } else { None };
+    if let Some((key, header)) = file.as_deref().and_then(read_session) {
+        let is_valid_at =
+            |time: UnixMillis| SessionGrant::verify(&header, cluster, key.public(), time) == Ok(holder);
+        if is_valid_at(now) && is_valid_at(now.plus(MIN_REMAINING)) {
+            return Ok((key, Some(header)));
+        }
     }
     let key = random_secret_key().map_err(ClientError::SessionKey)?;
     let grant = SessionGrant {

@@ -38,15 +38,15 @@ pub async fn fetch_all_statuses(client: &HttpClient, replicas: &[String]) -> Vec
         };
         Some(began.elapsed().max(grace))
     };
-    let line = |(url, response): (&String, Option<Result<_, NoAnswer>>)| {
-        let late = || {
-            NoAnswer::unescaped(
-                "timed out: still no response, although other replicas have already responded",
-            )
-        };
-        ReplicaStatusResult::new(url, response.unwrap_or_else(|| Err(late())))
+    let timed_out = || {
+        NoAnswer::unescaped("timed out: still no response, although other replicas have already responded")
     };
-    replicas.iter().zip(round.gather(patience).await).map(line).collect()
+    let responses = round.gather(patience).await;
+    replicas
+        .iter()
+        .zip(responses)
+        .map(|(url, response)| ReplicaStatusResult::new(url, response.unwrap_or_else(|| Err(timed_out()))))
+        .collect()
 }
 
 /// Fetches one replica's status with its problems.

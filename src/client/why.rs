@@ -64,17 +64,17 @@ pub fn merge(answers: &Answers<BTreeMap<String, Explanation>>, at: Option<UnixMi
         let exact =
             most_frequent(versions, |version| (version.key(), version.next.clone(), version.steps.clone()))
                 .filter(|(_, count)| *count >= answers.needed);
-        lines.extend(
-            exact.or_else(|| most_frequent(versions, |version| (version.key(), version.next.clone()))).map(
-                |(explanation, confirmed_by)| WhyLine {
-                    explanation,
-                    at_ms: at,
-                    confirmed: confirmed_by >= answers.needed,
-                    confirmed_by,
-                    asked: answers.asked,
-                },
-            ),
-        );
+        let chosen =
+            exact.or_else(|| most_frequent(versions, |version| (version.key(), version.next.clone())));
+        if let Some((explanation, confirmed_by)) = chosen {
+            lines.push(WhyLine {
+                explanation,
+                at_ms: at,
+                confirmed: confirmed_by >= answers.needed,
+                confirmed_by,
+                asked: answers.asked,
+            });
+        }
     }
     lines.sort_by_key(|line| line.explanation.state());
     lines

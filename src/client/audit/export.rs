@@ -83,7 +83,7 @@ pub async fn export(
     loop {
         let (replica, has_gaps) =
             replicas.next().expect("the list is not empty, and the last replica returns");
-        match export_from(cluster, (&replica, has_gaps), directory, on_count).await {
+        match export_from(cluster, &replica, has_gaps, directory, on_count).await {
             // Another replica does not help if a local file cannot be written.
             Err(error) if replicas.peek().is_some() && !matches!(error, ExportError::Unwritable(..)) => {
                 let warning = format!("{}; trying the next replica", error_chain(&error));
@@ -100,7 +100,8 @@ pub async fn export(
 
 async fn export_from(
     cluster: &ClusterConnection,
-    (replica, has_gaps): (&ReplicaClient, bool),
+    replica: &ReplicaClient,
+    has_gaps: bool,
     directory: &Path,
     on_count: fn(u64, &str),
 ) -> Result<ExportedEvent, ExportError> {

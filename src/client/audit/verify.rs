@@ -90,7 +90,9 @@ pub fn verify_export(
     })?;
     let plans = log.size();
     let complete = log.size() == log_size && log.root() == log_root;
-    if !complete && (plans >= log_size || !directory.join(GAPS_FILE).exists()) {
+    // An export may lack plans only if it is marked as incomplete.
+    let has_declared_gaps = || plans < log_size && directory.join(GAPS_FILE).exists();
+    if !complete && !has_declared_gaps() {
         return Err(if plans == log_size {
             VerifyError::LogRoot
         } else {
@@ -186,10 +188,13 @@ fn verify_request(
         |target: &TargetId, key: Option<PublicKey>| keys.entry(target.clone()).or_default().extend(key);
     let parse = |raw: &Digest| PublicKey::from_bytes(raw.as_bytes()).ok();
     let action = &request.request().request;
-    if let OperatorAction::ChangePolicies { policies, .. } = action {
-        let named = policies.governance().into_iter().flat_map(|governance| governance.proposers.values());
-        proposers.proposers.extend(named.map(|proposer| (proposer.ed25519.to_string(), proposer.clone())));
-        for pattern in policies.governance().into_iter().flat_map(|governance| &governance.patterns) {
+    if let OperatorAction::ChangePolicies { policies, .. } = action
+        && let Some(governance) = policies.governance()
+    {
+        for proposer in governance.proposers.values() {
+            proposers.proposers.insert(proposer.ed25519.to_string(), proposer.clone());
+        }
+        for pattern in &governance.patterns {
             bind(&pattern.stand_in_id(), Some(pattern.agent));
         }
     }

@@ -66,7 +66,8 @@ pub(super) fn find_pending_motion(
     replicas: &[ReplicaSummary],
 ) -> Result<Option<OpenMotion>, ClientError> {
     let open = open.into_iter().find(|open| open.motion == *motion);
-    if let (None, Motion::Lift { replica }) = (&open, motion)
+    if open.is_none()
+        && let Motion::Lift { replica } = motion
         && replicas.get(replica.as_usize()).is_some_and(|summary| summary.quarantines > 0)
     {
         return Err(ClientError::LiftCancelled(*replica));

@@ -95,8 +95,8 @@ impl OperatorSession {
                 }
             };
             let is_retried = |error: &OperatorClientError| {
-                self.retries_stale_counter(&request) && error.is_stale_counter_error()
-                    || self.counter.is_none() && error.is_identical_request()
+                (self.retries_stale_counter(&request) && error.is_stale_counter_error())
+                    || (self.counter.is_none() && error.is_identical_request())
             };
             let why = match delivered {
                 Err(error) if is_retried(&error) && client.time_left() > backoff => {
@@ -151,10 +151,11 @@ impl OperatorSession {
                     return;
                 }
                 other_refusals += usize::from(matches!(response, SubmitResponse::Refused(_)));
-                let is_retried = has_fallback
-                    && matches!(response, SubmitResponse::Refused(why) if is_unknown_request(why))
-                    || self.retries_stale_counter(&signed.request) && response.is_stale_counter_error();
-                if !is_retried {
+                let falls_back = has_fallback
+                    && matches!(response, SubmitResponse::Refused(why) if is_unknown_request(why));
+                let is_signed_again =
+                    self.retries_stale_counter(&signed.request) && response.is_stale_counter_error();
+                if !falls_back && !is_signed_again {
                     print(replica, response);
                 }
             };
@@ -204,17 +205,15 @@ impl OperatorSession {
             | OperatorAction::WithdrawPolicies {} => REQUEST_LIFETIME,
         };
         // After an outage the agreed time is behind, and a stop that counted from it would expire or end too early.
-        let expires_at =
-            if request.stopped_targets().is_some() { now.max(wall_clock()) } else { now }.plus(lifetime);
+        let valid_from = if request.stopped_targets().is_some() { now.max(wall_clock()) } else { now };
+        // An earlier request may have been signed on a machine whose clock was ahead.
+        let lowest_unused = newest.max(refused_counter).saturating_add(1);
         let signed = OperatorRequest {
             v: 1,
             cluster: committee.cluster(),
             epoch: committee.epoch(),
-            // An earlier request may have been signed on a machine whose clock was ahead.
-            counter: self
-                .counter
-                .unwrap_or_else(|| now.as_millis().max(newest.max(refused_counter).saturating_add(1))),
-            expires_at,
+            counter: self.counter.unwrap_or(now.as_millis().max(lowest_unused)),
+            expires_at: valid_from.plus(lifetime),
             request,
         };
         let by_digest = self.should_sign_by_digest(&signed).await?;

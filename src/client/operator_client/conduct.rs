@@ -58,7 +58,7 @@ impl OperatorClient {
             if let Tally::Agreed(overview, _) = tally {
                 agreed = Some(overview.cloned());
             }
-            if poll.is_hopeless(needed) || agreed.is_some() && poll.round.have_all_answered() {
+            if poll.is_hopeless(needed) || (agreed.is_some() && poll.round.have_all_answered()) {
                 break;
             }
         }
@@ -75,10 +75,11 @@ impl OperatorClient {
         progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<ConductOverview, OperatorClientError> {
         let after_request = |status: &StatusSnapshot| {
-            (*status.counters.get(&key)? >= counter).then_some(status.conduct.clone()?)
+            let has_processed = *status.counters.get(&key)? >= counter;
+            if has_processed { status.conduct.clone() } else { None }
         };
         let mut poll = self.poll_status(StatusPart::Summary).outlasting_refusals();
-        Ok(poll.agree(Agreement::one_honest(root), progress, after_request).await?.0)
+        poll.confirm(root, progress, after_request).await
     }
 
     /// Fetches a replica's case, the document with all observations and proofs about its conduct, once f + 1

@@ -138,7 +138,9 @@ impl OperatorClient {
         if !is_queued {
             let got = signed.count_accepting_replicas(before.committee());
             let needed = before.committee().size().quorum();
-            errors.extend((taken > 0).then(|| RootRefusal::TooFewAccept { got, needed }.to_string()));
+            if taken > 0 {
+                errors.push(RootRefusal::TooFewAccept { got, needed }.to_string());
+            }
             return Err(if responses.values().any(SubmitResponse::is_refusal) {
                 OperatorClientError::Refused(errors)
             } else {
@@ -159,7 +161,7 @@ impl OperatorClient {
             let all_that_respond =
                 poll.round.have_all_answered() && served_by + poll.pending_count() == given;
             if served_by >= Agreement::Majority.needed(given)
-                || all_that_respond && served_by >= Agreement::one_honest(before).needed(given)
+                || (all_that_respond && served_by >= Agreement::one_honest(before).needed(given))
             {
                 return Ok(served_by);
             }
@@ -213,9 +215,8 @@ impl OperatorClient {
                     address.clone_from(&peer.address);
                 }
             }
-            if poll.pending_count() == 0
-                || poll.responses().count() > 1 && !addresses.iter().any(String::is_empty)
-            {
+            let has_all_addresses = poll.responses().count() > 1 && !addresses.iter().any(String::is_empty);
+            if poll.pending_count() == 0 || has_all_addresses {
                 break;
             }
         }
@@ -243,7 +244,8 @@ fn parse_root_response(
     let signed = envelope.and_then(|envelope| {
         VerifiedRoot::verify_successor(before.as_predecessor(), &envelope.to_json()).ok()
     });
-    let more = |root: &VerifiedRoot| root.count_accepting_replicas(before.committee());
-    let is_it = |root: &VerifiedRoot| root.committee().root() == next.committee().root();
-    (status != "accepted", signed.filter(|signed| is_it(signed) && more(signed) > more(next)))
+    let signatures = |root: &VerifiedRoot| root.count_accepting_replicas(before.committee());
+    let is_same_root = |root: &VerifiedRoot| root.committee().root() == next.committee().root();
+    let is_queued = status != "accepted";
+    (is_queued, signed.filter(|signed| is_same_root(signed) && signatures(signed) > signatures(next)))
 }

@@ -17,7 +17,6 @@ use super::{
     endpoint::{Endpoint, RESPONSE_LIMITS, UNPAGED_RESPONSE_LIMITS},
     poll::Poll,
 };
-use crate::Agreement;
 use quorate_api::{
     ServedPolicies,
     on_call::{ReviewItem, ReviewPage, review_items},
@@ -66,7 +65,7 @@ impl OperatorClient {
             Some(removed.iter().filter(|target| names.contains(&target.id)).cloned().collect())
         };
         let mut poll = client.poll(|replica| PageReader::new(replica).fetch_removed_targets());
-        Ok(poll.agree(Agreement::one_honest(root), |_, _| {}, named).await?.0)
+        poll.confirm(root, |_, _| {}, named).await
     }
 
     /// Returns a configuration that the replicas serve, with the current members of its patterns.
@@ -79,8 +78,7 @@ impl OperatorClient {
             return Ok(signed);
         }
         let mut poll = self.poll(|replica| PageReader::new(replica).fetch_members());
-        let members =
-            poll.agree(Agreement::one_honest(root), |_, _| {}, |members| Some(members.clone())).await?.0;
+        let members = poll.confirm(root, |_, _| {}, |members| Some(members.clone())).await?;
         Ok(signed.with_members(members))
     }
 
@@ -98,15 +96,16 @@ impl OperatorClient {
         let key_ids = self.fetch_agent_keys(root, |_, _| {}).await?;
         let mut groups: BTreeMap<_, Vec<TargetId>> = BTreeMap::new();
         for name in names {
-            groups.entry(key_ids.get(&name).ok_or_else(|| name.clone())).or_default().push(name);
+            // A name without known keys forms a group of its own.
+            let group = key_ids.get(&name).ok_or_else(|| name.clone());
+            groups.entry(group).or_default().push(name);
         }
         let mut bound = BTreeMap::new();
         for names in groups.into_values() {
             let path = format!("{}?target={}", routes::AGENT_KEYS, names[0]);
             let mut poll = self.poll(move |replica| fetch_keys_if_served(replica, path.clone()));
-            let agreed =
-                poll.agree(Agreement::one_honest(root), |_, _| {}, |keys| Some(keys.clone())).await?;
-            let Some(BoundKeys { keys }) = agreed.0 else { break };
+            let agreed = poll.confirm(root, |_, _| {}, |keys| Some(keys.clone())).await?;
+            let Some(BoundKeys { keys }) = agreed else { break };
             let keys =
                 Vec::from_iter(keys.iter().filter_map(|key| PublicKey::from_bytes(key.as_bytes()).ok()));
             bound.extend(names.into_iter().map(|name| (name, keys.clone())));
@@ -120,7 +119,7 @@ impl OperatorClient {
         root: &VerifiedRoot,
     ) -> Result<Vec<ReviewItem>, OperatorClientError> {
         let mut poll = self.poll(|replica| PageReader::new(replica).fetch_review_items());
-        Ok(poll.agree(Agreement::one_honest(root), |_, _| {}, |items| Some(items.clone())).await?.0)
+        poll.confirm(root, |_, _| {}, |items| Some(items.clone())).await
     }
 
     /// Polls `path` until `part` extracts the same value from the responses of enough replicas. `part` gets `None`
@@ -132,7 +131,7 @@ impl OperatorClient {
         part: impl Fn(Option<A>) -> Option<T>,
     ) -> Result<T, OperatorClientError> {
         let mut poll = self.poll(move |replica| fetch_if_found::<A>(replica, path.clone()));
-        Ok(poll.agree(Agreement::one_honest(root), |_, _| {}, |answer| part(answer.clone())).await?.0)
+        poll.confirm(root, |_, _| {}, |answer| part(answer.clone())).await
     }
 
     /// Requests `path` from the replicas, and returns the first response that `verify` accepts. Returns `None`

@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use super::{OperatorClient, OperatorClientError, SubmitResponse, endpoint::Endpoint};
 use crate::round::{Agreement, Reply, Round, Tally};
+use quorate_documents::root::VerifiedRoot;
 use quorate_runtime::http::client::{HttpResponse, ResponseLimits};
 
 /// The delay between two polls of one replica. It prevents a busy loop when the replica responds immediately.
@@ -112,6 +113,17 @@ impl<A> Poll<A> {
         Err(self.no_agreement(agreement.needed(self.round.listed())))
     }
 
+    /// Waits until `part` extracts the same value from f + 1 responses, and returns that value.
+    pub(super) async fn confirm<V: PartialEq>(
+        &mut self,
+        root: &VerifiedRoot,
+        progress: impl FnMut(&str, &SubmitResponse),
+        part: impl Fn(&A) -> Option<V>,
+    ) -> Result<V, OperatorClientError> {
+        let (value, _) = self.agree(Agreement::one_honest(root), progress, part).await?;
+        Ok(value)
+    }
+
     pub(super) fn responses(&self) -> impl Iterator<Item = &A> {
         self.round.answers().flatten()
     }
@@ -134,11 +146,11 @@ impl<A> Poll<A> {
 
     pub(super) fn errors(&self) -> Vec<String> {
         let is_late = Instant::now() >= self.client.deadline;
-        let error = |(index, replica): (usize, &Endpoint)| match self.round.answer(index) {
+        let error = |index: usize, replica: &Endpoint| match self.round.answer(index) {
             Some(response) => response.as_ref().err()?.error().map(str::to_owned),
             None => is_late.then(|| format!("{} did not respond in time", replica.url)),
         };
-        distinct(self.client.replicas.iter().enumerate().filter_map(error))
+        distinct(self.client.replicas.iter().enumerate().filter_map(|(index, replica)| error(index, replica)))
     }
 }
 

@@ -125,11 +125,7 @@ impl OperatorClient {
         let agents = |status: &StatusSnapshot| {
             Some(status.targets.iter().map(|line| (line.target.clone(), line.agents.clone())).collect())
         };
-        Ok(self
-            .poll_status(StatusPart::Targets)
-            .agree(Agreement::one_honest(root), progress, agents)
-            .await?
-            .0)
+        self.poll_status(StatusPart::Targets).confirm(root, progress, agents).await
     }
 
     /// Fetches the plans that await approval. Calls `progress` for replicas that fail to respond.
@@ -153,11 +149,7 @@ impl OperatorClient {
             awaiting.sort_by(|one, other| one.target.cmp(&other.target));
             Some(awaiting)
         };
-        Ok(self
-            .poll_status(StatusPart::Targets)
-            .agree(Agreement::one_honest(root), progress, awaiting)
-            .await?
-            .0)
+        self.poll_status(StatusPart::Targets).confirm(root, progress, awaiting).await
     }
 
     /// Fetches a plan that awaits approval. One replica's response is enough, because the plan's certificate
@@ -224,7 +216,7 @@ impl OperatorClient {
             has_state.then(|| status.counters.get(&key).is_some_and(|newest| *newest >= counter))
         };
         let mut poll = self.poll_status(StatusPart::Summary);
-        Ok(poll.agree(Agreement::one_honest(root), |_, _| {}, has_used).await?.0)
+        poll.confirm(root, |_, _| {}, has_used).await
     }
 
     /// Waits until enough replicas return the same policies and pending signatures, and `is_awaited` accepts
@@ -240,7 +232,7 @@ impl OperatorClient {
     ) -> Result<ServedPolicies, OperatorClientError> {
         let awaited = |served: &ServedPolicies| is_awaited(served).then(|| served.clone());
         let mut poll = self.poll(|replica| PageReader::new(replica).fetch_policies()).outlasting_refusals();
-        Ok(poll.agree(Agreement::one_honest(root), progress, awaited).await?.0)
+        poll.confirm(root, progress, awaited).await
     }
 
     /// Waits, for each shard and head number in `marks`, for a certified head of that shard with at least
@@ -282,7 +274,8 @@ impl OperatorClient {
         while poll.next(|_, _| {}).await {
             let new = poll.responses().filter(|answer| parsed.insert(Digest::of(&answer.body)));
             let head = new.flat_map(|answer| parse_certified_heads(answer, root)).find(is_awaited);
-            if head.is_some() || may_not_exist && poll.responses().count() >= needed {
+            let is_confirmed_absent = may_not_exist && poll.responses().count() >= needed;
+            if head.is_some() || is_confirmed_absent {
                 return Ok(head);
             }
         }

@@ -26,11 +26,7 @@ impl OperatorClient {
         progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<Vec<String>, OperatorClientError> {
         let suspended = |status: &StatusSnapshot| Some(status.suspended.clone());
-        Ok(self
-            .poll_status(StatusPart::Summary)
-            .agree(Agreement::one_honest(root), progress, suspended)
-            .await?
-            .0)
+        self.poll_status(StatusPart::Summary).confirm(root, progress, suspended).await
     }
 
     /// Submits the signed suspension of the key `keyid`, and waits until f + 1 replicas report it as suspended.

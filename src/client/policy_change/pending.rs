@@ -55,10 +55,10 @@ fn rebuild_file(response: &[u8], cluster: &ClusterConnection, in_force: &Genesis
     else {
         return None;
     };
-    let mut targets = targets.as_ref().map_or_else(
-        || Some(in_force.targets.clone()),
-        |change| change.targets.apply_to(&in_force.targets).ok(),
-    )?;
+    let mut targets = match targets {
+        Some(change) => change.targets.apply_to(&in_force.targets).ok()?,
+        None => in_force.targets.clone(),
+    };
     targets.retain(|target| target.kind != TargetKind::Removed);
     let relays = sources.as_ref().map_or(&in_force.relays, |change| &change.relays).clone();
     let sources = sources.as_ref().map_or_else(|| in_force.sources.clone(), |change| change.sources());
@@ -70,7 +70,13 @@ fn rebuild_file(response: &[u8], cluster: &ClusterConnection, in_force: &Genesis
         .ok()?;
     wanted.check().ok()?;
     // A file that does not mention them would leave the cluster's relays and sources as they are.
-    let lists = [("relay = []\n", wanted.relays.is_empty()), ("source = []\n", wanted.sources.is_empty())];
-    let empty: String = lists.into_iter().filter(|(_, is_empty)| *is_empty).map(|(line, _)| line).collect();
-    PolicyFile::parse("the pending change", &(empty + &policy_text(&wanted))).ok()
+    let mut text = String::new();
+    if wanted.relays.is_empty() {
+        text += "relay = []\n";
+    }
+    if wanted.sources.is_empty() {
+        text += "source = []\n";
+    }
+    text += &policy_text(&wanted);
+    PolicyFile::parse("the pending change", &text).ok()
 }
