@@ -4,7 +4,10 @@
 //! This module starts nothing. Invariant: a target gets an agent only if its agent key is in the cluster's
 //! directory, and that agent leaves the target alone while another key is bound to it.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
 
 use crate::error::DevError;
 use quorate_config::{
@@ -67,7 +70,8 @@ pub(crate) fn agents_to_start(
 }
 
 fn separate_agent(layout: &ClusterLayout, target: &Target, otlp: &str) -> DevAgent {
-    let (id, own) = (&target.id, layout.agent_dir(&target.id));
+    let id = &target.id;
+    let own = layout.agent_dir(&target.id);
     DevAgent {
         name: format!("{AGENT_NAME_PREFIX}-{}", id.as_str().replace(['/', ':'], "_")),
         serves: format!("{id} with a worker pool"),
@@ -92,6 +96,8 @@ fn shared_agent(
     targets: &[&Target],
     otlp: &str,
 ) -> Result<DevAgent, DevError> {
+    let owners: BTreeSet<&String> = targets.iter().map(|target| &target.owner).collect();
+    let export_interval_ms = (genesis.parameters.window.as_millis() / 2).max(1_000);
     let mut text = format!(
         "# `quorate dev` writes this at each start. `quorate config example --agent` explains every key.\n\
          key_file = \"agent.key\"\n\
@@ -101,8 +107,8 @@ fn shared_agent(
          [[engine]]\n\
          name = \"worker-pools\"\n\
          worker_pool_metrics = {{ otlp = \"{otlp}\", every = \"{}ms\" }}\n",
-        Vec::from_iter(targets.iter().map(|target| &target.owner).collect::<std::collections::BTreeSet<_>>()),
-        (genesis.parameters.window.as_millis() / 2).max(1_000),
+        Vec::from_iter(owners),
+        export_interval_ms,
     );
     let mut by_slots: BTreeMap<u32, Vec<&str>> = BTreeMap::new();
     for target in targets {
@@ -111,8 +117,8 @@ fn shared_agent(
     for (slots, ids) in by_slots {
         text += &format!("\n[[engine.target]]\nid = {ids:#?}\nworker_pool = {{ slots = {slots} }}\n");
     }
-    let (path, envelopes) =
-        (layout.shared_agent_dir().join("agent.toml"), layout.shared_agent_dir().join("envelopes"));
+    let path = layout.shared_agent_dir().join("agent.toml");
+    let envelopes = layout.shared_agent_dir().join("envelopes");
     replace_file(&path, text.as_bytes()).map_err(|error| DevError::Write { path: path.clone(), error })?;
     Ok(DevAgent {
         name: AGENT_NAME_PREFIX.to_owned(),

@@ -205,7 +205,10 @@ impl DevCluster {
         let names = self.start_replicas()?;
         self.await_output(&event_json_fragment("ready"), names, &mut interrupted, show).await?;
         let apis: Vec<String> = (0..self.plan.replicas)
-            .map(|index| format!("http://{}", self.plan.replica_addresses(index).1))
+            .map(|index| {
+                let (_, api) = self.plan.replica_addresses(index);
+                format!("http://{api}")
+            })
             .collect();
         show(DevClusterUpdate::Step("starting the relay".to_owned()));
         self.start_relay(&apis)?;
@@ -292,9 +295,14 @@ impl DevCluster {
             }
             return Ok(genesis);
         };
-        let (directory, now) = (self.directory.path().to_owned(), clock::wall_clock());
-        let bootstrap =
-            BootstrapConfig { folder: directory, policies, speed: plan.speed.parse()?, replicas, now };
+        let now = clock::wall_clock();
+        let bootstrap = BootstrapConfig {
+            folder: self.directory.path().to_owned(),
+            policies,
+            speed: plan.speed.parse()?,
+            replicas,
+            now,
+        };
         let (_, root, genesis) =
             create_cluster_with_agent_keys(&bootstrap, agent_keys_for(&bootstrap.policies))?;
         let size = root.committee().size();
@@ -356,7 +364,9 @@ impl DevCluster {
         interrupted: &mut watch::Receiver<bool>,
         show: &mut impl FnMut(DevClusterUpdate),
     ) -> Result<BTreeMap<TargetId, PathBuf>, DevError> {
-        let (mut envelopes, mut names, mut ready) = (BTreeMap::new(), BTreeSet::new(), "");
+        let mut envelopes = BTreeMap::new();
+        let mut names = BTreeSet::new();
+        let mut ready = "";
         if !self.config.agents {
             return Ok(envelopes);
         }

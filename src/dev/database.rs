@@ -163,20 +163,18 @@ impl ReplicaDatabase {
             database: self.redacted_url(),
             why: error_message(&error),
         })?;
-        let mine = i32::from(self.replica.as_u16());
-        match owner {
-            Some(owner) if cluster.is_none_or(|cluster| owner != (cluster.as_bytes().to_vec(), mine)) => {
-                let (of, replica) = owner;
-                Err(DevDatabaseError::Foreign {
-                    database: self.redacted_url(),
-                    name: self.name().to_owned(),
-                    expected: self.replica,
-                    replica: format!("r{replica}"),
-                    cluster: base16ct::lower::encode_string(of.get(..8).unwrap_or(&of)),
-                })
-            }
-            Some(_) | None => Ok(()),
+        let Some((its_cluster, replica)) = owner else { return Ok(()) };
+        let is_same_cluster = cluster.is_some_and(|cluster| its_cluster == cluster.as_bytes());
+        if is_same_cluster && replica == i32::from(self.replica.as_u16()) {
+            return Ok(());
         }
+        Err(DevDatabaseError::Foreign {
+            database: self.redacted_url(),
+            name: self.name().to_owned(),
+            expected: self.replica,
+            replica: format!("r{replica}"),
+            cluster: base16ct::lower::encode_string(its_cluster.get(..8).unwrap_or(&its_cluster)),
+        })
     }
 
     async fn create(&self) -> Result<PgConnection, DevDatabaseError> {
@@ -199,7 +197,8 @@ impl ReplicaDatabase {
     }
 
     fn connect_error(&self, error: &sqlx::Error) -> DevDatabaseError {
-        let (database, why) = (self.redacted_url(), error_message(error));
+        let database = self.redacted_url();
+        let why = error_message(error);
         if error.as_database_error().is_some() {
             DevDatabaseError::Refused { database, why }
         } else {

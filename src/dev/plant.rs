@@ -150,16 +150,19 @@ impl ProcessPlant {
             thread::sleep(EXIT_POLL_INTERVAL);
             waited += EXIT_POLL_INTERVAL;
         }
-        let by_itself = waited < EXIT_TIMEOUT;
+        let has_exited_by_itself = waited < EXIT_TIMEOUT;
         kill_group(self.process_group_id());
         self.is_reaped = true;
-        self.child.wait().ok().filter(|_| by_itself)
+        let status = self.child.wait().ok();
+        if has_exited_by_itself { status } else { None }
     }
 }
 
 fn kill_group(group: Option<Pid>) {
-    // The process group may already be empty.
-    let _ = group.map(|group| kill_process_group(group, Signal::KILL));
+    if let Some(group) = group {
+        // The process group may already be empty.
+        let _ = kill_process_group(group, Signal::KILL);
+    }
 }
 
 /// The reason why no answer was received from the plant (the simulated system in a backtest).
@@ -178,7 +181,8 @@ fn read_line(reader: &mut impl BufRead) -> io::Result<Vec<u8>> {
 impl BacktestPlant for ProcessPlant {
     fn step(&mut self, order: &PlantOrder, span: StepRange) -> Result<PlantAnswer, PlantFailure> {
         self.line += 1;
-        let (number, time_out) = (self.line, self.time_out.as_millis());
+        let number = self.line;
+        let time_out = self.time_out.as_millis();
         let taken = self.orders.as_ref().map_or(Ok(()), |orders| orders.try_send(order.to_line()));
         if let Err(TrySendError::Full(_)) = taken {
             let why = format!(
@@ -201,8 +205,9 @@ impl BacktestPlant for ProcessPlant {
                      Python: print(.., flush=True))"
             ))),
             Err(PlantReadError::Closed) => {
-                let how =
-                    self.shut_down().map_or_else(|| "its output is closed".to_owned(), |s| s.to_string());
+                let how = self
+                    .shut_down()
+                    .map_or_else(|| "its output is closed".to_owned(), |status| status.to_string());
                 if self.stopped.load(Relaxed) {
                     return Err(PlantFailure(
                         "the plant (the --plant command) was stopped on request".to_owned(),

@@ -74,19 +74,35 @@ pub(crate) fn check_ports_free(
     if taken.is_empty() {
         return Ok(());
     }
+    let instead = suggest_free_ports(&taken, base_port, count, otlp_port);
+    Err(PortsInUseError { taken, instead })
+}
+
+/// Returns flags that replace the ports in `taken` with free ones. The replicas need `count` consecutive ports.
+fn suggest_free_ports(
+    taken: &[UnavailablePort],
+    base_port: u16,
+    count: u16,
+    otlp_port: u16,
+) -> Option<String> {
     let host = taken[0].address.ip();
-    let replicas = taken.iter().any(|taken| taken.flag == "--base-port");
-    let relay = taken.iter().any(|taken| taken.flag == "--otlp-port");
-    let base = if replicas { next_free_base_port(host, base_port, count) } else { Some(base_port) };
-    let base = base.filter(|base| relay || !(*base..base.saturating_add(count)).contains(&otlp_port));
-    let otlp = base.and_then(|base| {
-        let clear = |port: &u16| !(base..base.saturating_add(count)).contains(port);
-        (otlp_port..=u16::MAX).skip(1).filter(clear).find(|port| is_port_free(host, *port))
-    });
-    let mut instead = Vec::new();
-    instead.extend(base.filter(|_| replicas).map(|base| format!("--base-port {base}")));
-    instead.extend(otlp.filter(|_| relay).map(|port| format!("--otlp-port {port}")));
-    Err(PortsInUseError { taken, instead: Some(instead.join(" ")).filter(|instead| !instead.is_empty()) })
+    let moves_replicas = taken.iter().any(|taken| taken.flag == "--base-port");
+    let moves_relay = taken.iter().any(|taken| taken.flag == "--otlp-port");
+    let base = if moves_replicas { next_free_base_port(host, base_port, count)? } else { base_port };
+    let replica_ports = base..base.saturating_add(count);
+    if !moves_relay && replica_ports.contains(&otlp_port) {
+        return None;
+    }
+
+    let mut flags = Vec::new();
+    if moves_replicas {
+        flags.push(format!("--base-port {base}"));
+    }
+    let mut later_ports = (otlp_port..=u16::MAX).skip(1).filter(|port| !replica_ports.contains(port));
+    if moves_relay && let Some(port) = later_ports.find(|port| is_port_free(host, *port)) {
+        flags.push(format!("--otlp-port {port}"));
+    }
+    if flags.is_empty() { None } else { Some(flags.join(" ")) }
 }
 
 fn is_port_free(host: IpAddr, port: u16) -> bool {
@@ -142,8 +158,11 @@ fn listening_inode(line: &str, port: u16) -> Option<&str> {
     let mut fields = line.split_whitespace();
     let (_, local_port) = fields.nth(1)?.rsplit_once(':')?;
     let listens = fields.nth(1)? == TCP_LISTEN && u16::from_str_radix(local_port, 16) == Ok(port);
+    if !listens {
+        return None;
+    }
     // The inode follows five fields after the state: queues, timer, retransmissions, user and timeout.
-    fields.nth(5).filter(|_| listens)
+    fields.nth(5)
 }
 
 #[cfg(test)]

@@ -149,19 +149,18 @@ impl DevSettings {
         if is_created && made.is_none() {
             return Err(DevSettingsError::NotOurs { folder: directory.to_owned() });
         }
-        if !is_created
-            && (0..u16::MAX).map_while(|index| existing_replica_directory(&layout, index)).any(has_journal)
-        {
+        if !is_created && any_replica_has_file(&layout, "journal") {
             return Err(DevSettingsError::RootLost { folder: directory.to_owned() });
         }
-        if let (true, Some(made)) = (is_created, &made) {
+        if is_created && let Some(made) = &made {
             made.check_unchanged(directory, asked)?;
-            let mut replicas = (0..u16::MAX).map_while(|index| existing_replica_directory(&layout, index));
-            if asked.base_port.is_some_and(|port| port != made.base_port)
-                && replicas.any(|replica| replica.join("ended-1").exists())
-            {
-                let (directory, base_port) = (directory.to_owned(), made.base_port);
-                return Err(DevSettingsError::PortsInRoot { directory, base_port });
+            let moves_ports = asked.base_port.is_some_and(|port| port != made.base_port);
+            // Once the first epoch has ended, the root contains the replicas' addresses.
+            if moves_ports && any_replica_has_file(&layout, "ended-1") {
+                return Err(DevSettingsError::PortsInRoot {
+                    directory: directory.to_owned(),
+                    base_port: made.base_port,
+                });
             }
         }
         let plan = Self::merge_with_options(made, asked);
@@ -194,14 +193,18 @@ impl DevSettings {
     /// Checks that the options do not change a setting that the root or the genesis depends on.
     fn check_unchanged(&self, directory: &Path, asked: &DevOptions) -> Result<(), DevSettingsError> {
         let replicas = asked.replicas.map(|number| number.to_string());
-        let policy = asked.policy.as_ref().map(|path| path.display().to_string());
+        let other_policy = if asked.policy == self.policy {
+            None
+        } else {
+            asked.policy.as_ref().map(|path| path.display().to_string())
+        };
         let own = self.policy.as_ref().map_or("the default policies".to_owned(), |path| {
             format!("{} (saved as genesis.toml)", path.display())
         });
         let kept = [
             ("--replicas", self.replicas.to_string(), replicas),
             ("--speed", self.speed.clone(), asked.speed.clone()),
-            ("--policy", own, policy.filter(|_| asked.policy != self.policy)),
+            ("--policy", own, other_policy),
         ];
         for (name, made, asked) in kept {
             if let Some(asked) = asked.filter(|asked| *asked != made) {
@@ -232,7 +235,7 @@ impl DevSettings {
             base_port: asked.base_port.unwrap_or(made.base_port),
             otlp_port: asked.otlp_port.unwrap_or(made.otlp_port),
             speed: asked.speed.clone().unwrap_or(made.speed),
-            database: asked.database.as_ref().map_or(made.database, |_| DatabaseKind::External),
+            database: if asked.database.is_some() { DatabaseKind::External } else { made.database },
             policy: asked.policy.clone().or(made.policy),
             ..made
         }
@@ -282,13 +285,10 @@ impl DevSettings {
     }
 }
 
-fn existing_replica_directory(layout: &ClusterLayout, index: u16) -> Option<PathBuf> {
-    Some(layout.replica_dir(usize::from(index))).filter(|directory| directory.exists())
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "it is called on an iterator of owned paths")]
-fn has_journal(replica: PathBuf) -> bool {
-    replica.join("journal").exists()
+/// Returns whether the directory of some replica contains the file `name`.
+fn any_replica_has_file(layout: &ClusterLayout, name: &str) -> bool {
+    let directories = (0..u16::MAX).map(|index| layout.replica_dir(usize::from(index)));
+    directories.take_while(|directory| directory.exists()).any(|directory| directory.join(name).exists())
 }
 
 fn loopback_address(port: u16) -> SocketAddr {
