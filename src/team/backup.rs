@@ -44,7 +44,7 @@ const STATE_FILES: [&str; 8] = [
     "blind-pages",
 ];
 /// A copy is unusable if the replica deletes a segment or ends its epoch just then.
-const COPY_ATTEMPTS: u32 = 5;
+const MAX_COPY_RETRIES: u32 = 5;
 
 #[derive(Debug)]
 pub struct Backup {
@@ -94,13 +94,13 @@ pub async fn back_up(
     let copy = &staging.directory;
     let has_database = dump_database(&config, team.as_ref(), &copy.join(DUMP)).await?;
     copy_identity(&config, &config_file, copy)?;
-    let mut attempts = 1..=COPY_ATTEMPTS;
+    let mut retries = 0;
     let (time, replicas) = loop {
         let time = wall_clock();
         match copy_state(&config, copy) {
             Ok(replicas) => break (time, replicas),
-            Err(error) if attempts.next().is_none() => return Err(error),
-            Err(_) => {}
+            Err(error) if retries == MAX_COPY_RETRIES => return Err(error),
+            Err(_) => retries += 1,
         }
     };
     if let Some(team) = &team {
@@ -148,6 +148,7 @@ fn write_archive(copy: &Path, time: UnixMillis, archive: &Path) -> Result<(bool,
         {
             return Err(error);
         }
+        // The lowest six bits are the permissions of the group and of others.
         let is_private = file.metadata()?.mode().trailing_zeros() >= 6;
         // A bucket that is mounted as a directory stores a file when it is closed.
         drop(file);
@@ -183,7 +184,9 @@ fn list_outside_files(original: &Path, copy: &TeamDirectory) -> Vec<PathBuf> {
                 let path = original.join(&text);
                 let is_copied = !text.contains("../")
                     && path.strip_prefix(original).is_ok_and(|name| copy.path().join(name).exists());
-                outside.extend((path.is_file() && !is_copied).then_some(path));
+                if path.is_file() && !is_copied {
+                    outside.push(path);
+                }
             }
             Value::Integer(_) | Value::Float(_) | Value::Boolean(_) | Value::Datetime(_) => {}
         }

@@ -76,7 +76,9 @@ impl EngineAccess {
         let Some(given) = self.url.take() else { return self };
         let (url, login) = split_login(&given);
         self.url = Some(url.into_owned());
-        if let (None, Some((user, password))) = (&self.secret, login) {
+        if self.secret.is_none()
+            && let Some((user, password)) = login
+        {
             self.user = Some(user);
             self.secret = Some(Secret::from_network(password).into());
         }
@@ -189,7 +191,9 @@ async fn write_replica(directory: &TeamDirectory, settings: &TeamSettings) -> Re
         http = http
     };
     keys.extend(peer_keys(&format!("{}:{peer}", settings.host), peer));
-    keys.extend(page_links(settings).map(|links| ("page_links".to_owned(), links)));
+    if let Some(links) = page_links(settings) {
+        keys.insert("page_links".to_owned(), links);
+    }
     if let Some(file) = settings.watcher.as_ref().and_then(|setup| setup.file.as_deref()) {
         keys.extend(copy_delivery(directory, file)?);
     }
@@ -355,7 +359,9 @@ pub(crate) fn write_login(directory: &TeamDirectory, access: &EngineAccess) -> R
         ("user", access.user.as_deref()),
         (secret_key, access.secret.as_ref().and(Some(SECRET))),
     ]);
-    login.extend(access.allows_http.then(|| ("in_clear".to_owned(), true.into())));
+    if access.allows_http {
+        login.insert("in_clear".to_owned(), true.into());
+    }
     Ok(login)
 }
 

@@ -58,10 +58,8 @@ pub(crate) async fn dump(url: &str, file: &Path) -> Result<(), TeamError> {
 /// as an administrator's extensions.
 pub(crate) async fn load(url: &str, file: &Path) -> Result<(), TeamError> {
     let (restorer, contents) = list_contents(file).await?;
-    let schema =
-        |line: &str| Some(line.split_once(" TABLE DATA ")?.1.split_once(" replica_meta ")?.0.to_owned());
     // The replica had not created its tables yet.
-    let Some(schema) = contents.lines().find_map(schema) else { return Ok(()) };
+    let Some(schema) = contents.lines().find_map(parse_replica_schema) else { return Ok(()) };
     let mut connection = DatabaseAddress::parse(url).map_err(TeamError::DatabaseUrl)?.connect().await?;
     let query = "SELECT format('CREATE SCHEMA %I', $1::text) WHERE to_regnamespace(quote_ident($1)) IS NULL";
     let create: Option<String> =
@@ -96,6 +94,13 @@ pub(crate) async fn load(url: &str, file: &Path) -> Result<(), TeamError> {
     require_success("psql", session.wait().await.map_err(at(&psql))?)?;
     require_success("pg_restore", script.wait().await.map_err(at(&restorer))?)?;
     copied.map_err(at(file))
+}
+
+/// Returns the schema in a line of `pg_restore --list`, if that line is about the table `replica_meta`.
+fn parse_replica_schema(line: &str) -> Option<String> {
+    let (_, table) = line.split_once(" TABLE DATA ")?;
+    let (schema, _) = table.split_once(" replica_meta ")?;
+    Some(schema.to_owned())
 }
 
 /// Copies a script without the setting that a server before version 17 would refuse.
@@ -166,7 +171,8 @@ fn split_password(text: &str) -> (String, Option<String>) {
     let password = encoded.map(|password| percent_decode_str(password).decode_utf8_lossy().into_owned());
     // This fails only for a URL without a host, which cannot have a password there.
     let _ = url.set_password(None);
-    url.set_query(Some(others.join("&")).filter(|query| !query.is_empty()).as_deref());
+    let rest = others.join("&");
+    url.set_query(if rest.is_empty() { None } else { Some(&rest) });
     (url.into(), password)
 }
 

@@ -76,8 +76,10 @@ impl TeamDirectory {
         let is_owner = |parent: &Path| parent.metadata().is_ok_and(|parent| parent.uid() == user.as_raw());
         // Postgres does not run as root, so it could not reach a directory in root's home.
         let is_system = user.is_root() || system.parent().is_some_and(is_owner);
-        let own = quorate_client::user_directory("XDG_DATA_HOME", ".local/share");
-        own.filter(|_| !is_system).unwrap_or(system)
+        if is_system {
+            return system;
+        }
+        quorate_client::user_directory("XDG_DATA_HOME", ".local/share").unwrap_or(system)
     }
 
     #[must_use]
@@ -103,7 +105,8 @@ impl TeamDirectory {
     /// Returns the watcher's file, if the team has a watcher.
     #[must_use]
     pub fn watch_config(&self) -> Option<PathBuf> {
-        Some(self.join(WATCH_CONFIG)).filter(|path| path.exists())
+        let path = self.join(WATCH_CONFIG);
+        path.exists().then_some(path)
     }
 
     #[must_use]
@@ -124,10 +127,11 @@ impl TeamDirectory {
     #[must_use]
     pub fn is_down(&self) -> bool {
         let keys = read_table(&self.join(REPLICA_CONFIG)).unwrap_or_default();
-        let address = keys.get("http").and_then(|address| address.as_str()?.parse().ok());
-        let connected =
-            address.map(|address| TcpStream::connect_timeout(&address, Duration::from_millis(200)));
-        connected.and_then(Result::err).is_some_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+        let Some(address) = keys.get("http").and_then(|address| address.as_str()?.parse().ok()) else {
+            return false;
+        };
+        TcpStream::connect_timeout(&address, Duration::from_millis(200))
+            .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     }
 
     /// Returns whether the agent has an engine to serve. An invalid file counts, so that the agent reports the error.
@@ -173,9 +177,12 @@ impl Staging {
         fs::create_dir_all(path.with_file_name("")).map_err(at(destination))?;
         DirBuilder::new().mode(0o700).create(&path).map_err(at(destination))?;
         // A private Postgres may run as another user, who must reach its own directory. Every other entry is private.
-        for directory in [path.as_path()].into_iter().chain(is_empty.then_some(destination)) {
-            // Only its owner can change an existing directory.
-            drop(fs::set_permissions(directory, Permissions::from_mode(0o711)));
+        // Only its owner can change an existing directory, so a failure is ignored.
+        let allow_search =
+            |directory: &Path| drop(fs::set_permissions(directory, Permissions::from_mode(0o711)));
+        allow_search(&path);
+        if is_empty {
+            allow_search(destination);
         }
         Ok(Self { directory: TeamDirectory(path), destination: destination.to_owned() })
     }
@@ -196,7 +203,7 @@ impl Staging {
             if staged.starts_with(&self.destination) {
                 let mut names: Vec<_> =
                     fs::read_dir(staged)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<_>>()?;
-                // Nothing starts without these files.
+                // Nothing starts without these two files, so they are moved last.
                 names.sort_by_key(|name| (name == PROFILE, name == REPLICA_CONFIG));
                 names
                     .iter()

@@ -46,9 +46,9 @@ pub(crate) fn write_requests(
     let mut requests: Table = ConfigText { file: "--url", text }.parse()?;
     if !secrets.is_empty() {
         for (_, request) in requests.iter_mut().filter(|(name, _)| *name != "state") {
-            request
-                .as_table_mut()
-                .and_then(|request| request.insert("headers".to_owned(), headers.clone().into()));
+            if let Some(request) = request.as_table_mut() {
+                request.insert("headers".to_owned(), headers.clone().into());
+            }
         }
         requests.insert("in_clear".to_owned(), access.allows_http.into());
         requests.insert("secret".to_owned(), secrets.into());

@@ -79,7 +79,8 @@ pub async fn restore(
         (None, _) => TeamError::Damaged { path: path.clone(), cause },
     })?;
     let mut member = read_membership(copy)?;
-    if let replicas @ 2.. = member.root.committee().size().replicas() {
+    let replicas = member.root.committee().size().replicas();
+    if replicas > 1 {
         return Err(TeamError::CommitteeMember(replicas));
     }
     let mut keys = read_table(&copy.join(REPLICA_CONFIG))?;
@@ -96,15 +97,15 @@ pub async fn restore(
     let peer = keys.get("peers").and_then(|peers| peers.get(0)?.as_str());
     let addresses = NewAddresses { peer, host: settings.host.as_deref() };
     let archived = member.root.root().replicas[0].clone();
-    let archived = (archived.address.or(peer.map(str::to_owned)), archived.api);
+    let archived_address = archived.address.or(peer.map(str::to_owned));
     let roots = recover(&mut member, addresses, &known, &owners(copy, settings)?)?;
     let epoch = member.root.committee().epoch();
     let root_file = format!("root-{epoch}.json");
     copy.write(&root_file, member.root.envelope().to_json())?;
     let replica = member.root.root().replicas[0].clone();
     // An earlier restore may also have changed the host.
-    let has_moved = (&replica.address, &replica.api) != (&archived.0, &archived.1);
-    if let Some(address) = replica.address.filter(|_| has_moved) {
+    let has_moved = replica.address != archived_address || replica.api != archived.api;
+    if has_moved && let Some(address) = replica.address {
         keys.extend(peer_keys(&address, port_of(&address).parse().unwrap_or_default()));
         // The earlier roots would send the clients to the lost machine.
         let root = String::from_utf8_lossy(&member.root.envelope().to_json()).into_owned();
@@ -180,8 +181,11 @@ fn read_roots(file: &Path) -> Result<Vec<VerifiedRoot>, TeamError> {
 }
 
 fn owners(copy: &TeamDirectory, settings: &RestoreSettings) -> Result<Vec<Signer>, TeamError> {
-    let archived = Some(copy.join(OWNER_KEY)).filter(|key| key.exists() && settings.owner_keys.is_empty());
-    settings.owner_keys.iter().chain(&archived).map(|key| Ok(Signer::open(key)?)).collect()
+    let archived = copy.join(OWNER_KEY);
+    if settings.owner_keys.is_empty() && archived.exists() {
+        return Ok(vec![Signer::open(&archived)?]);
+    }
+    settings.owner_keys.iter().map(|key| Ok(Signer::open(key)?)).collect()
 }
 
 #[derive(Clone, Copy)]
@@ -213,7 +217,9 @@ fn recover(
             roots.push(signed);
             return Ok(roots);
         };
-        if (earlier.root().prev, earlier.root().recovery) != (next.prev, next.recovery) {
+        let continues_from_backup =
+            earlier.root().prev == next.prev && earlier.root().recovery == next.recovery;
+        if !continues_from_backup {
             return Err(TeamError::OlderThanRoot { epoch: epoch_of(earlier), file: file.clone() });
         }
         member.enter_recovery_epoch(&earlier.envelope().to_json())?;
@@ -234,15 +240,17 @@ fn close_epoch(
     draft.set_rules_version(Draft::default_rules_version(Some(rules)));
     draft.add_closing_statement(&closing, before);
     let mut next = draft.build_next_root(before)?;
-    let RootReplica { address, api, .. } = &mut next.replicas[0];
-    for (address, host) in address.iter_mut().chain(api).zip(host.into_iter().cycle()) {
-        *address = format!("{host}:{}", port_of(address));
+    if let Some(host) = host {
+        let RootReplica { address, api, .. } = &mut next.replicas[0];
+        for address in address.iter_mut().chain(api) {
+            *address = format!("{host}:{}", port_of(address));
+        }
     }
     Ok(next)
 }
 
 fn port_of(address: &str) -> &str {
-    address.rsplit_once(':').unwrap_or_default().1
+    address.rsplit_once(':').map_or("", |(_, port)| port)
 }
 
 fn sign(next: &Root, before: &VerifiedRoot, owners: &[Signer]) -> Result<Envelope, TeamError> {

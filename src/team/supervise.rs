@@ -116,7 +116,9 @@ impl Supervisor {
             if has_watcher {
                 self.watcher.keep_running(false)?;
             }
-            self.agent.iter_mut().try_for_each(|agent| agent.keep_running(false))?;
+            if let Some(agent) = &mut self.agent {
+                agent.keep_running(false)?;
+            }
             tokio::select! {
                 () = &mut postgres, if has_private_postgres => {}
                 () = tokio::time::sleep(CHECK_INTERVAL) => {}
@@ -167,6 +169,8 @@ async fn keep_postgres_running(directory: &TeamDirectory, server: &mut Option<Pr
 }
 
 impl Service {
+    /// Starts the service if it is due, and schedules a restart if it has exited. Fails if an essential service
+    /// cannot recover.
     fn keep_running(&mut self, is_essential: bool) -> Result<(), TeamError> {
         let Some((child, _)) = &mut self.running else {
             return if Instant::now() < self.starts_at { Ok(()) } else { self.start() };
@@ -187,7 +191,7 @@ impl Service {
     fn start(&mut self) -> Result<(), TeamError> {
         let mut command = Command::new(&self.program);
         let is_own = |name: &str| {
-            name.starts_with("QUORATE_") && !INHERITED_VARIABLES.contains(&name) || name == "NOTIFY_SOCKET"
+            (name.starts_with("QUORATE_") && !INHERITED_VARIABLES.contains(&name)) || name == "NOTIFY_SOCKET"
         };
         for (name, _) in env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_own)) {
             command.env_remove(name);

@@ -25,6 +25,7 @@ pub fn switch_to_remedies(directory: &TeamDirectory, source: ConfigText<'_>) -> 
     switch(source.text, starter.on_pushed_metrics(), &remedies)
 }
 
+/// Removes the policies of `old_starter` from `text`, limits its patterns of pools, and appends the matching `remedies`.
 fn switch(text: &str, old_starter: &str, remedies: &str) -> Result<String, TeamError> {
     // The old starter's introduction describes what it did.
     let introduction = old_starter.split_inclusive("\n\n").next().unwrap_or_default();
@@ -39,14 +40,8 @@ fn switch(text: &str, old_starter: &str, remedies: &str) -> Result<String, TeamE
     let mut step = FULL_STEP;
     let mut switched = String::new();
     for block in own.iter().filter(|block| !is_old(block)) {
-        let is_within = |old: &Block| {
-            old.pattern()
-                .zip(block.pattern())
-                .is_some_and(|(old, own)| own.starts_with(old.trim_end_matches('*')))
-        };
-        let Some((old_pattern, (pattern, own_step))) =
-            old.iter().find(|old| is_within(old)).zip(block.limit_pool())
-        else {
+        let old_pattern = old.iter().find(|old| block.is_pattern_within(old));
+        let (Some(old_pattern), Some((pattern, own_step))) = (old_pattern, block.limit_pool()) else {
             switched += &block.text;
             continue;
         };
@@ -75,6 +70,7 @@ fn switch(text: &str, old_starter: &str, remedies: &str) -> Result<String, TeamE
     Ok(switched)
 }
 
+/// Splits a policy file at its top-level tables. Comments and blank lines belong to the code below them.
 fn split(text: &str) -> Vec<Block> {
     let mut texts = vec![String::new()];
     let mut above = String::new();
@@ -83,10 +79,14 @@ fn split(text: &str) -> Vec<Block> {
         above.push('\n');
         let code = line.split('#').next().unwrap_or_default().trim();
         let name = code.trim_matches(['[', ']', ' ']);
-        if code.starts_with('[') && name.chars().all(|letter| letter.is_ascii_lowercase() || letter == '_') {
+        let starts_table =
+            code.starts_with('[') && name.chars().all(|letter| letter.is_ascii_lowercase() || letter == '_');
+        if starts_table {
             texts.push(String::new());
         }
-        if let Some(current) = texts.last_mut().filter(|_| !code.is_empty()) {
+        if !code.is_empty()
+            && let Some(current) = texts.last_mut()
+        {
             *current += &std::mem::take(&mut above);
         }
     }
@@ -107,6 +107,12 @@ impl Block {
         self.table("pattern")?.get("target")?.as_str()
     }
 
+    /// Returns whether both blocks are patterns, and this one starts with the other's prefix.
+    fn is_pattern_within(&self, other: &Self) -> bool {
+        let (Some(own), Some(wider)) = (self.pattern(), other.pattern()) else { return false };
+        own.starts_with(wider.trim_end_matches('*'))
+    }
+
     fn reads_watcher(&self) -> bool {
         let metric = || self.table("policy")?.get("series")?.get("name")?.as_str();
         metric().is_some_and(|metric| metric.starts_with("quorate_pipeline_"))
@@ -116,7 +122,8 @@ impl Block {
         self.table("pattern")?.get("pool")?.get("max_step")?.as_str()
     }
 
-    /// Returns a pattern of pools with a constant step, in which each returns to its size and one of one slot never grows, and that step.
+    /// Rewrites a pattern of pools for the remedies, and returns its text and its step. The step becomes a constant,
+    /// no pool shrinks below its initial size, and a pool of one slot never grows.
     fn limit_pool(&self) -> Option<(String, i64)> {
         let mut pattern = self.table("pattern")?.clone();
         let pool = pattern.get_mut("pool")?.as_table_mut()?;
@@ -128,8 +135,8 @@ impl Block {
         if min.trim_matches('"') != "initial" {
             pool.insert("min".to_owned(), format!("max({}, initial)", min.trim_matches('"')).into());
         }
-        let comments = self.text.lines().filter_map(|line| Some(format!("#{}\n", line.split_once('#')?.1)));
-        let comments = Vec::from_iter(comments).concat();
+        let commented_lines = self.text.lines().filter_map(|line| line.split_once('#'));
+        let comments = Vec::from_iter(commented_lines.map(|(_, comment)| format!("#{comment}\n"))).concat();
         let lines = pattern.iter().map(|(key, value)| format!("{key} = {value}\n"));
         Some((format!("\n{comments}[[pattern]]\n{}", Vec::from_iter(lines).concat()), step))
     }

@@ -60,7 +60,9 @@ pub(crate) fn write_watcher(
         None => pin_cluster(access.kubeconfig.as_deref(), access.kube_context.as_deref())?,
     };
     engine.extend(copy_connection_files(directory, access)?);
-    engine.extend(access.namespace.clone().map(|namespace| ("namespace".to_owned(), namespace.into())));
+    if let Some(namespace) = &access.namespace {
+        engine.insert("namespace".to_owned(), namespace.clone().into());
+    }
     write_engine(directory, settings.starter, engine)
 }
 
@@ -82,7 +84,9 @@ pub(crate) fn find_agents_engine(directory: &TeamDirectory) -> Result<(Starter, 
             let mut keys = login.clone();
             keys.remove("timeout");
             for key in ["ca_file", "header_file"] {
-                keys.extend(engine.get(key).map(|file| (key.to_owned(), file.clone())));
+                if let Some(file) = engine.get(key) {
+                    keys.insert(key.to_owned(), file.clone());
+                }
             }
             return Ok((*starter, keys));
         }
@@ -90,10 +94,11 @@ pub(crate) fn find_agents_engine(directory: &TeamDirectory) -> Result<(Starter, 
     Err(TeamError::NoRemedies)
 }
 
-/// `keys` are named as in an agent's file.
+/// Writes the watcher's file for one engine. `keys` are named as in an agent's file.
 fn write_engine(directory: &TeamDirectory, starter: Starter, mut keys: Table) -> Result<(), TeamError> {
-    let allows_http = keys.remove("in_clear");
-    keys.extend(allows_http.map(|value| ("allow_http".to_owned(), value)));
+    if let Some(allows_http) = keys.remove("in_clear") {
+        keys.insert("allow_http".to_owned(), allows_http);
+    }
     // A watcher refuses a login in its URL, because every link would show it.
     if let Some(Value::String(url)) = keys.get_mut("url")
         && let Ok(mut parsed) = url::Url::parse(url)
