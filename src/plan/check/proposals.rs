@@ -1,20 +1,18 @@
-//! The checker's invariants for proposals and calendars (I33 to I37). Like the rest of the checker, it shares no
-//! code with the planner, or with the fold that tracks proposals.
+//! The checker's invariants for proposals (I33 to I36). Like the rest of the checker, this module shares no code
+//! with the planner, or with the fold that tracks proposals.
 
 use std::collections::BTreeSet;
 
-use super::{CheckContext, amounts_added_and_removed, is_proven_symptom};
+use super::{context::CheckContext, findings::is_proven_symptom, states::amounts_added_and_removed};
 use quorate_documents::{
-    genesis::MAX_PLAN_LIFETIME,
-    governance::{Calendar, ChangeKind},
+    governance::ChangeKind,
     plan::{DesiredState, Plan, PlanReason},
-    policy::{Policy, PolicyMode, Target, instance_name, matches_glob},
+    policy::{PolicyMode, Target, instance_name, matches_glob},
 };
 use quorate_knowledge::{
     proposal::{Proposal, ProposalState},
     windows::snapshot::Snapshot,
 };
-use quorate_types::{Millis, UnixMillis};
 
 /// Returns whether the plan makes exactly the proposal's change, or restores the state from before it (I33).
 pub(super) fn follows_proposal(plan: &Plan, proposal: &Proposal, context: &CheckContext<'_>) -> bool {
@@ -89,28 +87,6 @@ pub(super) fn is_not_held(plan: &Plan, snapshot: &Snapshot<'_>) -> bool {
     snapshot.restraints.proposals.held.get(&plan.target).is_none_or(|(holder, _)| *holder == plan.policy)
 }
 
-/// Returns whether the calendars allow the plan in every minute before it expires (I37).
-pub(super) fn calendars_allow(plan: &Plan, policy: Option<&Policy>, snapshot: &Snapshot<'_>) -> bool {
-    let governance = &snapshot.genesis.governance;
-    let last_valid_at = plan.expires_at.minus(Millis::new(1)).min(plan.issued_at.plus(MAX_PLAN_LIFETIME));
-    let minutes = plan.issued_at.as_millis() / 60_000..=last_valid_at.as_millis() / 60_000;
-    // A calendar that is missing, or whose time zone offsets have run out, allows nothing.
-    let holds_throughout = |calendar: Option<&Calendar>, must_be_in: bool| {
-        minutes.clone().all(|minute| {
-            let time = UnixMillis::new(minute * 60_000);
-            calendar.and_then(|calendar| calendar.contains(time)) == Some(must_be_in)
-        })
-    };
-    let is_notification = matches!(plan.desired, DesiredState::Told { .. });
-    let avoids_freezes = is_notification
-        || governance.freezes_for(&plan.target).all(|(_, freeze)| holds_throughout(Some(freeze), false));
-    let schedule = policy.and_then(|policy| governance.schedule_for(&policy.name));
-    avoids_freezes
-        && schedule.is_none_or(|schedule| {
-            holds_throughout(governance.calendars.get(&schedule.calendar), schedule.is_during)
-        })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -123,7 +99,7 @@ mod tests {
         governance::{Calendar, Proposer, ZoneOffsets},
     };
     use quorate_knowledge::proposal::{Party, ProposedChange};
-    use quorate_types::Digest;
+    use quorate_types::{Digest, Millis};
 
     fn grant(genesis: &mut Genesis) -> &mut Proposer {
         genesis.governance.proposers.entry("bot".to_owned()).or_insert_with(|| Proposer {
