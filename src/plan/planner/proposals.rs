@@ -2,7 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::{CyclePlanner, PlanFilter, PlanSource, build_plan_verification};
+use super::{
+    cycle::CyclePlanner,
+    filter::{PlanFilter, PlanSource},
+    verification::build_plan_verification,
+};
 use quorate_documents::{
     finding::Certainty,
     plan::{

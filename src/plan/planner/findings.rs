@@ -1,0 +1,183 @@
+//! Selects the finding that a policy acts on, or explains why it has none (rules PLAN-2, PLAN-10 and PLAN-27).
+
+use super::cycle::CyclePlanner;
+use crate::{
+    cooldown::HOUR,
+    report::{HoldReason, PolicyDecision, QuietReason},
+};
+use quorate_documents::{
+    finding::{Certainty, Finding, Symptom},
+    plan::{DesiredState, PlanReason},
+    policy::{
+        ActionKind, Condition, Policy, PolicyAction, PolicyMode, TargetKind,
+        expression::{Expression, ExpressionStep, StepValue, Truth},
+    },
+    reading::IndicatorReading,
+};
+use quorate_knowledge::windows::snapshot::{Finality, Snapshot};
+
+impl CyclePlanner<'_> {
+    /// Returns the finding that the policy is allowed to act on, with the reason to record in the plan. If
+    /// there is none, returns the decision that explains why the policy does not act (PLAN-2 and PLAN-10).
+    pub(super) fn actionable_finding(
+        &self,
+        index: usize,
+        policy: &Policy,
+    ) -> Result<(PlanReason, &Finding), Box<PolicyDecision>> {
+        let (current, earlier): (Vec<&Finding>, Vec<&Finding>) = self
+            .findings_for_policy(&policy.name)
+            .partition(|finding| finding.window == self.snapshot.window);
+        // An outstanding retry takes priority over an inconclusive finding in this window.
+        let chosen = current
+            .iter()
+            .find(|finding| is_actionable_symptom(finding.symptom))
+            .or_else(|| earlier.first())
+            .or_else(|| current.first())
+            .copied();
+        let Some(finding) = chosen else {
+            return Err(PolicyDecision::Quiet { why: self.reason_for_no_finding(index, policy) }.into());
+        };
+        let reason = match finding.symptom {
+            Symptom::Threshold => PlanReason::Threshold,
+            Symptom::Absence => PlanReason::Absence,
+            Symptom::Capacity => PlanReason::Capacity,
+            Symptom::Novelty
+            | Symptom::Holt
+            | Symptom::Range
+            | Symptom::LevelShift
+            | Symptom::BurnRate
+            | Symptom::Limit
+            | Symptom::Stall
+            | Symptom::Outlier => PlanReason::Detector,
+            Symptom::Withheld => return Err(HoldReason::Withheld.into()),
+            Symptom::Expression => PlanReason::Expression,
+            Symptom::Blind => PlanReason::Fallback,
+            Symptom::Disputed => return Err(HoldReason::Disputed.into()),
+            // `Gap` and `Contradicted` findings never belong to a policy.
+            Symptom::Unconfirmed | Symptom::Gap | Symptom::Contradicted => {
+                return Err(HoldReason::Unconfirmed.into());
+            }
+        };
+        match self.snapshot.finality {
+            Finality::Confirmed => Ok((reason, finding)),
+            Finality::Unconfirmed => Err(HoldReason::Unconfirmed.into()),
+        }
+    }
+
+    /// Checks that every witness (another policy that must confirm the symptom) has a proven finding in this
+    /// window (PLAN-27).
+    pub(super) fn check_witness_findings(&self, action: &PolicyAction) -> Result<(), HoldReason> {
+        let has_proven_finding = |witness: &String| {
+            self.findings_for_policy(witness).any(|finding| {
+                finding.window == self.snapshot.window && finding.symptom.certainty() == Certainty::Proven
+            })
+        };
+        match action.witnesses.iter().find(|witness| !has_proven_finding(witness)) {
+            Some(witness) => Err(HoldReason::Unwitnessed { by: witness.clone() }),
+            None => Ok(()),
+        }
+    }
+
+    fn reason_for_no_finding(&self, index: usize, policy: &Policy) -> QuietReason {
+        if let Condition::Expression { expression, .. } = &policy.condition {
+            return self.expression_no_finding_reason(index, expression);
+        }
+        let needs_interval = policy.condition.watches_silence();
+        let readings = self.snapshot.genesis.readings_for_policy(index, &self.snapshot.readings);
+        // A target that has never succeeded can still be failing.
+        let needed =
+            if matches!(policy.condition, Condition::Failing(_)) { &readings[..1] } else { &readings };
+        if needed.iter().any(|reading| matches!(reading, IndicatorReading::NoSamples { since: None, .. })) {
+            return QuietReason::NeverSeen;
+        }
+        match self.snapshot.readings.get(index) {
+            Some(IndicatorReading::NoSamples { since: Some(_), learned_interval_ms: 0 })
+                if needs_interval =>
+            {
+                QuietReason::IntervalNotLearned
+            }
+            Some(
+                IndicatorReading::NoSamples { .. }
+                | IndicatorReading::Fresh(_)
+                | IndicatorReading::Held { .. }
+                | IndicatorReading::Unknown,
+            )
+            | None => QuietReason::NoSymptom,
+        }
+    }
+
+    /// Returns why an expression has no finding, naming the subexpression that has no value if there is one.
+    fn expression_no_finding_reason(&self, index: usize, expression: &Expression) -> QuietReason {
+        let readings = self.snapshot.genesis.readings_for_policy(index, &self.snapshot.readings);
+        let inputs: Vec<_> = readings.iter().map(|reading| reading.value().map(Into::into)).collect();
+        let found = |name: &str| {
+            Truth::from_finding(
+                self.findings_for_policy(name).find(|finding| finding.window == self.snapshot.window),
+            )
+        };
+        match expression.evaluate_final_value(&inputs, found) {
+            StepValue::Unknown(step) => {
+                let part = expression
+                    .format_subexpressions(|input| expression.names()[input].clone())
+                    .into_iter()
+                    .nth(step);
+                let never_seen = match expression.steps().get(step) {
+                    Some(ExpressionStep::Input(input)) => {
+                        matches!(
+                            readings.get(usize::from(*input)),
+                            Some(IndicatorReading::NoSamples { since: None, .. })
+                        )
+                    }
+                    Some(_) | None => false,
+                };
+                QuietReason::NoValue { part: part.unwrap_or_default(), never_seen }
+            }
+            StepValue::Condition(_) | StepValue::Number(_) => QuietReason::NoSymptom,
+        }
+    }
+}
+
+/// Returns whether a policy is allowed to act on this symptom (PLAN-2). That is the case if the symptom holds
+/// for every value in the measured range, or if the symptom is `Blind` (no data), which triggers the policy's
+/// fallback.
+fn is_actionable_symptom(symptom: Symptom) -> bool {
+    symptom.certainty() == Certainty::Proven || symptom == Symptom::Blind
+}
+
+/// Returns whether the finding reports failures in an earlier window that no retry has covered yet and that
+/// can still be retried (PLAN-10).
+pub(super) fn needs_retry(finding: &Finding, policy: &Policy, snapshot: &Snapshot<'_>) -> bool {
+    let genesis = snapshot.genesis;
+    let Some(action) = &policy.action else { return false };
+    if action.change != ActionKind::Retry {
+        return false;
+    }
+    let Some(target) = genesis.target(&action.target) else { return false };
+    let TargetKind::Tasks { within: retry_horizon, .. } = target.kind else { return false };
+    let Some(target_state) = snapshot.targets.get(&action.target) else { return false };
+    let DesiredState::Retried { until: retried_until, .. } = target_state.state else { return false };
+    let window_end = finding.window.end_time(genesis.parameters.window);
+    let is_earlier_failure = finding.window < snapshot.window && finding.symptom == Symptom::Threshold;
+    is_earlier_failure && window_end > retried_until && snapshot.now.since(window_end) < retry_horizon
+}
+
+/// Returns whether the finding reports a symptom of the last hour whose notification is still unsent (PLAN-10).
+pub(super) fn needs_notification(finding: &Finding, policy: &Policy, snapshot: &Snapshot<'_>) -> bool {
+    let genesis = snapshot.genesis;
+    let Some(action) = policy.action.as_ref().filter(|action| action.change == ActionKind::Notify) else {
+        return false;
+    };
+    // Each of these can suppress a notification on purpose.
+    let is_conditional = !action.witnesses.is_empty()
+        || action.controls.approvals.needed > 0
+        || action.controls.mode == PolicyMode::Shadow
+        || genesis.target(&action.target).is_none_or(|target| target.mode == PolicyMode::Shadow)
+        || genesis.governance.schedule_for(&policy.name).is_some()
+        || policy.calendar_condition().is_some();
+    let sent = snapshot.targets.get(&action.target).and_then(|state| state.records.get(&policy.name)?.told);
+    genesis.rules.remembers_notifications()
+        && !is_conditional
+        && finding.symptom.certainty() == Certainty::Proven
+        && sent != Some(finding.since)
+        && snapshot.now.since(finding.window.end_time(genesis.parameters.window)) < HOUR
+}
