@@ -187,7 +187,8 @@ impl CycleDriver {
     pub fn handle_tick(&mut self, now: UnixMillis) {
         let parameters = self.cycle.state.genesis().parameters;
         self.schedule.set_parameters(parameters);
-        self.cycle.repeat_limit = repeat_limit(self.lag.measure(now), parameters.activation_limit); // DRIVER-6
+        // DRIVER-6: work on plans that keep expiring would stop an overloaded replica from catching up.
+        self.cycle.repeat_limit = repeat_limit(self.lag.measure(now), parameters.activation_limit);
         self.tick = Some(now);
         let adjustment = self.cycle.timer_adjustment();
         if adjustment != self.timer_adjustment {

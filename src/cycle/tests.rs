@@ -26,7 +26,7 @@ use base64::Engine as _;
 use super::{Cycle, CycleAlarm, CycleConfig, CycleOutput, SigningRecord};
 use quorate_consensus::{
     Block, Command, Payload, QuorumCertificate,
-    certify::{Endorsement, endorsement_signing_bytes},
+    certify::{Endorsement, SubjectKind, endorsement_signing_bytes},
 };
 use quorate_documents::{
     advice::Advice,
@@ -507,7 +507,7 @@ fn a_replica_that_withholds_endorsements_raises_no_alarm_and_still_gets_the_cert
     cluster.commit_reports(FIRST_WINDOW, |_| summary_with_backlog(2));
     cluster.commit_reports(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
     let plans = |output: &CollectedOutputs| {
-        output.endorsements.iter().filter(|one| one.subject.kind == super::SubjectKind::Plan).count()
+        output.endorsements.iter().filter(|one| one.subject.kind == SubjectKind::Plan).count()
     };
     assert_eq!((plans(&cluster.outputs[0]), plans(&cluster.outputs[1])), (0, 1));
     cluster.deliver_endorsements(&[1, 2, 3]);
@@ -581,7 +581,7 @@ fn installing_a_snapshot_discards_derived_documents_and_reuses_peer_endorsements
     }
     wrong.commit_reports(FIRST_WINDOW + 1, |_| summary_with_backlog(60));
     let plan_of = |output: &CollectedOutputs| {
-        output.endorsements.iter().find(|one| one.subject.kind == super::SubjectKind::Plan).cloned()
+        output.endorsements.iter().find(|one| one.subject.kind == SubjectKind::Plan).cloned()
     };
     let own = plan_of(&wrong.outputs[0]).expect("it derived a plan");
     std::mem::swap(&mut wrong.cycles[0], &mut cluster.cycles[0]);

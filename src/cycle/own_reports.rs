@@ -1,0 +1,126 @@
+//! Signs this replica's report for each window, and submits it to consensus.
+//!
+//! Invariant: the replica signs at most one report per window in an epoch.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use crate::{Cycle, CycleOutput, Purpose, SigningRecord};
+use quorate_documents::{
+    genesis::Genesis,
+    observation::{MissedSamples, MissedSources, ReportHeader, UnconfirmedSources, WindowSummary},
+};
+use quorate_knowledge::log::command::{ControlCommand, EncodedCommand, SharedBody};
+use quorate_monitor::UnseenSources;
+use quorate_types::{Digest, SourceId, UnixMillis, WindowIndex};
+
+impl Cycle {
+    /// Signs and submits this replica's report for a window. Does nothing if the window was already reported,
+    /// even if the summary differs.
+    pub fn report_window(
+        &mut self,
+        window: WindowIndex,
+        summary: WindowSummary,
+        unseen: &UnseenSources,
+        now: UnixMillis,
+    ) {
+        self.clock = self.clock.max(now);
+        if self.signing_records.newest_reported_window().is_some_and(|newest| window <= newest) {
+            return;
+        }
+        let body = self.encode_summary(window, summary);
+        let missed = encode_missed_samples(unseen, self.state.genesis());
+        let header = ReportHeader {
+            replica: self.me,
+            window,
+            selection: unseen.selection,
+            missed,
+            signed_at: now,
+            body: Digest::of(&body),
+        };
+        self.submit_report(header, body);
+    }
+
+    fn encode_summary(&mut self, window: WindowIndex, summary: WindowSummary) -> Vec<u8> {
+        let Purpose::Backtest(summaries) = &mut self.purpose else {
+            return borsh::to_vec(&summary).expect("writing to memory does not fail");
+        };
+        // A backtest skips the encoding, so the body only has to identify the summary.
+        let body = window.index().to_le_bytes().to_vec();
+        summaries.insert(Digest::of(&body), Arc::new(summary));
+        body
+    }
+
+    /// Signs this replica's last report from the previous epoch again for this epoch, and submits it (rule
+    /// FOLD-N2).
+    pub fn resubmit_report_in_new_epoch(&mut self, before: &SigningRecord, now: UnixMillis) {
+        let SigningRecord::Report { window, head, body } = before else { return };
+        let has_reported = self.signing_records.newest_reported_window().is_some();
+        let is_closed = self.state.newest_closed_window().is_some_and(|closed| closed >= *window);
+        if has_reported || is_closed {
+            return;
+        }
+        if let Ok(ControlCommand::Report { report, .. }) =
+            ControlCommand::decode(head, &SharedBody::new(body))
+        {
+            self.submit_report(
+                ReportHeader { replica: self.me, signed_at: now, ..report.header },
+                body.clone(),
+            );
+        }
+    }
+
+    fn submit_report(&mut self, header: ReportHeader, body: Vec<u8>) {
+        let ReportHeader { window, signed_at, .. } = header;
+        let report = header.sign(&self.committee.domain(0), &self.key);
+        let command = EncodedCommand::from_report(report, body);
+        self.record_signature(SigningRecord::Report {
+            window,
+            head: command.head.clone(),
+            body: command.body.clone(),
+        });
+        self.outputs.push_back(CycleOutput::Submit(command));
+        self.last_signed_time = self.last_signed_time.max(signed_at);
+    }
+}
+
+/// Converts the list of sources whose samples this replica may have missed to the compact form that a report
+/// carries. That form lists only sources that the current policies and targets name, because every replica
+/// has the same list of those.
+fn encode_missed_samples(unseen: &UnseenSources, genesis: &Genesis) -> MissedSamples {
+    let UnseenSources { anything, sources, others, unheard, unheard_others, selection: _ } = unseen;
+    let rules = genesis.rules;
+    let known = genesis.named_sources();
+    let only_named = |sources: &BTreeSet<SourceId>| -> BTreeSet<SourceId> {
+        sources.iter().filter(|source| known.contains(source)).cloned().collect()
+    };
+    let to_unconfirmed = |sources: &BTreeSet<SourceId>, others: bool| {
+        if sources.is_empty() && !others {
+            UnconfirmedSources::Nobody
+        } else {
+            UnconfirmedSources::from_sources(only_named(sources), &known, rules)
+        }
+    };
+    if rules.partial_values_are_bounds() {
+        // MERGE-14: the samples that did arrive count, regardless of how the others were lost.
+        let unheard = if *anything {
+            UnconfirmedSources::Anybody
+        } else {
+            to_unconfirmed(&(sources | unheard), *others || *unheard_others)
+        };
+        return MissedSamples::from_sources(MissedSources { unheard, ..MissedSources::default() });
+    }
+    if *anything {
+        return MissedSamples::Anything;
+    }
+    if !rules.reports_name_missed_sources() {
+        return if sources.is_empty() && !others { MissedSamples::Nothing } else { MissedSamples::Anything };
+    }
+    let named = only_named(sources);
+    let misses_unnamed_sources = *others || named.len() < sources.len();
+    let unnamed = misses_unnamed_sources.then(|| Digest::of_value(&known));
+    MissedSamples::from_sources(MissedSources {
+        named,
+        unnamed,
+        unheard: to_unconfirmed(unheard, *unheard_others),
+    })
+}
