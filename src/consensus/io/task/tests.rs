@@ -7,13 +7,13 @@ use tokio::{
 };
 
 use super::{
-    ConsensusEvent, ConsensusHistory, ConsensusRequest, ConsensusTask, Core, OpenedConsensus, PeerPayload,
+    ConsensusEvent, ConsensusRequest, ConsensusTask, OpenedConsensus, PeerPayload,
     backlog::QueuedBlockTotals, decode_batch, is_priority_frame, open,
 };
 use crate::transport::{BUFFER_BYTES, LinkInbox, LinksConfig, PastEpochs, PeerLinks};
 use quorate_consensus::{
-    Command, CommandClass, Config, Message, ProtocolSafetyState, SavedConsensusState, StableCheckpoint,
-    StateSnapshot, ViewTimeouts,
+    Command, CommandClass, Config, ConsensusHistory, Core, Message, ProtocolSafetyState, SavedConsensusState,
+    StableCheckpoint, StateSnapshot, ViewTimeouts,
     certify::{Endorsement, EndorsementSubject, SubjectKind},
     journal::{JournalConfig, JournalIdentity},
     limits::{MAX_GOSSIP_COMMANDS, MAX_PENDING_COMMANDS, MAX_WAITING_BLOCKS, MAX_WAITING_BYTES},

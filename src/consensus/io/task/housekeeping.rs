@@ -1,0 +1,78 @@
+//! The consensus task's periodic work: detecting reconnections and a duplicate key, retrying commands, and
+//! publishing the status.
+
+use tokio::sync::watch;
+
+use super::{
+    interface::{ConsensusEvent, ConsensusStatus},
+    state::{ConsensusTask, LOG_TARGET, PendingOutput},
+};
+use quorate_consensus::Input;
+use quorate_disk::Disk;
+use quorate_types::ReplicaIndex;
+
+impl<D: Disk> ConsensusTask<D> {
+    pub(super) fn run_housekeeping(&mut self, status: &watch::Sender<ConsensusStatus>) {
+        let peers = self.links.status().peers;
+        self.connects.resize(peers.len(), 0);
+        for (peer, seen) in peers.iter().zip(std::mem::take(&mut self.connects)) {
+            self.connects.push(peer.connects);
+            if peer.connects > seen && peer.sending_since.is_some() {
+                self.handle_reconnect(peer.peer);
+            }
+        }
+        let tellers = peers.iter().filter(|peer| peer.says_key_in_use).map(|peer| peer.peer);
+        self.handle_key_in_use_reports(tellers.collect());
+        let now = self.now();
+        self.overflow.retry(|command| self.core.handle(now, Input::Submit(command)).is_ok());
+        self.status.view = self.core.view();
+        self.status.height = self.core.committed_height();
+        self.status.pending = self.core.pending_commands();
+        self.status.fetching = self.core.fetch_target_height();
+        self.status.forgotten = self.core.lost_journal_view();
+        self.status.transfer = self.core.transfer_progress();
+        self.status.checkpoint = self.core.stable_checkpoint().map(|stable| *stable.checkpoint());
+        self.status.backlog = self.backlog.len();
+        self.status.observed = self.core.conduct_counts().iter().chain(self.refused.iter()).collect();
+        self.status.not_voting = self.core.non_voting_peers(now);
+        self.status.sent_bytes = peers.iter().map(|peer| (peer.peer, peer.sent_bytes)).collect();
+        self.log_failed_removals();
+        if *status.borrow() != self.status {
+            status.send_replace(self.status.clone());
+        }
+    }
+
+    /// Notifies the core and the application that a peer has reconnected, so that they resend what it may
+    /// have missed.
+    pub(super) fn handle_reconnect(&mut self, peer: ReplicaIndex) {
+        self.pass_input_to_core(None, Input::PeerConnected(peer));
+        self.pending_outputs.push(PendingOutput::Event(ConsensusEvent::PeerConnected(peer)));
+    }
+
+    /// Handles reports from `tellers` that another process is using this replica's key. Stops signing once
+    /// f + 1 peers report it (rule CONS-R3).
+    pub(super) fn handle_key_in_use_reports(&mut self, tellers: Vec<ReplicaIndex>) {
+        if tellers.len() < self.one_honest || tellers.len() <= self.status.key_in_use.len() {
+            return;
+        }
+        if self.status.key_in_use.is_empty() {
+            tracing::error!(
+                target: LOG_TARGET,
+                ?tellers, "another process has this replica's key; this replica has stopped signing"
+            );
+            self.pass_input_to_core(None, Input::KeyInUse);
+        }
+        self.status.key_in_use = tellers;
+    }
+
+    fn log_failed_removals(&mut self) {
+        if let Some((times, error)) = self.history.failed_removals()
+            && *times > self.status.failed_removals
+        {
+            tracing::warn!(
+                target: LOG_TARGET, times, %error, "cannot remove old journal segments; retrying at the next checkpoint"
+            );
+            self.status.failed_removals = *times;
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! [I/O] Executes the core's outputs: writes records to the journal, and sends frames and events.
+//!
+//! Invariant: a record that must be durable is synced before any later output leaves the replica.
+
+use borsh::BorshSerialize as _;
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::{
+    frame::PeerPayload,
+    injected_faults::OutgoingFrame,
+    interface::ConsensusEvent,
+    state::{ConsensusTask, LOG_TARGET, PendingOutput},
+};
+use crate::transport::SendPriority;
+use quorate_consensus::{
+    ArchiveError, ConsensusRecord, Input, Message, Output, PeerAnswer, journal::JournalError,
+};
+use quorate_disk::Disk;
+use quorate_types::ReplicaIndex;
+
+impl<D: Disk> ConsensusTask<D> {
+    /// Executes the core's outputs: syncs the journal if required, then releases all pending outputs in
+    /// order.
+    pub(super) fn flush_outputs(&mut self) -> Result<(), JournalError> {
+        self.collect_outputs()?;
+        if self.must_sync && !self.pending_outputs.is_empty() {
+            let began = Instant::now();
+            std::thread::sleep(self.faults.sync_delay);
+            self.history.sync()?;
+            self.must_sync = false;
+            self.status.syncs += 1;
+            self.status.sync_time += began.elapsed();
+            let signed = self.core.signed_slot();
+            self.status.signed = signed.view;
+            self.status.signed_height = signed.height;
+        }
+        self.release_pending_outputs();
+        self.history.write_queued_batches()
+    }
+
+    /// Drains the core's outputs: appends records to the journal and queues everything else for release.
+    pub(super) fn collect_outputs(&mut self) -> Result<(), JournalError> {
+        if std::mem::take(&mut self.has_new_commands) {
+            self.pass_input_to_core(None, Input::Seal);
+        }
+        while let Some(output) = self.core.poll_output() {
+            match output {
+                Output::Persist(record) => {
+                    if !self.must_sync {
+                        // Outputs that precede this record need not wait for its sync.
+                        self.release_pending_outputs();
+                    }
+                    self.append(&record)?;
+                    self.must_sync = true;
+                }
+                Output::Append(record) => self.append(&record)?,
+                Output::Send { to, message } => self.send(Some(to), message),
+                Output::Broadcast(message) => {
+                    self.history.queue_batch(&message);
+                    self.send(None, message);
+                }
+                Output::Commit(committed) => {
+                    self.batches.record_commit(self.now(), &committed.block);
+                    self.pending_outputs.push(PendingOutput::Event(ConsensusEvent::Committed(committed)));
+                }
+                Output::Stable { checkpoint, restated, reload } => {
+                    self.handle_stable_checkpoint(checkpoint, &restated, reload)?;
+                }
+                Output::Evidence(evidence) => {
+                    self.pending_outputs.push(PendingOutput::Event(ConsensusEvent::Evidence(evidence)));
+                }
+                Output::Diverged { certified, own } => {
+                    self.pending_outputs
+                        .push(PendingOutput::Event(ConsensusEvent::Diverged { certified, own }));
+                }
+                Output::Install { checkpoint, snapshot, restated } => {
+                    self.install_checkpoint(checkpoint, snapshot, &restated)?;
+                }
+                Output::ServeFromJournal { to, request } => {
+                    self.send_journal_response(to, self.history.answer_block_request(&request));
+                }
+                Output::ServeChunks { to, request } => {
+                    let answer = self.history.answer_chunk_request(&request);
+                    self.send_journal_response(to, answer);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, record: &ConsensusRecord) -> Result<(), JournalError> {
+        self.history.append(record)
+    }
+
+    fn send_journal_response(&mut self, to: ReplicaIndex, answer: Result<PeerAnswer, ArchiveError>) {
+        match answer {
+            Ok(answer) => {
+                if let Some(message) = answer.into_message() {
+                    self.send(Some(to), message);
+                }
+            }
+            Err(error) => tracing::error!(
+                target: LOG_TARGET, %error, "cannot read the journal to answer a peer's request"
+            ),
+        }
+    }
+
+    fn send(&mut self, to: Option<ReplicaIndex>, message: Message) {
+        if self.faults.should_drop_message(&message) {
+            return;
+        }
+        let class = send_priority(&message);
+        let now = self.now();
+        self.batches.record_sent(now, &message);
+        if to.is_some() {
+            // Only a broadcast is shortened to an outline.
+            return self.queue_frame(to, PeerPayload::Consensus(message), class);
+        }
+        let outlines: Vec<_> = self
+            .peers
+            .iter()
+            .map(|peer| (*peer, self.batches.outline_proposal(now, *peer, &message)))
+            .collect();
+        if outlines.iter().all(|(_, outline)| outline.is_none()) {
+            return self.queue_frame(None, PeerPayload::Consensus(message), class);
+        }
+        for (peer, outline) in outlines {
+            let frame = match outline {
+                Some(outline) => PeerPayload::Batch(outline),
+                None => PeerPayload::Consensus(message.clone()),
+            };
+            self.queue_frame(Some(peer), frame, class);
+        }
+    }
+
+    /// Releases all pending outputs in order: frames to the links, responses and events to the application.
+    fn release_pending_outputs(&mut self) {
+        for output in std::mem::take(&mut self.pending_outputs) {
+            match output {
+                PendingOutput::Frame { to, frame, class } => self.transmit(to, &frame, class),
+                // Ignore the error if the requester has dropped its receiver.
+                PendingOutput::Answer(answer, result) => drop(answer.send(result)),
+                PendingOutput::Durable(durable) => drop(durable.send(())),
+                PendingOutput::Event(event) => self.backlog.push(event),
+            }
+        }
+        while let Some(frame) = self.delayed_frames.pop_due(Instant::now()) {
+            self.send_to_links(frame);
+        }
+        self.forward_events();
+    }
+
+    fn transmit(&mut self, to: Option<ReplicaIndex>, frame: &PeerPayload, class: SendPriority) {
+        let mut bytes = Vec::with_capacity(borsh::object_length(frame).unwrap_or(0));
+        frame.serialize(&mut bytes).expect("writing to memory does not fail");
+        let frame = OutgoingFrame { to, bytes: Bytes::from(bytes), class };
+        if self.faults.link_delay.is_zero() && self.delayed_frames.next_send_time().is_none() {
+            self.send_to_links(frame);
+        } else {
+            self.delayed_frames.push(Instant::now() + self.faults.link_delay, frame);
+        }
+    }
+
+    fn send_to_links(&self, frame: OutgoingFrame) {
+        let OutgoingFrame { to, bytes, class } = frame;
+        let cut = &self.faults.cut;
+        let sent = match to {
+            Some(peer) if cut.contains(&peer) => Ok(()),
+            Some(peer) => self.links.send(peer, bytes, class),
+            None if cut.is_empty() => self.links.broadcast(&bytes, class),
+            None => {
+                // A broadcast would also reach the peers that a drill has cut off.
+                for peer in &self.peers {
+                    self.send_to_links(OutgoingFrame { to: Some(*peer), bytes: bytes.clone(), class });
+                }
+                return;
+            }
+        };
+        if let Err(error) = sent {
+            tracing::error!(target: LOG_TARGET, %error, "cannot send a frame to a peer");
+        }
+    }
+
+    /// Moves events from the backlog to the application's channel until it is full. This never blocks, so
+    /// consensus continues while the application is slow.
+    fn forward_events(&mut self) {
+        while !self.backlog.is_empty()
+            && let Ok(permit) = self.events.try_reserve()
+            && let Some(event) = self.backlog.pop()
+        {
+            permit.send(event);
+        }
+    }
+}
+
+fn send_priority(message: &Message) -> SendPriority {
+    match message {
+        Message::Pbft(message) if message.is_bulk() => SendPriority::Bulk,
+        Message::Proposal(_)
+        | Message::Vote(_)
+        | Message::Timeout(_)
+        | Message::Certificates(_)
+        | Message::BlockRequest(_)
+        | Message::ChunkRequest(_)
+        | Message::Pbft(_) => SendPriority::Urgent,
+        Message::Commands(_)
+        | Message::BlockResponse(_)
+        | Message::CheckpointVote(_)
+        | Message::Checkpoint(_)
+        | Message::Gone(_)
+        | Message::Chunks(_)
+        | Message::Committed(_) => SendPriority::Bulk,
+    }
+}
