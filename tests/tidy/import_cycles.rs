@@ -12,7 +12,8 @@ use super::{
 
 /// The crates that must have no import cycle. A nested crate comes before the crate whose directory contains
 /// it.
-const ACYCLIC_CRATES: [&str; 10] = [
+const ACYCLIC_CRATES: [&str; 11] = [
+    "src/agent/",
     "src/analyze/",
     "src/cli/",
     "src/client/",
