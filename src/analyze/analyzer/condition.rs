@@ -1,0 +1,256 @@
+//! Selects the detector for a policy's condition, and forwards each operation to it.
+//!
+//! The detectors implement the rules. This module only dispatches between them.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use crate::{
+    absence::AbsenceDetector,
+    active_symptom::{ActiveSymptom, SymptomProgress},
+    budget::FindingBudget,
+    capacity::{CapacityDetector, WorkloadReadings},
+    conservation::{BalanceSettings, ConservationDetector},
+    detection::AnomalyDetector,
+    detector_io::{DetectedSymptom, DetectorInput, WindowContext},
+    expression::ExpressionDetector,
+    scaling::Scaler,
+    threshold::ThresholdDetector,
+};
+use quorate_documents::{
+    finding::{Interval, Symptom},
+    policy::{Condition, Policy, ThresholdSide},
+    reading::IndicatorReading,
+    rules::Rules,
+};
+use quorate_types::{Millis, Quantity};
+
+/// The detector for one kind of policy condition.
+#[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
+pub(super) enum ConditionDetector {
+    Threshold(ThresholdDetector),
+    Absence(AbsenceDetector),
+    Conservation(Box<ConservationDetector>),
+    Capacity(CapacityDetector),
+    Detection(Box<AnomalyDetector>),
+    Expression(Box<ExpressionDetector>),
+    Scaling(Box<Scaler>),
+    Brake { engages: bool },
+}
+
+impl ConditionDetector {
+    pub(super) fn new(rules: Rules, policy: &Policy) -> Self {
+        match &policy.condition {
+            Condition::Threshold { side, enter, leave, hold } => {
+                Self::Threshold(ThresholdDetector::new(*side, *enter, *leave, *hold))
+            }
+            // The fold turns the policy's reading into the count (FOLD-R11).
+            Condition::Failing(failing) => {
+                let side = ThresholdSide::Above;
+                let enter = failing.threshold();
+                let leave = enter.minus(Quantity::ONE);
+                Self::Threshold(ThresholdDetector::new(side, enter, leave, Millis::ZERO))
+            }
+            Condition::Absence { after_milli_intervals }
+            | Condition::Inactivity { after_milli_intervals } => {
+                Self::Absence(AbsenceDetector::new(*after_milli_intervals))
+            }
+            Condition::Conservation { outflow, stock, tolerance, over } => {
+                Self::Conservation(Box::new(ConservationDetector::new(BalanceSettings {
+                    inflow: policy.indicator.selector.clone(),
+                    outflow: outflow.clone(),
+                    stock: stock.clone(),
+                    tolerance: *tolerance,
+                    over: *over,
+                })))
+            }
+            Condition::Capacity(model) if policy.action.is_none() || !rules.learns_scaling() => {
+                Self::Capacity(CapacityDetector::new(model))
+            }
+            Condition::Capacity(_) | Condition::Goal(_) => Self::Scaling(Box::new(
+                Scaler::new(rules, policy).expect("genesis validation rejects a goal without an action"),
+            )),
+            Condition::Brake { engages } => Self::Brake { engages: *engages },
+            Condition::Detection { detection, hold } => {
+                Self::Detection(Box::new(AnomalyDetector::new(rules, detection, *hold)))
+            }
+            Condition::Expression { expression, others: _, hold } => {
+                Self::Expression(Box::new(ExpressionDetector::new(&policy.name, expression, *hold)))
+            }
+        }
+    }
+
+    /// Takes over the learned state of `before`, the compatible detector that this one replaces (ANA-W7).
+    pub(super) fn with_state_of(mut self, before: &Self) -> Self {
+        match (&mut self, before) {
+            (Self::Capacity(new), Self::Capacity(old)) => {
+                new.copy_state_from(old);
+                self
+            }
+            (Self::Scaling(new), Self::Scaling(old)) => {
+                new.copy_state_from(old);
+                self
+            }
+            // The policy has gained or lost its action.
+            (Self::Scaling(_), _) | (_, Self::Scaling(_)) => self,
+            _ => before.clone(),
+        }
+    }
+
+    /// Returns the symptom of a detector that has hysteresis, and so might not find it again.
+    pub(super) fn symptom_mut(&mut self) -> Option<&mut Option<ActiveSymptom>> {
+        match self {
+            Self::Threshold(threshold) => Some(&mut threshold.active),
+            Self::Expression(expression) => Some(&mut expression.active),
+            Self::Absence(_)
+            | Self::Conservation(_)
+            | Self::Capacity(_)
+            | Self::Detection(_)
+            | Self::Scaling(_)
+            | Self::Brake { .. } => None,
+        }
+    }
+
+    pub(super) const fn scaler(&self) -> Option<&Scaler> {
+        if let Self::Scaling(scaler) = self { Some(scaler) } else { None }
+    }
+
+    pub(super) fn progress(&self, window: Millis) -> Option<SymptomProgress> {
+        match self {
+            Self::Threshold(threshold) => threshold.progress(window),
+            Self::Expression(expression) => expression.progress(window),
+            Self::Absence(absence) => absence.progress(),
+            Self::Detection(detection) => detection.progress(),
+            Self::Conservation(_) | Self::Capacity(_) | Self::Scaling(_) | Self::Brake { .. } => None,
+        }
+    }
+
+    pub(super) const fn reads_other_findings(&self) -> bool {
+        match self {
+            Self::Threshold(_)
+            | Self::Absence(_)
+            | Self::Conservation(_)
+            | Self::Capacity(_)
+            | Self::Scaling(_)
+            | Self::Brake { .. }
+            | Self::Detection(_) => false,
+            Self::Expression(_) => true,
+        }
+    }
+
+    pub(super) fn observe(
+        &mut self,
+        moment: WindowContext,
+        input: DetectorInput<'_>,
+        budget: &mut FindingBudget,
+    ) -> Option<DetectedSymptom> {
+        match self {
+            Self::Threshold(threshold) => threshold.observe(moment, input.own),
+            Self::Absence(absence) => absence.observe(moment, input.own),
+            Self::Conservation(conservation) => conservation.observe(moment, input.merged),
+            Self::Capacity(capacity) => {
+                let [work, completions, backlog] = [1, 2, 3].map(|index| input.reading(index));
+                capacity.observe(moment, input.own, WorkloadReadings { work, completions, backlog })
+            }
+            Self::Scaling(scaler) => scaler.observe(moment, input),
+            Self::Brake { engages } => {
+                let change = input.brake?;
+                if change.engages != *engages {
+                    return None;
+                }
+                let (expected_wait, allowed_wait) = change.waits;
+                Some(DetectedSymptom {
+                    symptom: Symptom::Capacity,
+                    since: moment.now,
+                    observed: Some(Interval::point(expected_wait)),
+                    against: allowed_wait,
+                })
+            }
+            Self::Detection(detection) => detection.observe(moment, input.own, input.reading(1), budget),
+            Self::Expression(expression) => expression.observe(moment, input),
+        }
+    }
+
+    /// Returns whether a series that the detector depends on had samples before but has none now (ANA-F1).
+    /// `extra_readings` is the number of series that the detector reads besides the policy's main series.
+    pub(super) fn lacks_samples(
+        &self,
+        moment: WindowContext,
+        input: DetectorInput<'_>,
+        extra_readings: usize,
+    ) -> bool {
+        let is_missing =
+            |index: usize| matches!(input.reading(index), IndicatorReading::NoSamples { since: Some(_), .. });
+        match self {
+            // A count of failures needs no samples of successes.
+            Self::Threshold(_) => is_missing(0),
+            Self::Capacity(_) | Self::Scaling(_) | Self::Brake { .. } => (0..=extra_readings).any(is_missing),
+            // Having no samples is normal for the event count, so check only the other series.
+            Self::Detection(detection) if detection.counts_events() => (1..=extra_readings).any(is_missing),
+            Self::Detection(_) => (0..=extra_readings).any(is_missing),
+            Self::Expression(expression) => {
+                expression.missing_input_index(moment, input).is_some_and(is_missing)
+            }
+            // Missing samples are what this detector reports.
+            Self::Absence(_) => false,
+            // A conservation policy has no action, so it has no fallback.
+            Self::Conservation(_) => false,
+        }
+    }
+
+    /// Returns whether the detector could determine if its condition holds in this window. If not, the lack
+    /// of a finding does not mean that the symptom is absent (ANA-X1).
+    pub(super) fn is_conclusive(&self, moment: WindowContext, input: DetectorInput<'_>) -> bool {
+        let value = if moment.rules.symptoms_follow_the_whole_interval() { input.own.value() } else { None };
+        match self {
+            Self::Threshold(threshold) => {
+                !value.is_some_and(|value| threshold.straddles_enter_threshold(value))
+            }
+            Self::Detection(_) => !value.is_some_and(Interval::is_unbounded),
+            Self::Expression(expression) => expression.is_conclusive(moment, input),
+            Self::Absence(absence) => absence.is_conclusive(moment, input.own),
+            Self::Conservation(_) | Self::Capacity(_) | Self::Scaling(_) | Self::Brake { .. } => true,
+        }
+    }
+
+    pub(super) fn reset(&mut self) {
+        match self {
+            Self::Threshold(threshold) => threshold.reset(),
+            Self::Capacity(capacity) => capacity.reset(),
+            Self::Scaling(scaler) => scaler.reset(),
+            Self::Brake { .. } => {}
+            Self::Expression(expression) => expression.reset(),
+            Self::Absence(absence) => absence.reset(),
+            Self::Conservation(conservation) => conservation.reset(),
+            Self::Detection(detection) => detection.reset(),
+        }
+    }
+
+    /// Returns whether the detector's state is plausible, meaning that processing real windows could have
+    /// produced it. Checks only the properties that other code relies on.
+    pub(super) fn is_valid(&self) -> bool {
+        match self {
+            Self::Detection(detection) => detection.is_valid(),
+            Self::Threshold(_)
+            | Self::Absence(_)
+            | Self::Conservation(_)
+            | Self::Capacity(_)
+            | Self::Scaling(_)
+            | Self::Brake { .. }
+            | Self::Expression(_) => true,
+        }
+    }
+
+    pub(super) fn handle_gap(&mut self) {
+        match self {
+            Self::Threshold(threshold) => threshold.handle_gap(),
+            Self::Capacity(capacity) => capacity.handle_gap(),
+            Self::Scaling(scaler) => scaler.handle_gap(),
+            Self::Expression(expression) => expression.handle_gap(),
+            // An absence stays active, and the reading itself tracks the length of the silence.
+            Self::Absence(_) | Self::Brake { .. } => {}
+            // The missed windows may have contained flows.
+            Self::Conservation(conservation) => conservation.reset(),
+            Self::Detection(detection) => detection.handle_gap(),
+        }
+    }
+}
