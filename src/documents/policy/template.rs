@@ -5,49 +5,11 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::{Deref, DerefMut},
-    sync::Arc,
-};
+use std::collections::BTreeSet;
 
-use super::{Condition, DetectorSpec, Policy, Selector, Target};
+use super::{Condition, DetectorSpec, Policy, Selector, Target, TargetLabels};
 use crate::observation::AttributeValue;
 use quorate_types::{Digest, ShortName, TargetId};
-
-/// A target's labels, such as `dag_id`, which identify the target in its workflow engine and in its series.
-/// Clones share the map, because a replica holds several copies of each target and the map is larger than the
-/// rest of the target.
-#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize, Deserialize)]
-#[serde(from = "BTreeMap<String, String>")]
-pub struct TargetLabels(Arc<BTreeMap<String, String>>);
-
-impl TargetLabels {
-    #[must_use]
-    pub fn new() -> Self {
-        Self::default()
-    }
-}
-
-impl<T: Into<BTreeMap<String, String>>> From<T> for TargetLabels {
-    fn from(labels: T) -> Self {
-        Self(Arc::new(labels.into()))
-    }
-}
-
-impl Deref for TargetLabels {
-    type Target = BTreeMap<String, String>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.0
-    }
-}
-
-impl DerefMut for TargetLabels {
-    fn deref_mut(&mut self) -> &mut Self::Target {
-        Arc::make_mut(&mut self.0)
-    }
-}
 
 /// The start of a `{target.KEY}` placeholder in a policy with `for_each`.
 const PLACEHOLDER_PREFIX: &str = "{target.";
