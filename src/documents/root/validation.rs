@@ -1,0 +1,267 @@
+//! Validates the body of a root, by itself and against a genesis. It checks no signatures.
+
+use std::collections::BTreeSet;
+
+use super::{
+    GenesisMismatch, Operator, Operators, Root, RootError, RootReplica, UnsignedRootError, is_address,
+    is_default_protocol,
+};
+use crate::{
+    genesis::{Genesis, MAX_OPERATORS},
+    pattern::display_name,
+    policy::TargetKind,
+};
+use quorate_types::{Committee, Digest, Epoch, PublicKey};
+
+/// The maximum length of an operator's name, in bytes. The name appears in plan details, logs and status
+/// lines.
+const MAX_OPERATOR_NAME_BYTES: usize = 64;
+
+impl Root {
+    /// Validates an unsigned first root and the genesis that it commits to. Runs every check of verification
+    /// except the signatures.
+    pub fn check(&self, genesis: &Genesis) -> Result<(), UnsignedRootError> {
+        let (keys, operators) = self.validate_members(&self.validate_first_root()?)?;
+        Committee::new(Digest::ZERO, self.epoch, keys).map_err(RootError::from)?;
+        self.check_genesis(&operators, genesis)?;
+        let genesis = genesis.with_stand_ins();
+        if !genesis.rules.authenticates_by_key() {
+            return Ok(());
+        }
+        for (_, target) in genesis.present_targets() {
+            if !operators.can_stop_and_resume(target, &BTreeSet::new()) {
+                return Err(GenesisMismatch::uncontrolled(target).into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that this is a well-formed first root, and returns its owners' keys.
+    pub(super) fn validate_first_root(&self) -> Result<Vec<PublicKey>, RootError> {
+        let refused = |why: &str| Err(RootError::Body(why.to_owned()));
+        if self.v != 1 || self.epoch != Epoch::new(1) {
+            return refused("the first root must have format version `v` = 1 and `epoch` = 1");
+        }
+        if self.cluster != Digest::ZERO || self.prev != Digest::ZERO {
+            return refused("the first root must have all-zero `cluster` and `prev` digests");
+        }
+        let lacks_successor_fields = self.rules.is_none()
+            && is_default_protocol(&self.protocol)
+            && self.parameters.is_empty()
+            && self.recovery.is_none()
+            && !self.standby;
+        let has_unpaired_address =
+            self.replicas.iter().any(|replica| replica.address.is_some() != replica.api.is_some());
+        if has_unpaired_address || !lacks_successor_fields {
+            return refused(
+                "the first root must not set rules, protocol, parameters, recovery or standby, and has peer \
+                 addresses only together with API addresses",
+            );
+        }
+        self.owner_keys()
+    }
+
+    /// Returns the owners' keys, after checking that `owner_threshold` is in range.
+    pub(super) fn owner_keys(&self) -> Result<Vec<PublicKey>, RootError> {
+        let owners = decode_keys(self.owners.iter().map(|owner| (owner.name.as_str(), owner.ed25519)))?;
+        if !(1..=owners.len()).contains(&(self.owner_threshold as usize)) {
+            return Err(RootError::Body(
+                "owner_threshold must be between 1 and the number of owners".to_owned(),
+            ));
+        }
+        Ok(owners)
+    }
+
+    /// Returns the replicas' keys and the operators. First checks that no key is used for more than one role
+    /// (replica, owner or operator), and that every replica and operator belongs to an owner.
+    pub(super) fn validate_members(
+        &self,
+        owners: &[PublicKey],
+    ) -> Result<(Vec<PublicKey>, Operators), RootError> {
+        let keys =
+            decode_keys(self.replicas.iter().map(|replica| (replica.owner.as_str(), replica.ed25519)))?;
+        let named = self.operators.iter().map(|operator| (operator.name.as_str(), operator.ed25519));
+        let operator_keys = decode_keys(named)?;
+        check_roles(self, owners, &keys, &operator_keys)?;
+        check_operators(self)?;
+        check_api_addresses(self)?;
+        let operators = self.operators.iter().zip(operator_keys).map(|(operator, key)| Operator {
+            name: operator.name.clone(),
+            key,
+            owner: operator.owner.clone(),
+        });
+        let mut operators = Operators::new(operators, owners, self.owner_threshold as usize);
+        let id = |raw: Digest| Digest::of(raw.as_bytes());
+        operators.owner_names =
+            self.owners.iter().map(|owner| (id(owner.ed25519), owner.name.clone())).collect();
+        let limited = self.operators.iter().filter(|operator| !operator.scope.is_unlimited());
+        operators.scopes = limited.map(|operator| (id(operator.ed25519), operator.scope.clone())).collect();
+        Ok((keys, operators.with_replica_owners(self.replicas.iter().map(|replica| replica.owner.clone()))))
+    }
+
+    pub(super) fn check_genesis(
+        &self,
+        operators: &Operators,
+        genesis: &Genesis,
+    ) -> Result<(), GenesisMismatch> {
+        let got = genesis.digest();
+        let expected = self.genesis;
+        if got != expected {
+            return Err(GenesisMismatch::Digest { got, expected });
+        }
+        if self.needs_rules_3() && self.rules.is_none() && !genesis.rules.authenticates_by_key() {
+            return Err(GenesisMismatch::OldRules);
+        }
+        self.check_configuration(operators, genesis)
+    }
+
+    pub(super) fn check_configuration(
+        &self,
+        operators: &Operators,
+        genesis: &Genesis,
+    ) -> Result<(), GenesisMismatch> {
+        let genesis = genesis.with_stand_ins();
+        self.check_targets(&genesis)?;
+        operators.check_approvals(&genesis, &genesis.policies)
+    }
+
+    /// Checks that every target and source belongs to an owner in this root, and that no agent key is also a
+    /// replica, owner or operator key.
+    fn check_targets(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
+        let owners: Vec<&str> = self.owners.iter().map(|owner| owner.name.as_str()).collect();
+        let root_keys: BTreeSet<Digest> = (self.owners.iter().map(|owner| owner.ed25519))
+            .chain(self.replicas.iter().map(|replica| replica.ed25519))
+            .chain(self.operators.iter().map(|operator| operator.ed25519))
+            .collect();
+        let present_targets = genesis.targets.iter().filter(|target| target.kind != TargetKind::Removed);
+        let targets = present_targets
+            .clone()
+            .map(|target| (format!("target {}", display_name(&target.id)), &target.owner));
+        let sources = genesis.sources.iter().map(|source| (format!("source {}", source.id), &source.owner));
+        if let Some((what, owner)) =
+            targets.chain(sources).find(|(_, owner)| !owners.contains(&owner.as_str()))
+        {
+            return Err(GenesisMismatch::UnknownOwner {
+                what,
+                owner: owner.clone(),
+                known: owners.join(", "),
+            });
+        }
+        if let Some(relay) = genesis.relays.iter().find(|relay| root_keys.contains(&relay.ed25519)) {
+            return Err(GenesisMismatch::RelayKeyTaken { relay: relay.name.clone() });
+        }
+        for (name, proposer) in &genesis.governance.proposers {
+            if let Some(owner) = proposer.owner.as_ref().filter(|owner| !owners.contains(&owner.as_str())) {
+                return Err(GenesisMismatch::UnknownOwner {
+                    what: format!("proposer {name}"),
+                    owner: owner.clone(),
+                    known: owners.join(", "),
+                });
+            }
+            if root_keys.contains(&proposer.ed25519) {
+                return Err(GenesisMismatch::ProposerKeyTaken { proposer: name.clone() });
+            }
+        }
+        for target in present_targets {
+            if root_keys.contains(&Digest::from_bytes(target.agent.to_bytes())) {
+                return Err(GenesisMismatch::AgentKeyTaken { target: target.id.clone() });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Checks that either no replica has an API address, or each has a valid one of its own.
+fn check_api_addresses(root: &Root) -> Result<(), RootError> {
+    if root.replicas.iter().all(|replica| replica.api.is_none()) {
+        return Ok(());
+    }
+    let mut taken: BTreeSet<String> = root
+        .replicas
+        .iter()
+        .filter_map(|replica| replica.address.as_deref())
+        .map(str::to_ascii_lowercase)
+        .collect();
+    for (index, RootReplica { address, api, owner, .. }) in root.replicas.iter().enumerate() {
+        let has_peer_address = address.as_deref().is_some_and(is_address);
+        let valid_api = api.as_deref().filter(|api| has_peer_address && is_address(api));
+        let why = match valid_api {
+            None => {
+                "needs a peer address and an API address of the form HOST:PORT, because other replicas have both"
+            }
+            Some(api) if !taken.insert(api.to_ascii_lowercase()) => {
+                "has an API address that is already in use"
+            }
+            Some(_) => continue,
+        };
+        return Err(RootError::Body(format!("replica r{index} of {owner} {why}")));
+    }
+    Ok(())
+}
+
+/// Checks that no key is used for more than one role (replica, owner or operator), that owner names are
+/// unique, and that every replica belongs to an owner in this root.
+fn check_roles(
+    root: &Root,
+    owners: &[PublicKey],
+    replicas: &[PublicKey],
+    operators: &[PublicKey],
+) -> Result<(), RootError> {
+    let refused = |what: String| Err(RootError::Body(what));
+    let names: BTreeSet<&str> = root.owners.iter().map(|owner| owner.name.as_str()).collect();
+    if names.len() != root.owners.len() {
+        return refused("two owners have the same name".to_owned());
+    }
+    let keys: BTreeSet<&PublicKey> = owners.iter().chain(replicas).chain(operators).collect();
+    if keys.len() != owners.len() + replicas.len() + operators.len() {
+        return refused("the same key appears twice".to_owned());
+    }
+    for (replica, key) in root.replicas.iter().zip(replicas) {
+        if replica.keyid != key.id() {
+            return refused(format!("keyid {} does not match the replica's public key", replica.keyid));
+        }
+        if !names.contains(replica.owner.as_str()) {
+            return refused(format!("replica {} does not belong to any of the owners", replica.keyid));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that operators have unique, valid names, and that each acts for an owner in this root.
+fn check_operators(root: &Root) -> Result<(), RootError> {
+    let refused = |what: String| Err(RootError::Body(what));
+    if root.operators.len() > MAX_OPERATORS {
+        return refused(format!(
+            "the root lists {} operators; at most {MAX_OPERATORS} are allowed",
+            root.operators.len()
+        ));
+    }
+    let mut names = BTreeSet::new();
+    for operator in &root.operators {
+        let name = operator.name.as_str();
+        let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/:@".contains(&byte);
+        if !(1..=MAX_OPERATOR_NAME_BYTES).contains(&name.len()) || !name.bytes().all(plain) {
+            return refused(format!(
+                "operator {name:?}: the name must be 1 to {MAX_OPERATOR_NAME_BYTES} characters of a-z \
+                 A-Z 0-9 . _ - / : @"
+            ));
+        }
+        if let Err(why) = operator.scope.check() {
+            return refused(format!("operator {name}: {why}"));
+        }
+        if !names.insert(name) {
+            return refused(format!("two operators are named {name}"));
+        }
+        if !root.owners.iter().any(|owner| owner.name == operator.owner) {
+            return refused(format!("operator {name} does not act for any of the owners"));
+        }
+    }
+    Ok(())
+}
+
+fn decode_keys<'a>(keys: impl Iterator<Item = (&'a str, Digest)>) -> Result<Vec<PublicKey>, RootError> {
+    keys.map(|(who, key)| {
+        PublicKey::from_bytes(key.as_bytes()).map_err(|error| RootError::Key { who: who.to_owned(), error })
+    })
+    .collect()
+}
