@@ -1,0 +1,155 @@
+//! The references between policies: witnesses, and the `found()` calls in expressions. This module validates
+//! them, and finds the policies that exist only to be referred to.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    genesis::{Genesis, GenesisError},
+    policy::{Condition, Policy, PolicyAction},
+};
+
+/// The maximum number of witnesses of one policy: other policies that must also have a finding before it
+/// acts. Each additional witness only makes the policy less likely to act.
+pub const MAX_WITNESSES: usize = 8;
+
+impl Genesis {
+    /// Returns the policies that only decide when a goal may resize its pool (since rules version 4). A goal also shrinks
+    /// an idle pool, so their condition holds in a healthy system, and is no symptom. The same applies to the policies
+    /// that a paging expression refers to, which are included.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn goal_witnesses(&self) -> BTreeSet<&str> {
+        let is_goal = |policy: &&Policy| {
+            matches!(policy.condition, Condition::Goal(_)) && self.rules.counts_failures_in_a_row()
+        };
+        let actions = self.policies.iter().filter(is_goal).filter_map(|goal| goal.action.as_ref());
+        let names = actions.flat_map(|action| &action.witnesses).map(String::as_str);
+        let parts = self.page_inputs(&self.policies);
+        let witnesses = names.chain(parts).filter_map(|name| self.policy(name));
+        witnesses.filter(|witness| self.only_reports(witness)).map(|witness| witness.name.as_str()).collect()
+    }
+
+    /// Returns the names that the paging expressions among `policies` refer to (since rules version 4).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn page_inputs<'a>(&self, policies: &'a [Policy]) -> Vec<&'a str> {
+        let mut names = Vec::new();
+        for policy in policies {
+            if let Condition::Expression { expression, .. } = &policy.condition
+                && self.rules.counts_failures_in_a_row()
+                && self.governance.asks_for_page(&policy.name)
+            {
+                names.extend(expression.referenced_policies().map(|(_, name)| name));
+            }
+        }
+        names
+    }
+
+    /// Iterates over the policies whose symptom reaches a person only as a finding.
+    #[doc(hidden)]
+    pub fn reporting_policies(&self) -> impl Iterator<Item = &Policy> {
+        let witnesses = self.goal_witnesses();
+        self.policies
+            .iter()
+            .filter(move |policy| self.only_reports(policy) && !witnesses.contains(policy.name.as_str()))
+    }
+
+    fn only_reports(&self, policy: &Policy) -> bool {
+        policy.action.is_none() && !self.governance.asks_for_page(&policy.name)
+    }
+}
+
+/// Checks that a policy's expression has a metric query for each series name that it uses, and refers only to
+/// policies that are evaluated earlier.
+pub(super) fn check_expression(policies: &[Policy], index: usize) -> Result<(), &'static str> {
+    let policy = &policies[index];
+    let Condition::Expression { expression, others, .. } = &policy.condition else { return Ok(()) };
+    let mut first = None;
+    for (_, name) in expression.referenced_policies() {
+        let asked = referenced_policy(policies, index, name)?;
+        if first.is_none() && asked.name != policy.name {
+            first = Some(asked);
+        }
+    }
+    let has_indicators = match first {
+        // An expression without series copies the indicator of the first other policy that it refers to.
+        Some(first) if expression.names().is_empty() => {
+            others.is_empty() && policy.indicator == first.indicator
+        }
+        Some(_) | None => others.len() + 1 == expression.names().len(),
+    };
+    if has_indicators {
+        Ok(())
+    } else {
+        Err("an expression needs exactly one indicator (a series selector and a statistic) for each series \
+             that it names")
+    }
+}
+
+/// Looks up a policy that is named in a `found()` call. `asking` is the index of the policy whose expression
+/// contains the call.
+///
+/// # Errors
+/// Returns a message if that policy does not exist or the expression may not refer to it.
+pub fn referenced_policy<'a>(
+    policies: &'a [Policy],
+    asking: usize,
+    name: &str,
+) -> Result<&'a Policy, &'static str> {
+    let asked = policies.iter().enumerate().find(|(_, policy)| policy.name == name);
+    match asked {
+        None => Err("the expression refers to a policy that does not exist"),
+        Some((_, policy)) if policy.recommends() => {
+            Err("an expression cannot refer to a capacity model or a goal, because those produce a \
+                 finding in every window, even when nothing is wrong")
+        }
+        Some((index, Policy { condition: Condition::Expression { .. }, .. })) if index > asking => {
+            Err("an expression cannot refer to an expression that is declared after it; reorder the \
+                 policies")
+        }
+        Some((_, policy)) => Ok(policy),
+    }
+}
+
+pub(super) fn check_witnesses(
+    policy: &Policy,
+    action: &PolicyAction,
+    policies: &[Policy],
+) -> Result<(), GenesisError> {
+    let refused = |why| GenesisError::Policy { name: policy.name.clone(), why };
+    if action.witnesses.len() > MAX_WITNESSES {
+        return Err(refused(
+            "a policy may have at most 8 witnesses (other policies that must confirm its symptom)",
+        ));
+    }
+    for (index, name) in action.witnesses.iter().enumerate() {
+        let unknown = || GenesisError::UnknownWitness { policy: policy.name.clone(), witness: name.clone() };
+        let witness = policies.iter().find(|other| other.name == *name).ok_or_else(unknown)?;
+        check_witness(policy, witness).map_err(refused)?;
+        if action.witnesses[..index].contains(name) {
+            return Err(refused("the same policy is listed twice in `witness`"));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that `witness` may be a witness of `policy`, that is, a policy that must also have a finding before
+/// `policy` acts.
+pub fn check_witness(policy: &Policy, witness: &Policy) -> Result<(), &'static str> {
+    if witness.name == policy.name {
+        return Err("a policy cannot be its own witness; `witness` must name another policy");
+    }
+    match witness.condition {
+        Condition::Capacity(_) | Condition::Goal(_) | Condition::Brake { .. } => Err(
+            "a capacity model or a goal cannot be a witness, because it produces a finding in every window and \
+                 so would confirm any symptom",
+        ),
+        Condition::Threshold { .. }
+        | Condition::Absence { .. }
+        | Condition::Inactivity { .. }
+        | Condition::Conservation { .. }
+        | Condition::Detection { .. }
+        | Condition::Failing(_)
+        | Condition::Expression { .. } => Ok(()),
+    }
+}
