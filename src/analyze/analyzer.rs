@@ -315,8 +315,9 @@ impl Analyzer {
                 analyzer.detector,
                 ConditionDetector::Threshold(_) | ConditionDetector::Detection(_)
             );
+            // ANA-X7: a missing value does not show that the symptom is absent.
             let lacks_value = input.own.value().is_none()
-                && (analyzer.events == LastEventFinding::Gauge || tests_a_value && expects_values(index));
+                && (analyzer.events == LastEventFinding::Gauge || (tests_a_value && expects_values(index)));
             if finding.is_none() && (lacks_value || !analyzer.detector.is_conclusive(moment, input)) {
                 undecided.insert(analyzer.policy.clone());
             }
@@ -325,9 +326,10 @@ impl Analyzer {
                     finding.as_ref().is_some_and(|finding| finding.symptom == Symptom::Capacity);
                 brake = if recommends_size { scaler.brake_change() } else { None };
             }
-            if finding.as_ref().is_some_and(|finding| finding.symptom.certainty() == Certainty::Proven)
-                && let Some(newest) = self.notifying.get_mut(&analyzer.policy)
-            {
+            // ANA-W6: a notification that has to wait is sent even if its symptom has ended by then.
+            let is_proven =
+                finding.as_ref().is_some_and(|finding| finding.symptom.certainty() == Certainty::Proven);
+            if is_proven && let Some(newest) = self.notifying.get_mut(&analyzer.policy) {
                 newest.clone_from(&finding);
             }
             if let Some(finding) = finding {
@@ -336,7 +338,8 @@ impl Analyzer {
         }
         let loop_finding = match closed.finality {
             Finality::Confirmed => None,
-            Finality::Unconfirmed => Some(control_loop_finding(Symptom::Unconfirmed, moment)), // ANA-W3
+            // ANA-W3: too few reports are a problem of the control loop itself.
+            Finality::Unconfirmed => Some(control_loop_finding(Symptom::Unconfirmed, moment)),
         };
         let policy_findings = self.policies.iter().filter_map(|analyzer| found.remove(&analyzer.policy));
         (loop_finding.into_iter().chain(policy_findings).collect(), undecided)

@@ -60,11 +60,12 @@ impl ConservationDetector {
         merged: &MergedWindowSeries,
     ) -> Option<DetectedSymptom> {
         let BalanceSettings { inflow, outflow, stock, .. } = &self.settings;
-        let flows = [inflow, outflow]
-            .map(|selector| sum_selected_series(moment.rules, selector, Statistic::Increase, merged));
+        let inflow = sum_selected_series(moment.rules, inflow, Statistic::Increase, merged);
+        let outflow = sum_selected_series(moment.rules, outflow, Statistic::Increase, merged);
         let stock = sum_selected_series(moment.rules, stock, Statistic::Last, merged);
-        let ([Some(inflow), Some(outflow)], Some(stock)) = (flows, stock) else {
-            if flows.iter().chain([&stock]).any(Option::is_some) {
+        let terms = [inflow, outflow, stock];
+        let [Some(inflow), Some(outflow), Some(stock)] = terms else {
+            if terms.iter().any(Option::is_some) {
                 self.reset(); // ANA-B3: only some terms have series, so a flow may have been missed.
             }
             // ANA-B2: the window is skipped. Under rules 4, the finding stays for up to `over`.

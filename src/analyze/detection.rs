@@ -133,8 +133,8 @@ impl AnomalyDetector {
     fn has_unbounded_input(&self, own: IndicatorReading, second: IndicatorReading) -> bool {
         let is_unbounded_reading =
             |reading: IndicatorReading| reading.value().is_some_and(Interval::is_unbounded);
-        is_unbounded_reading(own)
-            || matches!(self.detector, SeriesDetector::BurnRate(_)) && is_unbounded_reading(second)
+        let learns_from_second = matches!(self.detector, SeriesDetector::BurnRate(_));
+        is_unbounded_reading(own) || (learns_from_second && is_unbounded_reading(second))
     }
 
     /// Checks a reading that has only a lower bound for an anomaly, without updating what the detector has
@@ -327,8 +327,8 @@ impl AnomalyDetector {
                 [run_detector(&mut before.clone(), at, least), at_median, run_detector(&mut before, at, most)]
             }
         };
-        let [at_least, _, at_most] = found;
-        let explanation = at_median.or(at_least).or(at_most);
+        let [at_first_extreme, _, at_other_extreme] = found;
+        let explanation = at_median.or(at_first_extreme).or(at_other_extreme);
         self.current = explanation.map(|explanation| CurrentAnomaly {
             symptom: DetectedSymptom {
                 symptom: if is_entire_interval_anomalous(choices, found) {

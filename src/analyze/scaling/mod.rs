@@ -333,7 +333,7 @@ impl Scaler {
     ) -> Option<Recommendation> {
         let [arrivals, work, completions, backlog] = readings;
         let time = ModelTime::new(moment.length);
-        let (Some(samples), Some(waiting)) = (samples, backlog.value()) else {
+        let Some((samples, waiting)) = samples.zip(backlog.value()) else {
             if has_lost_samples(backlog) || [work, completions].contains(&IndicatorReading::Unknown) {
                 self.handle_gap();
             }

@@ -272,7 +272,7 @@ impl Novelty {
 
     fn score(&mut self, at: UnixMillis, inputs: NoveltyInputs) -> Option<(f64, Explanation)> {
         let NoveltyInputs { samples, distance, range, trend_factor, value, mean } = inputs;
-        // NOVELTY-4.
+        // NOVELTY-4: the distance is scaled by how much the series usually varies.
         let usual = self.usual_distance.mean();
         let unit = (3.0 * usual + RESOLUTION_FRACTION * range + 0.3 * self.step.mean).max(1e-12);
         // NOVELTY-7: a distance that recent samples have often reached is not reported.
