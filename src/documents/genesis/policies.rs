@@ -114,10 +114,14 @@ fn instance_error<'a>(
     }
     let action = instance.action.as_ref()?;
     let kind = &find_target(&action.target)?.kind;
-    let too_far = action
-        .exceeded_max_step(kind)
-        .map(|_| "its step is larger than the target's max_step (the largest change that one plan may make)");
-    check_action(action, kind).err().or(too_far).map(str::to_owned)
+    if let Err(why) = check_action(action, kind) {
+        return Some(why.to_owned());
+    }
+    if action.exceeded_max_step(kind).is_some() {
+        let why = "its step is larger than the target's max_step (the largest change that one plan may make)";
+        return Some(why.to_owned());
+    }
+    None
 }
 
 /// Checks that a policy's name and settings do not conflict with the use of `for_each`, in this policy or in

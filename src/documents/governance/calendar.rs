@@ -135,8 +135,9 @@ impl Calendar {
         let minute = time.as_millis() / MINUTE;
         let Some(offset) = self.zone.offset_at(time) else {
             // An offset is less than a day, so a time more than a day from every period is outside them all.
-            let is_near = |(from, to): &(u64, u64)| *from <= minute + DAY && minute < to.saturating_add(DAY);
-            return (self.weekly.is_empty() && !self.once.iter().any(is_near)).then_some(false);
+            let is_near_a_period =
+                self.once.iter().any(|&(from, to)| from <= minute + DAY && minute < to.saturating_add(DAY));
+            return (self.weekly.is_empty() && !is_near_a_period).then_some(false);
         };
         let local = minute.saturating_add_signed(offset.into());
         Some(
@@ -297,9 +298,8 @@ mod tests {
             };
             for minute in (start..start + 8 * super::DAY).step_by(37) {
                 let now = calendar.contains(at(minute));
-                let expected = (minute + 1..=minute + 2 * super::DAY)
-                    .map(at)
-                    .find(|period| calendar.contains(*period) != now);
+                let expected =
+                    (minute + 1..=minute + 2 * super::DAY).map(at).find(|it| calendar.contains(*it) != now);
                 assert_eq!(
                     calendar.next_change(at(minute), Millis::new(2 * super::DAY * super::MINUTE)),
                     expected,

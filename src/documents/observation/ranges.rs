@@ -108,9 +108,9 @@ impl ExplicitBuckets {
     }
 
     pub(super) fn is_valid(&self) -> bool {
-        let is_valid = |((lower, upper), count): &(BucketRange, u64)| {
+        let are_ranges_valid = self.0.iter().all(|((lower, upper), count)| {
             lower.is_number() && upper.is_number() && lower < upper && *count > 0
-        };
-        self.0.iter().all(is_valid) && self.0.is_sorted_by(|(range, _), (next, _)| range < next)
+        });
+        are_ranges_valid && self.0.is_sorted_by(|(range, _), (next, _)| range < next)
     }
 }

@@ -35,11 +35,12 @@ pub struct LabelFilter {
 impl LabelFilter {
     #[must_use]
     pub fn allows(&self, key: &SeriesKey) -> bool {
-        let has = |(label, values): (&String, &BTreeSet<String>)| {
+        let has = |label: &String, values: &BTreeSet<String>| {
             let value = key.attributes.get(label).or_else(|| key.resource.get(label));
             value.is_some_and(|value| values.contains(&value.to_string()))
         };
-        self.only.iter().all(has) && !self.except.iter().any(has)
+        self.only.iter().all(|(label, values)| has(label, values))
+            && !self.except.iter().any(|(label, values)| has(label, values))
     }
 }
 

@@ -45,14 +45,14 @@ impl Root {
         if self.cluster != Digest::ZERO || self.prev != Digest::ZERO {
             return refused("the first root must have all-zero `cluster` and `prev` digests");
         }
-        let lacks_successor_fields = self.rules.is_none()
-            && is_default_protocol(&self.protocol)
-            && self.parameters.is_empty()
-            && self.recovery.is_none()
-            && !self.standby;
+        let has_successor_fields = self.rules.is_some()
+            || !is_default_protocol(&self.protocol)
+            || !self.parameters.is_empty()
+            || self.recovery.is_some()
+            || self.standby;
         let has_unpaired_address =
             self.replicas.iter().any(|replica| replica.address.is_some() != replica.api.is_some());
-        if has_unpaired_address || !lacks_successor_fields {
+        if has_unpaired_address || has_successor_fields {
             return refused(
                 "the first root must not set rules, protocol, parameters, recovery or standby, and has peer \
                  addresses only together with API addresses",

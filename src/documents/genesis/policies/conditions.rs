@@ -17,8 +17,8 @@ const MAX_FORECAST_HORIZON: Millis = Millis::from_secs(30 * 24 * 3600);
 /// a monthly job.
 const MAX_EVENT_COUNT_PERIOD: Millis = Millis::from_secs(31 * 24 * 3600);
 
-/// Validates a policy's `over` setting (the period across which it sums events, or its duration of silence), and the
-/// statistic that a policy with an `inactive` condition reads.
+/// Validates a policy's `over` setting (the period across which it sums events, or its duration of silence),
+/// and the statistic that a policy with an `inactive` condition reads.
 pub fn check_event_count_period(policy: &Policy) -> Result<(), &'static str> {
     if matches!(policy.condition, Condition::Inactivity { .. })
         && policy.indicator.statistic != Statistic::Increase

@@ -13,9 +13,9 @@ use crate::{
 pub const MAX_WITNESSES: usize = 8;
 
 impl Genesis {
-    /// Returns the policies that only decide when a goal may resize its pool (since rules version 4). A goal also shrinks
-    /// an idle pool, so their condition holds in a healthy system, and is no symptom. The same applies to the policies
-    /// that a paging expression refers to, which are included.
+    /// Returns the policies that only decide when a goal may resize its pool (since rules version 4). A goal
+    /// also shrinks an idle pool, so their condition holds in a healthy system, and is no symptom. The same
+    /// applies to the policies that a paging expression refers to, which are included.
     #[doc(hidden)]
     #[must_use]
     pub fn goal_witnesses(&self) -> BTreeSet<&str> {
