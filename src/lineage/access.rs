@@ -194,8 +194,9 @@ fn symlink_targets(runs: &Runs) -> BTreeMap<&Dataset, &Dataset> {
         .collect()
 }
 
-fn record_naming_problems(
-    spellings: &BTreeMap<&Dataset, BTreeSet<NameHash>>,
+/// Records the data sets that have several spellings, or whose name resembles that of another one.
+fn record_naming_problems<'a>(
+    spellings: &BTreeMap<&'a Dataset, BTreeSet<NameHash>>,
     uses_rules_3: bool,
     flaws: &mut Flaws,
 ) {
@@ -210,15 +211,14 @@ fn record_naming_problems(
             flaws.record(Flaw::TwoSpellings, dataset);
         }
         // Try the full name, then the name without its database, then without its schema.
-        let shorter = std::iter::successors(Some(dataset.name.as_str()), |name| {
-            name.split_once('.').map(|(_, rest)| rest)
-        })
-        .take(3);
-        let directories = uses_rules_3.then(|| names::parent_directories(dataset));
-        let mut similar = shorter
-            .chain(directories.into_iter().flatten())
-            .filter_map(|name| folded.get(&key(dataset, name)));
-        if let Some(other) = similar.find(|other| *other != dataset) {
+        let without_qualifier = |name: &&'a str| name.split_once('.').map(|(_, rest)| rest);
+        let mut shorter = std::iter::successors(Some(dataset.name.as_str()), without_qualifier).take(3);
+        let find_other = |name: &str| folded.get(&key(dataset, name)).filter(|other| *other != dataset);
+        let mut similar = shorter.find_map(find_other);
+        if similar.is_none() && uses_rules_3 {
+            similar = names::parent_directories(dataset).find_map(find_other);
+        }
+        if let Some(other) = similar {
             flaws.record(Flaw::SimilarNames, format_args!("{} and {other}", dataset.name));
         }
     }

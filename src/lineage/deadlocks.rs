@@ -209,7 +209,7 @@ pub(crate) fn infer_deadlocks_from_timing(runs: &Runs, sensors: &[&LineageRun]) 
         let workflow = runs.parent(task)?;
         let key = workflow.name.key;
         let workflow_start = workflow.start_time().filter(|workflow_start| *workflow_start < start)?;
-        // The task was ready at the latest when the last earlier task of its workflow ended.
+        // Assume that the task became ready when the previous task of its workflow ended.
         let ready = ends
             .range((key, workflow_start)..=(key, start))
             .next_back()

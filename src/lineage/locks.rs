@@ -305,12 +305,15 @@ impl<'a> HappensBeforeChecker<'a> {
             self.record_hazard(HazardKind::NonAtomicAccess, &[read, write, &done]);
         }
         // LOCK-2: a read conflicts only with a write, but a write also conflicts with reads.
-        let reads = writes.then(|| history.reads.values()).into_iter().flatten();
-        let unprotected = history.write.iter().chain(reads).find(|earlier| {
+        let is_unprotected = |earlier: &&ClockedStep<'a>| {
             !self.clocks.happens_before(earlier, run)
                 && !earlier.shares_a_lock(&done)
                 && !self.is_ordered_by_lifetime(&earlier.step, &done.step)
-        });
+        };
+        let mut unprotected = history.write.as_ref().filter(is_unprotected);
+        if unprotected.is_none() && writes {
+            unprotected = history.reads.values().find(is_unprotected);
+        }
         if let Some(earlier) = unprotected {
             self.record_hazard(HazardKind::UnprotectedAccess, &[earlier, &done]);
         }
