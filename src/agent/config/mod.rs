@@ -212,14 +212,13 @@ impl TargetSelector {
         target: &TargetId,
         labels: &NameCaptures,
     ) -> Option<(usize, NameCaptures)> {
-        let found = self
-            .ids
+        if self.except.iter().any(|except| except.captures_with_labels(target, labels).is_some()) {
+            return None;
+        }
+        self.ids
             .iter()
             .enumerate()
-            .find_map(|(index, id)| Some((index, id.captures_with_labels(target, labels)?)));
-        found.filter(|_| {
-            !self.except.iter().any(|except| except.captures_with_labels(target, labels).is_some())
-        })
+            .find_map(|(index, id)| Some((index, id.captures_with_labels(target, labels)?)))
     }
 
     /// Returns whether it could select a member of the signed pattern with this name.
@@ -416,7 +415,8 @@ impl AgentFileValidator<'_> {
         if cover.ids.is_empty() {
             return Err(wrong("`id` must list at least one target"));
         }
-        let (mut ways, mut texts) = (Vec::new(), Vec::new());
+        let mut ways = Vec::new();
+        let mut texts = Vec::new();
         let reruns = table.airflow_failed_runs.is_some();
         let of_airflow = [
             table.airflow_pool.map(AirflowTarget::Pool),
@@ -461,9 +461,11 @@ impl AgentFileValidator<'_> {
         ways.extend(table.keda.then_some(ActuatorConfig::Keda));
         ways.extend(table.http_file.map(|path| ActuatorConfig::Http(self.base_dir.join(path))));
         ways.extend(table.worker_pool.map(|pool| ActuatorConfig::WorkerPool { slots: pool.slots }));
-        let through = ways.pop().filter(|_| ways.is_empty()).ok_or_else(|| {
-            wrong("give exactly one of airflow_pool, airflow_dag, airflow_failed_tasks, airflow_failed_runs, kubernetes, keda, http_file, command and worker_pool")
-        })?;
+        let Ok([through]) = <[ActuatorConfig; 1]>::try_from(ways) else {
+            return Err(wrong(
+                "give exactly one of airflow_pool, airflow_dag, airflow_failed_tasks, airflow_failed_runs, kubernetes, keda, http_file, command and worker_pool",
+            ));
+        };
         if !texts.is_empty() {
             let parts: Vec<&str> = texts.iter().flat_map(|text| placeholder_names(text)).collect();
             let uses_name = texts.iter().any(|text| text.contains("{target}"));
