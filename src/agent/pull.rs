@@ -42,7 +42,9 @@ use quorate_runtime::{
     causes::error_chain,
     circuit_breaker::CircuitBreakerLimits,
     dependencies::SharedCircuitBreaker,
-    http::client::{HttpClient, HttpResponse, ResponseLimits, record_attempt_outcome},
+    http::client::{
+        HttpClient, HttpResponse, ResponseLimits, record_attempt_outcome, without_possible_login,
+    },
 };
 use quorate_types::{
     CommitteeSize, CycleNumber, Digest, Envelope, HeadNumber, KeyId, MAX_ENVELOPE_BYTES, Millis, Shard,
@@ -294,7 +296,7 @@ impl AgentReplicaClient {
         for address in addresses {
             let trimmed = address.trim_end_matches('/');
             if client.check_address(trimmed).is_err() {
-                return Err(ReplicasError::Address(address.clone()));
+                return Err(ReplicasError::Address(without_possible_login(address).into_owned()));
             }
             if !distinct.insert(trimmed) {
                 return Err(ReplicasError::Twice(address.clone()));

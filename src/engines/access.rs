@@ -11,10 +11,6 @@ use quorate_runtime::http::client::{
     ClientSettingsError, HttpClient, HttpError, has_ambiguous_login, is_confidential, split_login,
 };
 
-/// Explains why a URL is refused, without repeating any part of it.
-pub const AMBIGUOUS_LOGIN: &str = "the URL's password seems to contain `/`, `?` or `#`; write them as %2F, %3F and %23, \
-     or give the password in a file. Write an `@` in the path as %40";
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EngineAccess {
     pub url: String,
@@ -30,8 +26,6 @@ pub struct EngineAccess {
 pub enum AccessError {
     #[error(transparent)]
     Address(HttpError),
-    #[error("{AMBIGUOUS_LOGIN}")]
-    AmbiguousLogin,
     #[error("the credentials would be sent to {0} unencrypted")]
     Unencrypted(String),
     #[error(transparent)]
@@ -47,9 +41,6 @@ pub enum AccessError {
 impl EngineAccess {
     /// Checks the URL, and reads the files. Sends no request.
     pub fn open(&self) -> Result<(Endpoint, Login), AccessError> {
-        if has_ambiguous_login(&self.url) {
-            return Err(AccessError::AmbiguousLogin);
-        }
         let client = HttpClient::with_ca(self.ca_file.as_deref())?;
         client.check_address(&self.url).map_err(AccessError::Address)?;
         let login = Login::new(self.user.clone(), self.secret.clone()).or_from_url(&self.url);

@@ -17,7 +17,7 @@ mod secret;
 #[cfg(test)]
 mod testing;
 
-pub use access::{AMBIGUOUS_LOGIN, AccessError, EngineAccess, web_address};
+pub use access::{AccessError, EngineAccess, web_address};
 pub use command::run_command;
 pub use connection::{Endpoint, HeaderFile, Login, LoginBackoff, RequestError, StoredSecret};
 pub use error::ActuatorError;

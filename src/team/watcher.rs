@@ -99,14 +99,6 @@ fn write_engine(directory: &TeamDirectory, starter: Starter, mut keys: Table) ->
     if let Some(allows_http) = keys.remove("in_clear") {
         keys.insert("allow_http".to_owned(), allows_http);
     }
-    // A watcher refuses a login in its URL, because every link would show it.
-    if let Some(Value::String(url)) = keys.get_mut("url")
-        && let Ok(mut parsed) = url::Url::parse(url)
-        && !parsed.username().is_empty()
-        && parsed.set_username("").and(parsed.set_password(None)).is_ok()
-    {
-        *url = parsed.into();
-    }
     keys.insert("type".to_owned(), <&str>::from(starter).into());
     write_file(directory, &Table::from_iter([("engine".to_owned(), vec![keys].into())]))
 }

@@ -39,7 +39,7 @@ use quorate_engines::{
 };
 use quorate_runtime::{
     config_file::{ConfigError, ConfigText, DurationText},
-    http::client::{is_confidential, split_login},
+    http::client::{HttpClient, is_confidential, split_login},
 };
 use quorate_types::{Millis, ShortName, TargetId};
 
@@ -373,6 +373,7 @@ impl AgentFileValidator<'_> {
         has_headers: bool,
     ) -> Result<EngineLogin, ConfigError> {
         let RawListingConfig { url, user, password_file, token_file, in_clear } = text;
+        self.check_login_in_url(&url)?;
         let wrong = |message| Err(self.source.error(url.span(), message));
         if user.is_some() != password_file.is_some() || user.is_some() && token_file.is_some() {
             return wrong("give at most one login: `user` with `password_file`, or `token_file`");
@@ -394,6 +395,15 @@ impl AgentFileValidator<'_> {
             );
         }
         Ok(EngineLogin { engine, url: url.into_inner(), login })
+    }
+
+    /// Refuses a URL whose login cannot be separated from it, because errors would then show the password.
+    fn check_login_in_url(&self, url: &Spanned<String>) -> Result<(), ConfigError> {
+        if !url.get_ref().contains('@') {
+            return Ok(());
+        }
+        let checked = HttpClient::new().check_address(url.get_ref());
+        checked.map_err(|error| self.source.error(url.span(), error.to_string()))
     }
 
     fn parse_patterns(&self, texts: &Spanned<StringOrList>) -> Result<Vec<TargetPattern>, ConfigError> {
@@ -479,6 +489,7 @@ impl AgentFileValidator<'_> {
         text: &RawAirflowConfig,
         target: AirflowTarget,
     ) -> Result<AirflowSettings, ConfigError> {
+        self.check_login_in_url(&text.url)?;
         let file = |path: &PathBuf| SecretSource::File(self.base_dir.join(path));
         let login = match (&text.user, &text.password_file, &text.token_file) {
             (Some(user), password, None) => {

@@ -117,7 +117,7 @@ impl EngineSourceArgs {
 
 pub(crate) fn access_failure(error: AccessError) -> Failure {
     match error {
-        AccessError::Address(_) | AccessError::AmbiguousLogin => Failure::usage_error(error),
+        AccessError::Address(_) => Failure::usage_error(error),
         AccessError::Unencrypted(_) => Failure::usage_error(error)
             .with_hint("use https://, or pass --allow-http if you trust the network"),
         AccessError::Authorities(_)

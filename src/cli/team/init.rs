@@ -18,7 +18,7 @@ use crate::{
 };
 use quorate_documents::{genesis::Genesis, pattern::Pattern};
 use quorate_engines::{SecretSource, reader::EngineRoute};
-use quorate_runtime::http::client::{has_ambiguous_login, is_confidential, split_login};
+use quorate_runtime::http::client::{HttpClient, is_confidential, split_login};
 use quorate_team::{EngineAccess, Starter, TeamDirectory, TeamSettings, WatcherSetup, create, list_objects};
 use quorate_watch::{EngineSettings, WatchFile};
 
@@ -244,6 +244,10 @@ impl ConnectionFlags {
     }
 
     fn engine_access(&self, starter: Starter) -> Result<EngineAccess, Failure> {
+        // The login is taken out of the URL below, which is safe only if it is clear where the login ends.
+        if let Some(url) = self.url.as_ref().filter(|url| url.contains('@')) {
+            HttpClient::new().check_address(url).map_err(Failure::usage_error)?;
+        }
         let secret = self.login.secret_file().map(SecretSource::File);
         let has_login = secret.is_some()
             || self.url.as_ref().is_some_and(|url| matches!(split_login(url), (_, Some(_login))));
@@ -255,7 +259,6 @@ impl ConnectionFlags {
             (Starter::Argo | Starter::Kubernetes, Some(_)) => {
                 wrong("this engine takes no --url, because it is reached through --kubeconfig")
             }
-            (_, Some(url)) if has_ambiguous_login(url) => wrong(quorate_engines::AMBIGUOUS_LOGIN),
             (_, None) if starter.has_remedies() => {
                 wrong("this engine needs --url, or a watcher's file as --config")
             }

@@ -32,7 +32,7 @@ use hyper_util::{
 pub(crate) use self::login::basic_authorization;
 use self::{identity::KeyIdentity, proxy::ProxyConnector, settings::Credentials, trust::TrustStore};
 pub use self::{
-    login::{has_ambiguous_login, split_login, without_logins},
+    login::{has_ambiguous_login, split_login, without_logins, without_possible_login},
     settings::{ClientSettings, ClientSettingsError},
 };
 use crate::{causes::error_chain, clock::wall_clock, dependencies::InFlightAttempt};
@@ -67,7 +67,7 @@ pub struct HttpResponse {
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     /// The address is not an `http://` or `https://` URL.
-    #[error("{0:?} is not an http:// or https:// address")]
+    #[error("{0:?} is not an http:// or https:// address{hint}", hint = login::hint_for(.0))]
     Address(String),
     /// A token is configured for this address, but it would be sent over the network unencrypted.
     #[error("refusing to send a token in clear text: {0} is not on this machine; use https://")]
@@ -216,6 +216,15 @@ impl HttpClient {
     /// # Errors
     /// Returns [`HttpError::Address`] or [`HttpError::TokenInClear`].
     pub fn check_address(&self, address: &str) -> Result<(), HttpError> {
+        if has_ambiguous_login(address) {
+            return Err(not_an_address(address));
+        }
+        self.check_request_address(address)
+    }
+
+    /// Like [`Self::check_address`], for the URL of a single request, whose path may contain an `@`.
+    #[doc(hidden)]
+    pub fn check_request_address(&self, address: &str) -> Result<(), HttpError> {
         self.uri_and_token(&split_login(address).0).map(drop)
     }
 
@@ -307,19 +316,14 @@ impl HttpClient {
 
     /// Parses and validates the address, and returns it with the token to send there.
     fn uri_and_token(&self, address: &str) -> Result<(Uri, Option<&HeaderValue>), HttpError> {
-        // Whatever precedes an `@` may be a login.
-        let not_an_address = || match address.rsplit_once('@') {
-            Some((_, public)) => HttpError::Address(format!("...@{public}")),
-            None => HttpError::Address(address.to_owned()),
-        };
-        let uri: Uri = address.parse().map_err(|_| not_an_address())?;
+        let uri: Uri = address.parse().map_err(|_| not_an_address(address))?;
         let (Some("http" | "https"), Some(host)) = (uri.scheme_str(), uri.host()) else {
-            return Err(not_an_address());
+            return Err(not_an_address(address));
         };
         // Only a host with a valid port can be meant as one. Anything else would look up part of a login in DNS.
         let has_user = uri.authority().is_some_and(|authority| authority.as_str().contains('@'));
         if has_ambiguous_login(address) && (has_user || uri.port().is_none()) {
-            return Err(not_an_address());
+            return Err(not_an_address(address));
         }
         let token = match self.shared.identity.as_ref().filter(|identity| identity.client_for(&uri).is_some())
         {
@@ -380,6 +384,10 @@ impl HttpClient {
             Err(source) => Err(HttpError::Unreachable { address: address(), source }),
         }
     }
+}
+
+fn not_an_address(address: &str) -> HttpError {
+    HttpError::Address(without_possible_login(address).into_owned())
 }
 
 fn client_builder() -> Builder {
@@ -560,11 +568,16 @@ mod tests {
 
     #[test]
     fn an_address_whose_login_cannot_be_found_is_refused_without_printing_it() {
-        for address in ["https://ada:p@ss/word@host", "https://ada:pa/ss@host", "ada:secret#1@host"] {
+        for address in [
+            "https://ada:7/xyz@host",
+            "https://ada:p@ss/word@host",
+            "https://ada:pa/ss@host",
+            "ada:secret#1@host",
+        ] {
             let error = HttpClient::new().check_address(address).expect_err(address).to_string();
-            assert!(error.starts_with("\"...@host\""), "{error}");
+            assert!(error.starts_with("\"...@host\"") && error.contains("%2F"), "{error}");
         }
-        assert!(HttpClient::new().check_address("https://host:8/a@b").is_ok());
+        assert!(HttpClient::new().check_request_address("https://host:8/a@b").is_ok());
     }
 
     #[tokio::test]

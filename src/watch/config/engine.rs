@@ -18,7 +18,7 @@ use quorate_engines::{
 use quorate_pipelines::Override;
 use quorate_runtime::{
     config_file::{ConfigError, ConfigText},
-    http::client::is_confidential,
+    http::client::{has_ambiguous_login, is_confidential},
 };
 
 /// The most engines of one watcher. One task reads them all.
@@ -159,6 +159,9 @@ impl RawEngine {
         let url = web_address(url);
         if !url.starts_with("https://") && !url.starts_with("http://") {
             return Err("url: it must start with https:// or http://");
+        }
+        if has_ambiguous_login(url) {
+            return Err("url: in a password, write `/`, `?` and `#` as %2F, %3F and %23");
         }
         let beside = |file: &Option<PathBuf>| file.as_ref().map(|file| directory.join(file));
         let files =

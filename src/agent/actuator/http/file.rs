@@ -19,7 +19,7 @@ use quorate_engines::{Secret, SecretSource};
 use quorate_runtime::{
     causes::error_chain,
     config_file::{ConfigError, ConfigText, DurationText},
-    http::client::{HttpClient, is_confidential},
+    http::client::{HttpClient, is_confidential, without_possible_login},
     text_file,
 };
 use quorate_types::ShortName;
@@ -446,8 +446,9 @@ impl HttpFileValidator<'_> {
         let samples = sample_values(known, self.secrets);
         let url = self.parse_template(&text.url, known)?;
         let address = url.render(&samples, ValueEscaping::Url);
-        HttpClient::new().check_address(&address).map_err(|error| {
-            self.error(text.url.span(), error.with_address(&url.render_redacted(&samples)).to_string())
+        HttpClient::new().check_request_address(&address).map_err(|error| {
+            let redacted = url.render_redacted(&samples);
+            self.error(text.url.span(), error.with_address(&without_possible_login(&redacted)).to_string())
         })?;
         if !self.in_clear && !known.secrets.is_empty() && !is_confidential(&address) {
             let message = "secrets are sent to another machine only over https://; if the network is trusted, set \

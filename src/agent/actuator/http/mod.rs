@@ -30,7 +30,9 @@ use quorate_engines::{
     LoginBackoff, Secret, redacted_excerpt, refusal_error, response_excerpt, sensitive_header,
 };
 use quorate_execute::agent::{ApplyGoal, PlanAttempt};
-use quorate_runtime::http::client::{HttpClient, HttpError, HttpResponse, ResponseLimits, is_confidential};
+use quorate_runtime::http::client::{
+    HttpClient, HttpError, HttpResponse, ResponseLimits, is_confidential, split_login, without_logins,
+};
 use quorate_types::{Digest, ShortName, Utc};
 
 const LOG_TARGET: &str = "quorate::agent::actuator::http";
@@ -88,7 +90,8 @@ impl HttpActuator {
             values.secrets.insert(name.clone(), source.read()?);
         }
         let url = request.url.render(&values, ValueEscaping::Url);
-        let shown = request.url.render_redacted(&values);
+        // Errors are reported to the replicas, and can end up in pages.
+        let shown = without_logins(&request.url.render_redacted(&values)).into_owned();
         let doing = || format!("{verb} the target at {shown}");
         let no_answer =
             |error: HttpError| ActuatorError::NoAnswer { doing: doing(), source: error.with_address(&shown) };
@@ -106,8 +109,10 @@ impl HttpActuator {
             request.body.as_ref().map_or_else(Bytes::new, |(body, form)| body.render(&values, *form).into());
         let bounds = ResponseLimits { timeout: self.file.timeout, body_bytes: self.file.answer_bytes };
         // Only a password can lock an account. A token may be refused for one target and accepted for the others.
-        let has_password =
-            headers.get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Basic "));
+        let has_password = match headers.get(header::AUTHORIZATION) {
+            Some(value) => value.as_bytes().starts_with(b"Basic "),
+            None => split_login(&url).1.is_some(),
+        };
         let secrets = Vec::from_iter(values.secrets.values().cloned());
         if has_password && let Some((status, earlier)) = self.backoff.held_back(&secrets) {
             let refusal = HttpResponse { status, body: earlier.into(), retry_after: None };

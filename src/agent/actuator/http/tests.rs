@@ -146,6 +146,15 @@ async fn a_pool_is_read_and_set_with_the_requests_defined_in_a_file() {
 }
 
 #[tokio::test]
+async fn an_error_does_not_contain_the_login_of_a_url() {
+    let directory = dir_with_token();
+    let http = http_actuator(POOL_REQUEST_FILE, "http://ada:hunter2@127.0.0.1:1", directory.path());
+    let error = http.read(&plan()).await.expect_err("nothing listens");
+    let reported = quorate_runtime::causes::error_chain(&error);
+    assert!(reported.contains("http://127.0.0.1:1") && !reported.contains("hunter2"), "{reported}");
+}
+
+#[tokio::test]
 async fn a_reused_idempotency_key_counts_as_done_and_rollbacks_and_new_attempts_get_new_keys() {
     let (server, directory) = (RecordedAirflow::start().await, dir_with_token());
     let http = http_actuator(DAG_RUN_REQUEST_FILE, &server.url, directory.path());

@@ -30,6 +30,25 @@ pub fn has_ambiguous_login(url: &str) -> bool {
     matches!(find_end_of_login(rest), LoginEnd::PerhapsAt(_))
 }
 
+/// Returns text that may not be a valid URL, without everything before its last `@`.
+#[doc(hidden)]
+#[must_use]
+pub fn without_possible_login(address: &str) -> Cow<'_, str> {
+    match address.rsplit_once('@') {
+        Some((_, public)) => Cow::Owned(format!("...@{public}")),
+        None => Cow::Borrowed(address),
+    }
+}
+
+/// Returns the advice for an address that was refused, if a login may be the cause.
+pub(super) fn hint_for(address: &str) -> &'static str {
+    if address.contains('@') {
+        "; in a password, write `/`, `?` and `#` as %2F, %3F and %23, and in a path, write `@` as %40"
+    } else {
+        ""
+    }
+}
+
 /// The position of the `@` after a login.
 enum LoginEnd {
     None,
@@ -48,7 +67,8 @@ fn find_end_of_login(rest: &str) -> LoginEnd {
     }
 }
 
-pub(crate) fn basic_authorization((user, password): &(String, String)) -> HeaderValue {
+pub(crate) fn basic_authorization(login: &(String, String)) -> HeaderValue {
+    let (user, password) = login;
     let encoded = BASE64_STANDARD.encode(format!("{user}:{password}"));
     let mut value = HeaderValue::try_from(format!("Basic {encoded}")).expect("Base64 is valid in a header");
     value.set_sensitive(true);
