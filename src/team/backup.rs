@@ -156,7 +156,10 @@ fn write_archive(copy: &Path, time: UnixMillis, archive: &Path) -> Result<(bool,
         drop(std::path::absolute(archive).and_then(|path| File::open(path.with_file_name(""))?.sync_all()));
         match File::open(archive) {
             Ok(written) => {
-                read_decompressed(written, |input| unpack(input, None)).map(|_| (true, is_private))
+                if read_decompressed(written, |input| unpack(input, None))?.has_complaint {
+                    return Err(io::Error::other("the compressed file is damaged"));
+                }
+                Ok((true, is_private))
             }
             Err(error)
                 if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported) =>

@@ -2,7 +2,7 @@
 
 use std::{
     fs::File,
-    io::{self, BufRead as _, BufReader, BufWriter, Read, Write},
+    io::{self, BufReader, BufWriter, Read, Write},
     path::Path,
     process::{Child, Command, Stdio},
 };
@@ -19,6 +19,8 @@ const FORMATS: [Format; 4] = [
     Format { program: "xz", extensions: &["xz", "txz"], magic: b"\xfd7zXZ\0" },
     Format { program: "bzip2", extensions: &["bz2", "tbz2"], magic: b"BZh" },
 ];
+
+const LONGEST_MAGIC_BYTES: u64 = 6;
 
 impl Format {
     fn start(&self, flag: &str, output: Stdio) -> io::Result<Child> {
@@ -55,15 +57,24 @@ pub(crate) fn write_compressed(
     }
 }
 
+/// What was read from a file that may be compressed.
+pub(crate) struct Decompressed<T> {
+    pub(crate) value: T,
+    /// Whether the decompressor has found fault with the file, such as with its checksum or its end.
+    pub(crate) has_complaint: bool,
+}
+
 /// Calls `read` with the contents of `input`, decompressed if they are in a known format.
 pub(crate) fn read_decompressed<T>(
-    input: impl Read + Send,
+    mut input: impl Read + Send,
     read: impl FnOnce(&mut dyn Read) -> io::Result<T>,
-) -> io::Result<T> {
-    let mut input = BufReader::new(input);
-    let start = input.fill_buf()?;
+) -> io::Result<Decompressed<T>> {
+    // One read of a pipe may return less than the magic number.
+    let mut start = Vec::new();
+    input.by_ref().take(LONGEST_MAGIC_BYTES).read_to_end(&mut start)?;
+    let mut input = BufReader::new(start.as_slice().chain(input));
     let Some(format) = FORMATS.iter().find(|format| start.starts_with(format.magic)) else {
-        return read(&mut input);
+        return Ok(Decompressed { value: read(&mut input)?, has_complaint: false });
     };
     let mut child = format.start("-dc", Stdio::piped())?;
     let (mut to_child, from_child) = child.stdin.take().zip(child.stdout.take()).expect("both are piped");
@@ -73,8 +84,8 @@ pub(crate) fn read_decompressed<T>(
         let mut contents = BufReader::new(from_child);
         read(&mut contents).inspect(|_| drop(io::copy(&mut contents, &mut io::sink())))
     });
-    child.wait()?;
-    result
+    let status = child.wait()?;
+    Ok(Decompressed { value: result?, has_complaint: !status.success() })
 }
 
 #[cfg(test)]
@@ -94,7 +105,14 @@ mod tests {
             let read = read_decompressed(File::open(&path).expect("it exists"), |input| {
                 std::io::read_to_string(input)
             });
-            assert!(read.expect("it is whole") == text, "{name}");
+            let read = read.expect("it is whole");
+            assert!(read.value == text && !read.has_complaint, "{name}");
         }
+
+        let whole = std::fs::read(directory.path().join("backup.tar.gz")).expect("it was written");
+        // The first read returns one byte, and the checksum at the end is missing.
+        let damaged = std::io::Read::chain(&whole[..1], &whole[1..whole.len() - 8]);
+        let read = read_decompressed(damaged, |input| std::io::read_to_string(input));
+        assert!(read.expect("the contents are there").has_complaint);
     }
 }

@@ -5,7 +5,7 @@
 
 use std::{
     fs::{self, File},
-    io,
+    io::{self, IsTerminal as _},
     os::fd::AsFd as _,
     path::{Path, PathBuf},
 };
@@ -69,10 +69,13 @@ pub async fn restore(
     let archive =
         if is_stdin { io::stdin().as_fd().try_clone_to_owned().map(File::from) } else { File::open(path) };
     let archive = archive.map_err(at(path))?;
+    if archive.is_terminal() {
+        return Err(at(path)(io::Error::other("it is a terminal; redirect the archive to standard input")));
+    }
     let is_pipe = is_stdin || path == Path::new("/dev/stdin") || !path.is_file();
     let staging = Staging::new(destination.path())?;
     let copy = &staging.directory;
-    let unpacked = read_decompressed(archive, |input| unpack(input, Some(copy.path())));
+    let unpacked = unpack_in_background(archive, copy.path().to_owned()).await;
     let backup_time = unpacked.map_err(|cause| match (cause.raw_os_error(), cause.kind()) {
         (Some(_), _) => at(destination.path())(cause),
         (None, io::ErrorKind::NotFound) => at(path)(cause),
@@ -132,6 +135,18 @@ pub async fn restore(
     };
     staging.publish()?;
     Ok(RestoreOutcome { backup_time, epoch, api: replica.api, record, unloaded })
+}
+
+/// Unpacks an archive, and returns the time of its backup. A pipe can block for ever, so a thread of its own reads it,
+/// which neither a signal nor the runtime's shutdown has to wait for.
+async fn unpack_in_background(archive: File, directory: PathBuf) -> io::Result<UnixMillis> {
+    let (sender, unpacked) = tokio::sync::oneshot::channel();
+    std::thread::Builder::new().spawn(move || {
+        // The archive has its own checksums, so a complaint about padding after it does not matter.
+        let read = read_decompressed(archive, |input| unpack(input, Some(&directory)));
+        drop(sender.send(read.map(|read| read.value)));
+    })?;
+    unpacked.await.map_err(io::Error::other)?
 }
 
 pub(crate) fn read_table(file: &Path) -> Result<Table, TeamError> {
