@@ -2,7 +2,7 @@
 //!
 //! Invariant: the number of requests is bounded, however many pools are full.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use serde_json::json;
@@ -11,13 +11,12 @@ use super::PrefectReader;
 use crate::{
     RequestError,
     facts::{Backlog, PoolLoad},
-    percent_encode_value,
     reader::time::{Time, to_rfc_3339},
 };
 use quorate_types::UnixMillis;
 
-/// The most pools with a moving backlog that are read in one poll. Each takes up to three requests of a small quota.
-const MAX_BACKLOGS: usize = 4;
+/// The most pools whose late runs are read separately in one poll, because those of other pools fill the first page.
+const MAX_SEPARATE_READS: usize = 4;
 
 /// A work pool, or one of its queues.
 #[derive(Deserialize)]
@@ -52,6 +51,12 @@ struct PoolRun {
     end_time: Option<Time>,
 }
 
+impl PoolRun {
+    fn is_in(&self, pool: &Queue) -> bool {
+        self.work_pool_id.as_ref() == Some(&pool.id)
+    }
+}
+
 impl Queue {
     fn holds_runs_back(&self) -> bool {
         let has_no_worker = self.status.as_deref() == Some("NOT_READY");
@@ -69,36 +74,52 @@ impl PrefectReader {
         let mut full = Vec::from_iter(listed.iter().filter(|pool| pool.is_full() && !pool.is_paused));
         // A pool of one slot never grows.
         full.sort_by_key(|pool| pool.concurrency_limit <= Some(1));
-        let (late, has_all_runs) = self.list_late_runs(&full).await?;
-        let last_ends = self.read_last_ends(&full, now).await?;
-        let mut backlogs = BTreeMap::new();
-        let mut backlogs_read = 0;
-        for pool in full {
-            let own = Vec::from_iter(late.iter().filter(|run| run.work_pool_id.as_ref() == Some(&pool.id)));
-            let last_end = last_ends.get(&pool.id).copied();
-            let backlog = if own.is_empty() && has_all_runs {
-                Some(Backlog::default())
-            } else if !own.is_empty() && !is_moving(&own, last_end, now) {
-                // Hung pools must not use up the requests.
-                Some(Backlog { waiting: own.len() as u64, is_moving: false })
-            } else if backlogs_read < MAX_BACKLOGS {
-                backlogs_read += 1;
-                Some(self.read_backlog(pool, own, last_end, now).await?)
-            } else {
-                None
-            };
-            backlogs.insert(&pool.id, backlog);
-        }
+        let backlogs = self.read_backlogs(&full, now).await?;
         // A server that does not count the active slots cannot show that a pool is full.
         let to_load = |pool: &Queue| {
             Some(PoolLoad {
                 name: pool.name.clone(),
                 slots: pool.concurrency_limit,
                 used_slots: pool.active_slots?,
+                // Nothing waits for a slot of a pool that is not full.
                 backlog: backlogs.get(&pool.id).copied().unwrap_or(Some(Backlog::default())),
             })
         };
         Ok(listed.iter().filter_map(to_load).collect())
+    }
+
+    /// Returns the backlog of each of these full pools by its ID, or `None` if its late runs were not read.
+    async fn read_backlogs(
+        &self,
+        pools: &[&Queue],
+        now: UnixMillis,
+    ) -> Result<BTreeMap<String, Option<Backlog>>, RequestError> {
+        let (mut late, has_all_runs) = self.list_late_runs(pools).await?;
+        let mut backlogs = BTreeMap::from_iter(pools.iter().map(|pool| (pool.id.clone(), None)));
+        let mut separate_reads = 0;
+        let mut known = Vec::new();
+        for pool in pools {
+            let may_be_crowded_out = !has_all_runs && !late.iter().any(|run| run.is_in(pool));
+            if may_be_crowded_out {
+                if separate_reads == MAX_SEPARATE_READS {
+                    continue;
+                }
+                separate_reads += 1;
+                let (own, _) = self.list_late_runs(&[pool]).await?;
+                late.extend(own);
+            }
+            known.push(pool);
+        }
+
+        self.retain_startable(&mut late).await?;
+        let last_ends = self.read_last_ends(pools, now).await?;
+        for pool in known {
+            let own = Vec::from_iter(late.iter().filter(|run| run.is_in(pool)));
+            let last_end = last_ends.get(&pool.id).copied();
+            let is_moving = !own.is_empty() && is_moving(&own, last_end, now);
+            backlogs.insert(pool.id.clone(), Some(Backlog { waiting: own.len() as u64, is_moving }));
+        }
+        Ok(backlogs)
     }
 
     /// Returns the oldest late runs of these pools, and whether there are no others.
@@ -139,37 +160,30 @@ impl PrefectReader {
             .collect())
     }
 
-    /// Leaves out the runs that their queue or their deployment holds back, which more slots would not start.
-    async fn read_backlog(
-        &self,
-        pool: &Queue,
-        late: Vec<&PoolRun>,
-        last_end: Option<UnixMillis>,
-        now: UnixMillis,
-    ) -> Result<Backlog, RequestError> {
-        // The runs of other pools may have crowded out this one's.
-        let mut alone = Vec::new();
+    /// Removes the runs that their queue or their deployment holds back, which more slots would not start.
+    async fn retain_startable(&self, late: &mut Vec<PoolRun>) -> Result<(), RequestError> {
+        // A worker starts only the runs of deployments.
+        late.retain(|run| run.deployment_id.is_some());
         if late.is_empty() {
-            (alone, _) = self.list_late_runs(&[pool]).await?;
+            return Ok(());
         }
-        let mut late = Vec::from_iter(late.into_iter().chain(&alone));
-        let path = format!("/work_pools/{}/queues/filter", percent_encode_value(&pool.name));
-        let (queues, _) = self.read_page::<Queue>(&path, &json!({}), 0).await?;
+        let queue_ids = BTreeSet::from_iter(late.iter().filter_map(|run| run.work_queue_id.as_ref()));
+        let filter = json!({ "work_queues": { "id": { "any_": queue_ids } } });
+        let queues: Vec<Queue> = self.read_all("/work_queues/filter", &filter).await?;
+
+        let deployment_ids = BTreeSet::from_iter(late.iter().filter_map(|run| run.deployment_id.as_ref()));
+        let filter = json!({ "deployments": { "id": { "any_": deployment_ids } } });
+        let deployments: Vec<Deployment> = self.read_all("/deployments/filter", &filter).await?;
+
         for queue in queues.iter().filter(|queue| queue.holds_runs_back()) {
             late.retain(|run| run.work_queue_id.as_ref() != Some(&queue.id));
         }
-        let ids = Vec::from_iter(late.iter().filter_map(|run| run.deployment_id.as_ref()));
-        if ids.is_empty() {
-            return Ok(Backlog::default());
-        }
-        let filter = json!({ "deployments": { "id": { "any_": ids } } });
-        let (deployments, _) = self.read_page::<Deployment>("/deployments/filter", &filter, 0).await?;
         for Deployment { id, global_concurrency_limit } in &deployments {
             if global_concurrency_limit.as_ref().is_some_and(|own| own.active_slots >= own.limit) {
                 late.retain(|run| run.deployment_id.as_ref() != Some(id));
             }
         }
-        Ok(Backlog { waiting: late.len() as u64, is_moving: is_moving(&late, last_end, now) })
+        Ok(())
     }
 }
 
