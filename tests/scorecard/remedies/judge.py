@@ -167,10 +167,9 @@ class Score:
                 text = "\n".join(alert["annotations"].values())
                 identity = f"{alert['labels']['sender']}/{key} since {alert['startsAt']}"
                 # A summary lists only its newest 20 members.
-                unlisted = []
-                if rest := re.search(r"^- and (\d+) more", text, re.MULTILINE):
+                unlisted = self.find_unlisted(alerts, now, count_unlisted(alert))
+                if re.search(r"^- and \d+ more", text, re.MULTILINE):
                     seen |= {member for member in current if member[1] == identity}
-                    unlisted = self.find_unlisted(alerts, now, int(rest[1]))
                 about_headline = re.sub(r"^- .*", "", text, flags=re.MULTILINE)
                 for title in [*list_titles(alert), *unlisted]:
                     page = self.name_page(title, key)
@@ -193,6 +192,8 @@ class Score:
 
     def find_unlisted(self, alerts: Sequence[dict[str, Any]], now: float, count: int) -> list[str]:
         """Returns the titles of the watcher's pages that no alert names, if a summary counts exactly those."""
+        if not count:
+            return []
         earlier = [line["incidents"] for line in self.incidents if line["at"] <= now]
         titles = [incident["title"] for incident in earlier[-1] if incident["level"] == "page"]
         named = {self.name_page(title, "") for alert in alerts for title in list_titles(alert)}
@@ -308,6 +309,13 @@ def list_titles(alert: dict[str, Any]) -> list[str]:
     is_shared = re.match(r"summary/|.*/first-start", alert["labels"]["page"])
     members = re.findall(r"^- (.*) \(since ", pages, re.MULTILINE) if is_shared else []
     return members if summary.endswith("already broken when quorate started") else [summary, *members]
+
+
+def count_unlisted(alert: dict[str, Any]) -> int:
+    """Returns the number of open pages that a summary counts after the 20 that it lists."""
+    pages = alert["annotations"]["description"].partition("These are only warnings:")[0]
+    rest = re.search(r"(?:^- .* \(since .*\n){20}- and (\d+) more", pages, re.MULTILINE)
+    return int(rest[1]) if rest and alert["labels"]["page"].startswith("summary/") else 0
 
 
 def restore_trial(saved: dict[str, Any], events: list[Event]) -> Trial:
