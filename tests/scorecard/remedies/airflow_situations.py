@@ -1,5 +1,6 @@
 """The situations that only Airflow has."""
 
+import contextlib
 import os
 import signal
 import time
@@ -38,6 +39,13 @@ FAR_FUTURE = datetime(2099, 1, 1, tzinfo=UTC).timestamp()
 
 def newcomer(name: str, answer: Answer) -> Pipeline:
     return Pipeline(name, answer, past="", is_deployed_later=True)
+
+
+def signal_all(process_ids: list[int], number: signal.Signals) -> None:
+    for process_id in process_ids:
+        # The process of a task may have ended.
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(process_id, number)
 
 
 class AirflowScripts(PipelineScripts, PoolScripts):
@@ -185,8 +193,7 @@ class AirflowScripts(PipelineScripts, PoolScripts):
         start = self.begin("unstaffed", "S")
         self.run.wait_for_runs("unstaffed", "success", 1, start)
         workers = find_descendants(dict(self.airflow.lab.children.running)["scheduler"].pid)
-        for worker in workers:
-            os.kill(worker, signal.SIGSTOP)
+        signal_all(workers, signal.SIGSTOP)
         batch = self.airflow.run_batch("idle_hands", jobs=6, seconds=JOB_SECONDS)
         poll(lambda: self.waiting("idle_hands"), "a backlog without workers")
         time.sleep(self.period + PAGE_LIMIT + PAGE_SECONDS)
@@ -194,8 +201,7 @@ class AirflowScripts(PipelineScripts, PoolScripts):
         # The workers would work off the backlog, and the pool would then rightly grow.
         for run in self.run.list_runs(batch, "open", run_type="manual"):
             self.engine.end_run(batch, run["run_id"], "cancel")
-        for worker in workers:
-            os.kill(worker, signal.SIGCONT)
+        signal_all(workers, signal.SIGCONT)
 
     def paused_dag_leaves_tasks(self, _: Trial) -> None:
         """The other DAG keeps the pool full with jobs that finish, but never has one waiting."""
