@@ -308,6 +308,8 @@ impl EndorsementCollector {
         self.count_early_endorsements(subject)
     }
 
+    /// Returns the document that is collecting endorsements for `subject`. Adds it if it is new, which may
+    /// evict an older one.
     fn open_subject(
         &mut self,
         subject: &EndorsementSubject,
@@ -331,7 +333,8 @@ impl EndorsementCollector {
         })
     }
 
-    /// Counts the buffered endorsements that arrived before the document was derived.
+    /// Counts the buffered endorsements that arrived before the document was derived. Returns the resulting
+    /// events, including the certificate if a quorum has now signed.
     fn count_early_endorsements(&mut self, subject: &EndorsementSubject) -> Vec<CertificationEvent> {
         let waiting: Vec<Endorsement> =
             self.early.values_mut().filter_map(|of_peer| of_peer.remove(subject)).collect();
@@ -354,7 +357,8 @@ impl EndorsementCollector {
         output
     }
 
-    /// Processes an endorsement from a peer (rules CERT-2, CERT-3, CERT-7).
+    /// Processes an endorsement from a peer (rules CERT-2, CERT-3, CERT-7). It is counted if this replica has
+    /// derived the document, reported if its cycle ended without that document, and otherwise buffered.
     ///
     /// # Errors
     /// Returns [`EndorsementError`] if the sender is not the signer, the subject's name is too long, or a
@@ -370,26 +374,30 @@ impl EndorsementCollector {
         if endorsement.subject.of.len() > MAX_SUBJECT_NAME_BYTES {
             return Err(EndorsementError::NameTooLong(from));
         }
-        let known = self.stored_endorsement(&endorsement);
-        if known == Some(&endorsement) {
+        let earlier = self.stored_endorsement(&endorsement);
+        // Peers resend their endorsements after a reconnect.
+        if earlier == Some(&endorsement) {
             return Ok(Vec::new());
         }
-        if known.is_none()
+        if earlier.is_none()
             && self.is_forgotten(&endorsement.subject)
             && !self.open.contains_key(&endorsement.subject)
         {
             return Ok(Vec::new()); // CERT-6: nothing is left to compare it with.
         }
+
+        // CERT-7: the pledge signs only the subject and digest, so it is verifiable without the document.
         let pledged = endorsement.signed_digest_statement(&self.committee);
         let key = self.committee.key(from);
         if key.is_none_or(|key| key.verify(&pledged.bytes, &pledged.signature).is_err()) {
             return Err(EndorsementError::BadSignature(from));
         }
-        if let Some(known) = known
-            && known.digest != endorsement.digest
+        if let Some(earlier) = earlier
+            && earlier.digest != endorsement.digest
         {
+            // The peer has signed two digests for one subject. A few such proofs per peer are enough.
             let evidence =
-                Evidence::from_contradiction(from, known.signed_digest_statement(&self.committee), pledged);
+                Evidence::from_contradiction(from, earlier.signed_digest_statement(&self.committee), pledged);
             let mut output = Vec::new();
             let proven = self.proven.entry(from).or_default();
             if proven.len() < MAX_EQUIVOCATIONS_PER_PEER && proven.insert(endorsement.subject.clone()) {
@@ -435,15 +443,15 @@ impl EndorsementCollector {
         self.settled_cycle = self.settled_cycle.max(cycle);
         self.evict_finished_documents(SubjectKind::Plan);
         self.evict_finished_documents(SubjectKind::Advice);
-        let mut unfounded = Vec::new();
+        let mut unmatched = Vec::new();
         for of_peer in self.early.values_mut() {
-            let (settled, waiting): (BTreeMap<_, _>, BTreeMap<_, _>) = std::mem::take(of_peer)
+            let (completed, waiting): (BTreeMap<_, _>, BTreeMap<_, _>) = std::mem::take(of_peer)
                 .into_iter()
                 .partition(|(subject, _)| subject.kind.is_per_cycle() && subject.number <= cycle);
             *of_peer = waiting;
-            unfounded.extend(settled.into_values());
+            unmatched.extend(completed.into_values());
         }
-        unfounded
+        unmatched
             .into_iter()
             .filter_map(|endorsement| self.report_unmatched_endorsement(endorsement))
             .collect()
@@ -452,7 +460,8 @@ impl EndorsementCollector {
     /// Resets the collector after the replica's state was replaced with a checkpoint of the state at the end
     /// of `cycle` (rule CERT-6).
     pub fn reset_to_cycle(&mut self, cycle: u64) {
-        // Past heads are not derived again, and future ones are superseded within a slot.
+        // Keep only the peers' endorsements of plans, which may be derived again. Past heads are not derived
+        // again, and newer ones are soon superseded.
         let open =
             std::mem::take(&mut self.open).into_iter().filter(|(subject, _)| subject.kind.is_per_cycle());
         let pledged = open.flat_map(|(_, open)| open.first_endorsements.into_values().map(|boxed| *boxed));
@@ -463,6 +472,7 @@ impl EndorsementCollector {
         self.open_of_kind = [0; 3];
         self.settled_cycle = cycle;
         self.forget_through_cycle(cycle);
+        // Buffer those for cycles after the checkpoint, until their documents are derived again.
         for endorsement in pledged.chain(reported) {
             if endorsement.signer != self.me && !self.is_forgotten(&endorsement.subject) {
                 self.buffer_early_endorsement(endorsement);
@@ -531,6 +541,8 @@ impl EndorsementCollector {
             && let Some((oldest, open)) = self.oldest_open_document(kind)
         {
             let age_in_cycles = self.settled_cycle.saturating_sub(oldest.number);
+            // A document without a certificate is kept longer, because late endorsements may still complete
+            // it.
             let max_age = if open.certified { 1 } else { MAX_OPEN_DOCUMENTS_PER_NAME as u64 };
             if age_in_cycles <= max_age {
                 break;
@@ -567,6 +579,7 @@ impl EndorsementCollector {
             return None;
         }
         reported.insert(subject.clone(), endorsement);
+        // Bound the memory that a peer can use by endorsing documents that do not exist.
         if reported.len() > MAX_UNMATCHED_ENDORSEMENTS {
             reported.pop_first();
         }
@@ -620,6 +633,8 @@ impl EndorsementCollector {
         endorsements
     }
 
+    /// Verifies and stores a peer's signature on a locally derived document (rule CERT-2). Returns an event
+    /// only if the peer endorsed a different digest.
     fn count_endorsement(
         &mut self,
         endorsement: Endorsement,
@@ -628,6 +643,7 @@ impl EndorsementCollector {
         let signer = endorsement.signer;
         open.first_endorsements.entry(signer).or_insert_with(|| Box::new(endorsement.clone()));
         if endorsement.digest != open.digest {
+            // CERT-5: report each peer once per document.
             if open.contradicted_by.insert(signer, endorsement.digest).is_some() {
                 return Ok(Vec::new());
             }
@@ -638,6 +654,7 @@ impl EndorsementCollector {
                 ours: Some(open.digest),
             }]);
         }
+        // Skip the signature check if the signature would add nothing.
         if open.certified || open.signatures.contains_key(&signer) {
             return Ok(Vec::new());
         }

@@ -176,6 +176,7 @@ impl LocalCommittee {
             |replica: &ReplicaIndex| self.behaviours[replica.as_usize()] == LocalReplicaBehaviour::Honest;
         let honest: Vec<_> = self.committee.replicas().filter(is_honest).collect();
         while !honest.iter().all(|replica| self.found.contains_key(replica)) {
+            // Stop waiting when the time is up or no events remain.
             if self.now > until || !self.step() {
                 // The command may have been committed before this call.
                 for replica in &honest {
@@ -188,6 +189,7 @@ impl LocalCommittee {
             }
         }
         let found = std::mem::take(&mut self.found);
+        // If replica `at` is faulty, it may not have committed the command, so use an honest replica's block.
         found.get(&at).or_else(|| found.get(honest.first()?)).cloned().ok_or(NotCommitted)
     }
 
@@ -200,6 +202,7 @@ impl LocalCommittee {
 
     /// Processes the next message arrival or timer. Returns `false` if no events remain.
     fn step(&mut self) -> bool {
+        // Find the replica with the earliest event, and advance the time to it.
         let arrivals = self.queues.iter().map(|queue| queue.first_key_value().map(|((due, _), _)| *due));
         let timers = self.cores.iter().map(Core::next_timeout);
         let due = arrivals.zip(timers).map(|(arrival, timer)| arrival.into_iter().chain(timer).min());
@@ -224,6 +227,7 @@ impl LocalCommittee {
         true
     }
 
+    /// Passes an input to replica `to`, and executes the resulting outputs.
     fn deliver_input(&mut self, to: ReplicaIndex, input: Input) -> Result<(), InputRejection> {
         let result = self.cores[to.as_usize()].handle(self.now, input);
         while let Some(output) = self.cores[to.as_usize()].poll_output() {
@@ -263,9 +267,11 @@ impl LocalCommittee {
         result
     }
 
+    /// Puts a message in flight, after applying the network's faults and the sender's behaviour. The rates of
+    /// loss and corruption are per thousand messages.
     fn send(&mut self, from: ReplicaIndex, to: ReplicaIndex, message: &Message) {
-        let Conditions { lost, garbled, delay, queue: most } = self.conditions;
-        let (garbled, later) = match self.behaviours[from.as_usize()] {
+        let Conditions { lost, garbled, delay, queue: queue_capacity } = self.conditions;
+        let (garbled, extra_delay) = match self.behaviours[from.as_usize()] {
             LocalReplicaBehaviour::Honest => (garbled, Millis::ZERO),
             LocalReplicaBehaviour::Silent => return,
             LocalReplicaBehaviour::Late(by) => (garbled, by),
@@ -283,10 +289,10 @@ impl LocalCommittee {
             let bit = self.random_below("bit", 8);
             bytes[usize::try_from(index).unwrap_or(0)] ^= 1 << bit;
         }
-        let takes = Millis::new(1 + self.random_below("delay", delay.as_millis().max(1)));
+        let latency = Millis::new(1 + self.random_below("delay", delay.as_millis().max(1)));
         let queue = &mut self.queues[to.as_usize()];
-        queue.insert((self.now.plus(takes).plus(later), self.sent), InFlightMessage { from, bytes });
-        if queue.len() > most {
+        queue.insert((self.now.plus(latency).plus(extra_delay), self.sent), InFlightMessage { from, bytes });
+        if queue.len() > queue_capacity {
             queue.pop_first();
         }
     }

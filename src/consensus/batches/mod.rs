@@ -114,6 +114,8 @@ struct BatchPenalty {
 }
 
 impl BatchPenalty {
+    /// Starts a penalty period, unless one is running. It is twice as long as the last one if that ended
+    /// recently.
     fn renew(&mut self, now: Millis) {
         if self.until <= now {
             let doubled = if now < self.until.plus(PENALTY_RESET_INTERVAL) {
@@ -169,6 +171,7 @@ impl BatchTracker {
         }
         let submitters = runs.iter().map(|(submitter, run)| (run.batch, *submitter)).collect();
         peer.outlined.insert(slot, (message.clone(), submitters));
+        // Keep only as many full proposals for resending as a leader can have in flight.
         if peer.outlined.len() as u64 > PBFT_WINDOW {
             peer.outlined.pop_first();
         }
@@ -182,6 +185,7 @@ impl BatchTracker {
             message,
             Message::Vote(_) | Message::Pbft(PbftMessage::Prepare(_) | PbftMessage::Commit(_))
         );
+        // BATCH-4: these must not overtake an earlier proposal that is waiting for a batch.
         if is_vote || proposed_block(&message).is_some() {
             return self.enqueue(now, from, ProposalOutline { message, runs: Vec::new() });
         }
@@ -193,6 +197,7 @@ impl BatchTracker {
             self.store.insert(now, from, commands);
         }
         self.outputs.push_back(BatchOutput::Deliver(from, message));
+        // A queued proposal may have been waiting for this message's batch.
         self.drain_queues(None);
     }
 
@@ -203,6 +208,7 @@ impl BatchTracker {
             BatchMessage::Outline(outline) if proposed_block(&outline.message).is_some() => {
                 self.enqueue(now, from, *outline);
             }
+            // Only a proposal can be sent as an outline.
             BatchMessage::Outline(_) => {
                 self.outputs.push_back(BatchOutput::Refuse(from, InputRejection::BatchOutOfBounds));
             }
@@ -262,6 +268,8 @@ impl BatchTracker {
                     });
                     continue;
                 }
+                // A batch is missing. Wait for it while there is time and capacity, then request the full
+                // proposal.
                 let Some(block) = proposed_block(&outline.message) else { continue };
                 if block.height() <= self.committed {
                     continue; // The proposal is obsolete.

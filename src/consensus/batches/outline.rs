@@ -70,6 +70,7 @@ impl ProposalOutline {
         }
         let mut inline = commands_of(&self.message);
         let count = inline.len() + self.runs.iter().map(|run| usize::from(run.count)).sum::<usize>();
+        // BATCH-3: the reassembled block must obey the same count and size limits as a decoded one.
         if count > MAX_BLOCK_COMMANDS {
             return None;
         }

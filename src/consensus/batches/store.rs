@@ -85,6 +85,8 @@ impl BatchStore {
         self.batches.get(batch).map(|batch| batch.commands.as_slice())
     }
 
+    /// Stores a batch and indexes some of its commands (its anchors) for [`Self::find_runs`]. Skips a batch
+    /// that is already stored, or is too small to be worth a reference.
     pub(super) fn insert(&mut self, now: Millis, submitter: ReplicaIndex, commands: &[Command]) {
         let bytes: usize = commands.iter().map(Command::size_bytes).sum();
         if bytes < self.min_batch_bytes.max(1) {
@@ -104,6 +106,7 @@ impl BatchStore {
                 continue;
             }
             bytes_since_anchor = 0;
+            // A command that is in several batches keeps pointing to the first of them.
             if let Entry::Vacant(anchor) = self.anchors.entry(command.digest()) {
                 anchor.insert((digest, index));
                 anchors.push(command.digest());
@@ -120,6 +123,7 @@ impl BatchStore {
     /// Finds the runs of a block's commands that match stored batches. Returns them in block order, each with
     /// the batch's submitter.
     pub(super) fn find_runs(&self, commands: &[Command]) -> Vec<(ReplicaIndex, CommandRun)> {
+        // A run stores its position in 16 bits.
         let commands = &commands[..commands.len().min(u16::MAX.into())];
         let to_u16 = |number| u16::try_from(number).expect("block and batch lengths fit in a u16");
         let is_same = |(one, other): &(&Command, &Command)| one == other;
@@ -127,6 +131,7 @@ impl BatchStore {
         let mut previous_run_end = 0;
         let mut next = 0;
         while let Some(command) = commands.get(next) {
+            // Only a few commands of each batch, its anchors, are indexed.
             let Some((digest, index)) = self.anchors.get(&command.digest()) else {
                 next += 1;
                 continue;
@@ -160,6 +165,7 @@ impl BatchStore {
         self.evict_expired_and_excess(now);
     }
 
+    /// Evicts each submitter's oldest batches while they have expired or the submitter exceeds its quota.
     fn evict_expired_and_excess(&mut self, now: Millis) {
         let batch_to_evict = |account: &SubmitterUsage| {
             let is_full = account.commands > MAX_PENDING_COMMANDS || account.bytes > MAX_PENDING_BYTES;

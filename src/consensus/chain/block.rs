@@ -55,6 +55,8 @@ impl Payload {
     }
 }
 
+/// Maps the index of each command that repeats an earlier body to the index of the first command with that
+/// body.
 fn find_duplicate_bodies(commands: &[Command]) -> BTreeMap<usize, usize> {
     // Large blocks rarely contain duplicates. Sorting digest prefixes rules them out in a tenth of the time
     // that a map takes.
@@ -76,6 +78,8 @@ fn find_duplicate_bodies(commands: &[Command]) -> BTreeMap<usize, usize> {
 }
 
 impl BorshSerialize for Payload {
+    /// Writes each distinct body once, followed by one row per command with its head and the index of its
+    /// body.
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         let mut bodies: Vec<&[u8]> = Vec::with_capacity(self.commands.len());
         let mut rows: Vec<(&[u8], u32)> = Vec::with_capacity(self.commands.len());
@@ -94,6 +98,7 @@ impl BorshSerialize for Payload {
 }
 
 impl BorshDeserialize for Payload {
+    /// Reads the distinct bodies, then one row per command with its head and the index of its body.
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let bodies: Vec<Vec<u8>> = read_bounded_list(reader, MAX_BLOCK_COMMANDS)?;
         let rows: Vec<(Vec<u8>, u32)> = read_bounded_list(reader, MAX_BLOCK_COMMANDS)?;
@@ -104,18 +109,18 @@ impl BorshDeserialize for Payload {
         let bodies: Vec<(Digest, Arc<[u8]>)> =
             bodies.into_iter().map(|body| (Digest::of(&body), Arc::from(body))).collect();
         // Only accept the canonical encoding that `serialize` writes: distinct bodies, in order of first use.
-        let mut used = 0;
+        let mut bodies_used = 0;
         let mut commands = Vec::with_capacity(rows.len());
         for (head, index) in rows {
             let index = index as usize;
             let (digest, body) = bodies
                 .get(index)
                 .ok_or_else(|| invalid_data_error("a command refers to a body that is not in the block"))?;
-            if index > used {
+            if index > bodies_used {
                 return Err(invalid_data_error("command bodies are not in order of first use"));
             }
-            if index == used {
-                used += 1;
+            if index == bodies_used {
+                bodies_used += 1;
             }
             if head.len() + body.len() > MAX_COMMAND_BYTES {
                 return Err(invalid_data_error(CommandError::TooLarge { got: head.len() + body.len() }));
@@ -123,7 +128,8 @@ impl BorshDeserialize for Payload {
             commands.push(Command::with_body_digest(head.into(), Arc::clone(body), *digest));
         }
         let payload = Self::new(commands);
-        if used != bodies.len() || used + payload.repeats.len() != payload.commands.len() {
+        // In the canonical encoding, each command either uses a new body or repeats an earlier command's.
+        if bodies_used != bodies.len() || bodies_used + payload.repeats.len() != payload.commands.len() {
             return Err(invalid_data_error("a command body is duplicated or unused"));
         }
         Ok(payload)

@@ -48,14 +48,17 @@ struct CommandDigests {
 }
 
 impl CommandPage {
-    /// Creates commands whose heads and bodies are the given ranges of `bytes`.
+    /// Creates commands whose heads and bodies are the given ranges of `bytes`. The commands share the
+    /// buffer, and their digests are computed in bulk.
     fn build_commands(
         bytes: Bytes,
         ranges: Vec<(Range<usize>, Range<usize>)>,
     ) -> Result<Vec<Command>, CommandError> {
         ranges.iter().try_for_each(|(head, body)| check_size(head.len() + body.len()))?;
-        let bodies = Digest::of_each(&Vec::from_iter(ranges.iter().map(|(_, body)| &bytes[body.clone()])));
-        let digests = CommandDigests::for_each(ranges.iter().map(|(head, _)| &bytes[head.clone()]), bodies);
+        let body_digests =
+            Digest::of_each(&Vec::from_iter(ranges.iter().map(|(_, body)| &bytes[body.clone()])));
+        let digests =
+            CommandDigests::for_each(ranges.iter().map(|(head, _)| &bytes[head.clone()]), body_digests);
         let rows = ranges.into_iter().zip(digests).map(|((head, body), digests)| CommandPageEntry {
             head,
             body,
@@ -72,17 +75,18 @@ impl CommandDigests {
     }
 
     /// Like [`Self::new`], for many commands at once.
-    fn for_each<'a>(heads: impl Iterator<Item = &'a [u8]>, bodies: Vec<Digest>) -> Vec<Self> {
+    fn for_each<'a>(heads: impl Iterator<Item = &'a [u8]>, body_digests: Vec<Digest>) -> Vec<Self> {
         // Each command's digest covers its body's digest, followed by its head.
         let mut joined = Vec::new();
-        let ranges = Vec::from_iter(bodies.iter().zip(heads).map(|(body, head)| {
+        let ranges = Vec::from_iter(body_digests.iter().zip(heads).map(|(body, head)| {
             let start = joined.len();
             joined.extend_from_slice(body.as_bytes());
             joined.extend_from_slice(head);
             start..joined.len()
         }));
-        let commands = Digest::of_each(&Vec::from_iter(ranges.into_iter().map(|range| &joined[range])));
-        bodies.into_iter().zip(commands).map(|(body, command)| Self { body, command }).collect()
+        let command_digests =
+            Digest::of_each(&Vec::from_iter(ranges.into_iter().map(|range| &joined[range])));
+        body_digests.into_iter().zip(command_digests).map(|(body, command)| Self { body, command }).collect()
     }
 }
 
@@ -245,6 +249,7 @@ pub(crate) fn compact(commands: &mut [Command]) {
         }
         (CommandStorage::Alone(_), _) | (_, CommandStorage::Alone(_)) => false,
     };
+    // Each chunk is a run of distinct commands from one page, or a single command.
     for neighbours in commands.chunk_by_mut(is_later_in_same_page) {
         let CommandStorage::InPage(page, _) = &neighbours[0].0 else { continue };
         let used = page_memory_bytes(neighbours.iter().map(Command::size_bytes).sum(), neighbours.len());

@@ -201,7 +201,7 @@ impl BlockTree {
     }
 
     /// Drops blocks that can no longer be committed. If the tree is still too large, keeps only `keep` and
-    /// its ancestors.
+    /// its ancestors, provided that none of them is missing.
     pub(crate) fn prune(&mut self, keep: BlockId) {
         let height = self.committed_height;
         self.uncommitted.retain(|_, block| block.height() > height);

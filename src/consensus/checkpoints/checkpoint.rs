@@ -72,6 +72,7 @@ impl CheckpointCertificate {
     /// # Errors
     /// Returns [`ConsensusVerifyError`] if the signers or a signature are invalid.
     pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, ConsensusVerifyError> {
+        // Only an epoch's initial state is in view 0.
         if self.checkpoint.view == View::ZERO {
             let genesis =
                 StableCheckpoint::genesis(committee).map(|genesis| genesis.into_inner().certificate);

@@ -137,6 +137,7 @@ impl CheckpointTracker {
         self.schedule_checkpoint(&end.last);
         if let Some(due) = self.due.get_mut(&height) {
             due.continuing_members = Some(end.heirs);
+            // Votes may have arrived already, and the certificate must now include all of them.
             self.certify(height);
         }
     }
@@ -151,7 +152,8 @@ impl CheckpointTracker {
 
     /// Records the application state after a committed block, and returns the checkpoint to sign. Returns
     /// `None` in three cases: no checkpoint is due at `height`, a state is already recorded for that height,
-    /// or the application has not yet installed the latest snapshot.
+    /// or the application has not yet installed the latest snapshot. `installed` is the height of the last
+    /// snapshot that the application had loaded.
     pub(crate) fn record_state(
         &mut self,
         height: Height,
@@ -174,6 +176,7 @@ impl CheckpointTracker {
         }
         let Some(kept) = self.votes.get(&vote.voter) else { return true };
         if let Some(known) = kept.get(&height) {
+            // A different vote for the same height may be evidence of equivocation.
             return known.get() != vote;
         }
         // Only the newest votes of each replica are kept.
@@ -201,21 +204,23 @@ impl CheckpointTracker {
 
     /// Creates the certificate for a height once a quorum has voted for the same checkpoint.
     fn certify(&mut self, height: Height) {
-        let mut equal: BTreeMap<&Checkpoint, Vec<&CheckpointVote>> = BTreeMap::new();
+        let mut by_checkpoint: BTreeMap<&Checkpoint, Vec<&CheckpointVote>> = BTreeMap::new();
         for vote in self.votes.values().filter_map(|kept| kept.get(&height)) {
-            equal.entry(&vote.get().checkpoint).or_default().push(vote.get());
+            by_checkpoint.entry(&vote.get().checkpoint).or_default().push(vote.get());
         }
         let quorum = self.size.quorum();
-        let Some((checkpoint, votes)) = equal.into_iter().find(|(_, votes)| votes.len() >= quorum) else {
+        let Some((checkpoint, votes)) = by_checkpoint.into_iter().find(|(_, votes)| votes.len() >= quorum)
+        else {
             return;
         };
         // At the end of an epoch it matters which replicas signed, so include all signatures.
-        let most = if self.due.get(&height).is_some_and(|due| due.continuing_members.is_some()) {
+        let signature_count = if self.due.get(&height).is_some_and(|due| due.continuing_members.is_some()) {
             votes.len()
         } else {
             quorum
         };
-        let signatures = votes.iter().take(most).map(|vote| (vote.voter, vote.signature)).collect();
+        let signatures =
+            votes.iter().take(signature_count).map(|vote| (vote.voter, vote.signature)).collect();
         let certificate = CheckpointCertificate { checkpoint: *checkpoint, signatures };
         self.store_certificate(Verified::new_unchecked(certificate));
     }
@@ -249,6 +254,7 @@ impl CheckpointTracker {
     /// Returns whether to resend this replica's vote for `height` now. The vote is resent a limited number of
     /// times while there is no certificate.
     pub(crate) fn should_resend(&mut self, height: Height, now: Millis) -> bool {
+        // The checkpoint no longer awaits a certificate, or the state that was voted for has been discarded.
         if self.due.get(&height).is_none_or(|due| due.state.is_none()) {
             self.resend = None;
             return false;
@@ -263,6 +269,7 @@ impl CheckpointTracker {
                 is_due
             }
             Some(_) | None => {
+                // This is a new vote, so only start its timer.
                 self.resend = Some(VoteRetransmission { height, sent: 0, due });
                 false
             }
@@ -281,12 +288,13 @@ impl CheckpointTracker {
         if height != stable || stable == Height::ZERO {
             return height < stable;
         }
+        // A first vote may just be late. A peer repeats its vote only while it has no certificate.
         let is_first_vote = self.stable_voters.insert(from);
         !is_first_vote
     }
 
     /// Compares the certified state with the local state, at the lowest checkpoint height for which both are
-    /// known.
+    /// known. The checkpoint becomes stable if they match. Returns `None` if there is no such height.
     pub(crate) fn compare_next_certificate(&mut self) -> Option<CheckpointOutcome> {
         let comparable = self.certified.iter().find_map(|(height, certificate)| {
             let due = self.due.get(height)?;
@@ -295,17 +303,19 @@ impl CheckpointTracker {
             }
             Some((*height, certificate.get().clone(), due.qc.clone(), due.state?))
         });
-        let (height, certificate, qc, own) = comparable?;
+        let (height, certificate, qc, own_state) = comparable?;
         self.due.remove(&height);
         self.certified.remove(&height);
         let certified = certificate.checkpoint.state;
         let stable = Verified::new_unchecked(StableCheckpoint { certificate, qc });
-        if certified != own {
+        if certified != own_state {
             self.diverged = self.diverged.max(Some(height));
-            return Some(CheckpointOutcome::Diverged(stable, own));
+            return Some(CheckpointOutcome::Diverged(stable, own_state));
         }
         self.set_stable(stable.clone());
-        Some(CheckpointOutcome::Stable(stable, self.diverged.is_some()))
+        // An application that diverged at an earlier checkpoint must reload its state from this one.
+        let must_reload = self.diverged.is_some();
+        Some(CheckpointOutcome::Stable(stable, must_reload))
     }
 
     /// Makes this the newest stable checkpoint, and drops everything at or below its height.
@@ -315,6 +325,7 @@ impl CheckpointTracker {
             return;
         }
         self.stable = Some(stable);
+        // Remember who has voted for this checkpoint, to recognize a repeated vote later.
         let voters = self.votes.iter().filter(|(_, kept)| kept.contains_key(&height));
         self.stable_voters = voters.map(|(voter, _)| *voter).collect();
         self.due.retain(|kept_height, _| *kept_height > height);

@@ -45,6 +45,7 @@ impl VoteAttendance {
             second_at: None,
             has_view_failed: false,
         });
+        // One miss can be harmless, so also record when the peer first misses a later slot.
         if slot > missed.first {
             missed.second_at.get_or_insert(now);
         }
@@ -77,6 +78,8 @@ impl VoteAttendance {
         }
     }
 
+    /// Returns the peers that missed a vote a while ago, and have since missed a second one or stayed silent
+    /// in a failed view.
     pub(crate) fn non_voting_peers(&self, now: Millis) -> Vec<ReplicaIndex> {
         let is_overdue = |missed: &MissedVotes| {
             missed.first_at.plus(NON_VOTING_THRESHOLD) <= now

@@ -182,6 +182,7 @@ impl EquivocationDetector {
         statement: SlotStatement,
         checked: SignatureVerified,
     ) -> Option<Evidence> {
+        // Only slots near the current one are tracked, which bounds memory.
         if !is_in_retained_range(statement.slot, current) {
             return None;
         }
@@ -195,11 +196,13 @@ impl EquivocationDetector {
             return None;
         };
         let offence = ConsensusOffence::Contradiction(statement.kind);
+        // An identical statement is only a retransmission.
         if known.body == statement.body || self.is_report_suppressed(signer, offence, slot) {
             return None;
         }
         let [first, second] =
             [known, &statement].map(|statement| statement.to_signed_statement(&self.committee));
+        // Evidence needs a valid signature, so do the check that the caller skipped.
         if checked == SignatureVerified::No
             && check_signature(&self.committee, signer, &second.bytes, &second.signature).is_err()
         {
@@ -230,22 +233,24 @@ impl EquivocationDetector {
     }
 
     /// Returns evidence for two conflicting, verified checkpoint votes from one replica for the same height.
+    /// Returns `None` if the offence was already reported, or the limit on reports is reached.
     pub(crate) fn conflicting_checkpoint_evidence(
         &mut self,
         first: &CheckpointVote,
         second: &CheckpointVote,
     ) -> Option<Evidence> {
         let offence = ConsensusOffence::Contradiction(StatementKind::Checkpoint);
+        // A replica signs one checkpoint vote per height, so the height alone identifies the offence.
         let slot = Slot { view: View::ZERO, height: first.checkpoint.height };
         if self.is_report_suppressed(first.voter, offence, slot) {
             return None;
         }
         self.reported.entry((first.voter, offence)).or_default().insert(slot);
-        let [first_output, second_output] = [first, second].map(|vote| SignedStatement {
+        let [first_statement, second_statement] = [first, second].map(|vote| SignedStatement {
             bytes: checkpoint_statement(&self.committee, &vote.checkpoint),
             signature: vote.signature,
         });
-        Some(Evidence::from_contradiction(first.voter, first_output, second_output))
+        Some(Evidence::from_contradiction(first.voter, first_statement, second_statement))
     }
 
     fn is_report_suppressed(&self, offender: ReplicaIndex, offence: ConsensusOffence, about: Slot) -> bool {
@@ -254,7 +259,8 @@ impl EquivocationDetector {
     }
 }
 
-/// Returns whether `slot` is close enough to `current` for its statements to be kept.
+/// Returns whether `slot` is close enough to `current` for its statements to be kept. A statement about a
+/// whole view has height 0, so only its view is compared.
 fn is_in_retained_range(slot: Slot, current: Slot) -> bool {
     let view = slot.view.number();
     let height = slot.height.number();

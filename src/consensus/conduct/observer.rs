@@ -77,12 +77,14 @@ pub(crate) enum ObservedMessage {
 }
 
 impl ObservedMessage {
+    /// Classifies a message from peer `from` for the conduct counters.
     pub(crate) fn from_message(from: ReplicaIndex, message: &Message) -> Self {
         let (kind, vote) = match message {
             Message::Commands(_) => return Self::Batch,
             Message::Vote(vote) => (StatementKind::Vote, vote),
             Message::Pbft(PbftMessage::Commit(vote)) => (StatementKind::Commit, vote),
             Message::Pbft(PbftMessage::Prepare(vote)) => (StatementKind::Prepare, vote),
+            // A PBFT proposal carries the primary's own prepare vote.
             Message::Pbft(PbftMessage::PrePrepare(proposal)) => (StatementKind::Prepare, &proposal.prepare),
             Message::Timeout(_) | Message::Pbft(PbftMessage::Suspicion(_) | PbftMessage::ViewChange(_)) => {
                 return Self::GaveUp;
@@ -99,6 +101,7 @@ impl ObservedMessage {
             | Message::Committed(_)
             | Message::Pbft(_) => return Self::Other,
         };
+        // A vote that another replica relays shows nothing about the voter's own timing.
         if vote.voter == from {
             Self::Vote((kind, Slot::for_statement(kind, vote.view, vote.height)))
         } else {
@@ -133,6 +136,7 @@ impl ConductObserver {
         received: ObservedMessage,
         refused: Option<InputRejection>,
     ) {
+        // Only other members of the committee are observed.
         if from == self.me || from.as_usize() >= self.votes.len() {
             return;
         }
@@ -148,6 +152,7 @@ impl ConductObserver {
         if matches!(received, ObservedMessage::GaveUp) {
             self.attendance.record_peer_abandoned_view(from);
         }
+        // A vote that was rejected only for its timing still shows that the peer votes.
         if let ObservedMessage::Vote(ballot) = received
             && !refused.is_some_and(InputRejection::proves_faulty_sender)
         {
@@ -155,7 +160,8 @@ impl ConductObserver {
         }
     }
 
-    /// Records a peer's vote, and counts its delay if its round is being timed (rule CONS-O2).
+    /// Records a peer's vote, and counts its delay if its round is being timed (rule CONS-O2). `timer` is the
+    /// current view timeout.
     fn record_vote(&mut self, now: Millis, timer: Millis, from: ReplicaIndex, ballot: VoteKey) {
         let (_, slot) = ballot;
         self.close_rounds(now);
@@ -174,16 +180,20 @@ impl ConductObserver {
     pub(crate) fn start_timing_votes(&mut self, now: Millis, ballot: VoteKey) {
         self.close_rounds(now);
         let (_, own_slot) = ballot;
+        // Expect a vote from each peer that has not voted in this slot or a later one.
         for (peer, votes) in (0..).map(ReplicaIndex::new).zip(&self.votes) {
             if peer != self.me && votes.iter().all(|(_, slot)| *slot < own_slot) {
                 self.attendance.expect_vote(peer, own_slot, now);
             }
         }
+
+        // Under load, only a sample of the rounds is timed, which bounds memory.
         if self.rounds.len() < MAX_TIMED_VOTE_ROUNDS {
             let peers = (0..).map(ReplicaIndex::new).zip(&self.votes).filter(|(peer, _)| *peer != self.me);
             let mut awaited = Vec::new();
             for (peer, votes) in peers {
                 if votes.contains(&ballot) {
+                    // The peer voted before this replica did, so its vote counts without any delay.
                     self.counts.add(peer, ConductCounter::VotesAwaited, 1);
                 } else {
                     awaited.push(peer);
@@ -217,7 +227,9 @@ impl ConductObserver {
     /// Records whether the replica is now waiting for a proposal in `view` (rule CONS-O3).
     pub(crate) fn update_proposal_wait(&mut self, now: Millis, view: View, is_waiting: bool) {
         self.turn = match self.turn {
+            // This view's proposal already counts as withheld, and must not be counted twice.
             ProposalWait::Missed(missed) if missed == view => return,
+            // The wait continues, so keep its start time.
             ProposalWait::Awaited(awaited, _) if awaited == view && is_waiting => return,
             ProposalWait::Idle | ProposalWait::Awaited(..) | ProposalWait::Missed(_) if is_waiting => {
                 ProposalWait::Awaited(view, now)
@@ -229,6 +241,7 @@ impl ConductObserver {
     /// Records a valid new proposal (rule CONS-O3). `timer` is the current view timeout.
     pub(crate) fn record_proposal(&mut self, now: Millis, timer: Millis, view: View, leader: ReplicaIndex) {
         let waited = match self.turn {
+            // This view's proposal already counts as withheld.
             ProposalWait::Missed(missed) if missed == view => return,
             ProposalWait::Awaited(awaited, since) if awaited == view => elapsed(since, now),
             ProposalWait::Idle | ProposalWait::Awaited(..) | ProposalWait::Missed(_) => Millis::ZERO,

@@ -90,6 +90,7 @@ impl Agreement for Machine<HotStuff> {
             Message::Timeout(timeout) => self.handle_timeout(now, from, timeout),
             Message::Certificates(certificates) => self.handle_certificates(certificates),
             Message::BlockResponse(response) => self.handle_block_response(from, response),
+            // The shared state machine handles all of these itself, except PBFT's messages.
             Message::Pbft(_)
             | Message::Commands(_)
             | Message::BlockRequest(_)
@@ -102,11 +103,14 @@ impl Agreement for Machine<HotStuff> {
         }
     }
 
+    /// Times out of the view if its timer has expired. If the replica has timed out already, resends that
+    /// timeout.
     fn handle_timer(&mut self, now: Millis) {
         if !self.protocol.pacemaker.timer_expired(now) {
             return;
         }
-        // A silent leader's turn is expected to time out, so this is no sign that peers lack commands.
+        // A leader that missed its last turn is expected to miss this one too. That is no sign that peers
+        // lack commands, so do not rebroadcast them.
         if self.protocol.pacemaker.is_leader_unresponsive() && self.time_out() {
             return;
         }
@@ -127,6 +131,7 @@ impl Agreement for Machine<HotStuff> {
         let awaits_proposal = self.protocol.candidate.is_none()
             && (self.pending.has_pending_from(self.me) || self.certificates_show_pending_work());
         self.observer.update_proposal_wait(now, self.view(), awaits_proposal);
+        // HS-I1: an idle replica expects no proposal, so its view must not time out.
         if self.is_awake() {
             self.protocol.pacemaker.start_timer(now);
         } else {
@@ -180,7 +185,8 @@ impl Agreement for Machine<HotStuff> {
     }
 
     /// Verifies `qc`. If it certifies the same block as the highest QC, returns the local copy of that QC
-    /// instead.
+    /// instead. Also checks its votes for equivocation, and for a vote of this replica that is missing from
+    /// the journal.
     fn verify_qc(
         &mut self,
         qc: &QuorumCertificate,
@@ -219,6 +225,7 @@ impl Agreement for Machine<HotStuff> {
             self.protocol.pacemaker.mark_responsive(leader);
             self.protocol.pacemaker.record_view_success();
         }
+        // Committing needs every block up to the certified one, so fetch them if any is missing.
         if self.tree.path_from_tip(qc.get().block).is_some() {
             self.commit_with_qc(qc.get());
         } else {
@@ -243,6 +250,8 @@ impl Agreement for Machine<HotStuff> {
         if self.tree.path_from_tip(high_qc.get().block).is_some() {
             self.commit_with_qc(high_qc.get());
         } else {
+            // Blocks above the checkpoint are still missing. Restart the fetch without the progress of the
+            // old one.
             self.fetch.clear_target();
             self.fetch.set_target(&high_qc);
         }

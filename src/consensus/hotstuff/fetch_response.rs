@@ -40,14 +40,17 @@ impl Machine<HotStuff> {
         from: ReplicaIndex,
         response: BlockResponse,
     ) -> Result<(), InputRejection> {
-        if !self.fetch.record_response(from) {
+        let was_requested = self.fetch.record_response(from);
+        if !was_requested {
             return Err(InputRejection::Unsolicited);
         }
         let chain = self.verify_chain(response);
-        let chain = self.record_fetch_outcome(from, chain, |core, block| !core.tree.contains(block.id()))?;
+        let is_new = |core: &Self, block: &Block| !core.tree.contains(block.id());
+        let chain = self.record_fetch_outcome(from, chain, is_new)?;
         for (block, certificate) in chain {
             self.store_block(&block);
             self.apply_qc(&certificate);
+            // `apply_qc` ignores a QC that is not the highest, but such a QC may still commit blocks.
             self.commit_with_qc(certificate.get());
         }
         Ok(())
@@ -62,10 +65,12 @@ impl Machine<HotStuff> {
         // Some or all of the blocks may have been committed since the request was sent.
         blocks.retain(|block| block.height() > self.tree.committed_height());
         let Some(first) = blocks.first() else { return Ok(Vec::new()) };
+        // CONS-F1: the chain must extend a block that this replica has.
         if self.tree.path_from_tip(first.parent()).is_none() {
             return Err(InputRejection::BrokenChain);
         }
         let mut justify = self.verify_qc(first.justify())?;
+        // Each block carries its parent's certificate (`justify`). The last block's certificate is `tip`.
         let certificates: Vec<_> =
             blocks.iter().skip(1).map(|block| block.justify().clone()).chain([tip]).collect();
         let mut chain = Vec::with_capacity(blocks.len());
@@ -73,6 +78,7 @@ impl Machine<HotStuff> {
             let certifies = certificate.block == block.id()
                 && certificate.height == block.height()
                 && certificate.view == block.view();
+            // A block's parent must have been certified in an earlier view.
             if !certifies || block.justify().view >= block.view() {
                 return Err(InputRejection::BrokenChain);
             }

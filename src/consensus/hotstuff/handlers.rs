@@ -29,6 +29,8 @@ impl Machine<HotStuff> {
         self.reply_to_lagging_peer(now, to, [newest]);
     }
 
+    /// Verifies a proposal and applies its certificates. The first valid proposal of the current view becomes
+    /// the candidate for this replica's vote.
     pub(super) fn handle_proposal(
         &mut self,
         now: Millis,
@@ -45,6 +47,7 @@ impl Machine<HotStuff> {
         self.record_statements([SlotStatement::from_proposal(proposal.get())], SignatureVerified::Yes);
         let block = with_checked_justify(Arc::clone(&proposal.get().block), &justify);
         if view < self.view() {
+            // It is too late to vote, but the block may still be needed, and the sender may be behind.
             self.store_late_block(&block);
             self.reply_with_certificates(now, from);
             return Ok(());
@@ -57,10 +60,11 @@ impl Machine<HotStuff> {
         check_proposal(self.committee.protocol(), &block, leader, &justify, entry.as_ref())
             .inspect_err(|_| self.report_invalid_proposal(&proposal))?;
         match &self.protocol.candidate {
+            // A retransmission is harmless, but a leader may propose only one block per view.
             Some(known) if known.block.id() == block.id() => Ok(()),
             Some(_) => Err(InputRejection::SecondProposal),
             None => {
-                // HS-P5: a new proposal for the current view.
+                // HS-P5: the leader proposed in time, so its turns get the full timeout again.
                 self.protocol.pacemaker.mark_responsive(leader);
                 self.observer.record_proposal(now, self.base_view_timeout(), view, leader);
                 self.add_pending_commands_of(&block);
@@ -76,6 +80,8 @@ impl Machine<HotStuff> {
         self.outputs.extend(evidence.map(|evidence| Output::Evidence(Box::new(evidence))));
     }
 
+    /// Verifies and applies a proposal's certificates. Returns the parent block's QC, and the timeout
+    /// certificate with which the leader entered the view, unless there is none or it is obsolete.
     fn apply_proposal_certificates(
         &mut self,
         proposal: &Verified<Proposal>,
@@ -99,12 +105,14 @@ impl Machine<HotStuff> {
         let certificate = self.protocol.safety.high_qc().clone();
         if certificate.get().block == block.id() && self.tree.path_from_tip(block.parent()).is_some() {
             self.store_block(block);
+            // With this block in place, its parent's certificate or its own may complete a commit.
             self.commit_with_qc(block.justify());
             self.commit_with_qc(certificate.get());
         }
     }
 
-    /// Searches a TC for signatures of this replica that are missing from its journal (rule CONS-R2).
+    /// Checks the signatures in a timeout certificate for equivocation, and for any of this replica that are
+    /// missing from its journal (rule CONS-R2).
     fn detect_lost_journal_in_tc(&mut self, tc: &TimeoutCertificate) {
         self.record_statements(SlotStatement::from_timeout_certificate(tc), SignatureVerified::Yes);
         self.record_statements(
@@ -118,6 +126,7 @@ impl Machine<HotStuff> {
         self.detect_lost_journal_in_qc(StatementKind::Vote, &tc.high_qc);
     }
 
+    /// Verifies and counts a vote for the current or the next view.
     pub(super) fn handle_vote(
         &mut self,
         now: Millis,
@@ -131,6 +140,7 @@ impl Machine<HotStuff> {
             self.mark_journal_lost(vote.verify(&self.committee)?.get().view);
             return Ok(());
         }
+        // An old vote cannot count, but it may be evidence of equivocation or show that its sender is behind.
         if view < current {
             self.record_statements(
                 [SlotStatement::from_vote(StatementKind::Vote, &vote)],
@@ -141,6 +151,7 @@ impl Machine<HotStuff> {
             }
             return Ok(());
         }
+        // Peers may be one view ahead. Storing votes for later views would let a peer fill the memory.
         if view > current.next() {
             return Err(InputRejection::ViewAhead);
         }
@@ -158,12 +169,15 @@ impl Machine<HotStuff> {
         }
     }
 
+    /// Applies the certificates in a peer's timeout message, and counts the timeout if it is for the current
+    /// view.
     pub(super) fn handle_timeout(
         &mut self,
         now: Millis,
         from: ReplicaIndex,
         timeout: Timeout,
     ) -> Result<(), InputRejection> {
+        // HS-P6: peers send many stale timeouts during an outage, so they are answered without verification.
         if !self.is_timeout_relevant(&timeout) {
             self.record_statements([SlotStatement::from_timeout(&timeout)], SignatureVerified::No);
             self.reply_with_certificates(now, from);
@@ -189,6 +203,7 @@ impl Machine<HotStuff> {
             return Ok(());
         }
         if timeout.view > self.view() {
+            // Valid certificates would have advanced this replica to that view.
             return Err(InputRejection::ViewAhead);
         }
         self.protocol.pacemaker.record_timeout(Verified::new_unchecked(timeout));
@@ -208,6 +223,7 @@ impl Machine<HotStuff> {
                 && high_qc.signatures.iter().any(|(signer, _)| *signer == self.me)
     }
 
+    /// Applies a peer's highest certificates, if they are newer than this replica's.
     pub(super) fn handle_certificates(
         &mut self,
         certificates: HighestCertificates,

@@ -151,6 +151,7 @@ impl Pacemaker {
         if self.deadline.is_none() {
             self.record_view_duration(now);
             let silence = self.silent.get_mut(&self.size.leader(self.view));
+            // If a leader has sent nothing since it missed a turn, its absence is timed from its next turn.
             let last_seen = silence.map_or(now, |silence| *silence.last_seen.get_or_insert(now));
             // HS-P7: a silent leader that sends no messages at all is presumed down.
             self.skips_leader = self.is_leader_unresponsive() && last_seen.plus(self.times.base) <= now;
@@ -180,7 +181,9 @@ impl Pacemaker {
         if !std::mem::take(&mut self.previous_view_succeeded) {
             return;
         }
+        // At least 1 ms, because zero means that no view has been measured.
         let took = Millis::new(now.as_millis().saturating_sub(started_at.as_millis()).max(1));
+        // `slowest` holds the slowest view of the current leader rotation, then that of the previous one.
         let round = self.view.number() / self.size.replicas() as u64;
         if round != self.round {
             self.slowest = [Millis::ZERO, self.slowest[0]];
@@ -193,12 +196,13 @@ impl Pacemaker {
     /// the initial timeout.
     pub(super) fn base_timeout(&self) -> Millis {
         let slowest = self.slowest[0].max(self.slowest[1]);
-        let most = self.timer_adjustment.max_base_timeout(self.times);
+        let longest = self.timer_adjustment.max_base_timeout(self.times);
         if slowest == Millis::ZERO {
-            return most;
+            // No view has been measured yet.
+            return longest;
         }
-        let least = Millis::new(self.times.base.as_millis() / MIN_TIMEOUT_DIVISOR);
-        slowest.times(SLOWEST_VIEW_MULTIPLIER).clamp(least, most)
+        let shortest = Millis::new(self.times.base.as_millis() / MIN_TIMEOUT_DIVISOR);
+        slowest.times(SLOWEST_VIEW_MULTIPLIER).clamp(shortest, longest)
     }
 
     pub(super) fn set_timer_adjustment(&mut self, adjustment: TimerAdjustment) {
@@ -232,11 +236,13 @@ impl Pacemaker {
 
     /// Returns the timeout of the current view (rule HS-P5).
     pub(super) fn current_view_timeout(&self) -> Millis {
-        let grown = self.timeout_with_backoff();
+        let timeout = self.timeout_with_backoff();
         match self.silent_leader_record() {
-            None => grown,
-            Some(silence) if self.gets_full_timeout(silence) => grown.max(self.times.base),
-            Some(_) => Millis::new((grown.as_millis() / SILENT_LEADER_TIMEOUT_DIVISOR).max(1)),
+            None => timeout,
+            // A leader that missed its last turn gets a short timeout, but occasionally a full one so that it
+            // can recover.
+            Some(silence) if self.gets_full_timeout(silence) => timeout.max(self.times.base),
+            Some(_) => Millis::new((timeout.as_millis() / SILENT_LEADER_TIMEOUT_DIVISOR).max(1)),
         }
     }
 
@@ -328,6 +334,7 @@ impl Pacemaker {
             return None;
         }
         let quorum = || self.current_timeouts().take(self.size.quorum());
+        // The TC carries the highest QC of its signers, which proves where the next leader may build.
         let high_qc = quorum().map(|timeout| &timeout.high_qc).max_by_key(|qc| qc.view)?;
         let timeouts = quorum()
             .map(|timeout| SignedTimeoutView {

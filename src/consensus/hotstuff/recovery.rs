@@ -18,6 +18,7 @@ use crate::{
 use quorate_types::{StatementKind, View};
 
 impl Machine<HotStuff> {
+    /// Restores a block or a signed message from one journal record, with the certificates that it relied on.
     pub(super) fn recover_statement(&mut self, record: ConsensusRecord) -> Result<(), RecoveryError> {
         match record {
             ConsensusRecord::Block(block) => {
@@ -36,10 +37,10 @@ impl Machine<HotStuff> {
                 self.check_own_signer(vote.voter)?;
                 let block = self.tree.get(vote.block).ok_or(RecoveryError::MissingBlock(vote.block))?;
                 let justify = block.justify().clone();
-                let locks = self.view_locked_by(block);
+                let locked_view = self.view_locked_by(block);
                 self.signer.recover_signed_slot(StatementKind::Vote, Slot::for_view(vote.view));
                 self.protocol.safety.recover_vote(vote);
-                self.protocol.safety.raise_lock(self.committee.protocol(), locks);
+                self.protocol.safety.raise_lock(self.committee.protocol(), locked_view);
                 let entry = match entry {
                     VoteEntry::Justification => None,
                     VoteEntry::Timeout(tc) => Some(tc),
@@ -54,11 +55,13 @@ impl Machine<HotStuff> {
             }
             ConsensusRecord::Pbft(_) => return Err(RecoveryError::AnotherProtocol),
             ConsensusRecord::CheckpointVote(vote) => self.recover_checkpoint(vote)?,
+            // The shared state machine replays these.
             ConsensusRecord::Forgotten(_) | ConsensusRecord::Committed { .. } => {}
         }
         Ok(())
     }
 
+    /// Restores the signed messages and certificates that a checkpoint record holds (rule CONS-K3).
     pub(super) fn recover_safety_state(&mut self, safety: HotStuffSafety) -> Result<(), RecoveryError> {
         let HotStuffSafety { vote, timeout, proposal, proposed, checkpoints, high_qc, high_tc, forgotten } =
             safety;
@@ -107,6 +110,8 @@ impl Machine<HotStuff> {
         let high_tc_view = pacemaker.high_tc().map_or(View::ZERO, |tc| tc.get().view);
         pacemaker.enter_view_after(safety.high_qc().get().view.max(high_tc_view));
         let view = pacemaker.view();
+        // HS-R1: drop a proposal from an earlier view, and deliver this view's own messages to this replica
+        // again.
         own_proposal.take_if(|proposal| proposal.block.view() != view);
         *candidate = own_proposal.as_ref().map(|proposal| CandidateProposal {
             block: Arc::clone(&proposal.block),
@@ -120,11 +125,13 @@ impl Machine<HotStuff> {
         if let Some(timeout) = safety.last_timeout().cloned() {
             pacemaker.record_timeout(Verified::new_unchecked(timeout));
         }
+
         let messages = [
             own_proposal.clone().map(Message::Proposal),
             vote.map(Message::Vote),
             safety.last_timeout().filter(|timeout| timeout.view == view).cloned().map(Message::Timeout),
         ];
+
         let high_qc = safety.high_qc().clone();
         if self.tree.path_from_tip(high_qc.get().block).is_none() {
             self.fetch.set_target(&high_qc);

@@ -108,25 +108,28 @@ impl SafetyRecord {
         }
     }
 
-    /// Signs this replica's only vote in the view of a valid block, and raises the locked view to the earlier
-    /// view given in `locks` (rules HS-V1, HS-V2, HS-V4).
+    /// Signs this replica's only vote in the view of a valid block, and raises the lock to `locked_view`
+    /// (rules HS-V1, HS-V2, HS-V4). `justify` is the certificate of the block's parent.
     pub(super) fn vote(
         &mut self,
         signer: &mut ConsensusSigner,
         block: &Block,
         justify: &Verified<QuorumCertificate>,
-        locks: View,
+        locked_view: View,
     ) -> Result<Vote, VoteRefusal> {
         if self.voted_at_or_after(block.view()) {
             return Err(VoteRefusal::AlreadyVoted);
         }
+        // The timeout reported this replica's highest QC to the next leader, and a vote could make that
+        // report stale.
         if self.timed_out_at_or_after(block.view()) {
             return Err(VoteRefusal::TimedOut);
         }
+        // A block whose parent is older than the lock may conflict with a committed block.
         if justify.get().view < self.lock {
             return Err(VoteRefusal::Locked);
         }
-        self.raise_lock(signer.committee().protocol(), locks);
+        self.raise_lock(signer.committee().protocol(), locked_view);
         self.raise_high_qc(justify);
         let vote = signer.vote(StatementKind::Vote, block.view(), block);
         self.last_vote = Some(vote.clone());
@@ -166,7 +169,8 @@ impl SafetyRecord {
     }
 }
 
-/// Checks that a proposal is valid, given its verified certificates (rule HS-B2).
+/// Checks that a proposal is valid, given its verified certificates (rule HS-B2). `justify` certifies the
+/// block's parent, and `entry` is the timeout certificate with which the leader entered the view.
 pub(super) fn check_proposal(
     protocol: Protocol,
     block: &Block,
@@ -181,12 +185,14 @@ pub(super) fn check_proposal(
         return Err(InvalidProposal::FutureJustification);
     }
     debug_assert_eq!(justify.get().block, block.parent(), "a block's justification must certify its parent");
+    // A view starts with a QC of the previous view, or else with that view's timeout certificate.
     if justify.get().view.next() == block.view() {
         return Ok(());
     }
     match entry {
         Some(tc) if tc.get().view.next() == block.view() => {
-            // In chained HotStuff, the lock performs this check instead (HS-V4).
+            // In HotStuff-2, the parent must be at least as new as the TC's highest QC, so that no committed
+            // block is abandoned. In chained HotStuff, the lock ensures this instead (HS-V4).
             let least = if protocol == Protocol::HotStuff2 { tc.get().high_qc.view } else { View::ZERO };
             if justify.get().view >= least { Ok(()) } else { Err(InvalidProposal::StaleJustification) }
         }

@@ -36,6 +36,7 @@ impl Machine<HotStuff> {
         }
         let highest = self.protocol.safety.high_qc().get().block;
         let Some(uncommitted) = self.tree.path_from_tip(highest) else { return false };
+        // HS-I1: the replica that timed out may be waiting for a commit that the others have already seen.
         uncommitted.iter().any(|block| {
             let follows_timeout = block.justify().view.next() != block.view();
             !block.payload().is_empty() || follows_timeout
@@ -43,6 +44,7 @@ impl Machine<HotStuff> {
     }
 
     /// Proposes when this replica leads the view and there is something to agree on (rules HS-B3, HS-I1).
+    /// Returns whether it did.
     pub(super) fn try_propose(&mut self) -> bool {
         let view = self.view();
         if self.protocol.pacemaker.leader(view) != self.me
@@ -53,6 +55,7 @@ impl Machine<HotStuff> {
             return false;
         }
         let justify = self.protocol.safety.high_qc().clone();
+        // Without a QC of the previous view, the proposal must carry that view's timeout certificate.
         let entry = if justify.get().view.next() == view {
             None
         } else {
@@ -60,6 +63,7 @@ impl Machine<HotStuff> {
             Some(tc.clone())
         };
         let Some(path) = self.tree.path_from_tip(justify.get().block) else {
+            // The new block's ancestors are missing, so fetch them first.
             self.fetch.set_target(&justify);
             return false;
         };
@@ -82,6 +86,7 @@ impl Machine<HotStuff> {
     }
 
     /// Votes for the current view's proposal once its parent block is available (rules HS-V1, HS-V2, HS-V3).
+    /// Returns whether it voted.
     pub(super) fn try_vote(&mut self) -> bool {
         if self.is_signing_disabled() {
             return false;
@@ -100,11 +105,13 @@ impl Machine<HotStuff> {
         }
         let justify = candidate.justify.clone();
         let entry = candidate.entry.clone();
-        let locks = self.view_locked_by(&block);
-        let Ok(vote) = self.protocol.safety.vote(&mut self.signer, &block, &justify, locks) else {
+        let locked_view = self.view_locked_by(&block);
+        let Ok(vote) = self.protocol.safety.vote(&mut self.signer, &block, &justify, locked_view) else {
             return false;
         };
         self.store_block(&block);
+
+        // The vote's journal record omits the highest QC if the block already contains it.
         let high_qc = self.protocol.safety.high_qc().get();
         let high_qc = (!high_qc.certifies_same_block(justify.get())).then(|| high_qc.clone());
         let entry = match entry {
@@ -125,7 +132,8 @@ impl Machine<HotStuff> {
         self.tree.get(block.parent()).map_or(View::ZERO, |parent| parent.justify().view)
     }
 
-    /// Forms the current view's QC from votes, or its TC from timeouts, and enters the next view.
+    /// Forms the current view's QC from votes, or its TC from timeouts, and enters the next view. Returns
+    /// whether it did.
     pub(super) fn try_certify(&mut self) -> bool {
         // No view follows the highest one, so its certificate would be formed again and again.
         if self.view().next() == self.view() {
@@ -163,6 +171,7 @@ impl Machine<HotStuff> {
             return false;
         };
         self.observer.abandon_view(view, self.protocol.pacemaker.leader(view));
+        // HS-P5: a peer that did not propose in its view gets a shorter timeout in its next turn.
         if self.protocol.candidate.is_none() && self.protocol.pacemaker.leader(self.view()) != self.me {
             self.protocol.pacemaker.mark_silent();
         }
@@ -172,10 +181,12 @@ impl Machine<HotStuff> {
         true
     }
 
+    /// Applies a verified timeout certificate and the QC inside it, and enters the next view.
     pub(super) fn apply_tc(&mut self, tc: &Verified<TimeoutCertificate>) {
         self.apply_qc(&tc.high_qc());
         self.protocol.pacemaker.store_tc_if_higher(tc);
         let had_longest_timer = self.protocol.pacemaker.is_timeout_at_maximum();
+        // CONS-D3: if even the longest timeout was too short, blocks may be too large for the network.
         if self.enter_view_after(tc.get().view) && had_longest_timer {
             self.block_size_limit.record_view_failure();
         }
@@ -198,6 +209,7 @@ impl Machine<HotStuff> {
     /// Returns the certificate of the block that `qc` commits, if `qc` completes a long enough chain of
     /// certified blocks in consecutive views (rule HS-C1).
     fn qc_committed_by(&self, qc: &QuorumCertificate) -> Option<QuorumCertificate> {
+        // Walk back through the parents. Each must have been certified in the view just before its child's.
         let mut first = qc;
         for _ in 1..phase_count(self.committee.protocol()) {
             let block = self.tree.get(first.block)?;
@@ -214,6 +226,7 @@ impl Machine<HotStuff> {
     pub(super) fn commit_with_qc(&mut self, qc: &QuorumCertificate) {
         let Some(justify) = self.qc_committed_by(qc) else { return };
         let Some(path) = self.tree.path_from_tip(justify.block) else { return };
+        // Each block carries its parent's certificate, so the certificates are offset by one.
         let mut certificates: Vec<_> = path.iter().skip(1).map(|block| block.justify().clone()).collect();
         certificates.push(justify);
         for (block, certificate) in path.into_iter().zip(certificates) {

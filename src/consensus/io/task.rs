@@ -66,6 +66,8 @@ fn run_boxed(
     Box::pin(event_loop(opened, links, inbox, ends))
 }
 
+/// Waits for an input, handles it and any others that are ready, and then executes their outputs together, so
+/// that they share one journal sync. Returns `Ok` once a channel closes.
 async fn event_loop(
     opened: OpenedConsensus,
     links: LinkSender,
@@ -81,6 +83,8 @@ async fn event_loop(
     housekeeping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let timer = task.next_timer();
+        // CONS-L1: while the application is behind, peer messages wait. Timers wait too, or this replica
+        // would blame its peers for its own delay.
         tokio::select! {
             inbound = inbox.recv(), if !task.is_application_behind() => match inbound {
                 Some(inbound) => task.receive(inbound),
@@ -99,7 +103,7 @@ async fn event_loop(
             },
         }
         task.throttle_invalid_sender(&mut inbox);
-        let round_began = Instant::now();
+        let iteration_start = Instant::now();
         for _ in 0..MAX_INPUTS_PER_ITERATION {
             // Alternate between peer messages and application requests, so that neither starves the other.
             let inbound = if task.is_application_behind() { None } else { inbox.try_recv() };
@@ -113,11 +117,12 @@ async fn event_loop(
                 task.serve_batch(request, &mut requests)?;
                 task.throttle_invalid_sender(&mut inbox);
             }
-            if is_idle || round_began.elapsed() >= MAX_ITERATION_TIME {
+            if is_idle || iteration_start.elapsed() >= MAX_ITERATION_TIME {
                 break;
             }
         }
         if !task.is_application_behind() {
+            // This comes after the inputs, which may contain the batches that proposals are waiting for.
             task.batches.handle_timer(task.now());
             task.handle_batch_outputs();
         }

@@ -172,9 +172,9 @@ impl<'a> JournalRecord<'a> {
     pub(super) fn decode(bytes: &'a [u8], salt: &Salt) -> Option<Self> {
         let head = JournalRecordHeader::decode(bytes, salt)?;
         let (record, _) = bytes.split_at_checked(head.record_bytes())?;
-        let (covered, stored) = record.split_at(head.record_bytes() - RECORD_CHECKSUM_BYTES);
+        let (covered, stored_checksum) = record.split_at(head.record_bytes() - RECORD_CHECKSUM_BYTES);
         let seal = record_checksum(salt, head.sealing, covered);
-        (seal == *stored).then(|| Self { head, payload: &covered[RECORD_HEAD_BYTES..], seal })
+        (seal == *stored_checksum).then(|| Self { head, payload: &covered[RECORD_HEAD_BYTES..], seal })
     }
 }
 
@@ -183,9 +183,11 @@ fn header_checksum(salt: &Salt, covered: &[u8]) -> [u8; 8] {
     std::array::from_fn(|index| digest.as_bytes()[index])
 }
 
-fn record_checksum(salt: &Salt, sealing: ChecksumMode, covered: &[u8]) -> RecordChecksum {
-    let digest = match sealing {
+/// Returns the salted checksum of `covered`, which is a record's header followed by its payload.
+fn record_checksum(salt: &Salt, mode: ChecksumMode, covered: &[u8]) -> RecordChecksum {
+    let digest = match mode {
         ChecksumMode::Bytes => salt.digest(b's', covered),
+        // Hashing a large payload with XXH3 first costs a tenth of SHA-256.
         ChecksumMode::Checksum => {
             let (head, payload) = covered.split_at(RECORD_HEAD_BYTES);
             salt.digest(b's', &[head, &XxHash3_128::oneshot(payload).to_le_bytes()].concat())

@@ -98,11 +98,13 @@ impl<D: Disk> Journal<D> {
             recovery.entries += 1;
             visit(entry);
         })?;
+        // Segments are numbered from 1, so segment 0 means that there is none yet.
         let (segment, salt) =
             end.salts.last_key_value().map_or((0, config.salt), |(segment, salt)| (*segment, *salt));
         recovery.first_segment = end.salts.first_key_value().map_or(1, |(first, _)| *first);
         recovery.segments = end.salts.len() as u64;
         let has_marker_file = disk.list()?.iter().any(|name| name == JOURNAL_MARKER_FILE);
+        // JOURNAL-10: the marker file or a removed segment proves that there once were records.
         if recovery.entries == 0 && (has_marker_file || recovery.first_segment > 1) {
             return Err(JournalOpenError::Lost);
         }
@@ -123,6 +125,8 @@ impl<D: Disk> Journal<D> {
             buffer: Vec::new(),
             fast_hash_threshold: u32::MAX,
         };
+
+        // JOURNAL-6: discard what a crash left behind, which is a segment without a header or a torn write.
         match (end.headerless_segment, &end.torn) {
             (Some(headerless), _) => {
                 journal.disk.remove(&file_name(headerless))?;
@@ -139,6 +143,7 @@ impl<D: Disk> Journal<D> {
             journal.disk.sync(&journal.file)?;
             journal.disk.sync_folder()?;
         }
+        // The previous process may have crashed between its first sync and creating the marker file.
         if recovery.entries > 0 {
             journal.create_marker_file()?;
         }
@@ -184,6 +189,7 @@ impl<D: Disk> Journal<D> {
             <= self.segment_bytes()
     }
 
+    /// Appends an entry whose payload `write` adds to the record buffer. Starts a new segment if necessary.
     fn append_with(
         &mut self,
         kind: u8,
@@ -191,10 +197,11 @@ impl<D: Disk> Journal<D> {
     ) -> Result<EntryLocation, JournalError> {
         self.ensure_not_failed()?;
         let mut buffer = std::mem::take(&mut self.buffer);
-        // Growing the buffer or starting a new segment breaks the alignment, which costs this record an extra
+        // Direct I/O needs the record's address to be aligned like its file offset, so pad the buffer's
+        // start. Growing the buffer or starting a new segment breaks the alignment, which only costs an extra
         // copy.
-        let index = usize::try_from(self.offset).expect("a segment fits into memory");
-        let start = index.wrapping_sub(buffer.as_ptr().addr()) % DIRECT_IO_ALIGNMENT;
+        let file_offset = usize::try_from(self.offset).expect("a segment fits into memory");
+        let start = file_offset.wrapping_sub(buffer.as_ptr().addr()) % DIRECT_IO_ALIGNMENT;
         buffer.resize(start + RECORD_HEAD_BYTES, 0);
         write(&mut buffer);
         let payload = &buffer[start + RECORD_HEAD_BYTES..];
@@ -204,6 +211,8 @@ impl<D: Disk> Journal<D> {
             Ok(_) | Err(_) => return Err(too_large),
         };
         let record_bytes = (RECORD_HEAD_BYTES + payload.len() + RECORD_CHECKSUM_BYTES) as u64;
+
+        // An empty segment accepts a record of any size, because a new one would have no more space.
         if !self.fits_in_segment(payload.len()) && self.offset > SEGMENT_HEADER_BYTES as u64 {
             self.sync()?;
             self.create_segment().map_err(|error| self.mark_failed(error))?;
@@ -221,12 +230,12 @@ impl<D: Disk> Journal<D> {
             durable: self.durable,
             previous: self.last_checksum,
         };
-        let seal = head.encode_into(&mut buffer[start..], &self.salt);
-        buffer.extend_from_slice(&seal);
+        let checksum = head.encode_into(&mut buffer[start..], &self.salt);
+        buffer.extend_from_slice(&checksum);
         self.disk.append(&self.file, &buffer[start..]).map_err(|error| self.mark_failed(error))?;
         self.offset += record_bytes;
         self.sequence = head.sequence;
-        self.last_checksum = seal;
+        self.last_checksum = checksum;
         self.buffer = buffer;
         Ok(location)
     }
@@ -279,6 +288,7 @@ impl<D: Disk> Journal<D> {
             && *oldest < segment.min(last_with_records)
         {
             let oldest = *oldest;
+            // An earlier call may have deleted the file and then failed to sync the directory.
             if !self.oldest_is_deleted {
                 self.disk.remove(&file_name(oldest)).map_err(JournalError::NotRemoved)?;
                 self.oldest_is_deleted = true;

@@ -104,7 +104,8 @@ pub(super) fn file_name(segment: u64) -> String {
     format!("{segment:016}.journal")
 }
 
-/// Reads all segments in order and calls `visit` for every entry.
+/// Reads all segments in order and calls `visit` for every entry. Returns where the valid records end, or an
+/// error if a segment is missing, damaged or from another journal.
 pub(super) fn read_all_segments<D: Disk>(
     disk: &D,
     identity: JournalIdentity,
@@ -127,8 +128,9 @@ pub(super) fn read_all_segments<D: Disk>(
         let is_last = segment == last;
         let header = match JournalSegmentHeader::decode(&bytes) {
             Ok(header) => header,
-            // This segment was never used. JOURNAL-2: no record is appended before the header is durable.
-            // JOURNAL-9: older segments are only removed once a later one has records.
+            // A crash interrupted the creation of the last segment, which has no records yet (JOURNAL-2). It
+            // must follow another segment or be segment 1, because the last one with records is never removed
+            // (JOURNAL-9).
             Err(HeaderError::Malformed)
                 if is_last && bytes.len() <= SEGMENT_HEADER_BYTES && (segment > first || segment == 1) =>
             {
@@ -149,7 +151,7 @@ pub(super) fn read_all_segments<D: Disk>(
             });
         }
         if segment == first && segment > 1 {
-            // JOURNAL-9: earlier records were removed with their segments.
+            // JOURNAL-9: the earlier segments were removed, so take their end from this header.
             end.sequence = header.first_sequence.saturating_sub(1);
             end.last_checksum = header.previous;
         }
@@ -167,7 +169,8 @@ pub(super) fn read_all_segments<D: Disk>(
     Ok(end)
 }
 
-/// Reads records until the next bytes are not the expected record (JOURNAL-5).
+/// Reads records until the next bytes are not the expected record (JOURNAL-5). Calls `visit` for each, and
+/// advances `end` past it.
 fn read_records(
     end: &mut JournalEnd,
     bytes: &[u8],
@@ -203,6 +206,7 @@ fn classify_tail(
         return Ok(());
     }
     let missing = end.sequence + 1;
+    // Only an unsynced record can be torn. A segment is synced before the next one is created.
     if !is_last || was_durable(&bytes[at..], salt, missing) {
         let damage = JournalDamage::Record { sequence: missing };
         return Err(JournalOpenError::Damaged { file, offset: end.offset, damage });
@@ -238,6 +242,7 @@ fn list_segment_numbers<D: Disk>(disk: &D) -> Result<Vec<u64>, JournalOpenError>
         .iter()
         .filter_map(|name| {
             let number = name.strip_suffix(".journal")?.parse().ok()?;
+            // Ignore other spellings of the number, such as `1.journal`.
             (file_name(number) == *name).then_some(number)
         })
         .collect();

@@ -34,7 +34,7 @@ where
         self.outputs.push_back(Output::Commit(committed));
     }
 
-    /// Sends a block request to the next peer if one is due.
+    /// Sends a block request to the next peer if one is due. Ends the fetch once all its blocks have arrived.
     pub(super) fn request_blocks(&mut self, now: Millis) {
         let arrived = self.fetch.target().is_some_and(|target| {
             target.get().height <= self.tree.committed_height() || self.has_blocks_for(target.get())
@@ -55,6 +55,7 @@ where
             return;
         }
         if request.above.next() < self.tree.lowest_height_in_memory() {
+            // The core never sees the size of that response, so charge the maximum.
             self.rate_limiter.record_response(now, to, ResponseKind::Blocks, MAX_FETCHED_BYTES);
             self.outputs.push_back(Output::ServeFromJournal { to, request });
             return;
@@ -67,6 +68,7 @@ where
             // still useful.
             None => chain.retain(|block| block.height() <= request.target_height),
         }
+        // The requester may already have some of the uncommitted blocks too.
         chain.retain(|block| block.height() > request.above);
         let chain = truncate_to_response_limit(chain);
         let bytes = chain.iter().map(|block| block.size_bytes()).sum();

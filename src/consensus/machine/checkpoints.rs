@@ -47,6 +47,7 @@ where
         if self.lost_journal_view.is_some_and(|view| view != CLOSED_EPOCH_VIEW) {
             return None;
         }
+        // The marker for a lost journal also serves to stop all further signing in a closed epoch.
         self.mark_journal_lost(CLOSED_EPOCH_VIEW);
         let block = self.tree.committed_id();
         let checkpoint = Checkpoint {
@@ -55,10 +56,14 @@ where
             block,
             state,
         };
+        // This height may have been signed before. That vote is then reused, provided that it is for this
+        // state.
         if let Some(vote) = self.signer.sign_checkpoint(checkpoint) {
             self.outputs.push_back(Output::Persist(ConsensusRecord::CheckpointVote(vote)));
         }
         let vote = self.signer.checkpoint_votes().find(|vote| vote.checkpoint == checkpoint)?.clone();
+        // The block's certificate is in the tree, or in the checkpoint that the tree started from. If neither
+        // has it, the block is genesis.
         let stable = self
             .checkpoints
             .stable_checkpoint()
@@ -69,6 +74,7 @@ where
     }
 
     /// Signs and broadcasts a checkpoint vote for the state that the application reported (rule CONS-K1).
+    /// `installed` is the height of the last snapshot that the application had loaded.
     pub(super) fn handle_state(&mut self, height: Height, state: SnapshotId, installed: Height) {
         let Some(checkpoint) = self.checkpoints.record_state(height, state, installed) else { return };
         if !self.is_signing_disabled()
@@ -78,6 +84,7 @@ where
             self.outputs.push_back(Output::Broadcast(Message::CheckpointVote(vote.clone())));
             self.checkpoints.count_vote(Verified::new_unchecked(vote));
         }
+        // The peers may have certified this height already, even if this replica signs nothing.
         self.resolve_checkpoints();
     }
 
@@ -100,6 +107,7 @@ where
         }
     }
 
+    /// Verifies and counts a checkpoint vote, and sends the stable checkpoint to a voter that lacks it.
     pub(super) fn handle_checkpoint_vote(
         &mut self,
         now: Millis,
@@ -145,6 +153,8 @@ where
         Ok(())
     }
 
+    /// Verifies a peer's certified checkpoint, applies its block's certificate, and compares it with the
+    /// local state if that is known.
     fn apply_checkpoint(
         &mut self,
         checkpoint: StableCheckpoint,
@@ -173,6 +183,7 @@ where
                 if !self.fetch.is_awaiting_response(from, &request) || !self.fetch.record_response(from) {
                     return Err(InputRejection::Unsolicited);
                 }
+                // The peer offers a checkpoint instead, which helps only if it is ahead of this replica.
                 if height > self.tree.committed_height() {
                     let checkpoint = self.apply_checkpoint(checkpoint)?;
                     self.handle_pruned_blocks(from, checkpoint);
@@ -181,9 +192,11 @@ where
                 }
             }
             CatchUpRequest::Chunks(request) => {
-                if !self.transfer.record_response_without_chunks(from, &request) {
+                let was_requested = self.transfer.record_response_without_chunks(from, &request);
+                if !was_requested {
                     return Err(InputRejection::Unsolicited);
                 }
+                // Only a newer checkpoint can replace the one that is being downloaded.
                 if height > request.height {
                     let checkpoint = self.apply_checkpoint(checkpoint)?;
                     self.transfer.record_pruned(from, &checkpoint);
@@ -193,11 +206,14 @@ where
         Ok(())
     }
 
+    /// Records that a peer offers `checkpoint` instead of blocks that it has pruned. Starts a state transfer
+    /// once f + 1 peers, and so an honest one, have made such an offer.
     fn handle_pruned_blocks(&mut self, from: ReplicaIndex, checkpoint: Verified<StableCheckpoint>) {
         let committed = self.tree.committed_height();
         let one_honest = self.committee.size().weak_quorum();
         if let Some(target) = self.fetch.record_pruned(from, checkpoint, committed, one_honest) {
-            self.transfer.start_if_idle(target, false);
+            let replaces_diverged_state = false;
+            self.transfer.start_if_idle(target, replaces_diverged_state);
         }
     }
 
@@ -218,12 +234,14 @@ where
         }
     }
 
+    /// Stores the snapshot chunks in a peer's response, and installs the checkpoint once all have arrived.
     pub(super) fn handle_chunks(
         &mut self,
         from: ReplicaIndex,
         chunks: ChunkResponse,
     ) -> Result<(), InputRejection> {
         match self.transfer.receive_chunks(from, chunks) {
+            // The response was valid, whether or not it had new chunks.
             ChunkResponseOutcome::Yes | ChunkResponseOutcome::Again => {}
             ChunkResponseOutcome::Unsolicited => return Err(InputRejection::Unsolicited),
             ChunkResponseOutcome::False => return Err(InputRejection::FalseChunk),
@@ -238,6 +256,7 @@ where
     fn install_checkpoint(&mut self, checkpoint: Verified<StableCheckpoint>, snapshot: StateSnapshot) {
         let StableCheckpoint { certificate, qc } = checkpoint.get().clone();
         let Checkpoint { height, view, block, .. } = certificate.checkpoint;
+        // After a divergence the checkpoint's block is already committed, and only the state is replaced.
         if height > self.tree.committed_height() {
             self.tree.skip_to_committed_block(height, view, block);
             self.on_committed_block_changed();
@@ -270,19 +289,22 @@ where
     /// Compares certified checkpoints with the local state, and outputs each one as stable or diverged (rule
     /// CONS-K2).
     fn resolve_checkpoints(&mut self) {
-        let older = self.checkpoints.stable_checkpoint().map(|stable| stable.get().height());
-        while let Some(settled) = self.checkpoints.compare_next_certificate() {
-            if let (CheckpointOutcome::Stable(..), Some(older)) = (&settled, older) {
-                self.tree.forget_through(older);
+        let previous_stable = self.checkpoints.stable_checkpoint().map(|stable| stable.get().height());
+        while let Some(outcome) = self.checkpoints.compare_next_certificate() {
+            // The journal normally prunes the blocks up to the previous checkpoint, so drop them from memory
+            // too.
+            if let (CheckpointOutcome::Stable(..), Some(previous_stable)) = (&outcome, previous_stable) {
+                self.tree.forget_through(previous_stable);
             }
-            self.outputs.push_back(match settled {
+            self.outputs.push_back(match outcome {
                 CheckpointOutcome::Stable(stable, reload) => Output::Stable {
                     checkpoint: stable.into_inner(),
                     restated: self.state_for_checkpoint_record(),
                     reload,
                 },
                 CheckpointOutcome::Diverged(certified, own) => {
-                    self.transfer.start_if_idle(certified.clone(), true);
+                    let replaces_diverged_state = true;
+                    self.transfer.start_if_idle(certified.clone(), replaces_diverged_state);
                     Output::Diverged { certified: certified.into_inner(), own }
                 }
             });

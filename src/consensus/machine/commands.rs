@@ -23,12 +23,13 @@ impl<P> Machine<P>
 where
     Self: Agreement,
 {
+    /// Queues one of this replica's commands against the quota of `class`, and broadcasts it if it is new.
     pub(super) fn handle_submission(
         &mut self,
-        share: CommandClass,
+        class: CommandClass,
         command: Command,
     ) -> Result<(), InputRejection> {
-        match self.pending.insert(self.me, share, command.clone()) {
+        match self.pending.insert(self.me, class, command.clone()) {
             MempoolAdmission::Waits => {
                 self.broadcast_command(command);
                 Ok(())
@@ -62,6 +63,7 @@ where
         }
     }
 
+    /// Queues the commands that a peer forwarded, and replies with those that are already committed.
     pub(super) fn handle_commands(
         &mut self,
         now: Millis,
@@ -77,6 +79,7 @@ where
     fn send_committed_digests(&mut self, now: Millis, to: ReplicaIndex, committed: Vec<Digest>) {
         if !committed.is_empty() && self.rate_limiter.try_admit_response(now, to, ResponseKind::Committed, 0)
         {
+            // Send this replica's progress first, or the peer might go idle while it is still behind.
             let position = self.position();
             let messages = position.into_iter().chain([Message::Committed(committed)]);
             self.outputs.extend(messages.map(|message| Output::Send { to, message }));
@@ -96,6 +99,7 @@ impl<P> Machine<P> {
     pub(crate) fn rebroadcast_oldest_commands(&mut self) {
         let commands = self.pending.oldest_commands_to_gossip(None);
         if !commands.is_empty() {
+            // Keep new commands from being appended to this message.
             self.batch_bytes_left = 0;
             self.outputs.push_back(Output::Broadcast(Message::Commands(commands)));
         }

@@ -68,6 +68,7 @@ impl ViewTimeouts {
             if millis >= most {
                 break;
             }
+            // Add at least 1 ms, so that a tiny timeout grows too.
             millis = millis.saturating_add((millis / 2).max(1));
         }
         Millis::new(millis.min(most))
@@ -247,6 +248,7 @@ impl InputRejection {
             }
             Self::FalseChunk | Self::BatchOutOfBounds => ConductCounter::RefusedData,
             Self::OtherProtocol => ConductCounter::RefusedMalformed,
+            // Delays and outages can cause these even if the sender is honest.
             Self::ViewAhead
             | Self::Unsolicited
             | Self::BrokenChain

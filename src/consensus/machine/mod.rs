@@ -289,9 +289,11 @@ impl<P> Machine<P>
 where
     Self: Agreement,
 {
+    /// Handles one input, takes every protocol step that it makes possible, and sends the requests that are
+    /// due.
     pub(crate) fn handle(&mut self, now: Millis, input: Input) -> Result<(), InputRejection> {
         self.equivocation_detector.reset_report_limit_if_due(now);
-        let voted = VOTE_KINDS.map(|kind| self.signer.last_signed_slot(kind));
+        let voted_before = VOTE_KINDS.map(|kind| self.signer.last_signed_slot(kind));
         let result = match input {
             Input::Message { from, message } => {
                 let received = ObservedMessage::from_message(from, &message);
@@ -300,9 +302,9 @@ where
                 result
             }
             Input::Submit(command) => self.handle_submission(CommandClass::Own, command),
-            Input::SubmitFor(share, command) => self.handle_submission(share, command),
+            Input::SubmitFor(class, command) => self.handle_submission(class, command),
             // Queued commands are acted on at the next input of another kind.
-            Input::Queue(share, command) => return self.handle_submission(share, command),
+            Input::Queue(class, command) => return self.handle_submission(class, command),
             Input::QueueAll(commands) => return self.handle_submissions(commands),
             Input::Seal => Ok(()),
             Input::PeerConnected(peer) => {
@@ -339,9 +341,11 @@ where
                 Ok(())
             }
         };
+
         self.is_just_started = false;
         self.advance(now);
-        for (kind, before) in VOTE_KINDS.into_iter().zip(voted) {
+        // CONS-O2: if this replica has just voted, measure how long its peers' votes take.
+        for (kind, before) in VOTE_KINDS.into_iter().zip(voted_before) {
             let slot = self.signer.last_signed_slot(kind);
             if slot != before {
                 self.observer.start_timing_votes(now, (kind, slot));

@@ -40,6 +40,8 @@ where
         record: ConsensusRecord,
     ) -> Result<Option<CommittedBlock>, RecoveryError> {
         if let ConsensusRecord::Block(block) = &record {
+            // This copy comes after the newest checkpoint record, so it survives the removal of older
+            // segments.
             self.blocks_to_rewrite.remove(&block.id());
         }
         match record {
@@ -63,16 +65,20 @@ where
     /// state.
     pub(crate) fn replay_checkpoint_record(
         &mut self,
-        base: RecoveredCheckpointRecord,
+        record: RecoveredCheckpointRecord,
     ) -> Result<(), RecoveryError> {
-        let RecoveredCheckpointRecord { checkpoint, blocks, safety } = base;
+        let RecoveredCheckpointRecord { checkpoint, blocks, safety } = record;
         let Checkpoint { height, view, block, .. } = *checkpoint.checkpoint();
+        // Earlier records may already have committed the checkpoint's block.
         if height > self.tree.committed_height() {
             self.tree.skip_to_committed_block(height, view, block);
             self.on_committed_block_changed();
         }
         self.recover_certificate(&Verified::new_unchecked(checkpoint.qc.clone()));
         self.checkpoints.set_stable(Verified::new_unchecked(checkpoint));
+
+        // Older segments will be removed, so an uncommitted block must be written again unless this record
+        // holds it.
         self.blocks_to_rewrite = self.tree.uncommitted_blocks().iter().map(|block| block.id()).collect();
         for (block, certificate) in blocks {
             if block.height() <= self.tree.committed_height() {
@@ -81,6 +87,7 @@ where
             let id = block.id();
             self.blocks_to_rewrite.remove(&id);
             self.recover(ConsensusRecord::Block(block))?;
+            // Only committed blocks have a certificate.
             if let Some(certificate) = certificate {
                 self.replay_commit(id, certificate)?;
             }
@@ -100,6 +107,8 @@ where
         if signer == self.me { Ok(()) } else { Err(RecoveryError::AnotherReplica(signer)) }
     }
 
+    /// Commits a stored block again during replay. Fails unless it is the child of the newest committed
+    /// block.
     fn replay_commit(
         &mut self,
         id: BlockId,
@@ -121,6 +130,7 @@ where
 
     /// Resumes from the end of the journal, and queues this replica's messages from that view for resending.
     pub(crate) fn finish_recovery(&mut self) {
+        // These blocks are stored only in segments that will be removed, so write them again.
         let to_rewrite = std::mem::take(&mut self.blocks_to_rewrite);
         let unstored =
             self.tree.uncommitted_blocks().into_iter().filter(|block| to_rewrite.contains(&block.id()));
@@ -129,12 +139,17 @@ where
             && self.checkpoints.stable_checkpoint().is_none()
         {
             // CONS-E3: this replica lacks the epoch's initial state, so it downloads it.
-            self.transfer.start_if_idle(genesis, true);
+            let is_needed_even_if_committed = true;
+            self.transfer.start_if_idle(genesis, is_needed_even_if_committed);
         }
+
+        // The mempool is not journaled, so refill it from the uncommitted blocks.
         for (submitter, command) in self.tree.uncommitted_commands() {
             self.pending.insert(submitter, CommandClass::Own, command);
         }
         let messages = self.resume();
+
+        // This replica's own checkpoint votes count towards a certificate again.
         for vote in self.signer.checkpoint_votes().cloned().collect::<Vec<_>>() {
             if self.checkpoints.is_new_vote(&vote) {
                 self.checkpoints.count_vote(Verified::new_unchecked(vote));

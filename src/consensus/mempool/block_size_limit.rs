@@ -53,9 +53,12 @@ impl BlockSizeLimit {
     /// bounds the result because the leader's block size limit may have shrunk further than this replica's.
     pub(crate) fn fair_share_bytes(&self, submitters: usize, commits: Option<u64>) -> u64 {
         let regrown_bytes = match commits {
+            // The leader's limit may have shrunk to the minimum, and each commit raises it by that much.
             Some(commits) => commits.saturating_add(1).saturating_mul(MIN_BLOCK_SIZE_LIMIT as u64),
+            // No view has failed, so the leader's limit has not shrunk.
             None => u64::MAX,
         };
+        // Growth beyond `NO_COOLDOWN_BYTES` may be on hold after a failure, so it is not guaranteed.
         let block_bytes = regrown_bytes.min(self.bytes.min(NO_COOLDOWN_BYTES) as u64);
         // PBFT-V6: a fair share is half of an equal split.
         block_bytes / (2 * submitters) as u64
@@ -64,6 +67,8 @@ impl BlockSizeLimit {
     /// Halves the block size limit. Call it when a view ends without a certificate despite the maximum
     /// timeout.
     pub(crate) fn record_view_failure(&mut self) {
+        // The first of several failures starts a cooldown for the size that failed. Small blocks are exempt,
+        // because views also fail for other reasons.
         if !self.is_failing {
             self.is_failing = true;
             self.failed_bytes = self.bytes.max(NO_COOLDOWN_BYTES);
@@ -82,6 +87,7 @@ impl BlockSizeLimit {
         if grown < self.failed_bytes || self.cooldown_left == 0 {
             self.bytes = grown;
         }
+        // The limit has fully recovered, so forget the earlier failures.
         if self.bytes == MAX_BLOCK_BYTES {
             self.next_cooldown = INITIAL_COOLDOWN_COMMITS;
         }

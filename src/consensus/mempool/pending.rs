@@ -190,42 +190,46 @@ impl Mempool {
         self.recent.arrival_number(&command.digest())
     }
 
+    /// Queues a command against the submitter's quota for `class`, unless it is pending or recently
+    /// committed.
     pub(crate) fn insert(
         &mut self,
         submitter: ReplicaIndex,
-        share: CommandClass,
+        class: CommandClass,
         command: Command,
     ) -> MempoolAdmission {
         match self.recent.arrival_number(&command.digest()) {
             Some(_) => MempoolAdmission::Known,
-            None => self.push(submitter, share, command),
+            None => self.push(submitter, class, command),
         }
     }
 
+    /// Appends a new command to the submitter's queue, if the quota for its class allows.
     fn push(&mut self, submitter: ReplicaIndex, class: CommandClass, command: Command) -> MempoolAdmission {
         let digest = command.digest();
         let bytes = command.size_bytes();
         let queue = self.queues.entry(submitter).or_default();
-        let waiting = &mut queue.usage[class as usize];
-        let most = class.quota();
-        if waiting.commands >= most.commands || waiting.bytes + bytes > most.bytes {
+        let usage = &mut queue.usage[class as usize];
+        let quota = class.quota();
+        if usage.commands >= quota.commands || usage.bytes + bytes > quota.bytes {
             return MempoolAdmission::Full;
         }
-        *waiting = QuotaUsage { commands: waiting.commands + 1, bytes: waiting.bytes + bytes };
+        *usage = QuotaUsage { commands: usage.commands + 1, bytes: usage.bytes + bytes };
         queue.entries.push_back(PendingCommand { ticket: self.recent.insert(digest), class, bytes, command });
         MempoolAdmission::Waits
     }
 
-    /// Queues commands until the submitter's quota for [`CommandClass::Own`] is full.
+    /// Queues commands until the submitter's quota for [`CommandClass::Own`] is full. Skips known commands,
+    /// and returns the digests of those that are already committed.
     pub(crate) fn insert_batch(&mut self, submitter: ReplicaIndex, commands: Vec<Command>) -> BatchAdmission {
         let count = commands.len();
         let mut admissions = BatchAdmission::default();
         // Avoid cloning here. The atomic reference count would stall each command until the previous
         // command's table writes complete.
         for command in commands {
-            if let Some(ticket) = self.recent.arrival_number(&command.digest()) {
+            if let Some(arrival_number) = self.recent.arrival_number(&command.digest()) {
                 // A recent command that is in no queue is committed.
-                if self.position_of(ticket).is_none() {
+                if self.position_of(arrival_number).is_none() {
                     admissions.committed.push(command.digest());
                 }
             } else if !admissions.is_full {
@@ -279,6 +283,7 @@ impl Mempool {
         likely.filter(is_there).or_else(|| self.position_of(self.recent.arrival_number(&command.digest())?))
     }
 
+    /// Pairs each command of a block with its position in the queues, or with `None` if it is not pending.
     fn find_queue_positions<'a>(
         &'a self,
         payload: &'a Payload,
@@ -300,34 +305,41 @@ impl Mempool {
         reporters.insert(by);
         if reporters.len() >= enough {
             self.remove(position);
+            // This counts as one committed command, but not as a block.
             self.record_commits_and_compact(0, 1);
         }
     }
 
+    /// Removes a committed block's commands from the queues, and remembers them to detect duplicates.
     pub(crate) fn commit_block(&mut self, payload: &Payload) {
-        let mut index = None;
+        let mut position = None;
         for command in payload.commands() {
             // After a removal, the next command in the queue is at the same index.
-            index = self.find(command, index);
-            match index {
-                Some(index) => self.remove(index),
+            position = self.find(command, position);
+            match position {
+                Some(position) => self.remove(position),
+                // The command is not pending here, but a late copy of it must still be recognized.
                 None => drop(self.recent.insert(command.digest())),
             }
         }
         self.record_commits_and_compact(1, payload.commands().len());
     }
 
+    /// Removes a pending command and releases its quota.
     fn remove(&mut self, QueuePosition { submitter, index }: QueuePosition) {
         let Some(SubmitterQueue { entries, usage }) = self.queues.get_mut(&submitter) else { return };
         let Some(entry) = (if index == 0 { entries.pop_front() } else { entries.remove(index) }) else {
             return;
         };
-        let waiting = &mut usage[entry.class as usize];
-        *waiting = QuotaUsage { commands: waiting.commands - 1, bytes: waiting.bytes - entry.bytes };
+        let class_usage = &mut usage[entry.class as usize];
+        *class_usage =
+            QuotaUsage { commands: class_usage.commands - 1, bytes: class_usage.bytes - entry.bytes };
         self.commit_reports.remove(&entry.ticket);
         self.released += page_memory_bytes(entry.bytes, 1);
     }
 
+    /// Counts committed blocks and commands towards the deduplication window. Once enough bytes have been
+    /// removed, also copies pending commands out of mostly committed batches, so that those can be freed.
     fn record_commits_and_compact(&mut self, blocks: u64, commands: usize) {
         if self.released > COMPACTION_THRESHOLD_BYTES {
             self.released = 0;
@@ -348,7 +360,7 @@ impl Mempool {
     /// Selects up to `capacity` bytes of commands for the next block. Submitters take turns, oldest command
     /// first. Skips commands that are in the `earlier` blocks or are larger than `capacity`.
     pub(crate) fn next_payload(&mut self, earlier: &[&Payload], capacity: usize) -> Payload {
-        let first = advance_round_robin(&mut self.turn);
+        let first_submitter = advance_round_robin(&mut self.turn);
         let positions = earlier
             .iter()
             .flat_map(|payload| self.find_queue_positions(payload))
@@ -359,9 +371,10 @@ impl Mempool {
         already_proposed.sort();
         let mut bodies = DigestMap::new(self.recent.key(), self.len().min(MAX_BLOCK_COMMANDS));
         let mut bytes = 0;
+        let only_submitter = None;
         let chosen = self.select_fairly(
-            None,
-            first,
+            only_submitter,
+            first_submitter,
             MAX_BLOCK_COMMANDS,
             |PendingCommand { ticket, command, .. }| {
                 if already_proposed.binary_search(ticket).is_ok() {
@@ -370,8 +383,8 @@ impl Mempool {
                 // Identical bodies are sent once per block, so they count once.
                 let body =
                     if bodies.get(&command.body_digest()).is_some() { 0 } else { command.body().len() };
-                let with_this = bytes + command.head().len() + body;
-                if with_this > capacity {
+                let bytes_if_taken = bytes + command.head().len() + body;
+                if bytes_if_taken > capacity {
                     // A command larger than the whole block waits for a larger block, without blocking its
                     // submitter's later commands.
                     return if command.size_bytes() > capacity {
@@ -381,7 +394,7 @@ impl Mempool {
                     };
                 }
                 bodies.insert(command.body_digest(), ());
-                bytes = with_this;
+                bytes = bytes_if_taken;
                 SelectionDecision::Take
             },
         );
@@ -391,26 +404,28 @@ impl Mempool {
     /// Returns the oldest pending commands of one submitter, or of all submitters in turn, to gossip to a
     /// peer that may lack them.
     pub(crate) fn oldest_commands_to_gossip(&mut self, submitter: Option<ReplicaIndex>) -> Vec<Command> {
-        let first = advance_round_robin(&mut self.gossip_turn);
+        let first_submitter = advance_round_robin(&mut self.gossip_turn);
         let mut bytes = 0;
-        self.select_fairly(submitter, first, MAX_GOSSIP_COMMANDS, |entry| {
-            let with_this = bytes + entry.bytes;
-            if bytes > 0 && with_this > MAX_GOSSIP_BYTES {
+        self.select_fairly(submitter, first_submitter, MAX_GOSSIP_COMMANDS, |entry| {
+            let bytes_if_taken = bytes + entry.bytes;
+            // The first command is always included, whatever its size.
+            if bytes > 0 && bytes_if_taken > MAX_GOSSIP_BYTES {
                 return SelectionDecision::DoesNotFit;
             }
-            bytes = with_this;
+            bytes = bytes_if_taken;
             SelectionDecision::Take
         })
     }
 
     /// Selects pending commands from one submitter or from all, oldest first. The submitter with the fewest
     /// selected bytes goes next, so none can starve the others. Once a submitter's next command does not fit,
-    /// its later commands are skipped too. The result is grouped by submitter.
+    /// its later commands are skipped too. The result is grouped by submitter. `first` rotates the order in
+    /// which the submitters start.
     fn select_fairly(
         &self,
         submitter: Option<ReplicaIndex>,
         first: usize,
-        most: usize,
+        max_commands: usize,
         mut choose: impl FnMut(&PendingCommand) -> SelectionDecision,
     ) -> Vec<Command> {
         let queues = self.queues.iter().filter(|(whose, _)| submitter.is_none_or(|only| only == **whose));
@@ -421,16 +436,18 @@ impl Mempool {
         // A min-heap of the rows, by the bytes selected from each.
         let mut turns: BinaryHeap<_> = (0..rows.len()).map(|row| Reverse((0, row))).collect();
         let mut count = 0;
-        while count < most
+        while count < max_commands
             && let Some(Reverse((bytes, row))) = turns.pop()
         {
             let (waiting, chosen) = &mut rows[row];
             let next = waiting
                 .map(|entry| (choose(entry), entry))
                 .find(|(choice, _)| *choice != SelectionDecision::Pass);
+            // Only a submitter whose command was taken gets another turn.
             if let Some((SelectionDecision::Take, entry)) = next {
                 chosen.push(entry.command.clone());
                 count += 1;
+                // Even a tiny command uses one of a limited number of slots, so it has a minimum charge.
                 turns.push(Reverse((bytes + entry.bytes.max(MIN_CHARGED_BYTES), row)));
             }
         }

@@ -133,6 +133,7 @@ impl Agreement for Machine<Pbft> {
     ) -> Result<(), InputRejection> {
         match message {
             Message::Pbft(message) => self.handle_pbft(now, from, message),
+            // These belong to HotStuff, or are handled by the shared state machine.
             Message::Proposal(_)
             | Message::Vote(_)
             | Message::Timeout(_)
@@ -149,9 +150,12 @@ impl Agreement for Machine<Pbft> {
         }
     }
 
+    /// Runs the periodic progress check, which resends what peers may lack. Gives up on the view if the
+    /// primary treats a submitter unfairly, or the view timer has expired.
     fn handle_timer(&mut self, now: Millis) {
         let view = self.protocol.target_view();
         let fairness = &self.protocol.fairness;
+        // PBFT-V6: a forwarded command that waits behind this replica's own commands is not being censored.
         let oldest = self
             .pending
             .oldest_command_per_submitter()
@@ -163,6 +167,7 @@ impl Agreement for Machine<Pbft> {
             if progress.has_delayed_command {
                 self.rebroadcast_oldest_commands();
             }
+            // A submitter's share of the blocks can be judged only while blocks are being committed.
             let is_primary_unfair =
                 progress.has_censored_submitter || (!progress.is_stuck && self.check_fairness(now));
             if is_primary_unfair {
@@ -186,6 +191,7 @@ impl Agreement for Machine<Pbft> {
         // CONS-O3: a peer's command does not count, because it may not have reached the primary.
         let awaits_proposal = self.protocol.proposals.is_empty() && self.pending.has_pending_from(self.me);
         self.observer.update_proposal_wait(now, self.view(), awaits_proposal);
+        // PBFT-I1: an idle replica expects no proposal, so its view must not time out.
         if self.is_awake() {
             let view = self.protocol.target_view();
             self.protocol.timers.start(now, view);
@@ -237,6 +243,8 @@ impl Agreement for Machine<Pbft> {
         &self.protocol.high_qc
     }
 
+    /// Verifies `qc`, unless the highest QC already certifies the same block. Also checks its votes for
+    /// equivocation, and for a vote of this replica that is missing from the journal.
     fn verify_qc(
         &mut self,
         qc: &QuorumCertificate,
@@ -255,11 +263,14 @@ impl Agreement for Machine<Pbft> {
 
     /// Marks the certified block as decided, and commits it once its ancestors are committed (rule PBFT-N5).
     fn apply_qc(&mut self, qc: &Verified<QuorumCertificate>) {
+        // Raise the highest QC, as during recovery.
         self.recover_certificate(qc);
         let height = qc.get().height;
         if height <= self.tree.committed_height() {
             return;
         }
+        // Only nearby certificates are stored, which bounds memory. Blocks further ahead are fetched with
+        // theirs.
         if self.accepts_height(height) {
             self.protocol.decided.entry(height).or_insert_with(|| qc.clone());
         }
@@ -273,12 +284,14 @@ impl Agreement for Machine<Pbft> {
     fn build_fetch_response(&self, chain: Vec<Arc<Block>>) -> Option<Message> {
         let committed = chain.iter().map_while(|block| self.tree.recent_block(block.id()).cloned());
         let committed: Vec<_> = committed.collect();
-        // The requester already has the certificate of the newest block that it lacks.
+        // If no block is committed, send the first without a certificate. The requester already has the
+        // certificate of the newest block that it lacks.
         let next = chain.into_iter().next().map(PbftMessage::Block);
         let answer = if committed.is_empty() { next } else { Some(PbftMessage::Decided(committed)) };
         answer.map(Message::Pbft)
     }
 
+    /// Records the progress, and drops all per-height state at or below the committed height.
     fn on_committed_block_changed(&mut self) {
         let committed = self.tree.committed_height();
         let pbft = &mut self.protocol;
@@ -315,6 +328,7 @@ impl Agreement for Machine<Pbft> {
                 Ok(())
             }
             ConsensusRecord::Pbft(record) => self.recover_record(record),
+            // These belong to HotStuff, or are replayed by the shared state machine.
             ConsensusRecord::Proposal { .. }
             | ConsensusRecord::Vote { .. }
             | ConsensusRecord::Timeout(_)

@@ -50,8 +50,8 @@ struct ForwardedCommands {
 }
 
 impl FairnessMonitor {
-    /// Checks whether each submitter's backlog of pending commands shrank by at least `share` bytes per
-    /// committed block.
+    /// Checks whether each submitter's backlog of pending commands shrank by at least `fair_share` bytes per
+    /// committed block, and marks the submitter as underserved if not.
     ///
     /// If commands that this replica forwarded to the primary are still pending, returns the earliest time at
     /// which the primary could have ordered them.
@@ -60,7 +60,7 @@ impl FairnessMonitor {
         me: ReplicaIndex,
         pending: &Mempool,
         height: Height,
-        share: u64,
+        fair_share: u64,
         now: Millis,
     ) -> Option<Millis> {
         let previous_watches = std::mem::take(&mut self.watches);
@@ -83,14 +83,17 @@ impl FairnessMonitor {
                 self.watches.insert(submitter, start_watch(newest));
                 continue;
             }
+            // Stop tracking forwarded commands once they are committed. Until then, they are due as soon as
+            // this replica's own earlier commands, which the primary orders first, are committed.
             watch.forwarded.take_if(|forwarded| pending_bytes(forwarded.through) == 0);
             if let Some(ForwardedCommands { behind, due_since, .. }) = &mut watch.forwarded
                 && behind.is_none_or(|behind| pending.charged_bytes_through(me, behind) == 0)
             {
                 due_since.get_or_insert(now);
             }
+            // `weight` is the size that the backlog had at `watch.height`.
             let blocks = height.number().saturating_sub(watch.height.number()).max(1);
-            let is_fair = watch.weight - remaining_bytes >= blocks.saturating_mul(share);
+            let is_fair = watch.weight - remaining_bytes >= blocks.saturating_mul(fair_share);
             let watch = if is_fair {
                 start_watch(watch.through)
             } else {
@@ -113,6 +116,7 @@ impl FairnessMonitor {
     /// forwarded least recently. A submitter is skipped if its commands were forwarded after the time
     /// `before`.
     pub(super) fn next_to_forward(&self, before: Option<Millis>) -> Option<ReplicaIndex> {
+        // `None` sorts first, so a submitter that was never forwarded is always due, and is picked first.
         let is_due = |watch: &BacklogWatch| {
             watch.is_underserved && watch.forwarded.map(|forwarded| forwarded.at) <= before
         };

@@ -35,6 +35,7 @@ impl Machine<Pbft> {
             PbftMessage::Suspected(certificate) => self.handle_suspicion_certificate(certificate),
             PbftMessage::NewView(new_view) => self.handle_new_view(new_view),
             PbftMessage::Status(status) => self.handle_status(now, from, status),
+            // A new primary requests a prepared block that it may have to propose again.
             PbftMessage::Wanted(block) => {
                 if let Some(block) = self.tree.get(block).map(Arc::clone)
                     && self.rate_limiter.try_admit_response(
@@ -68,6 +69,7 @@ impl Machine<Pbft> {
         if prepare.voter != leader {
             return Err(InvalidProposal::NotTheLeader(prepare.voter).into());
         }
+        // The primary's prepare vote is the proposal's only signature, so it must be for this block.
         if (prepare.height, prepare.block) != (height, block.id()) || !has_unsigned_parent_reference(&block) {
             return Err(InputRejection::BrokenChain);
         }
@@ -83,9 +85,11 @@ impl Machine<Pbft> {
             }
             return Ok(());
         }
+        // If the new-view message requires a block at this height, only that block is valid. Otherwise the
+        // primary must have created the block in this view.
         match self.protocol.reproposal {
-            Some((again, selected)) if again == height => {
-                if selected != block.id() {
+            Some((required_height, required_block)) if required_height == height => {
+                if required_block != block.id() {
                     return Err(InvalidProposal::NotSelected.into());
                 }
             }
@@ -96,6 +100,7 @@ impl Machine<Pbft> {
             }
         }
         match self.protocol.proposals.get(&height) {
+            // A retransmission is harmless, but a primary may propose only one block per slot.
             Some(known) if known.id() == block.id() => Ok(()),
             Some(_) => Err(InputRejection::SecondProposal),
             None => {
@@ -107,6 +112,7 @@ impl Machine<Pbft> {
         }
     }
 
+    /// Verifies and counts a prepare or commit vote for an uncommitted height in the current view.
     fn handle_vote(
         &mut self,
         now: Millis,
@@ -115,7 +121,8 @@ impl Machine<Pbft> {
         vote: Vote,
     ) -> Result<(), InputRejection> {
         if vote.view > self.protocol.view {
-            // This replica missed the new-view message for that view.
+            // This replica missed the new-view message for that view. The peer sends it in response to a
+            // status.
             let status = self.status_message();
             self.reply_to_lagging_peer(now, from, [status]);
             return Err(InputRejection::ViewAhead);
@@ -124,10 +131,11 @@ impl Machine<Pbft> {
             return Ok(());
         }
         if self.protocol.suspicions.is_enabled && self.protocol.target_view() > vote.view {
-            // PBFT-V7: the sender missed the suspicions, and this replica cannot vote until the sender joins
-            // the view change.
+            // PBFT-V7: the sender missed that a quorum wants a later view. This replica has stopped voting in
+            // this view, so it needs the sender to join the view change.
             self.reply_to_lagging_peer(now, from, self.own_view_change());
         }
+        // Storing votes for heights far ahead would let a peer fill the memory.
         if !self.accepts_height(vote.height) {
             return Err(InputRejection::ViewAhead);
         }
@@ -139,7 +147,8 @@ impl Machine<Pbft> {
         let signed = bytes_to_sign(&self.committee, kind, &(vote.view, vote.height, vote.block));
         check_signature(&self.committee, vote.voter, &signed, &vote.signature)?;
         if vote.voter == self.me {
-            // CONS-R2: every journaled vote of this view is already counted.
+            // CONS-R2: this replica's journaled votes are already counted, so this one is missing from the
+            // journal.
             self.mark_journal_lost(vote.view);
             return Ok(());
         }
@@ -160,11 +169,11 @@ impl Machine<Pbft> {
         status: PbftStatus,
     ) -> Result<(), InputRejection> {
         let PbftStatus { view, decided } = status;
-        let newest = self.protocol.high_qc.get().height;
-        if decided.height > newest {
+        let own_height = self.protocol.high_qc.get().height;
+        if decided.height > own_height {
             let decided = self.verify_qc(&decided)?;
             self.apply_qc(&decided);
-        } else if decided.height < newest || view != self.protocol.view {
+        } else if decided.height < own_height || view != self.protocol.view {
             // A peer in an earlier view also needs the message that started the current one.
             let new_view = if view < self.protocol.view { self.protocol.new_view.clone() } else { None };
             let new_view = new_view.map(|new_view| Message::Pbft(PbftMessage::NewView(new_view)));
@@ -181,9 +190,9 @@ impl Machine<Pbft> {
             .decided
             .get(&block.height())
             .is_some_and(|decided| decided.get().block == block.id());
-        let mut named =
+        let mut prepared_blocks =
             self.protocol.view_changes.values().filter_map(|change| change.get().prepared.as_ref());
-        if !is_decided && !named.any(|prepared| prepared.certificate.block == block.id()) {
+        if !is_decided && !prepared_blocks.any(|prepared| prepared.certificate.block == block.id()) {
             return Err(InputRejection::Unsolicited);
         }
         if !has_unsigned_parent_reference(block) {
@@ -193,6 +202,7 @@ impl Machine<Pbft> {
             return Ok(());
         }
         self.store_block(block);
+        // A decided block may be the response to a fetch that lacked only this block.
         if is_decided && self.fetch.record_response(from) {
             self.fetch.record_progress(from, block.height());
         }
@@ -206,10 +216,12 @@ impl Machine<Pbft> {
         from: ReplicaIndex,
         blocks: Vec<CommittedBlock>,
     ) -> Result<(), InputRejection> {
-        if !self.fetch.record_response(from) {
+        let was_requested = self.fetch.record_response(from);
+        if !was_requested {
             return Err(InputRejection::Unsolicited);
         }
         let chain = self.verify_decided_blocks(blocks);
+        // Every block is new, because verification skips the committed ones.
         let chain = self.record_fetch_outcome(from, chain, |_, _| true)?;
         for (block, certificate) in chain {
             self.store_block(&block);
@@ -222,6 +234,8 @@ impl Machine<Pbft> {
         Ok(())
     }
 
+    /// Returns the blocks above the committed height with their verified certificates. Fails unless they form
+    /// a chain that extends the newest committed block.
     fn verify_decided_blocks(
         &mut self,
         blocks: Vec<CommittedBlock>,

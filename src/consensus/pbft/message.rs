@@ -134,12 +134,14 @@ impl ViewChange {
         let body = view_change_body(*view, decided, prepared.as_ref());
         let signed = bytes_to_sign(committee, StatementKind::ViewChange, &body);
         check_signature(committee, *sender, &signed, signature)?;
+        // Both certificates must be from views before the requested one.
         let views = prepared.iter().map(|prepared| prepared.certificate.view);
         if views.chain([decided.view]).any(|of| of >= *view) {
             return Err(ConsensusVerifyError::FromTheFuture);
         }
         decided.clone().verify(committee)?;
         if let Some(prepared) = prepared {
+            // PBFT-V2: the prepared block must be the child of the decided one.
             if (prepared.header.height, prepared.header.parent) != (decided.height.next(), decided.block) {
                 return Err(ConsensusVerifyError::AnotherBlock);
             }

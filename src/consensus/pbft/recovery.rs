@@ -13,6 +13,8 @@ use crate::{
 use quorate_types::{Height, StatementKind};
 
 impl Machine<Pbft> {
+    /// Replays one PBFT journal record. A checkpoint record repeats earlier records, so a view change or
+    /// new-view message takes effect only if its view is later than the restored one.
     pub(super) fn recover_record(&mut self, record: PbftRecord) -> Result<(), RecoveryError> {
         match record {
             PbftRecord::Prepare(vote) => self.recover_vote(StatementKind::Prepare, vote),
@@ -48,6 +50,8 @@ impl Machine<Pbft> {
         }
     }
 
+    /// Restores a block that this replica voted to commit, unless its height is committed or a block from a
+    /// later view is already restored.
     fn recover_prepared_block(&mut self, prepared: PreparedBlock) {
         let known = self.protocol.prepared.as_ref();
         let is_later = known.is_none_or(|known| known.certificate.view < prepared.certificate.view);
@@ -56,6 +60,8 @@ impl Machine<Pbft> {
         }
     }
 
+    /// Restores one of this replica's votes. Its slot is always recorded, so that it is not signed twice. The
+    /// vote is counted again only if it is for an uncommitted height in the current view.
     fn recover_vote(&mut self, kind: StatementKind, vote: Vote) -> Result<(), RecoveryError> {
         self.check_own_signer(vote.voter)?;
         self.signer.recover_signed_slot(kind, Slot::for_statement(kind, vote.view, vote.height));
@@ -78,15 +84,17 @@ impl Machine<Pbft> {
     /// (rule CONS-K3).
     pub(super) fn safety_state(&self) -> PbftSafety {
         let Pbft { new_view, last_view_change, proposals, prepares, commits, prepared, .. } = &self.protocol;
-        let own = |votes: &VoteCollector, height: &Height| {
+        let own_vote = |votes: &VoteCollector, height: &Height| {
             votes.find_vote(self.slot_at_height(*height), self.me).cloned()
         };
         let new_view = new_view.iter().cloned().map(PbftRecord::NewView);
         let suspected = self.protocol.suspicions.certificate.iter().cloned().map(PbftRecord::Suspected);
         let view_change = suspected.chain(last_view_change.iter().cloned().map(PbftRecord::ViewChange));
-        let prepares = proposals.keys().filter_map(|height| own(prepares, height)).map(PbftRecord::Prepare);
-        let commit = prepared.clone().map(|prepared| match own(commits, &prepared.header.height) {
+        let prepares =
+            proposals.keys().filter_map(|height| own_vote(prepares, height)).map(PbftRecord::Prepare);
+        let commit = prepared.clone().map(|prepared| match own_vote(commits, &prepared.header.height) {
             Some(vote) => PbftRecord::Commit { vote, prepared },
+            // The commit vote was cast in an earlier view, but a view change must still report its block.
             None => PbftRecord::Prepared(prepared),
         });
         PbftSafety {

@@ -46,7 +46,7 @@ impl Machine<Pbft> {
         Some(QuorumCertificate { view, height, block, signatures: Vec::new() })
     }
 
-    /// Proposes the next block if this replica is the primary (rule PBFT-N1).
+    /// Proposes the next block if this replica is the primary (rule PBFT-N1). Returns whether it did.
     pub(super) fn try_propose(&mut self) -> bool {
         let view = self.protocol.view;
         if self.primary(view) != self.me || !self.may_vote() {
@@ -56,14 +56,17 @@ impl Machine<Pbft> {
         if self.protocol.high_qc.get().height > committed {
             return false; // Wait for the higher decided block, which the next one must extend.
         }
-        let newest = self.protocol.proposals.last_key_value().map_or(committed, |(height, _)| *height);
-        let height = newest.next();
+        let parent_height = self.protocol.proposals.last_key_value().map_or(committed, |(height, _)| *height);
+        let height = parent_height.next();
+        // A proposal includes the primary's prepare vote, which may be signed only once per slot.
         if self.signer.last_signed_slot(StatementKind::Prepare) >= self.slot_at_height(height) {
             return false;
         }
+        // PBFT-V5: a block that was prepared in an earlier view may have been decided, so it is proposed
+        // again.
         let block = match self.protocol.reproposal {
-            Some((again, block)) if again == height => self.tree.get(block).cloned(),
-            Some(_) | None => self.next_block(newest),
+            Some((required_height, block)) if required_height == height => self.tree.get(block).cloned(),
+            Some(_) | None => self.next_block(parent_height),
         };
         let Some(block) = block else { return false };
         self.store_block(&block);
@@ -74,21 +77,21 @@ impl Machine<Pbft> {
         true
     }
 
-    /// Builds a block on top of height `newest`. Returns `None` if the pipeline is full, or if every pending
+    /// Builds a block on top of `parent_height`. Returns `None` if the pipeline is full, or if every pending
     /// command is already in an earlier block.
-    fn next_block(&mut self, newest: Height) -> Option<Arc<Block>> {
+    fn next_block(&mut self, parent_height: Height) -> Option<Arc<Block>> {
         let in_flight: Vec<_> = self.protocol.proposals.values().cloned().collect();
-        let ordered: usize = in_flight.iter().map(|block| block.payload().commands().len()).sum();
-        if in_flight.len() as u64 >= PBFT_WINDOW || self.pending.len() <= ordered {
+        let proposed_commands: usize = in_flight.iter().map(|block| block.payload().commands().len()).sum();
+        if in_flight.len() as u64 >= PBFT_WINDOW || self.pending.len() <= proposed_commands {
             return None;
         }
         let payload = self.select_payload_after(&in_flight);
-        // CONS-D3: blocks grow only with commits, so an empty one is proposed while every waiting command is
-        // too large.
+        // CONS-D3: if every waiting command is too large, only a commit can raise the block size limit. An
+        // empty block provides that commit, unless another block is already in flight.
         if payload.is_empty() && !in_flight.is_empty() {
             return None;
         }
-        let link = self.parent_reference_at(newest)?;
+        let link = self.parent_reference_at(parent_height)?;
         Some(Arc::new(Block::new(self.protocol.view, self.me, link, payload)))
     }
 
@@ -118,6 +121,7 @@ impl Machine<Pbft> {
         }
         let last_voted = self.signer.last_signed_slot(kind);
         let decided = self.protocol.high_qc.get().height;
+        // A height that is already decided needs no more votes.
         let needs_vote = |block: &&Arc<Block>| {
             last_voted < self.slot_at_height(block.height()) && block.height() > decided
         };
@@ -135,11 +139,13 @@ impl Machine<Pbft> {
         true
     }
 
-    /// Broadcasts a commit vote for the block at the next height, once it is prepared (rule PBFT-N4).
+    /// Broadcasts a commit vote for the block at the next height, once it is prepared (rule PBFT-N4). Returns
+    /// whether it did.
     pub(super) fn try_commit(&mut self) -> bool {
         let next = self.tree.committed_height().next();
         let block = self.next_block_to_vote_for(StatementKind::Commit).filter(|block| block.height() == next);
         let Some(block) = block else { return false };
+        // A block is prepared once a quorum has sent prepare votes for it.
         let certificate = self.protocol.prepares.certificate(self.slot_at_height(block.height()));
         let Some(certificate) = certificate.filter(|certificate| certificate.get().block == block.id())
         else {
@@ -174,6 +180,7 @@ impl Machine<Pbft> {
         while let Some(qc) = self.protocol.decided.remove(&self.tree.committed_height().next()) {
             let block = self.tree.get(qc.get().block).cloned();
             let Some(block) = block.filter(|block| block.parent() == self.tree.committed_id()) else {
+                // The next block is missing, so keep its certificate until it arrives.
                 self.protocol.decided.insert(qc.get().height, qc);
                 break;
             };
@@ -205,6 +212,7 @@ impl Machine<Pbft> {
         let slot = self.slot_at_height(block.height());
         let own = |votes: &VoteCollector| votes.find_vote(slot, self.me).cloned();
         let prepare = own(&self.protocol.prepares).map(|prepare| {
+            // The primary sends its prepare vote as part of the proposal.
             if self.primary(slot.view) == self.me {
                 PbftMessage::PrePrepare(PrePrepare { block: Arc::clone(block), prepare })
             } else {

@@ -42,6 +42,9 @@ impl Machine<Pbft> {
         }
     }
 
+    /// Records a peer's suspicion, which is a non-binding request for a later view (rule PBFT-V7). This
+    /// replica joins in once f + 1 peers, and so an honest one, have sent it. A quorum starts the view
+    /// change.
     pub(super) fn handle_suspicion(
         &mut self,
         now: Millis,
@@ -58,26 +61,29 @@ impl Machine<Pbft> {
             self.reply_to_lagging_peer(now, from, [self.status_message()].into_iter().chain(answer));
             return Ok(());
         }
-        let newest = &mut self.protocol.suspicions.newest;
-        if newest.get(&from).is_none_or(|(known, _)| *known != suspicion) {
+        let by_sender = &mut self.protocol.suspicions.newest;
+        // A repeated suspicion was verified before, and only renews its time.
+        if by_sender.get(&from).is_none_or(|(known, _)| *known != suspicion) {
             check_signature(&self.committee, from, &suspicion_bytes(&self.committee, view), &signature)?;
         }
-        newest.insert(from, (suspicion, now));
+        by_sender.insert(from, (suspicion, now));
         let Pbft { suspicions, timers, .. } = &self.protocol;
-        let others =
+        let suspecting_peers =
             suspicions.signatures_for(view, now).iter().filter(|(signer, _)| *signer != self.me).count();
         // A replica that only joins the others may have no timer running, so it repeats its suspicion when
         // they repeat theirs.
         let is_due = suspicions
             .last_suspicion_time(self.me, view)
             .is_none_or(|at| at.plus(timers.base_timeout()) <= now);
-        if others >= self.committee.size().weak_quorum() && is_due {
+        if suspecting_peers >= self.committee.size().weak_quorum() && is_due {
             self.broadcast_suspicion(now, view);
         }
         self.change_view_if_quorum_suspects(now, view);
         Ok(())
     }
 
+    /// Starts a view change on proof that a quorum wants a later view (rule PBFT-V7). The proof is not
+    /// verified if this replica cannot request that view.
     pub(super) fn handle_suspicion_certificate(
         &mut self,
         certificate: SuspicionCertificate,

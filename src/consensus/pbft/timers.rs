@@ -58,6 +58,7 @@ impl ProgressTimers {
         }
     }
 
+    /// Returns the timeout of `view`, which grows with each view since the last commit. Views start at 1.
     fn view_timeout(&self, view: View) -> Millis {
         let times = ViewTimeouts { base: self.base_timeout(), ..self.times };
         let grown =
@@ -122,7 +123,8 @@ impl ProgressTimers {
         is_over
     }
 
-    /// Checks the progress of the pending commands. Returns `None` if no check is due.
+    /// Checks the progress of the pending commands. Returns `None` if no check is due. `oldest` yields each
+    /// submitter's oldest pending command.
     pub(super) fn check_progress(
         &mut self,
         now: Millis,
@@ -130,15 +132,18 @@ impl ProgressTimers {
         oldest: impl Iterator<Item = (ReplicaIndex, Digest)>,
     ) -> Option<ProgressCheck> {
         self.next_check.take_if(|due| *due <= now)?;
-        let before = std::mem::take(&mut self.oldest);
-        let most = self.max_command_wait(view);
+        let previous_oldest = std::mem::take(&mut self.oldest);
+        let max_wait = self.max_command_wait(view);
         let mut progress =
             ProgressCheck { is_stuck: !std::mem::take(&mut self.progressed), ..ProgressCheck::default() };
         for (submitter, command) in oldest {
-            let since =
-                before.get(&submitter).filter(|(known, _)| *known == command).map(|(_, since)| *since);
+            // A command that was also the oldest at the last check keeps its start time.
+            let since = previous_oldest
+                .get(&submitter)
+                .filter(|(known, _)| *known == command)
+                .map(|(_, since)| *since);
             progress.has_delayed_command |= since.is_some();
-            progress.has_censored_submitter |= since.is_some_and(|since| since.plus(most) <= now);
+            progress.has_censored_submitter |= since.is_some_and(|since| since.plus(max_wait) <= now);
             self.oldest.insert(submitter, (command, since.unwrap_or(now)));
         }
         Some(progress)

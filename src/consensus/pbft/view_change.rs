@@ -30,13 +30,17 @@ impl Machine<Pbft> {
     pub(super) fn give_up_on_view(&mut self, now: Millis) {
         self.observer.abandon_view(self.protocol.view, self.primary(self.protocol.view));
         let target = self.protocol.target_view();
-        let asked = self.protocol.view_changes.values().filter(|change| change.get().view >= target).count();
-        if target == self.protocol.view || asked >= self.committee.size().quorum() {
+        let requests_for_target =
+            self.protocol.view_changes.values().filter(|change| change.get().view >= target).count();
+        if target == self.protocol.view || requests_for_target >= self.committee.size().quorum() {
             let is_repeated = self.protocol.suspicions.last_suspicion_time(self.me, target.next()).is_some();
+            // CONS-D3: if even the longest timeout was too short, blocks may be too large. Count each view
+            // once.
             if self.protocol.timers.has_max_timeout(target) && !is_repeated {
                 self.block_size_limit.record_view_failure();
             }
             if self.protocol.suspicions.is_enabled {
+                // PBFT-V7: a suspicion is not binding, so this replica keeps voting until a quorum agrees.
                 self.broadcast_suspicion(now, target.next());
             } else {
                 self.request_view(target.next());
@@ -51,6 +55,7 @@ impl Machine<Pbft> {
     pub(super) fn check_fairness(&mut self, now: Millis) -> bool {
         let view = self.protocol.view;
         let primary = self.primary(view);
+        // There is nobody to check if this replica is the primary, or is already leaving the view.
         if primary == self.me || self.protocol.target_view() != view {
             return false;
         }
@@ -60,14 +65,16 @@ impl Machine<Pbft> {
             self.protocol.fairness.skip_to(height);
             return false;
         }
-        let commits = self.protocol.started_above.map(|start| height.number().saturating_sub(start.number()));
-        let share = self.block_size_limit.fair_share_bytes(self.committee.size().replicas(), commits);
+        let commits_in_view =
+            self.protocol.started_above.map(|start| height.number().saturating_sub(start.number()));
+        let fair_share =
+            self.block_size_limit.fair_share_bytes(self.committee.size().replicas(), commits_in_view);
         let Pbft { fairness, timers, .. } = &mut self.protocol;
-        let due_since = fairness.check_backlogs(self.me, &self.pending, height, share, now);
+        let due_since = fairness.check_backlogs(self.me, &self.pending, height, fair_share, now);
         // Forward one submitter at a time, and the same commands at most once per timeout. An honest primary
         // may just be busy.
-        let timer_ago = now.as_millis().checked_sub(timers.base_timeout().as_millis()).map(Millis::new);
-        if let Some(submitter) = fairness.next_to_forward(timer_ago) {
+        let one_timeout_ago = now.as_millis().checked_sub(timers.base_timeout().as_millis()).map(Millis::new);
+        if let Some(submitter) = fairness.next_to_forward(one_timeout_ago) {
             let commands = self.pending.oldest_commands_to_gossip(Some(submitter));
             // The primary queues forwarded commands behind this replica's own.
             let own_newest = if submitter == self.me {
@@ -89,7 +96,10 @@ impl Machine<Pbft> {
         self.protocol.fairness = FairnessMonitor::default();
     }
 
+    /// Returns whether this replica may sign a view change for `view`: the view has not started, signing is
+    /// enabled, and this replica has not requested that view or a later one.
     pub(super) fn may_request_view(&self, view: View) -> bool {
+        // A block that was decided in a view proves that the view has started.
         let has_begun = self.protocol.view.max(self.protocol.high_qc.get().view) >= view;
         !has_begun
             && !self.is_signing_disabled()
@@ -133,26 +143,33 @@ impl Machine<Pbft> {
         self.protocol.timers.reset_view_timer();
     }
 
-    /// Requests a later view if f + 1 peers have requested one (rule PBFT-V3).
+    /// Requests a later view if f + 1 peers have requested one (rule PBFT-V3). Returns whether it did.
     pub(super) fn try_join_view_change(&mut self) -> bool {
         let target = self.protocol.target_view();
         let others = self.protocol.view_changes.iter().filter(|(sender, _)| **sender != self.me);
-        let mut asked: Vec<_> =
+        let mut requested_views: Vec<_> =
             others.map(|(_, change)| change.get().view).filter(|view| *view > target).collect();
-        asked.sort_by_key(|view| Reverse(*view));
-        let Some(view) = asked.get(self.committee.size().max_faults()).copied() else { return false };
+        requested_views.sort_by_key(|view| Reverse(*view));
+        // At least one honest peer has requested the (f + 1)-th highest view or a later one.
+        let Some(view) = requested_views.get(self.committee.size().max_faults()).copied() else {
+            return false;
+        };
         self.request_view(view);
         self.protocol.target_view() > target
     }
 
+    /// Verifies and stores a replica's request for a later view, and applies the certificates in it (rule
+    /// PBFT-V2).
     pub(super) fn handle_view_change(
         &mut self,
         from: ReplicaIndex,
         change: ViewChange,
     ) -> Result<(), InputRejection> {
         let known = self.protocol.view_changes.get(&change.sender).map(Verified::get);
+        // Only each sender's newest request for a future view is kept.
         if change.view <= self.protocol.view || known.is_some_and(|known| known.view >= change.view) {
             if known == Some(&change) {
+                // The view change was resent, so retry the request for its block in case that was lost.
                 self.request_prepared_block(from, &change);
             }
             return Ok(());
@@ -165,6 +182,8 @@ impl Machine<Pbft> {
             self.mark_journal_lost(*view);
             return Ok(());
         }
+
+        // Check all its signatures for equivocation, and for votes that this replica's journal lacks.
         let signed = SlotStatement::new(
             StatementKind::ViewChange,
             Slot::for_view(*view),
@@ -205,10 +224,11 @@ impl Machine<Pbft> {
     }
 
     /// Starts the requested view if this replica is its primary and has a quorum of view changes (rule
-    /// PBFT-V4).
+    /// PBFT-V4). Returns whether it did.
     pub(super) fn try_start_view(&mut self) -> bool {
         let view = self.protocol.target_view();
         let size = self.committee.size();
+        // The target view equals the current one unless this replica has requested a view change.
         if view == self.protocol.view || self.primary(view) != self.me || self.is_signing_disabled() {
             return false;
         }
@@ -231,6 +251,8 @@ impl Machine<Pbft> {
         true
     }
 
+    /// Verifies the primary's message that starts a later view, persists it, and enters that view (rule
+    /// PBFT-V4).
     pub(super) fn handle_new_view(&mut self, new_view: NewView) -> Result<(), InputRejection> {
         let view = new_view.view;
         if view <= self.protocol.view {
@@ -265,8 +287,9 @@ impl Machine<Pbft> {
         }
     }
 
-    /// Switches to the new view like [`Self::enter_view`], but returns the certificate of the highest decided
-    /// block instead of applying it.
+    /// Switches to the view that `new_view` starts, and drops the old view's proposals and votes. Returns the
+    /// certificate of the highest decided block for the caller to apply, or `None` if the message has no view
+    /// changes.
     pub(super) fn switch_view(&mut self, new_view: NewView) -> Option<Verified<QuorumCertificate>> {
         let NewViewSelection { decided, reproposal } =
             NewViewSelection::from_view_changes(&new_view.changes)?;

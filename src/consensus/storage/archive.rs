@@ -73,6 +73,8 @@ impl Archive {
         }
     }
 
+    /// Indexes a stored block as committed if it is at the next height, so that the index has no gaps.
+    /// Forgets the uncommitted blocks up to that height.
     fn commit(&mut self, height: Height, block: BlockId, certificate: EntryLocation) {
         if height == self.newest_height().next()
             && let Some(&(_, block)) = self.uncommitted.get(&block)
@@ -104,6 +106,7 @@ impl Archive {
     /// Indexes a block from a checkpoint record that is read at startup. Works like [`Self::move_block`],
     /// except that the record may hold the only copy of a committed block.
     pub(crate) fn restore_block(&mut self, block: &Block, is_committed: bool, location: EntryLocation) {
+        // The index covers only the heights above `below`.
         if block.height() > self.below {
             self.move_block(block, location);
             if is_committed && block.height() > self.newest_height() {
@@ -158,10 +161,12 @@ impl Archive {
         for height in requested.take(MAX_FETCHED_BLOCKS) {
             let Some(committed) = self.read(journal, height)? else { break };
             let CommittedBlock { block, .. } = &committed;
+            // The blocks must form a chain, or the peer would reject the response.
             if blocks.last().is_some_and(|before| before.block.id() != block.parent()) {
                 return Err(ArchiveError::NotTheBlock(height));
             }
             bytes += block.size_bytes();
+            // The first block is always included, whatever its size.
             if !blocks.is_empty() && bytes > MAX_FETCHED_BYTES {
                 break;
             }
@@ -205,6 +210,8 @@ impl Archive {
         if above < self.below { Err(ArchiveError::Pruned { through: self.below }) } else { Ok(()) }
     }
 
+    /// Reads the committed block at `height` with its certificate. Returns `None` if the height is not
+    /// indexed.
     fn read<D: Disk>(
         &self,
         journal: &Journal<D>,
@@ -212,6 +219,7 @@ impl Archive {
     ) -> Result<Option<CommittedBlock>, ArchiveError> {
         let Some(index) = self.position_of(height) else { return Ok(None) };
         let BlockLocation { block, certificate } = self.committed[index];
+        // Only a checkpoint record stores both in one entry.
         let committed = if block == certificate {
             read_block_from_checkpoint_record(journal, block)?
         } else {

@@ -61,7 +61,8 @@ struct StoredRun {
 }
 
 impl BlockOutline {
-    /// Returns `None` unless the result is the block that was stored (EARLY-4).
+    /// Rebuilds the block by inserting the referenced commands of `batches` between those that are stored
+    /// inline. Returns `None` unless the result is the block that was stored (EARLY-4).
     fn reassemble(&self, batches: &BTreeMap<(u64, u32), Vec<Command>>) -> Option<Arc<Block>> {
         let mut rest = self.rest.payload().commands();
         let mut commands = Vec::new();
@@ -127,22 +128,26 @@ impl BatchWriter {
         !self.queued.is_empty()
     }
 
+    /// Writes the queued batches to the journal, and drops those that are duplicates or do not fit in the
+    /// segment.
     pub(super) fn write_queued<D: Disk>(&mut self, journal: &mut Journal<D>) -> Result<(), JournalError> {
         self.follow_segment(journal);
-        for (first, commands) in std::mem::take(&mut self.queued) {
+        for (first_digest, commands) in std::mem::take(&mut self.queued) {
             let weight = weight(&commands);
-            // EARLY-5: batches that are never proposed must not fill the journal.
+            // EARLY-5: commands that no block refers to may take only a quarter of a segment, so that batches
+            // that are never proposed cannot fill the journal.
             let is_allowed = (self.unused + weight) as u64 <= journal.segment_bytes() / 4;
-            if is_allowed && journal.fits_in_segment(weight) && !self.written.contains_key(&first) {
+            if is_allowed && journal.fits_in_segment(weight) && !self.written.contains_key(&first_digest) {
                 let location = journal.append_value(BATCH_ENTRY_KIND, &commands)?;
                 self.unused += weight;
-                self.written.insert(first, WrittenBatch { location, commands, used: 0 });
+                self.written.insert(first_digest, WrittenBatch { location, commands, used: 0 });
             }
         }
         Ok(())
     }
 
-    /// Appends the block as an outline (EARLY-2). Returns `None` if the caller must store it whole.
+    /// Appends the block as an outline, which refers to batches in the journal instead of repeating their
+    /// commands (EARLY-2). Returns `None` if the caller must store the block whole.
     pub(super) fn append_outline<D: Disk>(
         &mut self,
         journal: &mut Journal<D>,
@@ -154,15 +159,16 @@ impl BatchWriter {
         let (runs, rest) = self.take_runs(commands);
         let batches = BTreeSet::from_iter(runs.iter().map(|run| run.batch));
         let batch_bytes: usize = batches.iter().map(|(_, bytes)| *bytes as usize).sum();
+        // EARLY-6: reading an outline reads all its batches, which must not cost much more than the block.
         if runs.is_empty() || batch_bytes > MAX_READ_FACTOR * block.size_bytes() {
             return Ok(None);
         }
-        let used = weight(commands) - weight(&rest);
+        let referenced_weight = weight(commands) - weight(&rest);
         let outline = BlockOutline { id: block.id(), rest: with_commands(block, rest), runs };
         if !journal.fits_in_segment(borsh::object_length(&outline).expect("counting bytes does not fail")) {
             return Ok(None); // EARLY-3: the outline must be in the segment of its batches.
         }
-        self.unused -= used;
+        self.unused -= referenced_weight;
         journal.append_value(OUTLINE_ENTRY_KIND, &outline).map(Some)
     }
 
@@ -178,6 +184,7 @@ impl BatchWriter {
     /// Removes a block's commands from the batches that are not written yet. The block itself stores them.
     fn unqueue(&mut self, commands: &[Command]) {
         for (at, command) in commands.iter().enumerate() {
+            // A queued batch is keyed by its first command, so what remains of it gets a new key.
             if let Some(mut batch) = self.queued.remove(&command.digest()) {
                 batch.drain(..common_prefix(&batch, &commands[at..]));
                 if let Some(first) = batch.first() {
@@ -187,7 +194,7 @@ impl BatchWriter {
         }
     }
 
-    /// Splits a block's commands into runs of written ones, and the rest.
+    /// Splits a block's commands into runs that are in written batches, and the rest. Marks the runs as used.
     fn take_runs(&mut self, commands: &[Command]) -> (Vec<StoredRun>, Vec<Command>) {
         let mut runs = Vec::new();
         let mut rest = Vec::new();
@@ -202,6 +209,7 @@ impl BatchWriter {
             runs.push(StoredRun { at, batch: batch.location.within_segment(), first: batch.used, count });
             at += count;
             batch.used += count;
+            // A batch is keyed by its first unused command, where the next run must start.
             if let Some(next) = batch.commands.get(batch.used) {
                 self.written.insert(next.digest(), batch);
             }
@@ -237,8 +245,11 @@ impl OutlineReader {
         self.follow_segment(entry);
         let outline: BlockOutline = borsh::from_slice(entry.payload).ok()?;
         let block = outline.reassemble(&self.batches)?;
-        let used = weight(block.payload().commands()) - weight(outline.rest.payload().commands());
-        self.unused = self.unused.checked_sub(used)?;
+        // EARLY-5: keep count of the written commands that no outline refers to.
+        let referenced_weight =
+            weight(block.payload().commands()) - weight(outline.rest.payload().commands());
+        self.unused = self.unused.checked_sub(referenced_weight)?;
+        // Free each batch whose last command this block used.
         for run in outline.runs {
             if self.batches.get(&run.batch).is_some_and(|batch| batch.len() == run.first + run.count) {
                 self.batches.remove(&run.batch); // EARLY-3: no command is referred to twice.
@@ -272,6 +283,7 @@ pub(super) fn read_outline_at<D: Disk>(
         if let Entry::Vacant(vacant) = batches.entry(run.batch) {
             let (offset, payload_bytes) = run.batch;
             let (_, bytes) = journal.read(location.in_same_segment(offset, payload_bytes))?;
+            // A malformed batch counts as empty, which makes the reassembly fail.
             vacant.insert(read_batch(bytes.into()).unwrap_or_default());
         }
     }

@@ -139,25 +139,27 @@ impl<D: Disk> ConsensusHistory<D> {
         journal: JournalConfig,
         config: Config,
     ) -> Result<(Self, Core, RecoveredHistory), HistoryOpenError> {
-        let first = QuorumCertificate::genesis(&config.committee).height;
+        let genesis_height = QuorumCertificate::genesis(&config.committee).height;
         let protocol = config.committee.protocol();
-        let mut reading = HistoryReplay::new(config);
+        let mut replay = HistoryReplay::new(config);
+        // The visitor cannot return an error, so keep the first one and skip the remaining entries.
         let mut failed = None;
-        let (journal, read) = Journal::open(disk, journal, |entry| {
+        let (journal, journal_summary) = Journal::open(disk, journal, |entry| {
             if failed.is_none() {
-                failed = reading.replay_entry(&entry).err();
+                failed = replay.replay_entry(&entry).err();
             }
         })?;
         if let Some(failed) = failed {
             return Err(failed);
         }
-        if reading.needs_checkpoint {
-            return Err(reading.skipped_for.map_or(HistoryOpenError::NoBeginning, HistoryOpenError::Records));
+        if replay.needs_checkpoint {
+            // The journal's start is gone, and no complete checkpoint record replaces it.
+            return Err(replay.skipped_for.map_or(HistoryOpenError::NoBeginning, HistoryOpenError::Records));
         }
-        let HistoryReplay { recovery, archive, checkpoint_records, notes, outlines, .. } = reading;
+        let HistoryReplay { recovery, archive, checkpoint_records, notes, outlines, .. } = replay;
         let core = recovery.finish();
-        let is_complete = read.first_segment == 1;
-        let torn = read.torn;
+        let is_complete = journal_summary.first_segment == 1;
+        let torn = journal_summary.torn;
         let history = Self {
             protocol,
             journal,
@@ -171,12 +173,14 @@ impl<D: Disk> ConsensusHistory<D> {
             retained_for_peers: 0,
             failed_removals: None,
         };
+
+        // The application restarts from the newest checkpoint, the blocks above it, and its own records.
         let base = history
             .checkpoint_records
             .back()
             .map(|record| history.read_checkpoint_record(record))
             .transpose()?;
-        let above = base.as_ref().map_or(first, |record| record.checkpoint.height());
+        let above = base.as_ref().map_or(genesis_height, |record| record.checkpoint.height());
         let blocks = history.read_all_blocks_above(above)?;
         let notes = history.notes.iter().map(|location| history.read_application_record(*location));
         let notes = notes.collect::<Result<_, _>>().map_err(ArchiveError::from)?;
@@ -186,6 +190,7 @@ impl<D: Disk> ConsensusHistory<D> {
 
     /// Appends a record. It is durable after the next [`sync`](Self::sync).
     pub fn append(&mut self, record: &ConsensusRecord) -> Result<(), JournalError> {
+        // EARLY-2: if possible, a block is stored as references to batches that are already in the journal.
         let outline = if let ConsensusRecord::Block(block) = record {
             self.batches.append_outline(&mut self.journal, block)?
         } else {
@@ -252,6 +257,7 @@ impl<D: Disk> ConsensusHistory<D> {
             notes,
             notes_before: self.notes.len(),
         });
+        // Snapshots are large, so only the newest are kept.
         if self.pending_snapshots.len() > MAX_UNCERTIFIED_SNAPSHOTS {
             self.pending_snapshots.pop_front();
         }
@@ -272,6 +278,7 @@ impl<D: Disk> ConsensusHistory<D> {
         restated: &SavedConsensusState,
     ) -> Result<bool, JournalError> {
         let height = checkpoint.height();
+        // This checkpoint supersedes the older snapshots.
         while self.pending_snapshots.front().is_some_and(|staged| staged.height < height) {
             self.pending_snapshots.pop_front();
         }
@@ -309,11 +316,14 @@ impl<D: Disk> ConsensusHistory<D> {
             height: checkpoint.height(),
             snapshot: snapshot.clone(),
             notes: Vec::new(),
+            // The snapshot covers none of the application's records, so all of them are copied.
             notes_before: 0,
         };
         self.write_checkpoint_record(checkpoint, &staged, restated)
     }
 
+    /// Writes a checkpoint record at the start of a new segment, syncs it, and prunes older segments (rule
+    /// CONS-K3). Returns `false`, and writes nothing, if a block above the checkpoint cannot be read.
     fn write_checkpoint_record(
         &mut self,
         checkpoint: StableCheckpoint,
@@ -322,9 +332,11 @@ impl<D: Disk> ConsensusHistory<D> {
     ) -> Result<bool, JournalError> {
         let committed = match self.read_all_blocks_above(checkpoint.height()) {
             Ok(committed) => committed,
+            // Only a failed journal is fatal. After any other error, the previous record remains usable.
             Err(ArchiveError::Journal(error @ JournalError::Failed(_))) => return Err(error),
             Err(_) => return Ok(false),
         };
+
         let segment = self.journal.rotate()?;
         self.append_checkpoint_part(&CheckpointRecordPart::Begin(checkpoint.clone()))?;
         let snapshot = &staged.snapshot;
@@ -334,6 +346,8 @@ impl<D: Disk> ConsensusHistory<D> {
         }
         let proofs = ProofTree::from_leaves(snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect());
         let notes = self.copy_application_records(staged)?;
+
+        // Copy the blocks above the checkpoint, because their segments will be removed.
         let committed = committed.into_iter().map(|committed| (committed.block, Some(committed.certificate)));
         let uncommitted = restated.uncommitted.iter().map(|block| (Arc::clone(block), None));
         for (block, certificate) in committed.chain(uncommitted) {
@@ -347,6 +361,7 @@ impl<D: Disk> ConsensusHistory<D> {
         })?;
         self.append_checkpoint_part(&CheckpointRecordPart::End)?;
         self.journal.sync()?;
+
         self.checkpoint_records.push_back(StoredCheckpointRecord {
             segment,
             checkpoint,
@@ -354,6 +369,7 @@ impl<D: Disk> ConsensusHistory<D> {
             proofs,
             is_sent: false,
         });
+        // `notes_before` is an index into `self.notes`, so adjust it to the list that replaces them.
         for waiting in &mut self.pending_snapshots {
             waiting.notes_before =
                 waiting.notes_before.saturating_sub(staged.notes_before) + staged.notes.len();
@@ -383,6 +399,8 @@ impl<D: Disk> ConsensusHistory<D> {
         Ok(locations)
     }
 
+    /// Reads one of the application's records, which is either an entry of its own or part of a checkpoint
+    /// record.
     fn read_application_record(&self, location: EntryLocation) -> Result<Vec<u8>, JournalError> {
         let (kind, payload) = self.journal.read(location)?;
         if kind == APPLICATION_ENTRY_KIND {
@@ -435,6 +453,8 @@ impl<D: Disk> ConsensusHistory<D> {
                 self.checkpoint_records.pop_front();
             }
         }
+
+        // A peer must request chunks again before the next checkpoint to keep a snapshot retained.
         for record in &mut self.checkpoint_records {
             record.is_sent = false;
         }
@@ -498,6 +518,7 @@ impl<D: Disk> ConsensusHistory<D> {
             let gone = newer.map(|record| PrunedResponse { asked, checkpoint: record.checkpoint.clone() });
             return Ok(gone.map_or(PeerAnswer::Nothing, PeerAnswer::Gone));
         };
+        // This protects the snapshot from the next pruning.
         record.is_sent = true;
         let record = &*record;
         let mut chunks = Vec::new();
@@ -506,6 +527,7 @@ impl<D: Disk> ConsensusHistory<D> {
         for (index, location) in record.chunks.iter().enumerate().skip(from).take(MAX_CHUNKS_PER_RESPONSE) {
             let chunk = read_chunk(&self.journal, *location)?.ok_or(ArchiveError::NotTheSnapshot(height))?;
             bytes += chunk.len();
+            // The first chunk is always included, whatever its size.
             if !chunks.is_empty() && bytes > MAX_SENT_CHUNKS_BYTES {
                 break;
             }
@@ -545,6 +567,7 @@ impl<D: Disk> ConsensusHistory<D> {
         below.or(oldest).map(|record| self.read_checkpoint_record(record)).transpose()
     }
 
+    /// Reads a checkpoint's snapshot from the journal, and checks that it is the certified state.
     fn read_checkpoint_record(
         &self,
         record: &StoredCheckpointRecord,

@@ -114,6 +114,7 @@ impl BlockFetcher {
         let wanted = self.wanted.as_ref()?;
         match wanted.awaited {
             Some(awaited) if awaited.deadline > now => return None,
+            // The deadline has passed without a response.
             Some(PendingBlockRequest { peer, answered: false, .. }) => self.record_failed_request(peer),
             Some(_) | None => {}
         }
@@ -147,10 +148,13 @@ impl BlockFetcher {
         let reached = wanted.reached.filter(|reached| *reached < target.height);
         let above = reached.unwrap_or_default().max(committed);
         let request = BlockRequest { target: target.block, target_height: target.height, above };
+
+        // CONS-F2: the deadline doubles with each fruitless pass over the peers, in case the network is slow.
         let timeout = FETCH_DEADLINE.times(1 << passes_over_peers.min(MAX_FETCH_DOUBLINGS));
         wanted.awaited = Some(PendingBlockRequest { peer, answered: false, deadline: now.plus(timeout) });
-        let answers = wanted.outstanding.get(&peer).map_or(0, |owed| owed.answers).saturating_add(1);
-        wanted.outstanding.insert(peer, OutstandingBlockRequests { newest: request, answers });
+        let unanswered =
+            wanted.outstanding.get(&peer).map_or(0, |outstanding| outstanding.answers).saturating_add(1);
+        wanted.outstanding.insert(peer, OutstandingBlockRequests { newest: request, answers: unanswered });
         wanted.requests_without_progress += 1;
         Some((peer, request))
     }
@@ -168,10 +172,12 @@ impl BlockFetcher {
     /// outstanding. Only one response is accepted per request.
     pub(crate) fn record_response(&mut self, from: ReplicaIndex) -> bool {
         let Some(wanted) = &mut self.wanted else { return false };
-        let Some(owed) = wanted.outstanding.get_mut(&from).filter(|owed| owed.answers > 0) else {
+        let Some(outstanding) =
+            wanted.outstanding.get_mut(&from).filter(|outstanding| outstanding.answers > 0)
+        else {
             return false;
         };
-        owed.answers -= 1;
+        outstanding.answers -= 1;
         if let Some(awaited) = wanted.awaited.as_mut().filter(|awaited| awaited.peer == from) {
             awaited.answered = true;
         }
@@ -180,8 +186,8 @@ impl BlockFetcher {
 
     /// Returns whether `request` is the latest request to this peer and a response is still outstanding.
     pub(crate) fn is_awaiting_response(&self, from: ReplicaIndex, request: &BlockRequest) -> bool {
-        let owed = self.wanted.as_ref().and_then(|wanted| wanted.outstanding.get(&from));
-        owed.is_some_and(|owed| owed.answers > 0 && owed.newest == *request)
+        let outstanding = self.wanted.as_ref().and_then(|wanted| wanted.outstanding.get(&from));
+        outstanding.is_some_and(|outstanding| outstanding.answers > 0 && outstanding.newest == *request)
     }
 
     /// Records that a peer delivered missing blocks up to height `reached`, so that the next peer is asked

@@ -61,6 +61,8 @@ impl RateLimiter {
         };
         let transfer_time = Millis::new(u64::try_from(bytes / FETCH_ANSWER_BYTES_PER_MS).unwrap_or(u64::MAX));
         let allowed_at = self.0.entry(to).or_default().entry(answer).or_default();
+        // Each response delays the next by its transfer time at the permitted rate, or by the minimum
+        // interval.
         *allowed_at = now.max(*allowed_at).plus(transfer_time.max(min_interval));
     }
 

@@ -85,9 +85,13 @@ impl StateTransfer {
     }
 
     /// Starts downloading this checkpoint's snapshot, unless a transfer is already in progress.
-    pub(crate) fn start_if_idle(&mut self, checkpoint: Verified<StableCheckpoint>, replaces: bool) {
+    pub(crate) fn start_if_idle(
+        &mut self,
+        checkpoint: Verified<StableCheckpoint>,
+        replaces_diverged_state: bool,
+    ) {
         if self.target.is_none() {
-            self.target = Some(SnapshotDownload::new(checkpoint, replaces));
+            self.target = Some(SnapshotDownload::new(checkpoint, replaces_diverged_state));
         }
     }
 
@@ -95,6 +99,7 @@ impl StateTransfer {
     pub(crate) fn cancel_if_obsolete(&mut self, committed: Height, stable: Height) {
         let overtaken = self.target.as_ref().is_some_and(|target| {
             let height = target.checkpoint.get().height();
+            // Committing the height is not enough if the local state is wrong and must be replaced.
             height <= stable || height <= committed && !target.replaces_diverged_state
         });
         if overtaken {
@@ -127,8 +132,9 @@ impl StateTransfer {
         let first = target.chunks.iter().position(Option::is_none)?;
         let others =
             (0..size.replicas()).filter_map(|index| u16::try_from(index).ok()).map(ReplicaIndex::new);
-        let known = |peer: &ReplicaIndex| target.peers.get(peer).copied().unwrap_or_default();
-        let peer = others.filter(|peer| *peer != me).min_by_key(|peer| (known(peer), *peer))?;
+        let stats = |peer: &ReplicaIndex| target.peers.get(peer).copied().unwrap_or_default();
+        // Ask the peer with the fewest failures, and among those the one that was asked least often.
+        let peer = others.filter(|peer| *peer != me).min_by_key(|peer| (stats(peer), *peer))?;
         target.peers.entry(peer).or_default().asked += 1;
         target.asked_last = Some(peer);
         let checkpoint = target.checkpoint.get().checkpoint();
@@ -152,15 +158,18 @@ impl StateTransfer {
     ) -> ChunkResponseOutcome {
         let Some(target) = self.target.as_mut() else { return ChunkResponseOutcome::Unsolicited };
         let checkpoint = *target.checkpoint.get().checkpoint();
+        // The response must be for this snapshot, and from a peer that has been asked.
         if (answer.height, answer.root) != (checkpoint.height, checkpoint.state.root())
             || !target.peers.contains_key(&from)
         {
             return ChunkResponseOutcome::Unsolicited;
         }
+        // The outcome is `Again` (nothing new) until a missing chunk is stored.
         let mut outcome = ChunkResponseOutcome::Again;
         for (offset, chunk) in (0..).zip(answer.chunks) {
             let Some(index) = answer.first.checked_add(offset) else { break };
             let slot = usize::try_from(index).ok().and_then(|index| target.chunks.get_mut(index));
+            // Skip chunks that are out of range or already stored.
             let Some(slot) = slot.filter(|slot| slot.is_none()) else { continue };
             if !chunk.is_chunk_of(&checkpoint.state, index) {
                 target.peers.entry(from).or_default().failures += 1;
@@ -172,6 +181,7 @@ impl StateTransfer {
         if outcome == ChunkResponseOutcome::Yes {
             target.awaited = None;
             target.open_requests.remove(&from);
+            // The peer still has this snapshot, so its offer of a newer one no longer counts.
             target.offers.withdraw_offer(from);
         }
         outcome

@@ -112,6 +112,7 @@ impl QuorumCertificate {
     #[must_use]
     pub fn genesis(committee: &Committee) -> Self {
         let epoch = ("quorate genesis", committee.cluster(), committee.epoch());
+        // A later epoch continues from the previous one's final height and state, which its ID covers.
         let (height, block) = match committee.origin() {
             Some(origin) => (origin.start_height(), Digest::of_value(&(epoch, origin))),
             None => (Height::ZERO, Digest::of_value(&epoch)),
@@ -224,6 +225,8 @@ pub(crate) fn check_signature(
     key.verify(statement, signature).map_err(|_| ConsensusVerifyError::BadSignature(signer))
 }
 
+/// Checks that the signers are a quorum of committee members, in strictly ascending order so that none
+/// appears twice.
 pub(crate) fn check_signers(
     committee: &Committee,
     signers: impl Iterator<Item = ReplicaIndex>,

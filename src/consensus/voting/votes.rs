@@ -62,13 +62,13 @@ impl VoteCollector {
         for vote in votes.values() {
             by_statement.entry(voted_block(vote.get())).or_default().push(vote.get());
         }
-        let winners = by_statement.into_values().find(|votes| votes.len() >= quorum)?;
-        let first = winners.first()?;
+        let matching = by_statement.into_values().find(|votes| votes.len() >= quorum)?;
+        let first = matching.first()?;
         Some(Verified::new_unchecked(QuorumCertificate {
             view: slot.view,
             height: first.height,
             block: first.block,
-            signatures: winners.iter().take(quorum).map(|vote| (vote.voter, vote.signature)).collect(),
+            signatures: matching.iter().take(quorum).map(|vote| (vote.voter, vote.signature)).collect(),
         }))
     }
 

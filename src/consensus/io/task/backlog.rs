@@ -83,12 +83,15 @@ impl EventBacklog {
 
     /// Removes and returns the next event for the application.
     pub(super) fn pop(&mut self) -> Option<ConsensusEvent> {
+        // Endorsements go first, so that certification does not wait for blocks. The limit keeps a flood of
+        // them from stalling the other events.
         if (self.overtaken_by < MAX_OVERTAKING_ENDORSEMENTS || self.events.is_empty())
             && let Some((from, mut waiting)) = self.endorsements.pop_front()
             && let Some(endorsement) = waiting.pop_front()
         {
             self.overtaken_by += 1;
             if !waiting.is_empty() {
+                // Peers take turns.
                 self.endorsements.push_back((from, waiting));
             }
             return Some(ConsensusEvent::Endorsement { from, endorsement });

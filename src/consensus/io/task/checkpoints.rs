@@ -8,6 +8,8 @@ use quorate_consensus::{Input, SavedConsensusState, StableCheckpoint, StateSnaps
 use quorate_disk::Disk;
 
 impl<D: Disk> ConsensusTask<D> {
+    /// Writes a stable checkpoint to the journal with the consensus state in `restated`, and notifies the
+    /// application. If `reload` is set, the application diverged earlier and is reset to this checkpoint.
     pub(super) fn handle_stable_checkpoint(
         &mut self,
         checkpoint: StableCheckpoint,
@@ -15,7 +17,8 @@ impl<D: Disk> ConsensusTask<D> {
         reload: bool,
     ) -> Result<(), JournalError> {
         let height = checkpoint.height();
-        if !self.history.write_stable_checkpoint(checkpoint.clone(), restated)? {
+        let is_written = self.history.write_stable_checkpoint(checkpoint.clone(), restated)?;
+        if !is_written {
             tracing::warn!(
                 target: LOG_TARGET,
                 %height, "no checkpoint record was written to the journal at this height; the next checkpoint \
@@ -49,7 +52,8 @@ impl<D: Disk> ConsensusTask<D> {
         snapshot: StateSnapshot,
         restated: &SavedConsensusState,
     ) -> Result<(), JournalError> {
-        if !self.history.install(checkpoint.clone(), &snapshot, restated)? {
+        let is_written = self.history.install(checkpoint.clone(), &snapshot, restated)?;
+        if !is_written {
             let height = checkpoint.height().number();
             tracing::error!(
                 target: LOG_TARGET, height, "no checkpoint record was written to the journal for the installed checkpoint"
@@ -66,10 +70,10 @@ impl<D: Disk> ConsensusTask<D> {
         self.pending_outputs.push(PendingOutput::Event(ConsensusEvent::Installed { checkpoint, snapshot }));
         match above {
             Ok(above) => {
-                let again = above
+                let redelivered = above
                     .into_iter()
                     .map(|committed| PendingOutput::Event(ConsensusEvent::Committed(committed)));
-                self.pending_outputs.extend(again);
+                self.pending_outputs.extend(redelivered);
             }
             Err(error) => tracing::error!(
                 target: LOG_TARGET, %error, "committed blocks cannot be read from the journal"

@@ -12,19 +12,24 @@ use quorate_disk::Disk;
 use quorate_types::ReplicaIndex;
 
 impl<D: Disk> ConsensusTask<D> {
+    /// Detects reconnected peers and a duplicate key, retries the commands that did not fit in the mempool,
+    /// and publishes the status if it has changed.
     pub(super) fn run_housekeeping(&mut self, status: &watch::Sender<ConsensusStatus>) {
         let peers = self.links.status().peers;
         self.connects.resize(peers.len(), 0);
-        for (peer, seen) in peers.iter().zip(std::mem::take(&mut self.connects)) {
+        for (peer, previous_connects) in peers.iter().zip(std::mem::take(&mut self.connects)) {
             self.connects.push(peer.connects);
-            if peer.connects > seen && peer.sending_since.is_some() {
+            // The link was established again since the last check, and is still up.
+            if peer.connects > previous_connects && peer.sending_since.is_some() {
                 self.handle_reconnect(peer.peer);
             }
         }
-        let tellers = peers.iter().filter(|peer| peer.says_key_in_use).map(|peer| peer.peer);
-        self.handle_key_in_use_reports(tellers.collect());
+        let reporters = peers.iter().filter(|peer| peer.says_key_in_use).map(|peer| peer.peer);
+        self.handle_key_in_use_reports(reporters.collect());
+
         let now = self.now();
         self.overflow.retry(|command| self.core.handle(now, Input::Submit(command)).is_ok());
+
         self.status.view = self.core.view();
         self.status.height = self.core.committed_height();
         self.status.pending = self.core.pending_commands();
@@ -52,9 +57,11 @@ impl<D: Disk> ConsensusTask<D> {
     /// Handles reports from `tellers` that another process is using this replica's key. Stops signing once
     /// f + 1 peers report it (rule CONS-R3).
     pub(super) fn handle_key_in_use_reports(&mut self, tellers: Vec<ReplicaIndex>) {
+        // Fewer than f + 1 reports could all be false. After that, only additional reports change the status.
         if tellers.len() < self.one_honest || tellers.len() <= self.status.key_in_use.len() {
             return;
         }
+        // Stop signing the first time that the threshold is reached.
         if self.status.key_in_use.is_empty() {
             tracing::error!(
                 target: LOG_TARGET,
@@ -65,6 +72,7 @@ impl<D: Disk> ConsensusTask<D> {
         self.status.key_in_use = tellers;
     }
 
+    /// Logs a warning if removing old journal segments has failed again since the last call.
     fn log_failed_removals(&mut self) {
         if let Some((times, error)) = self.history.failed_removals()
             && *times > self.status.failed_removals

@@ -14,8 +14,11 @@ use quorate_types::ConductCounter;
 const INVALID_MESSAGE_COOLDOWN: Duration = Duration::from_millis(10);
 
 impl<D: Disk> ConsensusTask<D> {
+    /// Decodes a peer's frame. Consensus messages go through the batch layer to the core, and endorsements
+    /// are queued for the application.
     pub(super) fn receive(&mut self, inbound: InboundFrame) {
         let InboundFrame { from, frame: bytes, batch } = inbound;
+        // A drill is dropping this peer's incoming frames.
         if self.faults.is_deaf && self.faults.cut.contains(&from) {
             return;
         }
@@ -28,6 +31,7 @@ impl<D: Disk> ConsensusTask<D> {
             Ok(PeerPayload::Consensus(message)) => self.batches.receive(self.now(), from, message),
             Ok(PeerPayload::Batch(message)) => self.batches.handle(self.now(), from, message),
             Ok(PeerPayload::Endorsement(endorsement)) => {
+                // The queue limits only the number of endorsements, so their size is limited here.
                 if endorsement.subject.of.len() > MAX_SUBJECT_NAME_BYTES {
                     self.record_invalid_message(from, ConductCounter::RefusedMalformed);
                     return self.count_rejection(
@@ -37,7 +41,8 @@ impl<D: Disk> ConsensusTask<D> {
                              is too long",
                     );
                 }
-                if !self.backlog.push_endorsement(from, endorsement) {
+                let is_queued = self.backlog.push_endorsement(from, endorsement);
+                if !is_queued {
                     self.refused.add(from, ConductCounter::RefusedUntimely, 1);
                     self.count_rejection(
                         from,

@@ -24,8 +24,10 @@ impl<D: Disk> ConsensusTask<D> {
     /// order.
     pub(super) fn flush_outputs(&mut self) -> Result<(), JournalError> {
         self.collect_outputs()?;
+        // The sync can wait until there is an output to release, so that more records share it.
         if self.must_sync && !self.pending_outputs.is_empty() {
             let began = Instant::now();
+            // The delay is zero unless a drill simulates a slow disk.
             std::thread::sleep(self.faults.sync_delay);
             self.history.sync()?;
             self.must_sync = false;
@@ -36,12 +38,14 @@ impl<D: Disk> ConsensusTask<D> {
             self.status.signed_height = signed.height;
         }
         self.release_pending_outputs();
+        // EARLY-1: batches of commands are written last, so that they delay no message.
         self.history.write_queued_batches()
     }
 
     /// Drains the core's outputs: appends records to the journal and queues everything else for release.
     pub(super) fn collect_outputs(&mut self) -> Result<(), JournalError> {
         if std::mem::take(&mut self.has_new_commands) {
+            // No more commands are ready, so let the core act on those that are queued.
             self.pass_input_to_core(None, Input::Seal);
         }
         while let Some(output) = self.core.poll_output() {
@@ -57,6 +61,7 @@ impl<D: Disk> ConsensusTask<D> {
                 Output::Append(record) => self.append(&record)?,
                 Output::Send { to, message } => self.send(Some(to), message),
                 Output::Broadcast(message) => {
+                    // EARLY-1: if the message is a batch of commands, it is also written to the journal.
                     self.history.queue_batch(&message);
                     self.send(None, message);
                 }
@@ -106,6 +111,8 @@ impl<D: Disk> ConsensusTask<D> {
         }
     }
 
+    /// Queues a message for one peer, or for all if `to` is `None`. A broadcast proposal is sent as an
+    /// outline, with references instead of commands, to each peer that should have those batches.
     fn send(&mut self, to: Option<ReplicaIndex>, message: Message) {
         if self.faults.should_drop_message(&message) {
             return;
@@ -122,6 +129,7 @@ impl<D: Disk> ConsensusTask<D> {
             .iter()
             .map(|peer| (*peer, self.batches.outline_proposal(now, *peer, &message)))
             .collect();
+        // All peers get the same bytes, so the message is encoded only once.
         if outlines.iter().all(|(_, outline)| outline.is_none()) {
             return self.queue_frame(None, PeerPayload::Consensus(message), class);
         }
@@ -145,16 +153,19 @@ impl<D: Disk> ConsensusTask<D> {
                 PendingOutput::Event(event) => self.backlog.push(event),
             }
         }
+        // Also send the frames whose injected link delay has passed.
         while let Some(frame) = self.delayed_frames.pop_due(Instant::now()) {
             self.send_to_links(frame);
         }
         self.forward_events();
     }
 
+    /// Encodes a frame and sends it, or holds it back while a drill delays the links.
     fn transmit(&mut self, to: Option<ReplicaIndex>, frame: &PeerPayload, class: SendPriority) {
         let mut bytes = Vec::with_capacity(borsh::object_length(frame).unwrap_or(0));
         frame.serialize(&mut bytes).expect("writing to memory does not fail");
         let frame = OutgoingFrame { to, bytes: Bytes::from(bytes), class };
+        // Even after the drill has ended, a frame must not overtake those that are still delayed.
         if self.faults.link_delay.is_zero() && self.delayed_frames.next_send_time().is_none() {
             self.send_to_links(frame);
         } else {
@@ -162,6 +173,7 @@ impl<D: Disk> ConsensusTask<D> {
         }
     }
 
+    /// Sends a frame to one peer or to all, except to the peers that a drill has cut off.
     fn send_to_links(&self, frame: OutgoingFrame) {
         let OutgoingFrame { to, bytes, class } = frame;
         let cut = &self.faults.cut;
@@ -194,6 +206,8 @@ impl<D: Disk> ConsensusTask<D> {
     }
 }
 
+/// Returns `Urgent` for the messages that a view needs and for small requests, and `Bulk` for those that can
+/// wait.
 fn send_priority(message: &Message) -> SendPriority {
     match message {
         Message::Pbft(message) if message.is_bulk() => SendPriority::Bulk,

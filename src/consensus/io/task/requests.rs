@@ -23,6 +23,7 @@ impl<D: Disk> ConsensusTask<D> {
         requests: &mut mpsc::Receiver<ConsensusRequest>,
     ) -> Result<(), JournalError> {
         let waiting = std::iter::from_fn(|| requests.try_recv().ok());
+        // One batch holds at most this many commands.
         for request in [first].into_iter().chain(waiting).take(MAX_GOSSIP_COMMANDS) {
             let is_command = matches!(request, ConsensusRequest::Submit { .. });
             self.serve_request(request)?;
@@ -33,23 +34,27 @@ impl<D: Disk> ConsensusTask<D> {
         Ok(())
     }
 
+    /// Serves one request from the application. Its frames and responses wait in `pending_outputs` until the
+    /// journal is synced, except for the responses to reads.
     pub(super) fn serve_request(&mut self, request: ConsensusRequest) -> Result<(), JournalError> {
         match request {
-            ConsensusRequest::Submit { share, command, answer } => {
-                let result = self.submit(share, command);
+            ConsensusRequest::Submit { share: class, command, answer } => {
+                let result = self.submit(class, command);
                 if let Some(answer) = answer {
                     self.pending_outputs.push(PendingOutput::Answer(answer, result));
                 }
             }
             ConsensusRequest::SubmitAll(commands) => self.submit_own_commands(commands),
-            ConsensusRequest::Endorse { notes, then, submit, durable } => {
+            ConsensusRequest::Endorse { notes, then: endorsements, submit, durable } => {
                 // Collect the core's earlier outputs first, to preserve their order.
                 self.collect_outputs()?;
+                // CERT-1: the application's records of what it signed must be durable before the signatures
+                // are sent.
                 for note in notes {
                     self.history.append_application_record(&note)?;
                     self.must_sync = true;
                 }
-                let frames = then.into_iter().map(|endorsement| PendingOutput::Frame {
+                let frames = endorsements.into_iter().map(|endorsement| PendingOutput::Frame {
                     to: None,
                     frame: PeerPayload::Endorsement(endorsement),
                     class: SendPriority::Expedited,
@@ -72,6 +77,7 @@ impl<D: Disk> ConsensusTask<D> {
                 if installed == self.core.installed_height() {
                     let state = snapshot.id();
                     self.history.stage_snapshot(height, snapshot, notes);
+                    // `ends` is set if this block is the last of its epoch.
                     let input = match ends {
                         Some(end) => Input::Ends { end, snapshot: state, installed },
                         None => Input::StateAt { height, snapshot: state, installed },
@@ -103,9 +109,10 @@ impl<D: Disk> ConsensusTask<D> {
         Ok(())
     }
 
-    pub(super) fn submit(&mut self, share: CommandClass, command: Command) -> Result<(), InputRejection> {
+    /// Queues a command in the mempool, against the quota of `class`.
+    pub(super) fn submit(&mut self, class: CommandClass, command: Command) -> Result<(), InputRejection> {
         let now = self.now();
-        let result = self.core.handle(now, Input::Queue(share, command));
+        let result = self.core.handle(now, Input::Queue(class, command));
         self.has_new_commands = true;
         if result.is_err() {
             self.status.without_room += 1;
@@ -113,11 +120,13 @@ impl<D: Disk> ConsensusTask<D> {
         result
     }
 
+    /// Queues this replica's own commands in the mempool, and keeps those that do not fit for a retry.
     fn submit_own_commands(&mut self, commands: Vec<Command>) {
         self.has_new_commands |= !commands.is_empty();
         if self.core.handle(self.now(), Input::QueueAll(commands.clone())).is_ok() {
             return;
         }
+        // Not all of them fit. Submit them singly to find out which, since the mempool ignores duplicates.
         for command in commands {
             if let Err(error) = self.submit(CommandClass::Own, command.clone()) {
                 tracing::warn!(target: LOG_TARGET, %error, "the mempool rejected one of this replica's own commands; it will be retried");

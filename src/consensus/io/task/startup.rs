@@ -83,11 +83,11 @@ pub fn serve_past_epoch_reads(
     salt: Salt,
     mut requests: mpsc::Receiver<ConsensusRequest>,
 ) {
-    let mut past = None;
+    let mut opened_history = None;
     while let Some(request) = requests.blocking_recv() {
-        if past.is_none() {
+        if opened_history.is_none() {
             match open(config.clone(), directory, salt) {
-                Ok((OpenedConsensus { history, .. }, _)) => past = Some(history),
+                Ok((OpenedConsensus { history, .. }, _)) => opened_history = Some(history),
                 Err(error) => {
                     tracing::warn!(
                         target: LOG_TARGET, %error, "cannot read the journal of the previous epoch"
@@ -96,13 +96,14 @@ pub fn serve_past_epoch_reads(
                 }
             }
         }
-        let Some(history) = &past else { return };
+        let Some(history) = &opened_history else { return };
         // Ignore send errors: the requester may have dropped its receiver.
         match request {
             ConsensusRequest::ReadBase { for_height, answer } => {
                 drop(answer.send(history.checkpoint_record_for(for_height)));
             }
             ConsensusRequest::Read { above, answer } => drop(answer.send(history.read_blocks_above(above))),
+            // The epoch has ended, so everything but a read is ignored.
             ConsensusRequest::Submit { .. }
             | ConsensusRequest::SubmitAll(_)
             | ConsensusRequest::Endorse { .. }
@@ -128,12 +129,13 @@ pub fn init_journal(
     state: StateSnapshot,
 ) -> Result<(), StartError> {
     let (OpenedConsensus { mut core, mut history, .. }, _) = open(config, directory, salt)?;
-    let not_begun = |error| StartError::NotBegun { folder: directory.to_owned(), error };
+    let to_start_error = |error| StartError::NotBegun { folder: directory.to_owned(), error };
     // The core never rejects this input. It ignores a snapshot that is not the epoch's initial state.
     let _ = core.handle(Millis::ZERO, Input::Begin(state));
+    // Only the checkpoint needs to be written. No network or application is running for the other outputs.
     while let Some(output) = core.poll_output() {
         if let Output::Install { checkpoint, snapshot, restated } = output {
-            history.install(checkpoint, &snapshot, &restated).map_err(not_begun)?;
+            history.install(checkpoint, &snapshot, &restated).map_err(to_start_error)?;
         }
     }
     Ok(())
@@ -163,6 +165,7 @@ impl OpenedConsensus {
     /// Returns `None` if the journal was lost earlier.
     pub fn close(mut self, state: SnapshotId) -> Result<Option<ClosingStatement>, JournalError> {
         let closing = self.core.close(state);
+        // No task is running, so only the journal records among the outputs are executed.
         while let Some(output) = self.core.poll_output() {
             if let Output::Persist(record) | Output::Append(record) = output {
                 self.history.append(&record)?;

@@ -70,6 +70,7 @@ impl<D: Disk> ConsensusTask<D> {
         links: LinkSender,
         events: mpsc::Sender<ConsensusEvent>,
     ) -> Self {
+        // Releases that read only format 1 support neither the fast checksum nor references to batches.
         if !opened.keeps_formats_1 {
             opened.history.use_checksums();
         }
@@ -78,6 +79,7 @@ impl<D: Disk> ConsensusTask<D> {
             history: opened.history,
             batches: BatchTracker::new(
                 opened.me,
+                // No batch reaches `usize::MAX` bytes, so none is referenced.
                 if opened.keeps_formats_1 { usize::MAX } else { MIN_REFERENCED_BATCH_BYTES },
             ),
             peers: opened.peers,
@@ -103,6 +105,7 @@ impl<D: Disk> ConsensusTask<D> {
         Millis::new(u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
+    /// Returns the earliest deadline of the core, the batch layer and the frames that a drill delays.
     pub(super) fn next_timer(&self) -> Instant {
         // `select!` needs a deadline even if no timer is set, so use one that is an hour away.
         let never = Millis::from_secs(3600).plus(self.now());
@@ -117,6 +120,8 @@ impl<D: Disk> ConsensusTask<D> {
         self.backlog.is_full()
     }
 
+    /// Passes an input to the core. If it is a message from the peer `from`, a rejection counts against that
+    /// peer.
     pub(super) fn pass_input_to_core(&mut self, from: Option<ReplicaIndex>, input: Input) {
         let now = self.now();
         if let Err(rejected) = self.core.handle(now, input)
@@ -139,6 +144,8 @@ impl<D: Disk> ConsensusTask<D> {
         self.refused.add(peer, counter, 1);
     }
 
+    /// Counts a rejected message. Only the first of each kind from a peer is logged, so that a peer cannot
+    /// flood the log.
     pub(super) fn count_rejection(&mut self, from: ReplicaIndex, kind: &'static str, why: &str) {
         let count = self.status.rejected.entry((from, kind)).or_default();
         *count += 1;

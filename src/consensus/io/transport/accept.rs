@@ -59,13 +59,16 @@ pub(super) async fn accept_all(
         let (tcp, from) = match listener.accept().await {
             Ok((tcp, from)) => (tcp, from.ip()),
             Err(error) => {
+                // The process may be out of file descriptors, so back off instead of spinning.
                 shared.record_refusal(&LinkError::Io(error));
                 sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
         };
+        // Forget the connections that have closed, and the handshakes that have finished.
         while connections.try_join_next().is_some() {}
         handshakes.retain(|handshake| !handshake.done.load(Ordering::Relaxed));
+        // Evict instead of refusing, so that connections that never authenticate cannot lock peers out.
         if handshakes.len() >= MAX_PENDING_HANDSHAKES
             && let Some(oldest) = eviction_index(handshakes.iter().map(|handshake| handshake.from))
                 .and_then(|index| handshakes.remove(index))
@@ -87,15 +90,16 @@ pub(super) async fn accept_all(
 /// Returns the index of the oldest connection from the address with the most connections. On a tie, the
 /// address that connected first is chosen.
 fn eviction_index(from: impl Iterator<Item = IpAddr>) -> Option<usize> {
-    let mut seen: BTreeMap<IpAddr, (usize, Reverse<usize>)> = BTreeMap::new();
+    let mut count_and_first_index: BTreeMap<IpAddr, (usize, Reverse<usize>)> = BTreeMap::new();
     for (index, address) in from.enumerate() {
-        let (connections, _first_index) = seen.entry(address).or_insert((0, Reverse(index)));
+        let (connections, _first_index) = count_and_first_index.entry(address).or_insert((0, Reverse(index)));
         *connections += 1;
     }
-    seen.into_values().max().map(|(_, Reverse(first))| first)
+    count_and_first_index.into_values().max().map(|(_, Reverse(first))| first)
 }
 
-/// Handles one accepted connection from the handshake until it closes.
+/// Handles one accepted connection from the handshake until it closes. Sets `done` when the handshake ends,
+/// so that the connection can no longer be evicted.
 async fn handle_connection(
     shared: Arc<SharedLinkState>,
     acceptor: TlsAcceptor,
@@ -104,13 +108,15 @@ async fn handle_connection(
 ) {
     let opened = timeout(HANDSHAKE_TIMEOUT, InboundConnection::open(&shared, &acceptor, tcp)).await;
     done.store(true, Ordering::Relaxed);
-    let (mut connection, greeted) = match opened.unwrap_or(Err(LinkError::HandshakeTimeout)) {
+    let (mut connection, hello_check) = match opened.unwrap_or(Err(LinkError::HandshakeTimeout)) {
         Ok(Some(opened)) => opened,
+        // A probe only needs the response to its hello.
         Ok(None) => return,
         Err(error) => return shared.record_refusal(&error),
     };
+    // A replica that has left the committee accepts connections, but has no peers.
     let Some(peer) = shared.peer(connection.from) else { return };
-    if let Err(error) = greeted {
+    if let Err(error) = hello_check {
         return peer.record_error(&error);
     }
     let error = connection.serve_until_replaced(&shared, peer).await;
@@ -140,9 +146,13 @@ impl InboundConnection {
         let mut reader = FrameReader::default();
         let greeted = match reader.read_greeting(&mut stream).await {
             Ok(theirs) => Ok(theirs),
+            // The peer is authenticated, so an invalid frame is recorded for it instead of as a refusal.
             Err(invalid @ LinkError::Frame(_)) => Err(invalid),
             Err(disconnected) => return Err(disconnected),
         };
+
+        // TRANSPORT-3: the response names the last process that used the peer's key, to reveal a duplicate
+        // key.
         let previous_process = match &greeted {
             Ok(theirs) if theirs.hello == shared.hello => {
                 let peer = from.and_then(|from| shared.peer(from));
@@ -153,6 +163,7 @@ impl InboundConnection {
         // Always reply, so that the remote side can see what differs.
         stream.write_all(&encode_frame(&LinkFrame::Hello(shared.build_greeting(previous_process)))).await?;
         stream.flush().await?;
+
         let is_probe = greeted.as_ref().is_ok_and(|theirs| theirs.process.is_probe());
         let greeted = match greeted {
             Ok(theirs) if theirs.hello == shared.hello => Ok(()),
@@ -162,6 +173,7 @@ impl InboundConnection {
         if is_probe {
             return Ok(None);
         }
+        // A former member is admitted only to receive the proof that its epoch has ended.
         let from = from.ok_or(LinkError::Closed)?;
         Ok(Some((Self { from, stream, reader }, greeted)))
     }
@@ -169,7 +181,9 @@ impl InboundConnection {
     /// Serves this connection as the peer's current one until it closes or a newer one replaces it. Returns
     /// the reason it ended.
     async fn serve_until_replaced(&mut self, shared: &SharedLinkState, peer: &PeerLinkState) -> LinkError {
-        let mut newest = {
+        // Raising the connection number ends the peer's previous connection, as the next one will end this
+        // one.
+        let mut connection_number = {
             let mut status = lock(&peer.status);
             status.receiving_since = Some((shared.now)());
             peer.receiving.send_modify(|number| *number += 1);
@@ -178,21 +192,24 @@ impl InboundConnection {
         tokio::select! {
             error = self.serve(shared, peer) => {
                 let mut status = lock(&peer.status);
-                if matches!(newest.has_changed(), Ok(false)) {
+                // If a newer connection exists, the status already describes that one.
+                if matches!(connection_number.has_changed(), Ok(false)) {
                     status.receiving_since = None;
                 }
                 error
             }
-            _ = newest.changed() => LinkError::Replaced,
+            _ = connection_number.changed() => LinkError::Replaced,
         }
     }
 
+    /// Reads frames into the inbox and answers pings until the connection ends. Returns the reason it ended.
     async fn serve(&mut self, shared: &SharedLinkState, peer: &PeerLinkState) -> LinkError {
         loop {
             // The timeout applies to each read, so a large frame on a slow network does not time out while
             // bytes keep arriving.
             let frame = match timeout(shared.timings.silence, self.reader.read(&mut self.stream)).await {
                 Ok(Ok(Some(frame))) => frame,
+                // Bytes arrived, but the frame is still incomplete.
                 Ok(Ok(None)) => continue,
                 Ok(Err(error)) => return error,
                 Err(_) => return LinkError::Silent,

@@ -59,10 +59,11 @@ pub(super) async fn keep_connected(
         };
         let error = match connected {
             Ok(mut connection) => {
-                let met_another = connection
+                // TRANSPORT-3: another process may be using this replica's key. A probe does not count.
+                let saw_other_process = connection
                     .previous_process
                     .is_some_and(|previous| previous != shared.process && !previous.is_probe());
-                peer.mark_connected((shared.now)(), met_another);
+                peer.mark_connected((shared.now)(), saw_other_process);
                 let began = Instant::now();
                 let ended = connection.serve(&shared, peer, &mut closing).await;
                 unreachable_since = Instant::now();
@@ -80,6 +81,8 @@ pub(super) async fn keep_connected(
             return;
         }
         peer.record_error(&error);
+        // TRANSPORT-5: after a long outage the queued frames are outdated, and the peer fetches what it
+        // missed.
         if unreachable_since.elapsed() >= MAX_QUEUEING_OUTAGE {
             peer.drop_queued_frames();
         }
@@ -123,6 +126,8 @@ struct SentPing {
 }
 
 impl OutboundConnection {
+    /// Connects to the peer, performs the TLS handshake, and exchanges hello frames. Fails if the peer's
+    /// protocol version, cluster or epoch differs.
     async fn open(shared: &SharedLinkState, target: &DialTarget) -> Result<Self, LinkError> {
         let tcp = TcpStream::connect(&target.address)
             .await
@@ -130,7 +135,9 @@ impl OutboundConnection {
         tcp.set_nodelay(true)?;
         let tls = target.connector.connect(tls::server_name(), tcp).await.map_err(LinkError::Handshake)?;
         let mut stream = BufWriter::with_capacity(BUFFER_BYTES, tls);
-        stream.write_all(&encode_frame(&LinkFrame::Hello(shared.build_greeting(None)))).await?;
+        // Only the accepting side reports a previous process.
+        let greeting = shared.build_greeting(None);
+        stream.write_all(&encode_frame(&LinkFrame::Hello(greeting))).await?;
         stream.flush().await?;
         let mut reader = FrameReader::default();
         let theirs = reader.read_greeting(&mut stream).await?;
@@ -185,6 +192,7 @@ impl OutboundConnection {
         }
     }
 
+    /// Handles a pong, and updates the peer's round-trip time and clock offset.
     fn handle_frame(&mut self, peer: &PeerLinkState, frame: &LinkFrame) -> Result<(), LinkError> {
         let ping = self.ping.take();
         // The only frame that a peer may send on this connection is the response to the outstanding ping.
@@ -193,6 +201,7 @@ impl OutboundConnection {
             return Err(FrameError::Unexpected.into());
         };
         self.pings.add(ping.sent, *time, ping.sent_at.elapsed());
+        // The fastest recent ping had the least delay, so it gives the best estimate.
         if let Some((round_trip, clock_ahead_ms)) = self.pings.fastest_ping() {
             let mut status = lock(&peer.status);
             status.round_trip = Some(round_trip);
@@ -201,6 +210,8 @@ impl OutboundConnection {
         Ok(())
     }
 
+    /// Sends a ping unless one is outstanding. Fails if the outstanding ping has gone unanswered for too
+    /// long.
     async fn ping_or_time_out(&mut self, now: fn() -> UnixMillis) -> Result<(), LinkError> {
         match &self.ping {
             Some(ping) if ping.sent_at.elapsed() > self.idle_timeout => Err(LinkError::Silent),
@@ -216,8 +227,9 @@ impl OutboundConnection {
         }
     }
 
+    /// Writes one batch of queued frames and counts it in the status.
     async fn write_batch(&mut self, peer: &PeerLinkState) -> Result<(), LinkError> {
-        let (batch, more) = {
+        let (batch, has_more) = {
             let mut outbox = lock(&peer.outbox);
             (outbox.take_batch(BATCH_BYTES), !outbox.is_empty())
         };
@@ -226,7 +238,9 @@ impl OutboundConnection {
             self.write(frame).await?;
         }
         self.flush().await?;
-        if more {
+        if has_more {
+            // Schedule the next batch instead of looping, so that pings and a shutdown are handled in
+            // between.
             peer.waiting.notify_one();
         }
         let bytes: usize = batch.iter().map(|frame| HEADER_BYTES + Bytes::len(frame)).sum();

@@ -211,6 +211,7 @@ impl FrameReader {
                 return Err(LinkError::Closed);
             }
         }
+        // The last byte of the header is the frame's kind.
         if self.buffer[HEADER_BYTES - 1] != HELLO_FRAME_KIND {
             return Err(FrameError::Unexpected.into());
         }
@@ -263,6 +264,7 @@ enum FrameParseResult {
     Missing(usize),
 }
 
+/// Removes the first frame from `buffer` and decodes it, or returns how many bytes are still missing.
 fn parse_frame(buffer: &mut BytesMut) -> Result<FrameParseResult, FrameError> {
     let Some((&[a, b, c, d, kind], rest)) = buffer.split_first_chunk() else {
         return Ok(FrameParseResult::Missing(HEADER_BYTES - buffer.len()));

@@ -155,6 +155,7 @@ impl InboxSender {
     /// Queues a frame from a peer, waiting until that peer's queue has capacity.
     pub(super) async fn push(&self, from: ReplicaIndex, frame: Bytes) -> Result<(), InboxClosedError> {
         let decode_batch = self.lock().decode_batch;
+        // `try_enqueue` takes the frame out of the `Option` only if it fits.
         let mut inbound = Some(InboundFrame { from, batch: decode_batch(&frame), frame });
         loop {
             {
@@ -191,6 +192,7 @@ impl InboxSender {
 }
 
 impl InboxState {
+    /// Dequeues a frame from the next peer in round-robin order. Skips peers that are in a cooldown.
     fn pop_next_frame(&mut self) -> Option<InboundFrame> {
         let indices = (self.next_peer..self.peers.len()).chain(0..self.next_peer);
         for index in indices {

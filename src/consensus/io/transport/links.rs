@@ -99,6 +99,8 @@ impl PeerLinks {
         Self::start_with_timings(config, LinkTimings::DEFAULT)
     }
 
+    /// Checks the configuration, then spawns one task that accepts connections and one per peer that dials
+    /// it.
     pub(super) fn start_with_timings(
         config: LinksConfig,
         timings: LinkTimings,
@@ -113,6 +115,8 @@ impl PeerLinks {
         }
         let others: Vec<_> =
             committee.iter().filter(|(index, _)| *index != me).map(|(index, key)| (index, *key)).collect();
+
+        // TRANSPORT-8: former members may connect too, to receive the proof that their epoch has ended.
         let admitted = others.iter().map(|(_, key)| *key).chain(past.members.iter().copied());
         let acceptor = tls::build_acceptor(&secret, admitted.collect())?;
         let (inbox, inbox_sender) = LinkInbox::new(size);
@@ -131,6 +135,7 @@ impl PeerLinks {
             epoch_ending: watch::Sender::new(None),
             committee,
         });
+
         let (closing, closed) = watch::channel(false);
         let mut dialling = JoinSet::new();
         for (index, key) in others {

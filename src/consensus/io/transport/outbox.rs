@@ -79,6 +79,7 @@ impl Outbox {
             self.bulk.move_oldest_to_batch(&mut batch, &mut capacity);
         }
         self.urgent.fill_batch(&mut batch, &mut capacity);
+        // Bulk frames go first in at most every other batch, so that they cannot starve urgent frames either.
         self.bulk_is_next = capacity == 0 && !begins_with_bulk && !self.bulk.frames.is_empty();
         self.bulk.fill_batch(&mut batch, &mut capacity);
         batch

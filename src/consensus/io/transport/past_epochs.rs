@@ -44,6 +44,7 @@ impl SharedLinkState {
         } else if self.hello.is_earlier_epoch_of(&theirs)
             && let Ok(LinkFrame::Ended(ending)) = reader.next(stream).await
         {
+            // This replica is the one that is behind. Publish the proof, which its recipient verifies.
             self.epoch_ending.send_replace(Some(ending));
         }
         LinkError::Hello { ours: self.hello.to_string(), theirs: theirs.to_string() }
@@ -113,6 +114,8 @@ async fn probe_with_timeout(
     result.map_err(|error| ProbeError { address: address.to_owned(), error })
 }
 
+/// Exchanges hello frames with a peer without opening a link (TRANSPORT-9). If the peer is in a later epoch,
+/// also reads its proof that the epoch in `hello` has ended.
 async fn probe(
     hello: Hello,
     secret: &SecretKey,

@@ -113,20 +113,22 @@ impl PeerLinkState {
 
     /// Records that a process connected with the peer's key, and returns the previous one (TRANSPORT-3).
     pub(super) fn record_process(&self, process: ProcessId) -> Option<ProcessId> {
-        let mut seen = lock(&self.seen_processes);
-        let previous = seen.back().copied();
+        let mut processes = lock(&self.seen_processes);
+        let previous = processes.back().copied();
+        // TRANSPORT-9: a probe is not a running replica, so it is not recorded.
         if process.is_probe() {
             return previous;
         }
-        let position = seen.iter().position(|known| *known == process);
+        // Move the ID to the end, so that the list stays ordered by last connection.
+        let position = processes.iter().position(|known| *known == process);
         if let Some(position) = position {
-            seen.remove(position);
+            processes.remove(position);
         }
-        seen.push_back(process);
-        if seen.len() > MAX_SEEN_PROCESSES {
-            seen.pop_front();
+        processes.push_back(process);
+        if processes.len() > MAX_SEEN_PROCESSES {
+            processes.pop_front();
         }
-        drop(seen);
+        drop(processes);
         // A restarted process gets a new ID, so an ID that returns after another one shows two running processes.
         let has_returned = position.is_some() && previous != Some(process);
         if has_returned {
@@ -172,6 +174,7 @@ impl PeerLinkState {
             status.peer
         };
         let mut last_logged = lock(&self.last_logged_error);
+        // Even different errors are rate limited, so that a flapping or hostile peer cannot flood the log.
         let should_log =
             last_logged.as_ref().is_none_or(|(old, when)| *old != text && when.elapsed() > LOG_INTERVAL);
         if should_log {

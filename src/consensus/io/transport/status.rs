@@ -102,6 +102,7 @@ struct PingSample {
 impl PingHistory {
     /// Records an answered ping. `sent` is measured by the local clock and `answered` by the peer's clock.
     pub(super) fn add(&mut self, sent: UnixMillis, answered: UnixMillis, round_trip: Duration) {
+        // Assume that the peer read its clock halfway through the round trip.
         let half = i128::try_from(round_trip.as_millis() / 2).unwrap_or(i128::MAX);
         let ahead = i128::from(answered.as_millis()) - i128::from(sent.as_millis());
         let bounded = ahead.saturating_sub(half).clamp(i64::MIN.into(), i64::MAX.into());

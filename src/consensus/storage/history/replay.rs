@@ -85,6 +85,7 @@ struct PartialCheckpointRecord {
 
 impl HistoryReplay {
     pub(super) fn new(config: Config) -> Self {
+        // A later epoch starts at the last height of the previous one.
         let mut archive = Archive::default();
         archive.resume_index_after(QuorumCertificate::genesis(&config.committee).height);
         Self {
@@ -101,7 +102,10 @@ impl HistoryReplay {
         }
     }
 
+    /// Replays the next journal entry. If the journal's first segments were removed, all other entries are
+    /// skipped until a complete checkpoint record has been read.
     pub(super) fn replay_entry(&mut self, entry: &JournalEntry<'_>) -> Result<(), HistoryOpenError> {
+        // The first entry shows whether segment 1 still exists.
         if self.is_pruned.is_none() {
             self.needs_checkpoint = entry.location.segment() > 1;
             self.is_pruned = Some(self.needs_checkpoint);
@@ -147,6 +151,7 @@ impl HistoryReplay {
         Ok(())
     }
 
+    /// Adds one entry to the checkpoint record that is being read, and applies the record at its last entry.
     fn replay_checkpoint_part(
         &mut self,
         piece: CheckpointRecordPart,
@@ -165,39 +170,40 @@ impl HistoryReplay {
             return Ok(());
         }
         // The start of this checkpoint record may have been removed.
-        let Some(base) = &mut self.partial_record else { return Ok(()) };
+        let Some(record) = &mut self.partial_record else { return Ok(()) };
         match piece {
             CheckpointRecordPart::Begin(_) => {}
             CheckpointRecordPart::Chunk(chunk) => {
-                base.chunks.push(location);
-                base.leaves.push(leaf_hash(&chunk));
+                record.chunks.push(location);
+                record.leaves.push(leaf_hash(&chunk));
             }
-            CheckpointRecordPart::Note(_) => base.notes.push(location),
+            CheckpointRecordPart::Note(_) => record.notes.push(location),
             CheckpointRecordPart::Block { block, certificate } => {
-                base.blocks.push((block, certificate, location));
+                record.blocks.push((block, certificate, location));
             }
             CheckpointRecordPart::HotStuff(safety) => {
-                base.safety = Some(ProtocolSafetyState::HotStuff(safety));
+                record.safety = Some(ProtocolSafetyState::HotStuff(safety));
             }
-            CheckpointRecordPart::Pbft(safety) => base.safety = Some(ProtocolSafetyState::Pbft(safety)),
+            CheckpointRecordPart::Pbft(safety) => record.safety = Some(ProtocolSafetyState::Pbft(safety)),
             CheckpointRecordPart::End => return self.finish_checkpoint_record(),
         }
         Ok(())
     }
 
+    /// Applies the checkpoint record that has just been read completely to the block index and the core.
     fn finish_checkpoint_record(&mut self) -> Result<(), HistoryOpenError> {
-        let Some(base) = self.partial_record.take() else { return Ok(()) };
-        let PartialCheckpointRecord { segment, checkpoint, chunks, leaves, notes, blocks, safety } = base;
+        let Some(record) = self.partial_record.take() else { return Ok(()) };
+        let PartialCheckpointRecord { segment, checkpoint, chunks, leaves, notes, blocks, safety } = record;
         let safety = safety.ok_or(HistoryOpenError::UnknownEntry)?;
         self.archive.resume_index_after(checkpoint.height());
-        let mut restated = Vec::with_capacity(blocks.len());
+        let mut recovered_blocks = Vec::with_capacity(blocks.len());
         for (block, certificate, location) in blocks {
             self.archive.restore_block(&block, certificate.is_some(), location);
-            restated.push((block, certificate));
+            recovered_blocks.push((block, certificate));
         }
         self.recovery.replay_checkpoint_record(RecoveredCheckpointRecord {
             checkpoint: checkpoint.clone(),
-            blocks: restated,
+            blocks: recovered_blocks,
             safety,
         })?;
         let proofs = ProofTree::from_leaves(leaves);
@@ -208,6 +214,7 @@ impl HistoryReplay {
             proofs,
             is_sent: false,
         });
+        // The record holds a copy of each earlier application record that is still needed.
         self.notes = notes;
         self.needs_checkpoint = false;
         Ok(())
